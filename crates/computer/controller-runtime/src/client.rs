@@ -36,7 +36,7 @@ impl std::fmt::Debug for Client {
 
 /// A request whose path does not include the cluster prefix yet.
 #[derive(Debug)]
-pub(crate) struct Call<'a> {
+pub(crate) struct ApiRequest<'a> {
     pub(crate) method: Method,
     /// Path and query, relative to `/clusters/<name>`.
     pub(crate) path: String,
@@ -45,7 +45,7 @@ pub(crate) struct Call<'a> {
     pub(crate) body: Bytes,
 }
 
-impl Call<'_> {
+impl ApiRequest<'_> {
     pub(crate) fn new(method: Method, path: String, body: Bytes) -> Self {
         Self { method, path, content_type: "application/json", accept: "application/json", body }
     }
@@ -63,7 +63,7 @@ impl Client {
     }
 
     /// Creates a wildcard client, which lists and watches across all logical clusters.
-    pub fn every(transport: Arc<dyn Transport>) -> Self {
+    pub fn wildcard(transport: Arc<dyn Transport>) -> Self {
         Self::new(transport, "*")
     }
 
@@ -75,7 +75,7 @@ impl Client {
 
     /// Returns a copy of this client with different options.
     #[must_use]
-    pub fn limited(&self, options: ClientOptions) -> Self {
+    pub fn with_limits(&self, options: ClientOptions) -> Self {
         Self { options, ..self.clone() }
     }
 
@@ -119,7 +119,7 @@ impl Client {
         content_type: &str,
         body: Bytes,
     ) -> Result<Response<Body>, ClientError> {
-        self.send(&Call { method, path: path.to_owned(), content_type, accept: "application/json", body }).await
+        self.send(&ApiRequest { method, path: path.to_owned(), content_type, accept: "application/json", body }).await
     }
 
     /// Gets a path below `/clusters/<name>` and decodes its JSON response.
@@ -127,7 +127,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.call(&Call::new(Method::GET, path.to_owned(), Bytes::new())).await
+        self.request_json(&ApiRequest::new(Method::GET, path.to_owned(), Bytes::new())).await
     }
 
     /// Posts JSON to a path below `/clusters/<name>` and decodes the JSON response.
@@ -140,7 +140,7 @@ impl Client {
         body: &(impl serde::Serialize + Sync),
     ) -> Result<T, ClientError> {
         let body = serde_json::to_vec(body).map_err(ClientError::Encode)?;
-        self.call(&Call::new(Method::POST, path.to_owned(), body.into())).await
+        self.request_json(&ApiRequest::new(Method::POST, path.to_owned(), body.into())).await
     }
 
     /// Gets a path below `/clusters/<name>` as text, such as a container's log.
@@ -148,27 +148,28 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn get_text(&self, path: &str) -> Result<String, ClientError> {
-        let bytes = self.bytes(&Call::new(Method::GET, path.to_owned(), Bytes::new())).await?;
+        let bytes = self.request_bytes(&ApiRequest::new(Method::GET, path.to_owned(), Bytes::new())).await?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Sends a request and returns when the response headers arrive, regardless of the status.
-    pub(crate) async fn send(&self, call: &Call<'_>) -> Result<Response<Body>, ClientError> {
+    pub(crate) async fn send(&self, request: &ApiRequest<'_>) -> Result<Response<Body>, ClientError> {
         let cluster = if &*self.cluster == "*" { "*".into() } else { encode(&self.cluster) };
-        let uri = format!("/clusters/{cluster}{}", call.path);
-        let failed = |source| ClientError::Transport { method: call.method.clone(), path: uri.clone(), source };
-        let request = Request::builder()
-            .method(&call.method)
+        let uri = format!("/clusters/{cluster}{}", request.path);
+        let transport_error =
+            |source| ClientError::Transport { method: request.method.clone(), path: uri.clone(), source };
+        let http_request = Request::builder()
+            .method(&request.method)
             .uri(&uri)
-            .header(header::ACCEPT, call.accept)
-            .header(header::CONTENT_TYPE, call.content_type)
+            .header(header::ACCEPT, request.accept)
+            .header(header::CONTENT_TYPE, request.content_type)
             .header(header::USER_AGENT, self.options.user_agent)
-            .body(call.body.clone())
-            .map_err(|error| failed(error.into()))?;
-        match tokio::time::timeout(self.options.request_timeout, self.transport.send(request)).await {
-            Ok(response) => response.map_err(failed),
+            .body(request.body.clone())
+            .map_err(|error| transport_error(error.into()))?;
+        match tokio::time::timeout(self.options.request_timeout, self.transport.send(http_request)).await {
+            Ok(response) => response.map_err(transport_error),
             Err(_) => Err(ClientError::Timeout {
-                method: call.method.clone(),
+                method: request.method.clone(),
                 path: uri,
                 limit: self.options.request_timeout,
             }),
@@ -176,19 +177,23 @@ impl Client {
     }
 
     /// Sends a request and returns the body of a successful response.
-    pub(crate) async fn bytes(&self, call: &Call<'_>) -> Result<Bytes, ClientError> {
-        let response = self.send(call).await?;
+    pub(crate) async fn request_bytes(&self, request: &ApiRequest<'_>) -> Result<Bytes, ClientError> {
+        let response = self.send(request).await?;
         let status = response.status();
         let read = read_body(response.into_body(), self.options.max_response_bytes);
         let bytes = match tokio::time::timeout(self.options.request_timeout, read).await {
             Ok(Ok(body)) => body,
             Ok(Err(source)) => {
-                return Err(ClientError::Transport { method: call.method.clone(), path: call.path.clone(), source });
+                return Err(ClientError::Transport {
+                    method: request.method.clone(),
+                    path: request.path.clone(),
+                    source,
+                });
             }
             Err(_) => {
                 return Err(ClientError::Timeout {
-                    method: call.method.clone(),
-                    path: call.path.clone(),
+                    method: request.method.clone(),
+                    path: request.path.clone(),
                     limit: self.options.request_timeout,
                 });
             }
@@ -197,18 +202,18 @@ impl Client {
     }
 
     /// Sends a request and decodes the body of a successful response.
-    pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Call<'_>) -> Result<T, ClientError> {
-        let bytes = self.bytes(call).await?;
+    pub(crate) async fn request_json<T: DeserializeOwned>(&self, request: &ApiRequest<'_>) -> Result<T, ClientError> {
+        let bytes = self.request_bytes(request).await?;
         serde_json::from_slice(&bytes).map_err(|source| ClientError::Decode {
-            method: call.method.clone(),
-            path: call.path.clone(),
+            method: request.method.clone(),
+            path: request.path.clone(),
             source,
         })
     }
 }
 
-/// Reads a body of at most `max_bytes`. (`http_body_util::Limited` would do, but the compiler cannot
-/// show that it is `Send` for every lifetime, which every future that uses a client would inherit.)
+/// Reads a body of at most `max_bytes`. This avoids `http_body_util::Limited`, because the compiler cannot prove that
+/// its future is `Send` for every lifetime, which would affect every future that uses a client.
 async fn read_body(mut body: Body, max_bytes: usize) -> Result<Bytes, crate::BoxError> {
     let mut buffer = BytesMut::new();
     while let Some(frame) = body.frame().await {

@@ -73,8 +73,8 @@ pub struct Controller<K = ObjectKey> {
     name: &'static str,
     options: ControllerOptions,
     queue: Queue<K>,
-    sources: Vec<ResyncSource>,
-    synced: Vec<WaitForSync>,
+    resync_sources: Vec<ResyncSource>,
+    sync_waiters: Vec<WaitForSync>,
 }
 
 impl<K> fmt::Debug for Controller<K> {
@@ -87,7 +87,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     /// Creates a controller that watches nothing yet.
     #[must_use]
     pub fn new(name: &'static str, options: ControllerOptions) -> Self {
-        Self { name, options, queue: Queue::new(options.queue), sources: Vec::new(), synced: Vec::new() }
+        Self { name, options, queue: Queue::new(options.queue), resync_sources: Vec::new(), sync_waiters: Vec::new() }
     }
 
     /// The work queue, for adding keys that do not come from an informer.
@@ -112,7 +112,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             }
         });
         let (queue, store) = (self.queue.clone(), informer.store().clone());
-        self.sources.push(Box::new(move |cursor| {
+        self.resync_sources.push(Box::new(move |cursor| {
             loop {
                 let batch = store.after(cursor.as_ref(), queue.remaining_capacity().min(BATCH_SIZE));
                 if batch.is_empty() {
@@ -144,7 +144,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     #[must_use]
     pub fn require<O: ApiResource>(mut self, informer: &Informer<O>) -> Self {
         let informer = informer.clone();
-        self.synced.push(Box::new(move || {
+        self.sync_waiters.push(Box::new(move || {
             let informer = informer.clone();
             Box::pin(async move { informer.synced().await })
         }));
@@ -158,8 +158,8 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             name: self.name,
             timeout: self.options.timeout,
             queue: self.queue,
-            sources: self.sources,
-            synced: self.synced,
+            resync_sources: self.resync_sources,
+            sync_waiters: self.sync_waiters,
             resync: Mutex::default(),
             reconciler,
             grace: self.options.grace,
@@ -181,15 +181,15 @@ struct ResyncState {
     /// The index of the source being resynced, and its cursor.
     position: Option<(usize, Option<ObjectKey>)>,
     /// Whether the queue overflowed again, which requires another pass.
-    restart: bool,
+    needs_another_pass: bool,
 }
 
 struct Runner<K> {
     name: &'static str,
     timeout: Duration,
     queue: Queue<K>,
-    sources: Vec<ResyncSource>,
-    synced: Vec<WaitForSync>,
+    resync_sources: Vec<ResyncSource>,
+    sync_waiters: Vec<WaitForSync>,
     resync: Mutex<ResyncState>,
     reconciler: Arc<dyn Reconciler<K>>,
     grace: Duration,
@@ -198,15 +198,15 @@ struct Runner<K> {
 }
 
 impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
-    async fn synced(&self) {
-        for synced in &self.synced {
-            synced().await;
+    async fn wait_for_caches(&self) {
+        for wait_for_sync in &self.sync_waiters {
+            wait_for_sync().await;
         }
     }
 
     /// Reconciles keys until shutdown.
     async fn run_worker(self: Arc<Self>) {
-        if self.shutdown.unless_triggered(self.synced()).await.is_none() {
+        if self.shutdown.unless_triggered(self.wait_for_caches()).await.is_none() {
             return;
         }
         let mut detached = JoinSet::new();
@@ -241,8 +241,9 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
             Ok(Ok(Ok(Action::Done))) => Outcome::Done,
             Ok(Ok(Ok(Action::After(delay)))) => Outcome::After(delay),
             Ok(Ok(Err(error))) => {
-                let conflict = error.downcast_ref::<crate::ClientError>().is_some_and(crate::ClientError::is_conflict);
-                if conflict {
+                let is_conflict =
+                    error.downcast_ref::<crate::ClientError>().is_some_and(crate::ClientError::is_conflict);
+                if is_conflict {
                     tracing::debug!(
                         controller = self.name,
                         ?key,
@@ -280,12 +281,12 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
         }) else {
             return;
         };
-        resync.restart |= self.queue.take_overflow();
-        if resync.position.is_none() && resync.restart {
-            *resync = ResyncState { position: Some((0, None)), restart: false };
+        resync.needs_another_pass |= self.queue.take_overflow();
+        if resync.position.is_none() && resync.needs_another_pass {
+            *resync = ResyncState { position: Some((0, None)), needs_another_pass: false };
         }
         while let Some((source, cursor)) = &mut resync.position {
-            let Some(enqueue) = self.sources.get(*source) else {
+            let Some(enqueue) = self.resync_sources.get(*source) else {
                 resync.position = None;
                 return;
             };

@@ -6,6 +6,21 @@ use crate::{ApiResource, Key, NewEvent, ObjectKey, Queue, Store};
 #[deprecated(note = "renamed to `NewEvent`")]
 pub type Note = NewEvent;
 
+impl crate::Client {
+    /// The former name of [`Self::wildcard`].
+    #[deprecated(note = "renamed to `wildcard`")]
+    pub fn every(transport: std::sync::Arc<dyn crate::Transport>) -> Self {
+        Self::wildcard(transport)
+    }
+
+    /// The former name of [`Self::with_limits`].
+    #[deprecated(note = "renamed to `with_limits`")]
+    #[must_use]
+    pub fn limited(&self, options: crate::ClientOptions) -> Self {
+        self.with_limits(options)
+    }
+}
+
 impl<K: ApiResource> Store<K> {
     /// The former name of [`Store::assume_deleting`].
     #[deprecated(note = "renamed to `assume_deleting`")]

@@ -56,18 +56,18 @@ pub struct NewEvent {
 /// Records events from any thread without blocking. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct EventRecorder {
-    pending: mpsc::Sender<NewEvent>,
+    sender: mpsc::Sender<NewEvent>,
 }
 
 impl EventRecorder {
     /// Starts a background task that writes events to the API server, with `component` as their source.
     #[must_use]
     pub fn start(client: &Client, component: &str, options: EventOptions, tasks: &mut TaskSet) -> Self {
-        let (recorder, pending) = Self::channel(options.max_pending);
+        let (recorder, receiver) = Self::channel(options.max_pending);
         let writer = Arc::new(Mutex::new(Writer {
             sink: Sink { client: client.clone(), component: component.to_owned(), options },
             correlator: Correlator::new(options),
-            pending,
+            receiver,
         }));
         let shutdown = tasks.shutdown().clone();
         tasks.spawn(format!("events of {component}"), TaskPolicy::Restart(options.backoff), move || {
@@ -84,38 +84,38 @@ impl EventRecorder {
     /// Creates a recorder that sends events to the returned channel, which buffers up to `max_pending`.
     #[must_use]
     pub fn channel(max_pending: usize) -> (Self, mpsc::Receiver<NewEvent>) {
-        let (pending, receiver) = mpsc::channel(max_pending.max(1));
-        (Self { pending }, receiver)
+        let (sender, receiver) = mpsc::channel(max_pending.max(1));
+        (Self { sender }, receiver)
     }
 
     /// Records an event. Delivery is best effort: the event is dropped if too many are pending.
     pub fn record(&self, event: NewEvent) {
-        if let Err(error) = self.pending.try_send(event) {
+        if let Err(error) = self.sender.try_send(event) {
             tracing::debug!(error = error_chain(&error), "an event was dropped");
         }
     }
 
     /// Records a `Normal` event.
-    pub fn normal<K: ApiResource>(&self, cluster: &Arc<str>, about: &K, reason: &str, message: impl Into<String>) {
-        self.record_for(cluster, about, EventType::Normal, reason, message.into());
+    pub fn normal<K: ApiResource>(&self, cluster: &Arc<str>, object: &K, reason: &str, message: impl Into<String>) {
+        self.record_for(cluster, object, EventType::Normal, reason, message.into());
     }
 
     /// Records a `Warning` event.
-    pub fn warning<K: ApiResource>(&self, cluster: &Arc<str>, about: &K, reason: &str, message: impl Into<String>) {
-        self.record_for(cluster, about, EventType::Warning, reason, message.into());
+    pub fn warning<K: ApiResource>(&self, cluster: &Arc<str>, object: &K, reason: &str, message: impl Into<String>) {
+        self.record_for(cluster, object, EventType::Warning, reason, message.into());
     }
 
     fn record_for<K: ApiResource>(
         &self,
         cluster: &Arc<str>,
-        about: &K,
+        object: &K,
         type_: EventType,
         reason: &str,
         message: String,
     ) {
         self.record(NewEvent {
             cluster: cluster.clone(),
-            about: reference(about),
+            about: reference(object),
             type_,
             reason: reason.to_owned(),
             message,
@@ -142,7 +142,7 @@ pub fn reference<K: ApiResource>(object: &K) -> ObjectReference {
 struct Writer {
     sink: Sink,
     correlator: Correlator,
-    pending: mpsc::Receiver<NewEvent>,
+    receiver: mpsc::Receiver<NewEvent>,
 }
 
 impl Writer {
@@ -150,13 +150,14 @@ impl Writer {
     /// in order and its webhooks delay no other cluster.
     async fn run(&mut self) {
         let options = self.sink.options;
+        let cache_ttl = options.remembered_for;
         let mut backlog = Backlog::new(options.max_pending);
         let mut writes = FuturesUnordered::<BoxFuture<'_, (NewEvent, bool)>>::new();
-        let mut open = true;
-        while open || !writes.is_empty() {
+        let mut channel_open = true;
+        while channel_open || !writes.is_empty() {
             let next = tokio::select! {
-                event = self.pending.recv(), if open => {
-                    open = event.is_some();
+                event = self.receiver.recv(), if channel_open => {
+                    channel_open = event.is_some();
                     event.and_then(|event| backlog.push(event))
                 }
                 Some((event, written)) = writes.next() => {
@@ -165,7 +166,7 @@ impl Writer {
                     }
                     backlog.finish(&event.cluster)
                 }
-                () = sleep(options.remembered_for), if !self.correlator.is_empty() => {
+                () = sleep(cache_ttl), if !self.correlator.is_empty() => {
                     self.correlator.sweep(Instant::now());
                     None
                 }
@@ -221,12 +222,12 @@ impl Sink {
                 .await
                 .map(drop)
                 .or_else(ignore_already_exists),
-            Decision::Count { name, count, first } => {
+            Decision::IncrementCount { name, count, first_seen } => {
                 let patch = json!({"count": count, "lastTimestamp": Time(event.at), "message": event.message});
                 match client.patch::<Event>(namespace, name, &Patch::Merge(patch)).await {
                     // The existing event has expired.
                     Err(error) if error.is_not_found() => client
-                        .create(&self.build_event(event, name, *count, *first))
+                        .create(&self.build_event(event, name, *count, *first_seen))
                         .await
                         .map(drop)
                         .or_else(ignore_already_exists),
@@ -236,7 +237,7 @@ impl Sink {
         }
     }
 
-    fn build_event(&self, event: &NewEvent, name: &str, count: i32, first: jiff::Timestamp) -> Event {
+    fn build_event(&self, event: &NewEvent, name: &str, count: i32, first_seen: jiff::Timestamp) -> Event {
         Event {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
@@ -248,7 +249,7 @@ impl Sink {
             message: Some(event.message.clone()),
             source: Some(EventSource { component: Some(self.component.clone()), host: None }),
             reporting_component: Some(self.component.clone()),
-            first_timestamp: Some(Time(first)),
+            first_timestamp: Some(Time(first_seen)),
             last_timestamp: Some(Time(event.at)),
             count: Some(count),
             type_: Some(event.type_.as_str().to_owned()),

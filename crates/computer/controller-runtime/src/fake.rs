@@ -36,7 +36,7 @@ impl Default for FakeApi {
 }
 
 /// A parsed request URI.
-struct Path {
+struct RequestUri {
     cluster: String,
     /// `v1` or `apps/v1`.
     api_version: String,
@@ -47,7 +47,7 @@ struct Path {
     query: HashMap<String, String>,
 }
 
-impl Path {
+impl RequestUri {
     fn parse(uri: &http::Uri) -> Option<Self> {
         let mut segments = uri.path().strip_prefix("/clusters/")?.split('/');
         let cluster = segments.next()?.to_owned();
@@ -62,10 +62,18 @@ impl Path {
             namespace = rest[1].to_owned();
             rest.drain(..2);
         }
-        let part = |index: usize| rest.get(index).map(|part| (*part).to_owned()).unwrap_or_default();
+        let segment = |index: usize| rest.get(index).map(|segment| (*segment).to_owned()).unwrap_or_default();
         let pairs = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
         let query = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-        Some(Self { cluster, api_version, plural: part(0), namespace, name: part(1), subresource: part(2), query })
+        Some(Self {
+            cluster,
+            api_version,
+            plural: segment(0),
+            namespace,
+            name: segment(1),
+            subresource: segment(2),
+            query,
+        })
     }
 
     fn kind(&self) -> String {
@@ -92,19 +100,19 @@ impl FakeApi {
         self.lock().expire();
     }
 
-    fn handle(&self, method: &Method, path: &Path, content_type: &str, body: &[u8]) -> Result<Value, ApiError> {
+    fn handle(&self, method: &Method, target: &RequestUri, content_type: &str, body: &[u8]) -> Result<Value, ApiError> {
         let body: Value = if body.is_empty() {
             Value::Null
         } else {
             serde_json::from_slice(body).map_err(|error| ApiError::bad_request(error.to_string()))?
         };
-        let key = path.key();
+        let key = target.key();
         let mut state = self.lock();
-        let result = match (method.as_str(), path.name.is_empty()) {
-            ("GET", true) => Ok(state.list(&path.kind(), &path.cluster, &path.namespace)),
+        let result = match (method.as_str(), target.name.is_empty()) {
+            ("GET", true) => Ok(state.list(&target.kind(), &target.cluster, &target.namespace)),
             ("GET", false) => state.get(&key),
-            ("POST", true) => state.create(key, &path.api_version, body),
-            ("PUT", false) => state.update(&key, &path.subresource, body),
+            ("POST", true) => state.create(key, &target.api_version, body),
+            ("PUT", false) => state.update(&key, &target.subresource, body),
             ("PATCH", false) => {
                 let mut object = state.get(&key)?;
                 if content_type.starts_with("application/json-patch") {
@@ -116,49 +124,56 @@ impl FakeApi {
                 } else {
                     merge(&mut object, &body);
                 }
-                state.update(&key, &path.subresource, object)
+                state.update(&key, &target.subresource, object)
             }
             ("DELETE", false) => state.delete(&key, &body),
             ("DELETE", true) => {
-                for key in state.keys_in(&path.kind(), &path.cluster, &path.namespace) {
+                for key in state.keys_in(&target.kind(), &target.cluster, &target.namespace) {
                     state.delete(&key, &body)?;
                 }
                 Ok(json!({"kind": "Status", "status": "Success"}))
             }
-            _ => Err(ApiError::method_not_supported("", &path.plural, method.as_str())),
+            _ => Err(ApiError::method_not_supported("", &target.plural, method.as_str())),
         };
         self.changed.send_replace(state.version());
         result
     }
 
-    fn watch(&self, path: &Path) -> Body {
-        let from: u64 = path.query.get("resourceVersion").and_then(|version| version.parse().ok()).unwrap_or(0);
+    fn watch(&self, target: &RequestUri) -> Body {
+        let resource_version: u64 =
+            target.query.get("resourceVersion").and_then(|version| version.parse().ok()).unwrap_or(0);
         let (state, changed) = (self.state.clone(), self.changed.subscribe());
-        let (kind, cluster) = (path.kind(), path.cluster.clone());
-        let lines = futures_util::stream::unfold((from, changed, false), move |(from, mut changed, finished)| {
-            let (state, kind, cluster) = (state.clone(), kind.clone(), cluster.clone());
-            async move {
-                if finished {
-                    return None;
-                }
-                loop {
-                    changed.borrow_and_update();
-                    let events =
-                        state.lock().unwrap_or_else(PoisonError::into_inner).events_since(&kind, &cluster, from);
-                    match events {
-                        Ok((next, lines)) if !lines.is_empty() => {
-                            return Some((frame(&lines), (next, changed, false)));
-                        }
-                        Ok(_) => {}
-                        Err(error) => {
-                            let line = json!({"type": "ERROR", "object": error.to_status()});
-                            return Some((frame(&[line]), (from, changed, true)));
-                        }
+        let (kind, cluster) = (target.kind(), target.cluster.clone());
+        let lines = futures_util::stream::unfold(
+            (resource_version, changed, false),
+            move |(resource_version, mut changed, finished)| {
+                let (state, kind, cluster) = (state.clone(), kind.clone(), cluster.clone());
+                async move {
+                    if finished {
+                        return None;
                     }
-                    changed.changed().await.ok()?;
+                    loop {
+                        changed.borrow_and_update();
+                        let events = state.lock().unwrap_or_else(PoisonError::into_inner).events_since(
+                            &kind,
+                            &cluster,
+                            resource_version,
+                        );
+                        match events {
+                            Ok((next, lines)) if !lines.is_empty() => {
+                                return Some((frame(&lines), (next, changed, false)));
+                            }
+                            Ok(_) => {}
+                            Err(error) => {
+                                let line = json!({"type": "ERROR", "object": error.to_status()});
+                                return Some((frame(&[line]), (resource_version, changed, true)));
+                            }
+                        }
+                        changed.changed().await.ok()?;
+                    }
                 }
-            }
-        });
+            },
+        );
         Body::new(StreamBody::new(lines))
     }
 }
@@ -191,13 +206,13 @@ fn merge(target: &mut Value, patch: &Value) {
 #[async_trait]
 impl Transport for FakeApi {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
-        let path = Path::parse(request.uri()).ok_or("no such path")?;
-        if path.query.get("watch").is_some_and(|watch| watch == "true") {
-            return Ok(Response::new(self.watch(&path)));
+        let target = RequestUri::parse(request.uri()).ok_or("no such path")?;
+        if target.query.get("watch").is_some_and(|watch| watch == "true") {
+            return Ok(Response::new(self.watch(&target)));
         }
         let content_type = request.headers().get(http::header::CONTENT_TYPE);
         let content_type = content_type.and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let (status, body) = match self.handle(request.method(), &path, content_type, request.body()) {
+        let (status, body) = match self.handle(request.method(), &target, content_type, request.body()) {
             Ok(body) => (200, body),
             Err(error) => (error.code, error.to_status()),
         };

@@ -109,8 +109,8 @@ pub struct HttpTransport {
     server_name: ServerName<'static>,
     tls: tokio_rustls::TlsConnector,
     authorization: Option<HeaderValue>,
-    shared: tokio::sync::Mutex<Option<http2::SendRequest<Full<Bytes>>>>,
-    idle: Arc<Mutex<Vec<http1::SendRequest<Full<Bytes>>>>>,
+    http2_sender: tokio::sync::Mutex<Option<http2::SendRequest<Full<Bytes>>>>,
+    idle_http1_senders: Arc<Mutex<Vec<http1::SendRequest<Full<Bytes>>>>>,
 }
 
 impl std::fmt::Debug for HttpTransport {
@@ -149,22 +149,22 @@ impl HttpTransport {
             server_name,
             tls: Arc::new(tls_config(&options)?).into(),
             authorization: authorization.transpose()?,
-            shared: tokio::sync::Mutex::new(None),
-            idle: Arc::default(),
+            http2_sender: tokio::sync::Mutex::new(None),
+            idle_http1_senders: Arc::default(),
             options,
         })
     }
 
     /// Reuses an open connection or opens a new one.
     async fn connection(&self) -> Result<Connection, HttpTransportError> {
-        let mut shared = self.shared.lock().await;
-        if let Some(sender) = shared.as_ref().filter(|sender| !sender.is_closed()) {
+        let mut http2_sender = self.http2_sender.lock().await;
+        if let Some(sender) = http2_sender.as_ref().filter(|sender| !sender.is_closed()) {
             return Ok(Connection::Http2(sender.clone()));
         }
-        *shared = None;
+        *http2_sender = None;
         {
-            let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-            while let Some(sender) = idle.pop() {
+            let mut idle_http1_senders = self.idle_http1_senders.lock().unwrap_or_else(PoisonError::into_inner);
+            while let Some(sender) = idle_http1_senders.pop() {
                 if sender.is_ready() {
                     return Ok(Connection::Http1(sender));
                 }
@@ -183,7 +183,7 @@ impl HttpTransport {
             }
         };
         if let Connection::Http2(sender) = &connection {
-            *shared = Some(sender.clone());
+            *http2_sender = Some(sender.clone());
         }
         Ok(connection)
     }
@@ -242,15 +242,16 @@ impl HttpTransport {
 
     /// Returns an HTTP/1.1 connection to the pool once its response has been read.
     fn return_to_pool(&self, mut sender: http1::SendRequest<Full<Bytes>>) {
-        let (idle, max) = (Arc::downgrade(&self.idle), self.options.max_idle_connections);
+        let (idle_http1_senders, max_idle) =
+            (Arc::downgrade(&self.idle_http1_senders), self.options.max_idle_connections);
         runtime::spawn(async move {
             if sender.ready().await.is_err() {
                 return;
             }
-            if let Some(idle) = idle.upgrade() {
-                let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
-                if idle.len() < max {
-                    idle.push(sender);
+            if let Some(idle_http1_senders) = idle_http1_senders.upgrade() {
+                let mut idle_http1_senders = idle_http1_senders.lock().unwrap_or_else(PoisonError::into_inner);
+                if idle_http1_senders.len() < max_idle {
+                    idle_http1_senders.push(sender);
                 }
             }
         });
@@ -266,14 +267,14 @@ impl Transport for HttpTransport {
         }
         // A pooled connection may have been closed. Retry a request that was never sent, often enough to try every idle
         // connection and then a new one.
-        let mut tries = self.options.max_idle_connections + 2;
+        let mut attempts_left = self.options.max_idle_connections + 2;
         loop {
-            tries -= 1;
-            let failed = match self.connection().await? {
+            attempts_left -= 1;
+            let send_error = match self.connection().await? {
                 Connection::Http2(mut sender) => {
                     match sender.try_send_request(self.with_authority(request, true)?).await {
                         Ok(response) => return Ok(response.map(boxed)),
-                        Err(failed) => failed,
+                        Err(send_error) => send_error,
                     }
                 }
                 Connection::Http1(mut sender) => {
@@ -282,14 +283,14 @@ impl Transport for HttpTransport {
                             self.return_to_pool(sender);
                             return Ok(response.map(boxed));
                         }
-                        Err(failed) => failed,
+                        Err(send_error) => send_error,
                     }
                 }
             };
-            let mut failed = failed;
-            match failed.take_message() {
-                Some(unsent) if tries > 0 => request = unsent,
-                _ => return Err(failed.into_error().into()),
+            let mut send_error = send_error;
+            match send_error.take_message() {
+                Some(unsent) if attempts_left > 0 => request = unsent,
+                _ => return Err(send_error.into_error().into()),
             }
         }
     }

@@ -85,12 +85,12 @@ async fn wait_until_set(mut flag: watch::Receiver<bool>) {
 pub struct Informers {
     client: Client,
     options: InformerOptions,
-    kinds: Mutex<Kinds>,
+    registry: Mutex<Registry>,
 }
 
 #[derive(Default)]
-struct Kinds {
-    existing: HashMap<TypeId, Box<dyn Any + Send>>,
+struct Registry {
+    informers: HashMap<TypeId, Box<dyn Any + Send>>,
     unstarted: Vec<Reflector>,
 }
 
@@ -104,25 +104,25 @@ impl Informers {
     /// Creates an empty factory. `client` may be for any logical cluster.
     #[must_use]
     pub fn new(client: &Client, options: InformerOptions) -> Self {
-        Self { client: client.cluster("*"), options, kinds: Mutex::default() }
+        Self { client: client.cluster("*"), options, registry: Mutex::default() }
     }
 
     /// The informer of a kind. It is started by the next [`start`](Self::start).
     pub fn of<K: ApiResource>(&self) -> Informer<K> {
-        let mut kinds = self.kinds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(existing) =
-            kinds.existing.get(&TypeId::of::<K>()).and_then(|existing| existing.downcast_ref::<Informer<K>>())
+            registry.informers.get(&TypeId::of::<K>()).and_then(|existing| existing.downcast_ref::<Informer<K>>())
         {
             return existing.clone();
         }
         let (sender, synced) = watch::channel(false);
         let informer = Informer { store: Store::new(), synced };
-        kinds.existing.insert(TypeId::of::<K>(), Box::new(informer.clone()));
-        kinds.unstarted.push(Reflector {
+        registry.informers.insert(TypeId::of::<K>(), Box::new(informer.clone()));
+        registry.unstarted.push(Reflector {
             client: self.client.clone(),
             options: self.options,
             kind: ApiKind::of::<K>(),
-            decode: |text| Ok(Arc::new(decode::<K>(text)?)),
+            decode: |raw_json| Ok(Arc::new(decode::<K>(raw_json)?)),
             objects: informer.store.objects().clone(),
             synced: sender,
         });
@@ -131,7 +131,7 @@ impl Informers {
 
     /// Starts the informers that were created since the last call.
     pub fn start(&self, tasks: &mut TaskSet) {
-        let unstarted = std::mem::take(&mut self.kinds.lock().unwrap_or_else(PoisonError::into_inner).unstarted);
+        let unstarted = std::mem::take(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner).unstarted);
         for reflector in unstarted {
             let (reflector, shutdown) = (Arc::new(reflector), tasks.shutdown().clone());
             let name = format!("informer {}", reflector.kind.qualified());

@@ -56,8 +56,12 @@ pub enum Outcome {
 
 enum State {
     Ready,
+    /// Holds the position in `Inner::delayed`: the time at which the key becomes ready, and a tie-breaker.
     Delayed(Instant, u64),
-    Processing { dirty: bool },
+    /// `dirty` is set if the key was added again during processing.
+    Processing {
+        dirty: bool,
+    },
 }
 
 struct Entry {
@@ -125,8 +129,8 @@ impl<K: Key> Queue<K> {
                 return true;
             }
             Some(entry) => {
-                if let State::Delayed(at, sequence) = std::mem::replace(&mut entry.state, State::Ready) {
-                    inner.delayed.remove(&(at, sequence));
+                if let State::Delayed(ready_at, sequence) = std::mem::replace(&mut entry.state, State::Ready) {
+                    inner.delayed.remove(&(ready_at, sequence));
                 }
             }
             None if len >= self.options.max_keys => {
@@ -164,29 +168,29 @@ impl<K: Key> Queue<K> {
     pub async fn next(&self) -> Option<K> {
         loop {
             let changed = self.changed.notified();
-            let due = {
+            let next_ready_at = {
                 let mut inner = self.lock();
                 if inner.closed {
                     return None;
                 }
-                inner.promote(Instant::now());
+                inner.promote_due_keys(Instant::now());
                 if let Some(key) = inner.ready.pop() {
                     if let Some(entry) = inner.entries.get_mut(&key) {
                         entry.state = State::Processing { dirty: false };
                     }
-                    let more = inner.ready.has_entries() || !inner.delayed.is_empty();
+                    let has_more_keys = inner.ready.has_entries() || !inner.delayed.is_empty();
                     drop(inner);
-                    if more {
+                    if has_more_keys {
                         // Wake another worker to take the next ready key or wait for a delayed one.
                         self.changed.notify_one();
                     }
                     return Some(key);
                 }
-                inner.delayed.first_key_value().map(|((at, _), _)| *at)
+                inner.delayed.first_key_value().map(|((ready_at, _), _)| *ready_at)
             };
-            match due {
-                Some(at) => {
-                    let _ = tokio::time::timeout_at(at, changed).await;
+            match next_ready_at {
+                Some(ready_at) => {
+                    let _ = tokio::time::timeout_at(ready_at, changed).await;
                 }
                 None => changed.await,
             }
@@ -262,12 +266,12 @@ impl<K: Key> Queue<K> {
 impl<K: Key> Inner<K> {
     fn delay(&mut self, key: K, failures: u32, delay: Duration) {
         self.sequence += 1;
-        let at = Instant::now() + delay.min(MAX_DELAY);
-        self.delayed.insert((at, self.sequence), key.clone());
-        self.entries.insert(key, Entry { state: State::Delayed(at, self.sequence), failures });
+        let ready_at = Instant::now() + delay.min(MAX_DELAY);
+        self.delayed.insert((ready_at, self.sequence), key.clone());
+        self.entries.insert(key, Entry { state: State::Delayed(ready_at, self.sequence), failures });
     }
 
-    fn promote(&mut self, now: Instant) {
+    fn promote_due_keys(&mut self, now: Instant) {
         while let Some(first) = self.delayed.first_entry() {
             if first.key().0 > now {
                 return;

@@ -50,9 +50,9 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         let target = &autoscaler.spec.scale_target_ref;
         vec![format!("{namespace}/{}/{}", target.kind, target.name)]
     });
-    let services = context.informers.of::<APIService>();
+    let api_services = context.informers.of::<APIService>();
     let options = context.options.controller;
-    let limits = ControllerOptions {
+    let controller_options = ControllerOptions {
         workers: options.workers.max(MIN_WORKERS),
         timeout: options.timeout.min(RECONCILE_TIMEOUT),
         grace: Duration::ZERO,
@@ -61,21 +61,21 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     // A tenant may run the metrics server, so its responses are untrusted.
     let client_options = ClientOptions { max_response_bytes: MAX_RESPONSE_BYTES, ..*context.client.options() };
     let reconciler = AutoscalerReconciler {
-        client: context.client.limited(client_options),
+        client: context.client.with_limits(client_options),
         autoscalers: autoscalers.store().clone(),
         pods: context.informers.of::<Pod>().store().clone(),
         recorder: context.recorder("horizontal-pod-autoscaler", tasks),
-        targets: ScaleClient { definitions: context.options.definitions.clone() },
+        scale_client: ScaleClient { definitions: context.options.definitions.clone() },
         sync_period: context.options.autoscale_every,
         states: Mutex::default(),
-        services: services.store().clone(),
+        api_services: api_services.store().clone(),
     };
     let store = autoscalers.store();
     let informers = &context.informers;
-    Controller::new("autoscalers", limits)
+    Controller::new("autoscalers", controller_options)
         .watch(&autoscalers, |change| {
             let spec =
-                |version: &Option<Arc<HorizontalPodAutoscaler>>| version.as_ref().map(|version| version.spec.clone());
+                |object: &Option<Arc<HorizontalPodAutoscaler>>| object.as_ref().map(|object| object.spec.clone());
             if spec(&change.before) == spec(&change.after) { Vec::new() } else { vec![change.key.clone()] }
         })
         .watch(&informers.of(), on_target_change(store, |object: &Deployment| object.spec.as_ref()?.replicas))
@@ -85,7 +85,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
             &informers.of(),
             on_target_change(store, |object: &ReplicationController| object.spec.as_ref()?.replicas),
         )
-        .watch(&services, on_api_service_change(store))
+        .watch(&api_services, on_api_service_change(store))
         .require(&informers.of::<Pod>())
         .spawn(tasks, Arc::new(reconciler));
 }
@@ -97,7 +97,7 @@ fn on_target_change<K: ApiResource>(
 ) -> impl Fn(&Change<K>) -> Vec<ObjectKey> + use<K> {
     let autoscalers = autoscalers.clone();
     move |change| {
-        let desired = |version: &Option<Arc<K>>| version.as_ref().map(|version| replicas(version));
+        let desired = |object: &Option<Arc<K>>| object.as_ref().map(|object| replicas(object));
         if desired(&change.before) == desired(&change.after) {
             return Vec::new();
         }
@@ -113,7 +113,7 @@ fn on_api_service_change(
 ) -> impl Fn(&Change<APIService>) -> Vec<ObjectKey> + use<> {
     let autoscalers = autoscalers.clone();
     move |change| {
-        let spec = |version: &Option<Arc<APIService>>| version.as_ref().map(|version| version.spec.clone());
+        let spec = |object: &Option<Arc<APIService>>| object.as_ref().map(|object| object.spec.clone());
         let is_relevant = change.before.iter().chain(&change.after).any(|service| serves_metrics(service));
         if !is_relevant || spec(&change.before) == spec(&change.after) {
             return Vec::new();
@@ -136,12 +136,12 @@ struct AutoscalerReconciler {
     autoscalers: Store<HorizontalPodAutoscaler>,
     pods: Store<Pod>,
     recorder: EventRecorder,
-    targets: ScaleClient,
+    scale_client: ScaleClient,
     /// How often metrics are read.
     sync_period: Duration,
-    /// One for each autoscaler whose target has Pods.
+    /// The state of each autoscaler whose target has Pods.
     states: Mutex<HashMap<ObjectKey, AutoscalerState>>,
-    services: Store<APIService>,
+    api_services: Store<APIService>,
 }
 
 #[async_trait]
@@ -157,12 +157,12 @@ impl Reconciler for AutoscalerReconciler {
         let client = self.client.cluster(key.cluster.clone());
         let target = &spec.scale_target_ref;
         // Targets of other kinds must be polled.
-        let (mut action, watched) = (Action::Done, WATCHED_KINDS.contains(&target.kind.as_str()));
-        if !watched {
+        let (mut action, is_watched_kind) = (Action::Done, WATCHED_KINDS.contains(&target.kind.as_str()));
+        if !is_watched_kind {
             action = Action::After(self.sync_period);
         }
         let now = Timestamp::now();
-        let scale = match self.targets.scale(&client, &key.namespace, target).await {
+        let scale = match self.scale_client.get_scale(&client, &key.namespace, target).await {
             Ok(scale) => scale,
             Err(TargetError::Client(error)) if error.api().is_none_or(|error| error.code >= 500) => {
                 return Err(error.into());
@@ -172,13 +172,13 @@ impl Reconciler for AutoscalerReconciler {
                 let message = format!("the HPA controller was unable to get the target's current scale: {error}");
                 set_condition(&mut status, ABLE_TO_SCALE, false, ("FailedGetScale", message), now);
                 let event = PlannedEvent::warning("FailedGetScale", error.to_string());
-                self.report(&client, key, &autoscaler, status, vec![event]).await?;
+                self.write_status_and_events(&client, key, &autoscaler, status, vec![event]).await?;
                 return Ok(action);
             }
         };
         let mut pods = Vec::new();
         let mut readings = Readings::default();
-        if needs_metrics(spec, &scale.size) {
+        if needs_metrics(spec, &scale.replica_counts) {
             pods = match self.target_pods(key, &scale) {
                 Ok(pods) => pods,
                 Err((reason, event)) => {
@@ -188,37 +188,37 @@ impl Reconciler for AutoscalerReconciler {
                         _ => event.message.clone(),
                     };
                     set_condition(&mut status, "ScalingActive", false, (reason, message), now);
-                    self.report(&client, key, &autoscaler, status, vec![event]).await?;
+                    self.write_status_and_events(&client, key, &autoscaler, status, vec![event]).await?;
                     return Ok(action);
                 }
             };
-            let source = MetricsClient {
+            let metrics_client = MetricsClient {
                 client: &client,
-                services: &self.services,
-                targets: &self.targets,
+                api_services: &self.api_services,
+                scale_client: &self.scale_client,
                 namespace: &key.namespace,
                 selector: &scale.selector,
             };
-            readings = source.read(spec.metrics.as_deref().unwrap_or_default()).await;
+            readings = metrics_client.read(spec.metrics.as_deref().unwrap_or_default()).await;
         }
-        if readings.served {
+        if readings.api_is_served {
             action = Action::After(self.sync_period);
         }
         let observed = Observation { pods: &pods, readings: &readings.values };
         let mut decision = {
             let mut states = self.states();
             let state = states.entry(key.clone()).or_default();
-            decide(&autoscaler, spec, &scale.size, &observed, &mut state.history, now)
+            decide(&autoscaler, spec, &scale.replica_counts, &observed, &mut state.history, now)
         };
         if let Some((replicas, cause)) = decision.rescale {
-            match self.targets.rescale(&client, &key.namespace, &target.name, &scale, replicas).await {
+            match self.scale_client.rescale(&client, &key.namespace, &target.name, &scale, replicas).await {
                 Ok(()) => {
                     record_rescale(&mut decision.status, replicas, now);
                     let message = format!("New size: {replicas}; reason: {cause}");
                     decision.events.push(PlannedEvent::normal("SuccessfulRescale", message));
                     let mut states = self.states();
-                    let change = replicas.saturating_sub(scale.size.desired);
-                    states.entry(key.clone()).or_default().history.record_scale(change, now);
+                    let replica_delta = replicas.saturating_sub(scale.replica_counts.desired);
+                    states.entry(key.clone()).or_default().history.record_scale(replica_delta, now);
                 }
                 // The target has changed. Retry with its new scale.
                 Err(error) if error.is_conflict() => return Err(error.into()),
@@ -227,12 +227,12 @@ impl Reconciler for AutoscalerReconciler {
                     set_condition(&mut decision.status, ABLE_TO_SCALE, false, ("FailedUpdateScale", message), now);
                     let message = format!("New size: {replicas}; reason: {cause}; error: {error}");
                     decision.events.push(PlannedEvent::warning("FailedRescale", message));
-                    self.report(&client, key, &autoscaler, decision.status, decision.events).await?;
+                    self.write_status_and_events(&client, key, &autoscaler, decision.status, decision.events).await?;
                     return Err(error.into());
                 }
             }
         }
-        self.report(&client, key, &autoscaler, decision.status, decision.events).await?;
+        self.write_status_and_events(&client, key, &autoscaler, decision.status, decision.events).await?;
         Ok(action)
     }
 }
@@ -263,16 +263,19 @@ impl AutoscalerReconciler {
             if other_selector
                 .is_some_and(|other_selector| pods.iter().any(|pod| other_selector.matches(labels(&pod.metadata))))
             {
-                let both = format!("{}/{} {}/{}", key.namespace, key.name, other_key.namespace, other_key.name);
+                let autoscaler_names =
+                    format!("{}/{} {}/{}", key.namespace, key.name, other_key.namespace, other_key.name);
                 let selector = &scale.selector;
-                let cause = format!("pods by selector {selector} are controlled by more than one HPA (e.g. [{both}])");
+                let cause = format!(
+                    "pods by selector {selector} are controlled by more than one HPA (e.g. [{autoscaler_names}])"
+                );
                 return Err(("AmbiguousSelector", PlannedEvent::warning("AmbiguousSelector", cause)));
             }
         }
         Ok(pods)
     }
 
-    async fn report(
+    async fn write_status_and_events(
         &self,
         client: &Client,
         key: &ObjectKey,

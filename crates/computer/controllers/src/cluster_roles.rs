@@ -52,10 +52,11 @@ impl Reconciler for AggregationReconciler {
 
 async fn aggregate_all(client: &Client) -> Result<(), ClientError> {
     // List from the API, because informers do not see the built-in roles of the base layer.
-    let all: Vec<ClusterRole> = client.list("", &ListOptions::default()).await?;
-    for role in all.iter().filter(|role| role.aggregation_rule.is_some() && role.metadata.deletion_timestamp.is_none())
+    let all_roles: Vec<ClusterRole> = client.list("", &ListOptions::default()).await?;
+    for role in
+        all_roles.iter().filter(|role| role.aggregation_rule.is_some() && role.metadata.deletion_timestamp.is_none())
     {
-        let desired = aggregated_rules(role, &all);
+        let desired = aggregated_rules(role, &all_roles);
         let existing = role.rules.as_deref().unwrap_or_default();
         if existing.len() == desired.len() && desired.iter().all(|rule| existing.contains(rule)) {
             continue;
@@ -68,24 +69,27 @@ async fn aggregate_all(client: &Client) -> Result<(), ClientError> {
 
 /// The deduplicated rules of all roles that `role` selects, transitively. The stored rules of aggregated roles are
 /// ignored, so that a removed rule does not survive in them.
-fn aggregated_rules(role: &ClusterRole, all: &[ClusterRole]) -> Vec<PolicyRule> {
-    let mut parts = vec![role];
-    let mut next = 0;
-    while let Some(part) = parts.get(next) {
-        next += 1;
-        let selectors = part.aggregation_rule.iter().flat_map(|rule| rule.cluster_role_selectors.iter().flatten());
+fn aggregated_rules(role: &ClusterRole, all_roles: &[ClusterRole]) -> Vec<PolicyRule> {
+    let mut reachable_roles = vec![role];
+    let mut next_index = 0;
+    while let Some(reachable) = reachable_roles.get(next_index) {
+        next_index += 1;
+        let selectors = reachable.aggregation_rule.iter().flat_map(|rule| rule.cluster_role_selectors.iter().flatten());
         let selectors: Vec<LabelSelector> = selectors
             .filter_map(|selector| LabelSelector::from_object(&serde_json::to_value(selector).ok()?).ok())
             .collect();
-        for other in all {
-            let selected = selectors.iter().any(|selector| selector.matches(crate::meta::labels(&other.metadata)));
-            if selected && !parts.iter().any(|existing| existing.metadata.name == other.metadata.name) {
-                parts.push(other);
+        for other in all_roles {
+            let is_selected = selectors.iter().any(|selector| selector.matches(crate::meta::labels(&other.metadata)));
+            if is_selected && !reachable_roles.iter().any(|existing| existing.metadata.name == other.metadata.name) {
+                reachable_roles.push(other);
             }
         }
     }
     let mut rules: Vec<PolicyRule> = Vec::new();
-    for rule in parts.iter().filter(|part| part.aggregation_rule.is_none()).flat_map(|part| part.rules.iter().flatten())
+    for rule in reachable_roles
+        .iter()
+        .filter(|reachable| reachable.aggregation_rule.is_none())
+        .flat_map(|reachable| reachable.rules.iter().flatten())
     {
         if !rules.contains(rule) {
             rules.push(rule.clone());

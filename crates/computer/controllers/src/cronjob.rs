@@ -3,13 +3,13 @@
 mod decide;
 
 use crate::context::Context;
-use crate::meta::{controllers, is_controlled_by, name, uid};
+use crate::meta::{controller_keys, is_controlled_by, name, uid};
 use crate::pod_control::write_status;
 use async_trait::async_trait;
 use controller_runtime::{
     Action, BoxError, Client, Controller, DeleteOptions, EventRecorder, ObjectKey, Propagation, Reconciler, Store,
 };
-use decide::{Plan, plan, reference};
+use decide::{Plan, job_reference, plan};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -27,7 +27,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     };
     Controller::new("cronjobs", context.options.controller)
         .primary(&cron_jobs)
-        .watch(&jobs, |change| controllers(change, "CronJob"))
+        .watch(&jobs, |change| controller_keys(change, "CronJob"))
         .spawn(tasks, Arc::new(reconciler));
 }
 
@@ -47,29 +47,30 @@ impl Reconciler for CronJobReconciler {
             return Ok(Action::Done);
         }
         let client = self.client.cluster(key.cluster.clone());
-        let owned: Vec<Arc<Job>> = self
+        let owned_jobs: Vec<Arc<Job>> = self
             .jobs
             .owned_by(&key.cluster, uid(&cron_job.metadata))
             .into_iter()
             .map(|(_, job)| job)
             .filter(|job| is_controlled_by(&job.metadata, uid(&cron_job.metadata)))
             .collect();
-        let Plan { run, delete, mut status, events, requeue_after } = plan(&cron_job, spec, &owned, Timestamp::now());
+        let Plan { job_to_create, jobs_to_delete, mut status, events, requeue_after } =
+            plan(&cron_job, spec, &owned_jobs, Timestamp::now());
         for event in events {
             event.record(&self.recorder, &key.cluster, &*cron_job);
         }
-        for job in &delete {
-            self.delete(&client, key, &cron_job, job).await?;
+        for job in &jobs_to_delete {
+            self.delete_job(&client, key, &cron_job, job).await?;
             let is_deleted = |active: &k8s_openapi::api::core::v1::ObjectReference| active.uid == job.metadata.uid;
             status.active.iter_mut().for_each(|active| active.retain(|active| !is_deleted(active)));
         }
-        if let Some((job, due)) = run {
+        if let Some((job, scheduled_time)) = job_to_create {
             match client.create(&job).await {
                 Ok(created) => {
                     self.jobs.observe(&key.cluster, &created);
                     let message = format!("Created job {}", name(&created.metadata));
                     self.recorder.normal(&key.cluster, &*cron_job, "SuccessfulCreate", message);
-                    status.active.get_or_insert_default().push(reference(&created));
+                    status.active.get_or_insert_default().push(job_reference(&created));
                 }
                 // The informer will deliver the existing Job.
                 Err(error) if error.is_already_exists() => {}
@@ -80,7 +81,7 @@ impl Reconciler for CronJobReconciler {
                     return Err(error.into());
                 }
             }
-            status.last_schedule_time = Some(Time(due));
+            status.last_schedule_time = Some(Time(scheduled_time));
         }
         status.active = status.active.filter(|active| !active.is_empty());
         if cron_job.status.as_ref() != Some(&status) {
@@ -95,7 +96,13 @@ impl Reconciler for CronJobReconciler {
 }
 
 impl CronJobReconciler {
-    async fn delete(&self, client: &Client, key: &ObjectKey, cron_job: &CronJob, job: &Job) -> Result<(), BoxError> {
+    async fn delete_job(
+        &self,
+        client: &Client,
+        key: &ObjectKey,
+        cron_job: &CronJob,
+        job: &Job,
+    ) -> Result<(), BoxError> {
         let options = DeleteOptions::of_uid(uid(&job.metadata)).with_propagation(Propagation::Background);
         match client.delete::<Job>(&key.namespace, name(&job.metadata), &options).await {
             Ok(()) => {

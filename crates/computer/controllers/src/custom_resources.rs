@@ -55,7 +55,7 @@ impl CustomKinds {
 
     /// The kinds of one cluster.
     pub(crate) fn in_cluster(&self, cluster: &str) -> Vec<ApiKind> {
-        self.0.in_cluster(cluster).iter().filter_map(|crd| kind(crd)).collect()
+        self.0.in_cluster(cluster).iter().filter_map(|crd| served_kind(crd)).collect()
     }
 
     /// Whether a kind has a scale subresource.
@@ -74,7 +74,7 @@ impl CustomKinds {
 }
 
 /// The kind that a CRD defines, in a served version. Prefers the storage version.
-fn kind(crd: &CustomResourceDefinition) -> Option<ApiKind> {
+fn served_kind(crd: &CustomResourceDefinition) -> Option<ApiKind> {
     let spec = &crd.spec;
     let version = spec.versions.iter().filter(|version| version.served).max_by_key(|version| version.storage)?;
     Some(ApiKind {
@@ -107,8 +107,8 @@ impl CrdFinalizer {
             last_transition_time: Some(Time(jiff::Timestamp::now())),
             ..CustomResourceDefinitionCondition::default()
         });
-        let version = &metadata.resource_version;
-        let patch = json!({"metadata": {"resourceVersion": version}, "status": {"conditions": conditions}});
+        let resource_version = &metadata.resource_version;
+        let patch = json!({"metadata": {"resourceVersion": resource_version}, "status": {"conditions": conditions}});
         match client.patch_status::<CustomResourceDefinition>("", name(metadata), &Patch::Merge(patch)).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
@@ -126,7 +126,7 @@ impl Reconciler for CrdFinalizer {
             return Ok(Action::Done);
         }
         let client = self.client.cluster(key.cluster.clone());
-        if let Some(kind) = kind(&crd) {
+        if let Some(kind) = served_kind(&crd) {
             let remaining = delete_all(&client, &kind).await?;
             if remaining > 0 {
                 self.mark_terminating(&client, &crd).await?;
@@ -148,18 +148,19 @@ impl Reconciler for CrdFinalizer {
 /// Deletes every object of a kind; returns how many are left.
 async fn delete_all(client: &Client, kind: &ApiKind) -> Result<usize, ClientError> {
     let objects = client.dynamic(kind.clone());
-    let everything = ListOptions::default();
+    let list_options = ListOptions::default();
     let options = DeleteOptions::default().with_propagation(Propagation::Background);
-    let text = |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    let items = match objects.list("", &everything).await {
+    let metadata_field =
+        |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
+    let items = match objects.list("", &list_options).await {
         Err(error) if error.is_not_found() => return Ok(0),
         items => items?,
     };
     for object in items.iter().filter(|object| object["metadata"]["deletionTimestamp"].is_null()) {
-        match objects.delete(&text(object, "namespace"), &text(object, "name"), &options).await {
+        match objects.delete(&metadata_field(object, "namespace"), &metadata_field(object, "name"), &options).await {
             Err(error) if !error.is_not_found() => return Err(error),
             _ => {}
         }
     }
-    if items.is_empty() { Ok(0) } else { objects.list("", &everything).await.map(|remaining| remaining.len()) }
+    if items.is_empty() { Ok(0) } else { objects.list("", &list_options).await.map(|remaining| remaining.len()) }
 }

@@ -3,8 +3,8 @@
 mod decide;
 
 use crate::context::Context;
-use crate::history::{HASH_LABEL, History, Versioned};
-use crate::meta::{claim, controllers, selector, uid};
+use crate::history::{HASH_LABEL, History, VersionedWorkload};
+use crate::meta::{classify_ownership, controller_keys, selector, uid};
 use crate::pod_control::{PodControl, adopt, release, write_status};
 use async_trait::async_trait;
 use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconciler, Store};
@@ -24,21 +24,21 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         sets: sets.store().clone(),
         nodes: nodes.store().clone(),
         history: History { revisions: revisions.store().clone(), pods: pods.store().clone() },
-        control: PodControl {
+        pod_control: PodControl {
             client: context.client.clone(),
             pods: pods.store().clone(),
             recorder: context.recorder("daemonset-controller", tasks),
         },
-        max_pods: context.options.max_pods_per_step,
+        max_pods_per_step: context.options.max_pods_per_step,
     };
     let set_store = sets.store().clone();
     Controller::new("daemonsets", context.options.controller)
         .primary(&sets)
-        .watch(&pods, |change| controllers(change, "DaemonSet"))
-        .watch(&revisions, |change| controllers(change, "DaemonSet"))
+        .watch(&pods, |change| controller_keys(change, "DaemonSet"))
+        .watch(&revisions, |change| controller_keys(change, "DaemonSet"))
         .watch(&nodes, move |change| {
             // Ignore changes that do not affect placement, such as heartbeats.
-            let same = match (&change.before, &change.after) {
+            let placement_unchanged = match (&change.before, &change.after) {
                 (Some(before), Some(after)) => {
                     before.metadata.labels == after.metadata.labels
                         && before.spec.as_ref().map(|spec| (&spec.taints, spec.unschedulable))
@@ -46,7 +46,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
                 }
                 _ => false,
             };
-            if same {
+            if placement_unchanged {
                 return Vec::new();
             }
             let sets = set_store.in_cluster(&change.key.cluster);
@@ -60,8 +60,8 @@ struct DaemonSetReconciler {
     sets: Store<DaemonSet>,
     nodes: Store<Node>,
     history: History,
-    control: PodControl,
-    max_pods: usize,
+    pod_control: PodControl,
+    max_pods_per_step: usize,
 }
 
 #[async_trait]
@@ -70,39 +70,45 @@ impl Reconciler for DaemonSetReconciler {
         let Some(set) = self.sets.get(key) else { return Ok(Action::Done) };
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
-        let in_namespace = self.control.pods.in_namespace(&key.cluster, &key.namespace);
-        let claims = claim(&set.metadata, &selector(&spec.selector), in_namespace, |pod: &Arc<Pod>| &pod.metadata);
-        for pod in claims.adopt.iter().filter(|pod| crate::pods::is_active(pod)) {
-            adopt(&client, &self.control.pods, &*set, &**pod).await?;
+        let in_namespace = self.pod_control.pods.in_namespace(&key.cluster, &key.namespace);
+        let ownership =
+            classify_ownership(&set.metadata, &selector(&spec.selector), in_namespace, |pod: &Arc<Pod>| &pod.metadata);
+        for pod in ownership.to_adopt.iter().filter(|pod| crate::pods::is_active(pod)) {
+            adopt(&client, &self.pod_control.pods, &*set, &**pod).await?;
         }
-        for pod in &claims.release {
-            release(&client, &self.control.pods, uid(&set.metadata), &**pod).await?;
+        for pod in &ownership.to_release {
+            release(&client, &self.pod_control.pods, uid(&set.metadata), &**pod).await?;
         }
         if set.metadata.deletion_timestamp.is_some() {
             return Ok(Action::Done);
         }
-        let versioned = Versioned {
+        let versioned = VersionedWorkload {
             owner: &*set,
             template: &spec.template,
             hash_label: HASH_LABEL,
-            limit: spec.revision_history_limit,
-            collisions: set.status.as_ref().and_then(|status| status.collision_count),
+            history_limit: spec.revision_history_limit,
+            collision_count: set.status.as_ref().and_then(|status| status.collision_count),
             in_use: Vec::new(),
         };
-        let hash = match self.history.ensure(&client, key, &versioned).await {
+        let hash = match self.history.ensure_revision(&client, key, &versioned).await {
             Err(error) if error.is_gone() => return Ok(Action::Done),
             result => result?.hash,
         };
         let nodes = self.nodes.in_cluster(&key.cluster);
         let now = jiff::Timestamp::now();
-        let Plan { create, delete } = plan(&set, spec, &hash, &nodes, &self.control.owned(&key.cluster, &*set), now);
-        let pods: Vec<Pod> =
-            create.iter().take(self.max_pods).map(|node| decide::pod(&set, spec, &hash, node)).collect();
-        let delete: Vec<Arc<Pod>> = delete.into_iter().take(self.max_pods).collect();
-        let deleted = self.control.delete(&key.cluster, &*set, &delete).await;
-        let created = self.control.create(&key.cluster, &*set, pods).await;
+        let Plan { nodes_needing_pod, pods_to_delete } =
+            plan(&set, spec, &hash, &nodes, &self.pod_control.owned(&key.cluster, &*set), now);
+        let pods: Vec<Pod> = nodes_needing_pod
+            .iter()
+            .take(self.max_pods_per_step)
+            .map(|node| decide::build_pod(&set, spec, &hash, node))
+            .collect();
+        let pods_to_delete: Vec<Arc<Pod>> = pods_to_delete.into_iter().take(self.max_pods_per_step).collect();
+        let delete_result = self.pod_control.delete(&key.cluster, &*set, &pods_to_delete).await;
+        let create_result = self.pod_control.create(&key.cluster, &*set, pods).await;
 
-        let (status, requeue_after) = status(&set, spec, &hash, &nodes, &self.control.owned(&key.cluster, &*set), now);
+        let (status, requeue_after) =
+            status(&set, spec, &hash, &nodes, &self.pod_control.owned(&key.cluster, &*set), now);
         if set.status.as_ref() != Some(&status) {
             let mut updated = DaemonSet::clone(&set);
             updated.status = Some(status);
@@ -110,7 +116,7 @@ impl Reconciler for DaemonSetReconciler {
                 return Ok(Action::Done);
             }
         }
-        match deleted.and(created) {
+        match delete_result.and(create_result) {
             Err(error) if error.is_gone() => Ok(Action::Done),
             Err(error) => Err(error.into()),
             Ok(()) => Ok(requeue_after.map_or(Action::Done, Action::After)),

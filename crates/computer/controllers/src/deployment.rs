@@ -5,7 +5,7 @@ mod progress;
 mod rollout;
 
 use crate::context::Context;
-use crate::meta::{claim, controllers, name, selector, uid};
+use crate::meta::{classify_ownership, controller_keys, name, selector, uid};
 use crate::pod_control::{adopt, release};
 use async_trait::async_trait;
 use controller_runtime::{
@@ -34,7 +34,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let set_store = sets.store().clone();
     Controller::new("deployments", context.options.controller)
         .primary(&deployments)
-        .watch(&sets, |change| controllers(change, "Deployment"))
+        .watch(&sets, |change| controller_keys(change, "Deployment"))
         // A Recreate rollout waits until the old Pods have finished or are deleted.
         .watch(&pods, move |change| {
             let finished = match &change.after {
@@ -44,7 +44,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
             if !finished {
                 return Vec::new();
             }
-            controllers(change, "ReplicaSet")
+            controller_keys(change, "ReplicaSet")
                 .iter()
                 .filter_map(|key| set_store.get(key))
                 .filter_map(|set| Some(change.key.sibling(&crate::meta::controller_of(&set.metadata)?.name)))
@@ -76,7 +76,7 @@ impl Reconciler for DeploymentReconciler {
         let Some(spec) = deployment.spec.clone() else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
         let mut sync = DeploymentSync { reconciler: self, client, key, deployment };
-        sync.claim(&spec).await?;
+        sync.claim_replica_sets(&spec).await?;
         let result = sync.run(&spec).await;
         match result {
             Err(error) if error.is_gone() => Ok(Action::Done),
@@ -88,23 +88,25 @@ impl Reconciler for DeploymentReconciler {
 
 impl DeploymentSync<'_> {
     /// Adopts and releases ReplicaSets.
-    async fn claim(&self, spec: &DeploymentSpec) -> Result<(), BoxError> {
+    async fn claim_replica_sets(&self, spec: &DeploymentSpec) -> Result<(), BoxError> {
         let in_namespace = self.reconciler.sets.in_namespace(&self.key.cluster, &self.key.namespace);
-        let claims =
-            claim(&self.deployment.metadata, &selector(&spec.selector), in_namespace, |set: &Arc<ReplicaSet>| {
-                &set.metadata
-            });
-        for set in &claims.adopt {
+        let ownership = classify_ownership(
+            &self.deployment.metadata,
+            &selector(&spec.selector),
+            in_namespace,
+            |set: &Arc<ReplicaSet>| &set.metadata,
+        );
+        for set in &ownership.to_adopt {
             adopt(&self.client, &self.reconciler.sets, &*self.deployment, &**set).await?;
         }
-        for set in &claims.release {
+        for set in &ownership.to_release {
             release(&self.client, &self.reconciler.sets, uid(&self.deployment.metadata), &**set).await?;
         }
         Ok(())
     }
 
     /// The Deployment's cached ReplicaSets, oldest first. Includes this controller's own writes.
-    fn sets(&self) -> Vec<Arc<ReplicaSet>> {
+    fn owned_sets(&self) -> Vec<Arc<ReplicaSet>> {
         let uid = uid(&self.deployment.metadata);
         let mut sets: Vec<Arc<ReplicaSet>> = self
             .reconciler
@@ -126,49 +128,49 @@ impl DeploymentSync<'_> {
         if self.deployment.metadata.deletion_timestamp.is_some() {
             return self.sync_status(spec, &[]).await;
         }
-        let sets = self.sets();
+        let sets = self.owned_sets();
         let paused = spec.paused == Some(true);
         // If `spec.replicas` changed, scale the ReplicaSets proportionally before continuing the rollout.
-        let rescaled = sets.iter().any(|set| {
+        let replicas_changed = sets.iter().any(|set| {
             rollout::replicas(set) > 0
                 && recorded_replicas(set).is_some_and(|recorded| recorded != rollout::desired_replicas(spec))
         });
-        if paused || rescaled {
-            let scales = rollout::proportional(spec, &sets);
-            self.scale(spec, &sets, &scales).await?;
-            let sets = self.sets();
+        if paused || replicas_changed {
+            let scales = rollout::scale_proportionally(spec, &sets);
+            self.apply_scales(spec, &sets, &scales).await?;
+            let sets = self.owned_sets();
             if paused {
                 self.prune_history(spec, &sets).await?;
             }
             return self.sync_status(spec, &sets).await;
         }
         if rollout::is_recreate(spec) {
-            let current = rollout::current(spec, &sets);
-            let old: Vec<Scale> = sets
+            let current = rollout::current_set(spec, &sets);
+            let scale_downs: Vec<Scale> = sets
                 .iter()
                 .filter(|set| current.is_none_or(|current| uid(&current.metadata) != uid(&set.metadata)))
                 .filter(|set| rollout::replicas(set) > 0)
                 .map(|set| Scale { name: name(&set.metadata).to_owned(), replicas: 0 })
                 .collect();
-            let stopped = old.is_empty();
-            self.scale(spec, &sets, &old).await?;
-            if !stopped || self.has_old_pods(&sets, current) {
-                return self.sync_status(spec, &self.sets()).await;
+            let old_sets_are_scaled_down = scale_downs.is_empty();
+            self.apply_scales(spec, &sets, &scale_downs).await?;
+            if !old_sets_are_scaled_down || self.has_old_pods(&sets, current) {
+                return self.sync_status(spec, &self.owned_sets()).await;
             }
         }
-        self.ensure_current(spec, &sets).await?;
-        let sets = self.sets();
+        self.ensure_current_set(spec, &sets).await?;
+        let sets = self.owned_sets();
         let scales = if rollout::is_recreate(spec) {
             rollout::scale_current(spec, &sets, rollout::desired_replicas(spec))
         } else {
-            rollout::rolling(spec, &sets)
+            rollout::rolling_update_step(spec, &sets)
         };
-        self.scale(spec, &sets, &scales).await?;
-        let sets = self.sets();
+        self.apply_scales(spec, &sets, &scales).await?;
+        let sets = self.owned_sets();
         if rollout::is_complete(spec, &sets) {
             self.prune_history(spec, &sets).await?;
         }
-        self.sync_status(spec, &self.sets()).await
+        self.sync_status(spec, &self.owned_sets()).await
     }
 
     /// Whether an old ReplicaSet still has unfinished Pods.
@@ -182,8 +184,8 @@ impl DeploymentSync<'_> {
     }
 
     /// Ensures that a ReplicaSet for the current template exists and has the highest revision.
-    async fn ensure_current(&mut self, spec: &DeploymentSpec, sets: &[Arc<ReplicaSet>]) -> Result<(), ClientError> {
-        let revision = match rollout::current(spec, sets) {
+    async fn ensure_current_set(&mut self, spec: &DeploymentSpec, sets: &[Arc<ReplicaSet>]) -> Result<(), ClientError> {
+        let revision = match rollout::current_set(spec, sets) {
             Some(current) => {
                 let revision = history::next_revision(sets, Some(current));
                 if let Some(annotations) = history::updated_annotations(&self.deployment, current, revision, spec) {
@@ -236,12 +238,12 @@ impl DeploymentSync<'_> {
         let existing: Option<ReplicaSet> = self.client.get(&self.key.namespace, name(&desired.metadata)).await?;
         let Some(existing) = existing else { return Err(error) };
         let templates = (desired.spec.as_ref(), existing.spec.as_ref());
-        let same = match (templates.0.and_then(|s| s.template.as_ref()), templates.1.and_then(|s| s.template.as_ref()))
-        {
-            (Some(desired), Some(existing)) => crate::template::same(desired, existing),
-            _ => false,
-        };
-        if same && crate::meta::is_controlled_by(&existing.metadata, uid(&self.deployment.metadata)) {
+        let same_template =
+            match (templates.0.and_then(|s| s.template.as_ref()), templates.1.and_then(|s| s.template.as_ref())) {
+                (Some(desired), Some(existing)) => crate::template::equal_ignoring_hash(desired, existing),
+                _ => false,
+            };
+        if same_template && crate::meta::is_controlled_by(&existing.metadata, uid(&self.deployment.metadata)) {
             self.reconciler.sets.observe(&self.key.cluster, &existing);
             return Ok(());
         }
@@ -253,7 +255,7 @@ impl DeploymentSync<'_> {
         Err(error)
     }
 
-    async fn scale(
+    async fn apply_scales(
         &self,
         spec: &DeploymentSpec,
         sets: &[Arc<ReplicaSet>],
@@ -263,11 +265,12 @@ impl DeploymentSync<'_> {
         let max_replicas = desired.saturating_add(rollout::rollout_limits(spec).0);
         for set in sets {
             let name = name(&set.metadata);
-            let before = rollout::replicas(set);
-            let after = scales.iter().find(|scale| scale.name == name).map_or(before, |scale| scale.replicas);
-            let annotated = recorded_replicas(set) == Some(desired)
+            let old_replicas = rollout::replicas(set);
+            let new_replicas =
+                scales.iter().find(|scale| scale.name == name).map_or(old_replicas, |scale| scale.replicas);
+            let annotations_are_current = recorded_replicas(set) == Some(desired)
                 && crate::meta::annotation(&set.metadata, MAX_REPLICAS) == Some(&*max_replicas.to_string());
-            if after == before && (annotated || after == 0) {
+            if new_replicas == old_replicas && (annotations_are_current || new_replicas == 0) {
                 continue;
             }
             let patch = json!({
@@ -275,19 +278,19 @@ impl DeploymentSync<'_> {
                     "annotations": {history::DESIRED_REPLICAS: desired.to_string(), MAX_REPLICAS: max_replicas.to_string()},
                     "resourceVersion": set.metadata.resource_version,
                 },
-                "spec": {"replicas": after},
+                "spec": {"replicas": new_replicas},
             });
             self.patch_set(name, &patch).await?;
-            if after != before {
-                self.record_scale_event(name, before, after);
+            if new_replicas != old_replicas {
+                self.record_scale_event(name, old_replicas, new_replicas);
             }
         }
         Ok(())
     }
 
-    fn record_scale_event(&self, name: &str, before: i32, after: i32) {
-        let direction = if after > before { "up" } else { "down" };
-        let message = format!("Scaled {direction} replica set {name} from {before} to {after}");
+    fn record_scale_event(&self, name: &str, old_replicas: i32, new_replicas: i32) {
+        let direction = if new_replicas > old_replicas { "up" } else { "down" };
+        let message = format!("Scaled {direction} replica set {name} from {old_replicas} to {new_replicas}");
         self.reconciler.recorder.normal(&self.key.cluster, &*self.deployment, "ScalingReplicaSet", message);
     }
 
@@ -315,10 +318,10 @@ impl DeploymentSync<'_> {
     /// Writes the status, when it has changed.
     async fn sync_status(&self, spec: &DeploymentSpec, sets: &[Arc<ReplicaSet>]) -> Result<Action, ClientError> {
         let now = jiff::Timestamp::now();
-        let all;
+        let cached_sets;
         let sets = if sets.is_empty() {
-            all = self.sets();
-            &all
+            cached_sets = self.owned_sets();
+            &cached_sets
         } else {
             sets
         };

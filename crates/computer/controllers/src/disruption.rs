@@ -24,7 +24,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         client: context.client.clone(),
         budgets: budgets.store().clone(),
         pods: pods.store().clone(),
-        owners: ScaleFinder::new(context),
+        scale_finder: ScaleFinder::new(context),
     };
     let (store_for_pods, store_for_crds) = (budgets.store().clone(), budgets.store().clone());
     Controller::new("disruption", context.options.controller)
@@ -32,8 +32,8 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         .watch(&pods, move |change| {
             let selects_pod = |budget: &PodDisruptionBudget| {
                 let selector = selector(budget);
-                let either = [&change.before, &change.after].into_iter().flatten();
-                either.into_iter().any(|pod| selector.matches(labels(&pod.metadata)))
+                let versions = [&change.before, &change.after].into_iter().flatten();
+                versions.into_iter().any(|pod| selector.matches(labels(&pod.metadata)))
             };
             let budgets = store_for_pods.in_namespace(&change.key.cluster, &change.key.namespace).into_iter();
             budgets
@@ -60,7 +60,7 @@ struct BudgetReconciler {
     client: Client,
     budgets: Store<PodDisruptionBudget>,
     pods: Store<Pod>,
-    owners: ScaleFinder,
+    scale_finder: ScaleFinder,
 }
 
 #[async_trait]
@@ -74,7 +74,7 @@ impl Reconciler for BudgetReconciler {
         let mut pods = self.pods.in_namespace(&key.cluster, &key.namespace);
         pods.retain(|pod| selector.matches(labels(&pod.metadata)));
         let total_scale = match budget.spec.as_ref().is_some_and(needs_scale) {
-            true => self.owners.total_scale(key, &pods).await,
+            true => self.scale_finder.total_scale(key, &pods).await,
             false => Ok(0),
         };
         let observed =

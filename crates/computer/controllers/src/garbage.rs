@@ -15,7 +15,7 @@ use controller_runtime::{
     Reconciler,
 };
 use decide::{OwnerState, Verdict, verdict};
-use graph::{Graph, Node};
+use graph::{Graph, GraphNode};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use runtime::TaskSet;
@@ -29,13 +29,13 @@ pub(crate) const FOREGROUND: &str = "foregroundDeletion";
 pub(crate) const ORPHAN: &str = "orphan";
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
-    let controller = Controller::<Node>::new("garbage", context.options.controller);
-    let owners = owner_kinds(&context.options.definitions);
-    let served = |kind: &ApiKind| owners.contains_key(&(kind.group.to_string(), kind.kind.to_string()));
-    let graph = Graph::new(&context.informers, controller.queue().clone(), &served);
+    let controller = Controller::<GraphNode>::new("garbage", context.options.controller);
+    let built_in_kinds = owner_kinds(&context.options.definitions);
+    let is_served = |kind: &ApiKind| built_in_kinds.contains_key(&(kind.group.to_string(), kind.kind.to_string()));
+    let graph = Graph::new(&context.informers, controller.queue().clone(), &is_served);
     let controller = graph.watch(&context.informers, controller);
-    let custom = CustomKinds::new(&context.informers);
-    let reconciler = GarbageCollector { client: context.client.clone(), graph, owners, custom };
+    let custom_kinds = CustomKinds::new(&context.informers);
+    let reconciler = GarbageCollector { client: context.client.clone(), graph, built_in_kinds, custom_kinds };
     let definitions = context.informers.of::<CustomResourceDefinition>();
     controller.require(&definitions).spawn(tasks, Arc::new(reconciler));
 }
@@ -59,13 +59,13 @@ fn owner_kinds(definitions: &[ResourceDefinition]) -> BTreeMap<(String, String),
 struct GarbageCollector {
     client: Client,
     graph: Arc<Graph>,
-    owners: BTreeMap<(String, String), ApiKind>,
-    custom: CustomKinds,
+    built_in_kinds: BTreeMap<(String, String), ApiKind>,
+    custom_kinds: CustomKinds,
 }
 
 #[async_trait]
-impl Reconciler<Node> for GarbageCollector {
-    async fn reconcile(&self, node: &Node) -> Result<Action, BoxError> {
+impl Reconciler<GraphNode> for GarbageCollector {
+    async fn reconcile(&self, node: &GraphNode) -> Result<Action, BoxError> {
         let Some(metadata) = self.graph.get(node) else { return Ok(Action::Done) };
         let client = self.client.cluster(node.key.cluster.clone());
         let result = if metadata.deletion_timestamp.is_some() {
@@ -85,9 +85,9 @@ impl Reconciler<Node> for GarbageCollector {
 
 impl GarbageCollector {
     /// Processes the orphan and foreground finalizers of a terminating object.
-    async fn finalize(&self, client: &Client, node: &Node, metadata: &ObjectMeta) -> Result<(), ClientError> {
-        let has = |name: &str| metadata.finalizers.iter().flatten().any(|finalizer| finalizer == name);
-        if has(ORPHAN) {
+    async fn finalize(&self, client: &Client, node: &GraphNode, metadata: &ObjectMeta) -> Result<(), ClientError> {
+        let has_finalizer = |name: &str| metadata.finalizers.iter().flatten().any(|finalizer| finalizer == name);
+        if has_finalizer(ORPHAN) {
             for (dependent, dependent_metadata) in self.graph.dependents(&node.key.cluster, uid(metadata)) {
                 let remaining = owners_except(&dependent_metadata, &[uid(metadata)]);
                 match self.set_owners(client, &dependent, &dependent_metadata, &remaining).await {
@@ -97,15 +97,15 @@ impl GarbageCollector {
             }
             return self.remove_finalizer(client, node, metadata, ORPHAN).await;
         }
-        if has(FOREGROUND) {
+        if has_finalizer(FOREGROUND) {
             let dependents = self.graph.dependents(&node.key.cluster, uid(metadata));
-            let blocks = |dependent_metadata: &ObjectMeta| {
+            let blocks_deletion = |dependent_metadata: &ObjectMeta| {
                 let mut owners = dependent_metadata.owner_references.iter().flatten();
                 owners.any(|owner| owner.uid == uid(metadata) && owner.block_owner_deletion == Some(true))
                     // Break ownership cycles, which would otherwise deadlock.
                     && !self.graph.waits_for(&node.key.cluster, dependent_metadata, uid(metadata))
             };
-            if !dependents.iter().any(|(_, dependent_metadata)| blocks(dependent_metadata)) {
+            if !dependents.iter().any(|(_, dependent_metadata)| blocks_deletion(dependent_metadata)) {
                 return self.remove_finalizer(client, node, metadata, FOREGROUND).await;
             }
             // The deletion of each dependent requeues this object.
@@ -119,10 +119,10 @@ impl GarbageCollector {
     }
 
     /// Deletes an object if it has no owner left, and otherwise removes its dangling owner references.
-    async fn collect(&self, client: &Client, node: &Node, metadata: &ObjectMeta) -> Result<(), ClientError> {
+    async fn collect(&self, client: &Client, node: &GraphNode, metadata: &ObjectMeta) -> Result<(), ClientError> {
         let mut owners = Vec::new();
         for reference in metadata.owner_references.iter().flatten() {
-            owners.push((reference.uid.clone(), self.owner(client, node, reference).await?));
+            owners.push((reference.uid.clone(), self.owner_state(client, node, reference).await?));
         }
         // Finding dependents scans every kind, so do it only when the result is needed.
         let owner_is_waiting = owners.iter().any(|(_, owner)| *owner == OwnerState::Waiting);
@@ -134,7 +134,8 @@ impl GarbageCollector {
                 self.set_owners(client, node, metadata, &owners_except(metadata, &uids)).await
             }
             Verdict::Delete(propagation) => {
-                // The cached object may have been orphaned or adopted since. After a conflict it is judged again.
+                // The cached object may have been orphaned or adopted since. The preconditions then cause a conflict,
+                // and the object is reconciled again.
                 let options = DeleteOptions::of_uid(uid(metadata))
                     .with_resource_version(metadata.resource_version.clone().unwrap_or_default())
                     .with_propagation(propagation);
@@ -145,22 +146,27 @@ impl GarbageCollector {
     }
 
     /// Looks up an owner. A cache miss is confirmed with the API server.
-    async fn owner(&self, client: &Client, node: &Node, reference: &OwnerReference) -> Result<OwnerState, ClientError> {
+    async fn owner_state(
+        &self,
+        client: &Client,
+        node: &GraphNode,
+        reference: &OwnerReference,
+    ) -> Result<OwnerState, ClientError> {
         let (group, _) = reference.api_version.rsplit_once('/').unwrap_or(("", &reference.api_version));
-        let built_in = self.owners.get(&(group.to_owned(), reference.kind.clone()));
+        let built_in = self.built_in_kinds.get(&(group.to_owned(), reference.kind.clone()));
         if built_in.is_none()
-            && let Some(existing) = self.graph.custom(&node.key.cluster, &reference.uid)
+            && let Some(existing) = self.graph.find_custom(&node.key.cluster, &reference.uid)
         {
             return Ok(OwnerState::of(&existing));
         }
-        let custom = || self.custom.find(&node.key.cluster, group, &reference.kind);
-        let Some(kind) = built_in.cloned().or_else(custom) else {
+        let find_custom_kind = || self.custom_kinds.find(&node.key.cluster, group, &reference.kind);
+        let Some(kind) = built_in.cloned().or_else(find_custom_kind) else {
             // The kind is unknown, so assume that the owner exists.
             return Ok(OwnerState::Exists);
         };
         let dependent = self.graph.get(node);
-        let dependent = dependent.as_ref().map(namespace).unwrap_or_default();
-        let namespace = if kind.namespaced { dependent } else { "" };
+        let dependent_namespace = dependent.as_ref().map(namespace).unwrap_or_default();
+        let namespace = if kind.namespaced { dependent_namespace } else { "" };
         if kind.namespaced && namespace.is_empty() {
             // A cluster-scoped object cannot have a namespaced owner. Keep the object.
             return Ok(OwnerState::Exists);
@@ -177,7 +183,7 @@ impl GarbageCollector {
     async fn remove_finalizer(
         &self,
         client: &Client,
-        node: &Node,
+        node: &GraphNode,
         metadata: &ObjectMeta,
         finalizer: &str,
     ) -> Result<(), ClientError> {
@@ -192,7 +198,7 @@ impl GarbageCollector {
     async fn set_owners(
         &self,
         client: &Client,
-        node: &Node,
+        node: &GraphNode,
         metadata: &ObjectMeta,
         owners: &[OwnerReference],
     ) -> Result<(), ClientError> {
@@ -206,7 +212,7 @@ impl GarbageCollector {
     async fn patch(
         &self,
         client: &Client,
-        node: &Node,
+        node: &GraphNode,
         metadata: &ObjectMeta,
         patch: serde_json::Value,
     ) -> Result<(), ClientError> {
@@ -225,10 +231,10 @@ fn owners_except(metadata: &ObjectMeta, uids: &[&str]) -> Vec<OwnerReference> {
 
 /// The propagation policy that an object's finalizers imply.
 fn propagation(metadata: &ObjectMeta) -> Propagation {
-    let has = |name: &str| metadata.finalizers.iter().flatten().any(|finalizer| finalizer == name);
-    if has(ORPHAN) {
+    let has_finalizer = |name: &str| metadata.finalizers.iter().flatten().any(|finalizer| finalizer == name);
+    if has_finalizer(ORPHAN) {
         Propagation::Orphan
-    } else if has(FOREGROUND) {
+    } else if has_finalizer(FOREGROUND) {
         Propagation::Foreground
     } else {
         Propagation::Background

@@ -14,6 +14,8 @@ use std::sync::Arc;
 pub(crate) const HASH_LABEL: &str = "controller-revision-hash";
 /// The hash label of StatefulSet revisions. DaemonSet revisions use [`HASH_LABEL`].
 pub(crate) const REVISION_HASH_LABEL: &str = "controller.kubernetes.io/hash";
+/// The collision count at which the search for a free revision name gives up.
+const MAX_HASH_COLLISIONS: i32 = 100;
 
 /// Creates and prunes ControllerRevisions.
 pub(crate) struct History {
@@ -22,15 +24,15 @@ pub(crate) struct History {
 }
 
 /// A workload whose template has a history.
-pub(crate) struct Versioned<'a, K> {
+pub(crate) struct VersionedWorkload<'a, K> {
     pub(crate) owner: &'a K,
     pub(crate) template: &'a PodTemplateSpec,
     /// The label that holds the hash on its revisions.
     pub(crate) hash_label: &'static str,
     /// `revisionHistoryLimit`. Revisions in use do not count.
-    pub(crate) limit: Option<i32>,
+    pub(crate) history_limit: Option<i32>,
     /// `status.collisionCount`.
-    pub(crate) collisions: Option<i32>,
+    pub(crate) collision_count: Option<i32>,
     /// Revisions to keep even if no Pod uses them.
     pub(crate) in_use: Vec<&'a str>,
 }
@@ -43,10 +45,10 @@ pub(crate) struct Revision {
 }
 
 /// The data of a revision: a strategic merge patch that restores the template.
-fn data(template: &PodTemplateSpec) -> Value {
+fn revision_data(template: &PodTemplateSpec) -> Value {
     // Go through bytes, because `to_value` would instantiate the large Pod serializer again.
-    let text = serde_json::to_vec(template).unwrap_or_default();
-    let mut template: Value = serde_json::from_slice(&text).unwrap_or_default();
+    let json_bytes = serde_json::to_vec(template).unwrap_or_default();
+    let mut template: Value = serde_json::from_slice(&json_bytes).unwrap_or_default();
     template["$patch"] = "replace".into();
     json!({"spec": {"template": template}})
 }
@@ -68,22 +70,23 @@ fn hash_of(revision: &ControllerRevision) -> Option<&String> {
 fn next_number(revisions: &[Arc<ControllerRevision>], current: &str) -> Option<i64> {
     let others = revisions.iter().filter(|revision| name(&revision.metadata) != current);
     let newest = others.map(|revision| revision.revision).max().unwrap_or(0) + 1;
-    let this = revisions.iter().find(|revision| name(&revision.metadata) == current).map_or(0, |this| this.revision);
-    (this < newest).then_some(newest)
+    let current_number =
+        revisions.iter().find(|revision| name(&revision.metadata) == current).map_or(0, |revision| revision.revision);
+    (current_number < newest).then_some(newest)
 }
 
 impl History {
     /// Ensures that the template has the newest revision, and prunes old revisions.
-    pub(crate) async fn ensure<K: ApiResource>(
+    pub(crate) async fn ensure_revision<K: ApiResource>(
         &self,
         client: &Client,
         key: &ObjectKey,
-        workload: &Versioned<'_, K>,
+        workload: &VersionedWorkload<'_, K>,
     ) -> Result<Revision, ClientError> {
-        let owned = self.owned(key, workload);
-        let desired = data(workload.template);
-        let same = owned.iter().find(|existing| existing.data.as_ref().is_some_and(|data| data.0 == desired));
-        if let Some((existing, hash)) = same.and_then(|existing| Some((existing, hash_of(existing)?))) {
+        let owned = self.owned_revisions(key, workload);
+        let desired_data = revision_data(workload.template);
+        let matching = owned.iter().find(|existing| existing.data.as_ref().is_some_and(|data| data.0 == desired_data));
+        if let Some((existing, hash)) = matching.and_then(|existing| Some((existing, hash_of(existing)?))) {
             if let Some(number) = next_number(&owned, name(&existing.metadata)) {
                 let patch = Patch::Merge(json!({"revision": number}));
                 let patched = client.patch(&key.namespace, name(&existing.metadata), &patch).await?;
@@ -93,10 +96,14 @@ impl History {
             self.prune(client, key, workload, &owned, &revision).await?;
             return Ok(revision);
         }
-        let mut collisions = workload.collisions.unwrap_or(0);
+        let mut collision_count = workload.collision_count.unwrap_or(0);
         loop {
-            let revision =
-                revision(workload, &template::hash(workload.template, collisions), &desired, next_number(&owned, ""));
+            let revision = build_revision(
+                workload,
+                &template::hash(workload.template, collision_count),
+                &desired_data,
+                next_number(&owned, ""),
+            );
             let summarize = |revision: &ControllerRevision| Revision {
                 name: name(&revision.metadata).to_owned(),
                 hash: hash_of(revision).cloned().unwrap_or_default(),
@@ -110,11 +117,11 @@ impl History {
                     let conflicting: Option<ControllerRevision> =
                         client.get(&key.namespace, name(&revision.metadata)).await?;
                     match conflicting {
-                        Some(conflicting) if conflicting.data.as_ref().is_some_and(|data| data.0 == desired) => {
+                        Some(conflicting) if conflicting.data.as_ref().is_some_and(|data| data.0 == desired_data) => {
                             return Ok(summarize(&revision));
                         }
                         // Hash collision: retry with the next collision count.
-                        Some(_) if collisions < 100 => collisions += 1,
+                        Some(_) if collision_count < MAX_HASH_COLLISIONS => collision_count += 1,
                         _ => return Err(error),
                     }
                 }
@@ -123,7 +130,11 @@ impl History {
         }
     }
 
-    fn owned<K: ApiResource>(&self, key: &ObjectKey, workload: &Versioned<'_, K>) -> Vec<Arc<ControllerRevision>> {
+    fn owned_revisions<K: ApiResource>(
+        &self,
+        key: &ObjectKey,
+        workload: &VersionedWorkload<'_, K>,
+    ) -> Vec<Arc<ControllerRevision>> {
         let owner = uid(workload.owner.metadata());
         let owned = self.revisions.owned_by(&key.cluster, owner).into_iter().map(|(_, revision)| revision);
         owned.filter(|revision| is_controlled_by(&revision.metadata, owner)).collect()
@@ -134,11 +145,11 @@ impl History {
         &self,
         client: &Client,
         key: &ObjectKey,
-        workload: &Versioned<'_, K>,
+        workload: &VersionedWorkload<'_, K>,
         owned: &[Arc<ControllerRevision>],
         current: &Revision,
     ) -> Result<(), ClientError> {
-        let limit = usize::try_from(workload.limit.unwrap_or(10)).unwrap_or(0);
+        let history_limit = usize::try_from(workload.history_limit.unwrap_or(10)).unwrap_or(0);
         let pods = self.pods.owned_by(&key.cluster, uid(workload.owner.metadata()));
         let pod_hashes: Vec<&String> =
             pods.iter().filter_map(|(_, pod)| labels(&pod.metadata).get(HASH_LABEL)).collect();
@@ -149,10 +160,10 @@ impl History {
                 || workload.in_use.contains(&name)
                 || pod_hashes.iter().any(|label| *label == name || Some(*label) == hash)
         };
-        let mut old: Vec<&Arc<ControllerRevision>> = owned.iter().filter(|revision| !in_use(revision)).collect();
-        old.sort_by_key(|revision| revision.revision);
-        let excess = old.len().saturating_sub(limit);
-        for revision in old.into_iter().take(excess) {
+        let mut unused: Vec<&Arc<ControllerRevision>> = owned.iter().filter(|revision| !in_use(revision)).collect();
+        unused.sort_by_key(|revision| revision.revision);
+        let excess = unused.len().saturating_sub(history_limit);
+        for revision in unused.into_iter().take(excess) {
             let options = DeleteOptions::of_uid(uid(&revision.metadata));
             match client.delete::<ControllerRevision>(&key.namespace, name(&revision.metadata), &options).await {
                 Err(error) if !error.is_not_found() => return Err(error),
@@ -164,10 +175,10 @@ impl History {
 }
 
 /// Builds a ControllerRevision.
-fn revision<K: ApiResource>(
-    workload: &Versioned<'_, K>,
+fn build_revision<K: ApiResource>(
+    workload: &VersionedWorkload<'_, K>,
     hash: &str,
-    desired: &Value,
+    desired_data: &Value,
     number: Option<i64>,
 ) -> ControllerRevision {
     let owner = workload.owner.metadata();
@@ -182,7 +193,7 @@ fn revision<K: ApiResource>(
             owner_references: Some(vec![controller_reference(workload.owner)]),
             ..ObjectMeta::default()
         },
-        data: Some(RawExtension(desired.clone())),
+        data: Some(RawExtension(desired_data.clone())),
         revision: number.unwrap_or(1),
     }
 }
@@ -198,9 +209,15 @@ mod tests {
         }))
         .unwrap();
         let template = test_support::from_value(json!({"metadata": {"labels": {"app": "web"}}})).unwrap();
-        let workload =
-            Versioned { owner: &owner, template: &template, hash_label, limit: None, collisions: None, in_use: vec![] };
-        revision(&workload, "x7", &data(&template), Some(2))
+        let workload = VersionedWorkload {
+            owner: &owner,
+            template: &template,
+            hash_label,
+            history_limit: None,
+            collision_count: None,
+            in_use: vec![],
+        };
+        build_revision(&workload, "x7", &revision_data(&template), Some(2))
     }
 
     #[test]

@@ -7,7 +7,7 @@ mod policies;
 mod tracking;
 
 use crate::context::Context;
-use crate::meta::{controllers, uid};
+use crate::meta::{controller_keys, uid};
 use crate::pod_control::{PodControl, write_status};
 use async_trait::async_trait;
 use controller_runtime::{
@@ -26,29 +26,29 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let reconciler = JobReconciler {
         client: context.client.clone(),
         jobs: jobs.store().clone(),
-        control: PodControl {
+        pod_control: PodControl {
             client: context.client.clone(),
             pods: pods.store().clone(),
             recorder: context.recorder("job-controller", tasks),
         },
-        max_pods: context.options.max_pods_per_step,
+        max_pods_per_step: context.options.max_pods_per_step,
     };
     Controller::new("jobs", context.options.controller)
         .primary(&jobs)
-        .watch(&pods, |change| controllers(change, "Job"))
+        .watch(&pods, |change| controller_keys(change, "Job"))
         .spawn(tasks, Arc::new(reconciler));
 }
 
 /// Whether `spec.managedBy` selects this controller.
 fn is_managed_here(spec: &JobSpec) -> bool {
-    spec.managed_by.as_deref().is_none_or(|by| by == "kubernetes.io/job-controller")
+    spec.managed_by.as_deref().is_none_or(|manager| manager == "kubernetes.io/job-controller")
 }
 
 struct JobReconciler {
     client: Client,
     jobs: Store<Job>,
-    control: PodControl,
-    max_pods: usize,
+    pod_control: PodControl,
+    max_pods_per_step: usize,
 }
 
 #[async_trait]
@@ -61,10 +61,10 @@ impl Reconciler for JobReconciler {
         }
         let client = self.client.cluster(key.cluster.clone());
         let now = jiff::Timestamp::now();
-        let owned = self.control.owned(&key.cluster, &*job);
-        let Plan { expire, create, delete, release, mut status, requeue_after, event } =
-            plan(&job, spec, &owned, self.max_pods, now);
-        if expire {
+        let owned_pods = self.pod_control.owned(&key.cluster, &*job);
+        let Plan { ttl_expired, pods_to_create, pods_to_delete, pods_to_untrack, mut status, requeue_after, event } =
+            plan(&job, spec, &owned_pods, self.max_pods_per_step, now);
+        if ttl_expired {
             let options = DeleteOptions::of_uid(uid(&job.metadata)).with_propagation(Propagation::Foreground);
             return match client.delete::<Job>(&key.namespace, &key.name, &options).await {
                 Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error.into()),
@@ -74,16 +74,17 @@ impl Reconciler for JobReconciler {
                 }
             };
         }
-        let delete: Vec<Arc<Pod>> = delete.into_iter().take(self.max_pods).collect();
+        let pods_to_delete: Vec<Arc<Pod>> = pods_to_delete.into_iter().take(self.max_pods_per_step).collect();
         if !is_failing(&status) {
             // Remove the tracking finalizer first, so that surplus Pods do not count as failures.
-            orphans::release(&client, &self.control.pods, &delete).await?;
+            orphans::remove_tracking_finalizers(&client, &self.pod_control.pods, &pods_to_delete).await?;
         }
-        let deleted = self.control.delete(&key.cluster, &*job, &delete).await;
-        let pods: Vec<Pod> = create.into_iter().map(|index| decide::pod(&job, spec, index, &owned)).collect();
-        let created = self.control.create(&key.cluster, &*job, pods).await;
-        if deleted.is_ok() && created.is_ok() {
-            decide::update_counts(&mut status, &self.control.owned(&key.cluster, &*job));
+        let delete_result = self.pod_control.delete(&key.cluster, &*job, &pods_to_delete).await;
+        let pods: Vec<Pod> =
+            pods_to_create.into_iter().map(|index| decide::build_pod(&job, spec, index, &owned_pods)).collect();
+        let create_result = self.pod_control.create(&key.cluster, &*job, pods).await;
+        if delete_result.is_ok() && create_result.is_ok() {
+            decide::update_counts(&mut status, &self.pod_control.owned(&key.cluster, &*job));
         }
         if job.status.as_ref() != Some(&status) {
             let mut updated = Job::clone(&job);
@@ -92,11 +93,11 @@ impl Reconciler for JobReconciler {
                 return Ok(Action::Done);
             }
             if let Some(event) = event {
-                event.record(&self.control.recorder, &key.cluster, &*job);
+                event.record(&self.pod_control.recorder, &key.cluster, &*job);
             }
         }
-        orphans::release(&client, &self.control.pods, &release).await?;
-        match deleted.and(created) {
+        orphans::remove_tracking_finalizers(&client, &self.pod_control.pods, &pods_to_untrack).await?;
+        match delete_result.and(create_result) {
             Err(error) if error.is_gone() => Ok(Action::Done),
             Err(error) => Err(error.into()),
             Ok(()) => Ok(requeue_after.map_or(Action::Done, Action::After)),

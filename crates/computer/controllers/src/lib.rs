@@ -57,9 +57,9 @@ pub fn run(client: &Client, informers: &Arc<Informers>, options: Options, tasks:
     volumes::start(&context, tasks);
     autoscaler::start(&context, tasks);
     let (informers, options) = (&context.informers, &context.options);
-    let events = context.recorder("default-scheduler", tasks);
-    scheduler::spawn(&context.client, informers, events, options.scheduler, tasks);
-    let events = context.recorder("node-controller", tasks);
-    node_lifecycle::spawn(&context.client, informers, events, options.node_lifecycle, tasks);
+    let recorder = context.recorder("default-scheduler", tasks);
+    scheduler::spawn(&context.client, informers, recorder, options.scheduler, tasks);
+    let recorder = context.recorder("node-controller", tasks);
+    node_lifecycle::spawn(&context.client, informers, recorder, options.node_lifecycle, tasks);
     endpoints::spawn(&context.client, informers, options.endpoints, tasks);
 }

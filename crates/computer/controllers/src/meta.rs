@@ -23,7 +23,7 @@ pub(crate) fn controller_reference<K: ApiResource>(owner: &K) -> OwnerReference 
 }
 
 /// The keys of the controllers of that kind, before and after a change.
-pub(crate) fn controllers<K: ApiResource>(change: &Change<K>, kind: &str) -> Vec<ObjectKey> {
+pub(crate) fn controller_keys<K: ApiResource>(change: &Change<K>, kind: &str) -> Vec<ObjectKey> {
     let mut keys = Vec::new();
     for object in [&change.before, &change.after].into_iter().flatten() {
         if let Some(owner) = controller_of(object.metadata()).filter(|owner| owner.kind == kind) {
@@ -48,41 +48,41 @@ pub(crate) fn selector(selector: &v1::LabelSelector) -> LabelSelector {
 
 /// Objects grouped by their relation to an owner.
 #[derive(Debug)]
-pub(crate) struct Claims<T> {
-    /// Controlled and selected.
+pub(crate) struct Ownership<T> {
+    /// Objects that the owner controls and selects.
     pub(crate) owned: Vec<T>,
-    /// Selected, and controlled by nothing: to be adopted.
-    pub(crate) adopt: Vec<T>,
-    /// Controlled and no longer selected: to be released.
-    pub(crate) release: Vec<T>,
+    /// Objects that the owner selects and that have no controller.
+    pub(crate) to_adopt: Vec<T>,
+    /// Objects that the owner controls but no longer selects.
+    pub(crate) to_release: Vec<T>,
 }
 
 /// Classifies the objects in the owner's namespace. Nothing is adopted or released if the object or the owner is
 /// terminating.
-pub(crate) fn claim<T>(
+pub(crate) fn classify_ownership<T>(
     owner: &ObjectMeta,
     selector: &LabelSelector,
     objects: Vec<T>,
     metadata: impl Fn(&T) -> &ObjectMeta,
-) -> Claims<T> {
-    let mut claims = Claims { owned: Vec::new(), adopt: Vec::new(), release: Vec::new() };
+) -> Ownership<T> {
+    let mut ownership = Ownership { owned: Vec::new(), to_adopt: Vec::new(), to_release: Vec::new() };
     for object in objects {
         let object_metadata = metadata(&object);
         let selected = selector.matches(labels(object_metadata));
         match controller_of(object_metadata) {
             Some(controller) if controller.uid == uid(owner) => {
                 if selected {
-                    claims.owned.push(object);
+                    ownership.owned.push(object);
                 } else if object_metadata.deletion_timestamp.is_none() && owner.deletion_timestamp.is_none() {
-                    claims.release.push(object);
+                    ownership.to_release.push(object);
                 }
             }
             Some(_) => {}
             None if selected && object_metadata.deletion_timestamp.is_none() && owner.deletion_timestamp.is_none() => {
-                claims.adopt.push(object);
+                ownership.to_adopt.push(object);
             }
             None => {}
         }
     }
-    claims
+    ownership
 }

@@ -28,13 +28,14 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let reconciler = NamespaceReconciler {
         client: context.client.clone(),
         namespaces: namespaces.store().clone(),
-        kinds: deletable(&context.options.definitions),
-        custom: CustomKinds::new(&context.informers),
+        kinds: deletable_kinds(&context.options.definitions),
+        custom_kinds: CustomKinds::new(&context.informers),
     };
     Controller::new("namespaces", context.options.controller)
         .watch(&namespaces, |change| {
-            let deleted = change.after.as_ref().is_some_and(|now| now.metadata.deletion_timestamp.is_some());
-            if deleted { vec![change.key.clone()] } else { Vec::new() }
+            let is_terminating =
+                change.after.as_ref().is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_some());
+            if is_terminating { vec![change.key.clone()] } else { Vec::new() }
         })
         .require(&context.informers.of::<CustomResourceDefinition>())
         .spawn(tasks, Arc::new(reconciler));
@@ -42,21 +43,21 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
 
 /// A kind whose objects are deleted with their namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Deletable {
+struct DeletableKind {
     kind: ApiKind,
     /// Whether the kind supports `deletecollection`.
-    collection: bool,
+    supports_delete_collection: bool,
 }
 
 /// The namespaced kinds that support list and delete, in one version each.
-fn deletable(definitions: &[ResourceDefinition]) -> Vec<Deletable> {
+fn deletable_kinds(definitions: &[ResourceDefinition]) -> Vec<DeletableKind> {
     let mut kinds = BTreeMap::new();
     for definition in definitions {
-        let has = |verb: &str| definition.verbs.iter().any(|existing| existing == verb);
+        let has_verb = |verb: &str| definition.verbs.iter().any(|existing| existing == verb);
         if definition.scope != Scope::Namespaced
             || definition.audience != Audience::Every
-            || !has("list")
-            || !has("delete")
+            || !has_verb("list")
+            || !has_verb("delete")
         {
             continue;
         }
@@ -67,7 +68,9 @@ fn deletable(definitions: &[ResourceDefinition]) -> Vec<Deletable> {
             plural: definition.names.plural.clone().into(),
             namespaced: true,
         };
-        kinds.entry(definition.group_resource()).or_insert(Deletable { kind, collection: has("deletecollection") });
+        kinds
+            .entry(definition.group_resource())
+            .or_insert(DeletableKind { kind, supports_delete_collection: has_verb("deletecollection") });
     }
     kinds.into_values().collect()
 }
@@ -75,8 +78,8 @@ fn deletable(definitions: &[ResourceDefinition]) -> Vec<Deletable> {
 struct NamespaceReconciler {
     client: Client,
     namespaces: Store<Namespace>,
-    kinds: Vec<Deletable>,
-    custom: CustomKinds,
+    kinds: Vec<DeletableKind>,
+    custom_kinds: CustomKinds,
 }
 
 #[async_trait]
@@ -91,10 +94,11 @@ impl Reconciler for NamespaceReconciler {
             return Ok(Action::Done);
         }
         let client = self.client.cluster(key.cluster.clone());
-        let mut remaining = Remaining::default();
-        let custom = self.custom.in_cluster(&key.cluster).into_iter().filter(|kind| kind.namespaced);
-        let custom: Vec<Deletable> = custom.map(|kind| Deletable { kind, collection: true }).collect();
-        for kind in self.kinds.iter().chain(&custom) {
+        let mut remaining = RemainingContent::default();
+        let custom_kinds = self.custom_kinds.in_cluster(&key.cluster).into_iter().filter(|kind| kind.namespaced);
+        let custom_kinds: Vec<DeletableKind> =
+            custom_kinds.map(|kind| DeletableKind { kind, supports_delete_collection: true }).collect();
+        for kind in self.kinds.iter().chain(&custom_kinds) {
             // Ignore 404: if two CRDs define the same kind, only the first is served.
             if let Err(error) = delete_all(&client, &key.name, kind, &mut remaining).await
                 && !error.is_not_found()
@@ -139,16 +143,16 @@ fn needs_delete(object: &Value) -> bool {
 async fn delete_all(
     client: &Client,
     namespace: &str,
-    deletable: &Deletable,
-    remaining: &mut Remaining,
+    deletable: &DeletableKind,
+    remaining: &mut RemainingContent,
 ) -> Result<(), ClientError> {
     let objects = client.dynamic(deletable.kind.clone());
-    let everything = ListOptions::default();
+    let list_options = ListOptions::default();
     let options = DeleteOptions::default().with_propagation(Propagation::Background);
-    let mut items = objects.list(namespace, &everything).await?;
+    let mut items = objects.list(namespace, &list_options).await?;
     if items.iter().any(needs_delete) {
-        if deletable.collection {
-            objects.delete_collection(namespace, &everything, &options).await?;
+        if deletable.supports_delete_collection {
+            objects.delete_collection(namespace, &list_options, &options).await?;
         } else {
             for object in &items {
                 let name = object["metadata"]["name"].as_str().unwrap_or_default();
@@ -158,7 +162,7 @@ async fn delete_all(
                 }
             }
         }
-        items = objects.list(namespace, &everything).await?;
+        items = objects.list(namespace, &list_options).await?;
     }
     remaining.record(&deletable.kind, &items);
     Ok(())
@@ -179,7 +183,7 @@ async fn finalize(client: &Client, name: &str) -> Result<(), ClientError> {
 
 /// The remaining contents of a terminating namespace.
 #[derive(Debug, Default)]
-struct Remaining {
+struct RemainingContent {
     /// Kinds and how many objects of each.
     kinds: Vec<(String, usize)>,
     /// Finalizers and how many objects have each.
@@ -187,7 +191,7 @@ struct Remaining {
     failures: Vec<String>,
 }
 
-impl Remaining {
+impl RemainingContent {
     fn is_empty(&self) -> bool {
         self.kinds.is_empty() && self.failures.is_empty()
     }
@@ -207,9 +211,9 @@ impl Remaining {
 
     fn status(&self, mut status: NamespaceStatus, now: jiff::Timestamp) -> NamespaceStatus {
         let kinds: Vec<String> =
-            self.kinds.iter().map(|(kind, n)| format!("{kind} has {n} resource instances")).collect();
+            self.kinds.iter().map(|(kind, count)| format!("{kind} has {count} resource instances")).collect();
         let finalizers: Vec<String> =
-            self.finalizers.iter().map(|(name, n)| format!("{name} in {n} resource instances")).collect();
+            self.finalizers.iter().map(|(name, count)| format!("{name} in {count} resource instances")).collect();
         let conditions = status.conditions.get_or_insert_default();
         set_condition(
             conditions,
@@ -259,13 +263,13 @@ fn set_condition(
         None => ("True", reason, message),
     };
     let existing = conditions.iter().position(|condition| condition.type_ == type_);
-    let since = existing.and_then(|index| conditions.get(index)).filter(|existing| existing.status == status);
+    let unchanged = existing.and_then(|index| conditions.get(index)).filter(|existing| existing.status == status);
     let condition = NamespaceCondition {
         type_: type_.to_owned(),
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
-        last_transition_time: since.map_or(Some(Time(now)), |existing| existing.last_transition_time.clone()),
+        last_transition_time: unchanged.map_or(Some(Time(now)), |existing| existing.last_transition_time.clone()),
     };
     match existing {
         Some(index) => conditions[index] = condition,

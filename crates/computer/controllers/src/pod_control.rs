@@ -1,4 +1,4 @@
-//! `PodControl`: creates, deletes, adopts and releases the Pods of a workload, with its events.
+//! Creates, deletes, adopts and releases the Pods of a workload, and records the corresponding events.
 
 use crate::meta::{controller_reference, is_controlled_by, name, uid};
 use controller_runtime::{
@@ -39,10 +39,10 @@ impl PodControl {
         pods: Vec<Pod>,
     ) -> Result<(), ClientError> {
         let client = self.client.cluster(cluster.clone());
-        let mut rest = pods.into_iter();
+        let mut pending = pods.into_iter();
         let mut batch_size = 1;
         loop {
-            let batch: Vec<Pod> = rest.by_ref().take(batch_size).collect();
+            let batch: Vec<Pod> = pending.by_ref().take(batch_size).collect();
             if batch.is_empty() {
                 return Ok(());
             }
@@ -122,7 +122,7 @@ fn event_message<K: ApiResource>(owner: &K, verb: &str, pod: &Pod) -> String {
     }
 }
 
-/// Writes the status of an object; `false` if it is gone.
+/// Writes the status of an object. Returns `false` if the object no longer exists.
 pub(crate) async fn write_status<K: ApiResource>(
     client: &Client,
     store: &Store<K>,

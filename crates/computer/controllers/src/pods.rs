@@ -24,6 +24,7 @@ pub(crate) fn node(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
 }
 
+/// Returns `None` if the Pod is not ready, and otherwise the optional `lastTransitionTime` of its Ready condition.
 fn ready_since(pod: &Pod) -> Option<Option<Timestamp>> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let ready = conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
@@ -37,12 +38,12 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
 
 /// The time until the Pod is available: zero if it already is, `None` if it is not ready.
 pub(crate) fn available_in(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> Option<Duration> {
-    let since = ready_since(pod)?;
+    let ready_time = ready_since(pod)?;
     if min_ready_seconds <= 0 {
         return Some(Duration::ZERO);
     }
     let min_ready = SignedDuration::from_secs(min_ready_seconds.into());
-    let remaining = min_ready - now.duration_since(since?);
+    let remaining = min_ready - now.duration_since(ready_time?);
     Some(Duration::try_from(remaining).unwrap_or(Duration::ZERO))
 }
 
@@ -65,18 +66,18 @@ pub(crate) fn deletion_rank(pod: &Pod, siblings_on_node: usize) -> impl Ord + us
         "Unknown" => 1,
         _ => 0,
     };
-    let cost: i32 = crate::meta::annotation(&pod.metadata, "controller.kubernetes.io/pod-deletion-cost")
-        .and_then(|cost| cost.parse().ok())
+    let deletion_cost: i32 = crate::meta::annotation(&pod.metadata, "controller.kubernetes.io/pod-deletion-cost")
+        .and_then(|deletion_cost| deletion_cost.parse().ok())
         .unwrap_or(0);
-    let since = ready_since(pod).flatten();
+    let ready_time = ready_since(pod).flatten();
     let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
     (
         !node(pod).is_empty(),
         phase,
         is_ready(pod),
         std::cmp::Reverse(siblings_on_node),
-        cost,
-        std::cmp::Reverse(since),
+        deletion_cost,
+        std::cmp::Reverse(ready_time),
         std::cmp::Reverse(restarts(pod)),
         std::cmp::Reverse(created),
         pod.metadata.name.clone(),

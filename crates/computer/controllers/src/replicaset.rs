@@ -4,7 +4,7 @@ mod decide;
 mod replicated;
 
 use crate::context::Context;
-use crate::meta::{claim, controllers, selector, uid};
+use crate::meta::{classify_ownership, controller_keys, selector, uid};
 use crate::pod_control::{PodControl, adopt, release, write_status};
 use crate::template;
 use async_trait::async_trait;
@@ -27,18 +27,18 @@ fn start_kind<K: Replicated>(context: &Context, tasks: &mut TaskSet) {
     let reconciler = ReplicaReconciler {
         client: context.client.clone(),
         sets: sets.store().clone(),
-        control: PodControl {
+        pod_control: PodControl {
             client: context.client.clone(),
             pods: pods.store().clone(),
             recorder: context.recorder(K::COMPONENT, tasks),
         },
-        max_pods: context.options.max_pods_per_step,
+        max_pods_per_step: context.options.max_pods_per_step,
     };
     let set_store = sets.store().clone();
     Controller::new(K::CONTROLLER, context.options.controller)
         .primary(&sets)
         .watch(&pods, move |change| {
-            let mut keys = controllers(change, K::KIND);
+            let mut keys = controller_keys(change, K::KIND);
             // Any set whose selector matches may adopt an orphan.
             if let Some(pod) = &change.after
                 && crate::meta::controller_of(&pod.metadata).is_none()
@@ -67,8 +67,8 @@ fn matching_sets<K: Replicated>(sets: &Store<K>, pod_key: &ObjectKey, pod: &Pod)
 struct ReplicaReconciler<K> {
     client: Client,
     sets: Store<K>,
-    control: PodControl,
-    max_pods: usize,
+    pod_control: PodControl,
+    max_pods_per_step: usize,
 }
 
 #[async_trait]
@@ -78,33 +78,34 @@ impl<K: Replicated> Reconciler for ReplicaReconciler<K> {
         let set = owner.as_set();
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
-        let in_namespace = self.control.pods.in_namespace(&key.cluster, &key.namespace);
-        let mut claims = claim(&set.metadata, &selector(&spec.selector), in_namespace, |pod: &Arc<Pod>| &pod.metadata);
-        for pod in claims.adopt.extract_if(.., |pod| crate::pods::is_active(pod)) {
-            adopt(&client, &self.control.pods, &*owner, &*pod).await?;
-            claims.owned.push(pod);
+        let in_namespace = self.pod_control.pods.in_namespace(&key.cluster, &key.namespace);
+        let mut ownership =
+            classify_ownership(&set.metadata, &selector(&spec.selector), in_namespace, |pod: &Arc<Pod>| &pod.metadata);
+        for pod in ownership.to_adopt.extract_if(.., |pod| crate::pods::is_active(pod)) {
+            adopt(&client, &self.pod_control.pods, &*owner, &*pod).await?;
+            ownership.owned.push(pod);
         }
-        for pod in &claims.release {
-            release(&client, &self.control.pods, uid(&set.metadata), &**pod).await?;
+        for pod in &ownership.to_release {
+            release(&client, &self.pod_control.pods, uid(&set.metadata), &**pod).await?;
         }
 
         let now = jiff::Timestamp::now();
         let mut outcome = Ok(());
         if set.metadata.deletion_timestamp.is_none() {
-            outcome = match decide(&set, &claims.owned, self.max_pods) {
+            outcome = match decide(&set, &ownership.owned, self.max_pods_per_step) {
                 Step::Nothing => Ok(()),
                 Step::Create(count) => {
                     let template = spec.template.clone().unwrap_or_default();
-                    let pods = (0..count).map(|_| template::pod(&*owner, &template)).collect();
-                    self.control.create(&key.cluster, &*owner, pods).await.map_err(|error| ("FailedCreate", error))
+                    let pods = (0..count).map(|_| template::build_pod(&*owner, &template)).collect();
+                    self.pod_control.create(&key.cluster, &*owner, pods).await.map_err(|error| ("FailedCreate", error))
                 }
                 Step::Delete(pods) => {
-                    self.control.delete(&key.cluster, &*owner, &pods).await.map_err(|error| ("FailedDelete", error))
+                    self.pod_control.delete(&key.cluster, &*owner, &pods).await.map_err(|error| ("FailedDelete", error))
                 }
             };
         }
         // Read the Pods again: the cache now includes the writes above.
-        let owned = self.control.owned(&key.cluster, &*owner);
+        let owned = self.pod_control.owned(&key.cluster, &*owner);
         let failure = outcome.as_ref().err().map(|(reason, error)| (*reason, error.to_string()));
         let StatusUpdate { status, requeue_after } = status(&set, &owned, failure, now);
         if let Some(updated) = owner.with_status(status)

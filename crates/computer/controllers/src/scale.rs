@@ -27,11 +27,15 @@ pub(crate) fn resolve(value: &IntOrString, total: i32, round: Round) -> i32 {
 
 /// Resolves `maxSurge` and `maxUnavailable`. If both are zero, allows one unavailable Pod so that a rollout can
 /// progress.
-pub(crate) fn rollout_limits(surge: Option<&IntOrString>, unavailable: Option<&IntOrString>, total: i32) -> (i32, i32) {
-    let quarter = IntOrString::String("25%".to_owned());
-    let surge = resolve(surge.unwrap_or(&quarter), total, Round::Up);
-    let unavailable = resolve(unavailable.unwrap_or(&quarter), total, Round::Down);
-    if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
+pub(crate) fn rollout_limits(
+    max_surge: Option<&IntOrString>,
+    max_unavailable: Option<&IntOrString>,
+    total: i32,
+) -> (i32, i32) {
+    let default_limit = IntOrString::String("25%".to_owned());
+    let max_surge = resolve(max_surge.unwrap_or(&default_limit), total, Round::Up);
+    let max_unavailable = resolve(max_unavailable.unwrap_or(&default_limit), total, Round::Down);
+    if max_surge == 0 && max_unavailable == 0 { (0, 1) } else { (max_surge, max_unavailable) }
 }
 
 #[cfg(test)]

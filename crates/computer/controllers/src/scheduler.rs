@@ -5,10 +5,13 @@
 //! change that can affect placement requeues the cluster.
 
 mod controller;
+mod deprecated;
 mod prepare;
 
 pub use controller::{Options, spawn};
-pub use scheduling::{Resources, Snapshot, Unschedulable, decide, presumed, requests, tolerates};
+#[allow(deprecated)]
+pub use deprecated::presumed;
+pub use scheduling::{Resources, Snapshot, Unschedulable, decide, requests, requests_with_defaults, tolerates};
 
 #[cfg(test)]
 mod tests;

@@ -17,10 +17,10 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ACCOUNT_TOKEN: &str = "kubernetes.io/service-account-token";
-const ACCOUNT: &str = "kubernetes.io/service-account.name";
-const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
-const BOOTSTRAP_TOKEN: &str = "bootstrap.kubernetes.io/token";
+const ACCOUNT_TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
+const ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
+const ACCOUNT_UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
+const BOOTSTRAP_TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 /// Bootstrap tokens are valid only in this namespace.
 const BOOTSTRAP_NAMESPACE: &str = "kube-system";
 /// Finds Secrets by the account whose token they hold.
@@ -66,24 +66,26 @@ fn index_key(namespace: &str, name: &str) -> String {
 
 /// The account whose token a Secret is for.
 fn account_of(secret: &Secret) -> Option<&str> {
-    annotation(&secret.metadata, ACCOUNT).filter(|_| secret.type_.as_deref() == Some(ACCOUNT_TOKEN))
+    annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION)
+        .filter(|_| secret.type_.as_deref() == Some(ACCOUNT_TOKEN_TYPE))
 }
 
 fn is_bootstrap_token(key: &ObjectKey, secret: &Secret) -> bool {
-    &*key.namespace == BOOTSTRAP_NAMESPACE && secret.type_.as_deref() == Some(BOOTSTRAP_TOKEN)
+    &*key.namespace == BOOTSTRAP_NAMESPACE && secret.type_.as_deref() == Some(BOOTSTRAP_TOKEN_TYPE)
 }
 
 /// Whether the Secret's account uid is unset or matches `account`.
 fn belongs_to(secret: &ObjectMeta, account: &ServiceAccount) -> bool {
-    annotation(secret, ACCOUNT_UID).is_none_or(|existing| existing.is_empty() || existing == uid(&account.metadata))
+    annotation(secret, ACCOUNT_UID_ANNOTATION)
+        .is_none_or(|existing| existing.is_empty() || existing == uid(&account.metadata))
 }
 
 /// The time until a bootstrap token expires, or `None` if it never does. An invalid time counts as expired, as
 /// upstream.
 fn time_left(expiration: Option<&[u8]>, now: Timestamp) -> Option<Duration> {
     let text = std::str::from_utf8(expiration.filter(|text| !text.is_empty())?).unwrap_or_default();
-    let end = apimachinery::time::timestamp(text).unwrap_or(now);
-    Some(Duration::try_from(end.duration_since(now)).unwrap_or_default())
+    let expires_at = apimachinery::time::timestamp(text).unwrap_or(now);
+    Some(Duration::try_from(expires_at.duration_since(now)).unwrap_or_default())
 }
 
 struct TokenReconciler {
@@ -101,12 +103,12 @@ impl Reconciler for TokenReconciler {
         let client = self.client.cluster(key.cluster.clone());
         let result = match account_of(&secret) {
             Some(account) => self.check_account(&client, key, &secret, account).await,
-            None => expire(&client, key).await,
+            None => delete_if_expired(&client, key).await,
         };
         match result {
             Err(error) if error.is_gone() || error.is_not_found() || error.is_conflict() => Ok(Action::Done),
             Err(error) => Err(error.into()),
-            Ok(next) => Ok(next),
+            Ok(action) => Ok(action),
         }
     }
 }
@@ -120,17 +122,17 @@ impl TokenReconciler {
         secret: &Secret,
         account: &str,
     ) -> Result<Action, ClientError> {
-        let existing =
+        let is_cached =
             self.accounts.get(&key.sibling(account)).is_some_and(|existing| belongs_to(&secret.metadata, &existing));
         // Confirm a cache miss: the account may be in the base layer, or the cache may be stale.
-        let exists = existing
+        let exists = is_cached
             || client
                 .get::<ServiceAccount>(&key.namespace, account)
                 .await?
                 .is_some_and(|account| belongs_to(&secret.metadata, &account));
         if !exists {
             client.delete::<Secret>(&key.namespace, &key.name, &DeleteOptions::of_uid(uid(&secret.metadata))).await?;
-        } else if annotation(&secret.metadata, ACCOUNT_UID).is_none() {
+        } else if annotation(&secret.metadata, ACCOUNT_UID_ANNOTATION).is_none() {
             // The Secret was created before its account. Any write makes the API server populate it.
             client.patch::<Secret>(&key.namespace, &key.name, &Patch::Merge(json!({}))).await?;
         }
@@ -139,7 +141,7 @@ impl TokenReconciler {
 }
 
 /// Deletes a bootstrap token if it has expired, and otherwise requeues it for its expiry.
-async fn expire(client: &Client, key: &ObjectKey) -> Result<Action, ClientError> {
+async fn delete_if_expired(client: &Client, key: &ObjectKey) -> Result<Action, ClientError> {
     let Some(secret) = client.get::<Secret>(&key.namespace, &key.name).await? else { return Ok(Action::Done) };
     let expiration = secret.data.as_ref().and_then(|data| data.get("expiration")).map(|text| text.0.as_slice());
     match time_left(expiration, Timestamp::now()) {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 const DEFAULT_ACCOUNT: &str = "default";
 pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
 const ROOT_CA_KEY: &str = "ca.crt";
-const DESCRIPTION: (&str, &str) = (
+const DESCRIPTION_ANNOTATION: (&str, &str) = (
     "kubernetes.io/description",
     "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the \
      internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes \
@@ -26,12 +26,12 @@ const DESCRIPTION: (&str, &str) = (
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let namespaces = context.informers.of::<Namespace>();
     let accounts = context.informers.of::<ServiceAccount>();
-    let maps = context.informers.of::<ConfigMap>();
+    let config_maps = context.informers.of::<ConfigMap>();
     let reconciler = NamespaceDefaults {
         client: context.client.clone(),
         namespaces: namespaces.store().clone(),
         accounts: accounts.store().clone(),
-        maps: maps.store().clone(),
+        config_maps: config_maps.store().clone(),
         root_ca_pem: context.options.root_ca_pem.clone(),
     };
     let namespace_key =
@@ -43,7 +43,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
             if deleted { vec![namespace_key(&change.key)] } else { Vec::new() }
         })
         .watch(
-            &maps,
+            &config_maps,
             move |change| if &*change.key.name == ROOT_CA { vec![namespace_key(&change.key)] } else { Vec::new() },
         )
         .spawn(tasks, Arc::new(reconciler));
@@ -53,7 +53,7 @@ struct NamespaceDefaults {
     client: Client,
     namespaces: Store<Namespace>,
     accounts: Store<ServiceAccount>,
-    maps: Store<ConfigMap>,
+    config_maps: Store<ConfigMap>,
     root_ca_pem: String,
 }
 
@@ -86,19 +86,21 @@ impl NamespaceDefaults {
             }
         }
         let data = BTreeMap::from([(ROOT_CA_KEY.to_owned(), self.root_ca_pem.clone())]);
-        match self.maps.get(&key_for(ROOT_CA)) {
-            Some(map) if map.data.as_ref() == Some(&data) => {}
-            Some(map) => {
+        match self.config_maps.get(&key_for(ROOT_CA)) {
+            Some(config_map) if config_map.data.as_ref() == Some(&data) => {}
+            Some(config_map) => {
                 let patch = json!([{"op": "add", "path": "/data", "value": data}]);
-                let patched = client.patch(&key.name, crate::meta::name(&map.metadata), &Patch::Json(patch)).await?;
-                self.maps.observe(&key.cluster, &patched);
+                let patched =
+                    client.patch(&key.name, crate::meta::name(&config_map.metadata), &Patch::Json(patch)).await?;
+                self.config_maps.observe(&key.cluster, &patched);
             }
             None => {
                 let mut metadata = object_meta(&key.name, ROOT_CA);
-                metadata.annotations = Some(BTreeMap::from([(DESCRIPTION.0.to_owned(), DESCRIPTION.1.to_owned())]));
-                let map = ConfigMap { metadata, data: Some(data), ..ConfigMap::default() };
-                match client.create(&map).await {
-                    Ok(map) => self.maps.observe(&key.cluster, &map),
+                metadata.annotations =
+                    Some(BTreeMap::from([(DESCRIPTION_ANNOTATION.0.to_owned(), DESCRIPTION_ANNOTATION.1.to_owned())]));
+                let config_map = ConfigMap { metadata, data: Some(data), ..ConfigMap::default() };
+                match client.create(&config_map).await {
+                    Ok(config_map) => self.config_maps.observe(&key.cluster, &config_map),
                     // It is in the base layer, or the cache is stale.
                     Err(error) if error.is_already_exists() => {}
                     Err(error) => return Err(error),

@@ -5,8 +5,8 @@ mod claims;
 mod decide;
 
 use crate::context::Context;
-use crate::history::{History, REVISION_HASH_LABEL, Revision, Versioned, template_of};
-use crate::meta::{claim, controllers, selector, uid};
+use crate::history::{History, REVISION_HASH_LABEL, Revision, VersionedWorkload, template_of};
+use crate::meta::{classify_ownership, controller_keys, selector, uid};
 use crate::pod_control::{PodControl, adopt, release, write_status};
 use crate::pods::phase;
 use async_trait::async_trait;
@@ -28,18 +28,22 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         client: context.client.clone(),
         sets: sets.store().clone(),
         history: History { revisions: revisions.store().clone(), pods: pods.store().clone() },
-        control: PodControl { client: context.client.clone(), pods: pods.store().clone(), recorder: recorder.clone() },
-        claims: ClaimControl { claims: claims.store().clone(), recorder },
-        max_pods: context.options.max_pods_per_step,
+        pod_control: PodControl {
+            client: context.client.clone(),
+            pods: pods.store().clone(),
+            recorder: recorder.clone(),
+        },
+        claim_control: ClaimControl { claims: claims.store().clone(), recorder },
+        max_pods_per_step: context.options.max_pods_per_step,
     };
-    let cached = sets.store().clone();
+    let set_store = sets.store().clone();
     Controller::new("statefulsets", context.options.controller)
         .primary(&sets)
-        .watch(&pods, |change| controllers(change, "StatefulSet"))
-        .watch(&revisions, |change| controllers(change, "StatefulSet"))
+        .watch(&pods, |change| controller_keys(change, "StatefulSet"))
+        .watch(&revisions, |change| controller_keys(change, "StatefulSet"))
         .watch(
             &claims,
-            move |change| if change.after.is_none() { sets_for_claim(&cached, &change.key) } else { Vec::new() },
+            move |change| if change.after.is_none() { sets_for_claim(&set_store, &change.key) } else { Vec::new() },
         )
         .spawn(tasks, Arc::new(reconciler));
 }
@@ -55,9 +59,9 @@ struct StatefulSetReconciler {
     client: Client,
     sets: Store<StatefulSet>,
     history: History,
-    control: PodControl,
-    claims: ClaimControl,
-    max_pods: usize,
+    pod_control: PodControl,
+    claim_control: ClaimControl,
+    max_pods_per_step: usize,
 }
 
 #[async_trait]
@@ -66,43 +70,45 @@ impl Reconciler for StatefulSetReconciler {
         let Some(set) = self.sets.get(key) else { return Ok(Action::Done) };
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
-        let in_namespace = self.control.pods.in_namespace(&key.cluster, &key.namespace);
-        let claims = claim(&set.metadata, &selector(&spec.selector), in_namespace, |pod: &Arc<Pod>| &pod.metadata);
-        for pod in claims.adopt.iter().filter(|pod| ordinal(&set, pod).is_some()) {
-            adopt(&client, &self.control.pods, &*set, &**pod).await?;
+        let in_namespace = self.pod_control.pods.in_namespace(&key.cluster, &key.namespace);
+        let ownership =
+            classify_ownership(&set.metadata, &selector(&spec.selector), in_namespace, |pod: &Arc<Pod>| &pod.metadata);
+        for pod in ownership.to_adopt.iter().filter(|pod| ordinal(&set, pod).is_some()) {
+            adopt(&client, &self.pod_control.pods, &*set, &**pod).await?;
         }
-        for pod in &claims.release {
-            release(&client, &self.control.pods, uid(&set.metadata), &**pod).await?;
+        for pod in &ownership.to_release {
+            release(&client, &self.pod_control.pods, uid(&set.metadata), &**pod).await?;
         }
         if set.metadata.deletion_timestamp.is_some() {
             return Ok(Action::Done);
         }
-        let update = match self.revision(&client, key, &set, spec).await {
+        let update = match self.ensure_update_revision(&client, key, &set, spec).await {
             Err(error) if error.is_gone() => return Ok(Action::Done),
             result => result?,
         };
-        let current = self.current(key, &set, &update);
+        let current = self.current_revision_name(key, &set, &update);
         let revisions = Revisions { current: &current, update: &update.name };
         let now = jiff::Timestamp::now();
-        let owned = self.control.owned(&key.cluster, &*set);
-        self.sync_claims(&client, key, (&set, spec), &owned).await?;
-        let Plan { create, delete } = plan(&set, spec, revisions, &owned, self.max_pods, now);
-        let delete: Vec<Arc<Pod>> = delete.into_iter().take(self.max_pods).collect();
-        let deleted = self.control.delete(&key.cluster, &*set, &delete).await;
+        let owned_pods = self.pod_control.owned(&key.cluster, &*set);
+        self.sync_claims(&client, key, (&set, spec), &owned_pods).await?;
+        let Plan { pods_to_create, pods_to_delete } =
+            plan(&set, spec, revisions, &owned_pods, self.max_pods_per_step, now);
+        let pods_to_delete: Vec<Arc<Pod>> = pods_to_delete.into_iter().take(self.max_pods_per_step).collect();
+        let delete_result = self.pod_control.delete(&key.cluster, &*set, &pods_to_delete).await;
         let mut pods = Vec::new();
-        for (ordinal, revision) in create {
-            let template = self.template(key, spec, &update, &revision);
-            let pod = decide::pod(&set, spec, &template, &revision, ordinal);
-            match self.claims.ensure(&client, key, (&set, spec), (ordinal, &pod)).await {
+        for (ordinal, revision) in pods_to_create {
+            let template = self.revision_template(key, spec, &update, &revision);
+            let pod = decide::build_pod(&set, spec, &template, &revision, ordinal);
+            match self.claim_control.ensure(&client, key, (&set, spec), (ordinal, &pod)).await {
                 Ok(true) => pods.push(pod),
                 Ok(false) => {}
                 Err(error) if error.is_gone() => return Ok(Action::Done),
                 Err(error) => return Err(error.into()),
             }
         }
-        let created = self.control.create(&key.cluster, &*set, pods).await;
+        let create_result = self.pod_control.create(&key.cluster, &*set, pods).await;
 
-        let (status, requeue_after) = status(&set, spec, revisions, &self.control.owned(&key.cluster, &*set), now);
+        let (status, requeue_after) = status(&set, spec, revisions, &self.pod_control.owned(&key.cluster, &*set), now);
         if set.status.as_ref() != Some(&status) {
             let mut updated = StatefulSet::clone(&set);
             updated.status = Some(status);
@@ -110,7 +116,7 @@ impl Reconciler for StatefulSetReconciler {
                 return Ok(Action::Done);
             }
         }
-        match deleted.and(created) {
+        match delete_result.and(create_result) {
             Err(error) if error.is_gone() => Ok(Action::Done),
             Err(error) => Err(error.into()),
             Ok(()) => Ok(requeue_after.map_or(Action::Done, Action::After)),
@@ -126,22 +132,22 @@ impl StatefulSetReconciler {
         client: &Client,
         key: &ObjectKey,
         (set, spec): (&StatefulSet, &StatefulSetSpec),
-        owned: &[Arc<Pod>],
+        owned_pods: &[Arc<Pod>],
     ) -> Result<(), controller_runtime::ClientError> {
         if spec.volume_claim_templates.as_ref().is_none_or(Vec::is_empty) {
             return Ok(());
         }
-        for pod in owned {
+        for pod in owned_pods {
             let Some(ordinal) = ordinal(set, pod) else { continue };
             if pod.metadata.deletion_timestamp.is_none() && matches!(phase(pod), "" | "Pending") {
-                self.claims.ensure(client, key, (set, spec), (ordinal, pod)).await?;
+                self.claim_control.ensure(client, key, (set, spec), (ordinal, pod)).await?;
             }
-            self.claims.sync_owners(client, key, (set, spec), (ordinal, pod)).await?;
+            self.claim_control.sync_owners(client, key, (set, spec), (ordinal, pod)).await?;
         }
         Ok(())
     }
 
-    async fn revision(
+    async fn ensure_update_revision(
         &self,
         client: &Client,
         key: &ObjectKey,
@@ -149,26 +155,32 @@ impl StatefulSetReconciler {
         spec: &StatefulSetSpec,
     ) -> Result<Revision, controller_runtime::ClientError> {
         let status = set.status.as_ref();
-        let versioned = Versioned {
+        let versioned = VersionedWorkload {
             owner: set,
             template: &spec.template,
             hash_label: REVISION_HASH_LABEL,
-            limit: spec.revision_history_limit,
-            collisions: status.and_then(|status| status.collision_count),
+            history_limit: spec.revision_history_limit,
+            collision_count: status.and_then(|status| status.collision_count),
             in_use: status.and_then(|status| status.current_revision.as_deref()).into_iter().collect(),
         };
-        self.history.ensure(client, key, &versioned).await
+        self.history.ensure_revision(client, key, &versioned).await
     }
 
     /// `status.currentRevision` if it still exists, otherwise the update revision.
-    fn current(&self, key: &ObjectKey, set: &StatefulSet, update: &Revision) -> String {
-        let before = set.status.as_ref().and_then(|status| status.current_revision.clone()).unwrap_or_default();
-        let cached = !before.is_empty() && self.history.revisions.get(&key.sibling(&before)).is_some();
-        if cached { before } else { update.name.clone() }
+    fn current_revision_name(&self, key: &ObjectKey, set: &StatefulSet, update: &Revision) -> String {
+        let recorded = set.status.as_ref().and_then(|status| status.current_revision.clone()).unwrap_or_default();
+        let still_exists = !recorded.is_empty() && self.history.revisions.get(&key.sibling(&recorded)).is_some();
+        if still_exists { recorded } else { update.name.clone() }
     }
 
     /// The template of a revision. Falls back to `spec.template` if the revision is gone.
-    fn template(&self, key: &ObjectKey, spec: &StatefulSetSpec, update: &Revision, revision: &str) -> PodTemplateSpec {
+    fn revision_template(
+        &self,
+        key: &ObjectKey,
+        spec: &StatefulSetSpec,
+        update: &Revision,
+        revision: &str,
+    ) -> PodTemplateSpec {
         if revision == update.name {
             return spec.template.clone();
         }

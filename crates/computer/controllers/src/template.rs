@@ -9,15 +9,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 
 /// Whether two templates are equal, ignoring the hash label.
-pub(crate) fn same(one: &PodTemplateSpec, other: &PodTemplateSpec) -> bool {
+pub(crate) fn equal_ignoring_hash(one: &PodTemplateSpec, other: &PodTemplateSpec) -> bool {
     one.spec == other.spec && {
-        let (one, other) = (stripped(one), stripped(other));
+        let (one, other) = (metadata_without_hash(one), metadata_without_hash(other));
         one.labels.unwrap_or_default() == other.labels.unwrap_or_default()
             && one.annotations.unwrap_or_default() == other.annotations.unwrap_or_default()
     }
 }
 
-fn stripped(template: &PodTemplateSpec) -> ObjectMeta {
+fn metadata_without_hash(template: &PodTemplateSpec) -> ObjectMeta {
     let mut metadata = template.metadata.clone().unwrap_or_default();
     if let Some(labels) = &mut metadata.labels {
         labels.remove(HASH_LABEL);
@@ -26,10 +26,10 @@ fn stripped(template: &PodTemplateSpec) -> ObjectMeta {
 }
 
 /// A short hash of a template, salted with the collision count.
-pub(crate) fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
+pub(crate) fn hash(template: &PodTemplateSpec, collision_count: i32) -> String {
     // 32-bit FNV-1a over the template's JSON, whose field order is deterministic.
     let mut json = serde_json::to_vec(template).unwrap_or_default();
-    json.extend_from_slice(&collisions.to_le_bytes());
+    json.extend_from_slice(&collision_count.to_le_bytes());
     let hash = json.iter().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193));
     // The alphabet has no vowels, so a hash cannot spell a word.
     const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -37,7 +37,7 @@ pub(crate) fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
 }
 
 /// Builds a Pod that `owner` controls. The API server generates its name.
-pub(crate) fn pod<K: ApiResource>(owner: &K, template: &PodTemplateSpec) -> Pod {
+pub(crate) fn build_pod<K: ApiResource>(owner: &K, template: &PodTemplateSpec) -> Pod {
     let template_metadata = template.metadata.clone().unwrap_or_default();
     let metadata = owner.metadata();
     Pod {
@@ -65,19 +65,19 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_label_makes_no_difference() {
+    fn comparison_ignores_the_hash_label() {
         let plain = template(json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c"}]}}));
         let mut labelled = plain.clone();
-        let add = |to: &mut PodTemplateSpec, key: &str| {
-            let labels = to.metadata.as_mut().and_then(|metadata| metadata.labels.as_mut()).unwrap();
+        let add_label = |template: &mut PodTemplateSpec, key: &str| {
+            let labels = template.metadata.as_mut().and_then(|metadata| metadata.labels.as_mut()).unwrap();
             labels.insert(key.into(), "x".into());
         };
-        add(&mut labelled, HASH_LABEL);
-        assert!(same(&plain, &labelled));
-        add(&mut labelled, "more");
-        assert!(!same(&plain, &labelled));
+        add_label(&mut labelled, HASH_LABEL);
+        assert!(equal_ignoring_hash(&plain, &labelled));
+        add_label(&mut labelled, "more");
+        assert!(!equal_ignoring_hash(&plain, &labelled));
         let other = template(json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "d"}]}}));
-        assert!(!same(&plain, &other));
+        assert!(!equal_ignoring_hash(&plain, &other));
     }
 
     #[test]

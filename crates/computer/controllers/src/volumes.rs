@@ -10,7 +10,7 @@ mod volume;
 
 pub(crate) use matching::{SELECTED_NODE, claims_of, volume_of};
 pub(crate) use protection::CLAIM_FINALIZER;
-pub(crate) use volume::bind;
+pub(crate) use volume::bind_patch;
 
 use crate::context::Context;
 use crate::meta::annotation;
@@ -25,28 +25,28 @@ use scheduling::volumes as matching;
 use std::sync::Arc;
 
 /// The index of Pods by the `namespace/name` of their claims.
-const USED_CLAIMS: &str = "volumes.used";
+const PODS_BY_CLAIM: &str = "volumes.used";
 /// The index of claims by `spec.volumeName`. Unbound claims are also under the empty name.
-const BY_VOLUME: &str = "volumes.named";
+const CLAIMS_BY_VOLUME: &str = "volumes.named";
 /// The index of volumes by the `namespace/name` of their `claimRef`.
-const BY_CLAIM: &str = "volumes.claimed";
+const VOLUMES_BY_CLAIM: &str = "volumes.claimed";
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let claims = context.informers.of::<PersistentVolumeClaim>();
     let volumes = context.informers.of::<PersistentVolume>();
     let classes = context.informers.of::<StorageClass>();
     let pods = context.informers.of::<Pod>();
-    pods.store().add_index(USED_CLAIMS, |pod| {
+    pods.store().add_index(PODS_BY_CLAIM, |pod| {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         claims_of(pod).map(|claim| format!("{namespace}/{claim}")).collect()
     });
-    claims.store().add_index(BY_VOLUME, |claim| {
+    claims.store().add_index(CLAIMS_BY_VOLUME, |claim| {
         let unbound =
             annotation(&claim.metadata, BIND_COMPLETED).is_none() && claim.metadata.deletion_timestamp.is_none();
         let referenced = Some(volume_of(claim)).filter(|name| !name.is_empty());
         unbound.then(String::new).into_iter().chain(referenced.map(str::to_owned)).collect()
     });
-    volumes.store().add_index(BY_CLAIM, |volume| claim_ref_key(volume).into_iter().collect());
+    volumes.store().add_index(VOLUMES_BY_CLAIM, |volume| claim_ref_key(volume).into_iter().collect());
     let binder = Binder {
         client: context.client.clone(),
         claims: claims.store().clone(),
@@ -73,14 +73,14 @@ fn claim_ref_key(volume: &PersistentVolume) -> Option<String> {
     Some(format!("{}/{}", claim.namespace.as_deref()?, claim.name.as_deref()?))
 }
 
-fn claims_by_volume(claims: &Store<PersistentVolumeClaim>, from: &ObjectKey, volume: &str) -> Vec<ObjectKey> {
-    claims.indexed(BY_VOLUME, &from.cluster, volume).into_iter().map(|(key, _)| key).collect()
+fn claims_by_volume(claims: &Store<PersistentVolumeClaim>, changed_key: &ObjectKey, volume: &str) -> Vec<ObjectKey> {
+    claims.indexed(CLAIMS_BY_VOLUME, &changed_key.cluster, volume).into_iter().map(|(key, _)| key).collect()
 }
 
 /// The volumes that refer to a changed claim, or that it refers to.
 fn affected_volumes(volumes: &Store<PersistentVolume>, change: &Change<PersistentVolumeClaim>) -> Vec<ObjectKey> {
     let key = &change.key;
-    let referring = volumes.indexed(BY_CLAIM, &key.cluster, &format!("{}/{}", key.namespace, key.name));
+    let referring = volumes.indexed(VOLUMES_BY_CLAIM, &key.cluster, &format!("{}/{}", key.namespace, key.name));
     let mut keys: Vec<ObjectKey> = referring.into_iter().map(|(key, _)| key).collect();
     for claim in [&change.before, &change.after].into_iter().flatten() {
         let referenced = ObjectKey::new(key.cluster.clone(), "", volume_of(claim));

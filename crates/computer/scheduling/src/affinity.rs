@@ -22,7 +22,7 @@ pub(super) struct PodAffinity {
     required: Vec<(String, HashSet<String>)>,
     /// No existing Pod matches the required terms, but the incoming Pod matches them itself.
     first_of_group: bool,
-    preferred: HashMap<Domain, i64>,
+    domain_scores: HashMap<Domain, i64>,
 }
 
 fn required_affinity(affinity: Option<&Affinity>) -> &[PodAffinityTerm] {
@@ -40,7 +40,7 @@ fn required_anti_affinity(affinity: Option<&Affinity>) -> &[PodAffinityTerm] {
 }
 
 /// The preferred terms with their weights; negative for anti-affinity.
-fn preferred(affinity: Option<&Affinity>) -> impl Iterator<Item = (&PodAffinityTerm, i64)> {
+fn preferred_terms(affinity: Option<&Affinity>) -> impl Iterator<Item = (&PodAffinityTerm, i64)> {
     let pod_affinity = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
     let pod_affinity = pod_affinity
         .and_then(|pod_affinity| pod_affinity.preferred_during_scheduling_ignored_during_execution.as_deref());
@@ -61,23 +61,23 @@ fn affinity_of(pod: &Pod) -> Option<&Affinity> {
 /// Whether a term of `owner` selects `other`.
 fn term_matches(snapshot: &Snapshot, owner: &Pod, term: &PodAffinityTerm, other: &Pod) -> bool {
     let namespace = other.metadata.namespace.as_deref().unwrap_or_default();
-    let named = term.namespaces.as_deref().unwrap_or_default();
-    let in_scope = if named.is_empty() && term.namespace_selector.is_none() {
+    let listed_namespaces = term.namespaces.as_deref().unwrap_or_default();
+    let in_scope = if listed_namespaces.is_empty() && term.namespace_selector.is_none() {
         owner.metadata.namespace.as_deref().unwrap_or_default() == namespace
     } else {
-        named.iter().any(|named| named == namespace)
+        listed_namespaces.iter().any(|listed| listed == namespace)
             || term
                 .namespace_selector
                 .as_ref()
                 .is_some_and(|selector| selects(Some(selector), Some(&snapshot.namespace_labels(namespace))))
     };
-    let (own, labels) = (owner.metadata.labels.as_ref(), other.metadata.labels.as_ref());
-    let same = |key: &String| label(own, key).is_none_or(|value| label(labels, key) == Some(value));
-    let differs = |key: &String| label(own, key).is_none_or(|value| label(labels, key) != Some(value));
+    let (owner_labels, labels) = (owner.metadata.labels.as_ref(), other.metadata.labels.as_ref());
+    let has_same_value = |key: &String| label(owner_labels, key).is_none_or(|value| label(labels, key) == Some(value));
+    let has_other_value = |key: &String| label(owner_labels, key).is_none_or(|value| label(labels, key) != Some(value));
     in_scope
         && selects(term.label_selector.as_ref(), labels)
-        && term.match_label_keys.iter().flatten().all(same)
-        && term.mismatch_label_keys.iter().flatten().all(differs)
+        && term.match_label_keys.iter().flatten().all(has_same_value)
+        && term.mismatch_label_keys.iter().flatten().all(has_other_value)
 }
 
 fn domain(node: &NodeState, key: &str) -> Option<Domain> {
@@ -88,7 +88,7 @@ impl PodAffinity {
     pub(super) fn of(snapshot: &Snapshot, pod: &Pod) -> Self {
         let affinity = affinity_of(pod);
         let (pod_affinity, anti_affinity) = (required_affinity(affinity), required_anti_affinity(affinity));
-        let mut this = Self {
+        let mut state = Self {
             required: pod_affinity.iter().map(|term| (term.topology_key.clone(), HashSet::new())).collect(),
             ..Self::default()
         };
@@ -99,46 +99,46 @@ impl PodAffinity {
                 let existing_terms = required_anti_affinity(other_affinity)
                     .iter()
                     .filter(|term| term_matches(snapshot, other, term, pod));
-                this.excluded_by_existing.extend(existing_terms.filter_map(|term| domain(node, &term.topology_key)));
+                state.excluded_by_existing.extend(existing_terms.filter_map(|term| domain(node, &term.topology_key)));
                 let incoming_terms = anti_affinity.iter().filter(|term| term_matches(snapshot, pod, term, other));
-                this.excluded_by_incoming.extend(incoming_terms.filter_map(|term| domain(node, &term.topology_key)));
+                state.excluded_by_incoming.extend(incoming_terms.filter_map(|term| domain(node, &term.topology_key)));
                 if !pod_affinity.is_empty() && pod_affinity.iter().all(|term| term_matches(snapshot, pod, term, other))
                 {
-                    for (key, domains) in &mut this.required {
+                    for (key, domains) in &mut state.required {
                         if let Some(value) = node.label(key) {
                             domains.insert(value.to_owned());
                             any_match = true;
                         }
                     }
                 }
-                let own = preferred(affinity).filter(|(term, _)| term_matches(snapshot, pod, term, other));
-                let symmetric = preferred(other_affinity)
+                let incoming = preferred_terms(affinity).filter(|(term, _)| term_matches(snapshot, pod, term, other));
+                let symmetric = preferred_terms(other_affinity)
                     .chain(required_affinity(other_affinity).iter().map(|term| (term, HARD_AFFINITY_WEIGHT)))
                     .filter(|(term, _)| term_matches(snapshot, other, term, pod));
-                for (term, weight) in own.chain(symmetric) {
+                for (term, weight) in incoming.chain(symmetric) {
                     if let Some(domain) = domain(node, &term.topology_key) {
-                        *this.preferred.entry(domain).or_insert(0) += weight;
+                        *state.domain_scores.entry(domain).or_insert(0) += weight;
                     }
                 }
             }
         }
-        this.first_of_group = !any_match && pod_affinity.iter().all(|term| term_matches(snapshot, pod, term, pod));
-        this
+        state.first_of_group = !any_match && pod_affinity.iter().all(|term| term_matches(snapshot, pod, term, pod));
+        state
     }
 
     /// Returns the reason why the Pod does not fit the node, if any.
     pub(super) fn rejection(&self, node: &NodeState) -> Option<&'static str> {
-        let pod_affinity = self
+        let satisfies_affinity = self
             .required
             .iter()
             .all(|(key, domains)| node.label(key).is_some_and(|value| self.first_of_group || domains.contains(value)));
-        let within =
+        let is_in_any =
             |domains: &HashSet<Domain>| domains.iter().any(|(key, value)| node.label(key) == Some(value.as_str()));
-        if !pod_affinity {
+        if !satisfies_affinity {
             Some("node(s) didn't match pod affinity rules")
-        } else if within(&self.excluded_by_incoming) {
+        } else if is_in_any(&self.excluded_by_incoming) {
             Some("node(s) didn't match pod anti-affinity rules")
-        } else if within(&self.excluded_by_existing) {
+        } else if is_in_any(&self.excluded_by_existing) {
             Some("node(s) didn't satisfy existing pods anti-affinity rules")
         } else {
             None
@@ -147,7 +147,7 @@ impl PodAffinity {
 
     /// The node's score before normalization.
     pub(super) fn preference(&self, node: &NodeState) -> i64 {
-        self.preferred
+        self.domain_scores
             .iter()
             .filter(|((key, value), _)| node.label(key) == Some(value.as_str()))
             .map(|(_, weight)| weight)

@@ -33,7 +33,9 @@ impl Daemons {
         let mut placed = 0;
         for daemon in &self.0 {
             let Some(state) = snapshot.node(node) else { break };
-            if !state.pods.iter().any(|pod| owner(pod) == owner(daemon)) && filter(snapshot, daemon, node).is_ok() {
+            if !state.pods.iter().any(|pod| daemon_set_uid(pod) == daemon_set_uid(daemon))
+                && filter(snapshot, daemon, node).is_ok()
+            {
                 snapshot.place(daemon.clone(), node);
                 placed += 1;
             }
@@ -50,18 +52,18 @@ impl Daemons {
     }
 }
 
-fn owner(pod: &Pod) -> Option<&str> {
+fn daemon_set_uid(pod: &Pod) -> Option<&str> {
     controller_of(&pod.metadata).filter(|_| is_daemon(pod)).map(|owner| owner.uid.as_str())
 }
 
 fn placeholder(set: &DaemonSet, limit_ranges: &[Arc<LimitRange>], pods: &[Arc<Pod>]) -> Option<Pod> {
     let template = &set.spec.as_ref()?.template;
     let mut spec = template.spec.clone()?;
-    let current = pods.iter().find(|pod| {
-        owner(pod) == Some(uid(&set.metadata))
+    let up_to_date_pod = pods.iter().find(|pod| {
+        daemon_set_uid(pod) == Some(uid(&set.metadata))
             && labels(&pod.metadata).get(GENERATION_LABEL).map(String::as_str) == annotation(&set.metadata, GENERATION)
     });
-    if let Some(admitted) = current.and_then(|pod| pod.spec.clone()) {
+    if let Some(admitted) = up_to_date_pod.and_then(|pod| pod.spec.clone()) {
         // An existing Pod also shows what webhooks add, such as sidecars.
         spec = PodSpec {
             node_name: spec.node_name,
@@ -100,22 +102,22 @@ fn placeholder(set: &DaemonSet, limit_ranges: &[Arc<LimitRange>], pods: &[Arc<Po
 /// The tolerations that the DaemonSet controller adds to each Pod.
 #[must_use]
 pub fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
-    let on = |key: &str, effect: &str| Toleration {
+    let tolerate = |key: &str, effect: &str| Toleration {
         key: Some(key.to_owned()),
         operator: Some("Exists".to_owned()),
         effect: Some(effect.to_owned()),
         ..Toleration::default()
     };
-    let mut list = vec![
-        on("node.kubernetes.io/not-ready", "NoExecute"),
-        on("node.kubernetes.io/unreachable", "NoExecute"),
-        on("node.kubernetes.io/disk-pressure", "NoSchedule"),
-        on("node.kubernetes.io/memory-pressure", "NoSchedule"),
-        on("node.kubernetes.io/pid-pressure", "NoSchedule"),
-        on("node.kubernetes.io/unschedulable", "NoSchedule"),
+    let mut tolerations = vec![
+        tolerate("node.kubernetes.io/not-ready", "NoExecute"),
+        tolerate("node.kubernetes.io/unreachable", "NoExecute"),
+        tolerate("node.kubernetes.io/disk-pressure", "NoSchedule"),
+        tolerate("node.kubernetes.io/memory-pressure", "NoSchedule"),
+        tolerate("node.kubernetes.io/pid-pressure", "NoSchedule"),
+        tolerate("node.kubernetes.io/unschedulable", "NoSchedule"),
     ];
     if spec.host_network == Some(true) {
-        list.push(on("node.kubernetes.io/network-unavailable", "NoSchedule"));
+        tolerations.push(tolerate("node.kubernetes.io/network-unavailable", "NoSchedule"));
     }
-    list
+    tolerations
 }

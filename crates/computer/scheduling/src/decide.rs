@@ -56,15 +56,15 @@ pub fn decide<'a>(snapshot: &'a Snapshot, pod: &Pod) -> Result<&'a str, Unschedu
     let empty_spec = PodSpec::default();
     let spec = pod.spec.as_ref().unwrap_or(&empty_spec);
     let nodes = snapshot.nodes.len();
-    let filters = Filters::new(snapshot, pod, spec).map_err(|why| Unschedulable::Nowhere { nodes, why })?;
+    let filters = Filters::new(snapshot, pod, spec).map_err(|reason| Unschedulable::Nowhere { nodes, why: reason })?;
     let mut reasons = BTreeMap::new();
     let mut feasible = Vec::new();
     for node in &snapshot.nodes {
-        let why = filters.apply(node);
-        if why.is_empty() {
+        let node_reasons = filters.apply(node);
+        if node_reasons.is_empty() {
             feasible.push(node);
         }
-        for reason in why {
+        for reason in node_reasons {
             *reasons.entry(reason).or_insert(0) += 1;
         }
     }
@@ -80,8 +80,9 @@ pub fn decide<'a>(snapshot: &'a Snapshot, pod: &Pod) -> Result<&'a str, Unschedu
 pub fn filter(snapshot: &Snapshot, pod: &Pod, node: &str) -> Result<(), Vec<String>> {
     let empty_spec = PodSpec::default();
     let node = snapshot.node(node).ok_or_else(|| vec![format!("node {node:?} not found")])?;
-    let reasons =
-        Filters::new(snapshot, pod, pod.spec.as_ref().unwrap_or(&empty_spec)).map_err(|why| vec![why])?.apply(node);
+    let reasons = Filters::new(snapshot, pod, pod.spec.as_ref().unwrap_or(&empty_spec))
+        .map_err(|reason| vec![reason])?
+        .apply(node);
     if reasons.is_empty() { Ok(()) } else { Err(reasons) }
 }
 
@@ -91,7 +92,7 @@ struct Filters<'a> {
     pod: &'a Pod,
     spec: &'a PodSpec,
     claims: Claims<'a>,
-    claim_conflict: bool,
+    has_claim_conflict: bool,
     disk_nodes: Vec<&'a str>,
     affinity: PodAffinity,
     spread: Spread,
@@ -100,15 +101,15 @@ struct Filters<'a> {
 impl<'a> Filters<'a> {
     fn new(snapshot: &'a Snapshot, pod: &'a Pod, spec: &'a PodSpec) -> Result<Self, String> {
         let claims = Claims::of(&snapshot.storage, pod)?;
-        let (claim_conflict, disk_nodes) =
+        let (has_claim_conflict, disk_nodes) =
             (claims.has_exclusive_conflict(snapshot, pod), claims.disk_nodes(snapshot, pod));
         let (affinity, spread) = (PodAffinity::of(snapshot, pod), Spread::of(snapshot, pod));
-        Ok(Self { snapshot, pod, spec, claims, claim_conflict, disk_nodes, affinity, spread })
+        Ok(Self { snapshot, pod, spec, claims, has_claim_conflict, disk_nodes, affinity, spread })
     }
 
     fn apply(&self, node: &NodeState) -> Vec<String> {
         let volume_reasons = || {
-            if self.claim_conflict {
+            if self.has_claim_conflict {
                 vec![READ_WRITE_ONCE_POD_CONFLICT]
             } else if self.disk_nodes.iter().any(|other| *other != node.name()) {
                 vec!["node(s) couldn't attach a ReadWriteOnce volume that a pod on another node uses"]
@@ -136,7 +137,7 @@ fn rejections(
     affinity: &PodAffinity,
     spread: &Spread,
 ) -> Vec<String> {
-    let rejection = if unschedulable(node, spec) {
+    let rejection = if is_blocked_by_cordon(node, spec) {
         Some("node(s) were unschedulable")
     } else if spec.node_name.as_deref().is_some_and(|name| !name.is_empty() && name != node.name()) {
         Some("node(s) didn't match the requested node name")
@@ -160,7 +161,7 @@ fn rejections(
     rejection.map(str::to_owned).into_iter().collect()
 }
 
-fn unschedulable(node: &NodeState, spec: &PodSpec) -> bool {
+fn is_blocked_by_cordon(node: &NodeState, spec: &PodSpec) -> bool {
     let taint = Taint { key: UNSCHEDULABLE.to_owned(), effect: "NoSchedule".to_owned(), ..Taint::default() };
     node.node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
         && !spec.tolerations.iter().flatten().any(|toleration| tolerates(toleration, &taint))

@@ -14,18 +14,18 @@ pub(super) fn label<'a>(labels: Labels<'a>, key: &str) -> Option<&'a str> {
 
 /// Evaluates a selector operator. An unknown operator never matches.
 fn satisfies(operator: &str, value: Option<&str>, expected: &[String]) -> bool {
-    let one_of = |value: &str| expected.iter().any(|expected| expected == value);
-    let compared = || {
-        let (have, want) = (value?.parse::<i64>().ok()?, expected.first()?.parse::<i64>().ok()?);
-        Some(have.cmp(&want))
+    let is_expected = |value: &str| expected.iter().any(|expected| expected == value);
+    let compare_numerically = || {
+        let (actual, bound) = (value?.parse::<i64>().ok()?, expected.first()?.parse::<i64>().ok()?);
+        Some(actual.cmp(&bound))
     };
     match operator {
-        "In" => value.is_some_and(one_of),
-        "NotIn" => !value.is_some_and(one_of),
+        "In" => value.is_some_and(is_expected),
+        "NotIn" => !value.is_some_and(is_expected),
         "Exists" => value.is_some(),
         "DoesNotExist" => value.is_none(),
-        "Gt" => compared().is_some_and(std::cmp::Ordering::is_gt),
-        "Lt" => compared().is_some_and(std::cmp::Ordering::is_lt),
+        "Gt" => compare_numerically().is_some_and(std::cmp::Ordering::is_gt),
+        "Lt" => compare_numerically().is_some_and(std::cmp::Ordering::is_lt),
         _ => false,
     }
 }
@@ -33,8 +33,8 @@ fn satisfies(operator: &str, value: Option<&str>, expected: &[String]) -> bool {
 /// Whether labels satisfy a selector: an empty one matches everything, an absent one nothing.
 pub fn selects(selector: Option<&LabelSelector>, labels: Labels<'_>) -> bool {
     let Some(selector) = selector else { return false };
-    let equal = selector.match_labels.iter().flatten().all(|(key, value)| label(labels, key) == Some(value));
-    equal
+    let labels_match = selector.match_labels.iter().flatten().all(|(key, value)| label(labels, key) == Some(value));
+    labels_match
         && selector.match_expressions.iter().flatten().all(|requirement| {
             let expected = requirement.values.as_deref().unwrap_or_default();
             requirement.operator != "Gt"
@@ -77,12 +77,12 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
     let expected = toleration.value.as_deref().unwrap_or_default();
     let value = taint.value.as_deref().unwrap_or_default();
-    let ordered = || Some(value.parse::<i64>().ok()?.cmp(&expected.parse::<i64>().ok()?));
+    let compare_numerically = || Some(value.parse::<i64>().ok()?.cmp(&expected.parse::<i64>().ok()?));
     match toleration.operator.as_deref().unwrap_or_default() {
         "Exists" => true,
         "" | "Equal" => !key.is_empty() && expected == value,
-        "Gt" => ordered().is_some_and(std::cmp::Ordering::is_gt),
-        "Lt" => ordered().is_some_and(std::cmp::Ordering::is_lt),
+        "Gt" => compare_numerically().is_some_and(std::cmp::Ordering::is_gt),
+        "Lt" => compare_numerically().is_some_and(std::cmp::Ordering::is_lt),
         _ => false,
     }
 }

@@ -47,8 +47,8 @@ impl Resources {
     /// Sets each amount to the maximum of both.
     fn set_max(&mut self, other: &Self) {
         for (name, amount) in &other.0 {
-            let current = self.0.entry(name.clone()).or_insert(0);
-            *current = (*current).max(*amount);
+            let value = self.0.entry(name.clone()).or_insert(0);
+            *value = (*value).max(*amount);
         }
     }
 }
@@ -57,13 +57,13 @@ impl Resources {
 /// is larger. Pod-level requests override that value, and the overhead is added.
 #[must_use]
 pub fn requests(spec: &PodSpec) -> Resources {
-    total(spec, |container| parse_requests(container.resources.as_ref()))
+    effective_requests(spec, |container| parse_requests(container.resources.as_ref()))
 }
 
 /// Like [`requests`], with defaults for containers that request no CPU or memory. Used for scoring.
 #[must_use]
-pub fn presumed(spec: &PodSpec) -> Resources {
-    total(spec, |container| {
+pub fn requests_with_defaults(spec: &PodSpec) -> Resources {
+    effective_requests(spec, |container| {
         let mut amounts = parse_requests(container.resources.as_ref());
         amounts.0.entry("cpu".to_owned()).or_insert(DEFAULT_MILLI_CPU);
         amounts.0.entry("memory".to_owned()).or_insert(DEFAULT_MEMORY_BYTES);
@@ -75,25 +75,25 @@ fn parse_requests(resources: Option<&ResourceRequirements>) -> Resources {
     Resources::of(resources.and_then(|resources| resources.requests.as_ref()))
 }
 
-fn total(spec: &PodSpec, requests_of: impl Fn(&Container) -> Resources) -> Resources {
+fn effective_requests(spec: &PodSpec, requests_of: impl Fn(&Container) -> Resources) -> Resources {
     let mut running = Resources::default();
     for container in &spec.containers {
         running.add(&requests_of(container));
     }
-    let (mut sidecars, mut initializing) = (Resources::default(), Resources::default());
+    let (mut sidecars, mut init_peak) = (Resources::default(), Resources::default());
     for container in spec.init_containers.iter().flatten() {
-        let current = requests_of(container);
+        let value = requests_of(container);
         if container.restart_policy.as_deref() == Some("Always") {
-            running.add(&current);
-            sidecars.add(&current);
-            initializing.set_max(&sidecars);
+            running.add(&value);
+            sidecars.add(&value);
+            init_peak.set_max(&sidecars);
         } else {
-            let mut step = sidecars.clone();
-            step.add(&current);
-            initializing.set_max(&step);
+            let mut init_step = sidecars.clone();
+            init_step.add(&value);
+            init_peak.set_max(&init_step);
         }
     }
-    running.set_max(&initializing);
+    running.set_max(&init_peak);
     running.0.extend(parse_requests(spec.resources.as_ref()).0);
     running.add(&Resources::of(spec.overhead.as_ref()));
     running

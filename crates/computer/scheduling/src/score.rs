@@ -2,7 +2,7 @@
 
 use super::affinity::PodAffinity;
 use super::matching::{satisfies_term, tolerates};
-use super::resources::presumed;
+use super::resources::requests_with_defaults;
 use super::snapshot::NodeState;
 use super::spread::Spread;
 use k8s_openapi::api::core::v1::PodSpec;
@@ -15,9 +15,9 @@ const SPREAD_WEIGHT: i64 = 2;
 const POD_AFFINITY_WEIGHT: i64 = 2;
 
 /// Images below this total size get the minimum locality score.
-const SMALL_IMAGE_BYTES: i64 = 23 << 20;
+const MIN_SCORED_IMAGE_BYTES: i64 = 23 << 20;
 /// Images above this size per container get the maximum locality score.
-const LARGE_IMAGE_BYTES: i64 = 1000 << 20;
+const MAX_SCORED_IMAGE_BYTES: i64 = 1000 << 20;
 
 /// Returns the first node with the highest score.
 pub(super) fn best_node<'a>(
@@ -30,20 +30,20 @@ pub(super) fn best_node<'a>(
         return nodes.first().copied();
     }
     let per_node = |score: &dyn Fn(&NodeState) -> i64| nodes.iter().map(|node| score(node)).collect::<Vec<_>>();
-    let parts = [
+    let weighted_scores = [
         (TAINTS_WEIGHT, normalize_by_max(&per_node(&|node| untolerated_taints(node, spec)), true)),
         (NODE_AFFINITY_WEIGHT, normalize_by_max(&per_node(&|node| node_affinity(node, spec)), false)),
         (POD_AFFINITY_WEIGHT, normalize_by_range(&per_node(&|node| affinity.preference(node)))),
         (SPREAD_WEIGHT, normalize_by_range(&per_node(&|node| -spread.matching_pods(node).unwrap_or(0)))),
         (1, per_node(&|node| least_allocated(node, spec))),
-        (1, per_node(&|node| balanced(node, spec))),
+        (1, per_node(&|node| balanced_allocation(node, spec))),
         (1, per_node(&|node| image_locality(node, nodes, spec))),
     ];
-    let total = |index: usize| -> i64 {
-        parts.iter().map(|(weight, scores)| weight * scores.get(index).copied().unwrap_or(0)).sum()
+    let total_score = |index: usize| -> i64 {
+        weighted_scores.iter().map(|(weight, scores)| weight * scores.get(index).copied().unwrap_or(0)).sum()
     };
     // Reversed, because `max_by_key` returns the last of equal elements.
-    nodes.iter().enumerate().rev().max_by_key(|(index, _)| total(*index)).map(|(_, node)| *node)
+    nodes.iter().enumerate().rev().max_by_key(|(index, _)| total_score(*index)).map(|(_, node)| *node)
 }
 
 /// Scales values so that the largest scores 100, or 0 if `reversed`.
@@ -76,9 +76,10 @@ fn node_affinity(node: &NodeState, spec: &PodSpec) -> i64 {
 
 /// `(requested, allocatable)` for CPU and memory if the Pod were on the node.
 fn allocation(node: &NodeState, spec: &PodSpec) -> [(i64, i64); 2] {
-    let requests = presumed(spec);
-    ["cpu", "memory"]
-        .map(|name| (node.presumed.get(name).saturating_add(requests.get(name)), node.allocatable.get(name)))
+    let requests = requests_with_defaults(spec);
+    ["cpu", "memory"].map(|name| {
+        (node.requests_with_defaults.get(name).saturating_add(requests.get(name)), node.allocatable.get(name))
+    })
 }
 
 /// Favors nodes with more free resources.
@@ -91,11 +92,11 @@ fn least_allocated(node: &NodeState, spec: &PodSpec) -> i64 {
 }
 
 /// Favors nodes with similar CPU and memory utilization.
-fn balanced(node: &NodeState, spec: &PodSpec) -> i64 {
-    let used =
+fn balanced_allocation(node: &NodeState, spec: &PodSpec) -> i64 {
+    let utilization =
         |(used, capacity): (i64, i64)| if capacity <= 0 { MAX_SCORE } else { percent(used, capacity).min(MAX_SCORE) };
     let [cpu, memory] = allocation(node, spec);
-    MAX_SCORE - (used(cpu) - used(memory)).abs() / 2
+    MAX_SCORE - (utilization(cpu) - utilization(memory)).abs() / 2
 }
 
 fn percent(value: i64, capacity: i64) -> i64 {
@@ -109,23 +110,26 @@ fn image_locality(node: &NodeState, nodes: &[&NodeState], spec: &PodSpec) -> i64
     let nodes_with = |image: &str| nodes.iter().filter(|node| image_bytes(node, image) > 0).count();
     let weighted = |image: &&str| {
         let bytes = i128::from(image_bytes(node, image));
-        let spread =
+        let weighted_bytes =
             bytes * i128::try_from(nodes_with(image)).unwrap_or(0) / i128::try_from(nodes.len().max(1)).unwrap_or(1);
-        i64::try_from(spread).unwrap_or(i64::MAX)
+        i64::try_from(weighted_bytes).unwrap_or(i64::MAX)
     };
     let sum = pod_images.iter().map(weighted).fold(0, i64::saturating_add);
-    let large = LARGE_IMAGE_BYTES.saturating_mul(i64::try_from(pod_images.len()).unwrap_or(i64::MAX));
+    let max_bytes = MAX_SCORED_IMAGE_BYTES.saturating_mul(i64::try_from(pod_images.len()).unwrap_or(i64::MAX));
     if pod_images.is_empty() {
         0
     } else {
-        percent(sum.clamp(SMALL_IMAGE_BYTES, large) - SMALL_IMAGE_BYTES, large - SMALL_IMAGE_BYTES)
+        percent(
+            sum.clamp(MIN_SCORED_IMAGE_BYTES, max_bytes) - MIN_SCORED_IMAGE_BYTES,
+            max_bytes - MIN_SCORED_IMAGE_BYTES,
+        )
     }
 }
 
 /// The size of an image on a node, or zero if the node does not have it.
 fn image_bytes(node: &NodeState, image: &str) -> i64 {
-    let last = image.rsplit('/').next().unwrap_or(image);
-    let tagged = if last.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") };
+    let last_segment = image.rsplit('/').next().unwrap_or(image);
+    let tagged = if last_segment.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") };
     let cached = node.node.status.as_ref().and_then(|status| status.images.as_deref()).unwrap_or_default();
     cached
         .iter()

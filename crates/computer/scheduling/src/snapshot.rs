@@ -1,7 +1,7 @@
 //! A point-in-time view of one cluster's nodes and their Pods.
 
 use super::matching::{Labels, label};
-use super::resources::{Resources, presumed, requests};
+use super::resources::{Resources, requests, requests_with_defaults};
 use super::storage::{Claims, Preparation, Storage};
 use crate::pods::{is_finished, node_of};
 use crate::taints::taints_by_state;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// A host port that a Pod uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HostPort {
-    address: String,
+    host_ip: String,
     protocol: String,
     port: i32,
 }
@@ -21,10 +21,10 @@ pub(super) struct HostPort {
 impl HostPort {
     /// Whether the two ports conflict on the same node.
     pub(super) fn collides(&self, other: &Self) -> bool {
-        let is_wildcard = |address: &str| address.is_empty() || address == "0.0.0.0" || address == "::";
+        let is_wildcard = |host_ip: &str| host_ip.is_empty() || host_ip == "0.0.0.0" || host_ip == "::";
         self.port == other.port
             && self.protocol == other.protocol
-            && (self.address == other.address || is_wildcard(&self.address) || is_wildcard(&other.address))
+            && (self.host_ip == other.host_ip || is_wildcard(&self.host_ip) || is_wildcard(&other.host_ip))
     }
 }
 
@@ -37,7 +37,7 @@ pub(super) struct NodeState {
     pub(super) allocatable: Resources,
     pub(super) requested: Resources,
     /// Like [`requested`](Self::requested), with defaults for containers without requests.
-    pub(super) presumed: Resources,
+    pub(super) requests_with_defaults: Resources,
     pub(super) ports: Vec<HostPort>,
     pub(super) pods: Vec<Arc<Pod>>,
     pub(super) pod_limit: Option<usize>,
@@ -49,7 +49,7 @@ impl NodeState {
             taints: taints_by_state(&node),
             allocatable: Resources::of(node.status.as_ref().and_then(|status| status.allocatable.as_ref())),
             requested: Resources::default(),
-            presumed: Resources::default(),
+            requests_with_defaults: Resources::default(),
             ports: Vec::new(),
             pods: Vec::new(),
             pod_limit: label(node.metadata.labels.as_ref(), POD_LIMIT_LABEL).and_then(|limit| limit.parse().ok()),
@@ -72,7 +72,7 @@ impl NodeState {
     fn add_pod(&mut self, pod: Arc<Pod>) {
         if let Some(spec) = &pod.spec {
             self.requested.add(&requests(spec));
-            self.presumed.add(&presumed(spec));
+            self.requests_with_defaults.add(&requests_with_defaults(spec));
             self.ports.extend(host_ports(spec));
         }
         self.pods.push(pod);
@@ -84,7 +84,7 @@ impl NodeState {
 pub struct Snapshot {
     /// Sorted by name.
     pub(super) nodes: Vec<NodeState>,
-    positions: HashMap<String, usize>,
+    node_indexes: HashMap<String, usize>,
     namespaces: HashMap<String, BTreeMap<String, String>>,
     /// The claims, volumes and classes that pending Pods refer to.
     pub(super) storage: Storage,
@@ -102,7 +102,8 @@ impl Snapshot {
 
     fn index_nodes(&mut self) {
         self.nodes.sort_by(|a, b| a.name().cmp(b.name()));
-        self.positions = self.nodes.iter().enumerate().map(|(index, node)| (node.name().to_owned(), index)).collect();
+        self.node_indexes =
+            self.nodes.iter().enumerate().map(|(index, node)| (node.name().to_owned(), index)).collect();
     }
 
     /// Adds a node without Pods.
@@ -126,7 +127,11 @@ impl Snapshot {
     pub fn free(&self, node: &str) -> Resources {
         let Some(NodeState { allocatable, requested, .. }) = self.node(node) else { return Resources::default() };
         Resources(
-            allocatable.0.iter().map(|(name, all)| (name.clone(), all.saturating_sub(requested.get(name)))).collect(),
+            allocatable
+                .0
+                .iter()
+                .map(|(name, total)| (name.clone(), total.saturating_sub(requested.get(name))))
+                .collect(),
         )
     }
 
@@ -137,11 +142,11 @@ impl Snapshot {
     pub fn schedule(&mut self, pod: &Arc<Pod>) -> Result<(String, Vec<Preparation>), Unschedulable> {
         let node = decide(self, pod)?.to_owned();
         let claims = Claims::of(&self.storage, pod).ok().zip(self.node(&node));
-        let needed =
+        let preparations =
             claims.and_then(|(claims, state)| claims.preparations(&self.storage, &state.node)).unwrap_or_default();
-        self.storage.assume(&node, &needed);
+        self.storage.assume(&node, &preparations);
         self.place(pod.clone(), &node);
-        Ok((node, needed))
+        Ok((node, preparations))
     }
 
     /// Records the labels of a namespace.
@@ -151,13 +156,13 @@ impl Snapshot {
 
     /// A node by name.
     pub(super) fn node(&self, name: &str) -> Option<&NodeState> {
-        self.positions.get(name).and_then(|index| self.nodes.get(*index))
+        self.node_indexes.get(name).and_then(|index| self.nodes.get(*index))
     }
 
     /// Adds a Pod to a node. Does nothing if the node is unknown or the Pod has finished.
     pub fn place(&mut self, pod: Arc<Pod>, node: &str) {
         if !is_finished(&pod)
-            && let Some(node) = self.positions.get(node).and_then(|index| self.nodes.get_mut(*index))
+            && let Some(node) = self.node_indexes.get(node).and_then(|index| self.nodes.get_mut(*index))
         {
             node.add_pod(pod);
         }
@@ -165,9 +170,11 @@ impl Snapshot {
 
     /// Removes a Pod from the node that it is bound to.
     pub fn remove(&mut self, pod: &Pod) {
-        let Some(state) = self.positions.get(node_of(pod)).and_then(|index| self.nodes.get_mut(*index)) else { return };
-        let before = std::mem::replace(state, NodeState::new(state.node.clone()));
-        before
+        let Some(state) = self.node_indexes.get(node_of(pod)).and_then(|index| self.nodes.get_mut(*index)) else {
+            return;
+        };
+        let old_state = std::mem::replace(state, NodeState::new(state.node.clone()));
+        old_state
             .pods
             .into_iter()
             .filter(|other| other.metadata.uid != pod.metadata.uid)
@@ -185,8 +192,8 @@ impl Snapshot {
 
 /// The host ports that a Pod uses.
 pub(super) fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    let sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
-    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(sidecar));
+    let is_sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(is_sidecar));
     let host_network = spec.host_network == Some(true);
     containers
         .flat_map(|container| container.ports.iter().flatten())
@@ -195,7 +202,7 @@ pub(super) fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
             Some(HostPort {
                 port: number.or_else(|| host_network.then_some(port.container_port))?,
                 protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
-                address: port.host_ip.clone().unwrap_or_default(),
+                host_ip: port.host_ip.clone().unwrap_or_default(),
             })
         })
         .collect()

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 /// One constraint of the incoming Pod, with the counts of matching Pods.
 #[derive(Debug)]
 struct ConstraintState {
-    key: String,
+    topology_key: String,
     max_skew: i64,
     /// Whether `whenUnsatisfiable` is `DoNotSchedule`.
     hard: bool,
@@ -26,14 +26,14 @@ pub(super) struct Spread(Vec<ConstraintState>);
 
 fn matches_constraint(pod: &Pod, constraint: &TopologySpreadConstraint, other: &Pod) -> bool {
     let (own_labels, labels) = (pod.metadata.labels.as_ref(), other.metadata.labels.as_ref());
-    let same = |key: &String| label(own_labels, key).is_none_or(|value| label(labels, key) == Some(value));
+    let has_same_value = |key: &String| label(own_labels, key).is_none_or(|value| label(labels, key) == Some(value));
     other.metadata.namespace == pod.metadata.namespace
         && other.metadata.deletion_timestamp.is_none()
         && selects(constraint.label_selector.as_ref(), labels)
-        && constraint.match_label_keys.iter().flatten().all(same)
+        && constraint.match_label_keys.iter().flatten().all(has_same_value)
 }
 
-fn eligible(node: &NodeState, spec: &PodSpec, constraint: &TopologySpreadConstraint) -> bool {
+fn is_eligible(node: &NodeState, spec: &PodSpec, constraint: &TopologySpreadConstraint) -> bool {
     (constraint.node_affinity_policy.as_deref() == Some("Ignore") || satisfies_node_affinity(&node.node, spec))
         && (constraint.node_taints_policy.as_deref() != Some("Honor")
             || untolerated(&node.taints, spec, &["NoSchedule", "NoExecute"]).is_none())
@@ -48,7 +48,7 @@ impl Spread {
             let hard = is_hard(constraint);
             let same_mode = || constraints.iter().filter(|other| is_hard(other) == hard);
             let mut domains: HashMap<String, i64> = HashMap::new();
-            for node in snapshot.nodes.iter().filter(|node| eligible(node, spec, constraint)) {
+            for node in snapshot.nodes.iter().filter(|node| is_eligible(node, spec, constraint)) {
                 // Skip nodes that lack the topology key of any constraint with the same `whenUnsatisfiable`.
                 if !same_mode().all(|other| node.label(&other.topology_key).is_some()) {
                     continue;
@@ -57,13 +57,13 @@ impl Spread {
                 let count = node.pods.iter().filter(|other| matches_constraint(pod, constraint, other)).count();
                 *domains.entry(value.to_owned()).or_insert(0) += i64::try_from(count).unwrap_or(i64::MAX);
             }
-            let too_few =
+            let too_few_domains =
                 i64::try_from(domains.len()).unwrap_or(i64::MAX) < constraint.min_domains.map_or(1, i64::from);
             ConstraintState {
-                key: constraint.topology_key.clone(),
+                topology_key: constraint.topology_key.clone(),
                 max_skew: i64::from(constraint.max_skew),
                 hard,
-                min_count: if too_few { 0 } else { domains.values().min().copied().unwrap_or(0) },
+                min_count: if too_few_domains { 0 } else { domains.values().min().copied().unwrap_or(0) },
                 self_match: i64::from(matches_constraint(pod, constraint, pod)),
                 counts: domains,
             }
@@ -74,7 +74,7 @@ impl Spread {
     /// Returns the reason why the Pod does not fit the node, if any.
     pub(super) fn rejection(&self, node: &NodeState) -> Option<&'static str> {
         for constraint in self.0.iter().filter(|constraint| constraint.hard) {
-            let Some(value) = node.label(&constraint.key) else {
+            let Some(value) = node.label(&constraint.topology_key) else {
                 return Some("node(s) didn't match pod topology spread constraints (missing required label)");
             };
             let count = constraint.counts.get(value).copied().unwrap_or(0);
@@ -93,7 +93,7 @@ impl Spread {
         Some(
             soft.map(|constraint| {
                 let worst_count = constraint.counts.values().max().copied().unwrap_or(0) + constraint.max_skew;
-                node.label(&constraint.key)
+                node.label(&constraint.topology_key)
                     .map_or(worst_count, |value| constraint.counts.get(value).copied().unwrap_or(0))
             })
             .sum(),

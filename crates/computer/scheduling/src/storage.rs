@@ -90,7 +90,7 @@ impl Storage {
     /// The binding state of a Pod's volumes on a node.
     pub fn progress(&self, pod: &Pod, node: &Node) -> BindingState {
         let Ok(claims) = Claims::of(self, pod) else { return BindingState::Failed };
-        let on_node =
+        let is_accessible =
             |volume: &Option<&Arc<PersistentVolume>>| volume.is_some_and(|volume| is_accessible_from(volume, node));
         let in_progress = |claim: &&Arc<PersistentVolumeClaim>| {
             annotation(&claim.metadata, SELECTED_NODE).is_some_and(|selected| selected == name(&node.metadata))
@@ -99,9 +99,9 @@ impl Storage {
                     .values()
                     .any(|volume| is_reserved_for(volume, claim) && is_accessible_from(volume, node))
         };
-        if !claims.bound.iter().all(on_node) || !claims.unbound.iter().all(in_progress) {
+        if !claims.bound_volumes.iter().all(is_accessible) || !claims.unbound_claims.iter().all(in_progress) {
             BindingState::Failed
-        } else if claims.unbound.is_empty() {
+        } else if claims.unbound_claims.is_empty() {
             BindingState::Ready
         } else {
             BindingState::InProgress
@@ -117,13 +117,13 @@ fn key_of(claim: &PersistentVolumeClaim) -> (String, String) {
 #[derive(Debug, Default)]
 pub(super) struct Claims<'a> {
     /// The volumes of bound claims. `None` stands for a volume that no longer exists.
-    bound: Vec<Option<&'a Arc<PersistentVolume>>>,
+    bound_volumes: Vec<Option<&'a Arc<PersistentVolume>>>,
     /// Unbound `WaitForFirstConsumer` claims, smallest first.
-    unbound: Vec<&'a Arc<PersistentVolumeClaim>>,
+    unbound_claims: Vec<&'a Arc<PersistentVolumeClaim>>,
     /// `ReadWriteOncePod` claims.
-    exclusive: Vec<&'a str>,
+    exclusive_claims: Vec<&'a str>,
     /// Claims whose volume is, or will be, a disk.
-    disks: Vec<&'a str>,
+    disk_claims: Vec<&'a str>,
 }
 
 impl<'a> Claims<'a> {
@@ -156,7 +156,7 @@ impl<'a> Claims<'a> {
             }
             let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
             if modes.iter().any(|mode| mode == "ReadWriteOncePod") {
-                claims.exclusive.push(name(&claim.metadata));
+                claims.exclusive_claims.push(name(&claim.metadata));
             }
             let class = storage.classes.get(class_of(claim));
             let delays_binding =
@@ -166,40 +166,40 @@ impl<'a> Claims<'a> {
                 None => class.map(|class| &class.provisioner),
             };
             if driver.is_some_and(|driver| driver == DISK_DRIVER) {
-                claims.disks.push(name(&claim.metadata));
+                claims.disk_claims.push(name(&claim.metadata));
             }
             if is_bound(claim) {
-                claims.bound.push(storage.volumes.get(volume_name));
+                claims.bound_volumes.push(storage.volumes.get(volume_name));
             } else if delays_binding && volume_name.is_empty() {
-                claims.unbound.push(claim);
+                claims.unbound_claims.push(claim);
             } else {
                 return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
             }
         }
-        claims.unbound.sort_by_key(|claim| (size_of(claim), name(&claim.metadata).to_owned()));
+        claims.unbound_claims.sort_by_key(|claim| (size_of(claim), name(&claim.metadata).to_owned()));
         Ok(claims)
     }
 
     /// Whether another Pod uses one of the `ReadWriteOncePod` claims.
     pub(super) fn has_exclusive_conflict(&self, snapshot: &Snapshot, pod: &Pod) -> bool {
-        !nodes_using(&self.exclusive, snapshot, pod).is_empty()
+        !nodes_using(&self.exclusive_claims, snapshot, pod).is_empty()
     }
 
     /// The nodes on which other Pods use the Pod's disks.
     pub(super) fn disk_nodes<'s>(&self, snapshot: &'s Snapshot, pod: &Pod) -> Vec<&'s str> {
-        nodes_using(&self.disks, snapshot, pod)
+        nodes_using(&self.disk_claims, snapshot, pod)
     }
 
     /// The reasons why the claims cannot be used on a node.
     pub(super) fn rejections(&self, storage: &Storage, node: &NodeState) -> Vec<&'static str> {
         let mut rejections = Vec::new();
-        if self.bound.iter().flatten().any(|volume| !is_accessible_from(volume, &node.node)) {
+        if self.bound_volumes.iter().flatten().any(|volume| !is_accessible_from(volume, &node.node)) {
             rejections.push("node(s) didn't match PersistentVolume's node affinity");
         }
         if self.preparations(storage, &node.node).is_none() {
             rejections.push("node(s) didn't find available persistent volumes to bind");
         }
-        if self.bound.iter().any(Option::is_none) {
+        if self.bound_volumes.iter().any(Option::is_none) {
             rejections.push("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
         }
         rejections
@@ -208,7 +208,7 @@ impl<'a> Claims<'a> {
     /// Plans an operation for each unbound claim. Returns `None` if a claim cannot be satisfied on the node.
     pub(super) fn preparations(&self, storage: &Storage, node: &Node) -> Option<Vec<Preparation>> {
         let mut preparations: Vec<Preparation> = Vec::new();
-        for claim in &self.unbound {
+        for claim in &self.unbound_claims {
             if let Some(selected) = annotation(&claim.metadata, SELECTED_NODE) {
                 if selected != name(&node.metadata) {
                     return None;
@@ -216,10 +216,10 @@ impl<'a> Claims<'a> {
                 preparations.push(Preparation::Provision(Arc::clone(claim)));
                 continue;
             }
-            let chosen = |volume: &Arc<PersistentVolume>| {
+            let is_already_chosen = |volume: &Arc<PersistentVolume>| {
                 preparations.iter().any(|planned| matches!(planned, Preparation::Bind(_, other) if other == volume))
             };
-            let free: Vec<_> = storage.volumes.values().filter(|volume| !chosen(volume)).collect();
+            let free: Vec<_> = storage.volumes.values().filter(|volume| !is_already_chosen(volume)).collect();
             let preparation = match best_match(claim, free, MatchMode::Scheduler(node)) {
                 Some(volume) => Preparation::Bind(Arc::clone(claim), Arc::clone(volume)),
                 None if storage.classes.get(class_of(claim)).is_some_and(|class| can_provision(class, node)) => {
@@ -238,12 +238,12 @@ fn nodes_using<'s>(claims: &[&str], snapshot: &'s Snapshot, pod: &Pod) -> Vec<&'
     if claims.is_empty() {
         return Vec::new();
     }
-    let uses = |other: &Arc<Pod>| {
+    let uses_claim = |other: &Arc<Pod>| {
         other.metadata.namespace == pod.metadata.namespace
             && uid(&other.metadata) != uid(&pod.metadata)
             && claims_of(other).any(|claim| claims.contains(&claim.as_str()))
     };
-    snapshot.nodes.iter().filter(|node| node.pods.iter().any(uses)).map(NodeState::name).collect()
+    snapshot.nodes.iter().filter(|node| node.pods.iter().any(uses_claim)).map(NodeState::name).collect()
 }
 
 /// Whether the class can dynamically provision a volume for the node.

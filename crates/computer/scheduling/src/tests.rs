@@ -52,17 +52,17 @@ fn pod_requesting(name: &str, cpu: &str, memory: &str) -> Arc<Pod> {
     pod(name, json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}))
 }
 
-pub(super) fn labelled(name: &str, app: &str) -> Arc<Pod> {
+pub(super) fn pod_with_app_label(name: &str, app: &str) -> Arc<Pod> {
     pod(name, json!({"metadata": {"labels": {"app": app}}}))
 }
 
 /// The selected node, or the error message.
 pub(super) fn placement(snapshot: &Snapshot, pod: &Pod) -> String {
-    decide(snapshot, pod).map_or_else(|why| why.to_string(), str::to_owned)
+    decide(snapshot, pod).map_or_else(|error| error.to_string(), str::to_owned)
 }
 
 #[test]
-fn no_nodes() {
+fn pod_is_unschedulable_without_nodes() {
     assert_eq!(placement(&Snapshot::default(), &pod("p", json!({}))), "no nodes available to schedule pods");
 }
 
@@ -88,7 +88,7 @@ fn each_filter_reports_its_reason() {
             "nodeSelectorTerms": [{"matchExpressions": [expression]}],
         }}}}})
     };
-    let disk = json!({"metadata": {"labels": {"disk": "ssd", "cores": "8"}}});
+    let ssd_node = json!({"metadata": {"labels": {"disk": "ssd", "cores": "8"}}});
     let untolerated = "node(s) had untolerated taint(s)";
     let affinity_mismatch = "node(s) didn't match Pod's node affinity/selector";
     let table: Vec<(Value, Value, Option<&str>)> = vec![
@@ -112,21 +112,25 @@ fn each_filter_reports_its_reason() {
         ),
         (json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}), json!({}), Some(untolerated)),
         (json!({"status": {"conditions": []}}), json!({}), Some(untolerated)),
-        (disk.clone(), json!({"spec": {"nodeSelector": {"disk": "ssd"}}}), None),
-        (disk.clone(), json!({"spec": {"nodeSelector": {"disk": "hdd"}}}), Some(affinity_mismatch)),
-        (disk.clone(), required(json!({"key": "disk", "operator": "In", "values": ["ssd"]})), None),
+        (ssd_node.clone(), json!({"spec": {"nodeSelector": {"disk": "ssd"}}}), None),
+        (ssd_node.clone(), json!({"spec": {"nodeSelector": {"disk": "hdd"}}}), Some(affinity_mismatch)),
+        (ssd_node.clone(), required(json!({"key": "disk", "operator": "In", "values": ["ssd"]})), None),
         (
-            disk.clone(),
+            ssd_node.clone(),
             required(json!({"key": "disk", "operator": "NotIn", "values": ["ssd"]})),
             Some(affinity_mismatch),
         ),
-        (disk.clone(), required(json!({"key": "other", "operator": "NotIn", "values": ["ssd"]})), None),
-        (disk.clone(), required(json!({"key": "disk", "operator": "Exists"})), None),
-        (disk.clone(), required(json!({"key": "disk", "operator": "DoesNotExist"})), Some(affinity_mismatch)),
-        (disk.clone(), required(json!({"key": "cores", "operator": "Gt", "values": ["7"]})), None),
-        (disk.clone(), required(json!({"key": "cores", "operator": "Gt", "values": ["8"]})), Some(affinity_mismatch)),
-        (disk.clone(), required(json!({"key": "cores", "operator": "Lt", "values": ["9"]})), None),
-        (disk, required(json!({"key": "disk", "operator": "Lt", "values": ["9"]})), Some(affinity_mismatch)),
+        (ssd_node.clone(), required(json!({"key": "other", "operator": "NotIn", "values": ["ssd"]})), None),
+        (ssd_node.clone(), required(json!({"key": "disk", "operator": "Exists"})), None),
+        (ssd_node.clone(), required(json!({"key": "disk", "operator": "DoesNotExist"})), Some(affinity_mismatch)),
+        (ssd_node.clone(), required(json!({"key": "cores", "operator": "Gt", "values": ["7"]})), None),
+        (
+            ssd_node.clone(),
+            required(json!({"key": "cores", "operator": "Gt", "values": ["8"]})),
+            Some(affinity_mismatch),
+        ),
+        (ssd_node.clone(), required(json!({"key": "cores", "operator": "Lt", "values": ["9"]})), None),
+        (ssd_node, required(json!({"key": "disk", "operator": "Lt", "values": ["9"]})), Some(affinity_mismatch)),
         (
             json!({}),
             json!({"spec": {"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
@@ -181,10 +185,10 @@ fn all_insufficient_resources_are_reported() {
 }
 
 #[test]
-fn effective_requests() {
-    let container = |cpu: &str, always: bool| {
+fn requests_include_init_containers_sidecars_and_overhead() {
+    let container = |cpu: &str, is_sidecar: bool| {
         let mut container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
-        if always {
+        if is_sidecar {
             container["restartPolicy"] = json!("Always");
         }
         container
@@ -209,13 +213,16 @@ fn effective_requests() {
         ),
         (json!({"containers": [container("1", false)], "resources": {"requests": {"cpu": "4"}}}), 4000),
     ];
-    for (spec, milli) in table {
+    for (spec, millicores) in table {
         let spec = test_support::from_value(spec).unwrap();
-        assert_eq!(requests(&spec).get("cpu"), milli, "{spec:?}");
+        assert_eq!(requests(&spec).get("cpu"), millicores, "{spec:?}");
     }
-    let nothing = test_support::from_value(json!({"containers": [{"name": "c"}]})).unwrap();
-    assert_eq!(requests(&nothing), Resources::default());
-    assert_eq!((presumed(&nothing).get("cpu"), presumed(&nothing).get("memory")), (100, 200 << 20));
+    let no_requests = test_support::from_value(json!({"containers": [{"name": "c"}]})).unwrap();
+    assert_eq!(requests(&no_requests), Resources::default());
+    assert_eq!(
+        (requests_with_defaults(&no_requests).get("cpu"), requests_with_defaults(&no_requests).get("memory")),
+        (100, 200 << 20)
+    );
 }
 
 #[test]
@@ -256,13 +263,16 @@ fn two_zones() -> Snapshot {
 }
 
 #[test]
-fn required_anti_affinity() {
-    let host = "kubernetes.io/hostname";
+fn anti_affinity_excludes_domains_with_matching_pods() {
+    let hostname_label = "kubernetes.io/hostname";
     let mut snapshot = two_zones();
-    snapshot.place(labelled("w", "web"), "a1");
+    snapshot.place(pod_with_app_label("w", "web"), "a1");
     assert_eq!(placement(&snapshot, &pod_with_affinity("p", "x", "podAntiAffinity", term("web", "zone"))), "b1");
-    assert_eq!(placement(&snapshot, &pod_with_affinity("p", "x", "podAntiAffinity", term("web", host))), "a2");
-    snapshot.place(labelled("w2", "web"), "b1");
+    assert_eq!(
+        placement(&snapshot, &pod_with_affinity("p", "x", "podAntiAffinity", term("web", hostname_label))),
+        "a2"
+    );
+    snapshot.place(pod_with_app_label("w2", "web"), "b1");
     assert_eq!(
         placement(&snapshot, &pod_with_affinity("p", "x", "podAntiAffinity", term("web", "zone"))),
         "0/3 nodes are available: 3 node(s) didn't match pod anti-affinity rules."
@@ -270,13 +280,13 @@ fn required_anti_affinity() {
 }
 
 #[test]
-fn anti_affinity_of_existing_pods() {
+fn anti_affinity_of_existing_pods_is_respected() {
     let mut snapshot = two_zones();
     snapshot.place(pod_with_affinity("w", "web", "podAntiAffinity", term("web", "zone")), "a1");
-    assert_eq!(placement(&snapshot, &labelled("p", "web")), "b1");
+    assert_eq!(placement(&snapshot, &pod_with_app_label("p", "web")), "b1");
     snapshot.place(pod_with_affinity("v", "web", "podAntiAffinity", term("web", "zone")), "b1");
     assert_eq!(
-        placement(&snapshot, &labelled("p", "web")),
+        placement(&snapshot, &pod_with_app_label("p", "web")),
         "0/3 nodes are available: 3 node(s) didn't satisfy existing pods anti-affinity rules."
     );
     // The term does not apply to other namespaces.
@@ -289,12 +299,15 @@ fn anti_affinity_of_existing_pods() {
 }
 
 #[test]
-fn required_affinity() {
+fn affinity_requires_a_domain_with_a_matching_pod() {
     let mut snapshot = two_zones();
-    let near = pod_with_affinity("p", "x", "podAffinity", term("web", "zone"));
-    assert_eq!(placement(&snapshot, &near), "0/3 nodes are available: 3 node(s) didn't match pod affinity rules.");
-    snapshot.place(labelled("w", "web"), "b1");
-    assert_eq!(placement(&snapshot, &near), "b1");
+    let with_affinity = pod_with_affinity("p", "x", "podAffinity", term("web", "zone"));
+    assert_eq!(
+        placement(&snapshot, &with_affinity),
+        "0/3 nodes are available: 3 node(s) didn't match pod affinity rules."
+    );
+    snapshot.place(pod_with_app_label("w", "web"), "b1");
+    assert_eq!(placement(&snapshot, &with_affinity), "b1");
     // The first Pod of a group may satisfy its own affinity.
     assert_eq!(placement(&two_zones(), &pod_with_affinity("p", "web", "podAffinity", term("web", "zone"))), "a1");
     let elsewhere = pod_with_affinity("p", "web", "podAffinity", term("web", "rack"));
@@ -305,14 +318,14 @@ fn required_affinity() {
 fn other_namespaces_count_when_selected() {
     let mut snapshot = two_zones();
     snapshot.place(pod("w", json!({"metadata": {"namespace": "shop", "labels": {"app": "web"}}})), "b1");
-    let near = |scope: Value| pod_with_affinity("p", "x", "podAffinity", merged(term("web", "zone"), scope));
-    assert!(placement(&snapshot, &near(json!({}))).contains("affinity rules"));
-    assert_eq!(placement(&snapshot, &near(json!({"namespaces": ["shop"]}))), "b1");
-    assert_eq!(placement(&snapshot, &near(json!({"namespaceSelector": {}}))), "b1");
+    let with_affinity = |scope: Value| pod_with_affinity("p", "x", "podAffinity", merged(term("web", "zone"), scope));
+    assert!(placement(&snapshot, &with_affinity(json!({}))).contains("affinity rules"));
+    assert_eq!(placement(&snapshot, &with_affinity(json!({"namespaces": ["shop"]}))), "b1");
+    assert_eq!(placement(&snapshot, &with_affinity(json!({"namespaceSelector": {}}))), "b1");
     let team = json!({"namespaceSelector": {"matchLabels": {"team": "one"}}});
-    assert!(placement(&snapshot, &near(team.clone())).contains("affinity rules"));
+    assert!(placement(&snapshot, &with_affinity(team.clone())).contains("affinity rules"));
     snapshot.add_namespace("shop", [("team".to_owned(), "one".to_owned())].into());
-    assert_eq!(placement(&snapshot, &near(team)), "b1");
+    assert_eq!(placement(&snapshot, &with_affinity(team)), "b1");
 }
 
 #[test]
@@ -324,7 +337,7 @@ fn preferred_affinity_ranks_feasible_nodes() {
         "preference": {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["b"]}]},
     }]});
     assert_eq!(placement(&snapshot, &preferring("nodeAffinity", zone_b)), "b1");
-    snapshot.place(labelled("w", "web"), "b1");
+    snapshot.place(pod_with_app_label("w", "web"), "b1");
     let web = json!({"preferredDuringSchedulingIgnoredDuringExecution": [{
         "weight": 100, "podAffinityTerm": term("web", "zone"),
     }]});
@@ -353,7 +366,7 @@ fn image_locality_is_preferred() {
 }
 
 #[test]
-fn topology_spread() {
+fn topology_spread_limits_skew() {
     let spread = |when: &str| {
         pod(
             "p",
@@ -367,7 +380,7 @@ fn topology_spread() {
         )
     };
     let mut snapshot = two_zones();
-    snapshot.place(labelled("w", "web"), "a1");
+    snapshot.place(pod_with_app_label("w", "web"), "a1");
     assert_eq!(placement(&snapshot, &spread("DoNotSchedule")), "b1");
     assert_eq!(placement(&snapshot, &spread("ScheduleAnyway")), "b1");
     let unlabelled = Snapshot::new([node("n", json!({}))]);
@@ -380,7 +393,7 @@ fn topology_spread() {
         node("b", json!({"metadata": {"labels": {"zone": "b"}}, "status": {"allocatable": {"pods": "0"}}})),
     ]);
     let mut full = full;
-    full.place(labelled("w", "web"), "a");
+    full.place(pod_with_app_label("w", "web"), "a");
     assert_eq!(
         placement(&full, &spread("DoNotSchedule")),
         "0/2 nodes are available: 1 Too many pods, 1 node(s) didn't match pod topology spread constraints."
@@ -407,22 +420,22 @@ proptest! {
             let allocatable = json!({"cpu": format!("{cpu}m"), "pods": pods.to_string()});
             node(&format!("n{index}"), json!({"status": {"allocatable": allocatable}}))
         }));
-        let mut left = sizes.clone();
-        for (index, milli) in cpu_requests.into_iter().enumerate() {
-            let pod = pod_requesting(&format!("p{index}"), &format!("{milli}m"), "1Mi");
-            let fits = left.iter().any(|(cpu, pods)| *cpu >= milli && *pods > 0);
+        let mut free = sizes.clone();
+        for (index, millicores) in cpu_requests.into_iter().enumerate() {
+            let pod = pod_requesting(&format!("p{index}"), &format!("{millicores}m"), "1Mi");
+            let fits = free.iter().any(|(cpu, pods)| *cpu >= millicores && *pods > 0);
             match decide(&snapshot, &pod).map(str::to_owned) {
                 Ok(name) => {
                     let chosen: usize = name[1..].parse().unwrap();
-                    left[chosen].0 -= milli;
-                    left[chosen].1 -= 1;
-                    prop_assert!(left[chosen].0 >= 0 && left[chosen].1 >= 0);
+                    free[chosen].0 -= millicores;
+                    free[chosen].1 -= 1;
+                    prop_assert!(free[chosen].0 >= 0 && free[chosen].1 >= 0);
                     snapshot.place(pod, &name);
                 }
-                Err(why) => {
-                    prop_assert!(!fits, "{why}");
-                    let total = format!("0/{} nodes are available: ", sizes.len());
-                    prop_assert!(why.to_string().starts_with(&total));
+                Err(error) => {
+                    prop_assert!(!fits, "{error}");
+                    let prefix = format!("0/{} nodes are available: ", sizes.len());
+                    prop_assert!(error.to_string().starts_with(&prefix));
                 }
             }
         }
@@ -435,7 +448,7 @@ proptest! {
             node(&format!("n{index}"), json!({"metadata": {"labels": {"zone": zone.to_string()}}}))
         }));
         let mut taken = std::collections::BTreeSet::new();
-        let all: std::collections::BTreeSet<u8> = zones.iter().copied().collect();
+        let all_zones: std::collections::BTreeSet<u8> = zones.iter().copied().collect();
         for index in 0..replicas {
             let pod = pod_with_affinity(&format!("p{index}"), "rival", "podAntiAffinity", term("rival", "zone"));
             match decide(&snapshot, &pod).map(str::to_owned) {
@@ -444,7 +457,7 @@ proptest! {
                     prop_assert!(taken.insert(zones[chosen]));
                     snapshot.place(pod, &name);
                 }
-                Err(_) => prop_assert_eq!(&taken, &all),
+                Err(_) => prop_assert_eq!(&taken, &all_zones),
             }
         }
     }

@@ -60,7 +60,7 @@ pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim)
         && expected.uid.as_deref().is_none_or(|expected| expected.is_empty() || expected == uid(&claim.metadata))
 }
 
-fn storage(amounts: Option<&BTreeMap<String, resource::Quantity>>) -> Quantity {
+fn storage_quantity(amounts: Option<&BTreeMap<String, resource::Quantity>>) -> Quantity {
     let amount = amounts.and_then(|amounts| amounts.get("storage"));
     amount.and_then(|amount| Quantity::parse(&amount.0).ok()).unwrap_or(Quantity::ZERO)
 }
@@ -68,14 +68,14 @@ fn storage(amounts: Option<&BTreeMap<String, resource::Quantity>>) -> Quantity {
 /// The claim's storage request.
 pub fn size_of(claim: &PersistentVolumeClaim) -> Quantity {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
-    storage(resources.and_then(|resources| resources.requests.as_ref()))
+    storage_quantity(resources.and_then(|resources| resources.requests.as_ref()))
 }
 
 fn capacity(volume: &PersistentVolume) -> Quantity {
-    storage(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
+    storage_quantity(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
 }
 
-fn modes(volume: &PersistentVolume) -> &[String] {
+fn access_modes(volume: &PersistentVolume) -> &[String] {
     volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default()
 }
 
@@ -89,20 +89,20 @@ pub fn differs_in_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim)
 /// Returns upstream's message if the volume does not satisfy the claim.
 pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     let attributes = |name: Option<&str>| name.unwrap_or_default().to_owned();
-    let (offered, expected) = (volume.spec.as_ref(), claim.spec.as_ref());
+    let (volume_spec, expected) = (volume.spec.as_ref(), claim.spec.as_ref());
     let reason = if volume.metadata.deletion_timestamp.is_some() {
         return Some(format!("the volume is marked for deletion {:?}", name(&volume.metadata)));
     } else if capacity(volume) < size_of(claim) {
         "requested PV is too small"
     } else if class_of_volume(volume) != class_of(claim) {
         "storageClassName does not match"
-    } else if attributes(offered.and_then(|spec| spec.volume_attributes_class_name.as_deref()))
+    } else if attributes(volume_spec.and_then(|spec| spec.volume_attributes_class_name.as_deref()))
         != attributes(expected.and_then(|spec| spec.volume_attributes_class_name.as_deref()))
     {
         "volumeAttributesClassName does not match"
     } else if differs_in_mode(volume, claim) {
         "incompatible volumeMode"
-    } else if !has_modes(volume, expected) {
+    } else if !has_access_modes(volume, expected) {
         "incompatible accessMode"
     } else {
         return None;
@@ -110,8 +110,12 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     Some(reason.to_owned())
 }
 
-fn has_modes(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaimSpec>) -> bool {
-    claim.and_then(|claim| claim.access_modes.as_ref()).into_iter().flatten().all(|mode| modes(volume).contains(mode))
+fn has_access_modes(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaimSpec>) -> bool {
+    claim
+        .and_then(|claim| claim.access_modes.as_ref())
+        .into_iter()
+        .flatten()
+        .all(|mode| access_modes(volume).contains(mode))
 }
 
 /// Whether a volume can be used on a node.
@@ -143,10 +147,10 @@ pub fn best_match<'a>(
         let value = serde_json::to_value(selector).unwrap_or_default();
         LabelSelector::from_object(&value).unwrap_or_else(|_| LabelSelector::nothing())
     });
-    let mut smallest: Option<(_, &Arc<PersistentVolume>)> = None;
+    let mut best: Option<(_, &Arc<PersistentVolume>)> = None;
     for volume in volumes {
         let usable = capacity(volume) >= size_of(claim) && volume.metadata.deletion_timestamp.is_none();
-        if !usable || differs_in_mode(volume, claim) || !has_modes(volume, claim.spec.as_ref()) {
+        if !usable || differs_in_mode(volume, claim) || !has_access_modes(volume, claim.spec.as_ref()) {
             continue;
         }
         let reachable = match mode {
@@ -156,10 +160,10 @@ pub fn best_match<'a>(
         if is_reserved_for(volume, claim) {
             return reachable.then_some(volume);
         }
-        let free = volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none())
+        let is_available = volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none())
             && volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Available");
         if matches!(mode, MatchMode::PreBoundOnly)
-            || !free
+            || !is_available
             || !reachable
             || mismatch(volume, claim).is_some()
             || selector.as_ref().is_some_and(|selector| !selector.matches(labels(&volume.metadata)))
@@ -167,13 +171,13 @@ pub fn best_match<'a>(
             continue;
         }
         // The binder prefers the fewest access modes, then the smallest size. The scheduler considers only size.
-        let mode_count = if matches!(mode, MatchMode::Scheduler(_)) { 0 } else { modes(volume).len() };
+        let mode_count = if matches!(mode, MatchMode::Scheduler(_)) { 0 } else { access_modes(volume).len() };
         let rank = (mode_count, capacity(volume), name(&volume.metadata));
-        if smallest.as_ref().is_none_or(|(best_rank, _)| rank < *best_rank) {
-            smallest = Some((rank, volume));
+        if best.as_ref().is_none_or(|(best_rank, _)| rank < *best_rank) {
+            best = Some((rank, volume));
         }
     }
-    smallest.map(|(_, volume)| volume)
+    best.map(|(_, volume)| volume)
 }
 
 /// The name of the claim behind a Pod volume, if any.

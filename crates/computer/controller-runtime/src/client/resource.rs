@@ -1,6 +1,6 @@
 //! API operations on one resource, for typed objects and JSON values.
 
-use super::{Call, Client, ClientError, DeleteOptions, ListOptions, Patch};
+use super::{ApiRequest, Client, ClientError, DeleteOptions, ListOptions, Patch};
 use crate::ApiKind;
 use crate::kind::encode;
 use bytes::Bytes;
@@ -50,12 +50,16 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
     }
 
     async fn send(&self, method: Method, path: String, body: &impl Serialize) -> Result<T, ClientError> {
-        self.client.call(&Call::new(method, path, to_bytes(body)?)).await
+        self.client.request_json(&ApiRequest::new(method, path, to_bytes(body)?)).await
     }
 
     /// Gets an object, or `None` if it does not exist.
     pub async fn get(&self, namespace: &str, name: &str) -> Result<Option<T>, ClientError> {
-        match self.client.call(&Call::new(Method::GET, self.path(namespace, name, ""), Bytes::new())).await {
+        match self
+            .client
+            .request_json(&ApiRequest::new(Method::GET, self.path(namespace, name, ""), Bytes::new()))
+            .await
+        {
             Ok(object) => Ok(Some(object)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
@@ -74,7 +78,7 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         options: &ListOptions,
     ) -> Result<(Vec<T>, String), ClientError> {
         let mut objects = Vec::new();
-        let version = self
+        let resource_version = self
             .for_each(namespace, options, &mut |item| {
                 let mut object = decode(item)?;
                 (self.set_type_meta)(&self.kind, &mut object);
@@ -82,7 +86,7 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
                 Ok(())
             })
             .await?;
-        Ok((objects, version))
+        Ok((objects, resource_version))
     }
 
     /// Calls `visit` with the raw JSON of each listed object. Returns the list's resource version.
@@ -92,21 +96,22 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         options: &ListOptions,
         visit: &mut (dyn FnMut(&RawValue) -> Result<(), serde_json::Error> + Send),
     ) -> Result<String, ClientError> {
-        let base = self.kind.path(namespace);
-        let mut token = String::new();
+        let collection_path = self.kind.path(namespace);
+        let mut continue_token = String::new();
         loop {
             let mut parameters = options.parameters();
             parameters.push(format!("limit={}", self.client.options().page_size));
-            if !token.is_empty() {
-                parameters.push(format!("continue={}", encode(&token)));
+            if !continue_token.is_empty() {
+                parameters.push(format!("continue={}", encode(&continue_token)));
             }
-            let call = Call::new(Method::GET, format!("{base}?{}", parameters.join("&")), Bytes::new());
-            let bytes = self.client.bytes(&call).await?;
-            let decode_error = |source| ClientError::Decode { method: Method::GET, path: call.path.clone(), source };
+            let request =
+                ApiRequest::new(Method::GET, format!("{collection_path}?{}", parameters.join("&")), Bytes::new());
+            let bytes = self.client.request_bytes(&request).await?;
+            let decode_error = |source| ClientError::Decode { method: Method::GET, path: request.path.clone(), source };
             let page: Page<'_> = serde_json::from_slice(&bytes).map_err(decode_error)?;
             page.items.unwrap_or_default().into_iter().try_for_each(&mut *visit).map_err(decode_error)?;
             match page.metadata.continue_ {
-                Some(next) if !next.is_empty() => token = next,
+                Some(next) if !next.is_empty() => continue_token = next,
                 _ => return Ok(page.metadata.resource_version.unwrap_or_default()),
             }
         }
@@ -146,15 +151,16 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         subresource: &str,
         patch: &Patch,
     ) -> Result<T, ClientError> {
-        let mut call = Call::new(Method::PATCH, self.path(namespace, name, subresource), to_bytes(patch.body())?);
-        call.content_type = patch.content_type();
-        self.client.call(&call).await
+        let mut request =
+            ApiRequest::new(Method::PATCH, self.path(namespace, name, subresource), to_bytes(patch.body())?);
+        request.content_type = patch.content_type();
+        self.client.request_json(&request).await
     }
 
     /// Deletes an object, or marks it for deletion when it has finalizers or a grace period.
     pub async fn delete(&self, namespace: &str, name: &str, options: &DeleteOptions) -> Result<(), ClientError> {
-        let call = Call::new(Method::DELETE, self.path(namespace, name, ""), to_bytes(&with_kind(options)?)?);
-        self.client.bytes(&call).await.map(drop)
+        let request = ApiRequest::new(Method::DELETE, self.path(namespace, name, ""), to_bytes(&with_kind(options)?)?);
+        self.client.request_bytes(&request).await.map(drop)
     }
 
     /// Deletes every object that `selectors` selects.
@@ -170,7 +176,10 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
             path.push('?');
             path.push_str(&parameters.join("&"));
         }
-        self.client.bytes(&Call::new(Method::DELETE, path, to_bytes(&with_kind(options)?)?)).await.map(drop)
+        self.client
+            .request_bytes(&ApiRequest::new(Method::DELETE, path, to_bytes(&with_kind(options)?)?))
+            .await
+            .map(drop)
     }
 
     /// Creates a subresource such as `binding`, `eviction` or `token` and returns the response.
@@ -181,14 +190,16 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         subresource: &str,
         body: &Value,
     ) -> Result<Value, ClientError> {
-        self.client.call(&Call::new(Method::POST, self.path(namespace, name, subresource), to_bytes(body)?)).await
+        self.client
+            .request_json(&ApiRequest::new(Method::POST, self.path(namespace, name, subresource), to_bytes(body)?))
+            .await
     }
 }
 
 /// Decodes an object. Always uses `from_slice`, because each additional deserializer type would instantiate the kind's
 /// large `Deserialize` implementation again.
-pub(crate) fn decode<T: DeserializeOwned>(text: &RawValue) -> Result<T, serde_json::Error> {
-    serde_json::from_slice(text.get().as_bytes())
+pub(crate) fn decode<T: DeserializeOwned>(raw_json: &RawValue) -> Result<T, serde_json::Error> {
+    serde_json::from_slice(raw_json.get().as_bytes())
 }
 
 fn to_bytes(body: &impl Serialize) -> Result<Bytes, ClientError> {

@@ -59,7 +59,7 @@ impl Reconciler for Flaky {
 async fn all_keys_succeed_despite_overflow_and_failures() {
     const OBJECTS: usize = 50;
     let informers = Informers::new(&Client::new(Arc::new(ConfigMapList(OBJECTS)), "root"), InformerOptions::default());
-    let maps = informers.of::<ConfigMap>();
+    let config_maps = informers.of::<ConfigMap>();
     let flaky = Arc::new(Flaky::default());
     let options = ControllerOptions {
         workers: 3,
@@ -68,7 +68,7 @@ async fn all_keys_succeed_despite_overflow_and_failures() {
         queue: QueueOptions { max_keys: 7, ..QueueOptions::default() },
     };
     let mut tasks = TaskSet::new(Shutdown::new());
-    let controller = Controller::new("flaky", options).primary(&maps);
+    let controller = Controller::new("flaky", options).primary(&config_maps);
     let queue = controller.queue().clone();
     controller.spawn(&mut tasks, flaky.clone());
     informers.start(&mut tasks);
@@ -105,9 +105,11 @@ async fn blocked_cluster_does_not_starve_others() {
     let controller = Controller::<ObjectKey>::new("waiting", ControllerOptions::default());
     let keys = (0..1000).map(|number| ObjectKey::new("slow", "n", number.to_string()));
     assert!(keys.chain([ObjectKey::new("other", "n", "1")]).all(|key| controller.queue().add(key)));
-    let waiting = Arc::new(OneSlowCluster::default());
-    controller.spawn(&mut tasks, waiting.clone());
-    tokio::time::timeout(Duration::from_secs(1), waiting.0.notified()).await.expect("the other cluster is reconciled");
+    let reconciler = Arc::new(OneSlowCluster::default());
+    controller.spawn(&mut tasks, reconciler.clone());
+    tokio::time::timeout(Duration::from_secs(1), reconciler.0.notified())
+        .await
+        .expect("the other cluster is reconciled");
     tasks.shutdown().trigger();
     tasks.join(Duration::from_secs(10)).await.expect("blocked reconciles do not prevent shutdown");
 }
@@ -131,11 +133,11 @@ async fn blocked_clusters_release_their_workers_up_to_a_limit() {
     let controller = Controller::<ObjectKey>::new("blocked", options);
     let (queue, blocked) = (controller.queue().clone(), Arc::new(Blocked::default()));
     controller.spawn(&mut tasks, blocked.clone());
-    let started_within = async |clusters: std::ops::Range<usize>, time| {
+    let started_within = async |clusters: std::ops::Range<usize>, duration| {
         for cluster in clusters {
             assert!((0..10).all(|name| queue.add(ObjectKey::new(cluster.to_string(), "n", name.to_string()))));
         }
-        tokio::time::sleep(time).await;
+        tokio::time::sleep(duration).await;
         blocked.0.lock().unwrap().values().copied().collect::<Vec<_>>()
     };
     let per_cluster = options.queue.per_cluster;

@@ -49,11 +49,15 @@ pub(super) enum Decision {
     /// Create a new Event.
     Create { name: String },
     /// Increment the count of an existing Event.
-    Count { name: String, count: i32, first: jiff::Timestamp },
+    IncrementCount { name: String, count: i32, first_seen: jiff::Timestamp },
     /// Drop the event, because its object exceeded the rate limit.
     Drop,
 }
 
+/// Leaves room for the timestamp suffix within the 253 characters of an Event's name.
+const MAX_NAME_PREFIX_CHARS: usize = 200;
+
+/// The cluster, `kind/uid`, namespace and name of an involved object.
 type ObjectId = (Arc<str>, String, String, String);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -67,18 +71,18 @@ struct EventKey {
 struct CachedEvent {
     name: String,
     count: i32,
-    first: jiff::Timestamp,
-    last: Instant,
+    first_seen: jiff::Timestamp,
+    updated_at: Instant,
 }
 
 struct TokenBucket {
-    used: f64,
-    last: Instant,
+    used_tokens: f64,
+    updated_at: Instant,
 }
 
 pub(super) struct Correlator {
     options: EventOptions,
-    seen: HashMap<EventKey, CachedEvent>,
+    cache: HashMap<EventKey, CachedEvent>,
     buckets: HashMap<ObjectId, TokenBucket>,
     /// When expired entries were last removed.
     last_sweep: Instant,
@@ -86,7 +90,7 @@ pub(super) struct Correlator {
 
 impl Correlator {
     pub(super) fn new(options: EventOptions) -> Self {
-        Self { options, seen: HashMap::new(), buckets: HashMap::new(), last_sweep: Instant::now() }
+        Self { options, cache: HashMap::new(), buckets: HashMap::new(), last_sweep: Instant::now() }
     }
 
     pub(super) fn decide(&mut self, event: &NewEvent, now: Instant) -> Decision {
@@ -94,37 +98,46 @@ impl Correlator {
             self.sweep(now);
         }
         let object_id = object_id(event);
-        if !self.allow(&object_id, now) {
+        if !self.try_take_token(&object_id, now) {
             return Decision::Drop;
         }
         let event_key = event_key(event, object_id);
-        let fresh = |seen: &CachedEvent| now.saturating_duration_since(seen.last) < self.options.remembered_for;
-        if let Some(seen) = self.seen.get_mut(&event_key)
-            && fresh(seen)
+        let is_fresh =
+            |cached: &CachedEvent| now.saturating_duration_since(cached.updated_at) < self.options.remembered_for;
+        if let Some(cached) = self.cache.get_mut(&event_key)
+            && is_fresh(cached)
         {
-            seen.count = seen.count.saturating_add(1);
-            seen.last = now;
-            return Decision::Count { name: seen.name.clone(), count: seen.count, first: seen.first };
+            cached.count = cached.count.saturating_add(1);
+            cached.updated_at = now;
+            return Decision::IncrementCount {
+                name: cached.name.clone(),
+                count: cached.count,
+                first_seen: cached.first_seen,
+            };
         }
         let prefix = event.about.name.as_deref().unwrap_or("unknown");
-        let prefix: String = prefix.chars().take(200).collect();
+        let prefix: String = prefix.chars().take(MAX_NAME_PREFIX_CHARS).collect();
         let name = format!("{}.{:016x}", prefix.trim_end_matches(['.', '-']), event.at.as_nanosecond());
-        evict(&mut self.seen, self.options.max_remembered, now, self.options.remembered_for, |seen| seen.last);
-        self.seen.insert(event_key, CachedEvent { name: name.clone(), count: 1, first: event.at, last: now });
+        evict(&mut self.cache, self.options.max_remembered, now, self.options.remembered_for, |cached| {
+            cached.updated_at
+        });
+        self.cache
+            .insert(event_key, CachedEvent { name: name.clone(), count: 1, first_seen: event.at, updated_at: now });
         Decision::Create { name }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.seen.is_empty() && self.buckets.is_empty()
+        self.cache.is_empty() && self.buckets.is_empty()
     }
 
     /// Removes expired entries, so that deleted objects and clusters use no memory.
     pub(super) fn sweep(&mut self, now: Instant) {
         let EventOptions { remembered_for, refill, .. } = self.options;
-        let elapsed = |last: Instant| now.saturating_duration_since(last);
-        self.seen.retain(|_, seen| elapsed(seen.last) < remembered_for);
-        self.buckets.retain(|_, bucket| elapsed(bucket.last).as_secs_f64() < bucket.used * refill.as_secs_f64());
-        self.seen.shrink_if_sparse();
+        let elapsed = |updated_at: Instant| now.saturating_duration_since(updated_at);
+        self.cache.retain(|_, cached| elapsed(cached.updated_at) < remembered_for);
+        self.buckets
+            .retain(|_, bucket| elapsed(bucket.updated_at).as_secs_f64() < bucket.used_tokens * refill.as_secs_f64());
+        self.cache.shrink_if_sparse();
         self.buckets.shrink_if_sparse();
         self.last_sweep = now;
     }
@@ -132,34 +145,34 @@ impl Correlator {
     /// The number of entries in the larger of the two maps.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.seen.len().max(self.buckets.len())
+        self.cache.len().max(self.buckets.len())
     }
 
     /// The allocated capacity of both maps.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
-        self.seen.capacity() + self.buckets.capacity()
+        self.cache.capacity() + self.buckets.capacity()
     }
 
     /// Removes the cache entry of an event that could not be written.
     pub(super) fn invalidate(&mut self, event: &NewEvent) {
-        self.seen.remove(&event_key(event, object_id(event)));
+        self.cache.remove(&event_key(event, object_id(event)));
     }
 
-    fn allow(&mut self, object_id: &ObjectId, now: Instant) -> bool {
+    fn try_take_token(&mut self, object_id: &ObjectId, now: Instant) -> bool {
         let options = self.options;
-        let full = options.refill * options.burst;
+        let full_refill_time = options.refill * options.burst;
         if !self.buckets.contains_key(object_id) {
-            evict(&mut self.buckets, options.max_remembered, now, full, |bucket| bucket.last);
+            evict(&mut self.buckets, options.max_remembered, now, full_refill_time, |bucket| bucket.updated_at);
         }
-        let bucket = self.buckets.entry(object_id.clone()).or_insert(TokenBucket { used: 0.0, last: now });
-        let elapsed = now.saturating_duration_since(bucket.last).as_secs_f64();
+        let bucket = self.buckets.entry(object_id.clone()).or_insert(TokenBucket { used_tokens: 0.0, updated_at: now });
+        let elapsed = now.saturating_duration_since(bucket.updated_at).as_secs_f64();
         let refilled = elapsed / options.refill.as_secs_f64().max(f64::MIN_POSITIVE);
-        bucket.used = (bucket.used - refilled).max(0.0);
-        bucket.last = now;
-        let allowed = bucket.used + 1.0 <= f64::from(options.burst);
+        bucket.used_tokens = (bucket.used_tokens - refilled).max(0.0);
+        bucket.updated_at = now;
+        let allowed = bucket.used_tokens + 1.0 <= f64::from(options.burst);
         if allowed {
-            bucket.used += 1.0;
+            bucket.used_tokens += 1.0;
         }
         allowed
     }
@@ -168,29 +181,29 @@ impl Correlator {
 /// If the map is full, evicts expired entries and then, if necessary, the older half.
 fn evict<K: std::hash::Hash + Eq, V>(
     map: &mut HashMap<K, V>,
-    max: usize,
+    max_entries: usize,
     now: Instant,
-    age: Duration,
-    last: impl Fn(&V) -> Instant,
+    ttl: Duration,
+    updated_at: impl Fn(&V) -> Instant,
 ) {
-    if map.len() < max {
+    if map.len() < max_entries {
         return;
     }
-    map.retain(|_, value| now.saturating_duration_since(last(value)) < age);
-    if map.len() < max {
+    map.retain(|_, value| now.saturating_duration_since(updated_at(value)) < ttl);
+    if map.len() < max_entries {
         return;
     }
-    let mut times: Vec<Instant> = map.values().map(&last).collect();
+    let mut times: Vec<Instant> = map.values().map(&updated_at).collect();
     let middle = times.len() / 2;
     let (_, median, _) = times.select_nth_unstable(middle);
     let median = *median;
-    map.retain(|_, value| last(value) > median);
+    map.retain(|_, value| updated_at(value) > median);
 }
 
 fn object_id(event: &NewEvent) -> ObjectId {
-    let text = |part: &Option<String>| part.clone().unwrap_or_default();
-    let kind = format!("{}/{}", text(&event.about.kind), text(&event.about.uid));
-    (event.cluster.clone(), kind, text(&event.about.namespace), text(&event.about.name))
+    let or_empty = |part: &Option<String>| part.clone().unwrap_or_default();
+    let kind = format!("{}/{}", or_empty(&event.about.kind), or_empty(&event.about.uid));
+    (event.cluster.clone(), kind, or_empty(&event.about.namespace), or_empty(&event.about.name))
 }
 
 fn event_key(event: &NewEvent, object_id: ObjectId) -> EventKey {

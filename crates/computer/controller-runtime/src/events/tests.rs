@@ -21,8 +21,8 @@ fn repeated_events_are_counted_until_they_expire() {
     let now = Instant::now();
     let Decision::Create { name } = correlator.decide(&event("pod", "hello"), now) else { panic!("the first is new") };
     assert!(name.starts_with("pod."));
-    let first = jiff::Timestamp::UNIX_EPOCH;
-    assert_eq!(correlator.decide(&event("pod", "hello"), now), Decision::Count { name, count: 2, first });
+    let first_seen = jiff::Timestamp::UNIX_EPOCH;
+    assert_eq!(correlator.decide(&event("pod", "hello"), now), Decision::IncrementCount { name, count: 2, first_seen });
     assert!(matches!(correlator.decide(&event("pod", "other"), now), Decision::Create { .. }));
     let later = now + options.remembered_for;
     assert!(matches!(correlator.decide(&event("pod", "hello"), later), Decision::Create { .. }));
@@ -53,20 +53,20 @@ fn cache_is_bounded() {
         assert!(correlator.len() <= 8);
     }
     let again = correlator.decide(&event("pod-99", "hello"), start + Duration::from_secs(100));
-    assert!(matches!(again, Decision::Count { count: 2, .. }), "the newest are kept");
+    assert!(matches!(again, Decision::IncrementCount { count: 2, .. }), "the newest are kept");
 }
 
 #[tokio::test]
 async fn full_recorder_drops_new_events() {
-    let (recorder, mut pending) = EventRecorder::channel(1);
+    let (recorder, mut receiver) = EventRecorder::channel(1);
     let mut pod = Pod::default();
     pod.metadata.name = Some("web".into());
     pod.metadata.namespace = Some("default".into());
     recorder.normal(&"c".into(), &pod, "Started", "one");
     recorder.warning(&"c".into(), &pod, "Started", "two");
-    let first = pending.recv().await.expect("one fits");
+    let first = receiver.recv().await.expect("one fits");
     assert_eq!((first.message.as_str(), first.about.kind.as_deref()), ("one", Some("Pod")));
-    assert_eq!(pending.try_recv().unwrap_err(), mpsc::error::TryRecvError::Empty, "the second was dropped");
+    assert_eq!(receiver.try_recv().unwrap_err(), mpsc::error::TryRecvError::Empty, "the second was dropped");
 }
 
 #[test]
@@ -84,10 +84,10 @@ fn expired_entries_release_memory() {
     for number in 0..5000 {
         correlator.decide(&event(&format!("pod-{number}"), "hello"), start);
     }
-    let full = correlator.capacity();
+    let peak_capacity = correlator.capacity();
     correlator.decide(&event("last", "hello"), start + options.remembered_for);
     assert_eq!(correlator.len(), 1, "recording an event sweeps expired entries");
-    assert!(full >= 5000 && correlator.capacity() < 200, "{full} {}", correlator.capacity());
+    assert!(peak_capacity >= 5000 && correlator.capacity() < 200, "{peak_capacity} {}", correlator.capacity());
     correlator.sweep(start + 2 * options.remembered_for);
     assert!(correlator.is_empty());
 }
@@ -106,10 +106,10 @@ impl crate::Transport for Echo {
 #[tokio::test(start_paused = true)]
 async fn idle_recorder_expires_its_cache() {
     let options = EventOptions::default();
-    let (recorder, pending) = EventRecorder::channel(16);
+    let (recorder, receiver) = EventRecorder::channel(16);
     let client = Client::new(Arc::new(Echo), "c");
     let correlator = Correlator::new(options);
-    let mut writer = Writer { sink: Sink { client, component: "test".into(), options }, correlator, pending };
+    let mut writer = Writer { sink: Sink { client, component: "test".into(), options }, correlator, receiver };
     recorder.record(event("pod", "hello"));
     assert!(timeout(Duration::from_secs(1), writer.run()).await.is_err(), "the writer keeps running");
     assert_eq!(writer.correlator.len(), 1);

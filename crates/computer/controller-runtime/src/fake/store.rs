@@ -26,7 +26,7 @@ pub(super) struct FakeStore {
     objects: BTreeMap<StorageKey, Value>,
     events: Vec<Event>,
     version: u64,
-    oldest: u64,
+    oldest_version: u64,
 }
 
 const NAMESPACES: &str = "v1/namespaces";
@@ -48,7 +48,7 @@ impl FakeStore {
 
     pub(super) fn expire(&mut self) {
         self.version += 1;
-        self.oldest = self.version;
+        self.oldest_version = self.version;
         self.events.clear();
     }
 
@@ -69,12 +69,12 @@ impl FakeStore {
     }
 
     pub(super) fn keys_in(&self, kind: &str, cluster: &str, namespace: &str) -> Vec<StorageKey> {
-        let within = |key: &&StorageKey| {
+        let is_in_scope = |key: &&StorageKey| {
             key.kind == kind
                 && (cluster == "*" || key.cluster == cluster)
                 && (namespace.is_empty() || key.namespace == namespace)
         };
-        self.objects.keys().filter(within).cloned().collect()
+        self.objects.keys().filter(is_in_scope).cloned().collect()
     }
 
     pub(super) fn list(&self, kind: &str, cluster: &str, namespace: &str) -> Value {
@@ -106,10 +106,10 @@ impl FakeStore {
             let cause = json!({"causes": [{"reason": "NamespaceTerminating"}]});
             return Err(ApiError::forbidden("", &key.kind, &key.name, "being terminated").with_details(cause));
         }
-        let number = self.version + 1;
+        let next_version = self.version + 1;
         if object["metadata"]["name"].is_null() {
             let prefix = object["metadata"]["generateName"].as_str().unwrap_or_default();
-            object["metadata"]["name"] = format!("{prefix}{number}").into();
+            object["metadata"]["name"] = format!("{prefix}{next_version}").into();
         }
         object["metadata"]["name"].as_str().unwrap_or_default().clone_into(&mut key.name);
         if self.objects.contains_key(&key) {
@@ -119,7 +119,7 @@ impl FakeStore {
             object["metadata"]["namespace"] = key.namespace.clone().into();
         }
         object["apiVersion"] = api_version.into();
-        object["metadata"]["uid"] = format!("uid-{number}").into();
+        object["metadata"]["uid"] = format!("uid-{next_version}").into();
         object["metadata"]["generation"] = 1.into();
         object["metadata"]["creationTimestamp"] = jiff::Timestamp::now().to_string().into();
         if key.kind == NAMESPACES {
@@ -195,13 +195,18 @@ impl FakeStore {
         Ok(object)
     }
 
-    /// The events of a kind after a version, and the version they reach.
-    pub(super) fn events_since(&self, kind: &str, cluster: &str, from: u64) -> Result<(u64, Vec<Value>), ApiError> {
-        if from < self.oldest {
+    /// Returns the current resource version, and the watch events of a kind that are newer than `after_version`.
+    pub(super) fn events_since(
+        &self,
+        kind: &str,
+        cluster: &str,
+        after_version: u64,
+    ) -> Result<(u64, Vec<Value>), ApiError> {
+        if after_version < self.oldest_version {
             return Err(ApiError::expired("too old resource version"));
         }
         let matches = |event: &&Event| {
-            event.version > from && event.key.kind == kind && (cluster == "*" || event.key.cluster == cluster)
+            event.version > after_version && event.key.kind == kind && (cluster == "*" || event.key.cluster == cluster)
         };
         let line = |event: &Event| json!({"type": event.type_, "object": with_cluster_annotation(event.object.clone(), &event.key)});
         Ok((self.version, self.events.iter().filter(matches).map(line).collect()))

@@ -44,7 +44,7 @@ struct State {
     /// Uid and time of accepted deletions that the watch has not delivered yet.
     pending_deletions: HashMap<ObjectKey, (String, Time)>,
     /// The resource version up to which the watch has delivered all events.
-    version: u64,
+    watch_version: u64,
 }
 
 /// The objects of one kind in every logical cluster, with indexes.
@@ -98,10 +98,10 @@ impl Objects {
         self.read().objects.get(key).cloned()
     }
 
-    /// Returns the objects starting at `first`, while `within` accepts their keys.
-    pub(super) fn range_while(&self, first: ObjectKey, within: &dyn Fn(&ObjectKey) -> bool) -> Vec<Object> {
+    /// Returns the objects starting at `first`, while `in_range` accepts their keys.
+    pub(super) fn range_while(&self, first: ObjectKey, in_range: &dyn Fn(&ObjectKey) -> bool) -> Vec<Object> {
         let state = self.read();
-        state.objects.range(first..).take_while(|(key, _)| within(key)).map(|(_, object)| object.clone()).collect()
+        state.objects.range(first..).take_while(|(key, _)| in_range(key)).map(|(_, object)| object.clone()).collect()
     }
 
     /// At most `limit` objects after `key`.
@@ -136,8 +136,8 @@ impl Objects {
     /// See [`super::Store::observe`].
     pub(super) fn observe(&self, cluster: &Arc<str>, object: &dyn AnyObject) {
         let handlers = self.handlers();
-        let watch_version = self.read().version;
-        if version_of(object).is_some_and(|version| version > watch_version) {
+        let watch_version = self.read().watch_version;
+        if version_of(object).is_some_and(|resource_version| resource_version > watch_version) {
             self.put(&handlers, cluster, object.clone_object());
         }
     }
@@ -160,8 +160,9 @@ impl Objects {
         let handlers = self.handlers();
         self.advance(version_of(&*object));
         let existing = self.get(&ObjectKey::of(cluster.clone(), object.meta()));
-        if let (Some(existing), Some(version)) = (existing.as_deref().and_then(version_of), version_of(&*object))
-            && existing >= version
+        if let (Some(existing), Some(resource_version)) =
+            (existing.as_deref().and_then(version_of), version_of(&*object))
+            && existing >= resource_version
         {
             return;
         }
@@ -178,16 +179,18 @@ impl Objects {
         }
     }
 
-    /// Replaces the contents with the result of a list at `version`.
-    pub(super) fn replace(&self, version: &str, objects: Vec<(Arc<str>, Object)>) {
+    /// Replaces the contents with the result of a list at `resource_version`.
+    pub(super) fn replace(&self, resource_version: &str, objects: Vec<(Arc<str>, Object)>) {
         let handlers = self.handlers();
-        let version: u64 = version.parse().unwrap_or(0);
-        self.write().version = version;
+        let resource_version: u64 = resource_version.parse().unwrap_or(0);
+        self.write().watch_version = resource_version;
         let listed: BTreeSet<ObjectKey> =
             objects.iter().map(|(cluster, object)| ObjectKey::of(cluster.clone(), object.meta())).collect();
         for (key, object) in self.after(None, usize::MAX) {
             // A newer object is one of our own writes after the list.
-            if !listed.contains(&key) && version_of(&*object).is_none_or(|cached_version| cached_version <= version) {
+            if !listed.contains(&key)
+                && version_of(&*object).is_none_or(|cached_version| cached_version <= resource_version)
+            {
                 self.evict(&handlers, &key);
             }
         }
@@ -195,7 +198,7 @@ impl Objects {
             let existing = self.get(&ObjectKey::of(cluster.clone(), object.meta()));
             if existing.is_none_or(|existing| {
                 version_of(&*existing).is_none_or(|cached_version| {
-                    Some(cached_version) != version_of(&*object) && cached_version <= version
+                    Some(cached_version) != version_of(&*object) && cached_version <= resource_version
                 })
             }) {
                 self.put(&handlers, &cluster, object);
@@ -203,14 +206,14 @@ impl Objects {
         }
     }
 
-    /// Records that the watch has delivered all events up to `version`.
-    pub(super) fn advance_to(&self, version: &str) {
-        self.advance(version.parse().ok());
+    /// Records that the watch has delivered all events up to `resource_version`.
+    pub(super) fn advance_to(&self, resource_version: &str) {
+        self.advance(resource_version.parse().ok());
     }
 
-    fn advance(&self, version: Option<u64>) {
+    fn advance(&self, resource_version: Option<u64>) {
         let mut state = self.write();
-        state.version = state.version.max(version.unwrap_or(0));
+        state.watch_version = state.watch_version.max(resource_version.unwrap_or(0));
     }
 
     /// Inserts an object and notifies the handlers. The `Arc` must not be shared yet.
@@ -224,10 +227,10 @@ impl Objects {
             if let Some(trim) = &state.trim {
                 trim(mutable);
             }
-            if let Some((uid, since)) = state.pending_deletions.get(&key) {
+            if let Some((uid, deleted_at)) = state.pending_deletions.get(&key) {
                 let metadata = mutable.meta_mut();
                 if metadata.deletion_timestamp.is_none() && metadata.uid.as_ref() == Some(uid) {
-                    metadata.deletion_timestamp = Some(since.clone());
+                    metadata.deletion_timestamp = Some(deleted_at.clone());
                 } else {
                     state.pending_deletions.remove(&key);
                 }

@@ -3,7 +3,7 @@
 
 use super::InformerOptions;
 use super::objects::{Object, Objects};
-use crate::client::{Call, api_error};
+use crate::client::{ApiRequest, api_error};
 use crate::{ApiKind, CLUSTER_ANNOTATION, Client, ClientError, ListOptions};
 use api_values::status::ApiError;
 use bytes::{Bytes, BytesMut};
@@ -36,8 +36,8 @@ impl Reflector {
         let resource = self.kind.qualified();
         let mut backoff = Backoff::new(self.options.backoff);
         loop {
-            let mut version = match self.list().await {
-                Ok(version) => version,
+            let mut resource_version = match self.list().await {
+                Ok(resource_version) => resource_version,
                 Err(error) => {
                     // Keep the cache: a failed list does not mean that the objects are gone.
                     let delay = backoff.next_delay();
@@ -48,17 +48,17 @@ impl Reflector {
             };
             self.synced.send_replace(true);
             loop {
-                let start_version = version.clone();
-                match self.watch(&mut version).await {
+                let start_version = resource_version.clone();
+                match self.watch(&mut resource_version).await {
                     Ok(()) => backoff.reset(),
                     Err(error) if error.is_expired() => {
-                        tracing::debug!(resource, version, "the watch's version is too old");
+                        tracing::debug!(resource, version = resource_version, "the watch's version is too old");
                         // Avoid a tight loop if the server expires every watch immediately.
                         tokio::time::sleep(backoff.next_delay()).await;
                         break;
                     }
                     Err(error) => {
-                        if version != start_version {
+                        if resource_version != start_version {
                             backoff.reset();
                         }
                         let delay = backoff.next_delay();
@@ -78,24 +78,24 @@ impl Reflector {
             Ok(())
         };
         let resource = self.client.dynamic(self.kind.clone());
-        let version = resource.for_each("", &ListOptions::default(), &mut collect).await?;
-        self.objects.replace(&version, objects);
-        Ok(version)
+        let resource_version = resource.for_each("", &ListOptions::default(), &mut collect).await?;
+        self.objects.replace(&resource_version, objects);
+        Ok(resource_version)
     }
 
     /// Watches until the server ends the watch.
-    async fn watch(&self, version: &mut String) -> Result<(), ClientError> {
+    async fn watch(&self, resource_version: &mut String) -> Result<(), ClientError> {
         let options = &self.options;
         let path = format!(
-            "{}?watch=true&allowWatchBookmarks=true&resourceVersion={version}&timeoutSeconds={}",
+            "{}?watch=true&allowWatchBookmarks=true&resourceVersion={resource_version}&timeoutSeconds={}",
             self.kind.path(""),
             options.watch_timeout.as_secs()
         );
-        let call = Call::new(Method::GET, path.clone(), Bytes::new());
+        let request = ApiRequest::new(Method::GET, path.clone(), Bytes::new());
         let transport_error =
             |source: crate::BoxError| ClientError::Transport { method: Method::GET, path: path.clone(), source };
         let deadline = Instant::now() + options.watch_timeout + options.watch_grace;
-        let response = self.client.send(&call).await?;
+        let response = self.client.send(&request).await?;
         let status = response.status();
         let mut body = response.into_body();
         let mut buffer = BytesMut::new();
@@ -110,7 +110,7 @@ impl Reflector {
             if status.is_success() {
                 while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                     let line = buffer.split_to(end + 1);
-                    self.handle_event(version, &line).map_err(|error| match error {
+                    self.handle_event(resource_version, &line).map_err(|error| match error {
                         EventError::Api(error) => ClientError::Api(error),
                         EventError::Decode(source) => {
                             ClientError::Decode { method: Method::GET, path: path.clone(), source }
@@ -127,15 +127,15 @@ impl Reflector {
         if status.is_success() { Ok(()) } else { Err(ClientError::Api(api_error(status, &buffer))) }
     }
 
-    /// Applies one watch event and advances `version`.
-    fn handle_event(&self, version: &mut String, line: &[u8]) -> Result<(), EventError> {
+    /// Applies one watch event and advances `resource_version`.
+    fn handle_event(&self, resource_version: &mut String, line: &[u8]) -> Result<(), EventError> {
         if line.trim_ascii().is_empty() {
             return Ok(());
         }
         let event: Event<'_> = serde_json::from_slice(line).map_err(EventError::Decode)?;
-        let text = event.object.get();
+        let raw_json = event.object.get();
         if event.type_ == "ERROR" {
-            let status: Value = serde_json::from_str(text).map_err(EventError::Decode)?;
+            let status: Value = serde_json::from_str(raw_json).map_err(EventError::Decode)?;
             return Err(EventError::Api(
                 ApiError::from_status(&status).unwrap_or_else(|| ApiError::internal("the watch failed")),
             ));
@@ -154,19 +154,19 @@ impl Reflector {
                 event_version
             }
             // A bookmark, or an object that was skipped.
-            None => serde_json::from_str::<Bookmark>(text).map_err(EventError::Decode)?.metadata.resource_version,
+            None => serde_json::from_str::<Bookmark>(raw_json).map_err(EventError::Decode)?.metadata.resource_version,
         };
         if let Some(event_version) = event_version.filter(|event_version| !event_version.is_empty()) {
             self.objects.advance_to(&event_version);
-            *version = event_version;
+            *resource_version = event_version;
         }
         Ok(())
     }
 
     /// Decodes an object and its logical cluster. Skips malformed objects, so that one tenant cannot stall the
     /// informer.
-    fn decode_object(&self, text: &RawValue) -> Option<(Arc<str>, Object)> {
-        let mut object = match (self.decode)(text) {
+    fn decode_object(&self, raw_json: &RawValue) -> Option<(Arc<str>, Object)> {
+        let mut object = match (self.decode)(raw_json) {
             Ok(object) => object,
             Err(error) => {
                 tracing::error!(

@@ -136,8 +136,8 @@ impl<K: ApiResource> Store<K> {
         self.range_while(ObjectKey::new(cluster, "", ""), &|key| &*key.cluster == cluster)
     }
 
-    fn range_while(&self, first: ObjectKey, within: &dyn Fn(&ObjectKey) -> bool) -> Vec<Arc<K>> {
-        self.objects.range_while(first, within).into_iter().map(downcast).collect()
+    fn range_while(&self, first: ObjectKey, in_range: &dyn Fn(&ObjectKey) -> bool) -> Vec<Arc<K>> {
+        self.objects.range_while(first, in_range).into_iter().map(downcast).collect()
     }
 
     /// Every object of every cluster.
@@ -152,13 +152,13 @@ impl<K: ApiResource> Store<K> {
         self.objects.after(key, limit).into_iter().map(downcast_entry).collect()
     }
 
-    /// The objects of a cluster that an index finds under `value`; none for an unknown index.
+    /// The objects of a cluster that have `value` in an index. The result is empty if the index does not exist.
     #[must_use]
     pub fn indexed(&self, index: &'static str, cluster: &Arc<str>, value: &str) -> Vec<(ObjectKey, Arc<K>)> {
         self.objects.indexed(index, cluster, value).into_iter().map(downcast_entry).collect()
     }
 
-    /// The objects of a cluster that name an owner with that uid.
+    /// The objects of a cluster that have an owner reference to `uid`.
     #[must_use]
     pub fn owned_by(&self, cluster: &Arc<str>, uid: &str) -> Vec<(ObjectKey, Arc<K>)> {
         self.indexed(OWNER_INDEX, cluster, uid)

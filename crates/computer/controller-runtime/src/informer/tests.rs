@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::collections::VecDeque;
 use tokio::sync::mpsc;
 
-fn map(cluster: &str, name: &str, version: u64, uid: &str) -> Value {
+fn config_map_json(cluster: &str, name: &str, version: u64, uid: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {
         "name": name, "namespace": "default", "uid": uid, "resourceVersion": version.to_string(),
         "annotations": {"kcp.io/cluster": cluster},
@@ -19,7 +19,7 @@ fn map(cluster: &str, name: &str, version: u64, uid: &str) -> Value {
 }
 
 fn config_map(name: &str, version: u64, uid: &str) -> ConfigMap {
-    let mut value = map("c", name, version, uid);
+    let mut value = config_map_json("c", name, version, uid);
     value["metadata"]["annotations"] = Value::Null;
     test_support::from_value(value).unwrap()
 }
@@ -62,36 +62,36 @@ impl Transport for MockTransport {
     }
 }
 
-async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     for _ in 0..10_000 {
         if condition() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("timed out waiting until {what}");
+    panic!("timed out waiting until {description}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn lists_watches_and_lists_again_when_the_version_is_too_old() {
-    let (first, events) = mpsc::unbounded_channel();
-    let (second, more) = mpsc::unbounded_channel();
-    let (_third, later) = mpsc::unbounded_channel();
+    let (first_watch, events) = mpsc::unbounded_channel();
+    let (second_watch, second_events) = mpsc::unbounded_channel();
+    let (_third_watch, third_events) = mpsc::unbounded_channel();
     let list = |version: &str, items: Value| {
         MockResponse::List(
             200,
             json!({"kind": "ConfigMapList", "metadata": {"resourceVersion": version}, "items": items}),
         )
     };
-    let script = [
+    let responses = [
         MockResponse::List(500, json!({"kind": "Status", "code": 500, "reason": "InternalError", "message": "no"})),
-        list("5", json!([map("a", "one", 3, "u1"), map("b", "one", 4, "u2")])),
+        list("5", json!([config_map_json("a", "one", 3, "u1"), config_map_json("b", "one", 4, "u2")])),
         MockResponse::Watch(events),
-        MockResponse::Watch(more),
-        list("20", json!([map("b", "one", 4, "u2")])),
-        MockResponse::Watch(later),
+        MockResponse::Watch(second_events),
+        list("20", json!([config_map_json("b", "one", 4, "u2")])),
+        MockResponse::Watch(third_events),
     ];
-    let server = Arc::new(MockTransport { responses: Mutex::new(script.into()), requests: Mutex::default() });
+    let server = Arc::new(MockTransport { responses: Mutex::new(responses.into()), requests: Mutex::default() });
     let informers = Informers::new(&Client::new(server.clone(), "root"), InformerOptions::default());
     let informer = informers.of::<ConfigMap>();
     let store = informer.store().clone();
@@ -103,15 +103,17 @@ async fn lists_watches_and_lists_again_when_the_version_is_too_old() {
     let one = store.get(&ObjectKey::new("a", "default", "one")).unwrap();
     assert_eq!(one.metadata.annotations, None, "the cluster annotation is stripped");
 
-    first.send(json!({"type": "ADDED", "object": map("a", "two", 6, "u3")})).unwrap();
-    first.send(json!({"type": "DELETED", "object": map("a", "one", 7, "u1")})).unwrap();
-    first.send(json!({"type": "BOOKMARK", "object": {"metadata": {"resourceVersion": "9"}}})).unwrap();
-    drop(first);
+    first_watch.send(json!({"type": "ADDED", "object": config_map_json("a", "two", 6, "u3")})).unwrap();
+    first_watch.send(json!({"type": "DELETED", "object": config_map_json("a", "one", 7, "u1")})).unwrap();
+    first_watch.send(json!({"type": "BOOKMARK", "object": {"metadata": {"resourceVersion": "9"}}})).unwrap();
+    drop(first_watch);
     wait_until("the watch restarts", || server.requests.lock().unwrap().len() == 4).await;
     assert_eq!(contents(&store), ["a|default/two@6", "b|default/one@4"]);
     assert!(server.requests.lock().unwrap()[3].contains("resourceVersion=9&"), "from the bookmark");
 
-    second.send(json!({"type": "ERROR", "object": {"kind": "Status", "code": 410, "reason": "Expired"}})).unwrap();
+    second_watch
+        .send(json!({"type": "ERROR", "object": {"kind": "Status", "code": 410, "reason": "Expired"}}))
+        .unwrap();
     wait_until("the relist removes stale objects", || store.len() == 1).await;
     assert_eq!(contents(&store), ["b|default/one@4"]);
     tasks.shutdown().trigger();
@@ -193,12 +195,12 @@ fn deleted_clusters_release_memory() {
         store.apply(&cluster(number), object);
         store.assume_deleting(&ObjectKey::new(cluster(number), "default", "map"), &format!("uid-{number}"));
     }
-    let (objects, full) = store.objects().len_and_capacity();
-    assert!(objects == CLUSTERS as usize && full >= 2 * CLUSTERS as usize, "{objects} {full}");
+    let (objects, peak_capacity) = store.objects().len_and_capacity();
+    assert!(objects == CLUSTERS as usize && peak_capacity >= 2 * CLUSTERS as usize, "{objects} {peak_capacity}");
     for number in 0..CLUSTERS / 2 {
         store.remove(&cluster(number), &config_map("map", CLUSTERS + number, &format!("uid-{number}")));
     }
     store.objects().replace(&(3 * CLUSTERS).to_string(), Vec::new());
     let (objects, capacity) = store.objects().len_and_capacity();
-    assert!(objects == 0 && capacity < 200, "{objects} {capacity} of {full}");
+    assert!(objects == 0 && capacity < 200, "{objects} {capacity} of {peak_capacity}");
 }

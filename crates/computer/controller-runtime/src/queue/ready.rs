@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 pub(super) struct ReadyQueue<K> {
     /// Maximum number of in-flight keys per cluster.
-    limit: usize,
+    max_in_flight: usize,
     entries: VecDeque<Entry<K>>,
     /// Has entries only for clusters with in-flight or waiting keys.
     clusters: HashMap<Arc<str>, ClusterState<K>>,
@@ -27,8 +27,8 @@ struct ClusterState<K> {
 }
 
 impl<K: Key> ReadyQueue<K> {
-    pub(super) fn new(limit: usize) -> Self {
-        Self { limit: limit.max(1), entries: VecDeque::new(), clusters: HashMap::new() }
+    pub(super) fn new(max_in_flight: usize) -> Self {
+        Self { max_in_flight: max_in_flight.max(1), entries: VecDeque::new(), clusters: HashMap::new() }
     }
 
     /// Whether [`pop`](Self::pop) might return a key.
@@ -57,7 +57,7 @@ impl<K: Key> ReadyQueue<K> {
                     None => continue,
                 },
             };
-            if cluster.in_flight < self.limit {
+            if cluster.in_flight < self.max_in_flight {
                 popped = cluster.waiting.pop_front();
                 cluster.waiting.shrink_if_sparse();
                 cluster.in_flight += usize::from(popped.is_some());
@@ -82,7 +82,7 @@ impl<K: Key> ReadyQueue<K> {
 
     /// The number of tracked clusters, and the allocated key capacity.
     #[cfg(test)]
-    pub(super) fn size(&self) -> (usize, usize) {
+    pub(super) fn cluster_count_and_capacity(&self) -> (usize, usize) {
         let waiting: usize = self.clusters.values().map(|cluster| cluster.waiting.capacity()).sum();
         (self.clusters.len(), self.entries.capacity() + waiting)
     }

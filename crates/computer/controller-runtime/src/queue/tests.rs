@@ -17,8 +17,8 @@ const OPTIONS: QueueOptions = QueueOptions {
     backoff: BackoffOptions { initial: Duration::from_secs(1), max: Duration::from_secs(60), factor: 2.0, jitter: 0.0 },
 };
 
-async fn next_within(queue: &Queue<u32>, limit: Duration) -> Option<u32> {
-    tokio::time::timeout(limit, queue.next()).await.ok().flatten()
+async fn next_within(queue: &Queue<u32>, max_wait: Duration) -> Option<u32> {
+    tokio::time::timeout(max_wait, queue.next()).await.ok().flatten()
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,12 +93,12 @@ async fn delayed_keys_and_close_wake_workers() {
     queue.add_after(2, Duration::from_secs(2));
     tokio::time::sleep(Duration::from_secs(3)).await;
     queue.close();
-    let mut got = Vec::new();
+    let mut received = Vec::new();
     for worker in workers {
-        got.extend(worker.await.unwrap());
+        received.extend(worker.await.unwrap());
     }
-    got.sort_unstable();
-    assert_eq!(got, [1, 2]);
+    received.sort_unstable();
+    assert_eq!(received, [1, 2]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,10 +107,10 @@ async fn drained_queue_releases_memory() {
     let queue = Queue::new(QueueOptions { max_keys: KEYS as usize, ..OPTIONS });
     let capacity = || {
         let inner = queue.lock();
-        (inner.entries.capacity(), inner.ready.size().1)
+        (inner.entries.capacity(), inner.ready.cluster_count_and_capacity().1)
     };
     assert!((0..KEYS).all(|key| queue.add(key)));
-    let full = capacity();
+    let peak = capacity();
     for key in 0..KEYS {
         assert_eq!(queue.next().await, Some(key));
         // Every tenth key fails once.
@@ -121,20 +121,20 @@ async fn drained_queue_releases_memory() {
         queue.done(key, Outcome::Done);
     }
     assert!(queue.is_empty() && queue.lock().delayed.is_empty());
-    assert!(full.0 >= KEYS as usize && full.1 >= KEYS as usize);
-    assert_eq!(queue.lock().ready.size().0, 0, "no per-cluster state remains");
-    assert!(capacity().0 < 100 && capacity().1 < 100, "{:?} of {full:?}", capacity());
+    assert!(peak.0 >= KEYS as usize && peak.1 >= KEYS as usize);
+    assert_eq!(queue.lock().ready.cluster_count_and_capacity().0, 0, "no per-cluster state remains");
+    assert!(capacity().0 < 100 && capacity().1 < 100, "{:?} of {peak:?}", capacity());
 }
 
 #[tokio::test(start_paused = true)]
 async fn concurrency_is_limited_per_cluster() {
     let queue = Queue::new(QueueOptions { max_keys: 100, ..OPTIONS });
     assert!((0..9).chain([1000, 1001, 2000]).all(|key| queue.add(key)));
-    let mut got = Vec::new();
+    let mut received = Vec::new();
     while let Some(key) = next_within(&queue, Duration::ZERO).await {
-        got.push(key);
+        received.push(key);
     }
-    assert_eq!(got, [0, 1, 1000, 1001, 2000], "two of a cluster at a time");
+    assert_eq!(received, [0, 1, 1000, 1001, 2000], "two of a cluster at a time");
     queue.done(1, Outcome::Failed);
     queue.add(3000);
     assert_eq!((queue.next().await, queue.next().await), (Some(2), Some(3000)), "the next comes when one is done");
@@ -163,27 +163,27 @@ proptest! {
         let queue = Queue::new(QueueOptions { max_keys: 100, ..OPTIONS });
         // The model: queued keys in order, and in-flight keys with their dirty flag.
         let (mut waiting, mut in_flight) = (Vec::<u32>::new(), Vec::<(u32, bool)>::new());
-        let rest = (0..100).flat_map(|_| [Step::Next, Step::Done(0)]);
-        for step in steps.into_iter().chain(rest) {
+        let drain_steps = (0..100).flat_map(|_| [Step::Next, Step::Done(0)]);
+        for step in steps.into_iter().chain(drain_steps) {
             match step {
                 Step::Add(key) => {
                     queue.add(key);
-                    match in_flight.iter_mut().find(|(known, _)| *known == key) {
+                    match in_flight.iter_mut().find(|(other, _)| *other == key) {
                         Some((_, dirty)) => *dirty = true,
                         None if !waiting.contains(&key) => waiting.push(key),
                         None => {}
                     }
                 }
                 Step::Next => {
-                    let busy = |key: u32| in_flight.iter().filter(|(known, _)| known.cluster() == key.cluster()).count();
+                    let in_flight_count = |key: u32| in_flight.iter().filter(|(other, _)| other.cluster() == key.cluster()).count();
                     let next = queue.next().now_or_never().flatten();
-                    let due = next.map_or_else(
-                        || waiting.iter().position(|key| busy(*key) < OPTIONS.per_cluster),
+                    let expected_index = next.map_or_else(
+                        || waiting.iter().position(|key| in_flight_count(*key) < OPTIONS.per_cluster),
                         |next| waiting.iter().position(|key| key.cluster() == next.cluster()),
                     );
-                    prop_assert_eq!(next, due.map(|due| waiting.remove(due)));
+                    prop_assert_eq!(next, expected_index.map(|expected_index| waiting.remove(expected_index)));
                     if let Some(next) = next {
-                        prop_assert!(busy(next) < OPTIONS.per_cluster);
+                        prop_assert!(in_flight_count(next) < OPTIONS.per_cluster);
                         in_flight.push((next, false));
                     }
                 }
@@ -197,6 +197,6 @@ proptest! {
             prop_assert_eq!(queue.len(), waiting.len() + in_flight.len());
         }
         prop_assert!(queue.is_empty());
-        prop_assert_eq!(queue.lock().ready.size().0, 0);
+        prop_assert_eq!(queue.lock().ready.cluster_count_and_capacity().0, 0);
     }
 }

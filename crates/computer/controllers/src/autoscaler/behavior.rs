@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
 /// The default stabilization window for scaling down.
-const DOWN_WINDOW_SECONDS: i32 = 300;
+const DEFAULT_SCALE_DOWN_WINDOW_SECONDS: i32 = 300;
 /// Without `spec.behavior`, a scale-up is limited to twice the current replicas or this count, whichever is larger.
 const MIN_SCALE_UP_LIMIT: i32 = 4;
 
@@ -16,8 +16,8 @@ pub(super) struct History {
     recommendations: Vec<(Timestamp, i32)>,
     /// Whether the initial replica count has been recorded as a recommendation.
     initialized: bool,
-    /// Pods added (positive) and removed (negative).
-    changes: Vec<(Timestamp, i32)>,
+    /// The time and replica delta of each scale event. The delta is negative for a scale-down.
+    scale_events: Vec<(Timestamp, i32)>,
 }
 
 /// A reason and a message for a condition.
@@ -25,10 +25,10 @@ pub(super) type ConditionReason = (&'static str, &'static str);
 
 /// A recommendation after stabilization and limits.
 #[derive(Debug, PartialEq)]
-pub(super) struct Limited {
+pub(super) struct LimitedRecommendation {
     pub(super) replicas: i32,
     /// The reason of the `AbleToScale` condition.
-    pub(super) able_reason: ConditionReason,
+    pub(super) able_to_scale_reason: ConditionReason,
     /// The status of the `ScalingLimited` condition.
     pub(super) limited: bool,
     pub(super) limit_reason: ConditionReason,
@@ -62,73 +62,74 @@ const WITHIN_RANGE: ConditionReason = ("DesiredWithinRange", "the desired count 
 
 impl History {
     /// Records a change in the replica count.
-    pub(super) fn record_scale(&mut self, change: i32, now: Timestamp) {
-        self.changes.push((now, change));
+    pub(super) fn record_scale(&mut self, replica_delta: i32, now: Timestamp) {
+        self.scale_events.push((now, replica_delta));
     }
 
     /// Records a recommendation, and returns it stabilized and limited.
-    pub(super) fn limit(
+    pub(super) fn stabilize_and_limit(
         &mut self,
         desired: i32,
         bounds: Bounds,
         behavior: Option<&HorizontalPodAutoscalerBehavior>,
         now: Timestamp,
-    ) -> Limited {
-        let up = behavior.and_then(|behavior| behavior.scale_up.as_ref());
-        let down = behavior.and_then(|behavior| behavior.scale_down.as_ref());
-        let window = |rules: Option<&HPAScalingRules>, default: i32| {
+    ) -> LimitedRecommendation {
+        let scale_up = behavior.and_then(|behavior| behavior.scale_up.as_ref());
+        let scale_down = behavior.and_then(|behavior| behavior.scale_down.as_ref());
+        let window_seconds = |rules: Option<&HPAScalingRules>, default: i32| {
             rules.and_then(|rules| rules.stabilization_window_seconds).unwrap_or(default)
         };
-        let (up_window, down_window) = (window(up, 0), window(down, DOWN_WINDOW_SECONDS));
-        self.prune(up_window.max(down_window), [up, down], now);
+        let (up_window, down_window) =
+            (window_seconds(scale_up, 0), window_seconds(scale_down, DEFAULT_SCALE_DOWN_WINDOW_SECONDS));
+        self.prune(up_window.max(down_window), [scale_up, scale_down], now);
         if !std::mem::replace(&mut self.initialized, true) {
             self.recommendations.push((now, bounds.current));
         }
-        let recent = |seconds: i32| {
-            let within = move |(at, _): &&(Timestamp, i32)| elapsed_seconds(*at, now) < i64::from(seconds);
-            self.recommendations.iter().filter(within).map(|(_, recommended)| *recommended)
+        let recent_entries = |seconds: i32| {
+            let is_in_window = move |(time, _): &&(Timestamp, i32)| elapsed_seconds(*time, now) < i64::from(seconds);
+            self.recommendations.iter().filter(is_in_window).map(|(_, recommended)| *recommended)
         };
-        let min = recent(up_window).fold(desired, i32::min);
-        let max = recent(down_window).fold(desired, i32::max);
+        let min = recent_entries(up_window).fold(desired, i32::min);
+        let max = recent_entries(down_window).fold(desired, i32::max);
         // Without `spec.behavior`, only scaling down is stabilized.
-        let stable = if behavior.is_some() { bounds.current.max(min).min(max) } else { max };
+        let stabilized = if behavior.is_some() { bounds.current.max(min).min(max) } else { max };
         self.recommendations.push((now, desired));
-        let able_reason = match stable == desired {
+        let able_to_scale_reason = match stabilized == desired {
             true => READY,
             false if behavior.is_some() && desired >= bounds.current => UP_STABILIZED,
             false => DOWN_STABILIZED,
         };
-        let (replicas, limit_reason) = match (up, down) {
-            _ if behavior.is_none() => apply_default_limits(stable, bounds),
-            (up, down) => self.apply_policies(stable, bounds, up, down, now),
+        let (replicas, limit_reason) = match (scale_up, scale_down) {
+            _ if behavior.is_none() => apply_default_limits(stabilized, bounds),
+            (scale_up, scale_down) => self.apply_policies(stabilized, bounds, scale_up, scale_down, now),
         };
-        Limited { replicas, able_reason, limited: replicas != stable, limit_reason }
+        LimitedRecommendation { replicas, able_to_scale_reason, limited: replicas != stabilized, limit_reason }
     }
 
     /// Removes entries that are older than every window and policy period.
-    fn prune(&mut self, window: i32, rules: [Option<&HPAScalingRules>; 2], now: Timestamp) {
+    fn prune(&mut self, window_seconds: i32, rules: [Option<&HPAScalingRules>; 2], now: Timestamp) {
         let policies = rules.into_iter().flatten().flat_map(|rules| rules.policies.iter().flatten());
         let period = policies.map(|policy| policy.period_seconds).max().unwrap_or(0);
-        self.recommendations.retain(|(at, _)| elapsed_seconds(*at, now) < i64::from(window));
-        self.changes.retain(|(at, _)| elapsed_seconds(*at, now) < i64::from(period));
+        self.recommendations.retain(|(time, _)| elapsed_seconds(*time, now) < i64::from(window_seconds));
+        self.scale_events.retain(|(time, _)| elapsed_seconds(*time, now) < i64::from(period));
     }
 
     fn apply_policies(
         &self,
         desired: i32,
         Bounds { min, max, current }: Bounds,
-        up: Option<&HPAScalingRules>,
-        down: Option<&HPAScalingRules>,
+        scale_up: Option<&HPAScalingRules>,
+        scale_down: Option<&HPAScalingRules>,
         now: Timestamp,
     ) -> (i32, ConditionReason) {
         if desired > current {
-            let limit = self.up_limit(current, up, now).max(current);
+            let limit = self.scale_up_limit(current, scale_up, now).max(current);
             let (limit, limit_reason) = if max > limit { (limit, TOO_FAST_UP) } else { (max, TOO_MANY) };
             if desired > limit {
                 return (limit, limit_reason);
             }
         } else if desired < current {
-            let limit = self.down_limit(current, down, now).min(current);
+            let limit = self.scale_down_limit(current, scale_down, now).min(current);
             let (limit, limit_reason) = if min < limit { (limit, TOO_FAST_DOWN) } else { (min, TOO_FEW) };
             if desired < limit {
                 return (limit, limit_reason);
@@ -139,18 +140,19 @@ impl History {
 
     /// The replica count at the start of a policy period.
     fn replicas_at_period_start(&self, current: i32, period_seconds: i32, now: Timestamp) -> i32 {
-        let recent = self.changes.iter().filter(|(at, _)| elapsed_seconds(*at, now) < i64::from(period_seconds));
-        recent.fold(current, |count, (_, change)| count.saturating_sub(*change))
+        let recent_entries =
+            self.scale_events.iter().filter(|(time, _)| elapsed_seconds(*time, now) < i64::from(period_seconds));
+        recent_entries.fold(current, |count, (_, replica_delta)| count.saturating_sub(*replica_delta))
     }
 
-    fn up_limit(&self, current: i32, rules: Option<&HPAScalingRules>, now: Timestamp) -> i32 {
+    fn scale_up_limit(&self, current: i32, rules: Option<&HPAScalingRules>, now: Timestamp) -> i32 {
         let Some(rules) = rules else { return i32::MAX };
         let limits = rules.policies.iter().flatten().map(|policy| {
-            let before = self.replicas_at_period_start(current, policy.period_seconds, now);
+            let period_start_replicas = self.replicas_at_period_start(current, policy.period_seconds, now);
             match policy.type_.as_str() {
-                "Pods" => before.saturating_add(policy.value),
+                "Pods" => period_start_replicas.saturating_add(policy.value),
                 // Round up, or a small count could never grow.
-                _ => percent_of(before, 100 + i64::from(policy.value), true),
+                _ => percent_of(period_start_replicas, 100 + i64::from(policy.value), true),
             }
         });
         match rules.select_policy.as_deref() {
@@ -160,13 +162,13 @@ impl History {
         }
     }
 
-    fn down_limit(&self, current: i32, rules: Option<&HPAScalingRules>, now: Timestamp) -> i32 {
+    fn scale_down_limit(&self, current: i32, rules: Option<&HPAScalingRules>, now: Timestamp) -> i32 {
         let Some(rules) = rules else { return 0 };
         let limits = rules.policies.iter().flatten().map(|policy| {
-            let before = self.replicas_at_period_start(current, policy.period_seconds, now);
+            let period_start_replicas = self.replicas_at_period_start(current, policy.period_seconds, now);
             match policy.type_.as_str() {
-                "Pods" => before.saturating_sub(policy.value),
-                _ => percent_of(before, 100 - i64::from(policy.value), false),
+                "Pods" => period_start_replicas.saturating_sub(policy.value),
+                _ => percent_of(period_start_replicas, 100 - i64::from(policy.value), false),
             }
         });
         match rules.select_policy.as_deref() {
@@ -178,14 +180,14 @@ impl History {
     }
 }
 
-fn elapsed_seconds(at: Timestamp, now: Timestamp) -> i64 {
-    now.duration_since(at).max(SignedDuration::ZERO).as_secs()
+fn elapsed_seconds(time: Timestamp, now: Timestamp) -> i64 {
+    now.duration_since(time).max(SignedDuration::ZERO).as_secs()
 }
 
-fn percent_of(count: i32, percent: i64, up: bool) -> i32 {
-    let record_scale = i64::from(count) * percent;
-    let percent_of = record_scale / 100 + i64::from(up && record_scale % 100 != 0);
-    i32::try_from(percent_of).unwrap_or(i32::MAX)
+fn percent_of(count: i32, percent: i64, round_up: bool) -> i32 {
+    let hundredths = i64::from(count) * percent;
+    let rounded = hundredths / 100 + i64::from(round_up && hundredths % 100 != 0);
+    i32::try_from(rounded).unwrap_or(i32::MAX)
 }
 
 /// Applies the limits for an autoscaler without `spec.behavior`.

@@ -36,7 +36,7 @@ pub(super) struct ReplicaCounts {
 #[derive(Debug)]
 pub(super) struct Observation<'a> {
     pub(super) pods: &'a [Arc<Pod>],
-    /// One for each metric of the autoscaler.
+    /// One reading for each entry of `spec.metrics`.
     pub(super) readings: &'a [Reading],
 }
 
@@ -53,11 +53,11 @@ pub(super) struct Decision {
 pub(super) fn set_condition(
     status: &mut HorizontalPodAutoscalerStatus,
     type_: &str,
-    value: bool,
+    is_true: bool,
     (reason, message): (&str, impl Into<String>),
     now: Timestamp,
 ) {
-    let value = if value { "True" } else { "False" };
+    let value = if is_true { "True" } else { "False" };
     let conditions = status.conditions.get_or_insert_default();
     let index = conditions.iter().position(|existing| existing.type_ == type_).unwrap_or_else(|| {
         conditions.push(HorizontalPodAutoscalerCondition { type_: type_.to_owned(), ..Default::default() });
@@ -72,9 +72,9 @@ pub(super) fn set_condition(
     condition.message = Some(message.into());
 }
 
-/// Metrics are not needed if the target is scaled to zero or is outside the replica bounds.
-pub(super) fn needs_metrics(spec: &HorizontalPodAutoscalerSpec, size: &ReplicaCounts) -> bool {
-    size.desired != 0 && (min_replicas(spec)..=spec.max_replicas).contains(&size.desired)
+/// Whether the decision needs metrics. It does not if the target is scaled to zero or is outside the replica bounds.
+pub(super) fn needs_metrics(spec: &HorizontalPodAutoscalerSpec, replica_counts: &ReplicaCounts) -> bool {
+    replica_counts.desired != 0 && (min_replicas(spec)..=spec.max_replicas).contains(&replica_counts.desired)
 }
 
 fn min_replicas(spec: &HorizontalPodAutoscalerSpec) -> i32 {
@@ -99,7 +99,7 @@ fn tolerances(spec: &HorizontalPodAutoscalerSpec) -> Tolerances {
 pub(super) fn decide(
     autoscaler: &HorizontalPodAutoscaler,
     spec: &HorizontalPodAutoscalerSpec,
-    size: &ReplicaCounts,
+    replica_counts: &ReplicaCounts,
     observed: &Observation<'_>,
     history: &mut History,
     now: Timestamp,
@@ -107,35 +107,37 @@ pub(super) fn decide(
     let mut status = autoscaler.status.clone().unwrap_or_default();
     let message = "the HPA controller was able to get the target's current scale";
     set_condition(&mut status, ABLE_TO_SCALE, true, ("SucceededGetScale", message), now);
-    status.current_replicas = Some(size.desired);
+    status.current_replicas = Some(replica_counts.desired);
     status.observed_generation = autoscaler.metadata.generation;
     status.current_metrics = None;
     let (min, max) = (min_replicas(spec), spec.max_replicas);
     let mut decision = Decision { rescale: None, status, events: Vec::new() };
-    if size.desired == 0 {
+    if replica_counts.desired == 0 {
         let message = "scaling is disabled since the replica count of the target is zero";
         set_condition(&mut decision.status, SCALING_ACTIVE, false, ("ScalingDisabled", message), now);
         decision.status.desired_replicas = 0;
         return decision;
     }
-    if size.desired > max {
+    if replica_counts.desired > max {
         decision.rescale = Some((max, "Current number of replicas above Spec.MaxReplicas".to_owned()));
-    } else if size.desired < min {
+    } else if replica_counts.desired < min {
         decision.rescale = Some((min, "Current number of replicas below Spec.MinReplicas".to_owned()));
-    } else if let Some((desired, metric)) = largest_proposal(&mut decision, autoscaler, spec, size, observed, now) {
-        let bounds = Bounds { min, max, current: size.desired };
-        let limited = history.limit(desired, bounds, spec.behavior.as_ref(), now);
-        set_condition(&mut decision.status, ABLE_TO_SCALE, true, limited.able_reason, now);
+    } else if let Some((desired, metric)) =
+        largest_proposal(&mut decision, autoscaler, spec, replica_counts, observed, now)
+    {
+        let bounds = Bounds { min, max, current: replica_counts.desired };
+        let limited = history.stabilize_and_limit(desired, bounds, spec.behavior.as_ref(), now);
+        set_condition(&mut decision.status, ABLE_TO_SCALE, true, limited.able_to_scale_reason, now);
         set_condition(&mut decision.status, SCALING_LIMITED, limited.limited, limited.limit_reason, now);
-        if limited.replicas != size.desired {
-            let cause = match desired.cmp(&size.desired) {
+        if limited.replicas != replica_counts.desired {
+            let cause = match desired.cmp(&replica_counts.desired) {
                 std::cmp::Ordering::Greater => format!("{metric} above target"),
                 std::cmp::Ordering::Less => "All metrics below target".to_owned(),
                 std::cmp::Ordering::Equal => String::new(),
             };
             decision.rescale = Some((limited.replicas, cause));
         }
-        decision.status.desired_replicas = size.desired;
+        decision.status.desired_replicas = replica_counts.desired;
     }
     decision
 }
@@ -145,20 +147,21 @@ fn largest_proposal(
     decision: &mut Decision,
     autoscaler: &HorizontalPodAutoscaler,
     spec: &HorizontalPodAutoscalerSpec,
-    size: &ReplicaCounts,
+    replica_counts: &ReplicaCounts,
     observed: &Observation<'_>,
     now: Timestamp,
 ) -> Option<(i32, String)> {
     let namespace = autoscaler.metadata.namespace.as_deref().unwrap_or_default();
-    let scaled = Workload { namespace, pods: observed.pods, desired: size.desired, actual: size.actual };
+    let workload =
+        Workload { namespace, pods: observed.pods, desired: replica_counts.desired, actual: replica_counts.actual };
     let metrics = spec.metrics.as_deref().unwrap_or_default();
-    let (mut max, mut statuses, mut failures) = (None, Vec::new(), Vec::new());
+    let (mut largest, mut statuses, mut failures) = (None, Vec::new(), Vec::new());
     for (metric, reading) in metrics.iter().zip(observed.readings) {
-        match propose(metric, reading, scaled, tolerances(spec), now) {
+        match propose(metric, reading, workload, tolerances(spec), now) {
             Ok(proposal) => {
                 statuses.push(proposal.status);
-                if max.as_ref().is_none_or(|(replicas, _)| proposal.replicas > *replicas) {
-                    max = Some((proposal.replicas, proposal.metric));
+                if largest.as_ref().is_none_or(|(replicas, _)| proposal.replicas > *replicas) {
+                    largest = Some((proposal.replicas, proposal.metric));
                 }
             }
             Err(failure) => {
@@ -170,8 +173,8 @@ fn largest_proposal(
     }
     decision.status.current_metrics = (!statuses.is_empty()).then_some(statuses);
     // Do not scale down while a metric is unavailable: it might require more replicas.
-    let max = max.filter(|(replicas, _)| failures.is_empty() || *replicas >= size.desired);
-    match (&max, failures.first()) {
+    let largest = largest.filter(|(replicas, _)| failures.is_empty() || *replicas >= replica_counts.desired);
+    match (&largest, failures.first()) {
         (Some((_, metric)), _) => {
             let message = format!("the HPA was able to successfully calculate a replica count from {metric}");
             set_condition(&mut decision.status, SCALING_ACTIVE, true, ("ValidMetricFound", message), now);
@@ -179,14 +182,16 @@ fn largest_proposal(
         (None, Some(Failure { reason, cause, context })) => {
             let message = format!("the HPA was unable to compute the replica count: {cause}");
             set_condition(&mut decision.status, SCALING_ACTIVE, false, (reason, message), now);
-            let first = if context.is_empty() { cause.clone() } else { format!("{context}: {cause}") };
-            let (failed, all) = (failures.len(), metrics.len());
-            let message = format!("invalid metrics ({failed} invalid out of {all}), first error is: {first}");
+            let first_error = if context.is_empty() { cause.clone() } else { format!("{context}: {cause}") };
+            let (failure_count, metric_count) = (failures.len(), metrics.len());
+            let message = format!(
+                "invalid metrics ({failure_count} invalid out of {metric_count}), first error is: {first_error}"
+            );
             decision.events.push(PlannedEvent::warning("FailedComputeMetricsReplicas", message));
         }
         (None, None) => {}
     }
-    max
+    largest
 }
 
 /// Records a successful rescale in the status.

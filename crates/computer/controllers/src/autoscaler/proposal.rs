@@ -64,54 +64,57 @@ pub(super) fn propose(
     let type_ = metric.type_.clone();
     let status = MetricStatus { type_, ..MetricStatus::default() };
     if let Some(source) = &metric.resource {
-        let measured = ResourceRef { resource: &source.name, container: "" };
-        let failed = |cause| Failure {
+        let resource_ref = ResourceRef { resource: &source.name, container: "" };
+        let wrap_error = |cause| Failure {
             reason: "FailedGetResourceMetric",
             context: format!("failed to get {} resource metric value", source.name),
             cause,
         };
-        let (replicas, current, kind) =
-            evaluate_resource(measured, &source.target, reading, workload, tolerances, now).map_err(failed)?;
+        let (replicas, current, suffix) =
+            evaluate_resource(resource_ref, &source.target, reading, workload, tolerances, now).map_err(wrap_error)?;
         let resource_status = ResourceMetricStatus { current, name: source.name.clone() };
         let status = MetricStatus { resource: Some(resource_status), ..status };
-        return Ok(Proposal { replicas, metric: format!("{} resource{kind}", source.name), status });
+        return Ok(Proposal { replicas, metric: format!("{} resource{suffix}", source.name), status });
     }
     if let Some(source) = &metric.container_resource {
-        let measured = ResourceRef { resource: &source.name, container: &source.container };
-        let failed = |cause| Failure {
+        let resource_ref = ResourceRef { resource: &source.name, container: &source.container };
+        let wrap_error = |cause| Failure {
             reason: "FailedGetContainerResourceMetric",
             context: format!("failed to get {} container metric value", source.container),
             cause,
         };
-        let (replicas, current, kind) =
-            evaluate_resource(measured, &source.target, reading, workload, tolerances, now).map_err(failed)?;
+        let (replicas, current, suffix) =
+            evaluate_resource(resource_ref, &source.target, reading, workload, tolerances, now).map_err(wrap_error)?;
         let (name, container) = (source.name.clone(), source.container.clone());
         let container_status = ContainerResourceMetricStatus { container, current, name };
         let status = MetricStatus { container_resource: Some(container_status), ..status };
-        let within = if kind.is_empty() { "" } else { " container" };
-        return Ok(Proposal { replicas, metric: format!("{}{within} resource{kind}", source.name), status });
+        let scope = if suffix.is_empty() { "" } else { " container" };
+        return Ok(Proposal { replicas, metric: format!("{}{scope} resource{suffix}", source.name), status });
     }
     if let Some(source) = &metric.pods {
         let name = &source.metric.name;
-        let failed = |cause| Failure {
+        let wrap_error = |cause| Failure {
             reason: "FailedGetPodsMetric",
             context: "failed to get pods metric value".to_owned(),
             cause,
         };
-        let samples = pod_samples(reading).map_err(|cause| failed(format!("unable to get metric {name}: {cause}")))?;
-        let target = Target::Average(milli(source.target.average_value.as_ref()).unwrap_or(1));
-        let measured = ResourceRef { resource: "", container: "" };
+        let samples =
+            pod_samples(reading).map_err(|cause| wrap_error(format!("unable to get metric {name}: {cause}")))?;
+        let target = Target::Average(parse_milli_units(source.target.average_value.as_ref()).unwrap_or(1));
+        let resource_ref = ResourceRef { resource: "", container: "" };
         let Recommendation { replicas, average, .. } =
-            calculate_replicas(target, measured, workload.desired, workload.pods, samples, tolerances, now)
-                .map_err(failed)?;
-        let pods_status =
-            PodsMetricStatus { current: averaged(average, Format::DecimalSi), metric: source.metric.clone() };
+            calculate_replicas(target, resource_ref, workload.desired, workload.pods, samples, tolerances, now)
+                .map_err(wrap_error)?;
+        let pods_status = PodsMetricStatus {
+            current: average_value_status(average, Format::DecimalSi),
+            metric: source.metric.clone(),
+        };
         let status = MetricStatus { pods: Some(pods_status), ..status };
         return Ok(Proposal { replicas, metric: format!("pods metric {name}"), status });
     }
     if let Some(source) = &metric.object {
         let (name, object) = (&source.metric.name, &source.described_object);
-        let failed = |cause| Failure {
+        let wrap_error = |cause| Failure {
             reason: "FailedGetObjectMetric",
             context: "failed to get object metric value".to_owned(),
             cause,
@@ -119,15 +122,15 @@ pub(super) fn propose(
         let value = single_value(reading).map_err(|cause| {
             let subject = format!("{} {}/{}", object.kind, workload.namespace, object.name);
             let cause = format!("unable to get metric {name}: {cause} on {subject}");
-            failed(if is_averaged(&source.target) {
+            wrap_error(if is_average_value_target(&source.target) {
                 format!("failed to get {name} object metric: {cause}")
             } else {
                 cause
             })
         })?;
-        let (replicas, current) = evaluate_value(value, &source.target, workload, tolerances).map_err(failed)?;
-        let metric = match is_averaged(&source.target) {
-            true => external(&source.metric),
+        let (replicas, current) = evaluate_value(value, &source.target, workload, tolerances).map_err(wrap_error)?;
+        let metric = match is_average_value_target(&source.target) {
+            true => describe_external_metric(&source.metric),
             false => format!("{} metric {name}", object.kind),
         };
         let object_status =
@@ -136,7 +139,7 @@ pub(super) fn propose(
     }
     if let Some(source) = &metric.external {
         let name = &source.metric.name;
-        let failed = |cause| Failure {
+        let wrap_error = |cause| Failure {
             reason: "FailedGetExternalMetric",
             context: format!("failed to get {name} external metric value"),
             cause,
@@ -144,15 +147,15 @@ pub(super) fn propose(
         let value = single_value(reading).map_err(|cause| {
             let selector = selector_text(source.metric.selector.as_ref());
             let cause = format!("unable to get external metric {}/{name}/{selector}: {cause}", workload.namespace);
-            failed(match is_averaged(&source.target) {
+            wrap_error(match is_average_value_target(&source.target) {
                 true => format!("failed to get {name} external metric: {cause}"),
                 false => format!("failed to get external metric {name}: {cause}"),
             })
         })?;
-        let (replicas, current) = evaluate_value(value, &source.target, workload, tolerances).map_err(failed)?;
+        let (replicas, current) = evaluate_value(value, &source.target, workload, tolerances).map_err(wrap_error)?;
         let external_status = ExternalMetricStatus { current, metric: source.metric.clone() };
         let status = MetricStatus { external: Some(external_status), ..status };
-        return Ok(Proposal { replicas, metric: external(&source.metric), status });
+        return Ok(Proposal { replicas, metric: describe_external_metric(&source.metric), status });
     }
     let cause = format!("unknown metric source type {:?}", metric.type_);
     Err(Failure { reason: "InvalidMetricSourceType", context: String::new(), cause })
@@ -174,7 +177,7 @@ fn single_value(reading: &Reading) -> Result<i64, String> {
 
 /// Evaluates a resource metric. Returns the replicas, the current value and a suffix for the metric's description.
 fn evaluate_resource(
-    measured: ResourceRef<'_>,
+    resource_ref: ResourceRef<'_>,
     target: &MetricTarget,
     reading: &Reading,
     workload: Workload<'_>,
@@ -182,8 +185,8 @@ fn evaluate_resource(
     now: Timestamp,
 ) -> Result<(i32, MetricValueStatus, &'static str), String> {
     const UTILIZATION_SUFFIX: &str = " utilization (percentage of request)";
-    let name = measured.resource;
-    let (target, context) = match (milli(target.average_value.as_ref()), target.average_utilization) {
+    let name = resource_ref.resource;
+    let (target, context) = match (parse_milli_units(target.average_value.as_ref()), target.average_utilization) {
         (Some(average), _) => (Target::Average(average), "usage"),
         (None, Some(utilization)) => (Target::Utilization(utilization), "utilization"),
         (None, None) => {
@@ -192,16 +195,16 @@ fn evaluate_resource(
             return Err(cause.to_owned());
         }
     };
-    let failed = |cause: String| format!("failed to get {name} {context}: {cause}");
-    let samples =
-        pod_samples(reading).map_err(|cause| failed(format!("unable to get metrics for resource {name}: {cause}")))?;
+    let wrap_error = |cause: String| format!("failed to get {name} {context}: {cause}");
+    let samples = pod_samples(reading)
+        .map_err(|cause| wrap_error(format!("unable to get metrics for resource {name}: {cause}")))?;
     let recommendation =
-        calculate_replicas(target, measured, workload.desired, workload.pods, samples, tolerances, now)
-            .map_err(failed)?;
+        calculate_replicas(target, resource_ref, workload.desired, workload.pods, samples, tolerances, now)
+            .map_err(wrap_error)?;
     let format = if name == "memory" { Format::BinarySi } else { Format::DecimalSi };
     let status = MetricValueStatus {
         average_utilization: recommendation.utilization,
-        ..averaged(recommendation.average, format)
+        ..average_value_status(recommendation.average, format)
     };
     Ok((recommendation.replicas, status, if recommendation.utilization.is_some() { UTILIZATION_SUFFIX } else { "" }))
 }
@@ -214,14 +217,15 @@ fn evaluate_value(
     workload: Workload<'_>,
     tolerances: Tolerances,
 ) -> Result<(i32, MetricValueStatus), String> {
-    if let Some(average) = milli(target.average_value.as_ref()).filter(|_| is_averaged(target)) {
+    if let Some(average) = parse_milli_units(target.average_value.as_ref()).filter(|_| is_average_value_target(target))
+    {
         let desired = value as f64 / average.max(1) as f64;
-        let within = tolerances.allow(desired / f64::from(workload.actual));
-        let replicas = if within { workload.actual } else { desired.ceil() as i32 };
+        let is_within_tolerance = tolerances.allow(desired / f64::from(workload.actual));
+        let replicas = if is_within_tolerance { workload.actual } else { desired.ceil() as i32 };
         let per_pod = (value as f64 / f64::from(workload.actual.max(1))).ceil() as i64;
-        return Ok((replicas, averaged(per_pod, Format::DecimalSi)));
+        return Ok((replicas, average_value_status(per_pod, Format::DecimalSi)));
     }
-    let Some(target) = milli(target.value.as_ref()) else {
+    let Some(target) = parse_milli_units(target.value.as_ref()) else {
         let cause = "invalid metric source: neither a value target nor an average value target was set";
         return Err(cause.to_owned());
     };
@@ -231,27 +235,27 @@ fn evaluate_value(
         0 => return Err("no pods returned by selector while calculating replica count".to_owned()),
         _ => scale_count(ratio, count_ready(workload.pods)),
     };
-    let value = Some(quantity(value, Format::DecimalSi));
+    let value = Some(to_quantity(value, Format::DecimalSi));
     Ok((replicas, MetricValueStatus { value, ..MetricValueStatus::default() }))
 }
 
-fn is_averaged(target: &MetricTarget) -> bool {
+fn is_average_value_target(target: &MetricTarget) -> bool {
     target.average_value.is_some() && (target.type_ == "AverageValue" || target.value.is_none())
 }
 
-fn milli(amount: Option<&resource::Quantity>) -> Option<i64> {
+fn parse_milli_units(amount: Option<&resource::Quantity>) -> Option<i64> {
     amount.and_then(|amount| Quantity::parse(&amount.0).ok()).map(Quantity::milli_value)
 }
 
-fn quantity(milli: i64, format: Format) -> resource::Quantity {
-    resource::Quantity(Quantity::from_milli(milli, format).to_string())
+fn to_quantity(milli_units: i64, format: Format) -> resource::Quantity {
+    resource::Quantity(Quantity::from_milli(milli_units, format).to_string())
 }
 
-fn averaged(milli: i64, format: Format) -> MetricValueStatus {
-    MetricValueStatus { average_value: Some(quantity(milli, format)), ..MetricValueStatus::default() }
+fn average_value_status(milli_units: i64, format: Format) -> MetricValueStatus {
+    MetricValueStatus { average_value: Some(to_quantity(milli_units, format)), ..MetricValueStatus::default() }
 }
 
-fn external(metric: &MetricIdentifier) -> String {
+fn describe_external_metric(metric: &MetricIdentifier) -> String {
     format!("external metric {}({})", metric.name, selector_text(metric.selector.as_ref()))
 }
 

@@ -31,7 +31,7 @@ const RESOURCE_GROUP: &str = "metrics.k8s.io";
 #[derive(Debug, Default)]
 pub(super) struct Readings {
     pub(super) values: Vec<Reading>,
-    pub(super) served: bool,
+    pub(super) api_is_served: bool,
 }
 
 /// Whether an APIService registers a metrics API.
@@ -44,8 +44,8 @@ pub(super) fn serves_metrics(service: &APIService) -> bool {
 #[derive(Clone, Copy)]
 pub(super) struct MetricsClient<'a> {
     pub(super) client: &'a Client,
-    pub(super) services: &'a Store<APIService>,
-    pub(super) targets: &'a ScaleClient,
+    pub(super) api_services: &'a Store<APIService>,
+    pub(super) scale_client: &'a ScaleClient,
     pub(super) namespace: &'a str,
     /// Selects the Pods that are scaled.
     pub(super) selector: &'a str,
@@ -57,45 +57,55 @@ impl MetricsClient<'_> {
         let deadline = Instant::now() + FETCH_TIMEOUT;
         let fetches: Vec<_> = metrics.iter().map(|metric| self.fetch_custom_or_external(metric, deadline)).collect();
         // Fetch concurrently, so that one slow metric does not use up the timeout of the others.
-        let others = stream::iter(fetches).buffered(MAX_CONCURRENT_FETCHES).collect::<Vec<_>>();
-        let ((usage, used), others) = tokio::join!(self.usage(metrics, deadline), others);
+        let other_readings = stream::iter(fetches).buffered(MAX_CONCURRENT_FETCHES).collect::<Vec<_>>();
+        let ((usage, resource_api_served), other_readings) =
+            tokio::join!(self.fetch_resource_usage(metrics, deadline), other_readings);
         let resource_reading = |resource: &str, container: &str| {
             Reading::Pods(usage.as_ref().map_err(Clone::clone).and_then(|pods| samples(pods, resource, container)))
         };
-        let values = metrics.iter().zip(others).map(|(metric, other)| {
+        let values = metrics.iter().zip(other_readings).map(|(metric, other_reading)| {
             if let Some(source) = &metric.resource {
                 resource_reading(&source.name, "")
             } else if let Some(source) = &metric.container_resource {
                 resource_reading(&source.name, &source.container)
             } else {
-                other
+                other_reading
             }
         });
-        let has = |group: &str| !self.versions(group).is_empty();
-        let custom = metrics.iter().any(|metric| metric.pods.is_some() || metric.object.is_some()) && has(CUSTOM_GROUP);
-        let external = metrics.iter().any(|metric| metric.external.is_some()) && has(EXTERNAL_GROUP);
-        Readings { values: values.collect(), served: used || custom || external }
+        let is_registered = |group: &str| !self.registered_versions(group).is_empty();
+        let custom_api_served = metrics.iter().any(|metric| metric.pods.is_some() || metric.object.is_some())
+            && is_registered(CUSTOM_GROUP);
+        let external_api_served =
+            metrics.iter().any(|metric| metric.external.is_some()) && is_registered(EXTERNAL_GROUP);
+        Readings {
+            values: values.collect(),
+            api_is_served: resource_api_served || custom_api_served || external_api_served,
+        }
     }
 
     /// Fetches resource usage if a metric needs it. Also returns whether the API is served.
-    async fn usage(&self, metrics: &[MetricSpec], deadline: Instant) -> (Result<Vec<PodUsage>, String>, bool) {
+    async fn fetch_resource_usage(
+        &self,
+        metrics: &[MetricSpec],
+        deadline: Instant,
+    ) -> (Result<Vec<PodUsage>, String>, bool) {
         if metrics.iter().all(|metric| metric.resource.is_none() && metric.container_resource.is_none()) {
             return (Ok(Vec::new()), false);
         }
-        let mut served = true;
+        let mut api_is_served = true;
         let path = format!("/apis/{RESOURCE_GROUP}/v1beta1/namespaces/{}/pods", self.namespace);
         let path = path + &query([("labelSelector", self.selector)]);
         let response = async {
-            self.list(&path).await.map_err(|error| {
-                served = !error.is_not_found();
+            self.fetch_list(&path).await.map_err(|error| {
+                api_is_served = !error.is_not_found();
                 let cause = runtime::error_chain(&error).to_string();
                 fetch_error(
                     "resource",
-                    if served { cause } else { not_found_message(&format!("pods.{RESOURCE_GROUP}")) },
+                    if api_is_served { cause } else { not_found_message(&format!("pods.{RESOURCE_GROUP}")) },
                 )
             })
         };
-        (with_deadline(deadline, "resource", response).await, served)
+        (with_deadline(deadline, "resource", response).await, api_is_served)
     }
 
     /// Fetches a custom or external metric.
@@ -105,22 +115,22 @@ impl MetricsClient<'_> {
         } else if let Some(source) = &metric.object {
             Reading::Value(with_deadline(deadline, "custom", self.object_value(source)).await)
         } else if let Some(source) = &metric.external {
-            Reading::Value(with_deadline(deadline, "external", self.external(&source.metric)).await)
+            Reading::Value(with_deadline(deadline, "external", self.fetch_external(&source.metric)).await)
         } else {
             Reading::Value(Err("unknown metric source".to_owned()))
         }
     }
 
     /// Fetches a list from a metrics API.
-    async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, ClientError> {
+    async fn fetch_list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, ClientError> {
         let response: List<T> = self.client.get_json(path).await?;
         Ok(response.items.unwrap_or_default())
     }
 
     /// The registered versions of a group, highest priority first.
-    fn versions(&self, group: &str) -> Vec<String> {
-        let services = self.services.in_cluster(self.client.cluster_name());
-        let specs = services.iter().filter_map(|service| service.spec.as_ref());
+    fn registered_versions(&self, group: &str) -> Vec<String> {
+        let api_services = self.api_services.in_cluster(self.client.cluster_name());
+        let specs = api_services.iter().filter_map(|service| service.spec.as_ref());
         let in_group = specs.filter(|spec| spec.group.as_deref() == Some(group));
         let mut versions: Vec<(i32, String)> =
             in_group.filter_map(|spec| Some((spec.version_priority, spec.version.clone()?))).collect();
@@ -128,41 +138,42 @@ impl MetricsClient<'_> {
         versions.into_iter().rev().map(|(_, version)| version).collect()
     }
 
-    async fn custom(&self, subject: Subject<'_>, metric: &MetricIdentifier) -> Result<Vec<Metric>, String> {
-        let versions = self.versions(CUSTOM_GROUP);
-        let entry = versions.iter().find(|version| custom::VERSIONS.contains(&version.as_str()));
-        let version = entry.ok_or_else(|| match versions.is_empty() {
+    async fn fetch_custom(&self, subject: Subject<'_>, metric: &MetricIdentifier) -> Result<Vec<Metric>, String> {
+        let versions = self.registered_versions(CUSTOM_GROUP);
+        let supported = versions.iter().find(|version| custom::VERSIONS.contains(&version.as_str()));
+        let version = supported.ok_or_else(|| match versions.is_empty() {
             true => fetch_error("custom", format!("no custom metrics API ({CUSTOM_GROUP}) registered")),
             false => fetch_error("custom", "no known available metric versions found"),
         })?;
         let path = custom::path(version, self.namespace, subject, metric)?;
-        self.list(&path).await.map_err(|error| fetch_error("custom", runtime::error_chain(&error)))
+        self.fetch_list(&path).await.map_err(|error| fetch_error("custom", runtime::error_chain(&error)))
     }
 
     async fn pod_samples(&self, metric: &MetricIdentifier) -> Result<Samples, String> {
-        custom::pod_samples(self.custom(Subject::Pods(self.selector), metric).await?)
+        custom::pod_samples(self.fetch_custom(Subject::Pods(self.selector), metric).await?)
     }
 
     async fn object_value(&self, source: &ObjectMetricSource) -> Result<i64, String> {
         let object = &source.described_object;
         let items = if object.kind == "Namespace" && object.api_version.as_deref().is_none_or(|version| version == "v1")
         {
-            self.custom(Subject::Namespace, &source.metric).await?
+            self.fetch_custom(Subject::Namespace, &source.metric).await?
         } else {
-            let kind = self.targets.kind(self.client, object).await.map_err(|error| {
+            let kind = self.scale_client.resolve_kind(self.client, object).await.map_err(|error| {
                 fetch_error("custom", format!("unable to map kind {} to resource: {error}", object.kind))
             })?;
-            self.custom(Subject::Object(&kind.qualified(), &object.name), &source.metric).await?
+            self.fetch_custom(Subject::Object(&kind.qualified(), &object.name), &source.metric).await?
         };
         custom::object_value(&items)
     }
 
-    async fn external(&self, metric: &MetricIdentifier) -> Result<i64, String> {
-        if self.versions(EXTERNAL_GROUP).is_empty() {
+    async fn fetch_external(&self, metric: &MetricIdentifier) -> Result<i64, String> {
+        if self.registered_versions(EXTERNAL_GROUP).is_empty() {
             return Err(fetch_error("external", not_found_message(&format!("{}.{EXTERNAL_GROUP}", metric.name))));
         }
         let path = custom::external_path(self.namespace, metric)?;
-        let items = self.list(&path).await.map_err(|error| fetch_error("external", runtime::error_chain(&error)))?;
+        let items =
+            self.fetch_list(&path).await.map_err(|error| fetch_error("external", runtime::error_chain(&error)))?;
         custom::sum_values(&items)
     }
 }
@@ -192,14 +203,14 @@ pub(super) fn samples(pods: &[PodUsage], resource: &str, container: &str) -> Res
     }
     let mut samples = Samples::new();
     for pod in pods {
-        let all = pod.containers.iter().flatten();
-        let mut matching = all.filter(|entry| container.is_empty() || entry.name == container).peekable();
+        let containers = pod.containers.iter().flatten();
+        let mut matching = containers.filter(|entry| container.is_empty() || entry.name == container).peekable();
         if matching.peek().is_none() {
             continue;
         }
-        let used =
+        let total_usage =
             matching.try_fold(0_i64, |sum, entry| Some(sum.saturating_add(entry.usage.as_ref()?.get(resource)?.0)));
-        if let (Some(value), Some(at)) = (used, pod.timestamp) {
+        if let (Some(value), Some(at)) = (total_usage, pod.timestamp) {
             samples
                 .insert(pod.metadata.name.clone(), Sample { value, at, window: pod.window.unwrap_or(DEFAULT_WINDOW) });
         }

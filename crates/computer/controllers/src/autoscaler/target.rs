@@ -18,8 +18,8 @@ pub(super) struct ScaleClient {
 #[derive(Debug)]
 pub(super) struct Scale {
     pub(super) kind: ApiKind,
-    version: Option<String>,
-    pub(super) size: ReplicaCounts,
+    resource_version: Option<String>,
+    pub(super) replica_counts: ReplicaCounts,
     pub(super) selector: String,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Scale {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TargetError {
     #[error("no matches for kind {kind:?} in group {group:?}")]
-    Unknown { kind: String, group: String },
+    UnknownKind { kind: String, group: String },
     #[error(transparent)]
     Client(#[from] ClientError),
 }
@@ -75,36 +75,36 @@ struct Resource {
 
 impl ScaleClient {
     /// Gets the scale of a target.
-    pub(super) async fn scale(
+    pub(super) async fn get_scale(
         &self,
         client: &Client,
         namespace: &str,
         target: &CrossVersionObjectReference,
     ) -> Result<Scale, TargetError> {
-        let kind = self.kind(client, target).await?;
+        let kind = self.resolve_kind(client, target).await?;
         let path = format!("{}/{}/scale", kind.path(namespace), target.name);
         let response: ScaleResponse = client.get_json(&path).await?;
         Ok(Scale {
             kind,
-            version: response.metadata.resource_version,
-            size: ReplicaCounts { desired: response.spec.replicas, actual: response.status.replicas },
+            resource_version: response.metadata.resource_version,
+            replica_counts: ReplicaCounts { desired: response.spec.replicas, actual: response.status.replicas },
             selector: response.status.selector.unwrap_or_default(),
         })
     }
 
     /// Resolves a reference to its API resource.
-    pub(super) async fn kind(
+    pub(super) async fn resolve_kind(
         &self,
         client: &Client,
         object: &CrossVersionObjectReference,
     ) -> Result<ApiKind, TargetError> {
-        match self.built_in(object) {
+        match self.built_in_kind(object) {
             Some(kind) => Ok(kind),
             None => discover(client, object).await,
         }
     }
 
-    fn built_in(&self, object: &CrossVersionObjectReference) -> Option<ApiKind> {
+    fn built_in_kind(&self, object: &CrossVersionObjectReference) -> Option<ApiKind> {
         let (group, _) = group_version(object);
         let entry = self.definitions.iter().find(|entry| entry.gvk.group == group && entry.gvk.kind == object.kind)?;
         Some(ApiKind {
@@ -125,9 +125,9 @@ impl ScaleClient {
         scale: &Scale,
         replicas: i32,
     ) -> Result<(), ClientError> {
-        let patch = json!({"metadata": {"resourceVersion": scale.version}, "spec": {"replicas": replicas}});
-        let targets = client.dynamic(scale.kind.clone());
-        targets.patch_subresource(namespace, name, "scale", &Patch::Merge(patch)).await.map(drop)
+        let patch = json!({"metadata": {"resourceVersion": scale.resource_version}, "spec": {"replicas": replicas}});
+        let resource_client = client.dynamic(scale.kind.clone());
+        resource_client.patch_subresource(namespace, name, "scale", &Patch::Merge(patch)).await.map(drop)
     }
 }
 
@@ -139,7 +139,7 @@ fn group_version(target: &CrossVersionObjectReference) -> (&str, &str) {
 /// Resolves a kind that is not built in through API discovery.
 async fn discover(client: &Client, target: &CrossVersionObjectReference) -> Result<ApiKind, TargetError> {
     let (group, version) = group_version(target);
-    let unknown = || TargetError::Unknown { kind: target.kind.clone(), group: group.to_owned() };
+    let unknown = || TargetError::UnknownKind { kind: target.kind.clone(), group: group.to_owned() };
     if group.is_empty() {
         return Err(unknown());
     }

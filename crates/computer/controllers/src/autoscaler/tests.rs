@@ -1,6 +1,6 @@
 //! Tests for the replica calculation and the autoscaler controller.
 
-use super::behavior::{Bounds, Limited};
+use super::behavior::{Bounds, LimitedRecommendation};
 use super::decide::{Decision, ReplicaCounts};
 use super::proposal::Reading;
 use super::source::{List, PodUsage, samples};
@@ -24,12 +24,12 @@ fn at(second: i64) -> Timestamp {
 /// A Pod that requests one CPU. States: `r` long ready, `s` recently ready, `n` not ready, `p` pending, `t`
 /// terminating.
 fn pod(index: usize, state: char) -> Arc<Pod> {
-    let (start, since) = if matches!(state, 's' | 'n') { (at(-60), at(-5)) } else { (at(-9000), at(-8000)) };
+    let (start, transition_time) = if matches!(state, 's' | 'n') { (at(-60), at(-5)) } else { (at(-9000), at(-8000)) };
     let mut pod = json!({
         "metadata": {"name": format!("p{index}"), "namespace": "n", "labels": {"app": "web"}},
         "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]},
         "status": {"phase": if state == 'p' { "Pending" } else { "Running" }, "startTime": start, "conditions": [
-            {"type": "Ready", "status": if state == 'n' { "False" } else { "True" }, "lastTransitionTime": since}]},
+            {"type": "Ready", "status": if state == 'n' { "False" } else { "True" }, "lastTransitionTime": transition_time}]},
     });
     if state == 't' {
         pod["metadata"]["deletionTimestamp"] = json!(at(0));
@@ -44,8 +44,8 @@ fn pods(states: &str) -> Vec<Arc<Pod>> {
 /// One sample per Pod, in milli-units. `-1` means no sample.
 fn samples_of(values: &[i64]) -> Samples {
     let sample = |value: i64| Sample { value, at: at(-10), window: SignedDuration::from_secs(30) };
-    let existing = values.iter().enumerate().filter(|(_, value)| **value >= 0);
-    existing.map(|(index, value)| (format!("p{index}"), sample(*value))).collect()
+    let present = values.iter().enumerate().filter(|(_, value)| **value >= 0);
+    present.map(|(index, value)| (format!("p{index}"), sample(*value))).collect()
 }
 
 const CPU: ResourceRef<'_> = ResourceRef { resource: "cpu", container: "" };
@@ -98,8 +98,9 @@ fn replicas_follow_utilization() {
 #[test]
 fn replicas_follow_an_average() {
     let compute = |values: &[i64]| {
-        let any = ResourceRef { resource: "", container: "" };
-        calculate_replicas(Target::Average(100), any, 2, &pods("rr"), &samples_of(values), TOLERANCES, at(0)).unwrap()
+        let no_resource = ResourceRef { resource: "", container: "" };
+        calculate_replicas(Target::Average(100), no_resource, 2, &pods("rr"), &samples_of(values), TOLERANCES, at(0))
+            .unwrap()
     };
     assert_eq!(compute(&[300, 100]), Recommendation { replicas: 4, utilization: None, average: 200 });
     assert_eq!(compute(&[105, 105]).replicas, 2);
@@ -109,13 +110,14 @@ fn replicas_follow_an_average() {
 const BOUNDS: Bounds = Bounds { min: 1, max: 100, current: 10 };
 
 #[test]
-fn without_a_behavior() {
+fn default_limits_apply_without_spec_behavior() {
     let limit = |desired: i32, bounds: Bounds| {
         let mut history = History::default();
         // Move the initial recommendation out of the stabilization window.
-        history.limit(bounds.current, bounds, None, at(-1000));
-        let Limited { replicas, able_reason, limited, limit_reason } = history.limit(desired, bounds, None, at(0));
-        (replicas, able_reason.0, limited, limit_reason.0)
+        history.stabilize_and_limit(bounds.current, bounds, None, at(-1000));
+        let LimitedRecommendation { replicas, able_to_scale_reason, limited, limit_reason } =
+            history.stabilize_and_limit(desired, bounds, None, at(0));
+        (replicas, able_to_scale_reason.0, limited, limit_reason.0)
     };
     assert_eq!(limit(12, BOUNDS), (12, "ReadyForNewScale", false, "DesiredWithinRange"));
     assert_eq!(limit(40, BOUNDS), (20, "ReadyForNewScale", true, "ScaleUpLimit"));
@@ -124,11 +126,19 @@ fn without_a_behavior() {
     assert_eq!(limit(9, Bounds { current: 1, ..BOUNDS }).0, 4);
 
     let mut history = History::default();
-    let stable = history.limit(2, BOUNDS, None, at(0));
-    assert_eq!((stable.replicas, stable.able_reason.0), (10, "ScaleDownStabilized"), "the window has not passed");
-    assert_eq!(history.limit(5, BOUNDS, None, at(200)).replicas, 10);
-    assert_eq!(history.limit(2, BOUNDS, None, at(301)).replicas, 5, "the maximum of the last five minutes");
-    assert_eq!(history.limit(2, BOUNDS, None, at(501)).replicas, 2);
+    let stable = history.stabilize_and_limit(2, BOUNDS, None, at(0));
+    assert_eq!(
+        (stable.replicas, stable.able_to_scale_reason.0),
+        (10, "ScaleDownStabilized"),
+        "the window has not passed"
+    );
+    assert_eq!(history.stabilize_and_limit(5, BOUNDS, None, at(200)).replicas, 10);
+    assert_eq!(
+        history.stabilize_and_limit(2, BOUNDS, None, at(301)).replicas,
+        5,
+        "the maximum of the last five minutes"
+    );
+    assert_eq!(history.stabilize_and_limit(2, BOUNDS, None, at(501)).replicas, 2);
 }
 
 fn behavior(value: Value) -> HorizontalPodAutoscalerBehavior {
@@ -152,32 +162,32 @@ fn policies_limit_the_scaling_rate() {
         ("Disabled", 1, 20),
     ] {
         let bounds = Bounds { current: 20, ..BOUNDS };
-        let limited = History::default().limit(desired, bounds, Some(&rules(select)), at(0));
+        let limited = History::default().stabilize_and_limit(desired, bounds, Some(&rules(select)), at(0));
         assert_eq!(limited.replicas, expected, "{select} {desired}");
     }
     // Earlier changes in the period count toward the limit.
     let mut history = History::default();
     let rules = rules("Max");
-    assert_eq!(history.limit(50, BOUNDS, Some(&rules), at(0)).replicas, 14);
+    assert_eq!(history.stabilize_and_limit(50, BOUNDS, Some(&rules), at(0)).replicas, 14);
     history.record_scale(4, at(0));
     let after = Bounds { current: 14, ..BOUNDS };
-    assert_eq!(history.limit(50, after, Some(&rules), at(30)).replicas, 14);
-    assert_eq!(history.limit(50, after, Some(&rules), at(60)).replicas, 18);
+    assert_eq!(history.stabilize_and_limit(50, after, Some(&rules), at(30)).replicas, 14);
+    assert_eq!(history.stabilize_and_limit(50, after, Some(&rules), at(60)).replicas, 18);
 }
 
 #[test]
 fn stabilization_applies_in_both_directions() {
-    let fast = json!([{"type": "Percent", "value": 100, "periodSeconds": 15}]);
+    let fast_policies = json!([{"type": "Percent", "value": 100, "periodSeconds": 15}]);
     let rules = behavior(json!({
-        "scaleUp": {"stabilizationWindowSeconds": 60, "policies": fast},
-        "scaleDown": {"stabilizationWindowSeconds": 120, "policies": fast},
+        "scaleUp": {"stabilizationWindowSeconds": 60, "policies": fast_policies},
+        "scaleDown": {"stabilizationWindowSeconds": 120, "policies": fast_policies},
     }));
     let mut history = History::default();
-    let up = history.limit(15, BOUNDS, Some(&rules), at(0));
-    assert_eq!((up.replicas, up.able_reason.0), (10, "ScaleUpStabilized"));
-    assert_eq!(history.limit(12, BOUNDS, Some(&rules), at(70)).replicas, 12);
-    let down = history.limit(3, BOUNDS, Some(&rules), at(100));
-    assert_eq!((down.replicas, down.able_reason.0), (10, "ScaleDownStabilized"));
+    let up = history.stabilize_and_limit(15, BOUNDS, Some(&rules), at(0));
+    assert_eq!((up.replicas, up.able_to_scale_reason.0), (10, "ScaleUpStabilized"));
+    assert_eq!(history.stabilize_and_limit(12, BOUNDS, Some(&rules), at(70)).replicas, 12);
+    let down = history.stabilize_and_limit(3, BOUNDS, Some(&rules), at(100));
+    assert_eq!((down.replicas, down.able_to_scale_reason.0), (10, "ScaleDownStabilized"));
 }
 
 fn autoscaler(metrics: Value) -> HorizontalPodAutoscaler {
@@ -193,11 +203,11 @@ fn cpu(target: Value) -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
 }
 
-fn decided(hpa: &HorizontalPodAutoscaler, desired: i32, readings: &[Reading]) -> Decision {
-    let (pods, size) =
+fn decide_with_readings(hpa: &HorizontalPodAutoscaler, desired: i32, readings: &[Reading]) -> Decision {
+    let (pods, replica_counts) =
         (pods(&"r".repeat(usize::try_from(desired).unwrap())), ReplicaCounts { desired, actual: desired });
     let observed = Observation { pods: &pods, readings };
-    decide(hpa, &hpa.spec, &size, &observed, &mut History::default(), at(0))
+    decide(hpa, &hpa.spec, &replica_counts, &observed, &mut History::default(), at(0))
 }
 
 fn condition(decision: &Decision, type_: &str) -> (String, String, String) {
@@ -208,11 +218,11 @@ fn condition(decision: &Decision, type_: &str) -> (String, String, String) {
 
 #[test]
 fn largest_proposal_wins() {
-    let queue = json!({"type": "External", "external": {"metric": {"name": "queue", "selector": {"matchLabels": {"q": "a"}}},
+    let queue_metric = json!({"type": "External", "external": {"metric": {"name": "queue", "selector": {"matchLabels": {"q": "a"}}},
         "target": {"type": "AverageValue", "averageValue": "10"}}});
-    let hpa = autoscaler(json!([cpu(json!({"type": "Utilization", "averageUtilization": 50})), queue]));
+    let hpa = autoscaler(json!([cpu(json!({"type": "Utilization", "averageUtilization": 50})), queue_metric]));
     let readings = [Reading::Pods(Ok(samples_of(&[500, 500, 500]))), Reading::Value(Ok(42_000))];
-    let decision = decided(&hpa, 3, &readings);
+    let decision = decide_with_readings(&hpa, 3, &readings);
     let selector =
         "&LabelSelector{MatchLabels:map[string]string{q: a,},MatchExpressions:[]LabelSelectorRequirement{},}";
     assert_eq!(decision.rescale, Some((5, format!("external metric queue({selector}) above target"))));
@@ -222,30 +232,31 @@ fn largest_proposal_wins() {
     assert_eq!(metrics[1].external.as_ref().unwrap().current.average_value.as_ref().unwrap().0, "14");
 
     // A failed metric allows scaling up, but not down.
-    let unknown = Reading::Value(Err("gone".into()));
-    let more = decided(&hpa, 3, &[Reading::Pods(Ok(samples_of(&[1000, 1000, 1000]))), unknown.clone()]);
-    assert_eq!(more.rescale.unwrap().0, 6);
-    let fewer = decided(&hpa, 3, &[Reading::Pods(Ok(samples_of(&[10, 10, 10]))), unknown]);
-    assert_eq!((fewer.rescale.as_ref(), condition(&fewer, "ScalingActive").0.as_str()), (None, "False"));
+    let failed_reading = Reading::Value(Err("gone".into()));
+    let scale_up =
+        decide_with_readings(&hpa, 3, &[Reading::Pods(Ok(samples_of(&[1000, 1000, 1000]))), failed_reading.clone()]);
+    assert_eq!(scale_up.rescale.unwrap().0, 6);
+    let scale_down = decide_with_readings(&hpa, 3, &[Reading::Pods(Ok(samples_of(&[10, 10, 10]))), failed_reading]);
+    assert_eq!((scale_down.rescale.as_ref(), condition(&scale_down, "ScalingActive").0.as_str()), (None, "False"));
 }
 
 #[test]
 fn without_a_metrics_api_nothing_is_scaled() {
     let hpa = autoscaler(json!([cpu(json!({"type": "Utilization", "averageUtilization": 80}))]));
-    let gone = "unable to fetch metrics from resource metrics API: the server could not find the requested resource \
+    let fetch_error = "unable to fetch metrics from resource metrics API: the server could not find the requested resource \
                 (get pods.metrics.k8s.io)";
-    let decision = decided(&hpa, 3, &[Reading::Pods(Err(gone.into()))]);
+    let decision = decide_with_readings(&hpa, 3, &[Reading::Pods(Err(fetch_error.into()))]);
     assert_eq!(decision.rescale, None);
-    let cause = format!("failed to get cpu utilization: unable to get metrics for resource cpu: {gone}");
+    let cause = format!("failed to get cpu utilization: unable to get metrics for resource cpu: {fetch_error}");
     let message = format!("the HPA was unable to compute the replica count: {cause}");
     let expected = ("False".to_owned(), "FailedGetResourceMetric".to_owned(), message);
     assert_eq!(condition(&decision, "ScalingActive"), expected);
     assert_eq!(condition(&decision, "AbleToScale").1, "SucceededGetScale");
     let reported: Vec<_> = decision.events.iter().map(|event| (event.reason, event.message.clone())).collect();
-    let all = format!(
+    let summary = format!(
         "invalid metrics (1 invalid out of 1), first error is: failed to get cpu resource metric value: {cause}"
     );
-    assert_eq!(reported, [("FailedGetResourceMetric", cause), ("FailedComputeMetricsReplicas", all)]);
+    assert_eq!(reported, [("FailedGetResourceMetric", cause), ("FailedComputeMetricsReplicas", summary)]);
 }
 
 #[test]
@@ -256,11 +267,11 @@ fn bounds_hold_without_metrics() {
         (11, Some(10), "Current number of replicas above Spec.MaxReplicas"),
         (0, None, ""),
     ] {
-        let decision = decided(&hpa, desired, &[]);
+        let decision = decide_with_readings(&hpa, desired, &[]);
         assert!(!needs_metrics(&hpa.spec, &ReplicaCounts { desired, actual: desired }));
         assert_eq!(decision.rescale, expected.map(|replicas| (replicas, cause.to_owned())));
     }
-    assert_eq!(condition(&decided(&hpa, 0, &[]), "ScalingActive").1, "ScalingDisabled");
+    assert_eq!(condition(&decide_with_readings(&hpa, 0, &[]), "ScalingActive").1, "ScalingDisabled");
 }
 
 /// Decodes `items` as a resource metrics response.
@@ -269,7 +280,7 @@ fn decode_items(items: &Value) -> serde_json::Result<Vec<PodUsage>> {
 }
 
 #[test]
-fn the_metrics_api_is_read() {
+fn resource_metrics_are_decoded_into_samples() {
     let pod = json!({
         "metadata": {"name": "p0", "namespace": "n"}, "timestamp": "2026-01-01T00:00:00Z", "window": "1m2.5s",
         "containers": [{"name": "a", "usage": {"cpu": "250m"}}, {"name": "b", "usage": {"cpu": 1}}],
@@ -280,13 +291,17 @@ fn the_metrics_api_is_read() {
     assert_eq!(compute("").unwrap().window, SignedDuration::from_millis(62_500));
     assert!(samples(&pods, "memory", "").unwrap().is_empty());
     // Pods without data for the container are skipped.
-    let pod_usage = |name: &str, all: Value| json!({"metadata": {"name": name}, "timestamp": at(0), "containers": all});
-    let some = json!([{"name": "b", "usage": {"cpu": "1"}}]);
-    let pods =
-        decode_items(&json!([pod, pod_usage("p1", some), pod_usage("p2", json!([])), pod_usage("p3", Value::Null)]))
-            .unwrap();
-    let existing = |container: &str| samples(&pods, "cpu", container).unwrap().into_keys().collect::<Vec<_>>();
-    assert_eq!((existing("a"), existing("")), (vec!["p0".to_owned()], vec!["p0".to_owned(), "p1".to_owned()]));
+    let pod_usage = |name: &str, containers: Value| json!({"metadata": {"name": name}, "timestamp": at(0), "containers": containers});
+    let only_container_b = json!([{"name": "b", "usage": {"cpu": "1"}}]);
+    let pods = decode_items(&json!([
+        pod,
+        pod_usage("p1", only_container_b),
+        pod_usage("p2", json!([])),
+        pod_usage("p3", Value::Null)
+    ]))
+    .unwrap();
+    let sampled_pods = |container: &str| samples(&pods, "cpu", container).unwrap().into_keys().collect::<Vec<_>>();
+    assert_eq!((sampled_pods("a"), sampled_pods("")), (vec!["p0".to_owned()], vec!["p0".to_owned(), "p1".to_owned()]));
     assert_eq!(
         samples(&decode_items(&Value::Null).unwrap(), "cpu", "").unwrap_err(),
         "no metrics returned from resource metrics API"
@@ -310,14 +325,14 @@ fn malformed_metrics_are_rejected() {
 proptest! {
     /// For any history, the result is within the bounds, and a recommendation to scale up never scales down.
     #[test]
-    fn bounds_are_kept(steps in proptest::collection::vec((0i32..200, 0i64..400), 1..20), has_behavior: bool) {
-        let fast = json!([{"type": "Percent", "value": 100, "periodSeconds": 15}, {"type": "Pods", "value": 4, "periodSeconds": 15}]);
-        let rules = behavior(json!({"scaleUp": {"stabilizationWindowSeconds": 0, "policies": fast}, "scaleDown": {"policies": fast}}));
+    fn replicas_stay_within_bounds(steps in proptest::collection::vec((0i32..200, 0i64..400), 1..20), has_behavior: bool) {
+        let fast_policies = json!([{"type": "Percent", "value": 100, "periodSeconds": 15}, {"type": "Pods", "value": 4, "periodSeconds": 15}]);
+        let rules = behavior(json!({"scaleUp": {"stabilizationWindowSeconds": 0, "policies": fast_policies}, "scaleDown": {"policies": fast_policies}}));
         let (mut history, mut current, mut now) = (History::default(), 5, 0);
         for (desired, elapsed) in steps {
             now += elapsed;
             let bounds = Bounds { min: 2, max: 50, current };
-            let next = history.limit(desired, bounds, has_behavior.then_some(&rules), at(now)).replicas;
+            let next = history.stabilize_and_limit(desired, bounds, has_behavior.then_some(&rules), at(now)).replicas;
             prop_assert!((2..=50).contains(&next));
             prop_assert!(desired < current || next >= current, "{} {} {}", desired, current, next);
             if next != current {
@@ -329,18 +344,18 @@ proptest! {
 }
 
 #[tokio::test]
-async fn a_target_grows_with_its_metric() {
+async fn controller_scales_target_up_and_clamps_to_max_replicas() {
     let client = Client::new(Arc::new(FakeApi::default()), "one");
     let mut tasks = TaskSet::new(Shutdown::new());
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
     let options = crate::Options::new(apimachinery::builtin::definitions(), "");
     start(&Context { client: client.clone(), informers: informers.clone(), options }, &mut tasks);
     informers.start(&mut tasks);
-    let sets = ApiKind::of::<StatefulSet>();
+    let stateful_set_kind = ApiKind::of::<StatefulSet>();
     // `FakeApi` serves the object itself as its scale subresource.
     let set = json!({"metadata": {"name": "web"}, "spec": {"replicas": 2, "selector": {}, "serviceName": "",
         "template": {}}, "status": {"replicas": 2, "selector": "app=web"}});
-    client.dynamic(sets.clone()).create("n", &set).await.unwrap();
+    client.dynamic(stateful_set_kind.clone()).create("n", &set).await.unwrap();
     let metrics = ApiKind {
         group: "metrics.k8s.io".into(),
         version: "v1beta1".into(),
@@ -357,8 +372,9 @@ async fn a_target_grows_with_its_metric() {
     let mut hpa = autoscaler(json!([cpu(json!({"type": "Utilization", "averageUtilization": 60}))]));
     hpa.spec.scale_target_ref.kind = "StatefulSet".into();
     client.create(&hpa).await.unwrap();
-    let replicas =
-        || async { client.dynamic(sets.clone()).get("n", "web").await.unwrap().unwrap()["spec"]["replicas"].clone() };
+    let replicas = || async {
+        client.dynamic(stateful_set_kind.clone()).get("n", "web").await.unwrap().unwrap()["spec"]["replicas"].clone()
+    };
     let mut reported = None;
     for _ in 0..1000 {
         reported = client.get::<HorizontalPodAutoscaler>("n", "web").await.unwrap().unwrap().status;
@@ -368,17 +384,21 @@ async fn a_target_grows_with_its_metric() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!((replicas().await, reported.unwrap().desired_replicas), (json!(3), 3));
-    client.dynamic(sets.clone()).patch("n", "web", &Patch::Merge(json!({"spec": {"replicas": 30}}))).await.unwrap();
-    let mut remaining = replicas().await;
+    client
+        .dynamic(stateful_set_kind.clone())
+        .patch("n", "web", &Patch::Merge(json!({"spec": {"replicas": 30}})))
+        .await
+        .unwrap();
+    let mut current_replicas = replicas().await;
     for _ in 0..1000 {
-        if remaining != 30 {
+        if current_replicas != 30 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
-        remaining = replicas().await;
+        current_replicas = replicas().await;
     }
     // The count is first clamped to the maximum, and then follows the metric.
-    assert!(remaining == 10 || remaining == 3, "clamped to maxReplicas: {remaining}");
+    assert!(current_replicas == 10 || current_replicas == 3, "clamped to maxReplicas: {current_replicas}");
     tasks.shutdown().trigger();
     tasks.join(Duration::from_secs(10)).await.unwrap();
 }

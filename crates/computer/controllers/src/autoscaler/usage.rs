@@ -70,8 +70,8 @@ pub(super) struct Recommendation {
 /// Calculates the replica count. Error messages match upstream.
 pub(super) fn calculate_replicas(
     target: Target,
-    measured: ResourceRef<'_>,
-    current: i32,
+    resource_ref: ResourceRef<'_>,
+    current_replicas: i32,
     pods: &[Arc<Pod>],
     samples: &Samples,
     tolerances: Tolerances,
@@ -80,20 +80,20 @@ pub(super) fn calculate_replicas(
     if pods.is_empty() {
         return Err("no pods returned by selector while calculating replica count".to_owned());
     }
-    let Groups { mut values, unready, missing } = group(pods, samples, measured.resource, now);
+    let PodGroups { mut values, unready, missing } = group_pods(pods, samples, resource_ref.resource, now);
     if values.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
     }
-    let ready = values.len();
+    let ready_count = values.len();
     let requests = match target {
-        Target::Utilization(_) => requests(pods, measured)?,
+        Target::Utilization(_) => requests_by_pod(pods, resource_ref)?,
         Target::Average(_) => BTreeMap::new(),
     };
     let (ratio, utilization, average) = usage_ratio(target, &values, &requests)?;
     let recommend = |replicas: i32| Recommendation { replicas, utilization, average };
     let scale_up_with_unready = !unready.is_empty() && ratio > 1.0;
     if !scale_up_with_unready && missing.is_empty() {
-        return Ok(recommend(if tolerances.allow(ratio) { current } else { scale_count(ratio, ready) }));
+        return Ok(recommend(if tolerances.allow(ratio) { current_replicas } else { scale_count(ratio, ready_count) }));
     }
     // Fill in missing samples conservatively, so that they dampen the change.
     for pod in missing {
@@ -115,9 +115,9 @@ pub(super) fn calculate_replicas(
     let replicas = scale_count(adjusted_ratio, values.len());
     let direction_flipped = (ratio < 1.0 && adjusted_ratio > 1.0) || (ratio > 1.0 && adjusted_ratio < 1.0);
     let contradicts_ratio =
-        (adjusted_ratio < 1.0 && replicas > current) || (adjusted_ratio > 1.0 && replicas < current);
+        (adjusted_ratio < 1.0 && replicas > current_replicas) || (adjusted_ratio > 1.0 && replicas < current_replicas);
     Ok(recommend(if tolerances.allow(adjusted_ratio) || direction_flipped || contradicts_ratio {
-        current
+        current_replicas
     } else {
         replicas
     }))
@@ -136,15 +136,15 @@ pub(super) fn count_ready(pods: &[Arc<Pod>]) -> usize {
 
 /// Pods grouped by the state of their sample. Terminating and failed Pods are omitted.
 #[derive(Debug, Default)]
-struct Groups<'a> {
+struct PodGroups<'a> {
     /// The usable samples.
     values: BTreeMap<&'a str, i64>,
     unready: Vec<&'a str>,
     missing: Vec<&'a str>,
 }
 
-fn group<'a>(pods: &'a [Arc<Pod>], samples: &Samples, resource: &str, now: Timestamp) -> Groups<'a> {
-    let mut groups = Groups::default();
+fn group_pods<'a>(pods: &'a [Arc<Pod>], samples: &Samples, resource: &str, now: Timestamp) -> PodGroups<'a> {
+    let mut groups = PodGroups::default();
     for pod in pods {
         let pod_name = name(&pod.metadata);
         if pod.metadata.deletion_timestamp.is_some() || phase(pod) == "Failed" {
@@ -169,19 +169,19 @@ fn is_cpu_sample_usable(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let Some(status) = &pod.status else { return false };
     let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
     let (Some(ready), Some(start)) = (ready, &status.start_time) else { return false };
-    let since = ready.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0);
+    let transition_time = ready.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0);
     if now.duration_since(start.0) < CPU_INITIALIZATION_PERIOD {
-        return ready.status != "False" && sample.at.duration_since(since) >= sample.window;
+        return ready.status != "False" && sample.at.duration_since(transition_time) >= sample.window;
     }
-    ready.status != "False" || since.duration_since(start.0) >= INITIAL_READINESS_DELAY
+    ready.status != "False" || transition_time.duration_since(start.0) >= INITIAL_READINESS_DELAY
 }
 
 /// Each Pod's request for a resource, in milli-units.
-fn requests<'a>(pods: &'a [Arc<Pod>], measured: ResourceRef<'_>) -> Result<BTreeMap<&'a str, i64>, String> {
-    pods.iter().map(|pod| Ok((name(&pod.metadata), request(pod, measured)?))).collect()
+fn requests_by_pod<'a>(pods: &'a [Arc<Pod>], resource_ref: ResourceRef<'_>) -> Result<BTreeMap<&'a str, i64>, String> {
+    pods.iter().map(|pod| Ok((name(&pod.metadata), pod_request(pod, resource_ref)?))).collect()
 }
 
-fn request(pod: &Pod, ResourceRef { resource, container }: ResourceRef<'_>) -> Result<i64, String> {
+fn pod_request(pod: &Pod, ResourceRef { resource, container }: ResourceRef<'_>) -> Result<i64, String> {
     let pod_name = name(&pod.metadata);
     let Some(spec) = &pod.spec else { return Ok(0) };
     let requested = |resources: Option<&ResourceRequirements>| {
@@ -194,9 +194,9 @@ fn request(pod: &Pod, ResourceRef { resource, container }: ResourceRef<'_>) -> R
         return requested(pod_level)
             .ok_or_else(|| format!("missing pod-level request for {resource} in Pod {pod_name}"));
     }
-    let sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
-    let all = spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(sidecar));
-    let mut matching = all.filter(|entry| container.is_empty() || entry.name == container).peekable();
+    let is_sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(is_sidecar));
+    let mut matching = containers.filter(|entry| container.is_empty() || entry.name == container).peekable();
     if !container.is_empty() && matching.peek().is_none() {
         return Err(format!("container {container} not found in Pod {pod_name}"));
     }
@@ -214,11 +214,11 @@ fn usage_ratio(
     values: &BTreeMap<&str, i64>,
     requests: &BTreeMap<&str, i64>,
 ) -> Result<(f64, Option<i32>, i64), String> {
-    let total = values.values().fold(0_i64, |sum, value| sum.saturating_add(*value));
+    let total_usage = values.values().fold(0_i64, |sum, value| sum.saturating_add(*value));
     let count = i64::try_from(values.len()).unwrap_or(i64::MAX).max(1);
     match target {
         Target::Average(target) => {
-            let average = total / count;
+            let average = total_usage / count;
             Ok((average as f64 / target.max(1) as f64, None, average))
         }
         Target::Utilization(target) => {
@@ -227,9 +227,9 @@ fn usage_ratio(
             if requested == 0 {
                 return Err("no metrics returned matched known pods".to_owned());
             }
-            let utilization = i128::from(total) * 100 / i128::from(requested);
+            let utilization = i128::from(total_usage) * 100 / i128::from(requested);
             let utilization = i32::try_from(utilization).unwrap_or(i32::MAX);
-            Ok((f64::from(utilization) / f64::from(target.max(1)), Some(utilization), total / count))
+            Ok((f64::from(utilization) / f64::from(target.max(1)), Some(utilization), total_usage / count))
         }
     }
 }

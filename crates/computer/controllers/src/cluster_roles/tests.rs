@@ -16,7 +16,7 @@ fn role(name: &str, part_of: &str, aggregates: Option<&str>, resources: &[&str])
 
 #[test]
 fn rules_are_aggregated_transitively() {
-    let all = [
+    let roles = [
         role("all", "", Some("all"), &["stale"]),
         role("some", "all", Some("some"), &["stale", "pods"]),
         role("one", "some", None, &["pods", "services"]),
@@ -27,10 +27,10 @@ fn rules_are_aggregated_transitively() {
         role("other", "other", None, &["secrets"]),
     ];
     for (role, expected) in
-        all.iter().zip([vec!["services", "nodes", "pods"], vec!["pods", "services"], vec![], vec![], vec![], vec![]])
+        roles.iter().zip([vec!["services", "nodes", "pods"], vec!["pods", "services"], vec![], vec![], vec![], vec![]])
     {
         if role.aggregation_rule.is_some() {
-            let rules = aggregated_rules(role, &all);
+            let rules = aggregated_rules(role, &roles);
             let resources: Vec<&str> =
                 rules.iter().flat_map(|rule| rule.resources.iter().flatten()).map(String::as_str).collect();
             assert_eq!(resources, expected, "{:?}", role.metadata.name);

@@ -20,9 +20,9 @@ const SCHEDULED_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-timest
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// The Job to create, and its scheduled time.
-    pub(super) run: Option<(Job, Timestamp)>,
+    pub(super) job_to_create: Option<(Job, Timestamp)>,
     /// Jobs that are replaced or exceed the history limits.
-    pub(super) delete: Vec<Arc<Job>>,
+    pub(super) jobs_to_delete: Vec<Arc<Job>>,
     pub(super) status: CronJobStatus,
     pub(super) events: Vec<PlannedEvent>,
     pub(super) requeue_after: Option<Duration>,
@@ -37,22 +37,26 @@ fn finished_condition(job: &Job) -> Option<&str> {
     terminal.map(|condition| condition.type_.as_str())
 }
 
-/// Plans a reconcile. `owned` holds the CronJob's Jobs.
-pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned: &[Arc<Job>], now: Timestamp) -> Plan {
-    let before = cron_job.status.clone().unwrap_or_default();
-    let running: Vec<&Arc<Job>> = owned.iter().filter(|job| finished_condition(job).is_none()).collect();
-    let finished = owned.iter().filter_map(|job| job.status.as_ref()?.completion_time.as_ref().map(|time| time.0));
+/// Plans a reconcile. `owned_jobs` holds the CronJob's Jobs.
+pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned_jobs: &[Arc<Job>], now: Timestamp) -> Plan {
+    let old_status = cron_job.status.clone().unwrap_or_default();
+    let running: Vec<&Arc<Job>> = owned_jobs.iter().filter(|job| finished_condition(job).is_none()).collect();
+    let completion_times =
+        owned_jobs.iter().filter_map(|job| job.status.as_ref()?.completion_time.as_ref().map(|time| time.0));
     let mut plan = Plan {
         status: CronJobStatus {
-            active: references(before.active.as_deref().unwrap_or_default(), &running),
-            last_successful_time: finished.max().max(before.last_successful_time.map(|time| time.0)).map(Time),
-            last_schedule_time: before.last_schedule_time.clone(),
+            active: active_references(old_status.active.as_deref().unwrap_or_default(), &running),
+            last_successful_time: completion_times
+                .max()
+                .max(old_status.last_successful_time.map(|time| time.0))
+                .map(Time),
+            last_schedule_time: old_status.last_schedule_time.clone(),
         },
-        delete: excess_history(spec, owned),
+        jobs_to_delete: excess_history(spec, owned_jobs),
         ..Plan::default()
     };
-    for job in owned.iter().filter(|job| finished_condition(job).is_some()) {
-        if before.active.iter().flatten().any(|active| active.uid.as_deref() == Some(uid(&job.metadata))) {
+    for job in owned_jobs.iter().filter(|job| finished_condition(job).is_some()) {
+        if old_status.active.iter().flatten().any(|active| active.uid.as_deref() == Some(uid(&job.metadata))) {
             let outcome = finished_condition(job).unwrap_or_default();
             plan.events.push(PlannedEvent::normal(
                 "SawCompletedJob",
@@ -63,10 +67,10 @@ pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned: &[Arc<Job>], n
     if spec.suspend == Some(true) {
         return plan;
     }
-    let zone = match spec.time_zone.as_deref() {
+    let time_zone = match spec.time_zone.as_deref() {
         None => TimeZone::UTC,
         Some(name) => match TimeZone::get(name) {
-            Ok(zone) => zone,
+            Ok(time_zone) => time_zone,
             Err(error) => {
                 plan.events
                     .push(PlannedEvent::warning("UnknownTimeZone", format!("invalid timeZone: {name:?}: {error}")));
@@ -84,14 +88,16 @@ pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned: &[Arc<Job>], n
             return plan;
         }
     };
-    plan.requeue_after = schedule.next(now, &zone).map(|next| delay_until(next, now));
-    let Some(PastRuns { last: due, count }) = due(cron_job, spec, &schedule, &zone, now) else { return plan };
+    plan.requeue_after = schedule.next(now, &time_zone).map(|next| delay_until(next, now));
+    let Some(PastRuns { last: scheduled_time, count }) = due_runs(cron_job, spec, &schedule, &time_zone, now) else {
+        return plan;
+    };
     if count > MAX_MISSED_RUNS {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
         plan.events.push(PlannedEvent::warning("TooManyMissedTimes", message));
     }
-    let job = job(cron_job, spec, due, &zone);
-    if owned.iter().any(|existing| name(&existing.metadata) == name(&job.metadata)) {
+    let job = build_job(cron_job, spec, scheduled_time, &time_zone);
+    if owned_jobs.iter().any(|existing| name(&existing.metadata) == name(&job.metadata)) {
         return plan;
     }
     match spec.concurrency_policy.as_deref() {
@@ -100,10 +106,10 @@ pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned: &[Arc<Job>], n
             plan.events.push(PlannedEvent::normal("JobAlreadyActive", message));
             return plan;
         }
-        Some("Replace") => plan.delete.extend(running.into_iter().cloned()),
+        Some("Replace") => plan.jobs_to_delete.extend(running.into_iter().cloned()),
         _ => {}
     }
-    plan.run = Some((job, due));
+    plan.job_to_create = Some((job, scheduled_time));
     plan
 }
 
@@ -113,11 +119,11 @@ fn delay_until(next: Timestamp, now: Timestamp) -> Duration {
 }
 
 /// The scheduled times that have passed since the last run and are within the starting deadline.
-fn due(
+fn due_runs(
     cron_job: &CronJob,
     spec: &CronJobSpec,
     schedule: &Schedule,
-    zone: &TimeZone,
+    time_zone: &TimeZone,
     now: Timestamp,
 ) -> Option<PastRuns> {
     let last = cron_job.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
@@ -125,18 +131,18 @@ fn due(
     if let Some(deadline) = spec.starting_deadline_seconds {
         earliest = earliest.max(now.checked_sub(SignedDuration::from_secs(deadline)).ok()?);
     }
-    schedule.passed(earliest, now, zone)
+    schedule.passed(earliest, now, time_zone)
 }
 
 /// Builds the Job for a scheduled time. The name derives from the time, which prevents duplicates.
-fn job(cron_job: &CronJob, spec: &CronJobSpec, due: Timestamp, zone: &TimeZone) -> Job {
+fn build_job(cron_job: &CronJob, spec: &CronJobSpec, scheduled_time: Timestamp, time_zone: &TimeZone) -> Job {
     let template = spec.job_template.metadata.clone().unwrap_or_default();
     let mut annotations = template.annotations.unwrap_or_default();
-    let due_text = due.to_zoned(zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
-    annotations.insert(SCHEDULED_ANNOTATION.to_owned(), due_text.replace("+00:00", "Z"));
+    let formatted_time = scheduled_time.to_zoned(time_zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
+    annotations.insert(SCHEDULED_ANNOTATION.to_owned(), formatted_time.replace("+00:00", "Z"));
     Job {
         metadata: ObjectMeta {
-            name: Some(format!("{}-{}", name(&cron_job.metadata), due.as_second() / 60)),
+            name: Some(format!("{}-{}", name(&cron_job.metadata), scheduled_time.as_second() / 60)),
             namespace: cron_job.metadata.namespace.clone(),
             labels: template.labels,
             annotations: Some(annotations),
@@ -149,11 +155,11 @@ fn job(cron_job: &CronJob, spec: &CronJobSpec, due: Timestamp, zone: &TimeZone) 
 }
 
 /// The finished Jobs that exceed the history limits, oldest first.
-fn excess_history(spec: &CronJobSpec, owned: &[Arc<Job>]) -> Vec<Arc<Job>> {
+fn excess_history(spec: &CronJobSpec, owned_jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let excess = |outcome: &str, limit: Option<i32>| {
         let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else { return Vec::new() };
         let mut jobs: Vec<Arc<Job>> =
-            owned.iter().filter(|job| finished_condition(job) == Some(outcome)).cloned().collect();
+            owned_jobs.iter().filter(|job| finished_condition(job) == Some(outcome)).cloned().collect();
         jobs.sort_by_key(|job| {
             let started = job.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0);
             (started, name(&job.metadata).to_owned())
@@ -167,14 +173,14 @@ fn excess_history(spec: &CronJobSpec, owned: &[Arc<Job>]) -> Vec<Arc<Job>> {
 }
 
 /// Builds `status.active`, sorted by name. Existing references are reused.
-fn references(existing: &[ObjectReference], jobs: &[&Arc<Job>]) -> Option<Vec<ObjectReference>> {
+fn active_references(existing: &[ObjectReference], jobs: &[&Arc<Job>]) -> Option<Vec<ObjectReference>> {
     let find = |job: &Job| existing.iter().find(|existing| existing.uid == job.metadata.uid).cloned();
-    let mut references: Vec<_> = jobs.iter().map(|job| find(job).unwrap_or_else(|| reference(job))).collect();
+    let mut references: Vec<_> = jobs.iter().map(|job| find(job).unwrap_or_else(|| job_reference(job))).collect();
     references.sort_by(|a, b| a.name.cmp(&b.name));
     (!references.is_empty()).then_some(references)
 }
 
-pub(super) fn reference(job: &Job) -> ObjectReference {
+pub(super) fn job_reference(job: &Job) -> ObjectReference {
     ObjectReference {
         api_version: Some(Job::API_VERSION.to_owned()),
         kind: Some(Job::KIND.to_owned()),

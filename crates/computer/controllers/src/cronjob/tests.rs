@@ -17,81 +17,81 @@ fn cron_job(spec: Value, status: Value) -> CronJob {
 
 /// A Job that started at 12:`minute`. `condition` is its terminal condition.
 fn job(minute: i64, condition: Option<&str>) -> Arc<Job> {
-    let at = format!("2026-12-10T12:{minute:02}:00Z");
-    let due: Timestamp = at.parse().unwrap();
+    let start_time = format!("2026-12-10T12:{minute:02}:00Z");
+    let due: Timestamp = start_time.parse().unwrap();
     let conditions: Vec<Value> = condition.iter().map(|type_| json!({"type": type_, "status": "True"})).collect();
     let mut object = json!({
         "metadata": {"name": format!("tick-{}", due.as_second() / 60), "namespace": "n", "uid": format!("j{minute}")},
-        "status": {"startTime": at, "conditions": conditions},
+        "status": {"startTime": start_time, "conditions": conditions},
     });
     if condition == Some("Complete") {
-        object["status"]["completionTime"] = at.into();
+        object["status"]["completionTime"] = start_time.into();
     }
     Arc::new(test_support::from_value(object).unwrap())
 }
 
-fn planned(cron: &CronJob, jobs: &[Arc<Job>], now: &str) -> Plan {
+fn plan_at(cron: &CronJob, jobs: &[Arc<Job>], now: &str) -> Plan {
     plan(cron, &cron.spec, jobs, now.parse().unwrap())
 }
 
 /// The scheduled time of the new Job, the uids of the deleted Jobs, and the event reasons.
 fn summary(plan: &Plan) -> (Option<String>, Vec<&str>, Vec<&str>) {
     (
-        plan.run.as_ref().map(|(_, due)| due.to_string()),
-        plan.delete.iter().map(|job| uid(&job.metadata)).collect(),
+        plan.job_to_create.as_ref().map(|(_, due)| due.to_string()),
+        plan.jobs_to_delete.iter().map(|job| uid(&job.metadata)).collect(),
         plan.events.iter().map(|event| event.reason).collect(),
     )
 }
 
 #[test]
-fn a_job_is_run_when_it_is_due_and_once() {
-    let none = (None, vec![], vec![]);
-    let five = (Some("2026-12-10T12:05:00Z".to_owned()), vec![], vec![]);
-    let fresh = cron_job(json!({}), json!({}));
-    let early = planned(&fresh, &[], "2026-12-10T12:04:00Z");
-    assert_eq!(summary(&early), none);
+fn job_is_created_once_when_due() {
+    let no_changes = (None, vec![], vec![]);
+    let runs_at_12_05 = (Some("2026-12-10T12:05:00Z".to_owned()), vec![], vec![]);
+    let never_ran = cron_job(json!({}), json!({}));
+    let early = plan_at(&never_ran, &[], "2026-12-10T12:04:00Z");
+    assert_eq!(summary(&early), no_changes);
     assert_eq!(early.requeue_after, Some(std::time::Duration::from_millis(60_100)));
 
-    let due = planned(&fresh, &[], "2026-12-10T12:05:01Z");
-    assert_eq!(summary(&due), five);
-    let (created, _) = due.run.unwrap();
+    let due = plan_at(&never_ran, &[], "2026-12-10T12:05:01Z");
+    assert_eq!(summary(&due), runs_at_12_05);
+    let (created, _) = due.job_to_create.unwrap();
     assert_eq!(name(&created.metadata), "tick-29948405");
     assert_eq!(created.metadata.labels.unwrap()["app"], "tick");
     let annotations = created.metadata.annotations.unwrap();
     assert_eq!(annotations["batch.kubernetes.io/cronjob-scheduled-timestamp"], "2026-12-10T12:05:00Z");
 
     // No duplicate is created if either the Job or `lastScheduleTime` shows that it ran.
-    assert_eq!(summary(&planned(&fresh, &[job(5, None)], "2026-12-10T12:05:02Z")), none);
+    assert_eq!(summary(&plan_at(&never_ran, &[job(5, None)], "2026-12-10T12:05:02Z")), no_changes);
     let already_ran = cron_job(json!({}), json!({"lastScheduleTime": "2026-12-10T12:05:00Z"}));
-    assert_eq!(summary(&planned(&already_ran, &[], "2026-12-10T12:06:00Z")), none);
+    assert_eq!(summary(&plan_at(&already_ran, &[], "2026-12-10T12:06:00Z")), no_changes);
     // Only the most recent missed time runs.
-    let late = planned(&already_ran, &[], "2026-12-10T12:31:00Z");
+    let late = plan_at(&already_ran, &[], "2026-12-10T12:31:00Z");
     assert_eq!(summary(&late).0.as_deref(), Some("2026-12-10T12:30:00Z"));
-    let very_late = planned(&already_ran, &[], "2026-12-11T12:31:00Z");
+    let very_late = plan_at(&already_ran, &[], "2026-12-11T12:31:00Z");
     assert_eq!(summary(&very_late), (Some("2026-12-11T12:30:00Z".into()), vec![], vec!["TooManyMissedTimes"]));
 }
 
 #[test]
-fn policies_deadlines_and_suspension() {
+fn plan_respects_concurrency_policy_deadline_suspend_and_time_zone() {
     let already_ran = json!({"lastScheduleTime": "2026-12-10T12:05:00Z"});
     let now = "2026-12-10T12:10:30Z";
-    let ten = Some("2026-12-10T12:10:00Z".to_owned());
+    let time_12_10 = Some("2026-12-10T12:10:00Z".to_owned());
     let running = [job(5, None)];
     for (spec, expected) in [
-        (json!({}), (ten.clone(), vec![], vec![])),
+        (json!({}), (time_12_10.clone(), vec![], vec![])),
         (json!({"concurrencyPolicy": "Forbid"}), (None, vec![], vec!["JobAlreadyActive"])),
-        (json!({"concurrencyPolicy": "Replace"}), (ten.clone(), vec!["j5"], vec![])),
+        (json!({"concurrencyPolicy": "Replace"}), (time_12_10.clone(), vec!["j5"], vec![])),
         (json!({"suspend": true}), (None, vec![], vec![])),
-        (json!({"startingDeadlineSeconds": 40}), (ten, vec![], vec![])),
+        (json!({"startingDeadlineSeconds": 40}), (time_12_10, vec![], vec![])),
         (json!({"startingDeadlineSeconds": 20}), (None, vec![], vec![])),
         (json!({"timeZone": "Nowhere/None"}), (None, vec![], vec!["UnknownTimeZone"])),
         (json!({"schedule": "soon"}), (None, vec![], vec!["UnparseableSchedule"])),
     ] {
         let cron = cron_job(spec.clone(), already_ran.clone());
-        assert_eq!(summary(&planned(&cron, &running, now)), expected, "{spec}");
+        assert_eq!(summary(&plan_at(&cron, &running, now)), expected, "{spec}");
     }
     let berlin = cron_job(json!({"schedule": "0 14 * * *", "timeZone": "Europe/Berlin"}), json!({}));
-    assert_eq!(summary(&planned(&berlin, &[], "2026-12-10T13:00:05Z")).0.as_deref(), Some("2026-12-10T13:00:00Z"));
+    assert_eq!(summary(&plan_at(&berlin, &[], "2026-12-10T13:00:05Z")).0.as_deref(), Some("2026-12-10T13:00:00Z"));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn history_limits_are_enforced() {
         job(3, Some("Complete")),
         job(4, None),
     ];
-    let plan = planned(&cron, &jobs, "2026-12-10T12:04:30Z");
+    let plan = plan_at(&cron, &jobs, "2026-12-10T12:04:30Z");
     assert_eq!(summary(&plan), (None, vec!["j0", "j1"], vec!["SawCompletedJob"]));
     let active = plan.status.active.unwrap();
     let [active] = &active[..] else { panic!("{active:?}") };

@@ -19,8 +19,8 @@ use std::time::Duration;
 /// The nodes that need a Pod, and the Pods to delete.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    pub(super) create: Vec<String>,
-    pub(super) delete: Vec<Arc<Pod>>,
+    pub(super) nodes_needing_pod: Vec<String>,
+    pub(super) pods_to_delete: Vec<Arc<Pod>>,
 }
 
 fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
@@ -42,23 +42,34 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
 }
 
-/// Returns whether a Pod should be scheduled on the node, and whether an existing Pod may keep running there.
-fn fits(spec: &DaemonSetSpec, node: &Node) -> (bool, bool) {
-    let Some(pod) = &spec.template.spec else { return (false, false) };
+/// Whether a node is eligible for a DaemonSet's Pod.
+#[derive(Clone, Copy, Default)]
+struct Eligibility {
+    /// A Pod should be scheduled on the node.
+    should_run: bool,
+    /// An existing Pod may keep running on the node.
+    may_keep_running: bool,
+}
+
+fn eligibility(spec: &DaemonSetSpec, node: &Node) -> Eligibility {
+    let Some(pod) = &spec.template.spec else { return Eligibility::default() };
     if pod.node_name.as_deref().is_some_and(|desired| !desired.is_empty() && desired != name(&node.metadata)) {
-        return (false, false);
+        return Eligibility::default();
     }
     if !allows_node(pod, name(&node.metadata), labels(&node.metadata)) {
-        return (false, false);
+        return Eligibility::default();
     }
     let mut all_tolerations = tolerations(pod);
     all_tolerations.extend(pod.tolerations.clone().unwrap_or_default());
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     let has_untolerated = |effects: &[&str]| {
-        let hard = taints.iter().filter(|taint| effects.contains(&taint.effect.as_str()));
-        hard.into_iter().any(|taint| !all_tolerations.iter().any(|toleration| tolerates(toleration, taint)))
+        let relevant_taints = taints.iter().filter(|taint| effects.contains(&taint.effect.as_str()));
+        relevant_taints.into_iter().any(|taint| !all_tolerations.iter().any(|toleration| tolerates(toleration, taint)))
     };
-    (draining_since(node).is_none() && !has_untolerated(&["NoSchedule", "NoExecute"]), !has_untolerated(&["NoExecute"]))
+    Eligibility {
+        should_run: draining_since(node).is_none() && !has_untolerated(&["NoSchedule", "NoExecute"]),
+        may_keep_running: !has_untolerated(&["NoExecute"]),
+    }
 }
 
 /// The node that a Pod is bound to, or that its affinity targets.
@@ -82,7 +93,7 @@ fn is_current(pod: &Pod, hash: &str) -> bool {
     labels(&pod.metadata).get(HASH_LABEL).is_some_and(|label| label == hash)
 }
 
-fn by_node(owned: &[Arc<Pod>]) -> BTreeMap<&str, Vec<&Arc<Pod>>> {
+fn group_by_node(owned: &[Arc<Pod>]) -> BTreeMap<&str, Vec<&Arc<Pod>>> {
     let mut pods: BTreeMap<&str, Vec<&Arc<Pod>>> = BTreeMap::new();
     for pod in owned {
         pods.entry(node_of(pod)).or_default().push(pod);
@@ -101,17 +112,17 @@ fn by_node(owned: &[Arc<Pod>]) -> BTreeMap<&str, Vec<&Arc<Pod>>> {
 fn pods_to_keep<'a>(
     node_pods: &[&'a Arc<Pod>],
     hash: &str,
-    surges: bool,
+    surge_enabled: bool,
     available: &dyn Fn(&Pod) -> bool,
 ) -> (Option<&'a Arc<Pod>>, Option<&'a Arc<Pod>>) {
     let running = || node_pods.iter().copied().filter(|pod| is_active(pod));
     let old = running().find(|pod| !is_current(pod, hash));
     let new = running().find(|pod| is_current(pod, hash));
     match (old, new) {
-        (Some(_), Some(_)) if !surges => {
+        (Some(_), Some(_)) if !surge_enabled => {
             // Keep the oldest.
-            let newer = running().next().is_some_and(|first| is_current(first, hash));
-            if newer { (None, new) } else { (old, None) }
+            let oldest_is_current = running().next().is_some_and(|first| is_current(first, hash));
+            if oldest_is_current { (None, new) } else { (old, None) }
         }
         (Some(old), Some(successor)) if !is_ready(old) || available(successor) => (None, new),
         both => both,
@@ -119,12 +130,12 @@ fn pods_to_keep<'a>(
 }
 
 /// Resolves `maxSurge` and `maxUnavailable` to counts.
-fn limits(spec: &DaemonSetSpec, desired: i32) -> (usize, i32) {
+fn rollout_limits(spec: &DaemonSetSpec, desired: i32) -> (usize, i32) {
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let count = |value: Option<&IntOrString>| value.map(|value| resolve(value, desired, Round::Up));
-    let surge = count(rolling.and_then(|rolling| rolling.max_surge.as_ref())).unwrap_or(0);
+    let max_surge = count(rolling.and_then(|rolling| rolling.max_surge.as_ref())).unwrap_or(0);
     let unavailable = count(rolling.and_then(|rolling| rolling.max_unavailable.as_ref())).unwrap_or(1);
-    (usize::try_from(surge).unwrap_or(0), unavailable.max(1))
+    (usize::try_from(max_surge).unwrap_or(0), unavailable.max(1))
 }
 
 /// Plans the creations and deletions of one reconcile.
@@ -138,21 +149,24 @@ pub(super) fn plan(
 ) -> Plan {
     debug_assert_eq!(set.spec.as_ref(), Some(spec));
     let mut plan = Plan::default();
-    let pods = by_node(owned);
-    let existing: BTreeSet<&str> = nodes.iter().map(|node| name(&node.metadata)).collect();
-    let nodes: Vec<(&str, (bool, bool))> = nodes.iter().map(|node| (name(&node.metadata), fits(spec, node))).collect();
-    let desired = nodes.iter().filter(|(_, (should_run, _))| *should_run).count();
-    let (surge, max_unavailable) = limits(spec, i32::try_from(desired).unwrap_or(i32::MAX));
-    let rolling = spec.update_strategy.as_ref().is_none_or(|strategy| strategy.type_.as_deref() != Some("OnDelete"));
+    let pods = group_by_node(owned);
+    let node_names: BTreeSet<&str> = nodes.iter().map(|node| name(&node.metadata)).collect();
+    let nodes: Vec<(&str, Eligibility)> =
+        nodes.iter().map(|node| (name(&node.metadata), eligibility(spec, node))).collect();
+    let desired = nodes.iter().filter(|(_, eligibility)| eligibility.should_run).count();
+    let (max_surge, max_unavailable) = rollout_limits(spec, i32::try_from(desired).unwrap_or(i32::MAX));
+    let is_rolling_update =
+        spec.update_strategy.as_ref().is_none_or(|strategy| strategy.type_.as_deref() != Some("OnDelete"));
     let available = |pod: &Pod| is_available(pod, spec.min_ready_seconds.unwrap_or(0), now);
-    let (mut unavailable, mut surging) = (0, 0);
-    let (mut broken, mut replaceable, mut surge_candidates) = (Vec::new(), Vec::new(), Vec::new());
-    for (node, (should_run, may_stay)) in nodes {
+    let (mut unavailable, mut surging_nodes) = (0, 0);
+    let (mut outdated_unavailable, mut outdated_available, mut surge_candidates) = (Vec::new(), Vec::new(), Vec::new());
+    for (node, Eligibility { should_run, may_keep_running }) in nodes {
         let node_pods = pods.get(node).map(Vec::as_slice).unwrap_or_default();
-        let (old, new) = if may_stay { pods_to_keep(node_pods, hash, surge > 0, &available) } else { (None, None) };
-        let stays = |pod: &Arc<Pod>| old.into_iter().chain(new).any(|kept| Arc::ptr_eq(kept, pod));
-        let should_delete = |pod: &&&Arc<Pod>| pod.metadata.deletion_timestamp.is_none() && !stays(pod);
-        plan.delete.extend(node_pods.iter().filter(should_delete).map(|pod| (*pod).clone()));
+        let (old, new) =
+            if may_keep_running { pods_to_keep(node_pods, hash, max_surge > 0, &available) } else { (None, None) };
+        let is_kept = |pod: &Arc<Pod>| old.into_iter().chain(new).any(|kept| Arc::ptr_eq(kept, pod));
+        let should_delete = |pod: &&&Arc<Pod>| pod.metadata.deletion_timestamp.is_none() && !is_kept(pod);
+        plan.pods_to_delete.extend(node_pods.iter().filter(should_delete).map(|pod| (*pod).clone()));
         if !should_run {
             continue;
         }
@@ -160,45 +174,45 @@ pub(super) fn plan(
         unavailable += i32::from(!has_available);
         match (old, new) {
             // A terminating Pod is replaced only after it is gone.
-            (None, None) if node_pods.is_empty() => plan.create.push(node.to_owned()),
-            (Some(_), Some(_)) => surging += 1,
-            (Some(_), None) if rolling && surge > 0 && node_pods.len() == 1 => {
-                if has_available { &mut surge_candidates } else { &mut plan.create }.push(node.to_owned());
+            (None, None) if node_pods.is_empty() => plan.nodes_needing_pod.push(node.to_owned()),
+            (Some(_), Some(_)) => surging_nodes += 1,
+            (Some(_), None) if is_rolling_update && max_surge > 0 && node_pods.len() == 1 => {
+                if has_available { &mut surge_candidates } else { &mut plan.nodes_needing_pod }.push(node.to_owned());
             }
-            (Some(old), None) if rolling && surge == 0 => {
-                if has_available { &mut replaceable } else { &mut broken }.push(old.clone());
+            (Some(old), None) if is_rolling_update && max_surge == 0 => {
+                if has_available { &mut outdated_available } else { &mut outdated_unavailable }.push(old.clone());
             }
             _ => {}
         }
     }
     for (node, node_pods) in &pods {
         // Delete the Pods of deleted nodes.
-        if !node.is_empty() && !existing.contains(node) {
-            plan.delete.extend(
+        if !node.is_empty() && !node_names.contains(node) {
+            plan.pods_to_delete.extend(
                 node_pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).map(|pod| (*pod).clone()),
             );
         }
     }
-    plan.create.extend(surge_candidates.into_iter().take(surge.saturating_sub(surging)));
+    plan.nodes_needing_pod.extend(surge_candidates.into_iter().take(max_surge.saturating_sub(surging_nodes)));
     // Replacing unavailable Pods does not reduce availability, so it is not limited.
-    plan.delete.extend(broken);
+    plan.pods_to_delete.extend(outdated_unavailable);
     let budget = usize::try_from(max_unavailable - unavailable).unwrap_or(0);
-    plan.delete.extend(replaceable.into_iter().take(budget));
+    plan.pods_to_delete.extend(outdated_available.into_iter().take(budget));
     plan
 }
 
 /// Builds the Pod for a node.
-pub(super) fn pod(set: &DaemonSet, spec: &DaemonSetSpec, hash: &str, node: &str) -> Pod {
-    let mut pod = template::pod(set, &spec.template);
+pub(super) fn build_pod(set: &DaemonSet, spec: &DaemonSetSpec, hash: &str, node: &str) -> Pod {
+    let mut pod = template::build_pod(set, &spec.template);
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(HASH_LABEL.to_owned(), hash.to_owned());
     if let Some(generation) = annotation(&set.metadata, GENERATION) {
         labels.insert(GENERATION_LABEL.to_owned(), generation.to_owned());
     }
     let pod_spec = pod.spec.get_or_insert_default();
-    let added = tolerations(pod_spec);
+    let default_tolerations = tolerations(pod_spec);
     let all_tolerations = pod_spec.tolerations.get_or_insert_default();
-    for toleration in added {
+    for toleration in default_tolerations {
         if !all_tolerations.contains(&toleration) {
             all_tolerations.push(toleration);
         }
@@ -228,40 +242,42 @@ pub(super) fn status(
     owned: &[Arc<Pod>],
     now: Timestamp,
 ) -> (DaemonSetStatus, Option<Duration>) {
-    let before = set.status.clone().unwrap_or_default();
-    let min_ready = spec.min_ready_seconds.unwrap_or(0);
-    let pods = by_node(owned);
+    let old_status = set.status.clone().unwrap_or_default();
+    let min_ready_seconds = spec.min_ready_seconds.unwrap_or(0);
+    let pods = group_by_node(owned);
     let mut requeue_after: Option<Duration> = None;
-    let (mut desired, mut current, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
+    let (mut desired, mut current, mut misscheduled, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
     for node in nodes {
         let node_pods = pods.get(name(&node.metadata)).map(Vec::as_slice).unwrap_or_default();
         let node_pods: Vec<&&Arc<Pod>> = node_pods.iter().filter(|pod| !is_finished(pod)).collect();
-        if !fits(spec, node).0 {
-            misplaced += i32::from(!node_pods.is_empty());
+        if !eligibility(spec, node).should_run {
+            misscheduled += i32::from(!node_pods.is_empty());
             continue;
         }
         desired += 1;
         current += i32::from(!node_pods.is_empty());
         let mut live = node_pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
         // During a surge, the status counts the old Pod, but the timer must cover the new one.
-        for remaining in
-            live.clone().filter_map(|pod| available_in(pod, min_ready, now)).filter(|remaining| !remaining.is_zero())
+        for remaining in live
+            .clone()
+            .filter_map(|pod| available_in(pod, min_ready_seconds, now))
+            .filter(|remaining| !remaining.is_zero())
         {
             requeue_after = Some(requeue_after.map_or(remaining, |existing| existing.min(remaining)));
         }
         let Some(pod) = live.next() else { continue };
         ready += i32::from(is_ready(pod));
-        available += i32::from(is_available(pod, min_ready, now));
+        available += i32::from(is_available(pod, min_ready_seconds, now));
         updated += i32::from(is_current(pod, hash));
     }
     let non_zero = |count: i32| (count != 0).then_some(count);
     let status = DaemonSetStatus {
-        collision_count: before.collision_count,
-        conditions: before.conditions,
+        collision_count: old_status.collision_count,
+        conditions: old_status.conditions,
         current_number_scheduled: current,
         desired_number_scheduled: desired,
         number_available: non_zero(available),
-        number_misscheduled: misplaced,
+        number_misscheduled: misscheduled,
         number_ready: ready,
         number_unavailable: non_zero(desired - available),
         observed_generation: set.metadata.generation,

@@ -1,6 +1,6 @@
 //! Revisions of a Deployment: their numbers, annotations, new ReplicaSets and the history's limit.
 
-use super::rollout::{actual, desired_replicas, replicas, rollout_limits};
+use super::rollout::{desired_replicas, replicas, rollout_limits, status_replicas};
 use crate::meta::{annotation, controller_reference, name, uid};
 use crate::template::{self, HASH_LABEL};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet, ReplicaSetSpec};
@@ -12,6 +12,8 @@ pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
+/// Maximum length of the revision history annotation.
+const MAX_REVISION_HISTORY_BYTES: usize = 2000;
 /// Deployment annotations that are not copied to ReplicaSets.
 const SKIPPED_ANNOTATIONS: &[&str] = &[
     "kubectl.kubernetes.io/last-applied-configuration",
@@ -37,11 +39,11 @@ pub(super) fn recorded_replicas(set: &ReplicaSet) -> Option<i32> {
 
 /// One more than the highest revision of the old ReplicaSets.
 pub(super) fn next_revision(sets: &[Arc<ReplicaSet>], current: Option<&Arc<ReplicaSet>>) -> i64 {
-    let others = sets.iter().filter(|set| current.is_none_or(|current| uid(&current.metadata) != uid(&set.metadata)));
-    others.map(|set| revision(set)).max().unwrap_or(0) + 1
+    let old_sets = sets.iter().filter(|set| current.is_none_or(|current| uid(&current.metadata) != uid(&set.metadata)));
+    old_sets.map(|set| revision(set)).max().unwrap_or(0) + 1
 }
 
-fn inherited(deployment: &Deployment) -> BTreeMap<String, String> {
+fn inherited_annotations(deployment: &Deployment) -> BTreeMap<String, String> {
     let mut annotations = deployment.metadata.annotations.clone().unwrap_or_default();
     annotations.retain(|key, _| !SKIPPED_ANNOTATIONS.contains(&key.as_str()));
     annotations
@@ -51,13 +53,13 @@ fn inherited(deployment: &Deployment) -> BTreeMap<String, String> {
 pub(super) fn updated_annotations(
     deployment: &Deployment,
     current: &ReplicaSet,
-    next: i64,
+    new_revision: i64,
     spec: &DeploymentSpec,
 ) -> Option<BTreeMap<String, String>> {
-    let mut desired = inherited(deployment);
+    let mut desired = inherited_annotations(deployment);
     let current_revision = revision(current);
-    if current_revision < next {
-        desired.insert(REVISION.to_owned(), next.to_string());
+    if current_revision < new_revision {
+        desired.insert(REVISION.to_owned(), new_revision.to_string());
         if current_revision > 0 {
             let mut history = annotation(&current.metadata, REVISION_HISTORY).unwrap_or_default().to_owned();
             if !history.is_empty() {
@@ -65,17 +67,17 @@ pub(super) fn updated_annotations(
             }
             history.push_str(&current_revision.to_string());
             // Drop the oldest entries, so that repeated rollbacks cannot grow the annotation without limit.
-            while history.len() > 2000 {
+            while history.len() > MAX_REVISION_HISTORY_BYTES {
                 let Some((_, rest)) = history.split_once(',') else { break };
                 history = rest.to_owned();
             }
             desired.insert(REVISION_HISTORY.to_owned(), history);
         }
     }
-    let min_ready = current.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
-    let same = desired.iter().all(|(key, value)| annotation(&current.metadata, key) == Some(value))
-        && min_ready == spec.min_ready_seconds.unwrap_or(0);
-    (!same).then_some(desired)
+    let min_ready_seconds = current.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
+    let is_up_to_date = desired.iter().all(|(key, value)| annotation(&current.metadata, key) == Some(value))
+        && min_ready_seconds == spec.min_ready_seconds.unwrap_or(0);
+    (!is_up_to_date).then_some(desired)
 }
 
 /// Builds a ReplicaSet for the Deployment's template.
@@ -93,7 +95,7 @@ pub(super) fn new_replica_set(
     let labels = labels.clone();
     let mut selector = spec.selector.clone();
     selector.match_labels.get_or_insert_default().insert(HASH_LABEL.to_owned(), hash.clone());
-    let mut annotations = inherited(deployment);
+    let mut annotations = inherited_annotations(deployment);
     let max_replicas = desired_replicas(spec).saturating_add(rollout_limits(spec).0);
     annotations.insert(REVISION.to_owned(), revision.to_string());
     annotations.insert(DESIRED_REPLICAS.to_owned(), desired_replicas(spec).to_string());
@@ -120,11 +122,11 @@ pub(super) fn new_replica_set(
 /// The oldest empty ReplicaSets beyond the history's limit.
 pub(super) fn excess_history<'a>(spec: &DeploymentSpec, sets: &'a [Arc<ReplicaSet>]) -> Vec<&'a Arc<ReplicaSet>> {
     let limit = usize::try_from(spec.revision_history_limit.unwrap_or(10)).unwrap_or(0);
-    let current = super::rollout::current(spec, sets);
+    let current = super::rollout::current_set(spec, sets);
     let mut old: Vec<&Arc<ReplicaSet>> = sets
         .iter()
         .filter(|set| current.is_none_or(|current| uid(&current.metadata) != uid(&set.metadata)))
-        .filter(|set| replicas(set) == 0 && actual(set) == 0)
+        .filter(|set| replicas(set) == 0 && status_replicas(set) == 0)
         .filter(|set| {
             let observed = set.status.as_ref().and_then(|status| status.observed_generation);
             observed >= set.metadata.generation

@@ -1,15 +1,17 @@
 //! Computes the replica counts and conditions of a Deployment's status.
 
-use super::rollout::{actual, available, current, desired_replicas, is_complete, replicas, rollout_limits};
+use super::rollout::{
+    available_replicas, current_set, desired_replicas, is_complete, replicas, rollout_limits, status_replicas,
+};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentSpec, DeploymentStatus, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::sync::Arc;
 use std::time::Duration;
 
-const AVAILABLE: &str = "NewReplicaSetAvailable";
-const TIMED_OUT: &str = "ProgressDeadlineExceeded";
-const PAUSED: &str = "DeploymentPaused";
+const REASON_AVAILABLE: &str = "NewReplicaSetAvailable";
+const REASON_TIMED_OUT: &str = "ProgressDeadlineExceeded";
+const REASON_PAUSED: &str = "DeploymentPaused";
 
 /// Computes the status, and the time left until the progress deadline.
 pub(super) fn status(
@@ -18,27 +20,27 @@ pub(super) fn status(
     sets: &[Arc<ReplicaSet>],
     now: Timestamp,
 ) -> (DeploymentStatus, Option<Duration>) {
-    let before = deployment.status.clone().unwrap_or_default();
+    let old_status = deployment.status.clone().unwrap_or_default();
     let sum = |count: fn(&ReplicaSet) -> i32| -> i32 { sets.iter().map(|set| count(set)).sum() };
     let ready = |set: &ReplicaSet| set.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0);
     let terminating =
         |set: &ReplicaSet| set.status.as_ref().and_then(|status| status.terminating_replicas).unwrap_or(0);
-    let total = sum(actual);
-    let available_now = sum(available);
-    let updated = current(spec, sets).map_or(0, |set| actual(set));
+    let total_replicas = sum(status_replicas);
+    let available_now = sum(available_replicas);
+    let updated = current_set(spec, sets).map_or(0, |set| status_replicas(set));
     let non_zero = |count: i32| (count != 0).then_some(count);
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
-        replicas: non_zero(total),
+        replicas: non_zero(total_replicas),
         updated_replicas: non_zero(updated),
         ready_replicas: non_zero(sum(ready)),
         available_replicas: non_zero(available_now),
         unavailable_replicas: non_zero((sum(replicas) - available_now).max(0)),
         terminating_replicas: Some(sum(terminating)),
-        collision_count: before.collision_count,
+        collision_count: old_status.collision_count,
         conditions: None,
     };
-    let mut conditions = Conditions { list: before.conditions.clone().unwrap_or_default(), now };
+    let mut conditions = Conditions { list: old_status.conditions.clone().unwrap_or_default(), now };
     let min_available = desired_replicas(spec) - rollout_limits(spec).1;
     if available_now >= min_available {
         conditions.set("Available", "True", "MinimumReplicasAvailable", "Deployment has minimum availability.");
@@ -46,7 +48,7 @@ pub(super) fn status(
         let message = "Deployment does not have minimum availability.";
         conditions.set("Available", "False", "MinimumReplicasUnavailable", message);
     }
-    let requeue_after = sync_progressing(deployment, spec, sets, &before, &status, &mut conditions);
+    let requeue_after = sync_progressing(deployment, spec, sets, &old_status, &status, &mut conditions);
     sync_replica_failure(sets, &mut conditions);
     status.conditions = Some(conditions.list);
     (status, requeue_after)
@@ -72,12 +74,12 @@ impl Conditions {
             .get(type_)
             .is_some_and(|existing| existing.status == status && existing.reason.as_deref() == Some(reason));
         if !unchanged {
-            self.touch(type_, status, reason, message);
+            self.set_and_refresh(type_, status, reason, message);
         }
     }
 
     /// Sets a condition and its `lastUpdateTime`.
-    fn touch(&mut self, type_: &str, status: &str, reason: &str, message: &str) {
+    fn set_and_refresh(&mut self, type_: &str, status: &str, reason: &str, message: &str) {
         let since = self
             .get(type_)
             .filter(|existing| existing.status == status)
@@ -101,24 +103,24 @@ fn sync_progressing(
     deployment: &Deployment,
     spec: &DeploymentSpec,
     sets: &[Arc<ReplicaSet>],
-    before: &DeploymentStatus,
+    old_status: &DeploymentStatus,
     status: &DeploymentStatus,
     conditions: &mut Conditions,
 ) -> Option<Duration> {
-    const TYPE: &str = "Progressing";
+    const PROGRESSING: &str = "Progressing";
     // `i32::MAX` means no deadline.
-    let deadline = spec.progress_deadline_seconds.filter(|seconds| *seconds != i32::MAX)?;
+    let deadline_seconds = spec.progress_deadline_seconds.filter(|seconds| *seconds != i32::MAX)?;
     if spec.paused == Some(true) {
-        if conditions.reason(TYPE) != PAUSED {
-            conditions.set(TYPE, "Unknown", PAUSED, "Deployment is paused");
+        if conditions.reason(PROGRESSING) != REASON_PAUSED {
+            conditions.set(PROGRESSING, "Unknown", REASON_PAUSED, "Deployment is paused");
         }
         return None;
     }
-    if conditions.reason(TYPE) == PAUSED {
-        conditions.set(TYPE, "Unknown", "DeploymentResumed", "Deployment is resumed");
+    if conditions.reason(PROGRESSING) == REASON_PAUSED {
+        conditions.set(PROGRESSING, "Unknown", "DeploymentResumed", "Deployment is resumed");
     }
     let name = deployment.metadata.name.as_deref().unwrap_or_default();
-    let current = current(spec, sets);
+    let current = current_set(spec, sets);
     let subject = match current {
         Some(set) => format!("ReplicaSet {:?}", crate::meta::name(&set.metadata)),
         None => format!("Deployment {name:?}"),
@@ -127,49 +129,54 @@ fn sync_progressing(
     if complete {
         let message = format!("{subject} has successfully progressed.");
         // With zero replicas, a new rollout completes immediately and only the message changes.
-        if conditions.get(TYPE).and_then(|existing| existing.message.as_deref()) != Some(&message) {
-            conditions.touch(TYPE, "True", AVAILABLE, &message);
+        if conditions.get(PROGRESSING).and_then(|existing| existing.message.as_deref()) != Some(&message) {
+            conditions.set_and_refresh(PROGRESSING, "True", REASON_AVAILABLE, &message);
         }
         return None;
     }
-    let old = |status: &DeploymentStatus| status.replicas.unwrap_or(0) - status.updated_replicas.unwrap_or(0);
-    let progressed = status.updated_replicas.unwrap_or(0) > before.updated_replicas.unwrap_or(0)
-        || old(status) < old(before)
-        || status.ready_replicas.unwrap_or(0) > before.ready_replicas.unwrap_or(0)
-        || status.available_replicas.unwrap_or(0) > before.available_replicas.unwrap_or(0);
+    let outdated_replicas =
+        |status: &DeploymentStatus| status.replicas.unwrap_or(0) - status.updated_replicas.unwrap_or(0);
+    let progressed = status.updated_replicas.unwrap_or(0) > old_status.updated_replicas.unwrap_or(0)
+        || outdated_replicas(status) < outdated_replicas(old_status)
+        || status.ready_replicas.unwrap_or(0) > old_status.ready_replicas.unwrap_or(0)
+        || status.available_replicas.unwrap_or(0) > old_status.available_replicas.unwrap_or(0);
     let message = format!("{subject} is progressing.");
-    match conditions.get(TYPE) {
+    match conditions.get(PROGRESSING) {
         None if current.is_some() => {
             let message =
                 format!("Created new replica set {:?}", current.map_or("", |set| crate::meta::name(&set.metadata)));
-            conditions.touch(TYPE, "True", "NewReplicaSetCreated", &message);
+            conditions.set_and_refresh(PROGRESSING, "True", "NewReplicaSetCreated", &message);
         }
-        None => conditions.touch(TYPE, "True", "ReplicaSetUpdated", &message),
-        Some(_) if progressed => conditions.touch(TYPE, "True", "ReplicaSetUpdated", &message),
+        None => conditions.set_and_refresh(PROGRESSING, "True", "ReplicaSetUpdated", &message),
+        Some(_) if progressed => conditions.set_and_refresh(PROGRESSING, "True", "ReplicaSetUpdated", &message),
         // A new rollout restarts the deadline.
-        Some(existing) if existing.reason.as_deref() == Some(AVAILABLE) && is_new_rollout(before, status, current) => {
-            conditions.touch(TYPE, "True", "ReplicaSetUpdated", &message);
+        Some(existing)
+            if existing.reason.as_deref() == Some(REASON_AVAILABLE) && is_new_rollout(old_status, status, current) =>
+        {
+            conditions.set_and_refresh(PROGRESSING, "True", "ReplicaSetUpdated", &message);
         }
         Some(_) => {}
     }
-    if matches!(conditions.reason(TYPE), AVAILABLE | TIMED_OUT) {
+    if matches!(conditions.reason(PROGRESSING), REASON_AVAILABLE | REASON_TIMED_OUT) {
         return None;
     }
-    let since =
-        conditions.get(TYPE).and_then(|existing| existing.last_update_time.as_ref()).map_or(conditions.now, |t| t.0);
-    let remaining = SignedDuration::from_secs(deadline.into()) - conditions.now.duration_since(since);
+    let since = conditions
+        .get(PROGRESSING)
+        .and_then(|existing| existing.last_update_time.as_ref())
+        .map_or(conditions.now, |t| t.0);
+    let remaining = SignedDuration::from_secs(deadline_seconds.into()) - conditions.now.duration_since(since);
     if remaining > SignedDuration::ZERO {
         return Some(Duration::try_from(remaining).unwrap_or(Duration::ZERO));
     }
-    conditions.set(TYPE, "False", TIMED_OUT, &format!("{subject} has timed out progressing."));
+    conditions.set(PROGRESSING, "False", REASON_TIMED_OUT, &format!("{subject} has timed out progressing."));
     None
 }
 
 /// Distinguishes a new rollout from replicas that failed after a completed one.
-fn is_new_rollout(before: &DeploymentStatus, status: &DeploymentStatus, current: Option<&Arc<ReplicaSet>>) -> bool {
-    before.observed_generation != status.observed_generation
+fn is_new_rollout(old_status: &DeploymentStatus, status: &DeploymentStatus, current: Option<&Arc<ReplicaSet>>) -> bool {
+    old_status.observed_generation != status.observed_generation
         || current.is_none()
-        || status.updated_replicas.unwrap_or(0) < before.updated_replicas.unwrap_or(0)
+        || status.updated_replicas.unwrap_or(0) < old_status.updated_replicas.unwrap_or(0)
 }
 
 /// Copies the `ReplicaFailure` condition from the ReplicaSets.

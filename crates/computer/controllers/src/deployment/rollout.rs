@@ -29,12 +29,12 @@ pub(super) fn rollout_limits(spec: &DeploymentSpec) -> (i32, i32) {
         return (0, desired_replicas(spec));
     }
     let rolling = spec.strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
-    let (surge, unavailable) = crate::scale::rollout_limits(
+    let (max_surge, max_unavailable) = crate::scale::rollout_limits(
         rolling.and_then(|rolling| rolling.max_surge.as_ref()),
         rolling.and_then(|rolling| rolling.max_unavailable.as_ref()),
         desired_replicas(spec),
     );
-    (surge, unavailable.min(desired_replicas(spec)))
+    (max_surge, max_unavailable.min(desired_replicas(spec)))
 }
 
 /// The ReplicaSet's `spec.replicas`.
@@ -43,19 +43,19 @@ pub(super) fn replicas(set: &ReplicaSet) -> i32 {
 }
 
 /// The ReplicaSet's `status.replicas`.
-pub(super) fn actual(set: &ReplicaSet) -> i32 {
+pub(super) fn status_replicas(set: &ReplicaSet) -> i32 {
     set.status.as_ref().map_or(0, |status| status.replicas)
 }
 
-pub(super) fn available(set: &ReplicaSet) -> i32 {
+pub(super) fn available_replicas(set: &ReplicaSet) -> i32 {
     set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
 }
 
 /// The oldest ReplicaSet that matches the Deployment's template.
-pub(super) fn current<'a>(spec: &DeploymentSpec, sets: &'a Sets) -> Option<&'a Arc<ReplicaSet>> {
+pub(super) fn current_set<'a>(spec: &DeploymentSpec, sets: &'a Sets) -> Option<&'a Arc<ReplicaSet>> {
     sets.iter().find(|set| {
         let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
-        template.is_some_and(|template| template::same(template, &spec.template))
+        template.is_some_and(|template| template::equal_ignoring_hash(template, &spec.template))
     })
 }
 
@@ -64,8 +64,11 @@ fn sum<'a>(sets: impl IntoIterator<Item = &'a Arc<ReplicaSet>>, count: impl Fn(&
     sets.into_iter().map(|set| count(set)).fold(0, i32::saturating_add)
 }
 
-fn split<'a>(spec: &DeploymentSpec, sets: &'a Sets) -> (Option<&'a Arc<ReplicaSet>>, Vec<&'a Arc<ReplicaSet>>) {
-    let current = current(spec, sets);
+fn split_current_and_old<'a>(
+    spec: &DeploymentSpec,
+    sets: &'a Sets,
+) -> (Option<&'a Arc<ReplicaSet>>, Vec<&'a Arc<ReplicaSet>>) {
+    let current = current_set(spec, sets);
     let old =
         sets.iter().filter(|set| current.is_none_or(|current| uid(&current.metadata) != uid(&set.metadata))).collect();
     (current, old)
@@ -82,7 +85,7 @@ pub(super) fn initial_replicas(spec: &DeploymentSpec, sets: &Sets) -> i32 {
 
 /// Scales only the current ReplicaSet.
 pub(super) fn scale_current(spec: &DeploymentSpec, sets: &Sets, replicas: i32) -> Vec<Scale> {
-    current(spec, sets)
+    current_set(spec, sets)
         .map(|current| Scale { name: name(&current.metadata).to_owned(), replicas })
         .into_iter()
         .collect()
@@ -90,38 +93,39 @@ pub(super) fn scale_current(spec: &DeploymentSpec, sets: &Sets, replicas: i32) -
 
 /// One step of a rolling update: scales the new ReplicaSet up within `maxSurge`, or else the old ones down within
 /// `maxUnavailable`.
-pub(super) fn rolling(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
-    let (Some(current), old) = split(spec, sets) else { return Vec::new() };
-    let (surge, unavailable) = rollout_limits(spec);
+pub(super) fn rolling_update_step(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
+    let (Some(current), old) = split_current_and_old(spec, sets) else { return Vec::new() };
+    let (max_surge, max_unavailable) = rollout_limits(spec);
     let desired = desired_replicas(spec);
     let current_replicas = replicas(current);
-    let total = sum(sets, replicas);
+    let total_replicas = sum(sets, replicas);
     if current_replicas > desired {
         return scale_current(spec, sets, desired);
     }
     if current_replicas < desired {
-        let headroom = desired.saturating_add(surge).saturating_sub(total).clamp(0, desired - current_replicas);
+        let headroom =
+            desired.saturating_add(max_surge).saturating_sub(total_replicas).clamp(0, desired - current_replicas);
         if headroom > 0 {
             return scale_current(spec, sets, current_replicas + headroom);
         }
     }
-    let min_available = desired - unavailable;
-    let new_unavailable = (current_replicas - available(current)).max(0);
-    let mut budget = total - min_available - new_unavailable;
+    let min_available = desired - max_unavailable;
+    let new_unavailable = (current_replicas - available_replicas(current)).max(0);
+    let mut scale_down_budget = total_replicas - min_available - new_unavailable;
     let mut scales: Vec<Scale> = Vec::new();
     let mut remaining: Vec<(&Arc<ReplicaSet>, i32)> = old.iter().map(|set| (*set, replicas(set))).collect();
     // Remove unavailable replicas first, which does not reduce availability.
     for (set, count) in &mut remaining {
-        let unhealthy = (*count - available(set)).clamp(0, budget.max(0));
+        let unhealthy = (*count - available_replicas(set)).clamp(0, scale_down_budget.max(0));
         *count -= unhealthy;
-        budget -= unhealthy;
+        scale_down_budget -= unhealthy;
     }
     // Apply the limit to both spec and status, because the status may lag.
-    let mut budget = budget.min(sum(sets, available) - min_available);
+    let mut scale_down_budget = scale_down_budget.min(sum(sets, available_replicas) - min_available);
     for (set, count) in &mut remaining {
-        let removed = (*count).min(available(set)).clamp(0, budget.max(0));
+        let removed = (*count).min(available_replicas(set)).clamp(0, scale_down_budget.max(0));
         *count -= removed;
-        budget -= removed;
+        scale_down_budget -= removed;
     }
     for (set, count) in remaining {
         if count != replicas(set) {
@@ -131,9 +135,9 @@ pub(super) fn rolling(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
     scales
 }
 
-/// Shares a changed number of replicas among the ReplicaSets in proportion to their sizes.
-pub(super) fn proportional(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
-    let (current, _) = split(spec, sets);
+/// Distributes a change in `spec.replicas` among the ReplicaSets in proportion to their sizes.
+pub(super) fn scale_proportionally(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
+    let (current, _) = split_current_and_old(spec, sets);
     let active: Vec<&Arc<ReplicaSet>> = sets.iter().filter(|set| replicas(set) > 0).collect();
     let scale_to = |set: &ReplicaSet, replicas: i32| Scale { name: name(&set.metadata).to_owned(), replicas };
     match active[..] {
@@ -144,9 +148,9 @@ pub(super) fn proportional(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
     }
     if let Some(current) = current
         && replicas(current) == desired_replicas(spec)
-        && available(current) == desired_replicas(spec)
+        && available_replicas(current) == desired_replicas(spec)
     {
-        // The rollout is complete: only leftovers remain.
+        // The rollout is complete, so scale the old ReplicaSets to zero.
         return active
             .iter()
             .filter(|set| uid(&set.metadata) != uid(&current.metadata))
@@ -156,38 +160,44 @@ pub(super) fn proportional(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
     if is_recreate(spec) {
         return Vec::new();
     }
-    let total = sum(active.iter().copied(), replicas);
-    let allowed =
+    let total_replicas = sum(active.iter().copied(), replicas);
+    let allowed_replicas =
         if desired_replicas(spec) > 0 { desired_replicas(spec).saturating_add(rollout_limits(spec).0) } else { 0 };
-    let mut rest = allowed - total;
+    let mut undistributed = allowed_replicas - total_replicas;
     let mut by_size = active;
     // Largest first. The sort is stable, so ties stay oldest first.
     by_size.sort_by_key(|set| -replicas(set));
-    let mut shares: Vec<(&ReplicaSet, i32)> = Vec::new();
+    let mut new_counts: Vec<(&ReplicaSet, i32)> = Vec::new();
     for set in by_size {
         let max_replicas =
             annotation(&set.metadata, MAX_REPLICAS).and_then(|max_replicas| max_replicas.parse::<i32>().ok());
-        let max_replicas =
-            max_replicas.or_else(|| recorded_replicas(set)).filter(|max_replicas| *max_replicas > 0).unwrap_or(total);
-        let exact = f64::from(replicas(set)) * f64::from(allowed) / f64::from(max_replicas.max(1));
+        let max_replicas = max_replicas
+            .or_else(|| recorded_replicas(set))
+            .filter(|max_replicas| *max_replicas > 0)
+            .unwrap_or(total_replicas);
+        let exact = f64::from(replicas(set)) * f64::from(allowed_replicas) / f64::from(max_replicas.max(1));
         #[allow(clippy::cast_possible_truncation)]
-        let share = exact.round() as i32 - replicas(set);
-        let share = if rest >= 0 { share.clamp(0, rest) } else { share.clamp(rest, 0) };
-        rest -= share;
-        shares.push((set, replicas(set).saturating_add(share).max(0)));
+        let delta = exact.round() as i32 - replicas(set);
+        let delta = if undistributed >= 0 { delta.clamp(0, undistributed) } else { delta.clamp(undistributed, 0) };
+        undistributed -= delta;
+        new_counts.push((set, replicas(set).saturating_add(delta).max(0)));
     }
-    if let Some((_, first)) = shares.first_mut() {
-        *first = first.saturating_add(rest).max(0);
+    if let Some((_, largest)) = new_counts.first_mut() {
+        *largest = largest.saturating_add(undistributed).max(0);
     }
-    shares.into_iter().filter(|(set, count)| *count != replicas(set)).map(|(set, count)| scale_to(set, count)).collect()
+    new_counts
+        .into_iter()
+        .filter(|(set, count)| *count != replicas(set))
+        .map(|(set, count)| scale_to(set, count))
+        .collect()
 }
 
 /// Whether all desired replicas are updated and available, and no old replica remains.
 pub(super) fn is_complete(spec: &DeploymentSpec, sets: &Sets) -> bool {
-    let total = sum(sets, actual);
-    current(spec, sets).is_some_and(|current| {
-        actual(current) == desired_replicas(spec)
-            && total == desired_replicas(spec)
-            && available(current) == desired_replicas(spec)
+    let total_replicas = sum(sets, status_replicas);
+    current_set(spec, sets).is_some_and(|current| {
+        status_replicas(current) == desired_replicas(spec)
+            && total_replicas == desired_replicas(spec)
+            && available_replicas(current) == desired_replicas(spec)
     })
 }

@@ -1,4 +1,4 @@
-use super::rollout::{Scale, proportional, rolling};
+use super::rollout::{Scale, rolling_update_step, scale_proportionally};
 use super::*;
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ fn spec(deployment: &Deployment) -> &DeploymentSpec {
 }
 
 /// A ReplicaSet for `image`, with the given spec, status and available replica counts.
-fn set(
+fn replica_set(
     image: &str,
     (spec_replicas, status_replicas, available): (i32, i32, i32),
     revision: i64,
@@ -49,9 +49,9 @@ fn scales(list: &[(&str, i32)]) -> Vec<Scale> {
 #[test]
 fn large_replica_counts_do_not_overflow() {
     let web = deployment(i32::MAX, rolling_strategy(json!("25%"), json!("25%")), "new");
-    let sets = [set("old", (i32::MAX, 7, 7), 1, i32::MAX), set("new", (5, 5, 5), 2, i32::MAX)];
-    rolling(spec(&web), &sets);
-    proportional(spec(&web), &sets);
+    let sets = [replica_set("old", (i32::MAX, 7, 7), 1, i32::MAX), replica_set("new", (5, 5, 5), 2, i32::MAX)];
+    rolling_update_step(spec(&web), &sets);
+    scale_proportionally(spec(&web), &sets);
     assert!(!rollout::is_complete(spec(&web), &sets));
     assert_eq!(rollout::initial_replicas(spec(&web), &sets[..1]), 0);
 }
@@ -67,11 +67,11 @@ fn rolling_update_stays_within_bounds() {
         let (mut old, mut new) = ((desired, desired, desired), (0, 0, 0));
         let mut steps = 0;
         loop {
-            let sets = [set("old", old, 1, desired), set("new", new, 2, desired)];
+            let sets = [replica_set("old", old, 1, desired), replica_set("new", new, 2, desired)];
             if rollout::is_complete(spec(&web), &sets) {
                 break;
             }
-            for scale in rolling(spec(&web), &sets) {
+            for scale in rolling_update_step(spec(&web), &sets) {
                 if scale.name == "old" { old.0 = scale.replicas } else { new.0 = scale.replicas }
             }
             assert!(old.0 + new.0 <= desired + max_surge, "{surge} {unavailable}: {old:?} {new:?}");
@@ -89,31 +89,31 @@ fn rolling_update_stays_within_bounds() {
 #[test]
 fn unavailable_replicas_are_replaced_first() {
     let web = deployment(4, rolling_strategy(json!(0), json!(1)), "new");
-    let sets = [set("old", (4, 4, 3), 1, 4), set("new", (0, 0, 0), 2, 4)];
-    assert_eq!(rolling(spec(&web), &sets), scales(&[("old", 3)]));
-    let sets = [set("old", (3, 3, 3), 1, 4), set("new", (1, 1, 0), 2, 4)];
-    assert_eq!(rolling(spec(&web), &sets), [], "the new one must become available first");
+    let sets = [replica_set("old", (4, 4, 3), 1, 4), replica_set("new", (0, 0, 0), 2, 4)];
+    assert_eq!(rolling_update_step(spec(&web), &sets), scales(&[("old", 3)]));
+    let sets = [replica_set("old", (3, 3, 3), 1, 4), replica_set("new", (1, 1, 0), 2, 4)];
+    assert_eq!(rolling_update_step(spec(&web), &sets), [], "the new one must become available first");
 }
 
 #[test]
 fn scaling_is_proportional() {
     let strategy = || rolling_strategy(json!(3), json!(2));
-    let sets = [set("old", (8, 8, 8), 1, 10), set("new", (5, 5, 5), 2, 10)];
-    let grown = proportional(spec(&deployment(20, strategy(), "new")), &sets);
+    let sets = [replica_set("old", (8, 8, 8), 1, 10), replica_set("new", (5, 5, 5), 2, 10)];
+    let grown = scale_proportionally(spec(&deployment(20, strategy(), "new")), &sets);
     assert_eq!(grown.iter().map(|scale| scale.replicas).sum::<i32>(), 23);
-    let shrunk = proportional(spec(&deployment(4, strategy(), "new")), &sets);
+    let shrunk = scale_proportionally(spec(&deployment(4, strategy(), "new")), &sets);
     assert_eq!(shrunk.iter().map(|scale| scale.replicas).sum::<i32>(), 7);
-    let none = proportional(spec(&deployment(0, strategy(), "new")), &sets);
-    assert_eq!(none.iter().map(|scale| scale.replicas).sum::<i32>(), 0);
-    let only = [set("new", (5, 5, 5), 1, 5)];
-    assert_eq!(proportional(spec(&deployment(2, strategy(), "new")), &only), scales(&[("new", 2)]));
+    let to_zero = scale_proportionally(spec(&deployment(0, strategy(), "new")), &sets);
+    assert_eq!(to_zero.iter().map(|scale| scale.replicas).sum::<i32>(), 0);
+    let single_set = [replica_set("new", (5, 5, 5), 1, 5)];
+    assert_eq!(scale_proportionally(spec(&deployment(2, strategy(), "new")), &single_set), scales(&[("new", 2)]));
 }
 
 #[test]
 fn rollback_gives_old_set_the_highest_revision() {
     let web = deployment(1, Value::Null, "old");
-    let sets = [set("old", (0, 0, 0), 1, 1), set("new", (1, 1, 1), 2, 1)];
-    let current = rollout::current(spec(&web), &sets).expect("the template was rolled back");
+    let sets = [replica_set("old", (0, 0, 0), 1, 1), replica_set("new", (1, 1, 1), 2, 1)];
+    let current = rollout::current_set(spec(&web), &sets).expect("the template was rolled back");
     assert_eq!(name(&current.metadata), "old");
     let next = history::next_revision(&sets, Some(current));
     assert_eq!(next, 3);
@@ -125,7 +125,7 @@ fn rollback_gives_old_set_the_highest_revision() {
 }
 
 #[test]
-fn a_new_set_carries_the_hash_everywhere() {
+fn new_set_has_template_hash_in_name_selector_and_labels() {
     let web = deployment(3, Value::Null, "new");
     let set = history::new_replica_set(&web, spec(&web), 3, 7);
     let set_spec = set.spec.unwrap();
@@ -143,8 +143,12 @@ fn a_new_set_carries_the_hash_everywhere() {
 fn history_limit_prunes_oldest_empty_sets() {
     let mut web = deployment(1, Value::Null, "c");
     web.spec.as_mut().unwrap().revision_history_limit = Some(1);
-    let sets =
-        [set("a", (0, 0, 0), 1, 1), set("b", (0, 0, 0), 2, 1), set("c", (1, 1, 1), 3, 1), set("d", (1, 1, 1), 0, 1)];
+    let sets = [
+        replica_set("a", (0, 0, 0), 1, 1),
+        replica_set("b", (0, 0, 0), 2, 1),
+        replica_set("c", (1, 1, 1), 3, 1),
+        replica_set("d", (1, 1, 1), 0, 1),
+    ];
     let pruned: Vec<&str> = history::excess_history(spec(&web), &sets).iter().map(|set| name(&set.metadata)).collect();
     assert_eq!(pruned, ["a"]);
 }
@@ -159,21 +163,21 @@ fn a_rollout_progresses_completes_and_times_out() {
     let at = |second| jiff::Timestamp::from_second(second).unwrap();
     let pair = |status: &str, reason: &str| (status.to_owned(), reason.to_owned());
     let mut web = deployment(2, Value::Null, "new");
-    let none = [set("new", (2, 2, 0), 1, 2)];
-    let (status, requeue_after) = progress::status(&web, spec(&web), &none, at(0));
+    let none_available = [replica_set("new", (2, 2, 0), 1, 2)];
+    let (status, requeue_after) = progress::status(&web, spec(&web), &none_available, at(0));
     assert_eq!(condition(&status, "Progressing"), pair("True", "NewReplicaSetCreated"));
     assert_eq!(condition(&status, "Available"), pair("False", "MinimumReplicasUnavailable"));
     assert_eq!(requeue_after, Some(std::time::Duration::from_secs(600)));
     web.status = Some(status);
-    let (status, _) = progress::status(&web, spec(&web), &none, at(601));
+    let (status, _) = progress::status(&web, spec(&web), &none_available, at(601));
     assert_eq!(condition(&status, "Progressing"), pair("False", "ProgressDeadlineExceeded"));
     web.status = Some(status);
-    let one = [set("new", (2, 2, 1), 1, 2)];
-    let (status, _) = progress::status(&web, spec(&web), &one, at(700));
+    let one_available = [replica_set("new", (2, 2, 1), 1, 2)];
+    let (status, _) = progress::status(&web, spec(&web), &one_available, at(700));
     assert_eq!(condition(&status, "Progressing"), pair("True", "ReplicaSetUpdated"));
     web.status = Some(status);
-    let all = [set("new", (2, 2, 2), 1, 2)];
-    let (status, requeue_after) = progress::status(&web, spec(&web), &all, at(710));
+    let all_available = [replica_set("new", (2, 2, 2), 1, 2)];
+    let (status, requeue_after) = progress::status(&web, spec(&web), &all_available, at(710));
     assert_eq!(condition(&status, "Progressing"), pair("True", "NewReplicaSetAvailable"));
     assert_eq!(condition(&status, "Available"), pair("True", "MinimumReplicasAvailable"));
     assert_eq!(
@@ -182,7 +186,7 @@ fn a_rollout_progresses_completes_and_times_out() {
     );
     assert_eq!(requeue_after, None);
     web.status = Some(status.clone());
-    let (again, _) = progress::status(&web, spec(&web), &all, at(99_999));
+    let (again, _) = progress::status(&web, spec(&web), &all_available, at(99_999));
     assert_eq!(again, status, "the status is unchanged");
 }
 
@@ -197,11 +201,11 @@ fn rollout_with_zero_replicas_completes_immediately() {
         let times = [progressing.last_transition_time, progressing.last_update_time];
         (status, progressing.message.unwrap(), times.map(|time| time.unwrap().0.as_second()))
     };
-    let old = set("old", (0, 0, 0), 1, 0);
+    let old = replica_set("old", (0, 0, 0), 1, 0);
     let (status, message, _) = summarize(&web, std::slice::from_ref(&old), 1);
     assert_eq!(message, "ReplicaSet \"old\" has successfully progressed.");
     web = deployment(0, Value::Null, "new");
     web.status = Some(status);
-    let (_, message, times) = summarize(&web, &[old, set("new", (0, 0, 0), 2, 0)], 9);
+    let (_, message, times) = summarize(&web, &[old, replica_set("new", (0, 0, 0), 2, 0)], 9);
     assert_eq!((message.as_str(), times), ("ReplicaSet \"new\" has successfully progressed.", [1, 9]));
 }

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 /// How long an eviction counts against the budget if the Pod's deletion is not observed.
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
-const ALLOWED: &str = "DisruptionAllowed";
+const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
 /// The input for a budget's status.
 pub(super) struct Observation<'a> {
-    /// The Pods that it selects.
+    /// The Pods that the budget selects.
     pub(super) pods: &'a [Arc<Pod>],
     /// The total desired replicas of their controllers, or the lookup error.
     pub(super) total_scale: Result<i32, String>,
@@ -32,34 +32,37 @@ pub(super) fn status(
     observed: &Observation<'_>,
     now: Timestamp,
 ) -> (PodDisruptionBudgetStatus, Option<Duration>) {
-    let before = budget.status.clone().unwrap_or_default();
-    let (disrupted, requeue_after) = disrupted(&before, observed.pods, now);
-    let counts = budget.spec.as_ref().map_or(Ok((0, 0)), |spec| counts(spec, observed));
+    let old_status = budget.status.clone().unwrap_or_default();
+    let (disrupted, requeue_after) = pending_evictions(&old_status, observed.pods, now);
+    let counts = budget.spec.as_ref().map_or(Ok((0, 0)), |spec| expected_and_desired_pods(spec, observed));
     let generation = budget.metadata.generation;
-    let conditions = |status: bool, reason: &str, message: &str| {
-        let mut all = before.conditions.clone().unwrap_or_default();
-        let existing = all.iter().position(|condition| condition.type_ == ALLOWED).map(|index| all.remove(index));
-        let status = if status { "True" } else { "False" };
+    let build_conditions = |is_allowed: bool, reason: &str, message: &str| {
+        let mut updated = old_status.conditions.clone().unwrap_or_default();
+        let existing = updated
+            .iter()
+            .position(|condition| condition.type_ == DISRUPTION_ALLOWED)
+            .map(|index| updated.remove(index));
+        let status = if is_allowed { "True" } else { "False" };
         let since = existing.filter(|existing| existing.status == status).map(|existing| existing.last_transition_time);
-        all.push(Condition {
-            type_: ALLOWED.to_owned(),
+        updated.push(Condition {
+            type_: DISRUPTION_ALLOWED.to_owned(),
             status: status.to_owned(),
             reason: reason.to_owned(),
             message: message.to_owned(),
             observed_generation: generation,
             last_transition_time: since.unwrap_or(Time(now)),
         });
-        Some(all)
+        Some(updated)
     };
-    let (expected, desired) = match counts {
+    let (expected_pods, desired_healthy) = match counts {
         Ok(counts) => counts,
         // Fail safe: allow no disruptions.
         Err(cause) => {
             let status = PodDisruptionBudgetStatus {
                 disruptions_allowed: Some(0),
                 observed_generation: generation,
-                conditions: conditions(false, "SyncFailed", &cause),
-                ..before
+                conditions: build_conditions(false, "SyncFailed", &cause),
+                ..old_status
             };
             return (status, requeue_after);
         }
@@ -68,16 +71,16 @@ pub(super) fn status(
         is_ready(pod) && pod.metadata.deletion_timestamp.is_none() && !disrupted.contains_key(name(&pod.metadata))
     });
     let healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
-    let allowed = if expected <= 0 { 0 } else { healthy.saturating_sub(desired).max(0) };
+    let allowed = if expected_pods <= 0 { 0 } else { healthy.saturating_sub(desired_healthy).max(0) };
     let reason = if allowed > 0 { "SufficientPods" } else { "InsufficientPods" };
     let status = PodDisruptionBudgetStatus {
         current_healthy: Some(healthy),
-        desired_healthy: Some(desired),
-        expected_pods: Some(expected),
+        desired_healthy: Some(desired_healthy),
+        expected_pods: Some(expected_pods),
         disruptions_allowed: Some(allowed),
         disrupted_pods: (!disrupted.is_empty()).then_some(disrupted),
         observed_generation: generation,
-        conditions: conditions(allowed > 0, reason, ""),
+        conditions: build_conditions(allowed > 0, reason, ""),
     };
     (status, requeue_after)
 }
@@ -88,32 +91,32 @@ pub(super) fn needs_scale(spec: &PodDisruptionBudgetSpec) -> bool {
 }
 
 /// Returns `expectedPods` and `desiredHealthy`.
-fn counts(spec: &PodDisruptionBudgetSpec, observed: &Observation<'_>) -> Result<(i32, i32), String> {
-    let present = observed.pods.iter().filter(|pod| !is_finished(pod)).count();
-    let present = i32::try_from(present).unwrap_or(i32::MAX);
+fn expected_and_desired_pods(spec: &PodDisruptionBudgetSpec, observed: &Observation<'_>) -> Result<(i32, i32), String> {
+    let unfinished_pods = observed.pods.iter().filter(|pod| !is_finished(pod)).count();
+    let unfinished_pods = i32::try_from(unfinished_pods).unwrap_or(i32::MAX);
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(max_unavailable), _) => {
             let total_scale = observed.total_scale.clone()?;
             Ok((total_scale, total_scale.saturating_sub(resolve(max_unavailable, total_scale, Round::Up)).max(0)))
         }
-        (None, Some(IntOrString::Int(min_available))) => Ok((present, *min_available)),
+        (None, Some(IntOrString::Int(min_available))) => Ok((unfinished_pods, *min_available)),
         (None, Some(min_available)) => {
             let total_scale = observed.total_scale.clone()?;
             Ok((total_scale, resolve(min_available, total_scale, Round::Up)))
         }
-        (None, None) => Ok((present, 0)),
+        (None, None) => Ok((unfinished_pods, 0)),
     }
 }
 
 /// The evictions whose deletion has not been observed yet, and the delay until the first one expires.
-fn disrupted(
-    before: &PodDisruptionBudgetStatus,
+fn pending_evictions(
+    old_status: &PodDisruptionBudgetStatus,
     pods: &[Arc<Pod>],
     now: Timestamp,
 ) -> (BTreeMap<String, Time>, Option<Duration>) {
-    let mut kept = BTreeMap::new();
+    let mut pending = BTreeMap::new();
     let mut requeue_after: Option<Duration> = None;
-    for (pod, since) in before.disrupted_pods.iter().flatten() {
+    for (pod, since) in old_status.disrupted_pods.iter().flatten() {
         let cached = pods.iter().find(|cached| name(&cached.metadata) == pod);
         let is_deleted = cached.is_none_or(|cached| cached.metadata.deletion_timestamp.is_some());
         let remaining = DELETION_TIMEOUT - now.duration_since(since.0);
@@ -122,7 +125,7 @@ fn disrupted(
         }
         let remaining = Duration::try_from(remaining).unwrap_or_default();
         requeue_after = Some(requeue_after.map_or(remaining, |existing| existing.min(remaining)));
-        kept.insert(pod.clone(), since.clone());
+        pending.insert(pod.clone(), since.clone());
     }
-    (kept, requeue_after)
+    (pending, requeue_after)
 }

@@ -40,7 +40,7 @@ pub(super) enum LookupError {
 pub(super) struct ScaleFinder {
     client: Client,
     definitions: Arc<[ResourceDefinition]>,
-    custom: CustomKinds,
+    custom_kinds: CustomKinds,
     deployments: Store<Deployment>,
     replica_sets: Store<ReplicaSet>,
     replication_controllers: Store<ReplicationController>,
@@ -48,9 +48,9 @@ pub(super) struct ScaleFinder {
 }
 
 /// A controller's uid and desired replica count.
-type Replicas = (String, i32);
+type ControllerScale = (String, i32);
 
-fn replicas(metadata: &ObjectMeta, replicas: Option<i32>) -> Replicas {
+fn controller_scale(metadata: &ObjectMeta, replicas: Option<i32>) -> ControllerScale {
     (uid(metadata).to_owned(), replicas.unwrap_or(1))
 }
 
@@ -60,7 +60,7 @@ impl ScaleFinder {
         Self {
             client: context.client.clone(),
             definitions: context.options.definitions.clone(),
-            custom: CustomKinds::new(informers),
+            custom_kinds: CustomKinds::new(informers),
             deployments: informers.of().store().clone(),
             replica_sets: informers.of().store().clone(),
             replication_controllers: informers.of().store().clone(),
@@ -72,38 +72,48 @@ impl ScaleFinder {
     pub(super) async fn total_scale(&self, key: &ObjectKey, pods: &[Arc<Pod>]) -> Result<i32, LookupError> {
         let owners = pods.iter().filter_map(|pod| controller_of(&pod.metadata));
         let owners: BTreeMap<&str, &OwnerReference> = owners.map(|owner| (owner.uid.as_str(), owner)).collect();
-        let lookups: Vec<_> = owners.into_values().map(|owner| self.replicas(key, owner)).collect();
+        let lookups: Vec<_> = owners.into_values().map(|owner| self.find_scale(key, owner)).collect();
         let results = stream::iter(lookups).buffered(MAX_CONCURRENT_LOOKUPS).try_collect::<Vec<_>>();
         let results = timeout(LOOKUP_TIMEOUT, results).await.map_err(|_| LookupError::Timeout)??;
         // Deleted controllers contribute nothing.
         let by_controller: BTreeMap<String, i32> = results.into_iter().flatten().collect();
-        Ok(by_controller.values().fold(0, |all, replicas| all.saturating_add(*replicas)))
+        Ok(by_controller.values().fold(0, |sum, replicas| sum.saturating_add(*replicas)))
     }
 
-    async fn replicas(&self, key: &ObjectKey, owner: &OwnerReference) -> Result<Option<Replicas>, LookupError> {
+    async fn find_scale(
+        &self,
+        key: &ObjectKey,
+        owner: &OwnerReference,
+    ) -> Result<Option<ControllerScale>, LookupError> {
         let owner_key = key.sibling(&owner.name);
         Ok(match (owner.api_version.as_str(), owner.kind.as_str()) {
             ("apps/v1", "ReplicaSet") => self.replica_sets.get(&owner_key).map(|set| {
                 let parent = controller_of(&set.metadata).filter(|parent| parent.kind == "Deployment");
                 match parent.and_then(|parent| self.deployments.get(&key.sibling(&parent.name))) {
-                    Some(parent) => replicas(&parent.metadata, parent.spec.as_ref().and_then(|spec| spec.replicas)),
-                    None => replicas(&set.metadata, set.spec.as_ref().and_then(|spec| spec.replicas)),
+                    Some(parent) => {
+                        controller_scale(&parent.metadata, parent.spec.as_ref().and_then(|spec| spec.replicas))
+                    }
+                    None => controller_scale(&set.metadata, set.spec.as_ref().and_then(|spec| spec.replicas)),
                 }
             }),
             ("v1", "ReplicationController") => {
                 let set = self.replication_controllers.get(&owner_key);
-                set.map(|set| replicas(&set.metadata, set.spec.as_ref().and_then(|spec| spec.replicas)))
+                set.map(|set| controller_scale(&set.metadata, set.spec.as_ref().and_then(|spec| spec.replicas)))
             }
             ("apps/v1", "StatefulSet") => {
                 let set = self.stateful_sets.get(&owner_key);
-                set.map(|set| replicas(&set.metadata, set.spec.as_ref().and_then(|spec| spec.replicas)))
+                set.map(|set| controller_scale(&set.metadata, set.spec.as_ref().and_then(|spec| spec.replicas)))
             }
-            _ => self.scale(key, owner).await?,
+            _ => self.get_custom_scale(key, owner).await?,
         })
     }
 
     /// Reads the scale subresource of a custom controller.
-    async fn scale(&self, key: &ObjectKey, owner: &OwnerReference) -> Result<Option<Replicas>, LookupError> {
+    async fn get_custom_scale(
+        &self,
+        key: &ObjectKey,
+        owner: &OwnerReference,
+    ) -> Result<Option<ControllerScale>, LookupError> {
         let (group, _) = owner.api_version.rsplit_once('/').unwrap_or(("", &owner.api_version));
         let mut built_in = self.definitions.iter();
         if let Some(definition) =
@@ -111,10 +121,10 @@ impl ScaleFinder {
         {
             return Err(LookupError::NoScale(definition.group_resource().to_string()));
         }
-        let Some(kind) = self.custom.find(&key.cluster, group, &owner.kind) else {
+        let Some(kind) = self.custom_kinds.find(&key.cluster, group, &owner.kind) else {
             return Err(LookupError::UnknownKind { kind: owner.kind.clone(), api_version: owner.api_version.clone() });
         };
-        if !self.custom.has_scale(&key.cluster, &kind) {
+        if !self.custom_kinds.has_scale(&key.cluster, &kind) {
             return Err(LookupError::NoScale(kind.qualified()));
         }
         let path = format!("{}/{}/scale", kind.path(&key.namespace), owner.name);
@@ -122,8 +132,8 @@ impl ScaleFinder {
             Err(error) if error.is_not_found() => return Ok(None),
             scale => scale?,
         };
-        let total_scale =
-            scale["spec"]["replicas"].as_i64().and_then(|total_scale| i32::try_from(total_scale).ok()).unwrap_or(0);
-        Ok((scale["metadata"]["uid"] == owner.uid.as_str()).then(|| (owner.uid.clone(), total_scale)))
+        let replicas =
+            scale["spec"]["replicas"].as_i64().and_then(|replicas| i32::try_from(replicas).ok()).unwrap_or(0);
+        Ok((scale["metadata"]["uid"] == owner.uid.as_str()).then(|| (owner.uid.clone(), replicas)))
     }
 }

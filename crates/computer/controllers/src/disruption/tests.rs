@@ -11,6 +11,7 @@ fn now() -> Timestamp {
     "2026-01-01T00:03:00Z".parse().unwrap()
 }
 
+/// One Pod per character: `r` is ready, `u` is unready and `t` is terminating.
 fn pods(states: &str) -> Vec<Arc<Pod>> {
     let pod = |(index, state): (usize, char)| {
         let ready = if state == 'r' { "True" } else { "False" };
@@ -45,7 +46,7 @@ fn status_of(budget: &PodDisruptionBudget, observed: &Observation<'_>) -> PodDis
 
 #[test]
 fn allows_disruptions_above_desired_healthy() {
-    // expected, desired, healthy, allowed
+    // The expected counts are `expectedPods`, `desiredHealthy`, `currentHealthy` and `disruptionsAllowed`.
     for (spec, states, total_scale, expected) in [
         (json!({"minAvailable": 2}), "rrr", 3, [3, 2, 3, 1]),
         (json!({"minAvailable": 2}), "rru", 3, [3, 2, 2, 0]),
@@ -118,22 +119,22 @@ async fn scale_lookups_are_concurrent_and_time_out() {
     let client = Client::new(transport.clone(), "c");
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
     let options = crate::Options::new(apimachinery::builtin::definitions(), "");
-    let owners = ScaleFinder::new(&Context { client, informers: informers.clone(), options });
-    let herds: CustomResourceDefinition = test_support::from_value(json!({
+    let scale_finder = ScaleFinder::new(&Context { client, informers: informers.clone(), options });
+    let crd: CustomResourceDefinition = test_support::from_value(json!({
         "metadata": {"name": "herds.example.com"},
         "spec": {"group": "example.com", "scope": "Namespaced", "names": {"kind": "Herd", "plural": "herds"},
             "versions": [{"name": "v1", "served": true, "storage": true, "subresources": {"scale": {
                 "specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}}}]},
     }))
     .unwrap();
-    informers.of().store().apply(&"c".into(), herds);
-    let pod = |herd: usize| -> Arc<Pod> {
-        let owner = json!({"apiVersion": "example.com/v1", "kind": "Herd", "name": "h", "uid": herd.to_string(),
+    informers.of().store().apply(&"c".into(), crd);
+    let pod = |owner_uid: usize| -> Arc<Pod> {
+        let owner = json!({"apiVersion": "example.com/v1", "kind": "Herd", "name": "h", "uid": owner_uid.to_string(),
             "controller": true});
         Arc::new(test_support::from_value(json!({"metadata": {"name": "p", "ownerReferences": [owner]}})).unwrap())
     };
     let pods: Vec<_> = (0..3).map(pod).collect();
-    let begin = tokio::time::Instant::now();
-    assert!(matches!(owners.total_scale(&ObjectKey::new("c", "n", "b"), &pods).await, Err(LookupError::Timeout)));
-    assert_eq!((transport.0.load(Ordering::Relaxed), begin.elapsed().as_secs()), (3, LOOKUP_TIMEOUT.as_secs()));
+    let started = tokio::time::Instant::now();
+    assert!(matches!(scale_finder.total_scale(&ObjectKey::new("c", "n", "b"), &pods).await, Err(LookupError::Timeout)));
+    assert_eq!((transport.0.load(Ordering::Relaxed), started.elapsed().as_secs()), (3, LOOKUP_TIMEOUT.as_secs()));
 }

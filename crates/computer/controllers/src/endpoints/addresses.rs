@@ -19,12 +19,12 @@ pub(super) struct Port {
 /// The Service's selector, unless it is empty or the Service is an `ExternalName`.
 pub(super) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     let spec = service.spec.as_ref()?;
-    let external = spec.type_.as_deref() == Some("ExternalName");
-    spec.selector.as_ref().filter(|selector| !external && !selector.is_empty())
+    let is_external_name = spec.type_.as_deref() == Some("ExternalName");
+    spec.selector.as_ref().filter(|selector| !is_external_name && !selector.is_empty())
 }
 
 /// Whether a Service selects a Pod.
-pub(super) fn selected(service: &Service, pod: &Pod) -> bool {
+pub(super) fn selects_pod(service: &Service, pod: &Pod) -> bool {
     let labels = pod.metadata.labels.as_ref();
     service.metadata.namespace == pod.metadata.namespace
         && selector(service).is_some_and(|selector| {
@@ -33,12 +33,12 @@ pub(super) fn selected(service: &Service, pod: &Pod) -> bool {
 }
 
 /// Whether a Service has no cluster IP.
-pub(super) fn headless(spec: &ServiceSpec) -> bool {
+pub(super) fn is_headless(spec: &ServiceSpec) -> bool {
     spec.cluster_ip.as_deref() == Some("None")
 }
 
 /// Whether the Pod's Ready condition is True.
-pub(super) fn ready(pod: &Pod) -> bool {
+pub(super) fn is_ready(pod: &Pod) -> bool {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
@@ -50,21 +50,21 @@ pub(super) fn is_finished(pod: &Pod) -> bool {
 }
 
 /// The Pod's IPv4 or IPv6 address.
-pub(super) fn address(pod: &Pod, ipv6: bool) -> Option<&str> {
+pub(super) fn pod_ip(pod: &Pod, is_ipv6: bool) -> Option<&str> {
     let status = pod.status.as_ref()?;
-    let all = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).chain(status.pod_ip.as_deref());
-    all.filter(|ip| !ip.is_empty()).find(|ip| ip.contains(':') == ipv6)
+    let ips = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).chain(status.pod_ip.as_deref());
+    ips.filter(|ip| !ip.is_empty()).find(|ip| ip.contains(':') == is_ipv6)
 }
 
 /// The Pod's hostname, if its subdomain is this Service.
 pub(super) fn hostname(pod: &Pod, service: &Service) -> Option<String> {
     let spec = pod.spec.as_ref()?;
-    let member = spec.subdomain.is_some() && spec.subdomain == service.metadata.name;
-    spec.hostname.clone().filter(|hostname| member && !hostname.is_empty())
+    let subdomain_matches = spec.subdomain.is_some() && spec.subdomain == service.metadata.name;
+    spec.hostname.clone().filter(|hostname| subdomain_matches && !hostname.is_empty())
 }
 
 /// The reference to a Pod in its endpoint.
-pub(super) fn reference(pod: &Pod) -> ObjectReference {
+pub(super) fn pod_reference(pod: &Pod) -> ObjectReference {
     ObjectReference {
         kind: Some("Pod".to_owned()),
         namespace: pod.metadata.namespace.clone(),
@@ -75,10 +75,10 @@ pub(super) fn reference(pod: &Pod) -> ObjectReference {
 }
 
 /// Resolves and sorts a Service's ports for a Pod. Omits named ports that the Pod does not declare.
-pub(super) fn ports(spec: &ServiceSpec, pod: &Pod) -> Vec<Port> {
+pub(super) fn resolve_ports(spec: &ServiceSpec, pod: &Pod) -> Vec<Port> {
     let port = |port: &ServicePort| {
         Some(Port {
-            number: number(port, pod)?,
+            number: resolve_target_port(port, pod)?,
             name: port.name.clone().unwrap_or_default(),
             protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
             app_protocol: port.app_protocol.clone(),
@@ -90,7 +90,7 @@ pub(super) fn ports(spec: &ServiceSpec, pod: &Pod) -> Vec<Port> {
     ports
 }
 
-fn number(port: &ServicePort, pod: &Pod) -> Option<i32> {
+fn resolve_target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
     let name = match &port.target_port {
         None | Some(IntOrString::Int(0)) => return Some(port.port),

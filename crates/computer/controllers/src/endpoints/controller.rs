@@ -1,6 +1,6 @@
 //! Writes the Endpoints and EndpointSlices of Services.
 
-use super::addresses::{ready, selected, selector};
+use super::addresses::{is_ready, selector, selects_pod};
 use super::mirror::{MIRRORED_BY, mirror};
 use super::slices::{MANAGED_BY, MANAGED_BY_LABEL, Plan, SERVICE_LABEL, plan_slices};
 use super::subsets::endpoints;
@@ -52,15 +52,16 @@ pub fn spawn(client: &Client, informers: &Informers, options: Options, tasks: &m
         pending_cleanup: Arc::default(),
         options,
     };
-    let (all, pending_cleanup) = (services.store().clone(), reconciler.pending_cleanup.clone());
+    let (service_store, pending_cleanup) = (services.store().clone(), reconciler.pending_cleanup.clone());
     Controller::new("endpoints", options.controller)
         .primary(&services)
         .watch(&services, move |change| {
-            let gone = change.after.is_none();
-            gone.then(|| pending_cleanup.lock().unwrap_or_else(PoisonError::into_inner).insert(change.key.clone()));
-            if gone { vec![change.key.clone()] } else { Vec::new() }
+            let is_deleted = change.after.is_none();
+            is_deleted
+                .then(|| pending_cleanup.lock().unwrap_or_else(PoisonError::into_inner).insert(change.key.clone()));
+            if is_deleted { vec![change.key.clone()] } else { Vec::new() }
         })
-        .watch(&pods, move |change| affected_services(change, &all))
+        .watch(&pods, move |change| affected_services(change, &service_store))
         .watch(&endpoints_informer, |change| vec![change.key.clone()])
         .watch(&slices, |change| {
             let names = change.before.iter().chain(&change.after).filter_map(|slice| service_key(slice));
@@ -74,10 +75,10 @@ pub fn spawn(client: &Client, informers: &Informers, options: Options, tasks: &m
 /// The `namespace/name` of a slice's Service, if this controller manages the slice.
 fn service_key(slice: &EndpointSlice) -> Option<String> {
     let labels = slice.metadata.labels.as_ref()?;
-    let ours =
+    let is_managed =
         labels.get(MANAGED_BY_LABEL).is_some_and(|manager| [MANAGED_BY, MIRRORED_BY].contains(&manager.as_str()));
     let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
-    labels.get(SERVICE_LABEL).filter(|_| ours).map(|name| format!("{namespace}/{name}"))
+    labels.get(SERVICE_LABEL).filter(|_| is_managed).map(|name| format!("{namespace}/{name}"))
 }
 
 /// The Services whose endpoints a change of a Pod may change.
@@ -88,7 +89,8 @@ pub(super) fn affected_services(change: &Change<Pod>, services: &Store<Service>)
         return Vec::new();
     }
     let key = &change.key;
-    let selects = |service: &Arc<Service>| change.before.iter().chain(&change.after).any(|pod| selected(service, pod));
+    let selects =
+        |service: &Arc<Service>| change.before.iter().chain(&change.after).any(|pod| selects_pod(service, pod));
     let candidates = services.in_namespace(&key.cluster, &key.namespace);
     candidates
         .iter()
@@ -106,7 +108,7 @@ fn affects_endpoints(before: &Pod, after: &Pod) -> bool {
             status.and_then(|status| status.pod_ip.clone()),
             status.and_then(|status| status.pod_ips.clone()),
             status.and_then(|status| status.phase.clone()),
-            ready(pod),
+            is_ready(pod),
         )
     };
     before.metadata.labels != after.metadata.labels
@@ -139,11 +141,11 @@ impl EndpointsReconciler {
                 client.create(&desired).await?
             }
             Some(existing) => {
-                let same = existing.metadata.labels == desired.metadata.labels
+                let is_up_to_date = existing.metadata.labels == desired.metadata.labels
                     && existing.metadata.annotations == desired.metadata.annotations
                     && existing.subsets.as_deref().unwrap_or_default()
                         == desired.subsets.as_deref().unwrap_or_default();
-                if same {
+                if is_up_to_date {
                     return Ok(());
                 }
                 let (labels, annotations) = (desired.metadata.labels.take(), desired.metadata.annotations.take());
@@ -189,8 +191,8 @@ impl EndpointsReconciler {
     }
 
     fn slices_of(&self, key: &ObjectKey) -> Vec<Arc<EndpointSlice>> {
-        let all = self.slices.indexed(BY_SERVICE, &key.cluster, &format!("{}/{}", key.namespace, key.name));
-        let slices = all.into_iter().map(|(_, slice)| slice);
+        let entries = self.slices.indexed(BY_SERVICE, &key.cluster, &format!("{}/{}", key.namespace, key.name));
+        let slices = entries.into_iter().map(|(_, slice)| slice);
         slices.filter(|slice| slice.metadata.deletion_timestamp.is_none()).collect()
     }
 
@@ -215,9 +217,9 @@ impl EndpointsReconciler {
         // User-managed Endpoints lack the label. They may exist before their Service, but are deleted with it.
         let pending_cleanup = self.pending_cleanup().contains(key);
         let existing = self.endpoints.get(key).filter(|existing| {
-            let ours =
+            let is_managed =
                 existing.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(ENDPOINTS_MANAGED_BY_LABEL));
-            existing.metadata.deletion_timestamp.is_none() && (ours || pending_cleanup)
+            existing.metadata.deletion_timestamp.is_none() && (is_managed || pending_cleanup)
         });
         if let Some(existing) = existing {
             let uid = existing.metadata.uid.as_deref().unwrap_or_default();
@@ -251,7 +253,7 @@ impl Reconciler for EndpointsReconciler {
                 return self.write_slices(key, &mirror(&service, endpoints.as_deref(), &self.slices_of(key))).await;
             }
             let mut pods = self.pods.in_namespace(&key.cluster, &key.namespace);
-            pods.retain(|pod| selected(&service, pod));
+            pods.retain(|pod| selects_pod(&service, pod));
             self.write_endpoints(key, &service, &pods).await?;
             self.write_slices(key, &self.plan(key, &service, &pods)).await
         };

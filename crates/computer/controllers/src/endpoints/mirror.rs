@@ -1,7 +1,7 @@
 //! Mirrors user-managed Endpoints to EndpointSlices.
 
 use super::addresses::Port;
-use super::slices::{Groups, Plan, SliceTemplate, identity, metadata_of, plan_family};
+use super::slices::{EndpointsByPorts, Plan, SliceTemplate, identity, metadata_of, plan_family};
 use super::trigger::TRIGGER_TIME_ANNOTATION;
 use crate::meta::{annotation, labels};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
@@ -15,7 +15,7 @@ const SKIP_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Marks Endpoints that are used as a leader election lock.
 const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that are not copied to slices.
-const NOT_COPIED: [&str; 2] = [TRIGGER_TIME_ANNOTATION, "kubectl.kubernetes.io/last-applied-configuration"];
+const SKIPPED_ANNOTATIONS: [&str; 2] = [TRIGGER_TIME_ANNOTATION, "kubectl.kubernetes.io/last-applied-configuration"];
 /// Maximum number of addresses per mirrored subset and per slice.
 const MAX_ADDRESSES: usize = 1000;
 
@@ -32,11 +32,11 @@ pub fn mirror(service: &Service, endpoints: Option<&Endpoints>, existing: &[impl
     if let Some(endpoints) = endpoints.filter(|endpoints| is_mirrored(endpoints)) {
         let mut metadata = metadata_of(endpoints, labels(&endpoints.metadata).clone(), MIRRORED_BY);
         let mut annotations = endpoints.metadata.annotations.clone().unwrap_or_default();
-        annotations.retain(|key, _| !NOT_COPIED.contains(&key.as_str()));
+        annotations.retain(|key, _| !SKIPPED_ANNOTATIONS.contains(&key.as_str()));
         metadata.annotations = Some(annotations).filter(|annotations| !annotations.is_empty());
         let template = SliceTemplate { metadata, max_endpoints: MAX_ADDRESSES, mirrored: true };
-        for ipv6 in [false, true] {
-            plan_family(&template, ipv6, desired_endpoints(endpoints, ipv6), &mut existing, &mut plan);
+        for is_ipv6 in [false, true] {
+            plan_family(&template, is_ipv6, desired_endpoints(endpoints, is_ipv6), &mut existing, &mut plan);
         }
     }
     plan.delete.extend(existing.into_iter().cloned());
@@ -50,13 +50,13 @@ fn is_mirrored(endpoints: &Endpoints) -> bool {
 }
 
 /// The endpoints of one address family.
-fn desired_endpoints(endpoints: &Endpoints, ipv6: bool) -> Groups {
-    let mut groups = Groups::new();
+fn desired_endpoints(endpoints: &Endpoints, is_ipv6: bool) -> EndpointsByPorts {
+    let mut groups = EndpointsByPorts::new();
     for subset in endpoints.subsets.iter().flatten() {
-        let in_family =
-            addresses(subset).filter(|(address, _)| address.ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6() == ipv6));
+        let in_family = addresses(subset)
+            .filter(|(address, _)| address.ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6() == is_ipv6));
         for (address, ready) in in_family {
-            let endpoint = endpoint(address, ready);
+            let endpoint = to_endpoint(address, ready);
             groups.entry(ports(subset)).or_default().entry(identity(&endpoint)).or_insert(endpoint);
         }
     }
@@ -69,7 +69,7 @@ fn addresses(subset: &EndpointSubset) -> impl Iterator<Item = (&EndpointAddress,
     ready.chain(subset.not_ready_addresses.iter().flatten().map(|address| (address, false))).take(MAX_ADDRESSES)
 }
 
-fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
+fn to_endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
     Endpoint {
         addresses: vec![address.ip.clone()],
         conditions: Some(EndpointConditions { ready: Some(ready), ..EndpointConditions::default() }),

@@ -46,17 +46,23 @@ pub fn plan_slices(
 ) -> Plan {
     let empty_spec = ServiceSpec::default();
     let spec = service.spec.as_ref().unwrap_or(&empty_spec);
-    let mut families: Vec<bool> = spec.ip_families.iter().flatten().map(|family| family == "IPv6").collect();
-    if families.is_empty() {
-        families.push(false);
+    let mut family_is_ipv6: Vec<bool> = spec.ip_families.iter().flatten().map(|family| family == "IPv6").collect();
+    if family_is_ipv6.is_empty() {
+        family_is_ipv6.push(false);
     }
     let mut existing: Vec<&EndpointSlice> = existing.iter().map(AsRef::as_ref).collect();
     existing.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
     let mut plan = Plan::default();
     let template =
         SliceTemplate { metadata: metadata(service, spec), max_endpoints: max_endpoints.max(1), mirrored: false };
-    for ipv6 in families {
-        plan_family(&template, ipv6, desired_endpoints(service, spec, pods, &zone, ipv6), &mut existing, &mut plan);
+    for is_ipv6 in family_is_ipv6 {
+        plan_family(
+            &template,
+            is_ipv6,
+            desired_endpoints(service, spec, pods, &zone, is_ipv6),
+            &mut existing,
+            &mut plan,
+        );
     }
     plan.delete.extend(existing.into_iter().cloned());
     plan
@@ -71,7 +77,7 @@ pub(super) struct SliceTemplate {
 }
 
 /// Endpoints by their ports and [`identity`].
-pub(super) type Groups = BTreeMap<Vec<Port>, BTreeMap<String, Endpoint>>;
+pub(super) type EndpointsByPorts = BTreeMap<Vec<Port>, BTreeMap<String, Endpoint>>;
 
 /// The desired endpoints, grouped by ports.
 fn desired_endpoints(
@@ -79,17 +85,17 @@ fn desired_endpoints(
     spec: &ServiceSpec,
     pods: &[impl AsRef<Pod>],
     zone: impl Fn(&str) -> Option<String>,
-    ipv6: bool,
-) -> Groups {
+    is_ipv6: bool,
+) -> EndpointsByPorts {
     let publish_not_ready = spec.publish_not_ready_addresses == Some(true);
-    let mut groups = Groups::new();
+    let mut groups = EndpointsByPorts::new();
     for pod in pods.iter().map(AsRef::as_ref) {
-        if addresses::is_finished(pod) || !addresses::selected(service, pod) {
+        if addresses::is_finished(pod) || !addresses::selects_pod(service, pod) {
             continue;
         }
-        let Some(ip) = addresses::address(pod, ipv6) else { continue };
+        let Some(ip) = addresses::pod_ip(pod, is_ipv6) else { continue };
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
-        let (serving, terminating) = (addresses::ready(pod), pod.metadata.deletion_timestamp.is_some());
+        let (serving, terminating) = (addresses::is_ready(pod), pod.metadata.deletion_timestamp.is_some());
         let endpoint = Endpoint {
             addresses: vec![ip.to_owned()],
             conditions: Some(EndpointConditions {
@@ -100,10 +106,10 @@ fn desired_endpoints(
             hostname: addresses::hostname(pod, service),
             zone: node.as_deref().and_then(&zone),
             node_name: node,
-            target_ref: Some(addresses::reference(pod)),
+            target_ref: Some(addresses::pod_reference(pod)),
             ..Endpoint::default()
         };
-        groups.entry(addresses::ports(spec, pod)).or_default().insert(identity(&endpoint), endpoint);
+        groups.entry(addresses::resolve_ports(spec, pod)).or_default().insert(identity(&endpoint), endpoint);
     }
     groups
 }
@@ -129,16 +135,16 @@ fn ports_of(slice: &EndpointSlice) -> Vec<Port> {
 /// Plans the slices of one address family, and removes them from `existing`.
 pub(super) fn plan_family(
     template: &SliceTemplate,
-    ipv6: bool,
-    mut desired: Groups,
+    is_ipv6: bool,
+    mut desired: EndpointsByPorts,
     existing: &mut Vec<&EndpointSlice>,
     plan: &mut Plan,
 ) {
-    let address_type = if ipv6 { "IPv6" } else { "IPv4" };
+    let address_type = if is_ipv6 { "IPv6" } else { "IPv4" };
     if desired.is_empty() {
         desired.insert(Vec::new(), BTreeMap::new());
     }
-    let mut kept: Vec<(&EndpointSlice, Vec<Port>, Vec<Endpoint>)> = Vec::new();
+    let mut reused_slices: Vec<(&EndpointSlice, Vec<Port>, Vec<Endpoint>)> = Vec::new();
     for slice in existing.extract_if(.., |slice| slice.address_type == address_type) {
         let ports = ports_of(slice);
         let Some(group) = desired.get_mut(&ports) else {
@@ -146,22 +152,22 @@ pub(super) fn plan_family(
             continue;
         };
         let retained = slice.endpoints.iter().flatten().filter_map(|endpoint| group.remove(&identity(endpoint)));
-        kept.push((slice, ports, retained.take(template.max_endpoints).collect()));
+        reused_slices.push((slice, ports, retained.take(template.max_endpoints).collect()));
     }
     let mut new_slices: Vec<(Vec<Port>, Vec<Endpoint>)> = Vec::new();
-    for (ports, rest) in desired {
-        let mut rest = rest.into_values().peekable();
-        for (_, _, endpoints) in kept.iter_mut().filter(|(_, slice_ports, _)| *slice_ports == ports) {
-            let free = template.max_endpoints - endpoints.len();
-            endpoints.extend(rest.by_ref().take(free));
+    for (ports, unplaced) in desired {
+        let mut unplaced = unplaced.into_values().peekable();
+        for (_, _, endpoints) in reused_slices.iter_mut().filter(|(_, slice_ports, _)| *slice_ports == ports) {
+            let free_slots = template.max_endpoints - endpoints.len();
+            endpoints.extend(unplaced.by_ref().take(free_slots));
         }
-        while rest.peek().is_some() {
-            new_slices.push((ports.clone(), rest.by_ref().take(template.max_endpoints).collect()));
+        while unplaced.peek().is_some() {
+            new_slices.push((ports.clone(), unplaced.by_ref().take(template.max_endpoints).collect()));
         }
     }
-    let occupied = !new_slices.is_empty() || kept.iter().any(|(_, _, endpoints)| !endpoints.is_empty());
-    let mut skip_placeholder = occupied || template.mirrored;
-    for (slice, ports, endpoints) in kept {
+    let has_endpoints = !new_slices.is_empty() || reused_slices.iter().any(|(_, _, endpoints)| !endpoints.is_empty());
+    let mut skip_placeholder = has_endpoints || template.mirrored;
+    for (slice, ports, endpoints) in reused_slices {
         if endpoints.is_empty() && std::mem::replace(&mut skip_placeholder, true) {
             plan.delete.push(slice.clone());
             continue;
@@ -180,9 +186,9 @@ pub(super) fn plan_family(
     if !skip_placeholder {
         new_slices.push((Vec::new(), Vec::new()));
     }
-    let create =
+    let build_new_slice =
         |(ports, endpoints): (Vec<Port>, _)| build_slice(template.metadata.clone(), address_type, &ports, endpoints);
-    plan.create.extend(new_slices.into_iter().map(create));
+    plan.create.extend(new_slices.into_iter().map(build_new_slice));
 }
 
 fn build_slice(metadata: ObjectMeta, address_type: &str, ports: &[Port], endpoints: Vec<Endpoint>) -> EndpointSlice {
@@ -204,7 +210,7 @@ fn build_slice(metadata: ObjectMeta, address_type: &str, ports: &[Port], endpoin
 fn metadata(service: &Service, spec: &ServiceSpec) -> ObjectMeta {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS_LABEL);
-    if addresses::headless(spec) {
+    if addresses::is_headless(spec) {
         labels.insert(HEADLESS_LABEL.to_owned(), String::new());
     }
     metadata_of(service, labels, MANAGED_BY)

@@ -18,19 +18,19 @@ pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], existing: Option<&
     let empty_spec = ServiceSpec::default();
     let spec = service.spec.as_ref().unwrap_or(&empty_spec);
     let publish_not_ready = spec.publish_not_ready_addresses == Some(true);
-    let ipv6 = spec.ip_families.iter().flatten().next().is_some_and(|family| family == "IPv6");
+    let is_ipv6 = spec.ip_families.iter().flatten().next().is_some_and(|family| family == "IPv6");
     // Keyed by IP, so that an address appears once even if several Pods report it.
-    let mut groups: BTreeMap<Vec<Port>, BTreeMap<String, (EndpointAddress, bool)>> = BTreeMap::new();
+    let mut addresses_by_ports: BTreeMap<Vec<Port>, BTreeMap<String, (EndpointAddress, bool)>> = BTreeMap::new();
     let mut pods: Vec<&Pod> = pods.iter().map(AsRef::as_ref).collect();
     pods.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
     for pod in pods {
         let terminating = pod.metadata.deletion_timestamp.is_some() && !publish_not_ready;
-        if terminating || addresses::is_finished(pod) || !addresses::selected(service, pod) {
+        if terminating || addresses::is_finished(pod) || !addresses::selects_pod(service, pod) {
             continue;
         }
-        let Some(ip) = addresses::address(pod, ipv6) else { continue };
-        let ports = addresses::ports(spec, pod);
-        let portless = spec.ports.as_ref().is_none_or(Vec::is_empty) && addresses::headless(spec);
+        let Some(ip) = addresses::pod_ip(pod, is_ipv6) else { continue };
+        let ports = addresses::resolve_ports(spec, pod);
+        let portless = spec.ports.as_ref().is_none_or(Vec::is_empty) && addresses::is_headless(spec);
         if ports.is_empty() && !portless {
             continue;
         }
@@ -38,19 +38,23 @@ pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], existing: Option<&
             ip: ip.to_owned(),
             hostname: addresses::hostname(pod, service),
             node_name: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
-            target_ref: Some(addresses::reference(pod)),
+            target_ref: Some(addresses::pod_reference(pod)),
         };
-        let ready = publish_not_ready || addresses::ready(pod);
+        let ready = publish_not_ready || addresses::is_ready(pod);
         // Group by single ports, because two Pods may share only some of their ports.
-        let sets = if portless { vec![Vec::new()] } else { ports.into_iter().map(|port| vec![port]).collect() };
-        for set in sets {
-            let entry = groups.entry(set).or_default().entry(ip.to_owned()).or_insert_with(|| (address.clone(), ready));
+        let port_sets = if portless { vec![Vec::new()] } else { ports.into_iter().map(|port| vec![port]).collect() };
+        for port_set in port_sets {
+            let entry = addresses_by_ports
+                .entry(port_set)
+                .or_default()
+                .entry(ip.to_owned())
+                .or_insert_with(|| (address.clone(), ready));
             if ready && !entry.1 {
                 *entry = (address.clone(), true);
             }
         }
     }
-    let (subsets, truncated) = truncate(repack(groups));
+    let (subsets, truncated) = truncate(repack(addresses_by_ports));
     let mut annotations = existing.and_then(|existing| existing.metadata.annotations.clone()).unwrap_or_default();
     annotations.remove(OVER_CAPACITY);
     if truncated {
@@ -59,7 +63,7 @@ pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], existing: Option<&
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(MANAGED_BY.0.to_owned(), MANAGED_BY.1.to_owned());
     labels.remove(HEADLESS_LABEL);
-    if addresses::headless(spec) {
+    if addresses::is_headless(spec) {
         labels.insert(HEADLESS_LABEL.to_owned(), String::new());
     }
     Endpoints {
@@ -75,24 +79,25 @@ pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], existing: Option<&
 }
 
 /// Merges ports that have the same addresses and readiness into one subset.
-fn repack(groups: BTreeMap<Vec<Port>, BTreeMap<String, (EndpointAddress, bool)>>) -> Vec<EndpointSubset> {
-    type Key = Vec<(String, Option<String>, bool)>;
-    type Joined = (BTreeSet<Port>, Vec<(EndpointAddress, bool)>);
-    let mut joined: BTreeMap<Key, Joined> = BTreeMap::new();
-    for (ports, by_ip) in groups {
+fn repack(addresses_by_ports: BTreeMap<Vec<Port>, BTreeMap<String, (EndpointAddress, bool)>>) -> Vec<EndpointSubset> {
+    type AddressSetKey = Vec<(String, Option<String>, bool)>;
+    type MergedSubset = (BTreeSet<Port>, Vec<(EndpointAddress, bool)>);
+    let mut merged: BTreeMap<AddressSetKey, MergedSubset> = BTreeMap::new();
+    for (ports, by_ip) in addresses_by_ports {
         let key = by_ip.iter().map(|(ip, (address, ready))| {
             (ip.clone(), address.target_ref.as_ref().and_then(|pod| pod.uid.clone()), *ready)
         });
-        let (all, _) = joined.entry(key.collect()).or_insert_with(|| (BTreeSet::new(), by_ip.into_values().collect()));
-        all.extend(ports);
+        let (merged_ports, _) =
+            merged.entry(key.collect()).or_insert_with(|| (BTreeSet::new(), by_ip.into_values().collect()));
+        merged_ports.extend(ports);
     }
-    let mut subsets: Vec<EndpointSubset> = joined
+    let mut subsets: Vec<EndpointSubset> = merged
         .into_values()
-        .map(|(ports, mut all)| {
-            all.sort_by_key(|(address, _)| (address.ip.parse::<IpAddr>().ok(), address.ip.clone()));
+        .map(|(ports, mut entries)| {
+            entries.sort_by_key(|(address, _)| (address.ip.parse::<IpAddr>().ok(), address.ip.clone()));
             let with_readiness = |desired: bool| {
                 let list: Vec<_> =
-                    all.iter().filter(|(_, ready)| *ready == desired).map(|(address, _)| address.clone()).collect();
+                    entries.iter().filter(|(_, ready)| *ready == desired).map(|(address, _)| address.clone()).collect();
                 Some(list).filter(|list| !list.is_empty())
             };
             let port = |port: Port| EndpointPort {
@@ -124,7 +129,7 @@ fn truncate(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
     };
     let mut excess = count(&subsets).saturating_sub(MAX_ADDRESSES);
     let truncated = excess > 0;
-    let mut cut = |addresses: &mut Option<Vec<EndpointAddress>>| {
+    let mut drop_excess = |addresses: &mut Option<Vec<EndpointAddress>>| {
         if let Some(list) = addresses {
             let dropped = excess.min(list.len());
             list.truncate(list.len() - dropped);
@@ -133,8 +138,8 @@ fn truncate(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
         addresses.take_if(|addresses| addresses.is_empty());
     };
     if truncated {
-        subsets.iter_mut().rev().for_each(|subset| cut(&mut subset.not_ready_addresses));
-        subsets.iter_mut().rev().for_each(|subset| cut(&mut subset.addresses));
+        subsets.iter_mut().rev().for_each(|subset| drop_excess(&mut subset.not_ready_addresses));
+        subsets.iter_mut().rev().for_each(|subset| drop_excess(&mut subset.addresses));
         subsets.retain(|subset| subset.addresses.is_some() || subset.not_ready_addresses.is_some());
     }
     (subsets, truncated)

@@ -67,7 +67,7 @@ fn address(name: &str, ip: &str) -> Value {
 }
 
 #[test]
-fn ready_and_other_addresses() {
+fn addresses_are_split_by_readiness() {
     let pods = [
         pod(&DEFAULT_POD),
         pod(&TestPod { name: "b", ip: "10.244.0.10", ..DEFAULT_POD }),
@@ -108,7 +108,7 @@ fn unready_addresses_are_published_when_asked_for() {
 }
 
 #[test]
-fn ports_by_number_by_name_and_none() {
+fn target_ports_are_resolved() {
     let table = [
         (json!([{"port": 80}]), json!([{"port": 80, "protocol": "TCP"}])),
         (json!([{"port": 80, "targetPort": 81}]), json!([{"port": 81, "protocol": "TCP"}])),
@@ -191,8 +191,8 @@ fn excess_addresses_are_truncated_and_annotated() {
 #[test]
 fn slice_has_all_fields() {
     let zone = |node: &str| (node == "n1").then(|| "z".to_owned());
-    let none = Vec::<Arc<EndpointSlice>>::new();
-    let plan = plan_slices(&service(json!({"clusterIP": "None"})), &[pod(&DEFAULT_POD)], zone, &none, 100);
+    let no_slices = Vec::<Arc<EndpointSlice>>::new();
+    let plan = plan_slices(&service(json!({"clusterIP": "None"})), &[pod(&DEFAULT_POD)], zone, &no_slices, 100);
     assert_eq!(plan.create.len(), 1);
     assert_eq!(
         test_support::to_value(&plan.create[0]).unwrap(),
@@ -221,34 +221,34 @@ fn slice_has_all_fields() {
 }
 
 /// Applies a plan as the API server would.
-fn apply(mut existing: Vec<EndpointSlice>, plan: Plan, next: &mut u32) -> Vec<EndpointSlice> {
+fn apply(mut existing: Vec<EndpointSlice>, plan: Plan, name_counter: &mut u32) -> Vec<EndpointSlice> {
     existing.retain(|slice| plan.delete.iter().all(|gone| gone.metadata.name != slice.metadata.name));
     for updated in plan.update {
         let index = existing.iter().position(|slice| slice.metadata.name == updated.metadata.name).unwrap();
         existing[index] = updated;
     }
     for mut created in plan.create {
-        *next += 1;
-        created.metadata.name = Some(format!("web-{next:05}"));
+        *name_counter += 1;
+        created.metadata.name = Some(format!("web-{name_counter:05}"));
         existing.push(created);
     }
     existing
 }
 
-fn planned(existing: &[EndpointSlice], pods: &[Arc<Pod>], max: usize) -> Plan {
+fn plan_for(existing: &[EndpointSlice], pods: &[Arc<Pod>], max_endpoints: usize) -> Plan {
     let existing: Vec<Arc<EndpointSlice>> = existing.iter().cloned().map(Arc::new).collect();
-    plan_slices(&service(json!({})), pods, |_| None, &existing, max)
+    plan_slices(&service(json!({})), pods, |_| None, &existing, max_endpoints)
 }
 
 #[test]
 fn a_service_without_endpoints_has_one_empty_slice() {
-    let mut next = 0;
-    let existing = apply(Vec::new(), planned(&[], &[], 100), &mut next);
+    let mut name_counter = 0;
+    let existing = apply(Vec::new(), plan_for(&[], &[], 100), &mut name_counter);
     assert_eq!(existing.len(), 1);
-    assert!(planned(&existing, &[], 100).is_empty());
-    let existing = apply(existing.clone(), planned(&existing, &[pod(&DEFAULT_POD)], 100), &mut next);
+    assert!(plan_for(&existing, &[], 100).is_empty());
+    let existing = apply(existing.clone(), plan_for(&existing, &[pod(&DEFAULT_POD)], 100), &mut name_counter);
     assert_eq!(existing.len(), 1);
-    let existing = apply(existing.clone(), planned(&existing, &[], 100), &mut next);
+    let existing = apply(existing.clone(), plan_for(&existing, &[], 100), &mut name_counter);
     assert_eq!((existing.len(), existing[0].endpoints.as_ref().unwrap().len()), (1, 0));
 }
 
@@ -262,10 +262,10 @@ fn one_change_touches_one_slice() {
             .map(|(index, (name, ip))| pod(&TestPod { name, ip, ready: index != unready, ..DEFAULT_POD }))
             .collect()
     };
-    let mut next = 0;
-    let existing = apply(Vec::new(), planned(&[], &pods_with_unready(99), 3), &mut next);
+    let mut name_counter = 0;
+    let existing = apply(Vec::new(), plan_for(&[], &pods_with_unready(99), 3), &mut name_counter);
     assert_eq!(existing.len(), 3);
-    let plan = planned(&existing, &pods_with_unready(4), 3);
+    let plan = plan_for(&existing, &pods_with_unready(4), 3);
     assert_eq!((plan.create.len(), plan.update.len(), plan.delete.len()), (0, 1, 0));
 }
 
@@ -275,13 +275,13 @@ fn slices_of_another_family_are_deleted() {
         "metadata": {"name": "old"}, "addressType": "IPv6", "endpoints": [],
     }))
     .unwrap();
-    let plan = planned(std::slice::from_ref(&other), &[pod(&DEFAULT_POD)], 100);
+    let plan = plan_for(std::slice::from_ref(&other), &[pod(&DEFAULT_POD)], 100);
     assert_eq!((plan.create.len(), plan.delete), (1, vec![other]));
 }
 
 fn any_pods() -> impl Strategy<Value = Vec<Arc<Pod>>> {
-    let one = (any::<bool>(), any::<bool>(), 0u8..4, prop_oneof![Just(8080), Just(9090)]);
-    proptest::collection::btree_map(0u8..20, one, 0..12).prop_map(|pods| {
+    let pod_state = (any::<bool>(), any::<bool>(), 0u8..4, prop_oneof![Just(8080), Just(9090)]);
+    proptest::collection::btree_map(0u8..20, pod_state, 0..12).prop_map(|pods| {
         pods.into_iter()
             .map(|(index, (ready, terminating, phase, port))| {
                 let (name, ip) = (format!("p{index}"), format!("10.244.0.{}", index + 2));
@@ -295,13 +295,13 @@ fn any_pods() -> impl Strategy<Value = Vec<Arc<Pod>>> {
 proptest! {
     /// After one plan, each endpoint is in exactly one slice of bounded size, and a second plan is empty.
     #[test]
-    fn slices_converge(histories in proptest::collection::vec(any_pods(), 1..5), max in 1usize..5) {
-        let mut next = 0;
+    fn slices_converge(pod_sets in proptest::collection::vec(any_pods(), 1..5), max_endpoints in 1usize..5) {
+        let mut name_counter = 0;
         let mut existing = Vec::new();
-        for pods in &histories {
-            let plan = planned(&existing, pods, max);
-            existing = apply(existing, plan, &mut next);
-            prop_assert!(planned(&existing, pods, max).is_empty());
+        for pods in &pod_sets {
+            let plan = plan_for(&existing, pods, max_endpoints);
+            existing = apply(existing, plan, &mut name_counter);
+            prop_assert!(plan_for(&existing, pods, max_endpoints).is_empty());
             let actual: Vec<String> = existing
                 .iter()
                 .flat_map(|slice| slice.endpoints.iter().flatten())
@@ -314,7 +314,7 @@ proptest! {
                 .collect();
             prop_assert_eq!(actual.len(), expected.len());
             prop_assert_eq!(actual.into_iter().collect::<BTreeSet<_>>(), expected);
-            prop_assert!(existing.iter().all(|slice| slice.endpoints.as_ref().unwrap().len() <= max));
+            prop_assert!(existing.iter().all(|slice| slice.endpoints.as_ref().unwrap().len() <= max_endpoints));
             prop_assert!(!existing.is_empty());
         }
     }

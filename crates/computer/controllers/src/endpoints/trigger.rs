@@ -18,20 +18,22 @@ fn pod_state(pod: Option<&ObjectReference>, ready: bool) -> Option<(String, bool
 
 pub(super) fn states_in_endpoints(endpoints: &Endpoints) -> PodStates {
     let subsets = endpoints.subsets.iter().flatten();
-    let all = subsets.flat_map(|subset| [(&subset.addresses, true), (&subset.not_ready_addresses, false)]);
+    let entries = subsets.flat_map(|subset| [(&subset.addresses, true), (&subset.not_ready_addresses, false)]);
     let state = |address: &EndpointAddress, ready| pod_state(address.target_ref.as_ref(), ready);
-    all.flat_map(|(addresses, ready)| addresses.iter().flatten().filter_map(move |address| state(address, ready)))
+    entries
+        .flat_map(|(addresses, ready)| addresses.iter().flatten().filter_map(move |address| state(address, ready)))
         .collect()
 }
 
 pub(super) fn states_in_slices<'a>(slices: impl IntoIterator<Item = &'a EndpointSlice>) -> PodStates {
-    let all = slices.into_iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    let entries = slices.into_iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let ready = |ready: Option<bool>| ready.unwrap_or(true);
-    all.filter_map(|endpoint| {
-        let conditions = endpoint.conditions.as_ref();
-        pod_state(endpoint.target_ref.as_ref(), ready(conditions.and_then(|conditions| conditions.ready)))
-    })
-    .collect()
+    entries
+        .filter_map(|endpoint| {
+            let conditions = endpoint.conditions.as_ref();
+            pod_state(endpoint.target_ref.as_ref(), ready(conditions.and_then(|conditions| conditions.ready)))
+        })
+        .collect()
 }
 
 /// The earliest Ready transition among the Pods whose state differs from `before`. For the first endpoints of a
@@ -76,8 +78,8 @@ mod tests {
         };
         let pods =
             [pod("a", "2026-01-01T00:00:01Z"), pod("b", "2026-01-01T00:00:02Z"), pod("c", "2026-01-01T00:00:03Z")];
-        let states = |all: &[(&str, bool)]| -> PodStates {
-            all.iter().map(|(name, ready)| ((*name).to_owned(), *ready)).collect()
+        let states = |entries: &[(&str, bool)]| -> PodStates {
+            entries.iter().map(|(name, ready)| ((*name).to_owned(), *ready)).collect()
         };
         let before = states(&[("a", true), ("b", false)]);
         for (before, after, expected) in [
@@ -88,8 +90,11 @@ mod tests {
         ] {
             let mut metadata = ObjectMeta::default();
             set_trigger_time(&mut metadata, trigger_time(&service, &pods, before, &states(after)));
-            let actual =
-                metadata.annotations.as_ref().and_then(|all| all.get(TRIGGER_TIME_ANNOTATION)).map(String::as_str);
+            let actual = metadata
+                .annotations
+                .as_ref()
+                .and_then(|entries| entries.get(TRIGGER_TIME_ANNOTATION))
+                .map(String::as_str);
             assert_eq!(actual, expected, "{after:?}");
         }
     }

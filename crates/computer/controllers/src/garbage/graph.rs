@@ -17,17 +17,17 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The kind index that all custom resources share.
-const CUSTOM: usize = usize::MAX;
+const CUSTOM_KIND_INDEX: usize = usize::MAX;
 
-/// An object of one of the graph's kinds.
+/// A node of the ownership graph, which identifies one API object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Node {
-    /// An index into `Graph::kinds`, or [`CUSTOM`].
+pub(super) struct GraphNode {
+    /// An index into `Graph::kinds`, or [`CUSTOM_KIND_INDEX`].
     kind: usize,
     pub(super) key: ObjectKey,
 }
 
-impl Key for Node {
+impl Key for GraphNode {
     fn cluster(&self) -> &Arc<str> {
         &self.key.cluster
     }
@@ -57,67 +57,68 @@ impl<K: ApiResource> MetadataStore for Store<K> {
 /// Every object and its owners.
 pub(super) struct Graph {
     kinds: Vec<(ApiKind, Box<dyn MetadataStore>)>,
-    custom: Store<CustomObject>,
-    queue: Queue<Node>,
+    custom_objects: Store<CustomObject>,
+    queue: Queue<GraphNode>,
 }
 
 impl Graph {
-    pub(super) fn get(&self, node: &Node) -> Option<ObjectMeta> {
-        if node.kind == CUSTOM {
-            return MetadataStore::get(&self.custom, &node.key);
+    pub(super) fn get(&self, node: &GraphNode) -> Option<ObjectMeta> {
+        if node.kind == CUSTOM_KIND_INDEX {
+            return MetadataStore::get(&self.custom_objects, &node.key);
         }
         self.kinds.get(node.kind)?.1.get(&node.key)
     }
 
     /// The kind and name for API requests, or `None` if the object is gone.
-    pub(super) fn kind_and_name(&self, node: &Node) -> Option<(ApiKind, String)> {
-        if node.kind == CUSTOM {
-            return self.custom.get(&node.key).map(|object| object.kind_and_name());
+    pub(super) fn kind_and_name(&self, node: &GraphNode) -> Option<(ApiKind, String)> {
+        if node.kind == CUSTOM_KIND_INDEX {
+            return self.custom_objects.get(&node.key).map(|object| object.kind_and_name());
         }
         Some((self.kinds.get(node.kind)?.0.clone(), node.key.name.to_string()))
     }
 
     /// A custom resource by its uid.
-    pub(super) fn custom(&self, cluster: &Arc<str>, uid: &str) -> Option<ObjectMeta> {
-        by_uid(&self.custom, cluster, uid).map(|(_, object)| object.metadata().clone())
+    pub(super) fn find_custom(&self, cluster: &Arc<str>, uid: &str) -> Option<ObjectMeta> {
+        by_uid(&self.custom_objects, cluster, uid).map(|(_, object)| object.metadata().clone())
     }
 
-    /// An object of a kind, when that kind is one of the graph's.
+    /// Looks up an object in the cache. Returns `None` if it is not cached or the graph does not track its kind.
     pub(super) fn find(&self, kind: &ApiKind, key: ObjectKey) -> Option<ObjectMeta> {
         let (_, objects) =
             self.kinds.iter().find(|(existing, _)| existing.group == kind.group && existing.kind == kind.kind)?;
         objects.get(&key)
     }
 
-    /// The objects that name an owner with that uid.
-    pub(super) fn dependents(&self, cluster: &Arc<str>, uid: &str) -> Vec<(Node, ObjectMeta)> {
-        let mut all = Vec::new();
+    /// The objects that have an owner reference to `uid`.
+    pub(super) fn dependents(&self, cluster: &Arc<str>, uid: &str) -> Vec<(GraphNode, ObjectMeta)> {
+        let mut dependents = Vec::new();
         for (kind, (_, objects)) in self.kinds.iter().enumerate() {
-            all.extend(
-                objects.owned_by(cluster, uid).into_iter().map(|(key, metadata)| (Node { kind, key }, metadata)),
+            dependents.extend(
+                objects.owned_by(cluster, uid).into_iter().map(|(key, metadata)| (GraphNode { kind, key }, metadata)),
             );
         }
-        let custom = MetadataStore::owned_by(&self.custom, cluster, uid).into_iter();
-        all.extend(custom.map(|(key, metadata)| (Node { kind: CUSTOM, key }, metadata)));
-        all
+        let custom_objects = MetadataStore::owned_by(&self.custom_objects, cluster, uid).into_iter();
+        dependents.extend(custom_objects.map(|(key, metadata)| (GraphNode { kind: CUSTOM_KIND_INDEX, key }, metadata)));
+        dependents
     }
 
     pub(super) fn has_dependents(&self, cluster: &Arc<str>, uid: &str) -> bool {
-        self.custom.owns_any(cluster, uid) || self.kinds.iter().any(|(_, objects)| objects.owns_any(cluster, uid))
+        self.custom_objects.owns_any(cluster, uid)
+            || self.kinds.iter().any(|(_, objects)| objects.owns_any(cluster, uid))
     }
 
-    /// Whether an object's foreground deletion waits, directly or transitively, for the object with uid `target`.
-    pub(super) fn waits_for(&self, cluster: &Arc<str>, metadata: &ObjectMeta, target: &str) -> bool {
-        let mut waiting: Vec<String> =
+    /// Whether an object's foreground deletion waits, directly or transitively, for the object with uid `target_uid`.
+    pub(super) fn waits_for(&self, cluster: &Arc<str>, metadata: &ObjectMeta, target_uid: &str) -> bool {
+        let mut to_visit: Vec<String> =
             is_deleting_dependents(metadata).then(|| uid(metadata).to_owned()).into_iter().collect();
-        let mut visited: HashSet<String> = waiting.iter().cloned().collect();
-        while let Some(owner) = waiting.pop() {
+        let mut visited: HashSet<String> = to_visit.iter().cloned().collect();
+        while let Some(owner) = to_visit.pop() {
             for (_, dependent) in self.dependents(cluster, &owner) {
-                if uid(&dependent) == target {
+                if uid(&dependent) == target_uid {
                     return true;
                 }
                 if is_deleting_dependents(&dependent) && visited.insert(uid(&dependent).to_owned()) {
-                    waiting.push(uid(&dependent).to_owned());
+                    to_visit.push(uid(&dependent).to_owned());
                 }
             }
         }
@@ -125,43 +126,51 @@ impl Graph {
     }
 
     /// Queues an object for the collector.
-    pub(super) fn enqueue(&self, node: Node) {
+    pub(super) fn enqueue(&self, node: GraphNode) {
         self.queue.add(node);
     }
 
     /// The graph of those built-in kinds that are served.
-    pub(super) fn new(informers: &Informers, queue: Queue<Node>, served: &dyn Fn(&ApiKind) -> bool) -> Arc<Self> {
-        let mut collect = StoreCollector { informers, served, kinds: Vec::new() };
-        visit_all_kinds(&mut collect);
-        Arc::new(Self { kinds: collect.kinds, custom: custom::store(informers), queue })
+    pub(super) fn new(
+        informers: &Informers,
+        queue: Queue<GraphNode>,
+        is_served: &dyn Fn(&ApiKind) -> bool,
+    ) -> Arc<Self> {
+        let mut collector = StoreCollector { informers, is_served, kinds: Vec::new() };
+        visit_all_kinds(&mut collector);
+        Arc::new(Self { kinds: collector.kinds, custom_objects: custom::store(informers), queue })
     }
 
     /// Adds a watch for each kind of the graph to the controller.
-    pub(super) fn watch(self: &Arc<Self>, informers: &Informers, controller: Controller<Node>) -> Controller<Node> {
-        let mut watch = WatchRegistrar { informers, graph: self.clone(), controller: Some(controller) };
-        visit_all_kinds(&mut watch);
-        watch.register::<CustomObject>(CUSTOM);
-        watch.controller.unwrap_or_else(|| unreachable!("every visit puts the controller back"))
+    pub(super) fn watch(
+        self: &Arc<Self>,
+        informers: &Informers,
+        controller: Controller<GraphNode>,
+    ) -> Controller<GraphNode> {
+        let mut registrar = WatchRegistrar { informers, graph: self.clone(), controller: Some(controller) };
+        visit_all_kinds(&mut registrar);
+        registrar.register::<CustomObject>(CUSTOM_KIND_INDEX);
+        registrar.controller.unwrap_or_else(|| unreachable!("every visit puts the controller back"))
     }
 
     /// The index of a built-in kind.
-    pub(super) fn position(&self, group: &str, kind: &str) -> Option<usize> {
+    pub(super) fn kind_index(&self, group: &str, kind: &str) -> Option<usize> {
         self.kinds.iter().position(|(existing, _)| existing.group == group && existing.kind == kind)
     }
 
     /// The objects to enqueue after a change.
-    fn affected<K: ApiResource>(&self, kind: usize, change: &Change<K>) -> Vec<Node> {
+    fn affected_nodes<K: ApiResource>(&self, kind: usize, change: &Change<K>) -> Vec<GraphNode> {
         let before = change.before.as_ref().map(|object| object.metadata());
         let after = change.after.as_ref().map(|object| object.metadata());
         let mut nodes = Vec::new();
         let owners_changed = before.map(|metadata| metadata.owner_references.as_deref().unwrap_or_default())
             != after.map(|metadata| metadata.owner_references.as_deref().unwrap_or_default());
         if let Some(after) = after {
-            let owned = after.owner_references.iter().flatten().next().is_some();
+            let has_owners = after.owner_references.iter().flatten().next().is_some();
             let needs_finalizing =
                 |metadata: &ObjectMeta| metadata.deletion_timestamp.is_some() && has_gc_finalizer(metadata);
-            if (owned && owners_changed) || needs_finalizing(after) {
-                nodes.push(Node { kind, key: change.key.clone() });
+            if (has_owners && owners_changed) || needs_finalizing(after) {
+                nodes.push(GraphNode { kind, key: change.key.clone() });
             }
             if is_deleting_dependents(after) && !before.is_some_and(is_deleting_dependents) {
                 nodes.extend(self.dependents(&change.key.cluster, uid(after)).into_iter().map(|(node, _)| node));
@@ -173,7 +182,7 @@ impl Graph {
             // An owner in foreground deletion may have lost its last dependent.
             for owner in before.into_iter().flat_map(|metadata| metadata.owner_references.iter().flatten()) {
                 nodes.extend(
-                    self.owner(&change.key, owner)
+                    self.owner_node(&change.key, owner)
                         .filter(|node| self.get(node).is_some_and(|metadata| is_deleting_dependents(&metadata))),
                 );
             }
@@ -181,14 +190,14 @@ impl Graph {
         nodes
     }
 
-    fn owner(&self, dependent: &ObjectKey, reference: &OwnerReference) -> Option<Node> {
+    fn owner_node(&self, dependent: &ObjectKey, reference: &OwnerReference) -> Option<GraphNode> {
         let (group, _) = reference.api_version.rsplit_once('/').unwrap_or(("", &reference.api_version));
-        let Some(kind) = self.position(group, &reference.kind) else {
-            let (key, _) = by_uid(&self.custom, &dependent.cluster, &reference.uid)?;
-            return Some(Node { kind: CUSTOM, key });
+        let Some(kind) = self.kind_index(group, &reference.kind) else {
+            let (key, _) = by_uid(&self.custom_objects, &dependent.cluster, &reference.uid)?;
+            return Some(GraphNode { kind: CUSTOM_KIND_INDEX, key });
         };
         let namespace = if self.kinds[kind].0.namespaced { dependent.namespace.clone() } else { "".into() };
-        Some(Node {
+        Some(GraphNode {
             kind,
             key: ObjectKey { cluster: dependent.cluster.clone(), namespace, name: reference.name.as_str().into() },
         })
@@ -291,21 +300,21 @@ fn visit_remaining_kinds(visitor: &mut impl KindVisitor) {
 
 struct StoreCollector<'a> {
     informers: &'a Informers,
-    served: &'a dyn Fn(&ApiKind) -> bool,
+    is_served: &'a dyn Fn(&ApiKind) -> bool,
     kinds: Vec<(ApiKind, Box<dyn MetadataStore>)>,
 }
 
 impl KindVisitor for StoreCollector<'_> {
     fn visit<K: ApiResource>(&mut self) {
         let kind = ApiKind::of::<K>();
-        if (self.served)(&kind) {
+        if (self.is_served)(&kind) {
             self.kinds.push((kind, Box::new(self.informers.of::<K>().store().clone())));
         }
     }
 
     fn visit_trimmed<K: ApiResource>(&mut self, trim: fn(&mut K)) {
         let kind = ApiKind::of::<K>();
-        if (self.served)(&kind) {
+        if (self.is_served)(&kind) {
             self.informers.of::<K>().store().trim(trim);
             self.visit::<K>();
         }
@@ -315,13 +324,13 @@ impl KindVisitor for StoreCollector<'_> {
 struct WatchRegistrar<'a> {
     informers: &'a Informers,
     graph: Arc<Graph>,
-    controller: Option<Controller<Node>>,
+    controller: Option<Controller<GraphNode>>,
 }
 
 impl KindVisitor for WatchRegistrar<'_> {
     fn visit<K: ApiResource>(&mut self) {
-        if let Some(position) = self.graph.position(K::GROUP, K::KIND) {
-            self.register::<K>(position);
+        if let Some(kind_index) = self.graph.kind_index(K::GROUP, K::KIND) {
+            self.register::<K>(kind_index);
         }
     }
 
@@ -331,10 +340,10 @@ impl KindVisitor for WatchRegistrar<'_> {
 }
 
 impl WatchRegistrar<'_> {
-    fn register<K: ApiResource>(&mut self, position: usize) {
+    fn register<K: ApiResource>(&mut self, kind_index: usize) {
         let graph = self.graph.clone();
         self.controller = self.controller.take().map(|controller| {
-            controller.watch(&self.informers.of::<K>(), move |change| graph.affected(position, change))
+            controller.watch(&self.informers.of::<K>(), move |change| graph.affected_nodes(kind_index, change))
         });
     }
 }

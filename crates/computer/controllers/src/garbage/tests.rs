@@ -6,8 +6,8 @@ fn meta(value: Value) -> ObjectMeta {
     test_support::from_value(value).unwrap()
 }
 
-fn owners(list: &[(&str, OwnerState)]) -> Vec<(String, OwnerState)> {
-    list.iter().map(|(uid, owner)| ((*uid).to_owned(), *owner)).collect()
+fn owners(owner_states: &[(&str, OwnerState)]) -> Vec<(String, OwnerState)> {
+    owner_states.iter().map(|(uid, owner)| ((*uid).to_owned(), *owner)).collect()
 }
 
 #[test]
@@ -15,19 +15,19 @@ fn object_is_deleted_with_its_last_owner() {
     let plain = meta(json!({"name": "x"}));
     let orphaning = meta(json!({"name": "x", "finalizers": [ORPHAN]}));
     let foreground = meta(json!({"name": "x", "finalizers": [FOREGROUND]}));
-    let dropped = |uid: &str| Verdict::RemoveOwners(vec![uid.to_owned()]);
-    for (object, list, dependents, expected) in [
+    let remove_owner = |uid: &str| Verdict::RemoveOwners(vec![uid.to_owned()]);
+    for (object, owner_states, has_dependents, expected) in [
         (&plain, &[("a", OwnerState::Exists)][..], false, Verdict::Keep),
         (&plain, &[("a", OwnerState::Gone)], false, Verdict::Delete(Propagation::Background)),
-        (&plain, &[("a", OwnerState::Gone), ("b", OwnerState::Exists)], false, dropped("a")),
-        (&plain, &[("a", OwnerState::Waiting), ("b", OwnerState::Exists)], true, dropped("a")),
+        (&plain, &[("a", OwnerState::Gone), ("b", OwnerState::Exists)], false, remove_owner("a")),
+        (&plain, &[("a", OwnerState::Waiting), ("b", OwnerState::Exists)], true, remove_owner("a")),
         (&plain, &[("a", OwnerState::Waiting)], true, Verdict::Delete(Propagation::Foreground)),
         (&plain, &[("a", OwnerState::Waiting)], false, Verdict::Delete(Propagation::Background)),
         (&plain, &[("a", OwnerState::Gone), ("b", OwnerState::Gone)], true, Verdict::Delete(Propagation::Background)),
         (&orphaning, &[("a", OwnerState::Waiting)], true, Verdict::Delete(Propagation::Orphan)),
         (&foreground, &[("a", OwnerState::Gone)], true, Verdict::Delete(Propagation::Foreground)),
     ] {
-        assert_eq!(verdict(object, &owners(list), dependents), expected, "{list:?}");
+        assert_eq!(verdict(object, &owners(owner_states), has_dependents), expected, "{owner_states:?}");
     }
 }
 
@@ -54,14 +54,14 @@ impl controller_runtime::Transport for OfflineTransport {
 #[test]
 fn graph_covers_all_deletable_kinds() {
     let informers = Informers::new(&Client::new(Arc::new(OfflineTransport), "root"), InformerOptions::default());
-    let controller = Controller::<Node>::new("garbage", ControllerOptions::default());
+    let controller = Controller::<GraphNode>::new("garbage", ControllerOptions::default());
     let graph = Graph::new(&informers, controller.queue().clone(), &|_| true);
     let deletable = apimachinery::builtin::all().iter().filter(|kind| kind.verbs.iter().any(|verb| verb == "delete"));
-    let unknown = deletable.filter(|kind| graph.position(&kind.gvk.group, &kind.gvk.kind).is_none());
+    let untracked = deletable.filter(|kind| graph.kind_index(&kind.gvk.group, &kind.gvk.kind).is_none());
     // The API server adds no garbage collection finalizers to kinds that are not collected.
-    let unknown: Vec<String> =
-        unknown.filter(|kind| kind.is_collected()).map(|kind| kind.group_resource().to_string()).collect();
-    assert_eq!(unknown, [""; 0]);
+    let untracked: Vec<String> =
+        untracked.filter(|kind| kind.is_collected()).map(|kind| kind.group_resource().to_string()).collect();
+    assert_eq!(untracked, [""; 0]);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn changes_enqueue_affected_objects() {
     use k8s_openapi::api::apps::v1::ReplicaSet;
     use k8s_openapi::api::core::v1::Pod;
     let informers = Informers::new(&Client::new(Arc::new(OfflineTransport), "root"), InformerOptions::default());
-    let controller = Controller::<Node>::new("garbage", ControllerOptions::default());
+    let controller = Controller::<GraphNode>::new("garbage", ControllerOptions::default());
     let queue = controller.queue().clone();
     let graph = Graph::new(&informers, queue.clone(), &|_| true);
     let _controller = graph.watch(&informers, controller);
@@ -83,14 +83,15 @@ fn changes_enqueue_affected_objects() {
         }
         names
     };
-    let set = |version: &str, extra: Value| -> ReplicaSet {
-        let mut value = json!({"metadata": {"name": "set", "namespace": "n", "uid": "s", "resourceVersion": version}});
+    let set = |resource_version: &str, extra: Value| -> ReplicaSet {
+        let mut value =
+            json!({"metadata": {"name": "set", "namespace": "n", "uid": "s", "resourceVersion": resource_version}});
         value["metadata"].as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         test_support::from_value(value).unwrap()
     };
-    let pod = |version: &str, phase: &str| -> Pod {
+    let pod = |resource_version: &str, phase: &str| -> Pod {
         test_support::from_value(json!({
-            "metadata": {"name": "pod", "namespace": "n", "uid": "p", "resourceVersion": version, "ownerReferences": [
+            "metadata": {"name": "pod", "namespace": "n", "uid": "p", "resourceVersion": resource_version, "ownerReferences": [
                 {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "set", "uid": "s", "blockOwnerDeletion": true}]},
             "status": {"phase": phase},
         }))
@@ -117,11 +118,11 @@ fn changes_enqueue_affected_objects() {
 fn foreground_deletion_cycles_are_detected() {
     use k8s_openapi::api::core::v1::ConfigMap;
     let informers = Informers::new(&Client::new(Arc::new(OfflineTransport), "root"), InformerOptions::default());
-    let controller = Controller::<Node>::new("garbage", ControllerOptions::default());
+    let controller = Controller::<GraphNode>::new("garbage", ControllerOptions::default());
     let graph = Graph::new(&informers, controller.queue().clone(), &|_| true);
-    let maps = informers.of::<ConfigMap>().store().clone();
+    let config_maps = informers.of::<ConfigMap>().store().clone();
     let cluster: Arc<str> = "c".into();
-    let map = |name: &str, owner: &str, terminating: bool| -> ConfigMap {
+    let config_map = |name: &str, owner: &str, terminating: bool| -> ConfigMap {
         let mut value = json!({"metadata": {"name": name, "namespace": "n", "uid": name, "resourceVersion": "1",
             "ownerReferences": [{"apiVersion": "v1", "kind": "ConfigMap", "name": owner, "uid": owner}]}});
         if terminating {
@@ -134,10 +135,10 @@ fn foreground_deletion_cycles_are_detected() {
     for (name, owner, terminating) in
         [("a", "c", true), ("b", "a", true), ("c", "b", true), ("d", "x", true), ("e", "d", false)]
     {
-        maps.apply(&cluster, map(name, owner, terminating));
+        config_maps.apply(&cluster, config_map(name, owner, terminating));
     }
     let waits = |object: &str, target: &str| {
-        let object = maps.get(&ObjectKey::new(cluster.clone(), "n", object)).unwrap();
+        let object = config_maps.get(&ObjectKey::new(cluster.clone(), "n", object)).unwrap();
         graph.waits_for(&cluster, &object.metadata, target)
     };
     assert!(waits("b", "a") && waits("c", "b") && waits("a", "a"));

@@ -1,8 +1,8 @@
 //! Computes the Pods that a Job creates and deletes, and its status.
 
 use super::indexes;
-use super::policies::{FailureAction, PerIndex, failure_action, match_success_policy};
-use super::tracking::{FINALIZER, Tracked, is_tracked, track};
+use super::policies::{FailureAction, IndexFailures, failure_action, match_success_policy};
+use super::tracking::{TRACKING_FINALIZER, TrackingResult, is_tracked, track};
 use crate::event::PlannedEvent;
 use crate::meta::{annotation, name, uid};
 use crate::pods::{deletion_rank, is_active, is_finished, is_ready, phase, restarts};
@@ -24,12 +24,12 @@ const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(600);
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// Delete the Job, because `ttlSecondsAfterFinished` has passed.
-    pub(super) expire: bool,
+    pub(super) ttl_expired: bool,
     /// Pods to create, with their completion indexes.
-    pub(super) create: Vec<Option<i32>>,
-    pub(super) delete: Vec<Arc<Pod>>,
+    pub(super) pods_to_create: Vec<Option<i32>>,
+    pub(super) pods_to_delete: Vec<Arc<Pod>>,
     /// Pods whose finalizer is removed after the status is written.
-    pub(super) release: Vec<Arc<Pod>>,
+    pub(super) pods_to_untrack: Vec<Arc<Pod>>,
     pub(super) status: JobStatus,
     /// The delay until the next backoff, deadline or TTL expires.
     pub(super) requeue_after: Option<Duration>,
@@ -71,8 +71,8 @@ fn set_condition(status: &mut JobStatus, type_: &str, value: &str, reason: &str,
     }
 }
 
-fn time_left(from: Timestamp, wait: SignedDuration, now: Timestamp) -> Option<Duration> {
-    let remaining = wait - now.duration_since(from);
+fn time_left(from: Timestamp, delay: SignedDuration, now: Timestamp) -> Option<Duration> {
+    let remaining = delay - now.duration_since(from);
     (remaining > SignedDuration::ZERO).then(|| Duration::try_from(remaining).unwrap_or(Duration::ZERO))
 }
 
@@ -103,95 +103,101 @@ fn finish_time(pod: &Pod) -> Option<Timestamp> {
     let terminated =
         containers.filter_map(|container| container.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
     let last = terminated.map(|time| time.0).max();
-    let changed = status.conditions.iter().flatten().filter_map(|existing| existing.last_transition_time.as_ref());
-    last.or_else(|| changed.map(|time| time.0).max())
+    let transition_times =
+        status.conditions.iter().flatten().filter_map(|existing| existing.last_transition_time.as_ref());
+    last.or_else(|| transition_times.map(|time| time.0).max())
         .or_else(|| pod.metadata.creation_timestamp.as_ref().map(|time| time.0))
 }
 
 /// Updates the active, ready and terminating counts.
-pub(super) fn update_counts(status: &mut JobStatus, owned: &[Arc<Pod>]) {
+pub(super) fn update_counts(status: &mut JobStatus, owned_pods: &[Arc<Pod>]) {
     let to_i32 = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
-    let active = owned.iter().filter(|pod| is_active(pod)).count();
-    let ready = owned.iter().filter(|pod| is_active(pod) && is_ready(pod)).count();
-    let terminating = owned.iter().filter(|pod| pod.metadata.deletion_timestamp.is_some() && !is_finished(pod)).count();
+    let active = owned_pods.iter().filter(|pod| is_active(pod)).count();
+    let ready = owned_pods.iter().filter(|pod| is_active(pod) && is_ready(pod)).count();
+    let terminating =
+        owned_pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_some() && !is_finished(pod)).count();
     status.active = (active > 0).then_some(to_i32(active));
     status.ready = Some(to_i32(ready));
     status.terminating = Some(to_i32(terminating));
 }
 
 /// Plans a reconcile that creates at most `max_pods` Pods.
-pub(super) fn plan(job: &Job, spec: &JobSpec, owned: &[Arc<Pod>], max_pods: usize, now: Timestamp) -> Plan {
+pub(super) fn plan(job: &Job, spec: &JobSpec, owned_pods: &[Arc<Pod>], max_pods: usize, now: Timestamp) -> Plan {
     let mut plan = Plan { status: job.status.clone().unwrap_or_default(), ..Plan::default() };
     if is_job_finished(&plan.status) {
-        return plan_finished(plan, spec, owned, now);
+        return plan_finished(plan, spec, owned_pods, now);
     }
     let suspended = spec.suspend == Some(true);
     if plan.status.start_time.is_none() && !suspended {
         plan.status.start_time = Some(Time(now));
     }
     let to_i32 = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
-    let active: Vec<&Arc<Pod>> = owned.iter().filter(|pod| is_active(pod)).collect();
-    let mut done = BTreeSet::new();
+    let active: Vec<&Arc<Pod>> = owned_pods.iter().filter(|pod| is_active(pod)).collect();
+    let mut finished_indexes = BTreeSet::new();
     if is_indexed(spec) {
         let completions = spec.completions.unwrap_or(0);
-        done = indexes::parse(plan.status.completed_indexes.as_deref().unwrap_or_default(), completions);
+        finished_indexes = indexes::parse(plan.status.completed_indexes.as_deref().unwrap_or_default(), completions);
         // Ignore untracked Pods: a deleted Pod may exit successfully, and has already been accounted for.
-        let indexes = owned.iter().filter(|pod| phase(pod) == "Succeeded" && is_tracked(pod));
+        let indexes = owned_pods.iter().filter(|pod| phase(pod) == "Succeeded" && is_tracked(pod));
         let indexes = indexes.filter_map(|pod| index_of(pod));
-        done.extend(indexes.filter(|index| (0..completions).contains(index)));
-        plan.status.completed_indexes = (!done.is_empty()).then(|| indexes::format(&done));
+        finished_indexes.extend(indexes.filter(|index| (0..completions).contains(index)));
+        plan.status.completed_indexes = (!finished_indexes.is_empty()).then(|| indexes::format(&finished_indexes));
     }
-    let per_index = PerIndex::of(spec, plan.status.failed_indexes.as_deref().unwrap_or_default(), owned);
-    plan.status.failed_indexes = per_index.as_ref().map(|per_index| indexes::format(&per_index.failed));
+    let index_failures = IndexFailures::of(spec, plan.status.failed_indexes.as_deref().unwrap_or_default(), owned_pods);
+    plan.status.failed_indexes = index_failures.as_ref().map(|index_failures| indexes::format(&index_failures.failed));
     // The failure count of an index is stored on its Pods, so keep the last one until its replacement exists.
     let is_finishing = is_failing(&plan.status) || has_condition(&plan.status, "SuccessCriteriaMet");
     let must_keep = |pod: &Pod| {
-        let needs_pod = |index| !done.contains(&index) && !active.iter().any(|pod| index_of(pod) == Some(index));
-        let mut limits = per_index.iter().filter(|_| !is_finishing);
-        limits.any(|limits| index_of(pod).is_some_and(|index| needs_pod(index) && !limits.failed.contains(&index)))
+        let needs_pod =
+            |index| !finished_indexes.contains(&index) && !active.iter().any(|pod| index_of(pod) == Some(index));
+        let mut active_failures = index_failures.iter().filter(|_| !is_finishing);
+        active_failures
+            .any(|failures| index_of(pod).is_some_and(|index| needs_pod(index) && !failures.failed.contains(&index)))
     };
-    let Tracked { release, mut succeeded, failed } = track(&mut plan.status, spec, owned, must_keep, max_pods);
-    plan.release = release;
+    let TrackingResult { pods_to_untrack, mut succeeded, failed } =
+        track(&mut plan.status, spec, owned_pods, must_keep, max_pods);
+    plan.pods_to_untrack = pods_to_untrack;
     if is_indexed(spec) {
-        succeeded = to_i32(done.len());
+        succeeded = to_i32(finished_indexes.len());
         plan.status.succeeded = (succeeded > 0).then_some(succeeded);
     }
 
     if has_condition(&plan.status, "SuccessCriteriaMet") {
-        return succeed(plan, owned, None, now);
+        return plan_success(plan, owned_pods, None, now);
     }
-    let mut failures = owned.iter().filter(|pod| phase(pod) == "Failed").map(|pod| failure_action(spec, pod));
-    let by_policy = failures.find_map(|action| match action {
+    let mut failures = owned_pods.iter().filter(|pod| phase(pod) == "Failed").map(|pod| failure_action(spec, pod));
+    let policy_failure = failures.find_map(|action| match action {
         FailureAction::FailJob(cause) => Some(("PodFailurePolicy", cause)),
         _ => None,
     });
-    let index_failure = per_index.as_ref().and_then(|per_index| per_index.failure(spec, &done));
+    let index_failure =
+        index_failures.as_ref().and_then(|index_failures| index_failures.failure(spec, &finished_indexes));
     let index_failure = index_failure.map(|(reason, message)| (reason, message.to_owned()));
     if let Some(failure) = recorded_failure(&plan)
-        .or(by_policy)
+        .or(policy_failure)
         .or_else(|| check_limits(&mut plan, spec, &active, failed, now))
         .or(index_failure)
     {
-        return fail(plan, owned, failure, now);
+        return plan_failure(plan, owned_pods, failure, now);
     }
-    if let Some(cause) = match_success_policy(spec, &done).filter(|_| is_indexed(spec)) {
-        return succeed(plan, owned, Some(cause), now);
+    if let Some(cause) = match_success_policy(spec, &finished_indexes).filter(|_| is_indexed(spec)) {
+        return plan_success(plan, owned_pods, Some(cause), now);
     }
     let complete = match spec.completions {
         Some(completions) => succeeded >= completions,
         None => succeeded > 0 && active.is_empty(),
     };
     if complete {
-        return succeed(plan, owned, None, now);
+        return plan_success(plan, owned_pods, None, now);
     }
     if suspended {
-        plan.delete = active.into_iter().cloned().collect();
+        plan.pods_to_delete = active.into_iter().cloned().collect();
         if !has_condition(&plan.status, "Suspended") {
             set_condition(&mut plan.status, "Suspended", "True", "JobSuspended", "Job suspended", now);
             plan.event = Some(PlannedEvent::normal("Suspended", "Job suspended"));
         }
         plan.status.start_time = None;
-        update_counts(&mut plan.status, owned);
+        update_counts(&mut plan.status, owned_pods);
         return plan;
     }
     if has_condition(&plan.status, "Suspended") {
@@ -199,22 +205,22 @@ pub(super) fn plan(job: &Job, spec: &JobSpec, owned: &[Arc<Pod>], max_pods: usiz
         plan.event = Some(PlannedEvent::normal("Resumed", "Job resumed"));
     }
     // Failed indexes, like completed ones, get no new Pods.
-    done.extend(per_index.iter().flat_map(|per_index| &per_index.failed));
-    let finished_count = if is_indexed(spec) { to_i32(done.len()) } else { succeeded };
-    plan_pods(&mut plan, spec, owned, &done, finished_count, max_pods, now);
-    update_counts(&mut plan.status, owned);
+    finished_indexes.extend(index_failures.iter().flat_map(|index_failures| &index_failures.failed));
+    let finished_count = if is_indexed(spec) { to_i32(finished_indexes.len()) } else { succeeded };
+    plan_pods(&mut plan, spec, owned_pods, &finished_indexes, finished_count, max_pods, now);
+    update_counts(&mut plan.status, owned_pods);
     plan
 }
 
 /// Plans for a finished Job: deletes active Pods, and the Job itself after its TTL.
-fn plan_finished(mut plan: Plan, spec: &JobSpec, owned: &[Arc<Pod>], now: Timestamp) -> Plan {
-    plan.delete = owned.iter().filter(|pod| is_active(pod)).cloned().collect();
-    update_counts(&mut plan.status, owned);
-    let end = condition(&plan.status, "Complete").or_else(|| condition(&plan.status, "Failed"));
-    let end = end.and_then(|condition| condition.last_transition_time.as_ref()).map(|time| time.0);
-    if let (Some(ttl), Some(end)) = (spec.ttl_seconds_after_finished, end) {
-        plan.requeue_after = time_left(end, SignedDuration::from_secs(ttl.into()), now);
-        plan.expire = plan.requeue_after.is_none();
+fn plan_finished(mut plan: Plan, spec: &JobSpec, owned_pods: &[Arc<Pod>], now: Timestamp) -> Plan {
+    plan.pods_to_delete = owned_pods.iter().filter(|pod| is_active(pod)).cloned().collect();
+    update_counts(&mut plan.status, owned_pods);
+    let finished_at = condition(&plan.status, "Complete").or_else(|| condition(&plan.status, "Failed"));
+    let finished_at = finished_at.and_then(|condition| condition.last_transition_time.as_ref()).map(|time| time.0);
+    if let (Some(ttl), Some(finished_at)) = (spec.ttl_seconds_after_finished, finished_at) {
+        plan.requeue_after = time_left(finished_at, SignedDuration::from_secs(ttl.into()), now);
+        plan.ttl_expired = plan.requeue_after.is_none();
     }
     plan
 }
@@ -234,13 +240,13 @@ fn check_limits(
     failed: i32,
     now: Timestamp,
 ) -> Option<FailureReason> {
-    let limit = spec.backoff_limit.unwrap_or(6);
+    let backoff_limit = spec.backoff_limit.unwrap_or(6);
     let restarts: i32 = match spec.template.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) {
         Some("OnFailure") => active.iter().map(|pod| restarts(pod)).sum(),
         _ => 0,
     };
-    let restarted_too_often = if limit == 0 { restarts > 0 } else { restarts >= limit };
-    if failed > limit || (restarts > 0 && restarted_too_often) {
+    let restarted_too_often = if backoff_limit == 0 { restarts > 0 } else { restarts >= backoff_limit };
+    if failed > backoff_limit || (restarts > 0 && restarted_too_often) {
         return Some(("BackoffLimitExceeded", "Job has reached the specified backoff limit".to_owned()));
     }
     if let (Some(deadline), Some(start)) = (spec.active_deadline_seconds, &plan.status.start_time)
@@ -255,42 +261,42 @@ fn check_limits(
 }
 
 /// Whether all Pods have finished and been counted.
-fn is_settled(owned: &[Arc<Pod>]) -> bool {
-    owned.iter().all(|pod| is_finished(pod) && !is_tracked(pod))
+fn all_pods_counted(owned_pods: &[Arc<Pod>]) -> bool {
+    owned_pods.iter().all(|pod| is_finished(pod) && !is_tracked(pod))
 }
 
 /// Deletes the active Pods, and marks the Job Failed once all Pods are counted.
-fn fail(mut plan: Plan, owned: &[Arc<Pod>], (reason, message): FailureReason, now: Timestamp) -> Plan {
+fn plan_failure(mut plan: Plan, owned_pods: &[Arc<Pod>], (reason, message): FailureReason, now: Timestamp) -> Plan {
     plan.requeue_after = None;
-    plan.delete = owned.iter().filter(|pod| is_active(pod)).cloned().collect();
+    plan.pods_to_delete = owned_pods.iter().filter(|pod| is_active(pod)).cloned().collect();
     set_condition(&mut plan.status, "FailureTarget", "True", reason, &message, now);
-    if is_settled(owned) {
+    if all_pods_counted(owned_pods) {
         set_condition(&mut plan.status, "Failed", "True", reason, &message, now);
         plan.event = Some(PlannedEvent::warning(reason, message));
     }
-    update_counts(&mut plan.status, owned);
+    update_counts(&mut plan.status, owned_pods);
     plan
 }
 
 /// Deletes the active Pods, and marks the Job Complete once all Pods are counted. `cause` is set if a success policy
 /// matched.
-fn succeed(mut plan: Plan, owned: &[Arc<Pod>], cause: Option<String>, now: Timestamp) -> Plan {
+fn plan_success(mut plan: Plan, owned_pods: &[Arc<Pod>], cause: Option<String>, now: Timestamp) -> Plan {
     plan.requeue_after = None;
-    plan.delete = owned.iter().filter(|pod| is_active(pod)).cloned().collect();
+    plan.pods_to_delete = owned_pods.iter().filter(|pod| is_active(pod)).cloned().collect();
     let (reason, message) = match cause {
         Some(cause) => ("SuccessPolicy", cause),
         None => ("CompletionsReached", "Reached expected number of succeeded pods".to_owned()),
     };
     set_condition(&mut plan.status, "SuccessCriteriaMet", "True", reason, &message, now);
-    if is_settled(owned) {
+    if all_pods_counted(owned_pods) {
         // Keep the reason that was recorded first.
-        let met = condition(&plan.status, "SuccessCriteriaMet").cloned().unwrap_or_default();
-        let text = |text: Option<String>| text.unwrap_or_default();
-        set_condition(&mut plan.status, "Complete", "True", &text(met.reason), &text(met.message), now);
+        let criteria_met = condition(&plan.status, "SuccessCriteriaMet").cloned().unwrap_or_default();
+        let (reason, message) = (criteria_met.reason.unwrap_or_default(), criteria_met.message.unwrap_or_default());
+        set_condition(&mut plan.status, "Complete", "True", &reason, &message, now);
         plan.status.completion_time = Some(Time(now));
         plan.event = Some(PlannedEvent::normal("Completed", "Job completed"));
     }
-    update_counts(&mut plan.status, owned);
+    update_counts(&mut plan.status, owned_pods);
     plan
 }
 
@@ -299,77 +305,79 @@ fn succeed(mut plan: Plan, owned: &[Arc<Pod>], cause: Option<String>, now: Times
 fn plan_pods(
     plan: &mut Plan,
     spec: &JobSpec,
-    owned: &[Arc<Pod>],
-    done: &BTreeSet<i32>,
+    owned_pods: &[Arc<Pod>],
+    finished_indexes: &BTreeSet<i32>,
     finished_count: i32,
     max_pods: usize,
     now: Timestamp,
 ) {
     let to_i32 = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let parallelism = spec.parallelism.unwrap_or(1).max(0);
-    let mut kept: Vec<&Arc<Pod>> = owned.iter().filter(|pod| is_active(pod)).collect();
+    let mut active_pods: Vec<&Arc<Pod>> = owned_pods.iter().filter(|pod| is_active(pod)).collect();
     let desired = match spec.completions {
         Some(completions) => parallelism.min(completions - finished_count),
         // In a work queue Job, no new Pods start after the first success.
-        None if finished_count > 0 => to_i32(kept.len()).min(parallelism),
+        None if finished_count > 0 => to_i32(active_pods.len()).min(parallelism),
         None => parallelism,
     };
     let mut surplus: Vec<&Arc<Pod>> = Vec::new();
     if is_indexed(spec) {
-        let mut covered = done.clone();
+        let mut covered = finished_indexes.clone();
         let (keep, duplicates) =
-            kept.into_iter().partition(|pod| index_of(pod).is_some_and(|index| covered.insert(index)));
-        kept = keep;
+            active_pods.into_iter().partition(|pod| index_of(pod).is_some_and(|index| covered.insert(index)));
+        active_pods = keep;
         surplus = duplicates;
     }
-    let active_count = to_i32(kept.len());
+    let active_count = to_i32(active_pods.len());
     if active_count > desired {
-        kept.sort_by_cached_key(|pod| deletion_rank(pod, 0));
+        active_pods.sort_by_cached_key(|pod| deletion_rank(pod, 0));
         let excess = usize::try_from(active_count - desired).unwrap_or(0);
-        surplus.extend(kept.iter().take(excess).copied());
+        surplus.extend(active_pods.iter().take(excess).copied());
     }
-    plan.delete = surplus.into_iter().cloned().collect();
+    plan.pods_to_delete = surplus.into_iter().cloned().collect();
     let terminating = |pod: &&Arc<Pod>| {
         replaces_only_failed_pods(spec) && pod.metadata.deletion_timestamp.is_some() && !is_finished(pod)
     };
-    let terminating: Vec<&Arc<Pod>> = owned.iter().filter(terminating).collect();
-    let missing = usize::try_from(desired - active_count - to_i32(terminating.len())).unwrap_or(0).min(max_pods);
-    if missing == 0 {
+    let terminating: Vec<&Arc<Pod>> = owned_pods.iter().filter(terminating).collect();
+    let missing_count = usize::try_from(desired - active_count - to_i32(terminating.len())).unwrap_or(0).min(max_pods);
+    if missing_count == 0 {
         return;
     }
-    let mut wait =
-        |wait: Duration| plan.requeue_after = Some(plan.requeue_after.map_or(wait, |existing| existing.min(wait)));
+    let mut requeue_within =
+        |delay: Duration| plan.requeue_after = Some(plan.requeue_after.map_or(delay, |existing| existing.min(delay)));
     if !is_indexed(spec) {
-        match backoff(owned.iter(), now) {
-            Some(remaining) => wait(remaining),
-            None => plan.create = vec![None; missing],
+        match remaining_backoff(owned_pods.iter(), now) {
+            Some(remaining) => requeue_within(remaining),
+            None => plan.pods_to_create = vec![None; missing_count],
         }
         return;
     }
     // With `backoffLimitPerIndex`, each index backs off independently.
     let per_index_backoff = spec.backoff_limit_per_index.is_some();
-    if let Some(remaining) = backoff(owned.iter(), now).filter(|_| !per_index_backoff) {
-        wait(remaining);
+    if let Some(remaining) = remaining_backoff(owned_pods.iter(), now).filter(|_| !per_index_backoff) {
+        requeue_within(remaining);
         return;
     }
-    let running: BTreeSet<i32> = kept.iter().chain(&terminating).filter_map(|pod| index_of(pod)).collect();
-    let free = (0..spec.completions.unwrap_or(0)).filter(|index| !done.contains(index) && !running.contains(index));
-    let mut create = Vec::new();
-    for index in free {
-        let index_pods = owned.iter().filter(|pod| index_of(pod) == Some(index));
-        match backoff(index_pods, now).filter(|_| per_index_backoff) {
-            Some(remaining) => wait(remaining),
-            None => create.push(Some(index)),
+    let running_indexes: BTreeSet<i32> =
+        active_pods.iter().chain(&terminating).filter_map(|pod| index_of(pod)).collect();
+    let unstarted_indexes = (0..spec.completions.unwrap_or(0))
+        .filter(|index| !finished_indexes.contains(index) && !running_indexes.contains(index));
+    let mut pods_to_create = Vec::new();
+    for index in unstarted_indexes {
+        let index_pods = owned_pods.iter().filter(|pod| index_of(pod) == Some(index));
+        match remaining_backoff(index_pods, now).filter(|_| per_index_backoff) {
+            Some(remaining) => requeue_within(remaining),
+            None => pods_to_create.push(Some(index)),
         }
-        if create.len() == missing {
+        if pods_to_create.len() == missing_count {
             break;
         }
     }
-    plan.create = create;
+    plan.pods_to_create = pods_to_create;
 }
 
 /// The remaining backoff, based on the failures since the last success.
-fn backoff<'a>(pods: impl Iterator<Item = &'a Arc<Pod>> + Clone, now: Timestamp) -> Option<Duration> {
+fn remaining_backoff<'a>(pods: impl Iterator<Item = &'a Arc<Pod>> + Clone, now: Timestamp) -> Option<Duration> {
     let last_success = pods.clone().filter(|pod| phase(pod) == "Succeeded").filter_map(|pod| finish_time(pod)).max();
     let failures: Vec<Timestamp> = pods
         .filter(|pod| phase(pod) == "Failed")
@@ -381,10 +389,10 @@ fn backoff<'a>(pods: impl Iterator<Item = &'a Arc<Pod>> + Clone, now: Timestamp)
     time_left(*last, (INITIAL_BACKOFF * 2_i32.pow(doublings)).min(MAX_BACKOFF), now)
 }
 
-/// Builds a Pod. `owned` provides the failure count of its index.
-pub(super) fn pod(job: &Job, spec: &JobSpec, index: Option<i32>, owned: &[Arc<Pod>]) -> Pod {
-    let mut pod = template::pod(job, &spec.template);
-    pod.metadata.finalizers.get_or_insert_default().push(FINALIZER.to_owned());
+/// Builds a Pod. `owned_pods` provides the failure count of its index.
+pub(super) fn build_pod(job: &Job, spec: &JobSpec, index: Option<i32>, owned_pods: &[Arc<Pod>]) -> Pod {
+    let mut pod = template::build_pod(job, &spec.template);
+    pod.metadata.finalizers.get_or_insert_default().push(TRACKING_FINALIZER.to_owned());
     let job_name = name(&job.metadata);
     if spec.manual_selector != Some(true) {
         let labels = pod.metadata.labels.get_or_insert_default();
@@ -397,8 +405,8 @@ pub(super) fn pod(job: &Job, spec: &JobSpec, index: Option<i32>, owned: &[Arc<Po
     pod.metadata.generate_name = Some(format!("{job_name}-{index}-"));
     pod.metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX.to_owned(), index.to_string());
     pod.metadata.annotations.get_or_insert_default().insert(COMPLETION_INDEX.to_owned(), index.to_string());
-    if let Some(per_index) = PerIndex::of(spec, "", owned) {
-        per_index.annotate(&mut pod, index);
+    if let Some(index_failures) = IndexFailures::of(spec, "", owned_pods) {
+        index_failures.annotate(&mut pod, index);
     }
     let pod_spec = pod.spec.get_or_insert_default();
     pod_spec.hostname = Some(format!("{job_name}-{index}"));

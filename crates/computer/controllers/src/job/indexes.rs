@@ -15,14 +15,14 @@ pub(super) fn parse(text: &str, completions: i32) -> BTreeSet<i32> {
 
 /// Formats a set. Three or more consecutive indexes become a range.
 pub(super) fn format(set: &BTreeSet<i32>) -> String {
-    let mut runs: Vec<(i32, i32)> = Vec::new();
+    let mut ranges: Vec<(i32, i32)> = Vec::new();
     for &index in set {
-        match runs.last_mut() {
+        match ranges.last_mut() {
             Some((_, last)) if *last + 1 == index => *last = index,
-            _ => runs.push((index, index)),
+            _ => ranges.push((index, index)),
         }
     }
-    let parts: Vec<String> = runs
+    let parts: Vec<String> = ranges
         .into_iter()
         .map(|(first, last)| match last - first {
             0 => first.to_string(),

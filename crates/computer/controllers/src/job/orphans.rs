@@ -2,7 +2,7 @@
 
 use super::decide::is_job_finished;
 use super::is_managed_here;
-use super::tracking::{FINALIZER, is_tracked};
+use super::tracking::{TRACKING_FINALIZER, is_tracked};
 use crate::context::Context;
 use crate::meta::{controller_of, uid};
 use crate::pod_control::{MAX_CONCURRENT_REQUESTS, patch_if_unchanged};
@@ -17,9 +17,9 @@ use std::sync::Arc;
 
 pub(super) fn start(context: &Context, tasks: &mut TaskSet) {
     let (jobs, pods) = (context.informers.of::<Job>(), context.informers.of::<Pod>());
-    let orphans =
+    let reconciler =
         OrphanReconciler { client: context.client.clone(), jobs: jobs.store().clone(), pods: pods.store().clone() };
-    let (job_store, owned) = (jobs.store().clone(), pods.store().clone());
+    let (job_store, pod_store) = (jobs.store().clone(), pods.store().clone());
     Controller::new("job-orphans", context.options.controller)
         .watch(&pods, move |change| {
             let orphan = change.after.as_ref().is_some_and(|pod| is_orphan(&job_store, &change.key, pod));
@@ -29,10 +29,10 @@ pub(super) fn start(context: &Context, tasks: &mut TaskSet) {
             if change.after.as_ref().is_some_and(|job| tracks_pods(job)) {
                 return Vec::new();
             }
-            let owned = owned.owned_by(&change.key.cluster, uid(&change.object().metadata)).into_iter();
-            owned.filter(|(_, pod)| is_tracked(pod)).map(|(key, _)| key).collect()
+            let owned_pods = pod_store.owned_by(&change.key.cluster, uid(&change.object().metadata)).into_iter();
+            owned_pods.filter(|(_, pod)| is_tracked(pod)).map(|(key, _)| key).collect()
         })
-        .spawn(tasks, Arc::new(orphans));
+        .spawn(tasks, Arc::new(reconciler));
 }
 
 /// Whether this or an external controller still tracks the Job's Pods.
@@ -59,18 +59,22 @@ struct OrphanReconciler {
 impl Reconciler for OrphanReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         if let Some(pod) = self.pods.get(key).filter(|pod| is_orphan(&self.jobs, key, pod)) {
-            release(&self.client.cluster(key.cluster.clone()), &self.pods, &[pod]).await?;
+            remove_tracking_finalizers(&self.client.cluster(key.cluster.clone()), &self.pods, &[pod]).await?;
         }
         Ok(Action::Done)
     }
 }
 
 /// Removes the tracking finalizer. Tries all Pods and returns the first error.
-pub(super) async fn release(client: &Client, store: &Store<Pod>, pods: &[Arc<Pod>]) -> Result<(), ClientError> {
+pub(super) async fn remove_tracking_finalizers(
+    client: &Client,
+    store: &Store<Pod>,
+    pods: &[Arc<Pod>],
+) -> Result<(), ClientError> {
     let tracked: Vec<Arc<Pod>> = pods.iter().filter(|pod| is_tracked(pod)).cloned().collect();
     let requests = tracked.into_iter().map(|pod| async move {
         let remaining: Vec<&String> =
-            pod.metadata.finalizers.iter().flatten().filter(|existing| *existing != FINALIZER).collect();
+            pod.metadata.finalizers.iter().flatten().filter(|existing| *existing != TRACKING_FINALIZER).collect();
         patch_if_unchanged(client, store, &*pod, json!({"metadata": {"finalizers": remaining}})).await.map(drop)
     });
     let results: Vec<_> =

@@ -32,7 +32,7 @@ pub(super) enum FailureAction {
 pub(super) fn failure_action(spec: &JobSpec, pod: &Pod) -> FailureAction {
     let rules = spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules);
     for (index, rule) in rules.enumerate() {
-        let Some(cause) = matches(rule, pod) else { continue };
+        let Some(cause) = match_rule(rule, pod) else { continue };
         return match rule.action.as_str() {
             "Ignore" => FailureAction::Ignore,
             "FailIndex" => FailureAction::FailIndex,
@@ -44,7 +44,7 @@ pub(super) fn failure_action(spec: &JobSpec, pod: &Pod) -> FailureAction {
 }
 
 /// Describes the match if the rule matches the Pod.
-fn matches(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
+fn match_rule(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let pod_name = format!("{}/{}", pod.metadata.namespace.as_deref().unwrap_or_default(), name(&pod.metadata));
     if let Some(required) = &rule.on_exit_codes {
@@ -66,8 +66,9 @@ fn match_exit_code<'a>(
     required: &PodFailurePolicyOnExitCodesRequirement,
     status: &'a PodStatus,
 ) -> Option<(&'a str, i32)> {
-    let all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-    all.filter(|container| required.container_name.as_ref().is_none_or(|name| *name == container.name))
+    let containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    containers
+        .filter(|container| required.container_name.as_ref().is_none_or(|name| *name == container.name))
         .filter_map(|container| {
             let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
             (code != 0).then_some((container.name.as_str(), code))
@@ -77,31 +78,32 @@ fn match_exit_code<'a>(
 
 /// The failure state of a Job with `backoffLimitPerIndex`.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct PerIndex {
+pub(super) struct IndexFailures {
     /// The failure count of each index.
     pub(super) failures: BTreeMap<i32, i32>,
     /// Indexes that have failed permanently.
     pub(super) failed: BTreeSet<i32>,
 }
 
-impl PerIndex {
-    /// Returns `None` without `backoffLimitPerIndex`. `existing` is the current `status.failedIndexes`.
-    pub(super) fn of(spec: &JobSpec, existing: &str, owned: &[Arc<Pod>]) -> Option<Self> {
-        let limit = spec.backoff_limit_per_index?;
-        let mut this = Self { failed: indexes::parse(existing, spec.completions.unwrap_or(0)), ..Self::default() };
-        for pod in owned.iter().filter(|pod| phase(pod) == "Failed") {
+impl IndexFailures {
+    /// Returns `None` without `backoffLimitPerIndex`. `failed_indexes` is the current `status.failedIndexes`.
+    pub(super) fn of(spec: &JobSpec, failed_indexes: &str, owned_pods: &[Arc<Pod>]) -> Option<Self> {
+        let backoff_limit = spec.backoff_limit_per_index?;
+        let mut state =
+            Self { failed: indexes::parse(failed_indexes, spec.completions.unwrap_or(0)), ..Self::default() };
+        for pod in owned_pods.iter().filter(|pod| phase(pod) == "Failed") {
             let Some(index) = index_of(pod) else { continue };
             let action = failure_action(spec, pod);
-            let before: i32 =
+            let earlier_failures: i32 =
                 annotation(&pod.metadata, FAILURE_COUNT_ANNOTATION).and_then(|count| count.parse().ok()).unwrap_or(0);
-            let failures = before.saturating_add(i32::from(action != FailureAction::Ignore));
-            let all = this.failures.entry(index).or_insert(0);
-            *all = failures.max(*all);
-            if action == FailureAction::FailIndex || failures > limit {
-                this.failed.insert(index);
+            let failures = earlier_failures.saturating_add(i32::from(action != FailureAction::Ignore));
+            let highest_count = state.failures.entry(index).or_insert(0);
+            *highest_count = failures.max(*highest_count);
+            if action == FailureAction::FailIndex || failures > backoff_limit {
+                state.failed.insert(index);
             }
         }
-        Some(this)
+        Some(state)
     }
 
     /// The reason and message if the failed indexes fail the Job.

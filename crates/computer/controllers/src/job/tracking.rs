@@ -16,11 +16,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Blocks the deletion of a Pod until it is counted.
-pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+pub(super) const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 
 /// Whether a Pod has the tracking finalizer.
 pub(super) fn is_tracked(pod: &Pod) -> bool {
-    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
+    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING_FINALIZER)
 }
 
 /// Whether a Pod counts as failed. A terminating Pod does, unless `podReplacementPolicy` is `Failed`.
@@ -29,9 +29,9 @@ fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
 }
 
 /// The result of [`track`].
-pub(super) struct Tracked {
+pub(super) struct TrackingResult {
     /// Pods whose finalizer is removed after the status is written.
-    pub(super) release: Vec<Arc<Pod>>,
+    pub(super) pods_to_untrack: Vec<Arc<Pod>>,
     /// The number of succeeded Pods, including uncounted ones.
     pub(super) succeeded: i32,
     /// The number of failed Pods, including uncounted ones.
@@ -43,32 +43,32 @@ pub(super) struct Tracked {
 pub(super) fn track(
     status: &mut JobStatus,
     spec: &JobSpec,
-    owned: &[Arc<Pod>],
+    owned_pods: &[Arc<Pod>],
     must_keep: impl Fn(&Pod) -> bool,
     max_pods: usize,
-) -> Tracked {
-    let mut tracked: Vec<&Arc<Pod>> = owned.iter().filter(|pod| is_tracked(pod)).collect();
-    let uids: BTreeSet<&str> = tracked.iter().map(|pod| uid(&pod.metadata)).collect();
+) -> TrackingResult {
+    let mut tracked: Vec<&Arc<Pod>> = owned_pods.iter().filter(|pod| is_tracked(pod)).collect();
+    let tracked_uids: BTreeSet<&str> = tracked.iter().map(|pod| uid(&pod.metadata)).collect();
     let uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
     let (mut succeeded, mut failed) = (uncounted.succeeded.unwrap_or_default(), uncounted.failed.unwrap_or_default());
-    let recorded: BTreeSet<String> = succeeded.iter().chain(&failed).cloned().collect();
+    let recorded_uids: BTreeSet<String> = succeeded.iter().chain(&failed).cloned().collect();
     for (uncounted, count) in [(&mut succeeded, &mut status.succeeded), (&mut failed, &mut status.failed)] {
         let len_before = uncounted.len();
-        uncounted.retain(|uid| uids.contains(uid.as_str()));
+        uncounted.retain(|uid| tracked_uids.contains(uid.as_str()));
         let sum = count.unwrap_or(0).saturating_add(to_i32(len_before - uncounted.len()));
         *count = (sum > 0).then_some(sum);
     }
     let total = |count: Option<i32>, uncounted: &[String]| count.unwrap_or(0).saturating_add(to_i32(uncounted.len()));
-    let mut result = Tracked {
-        release: Vec::new(),
+    let mut result = TrackingResult {
+        pods_to_untrack: Vec::new(),
         succeeded: total(status.succeeded, &succeeded),
         failed: total(status.failed, &failed),
     };
     // Handle recorded Pods first, so that the list never exceeds `max_pods`.
-    tracked.sort_by_key(|pod| !recorded.contains(uid(&pod.metadata)));
+    tracked.sort_by_key(|pod| !recorded_uids.contains(uid(&pod.metadata)));
     for pod in tracked {
         let pod_uid = uid(&pod.metadata);
-        let counts = if recorded.contains(pod_uid) {
+        let counts = if recorded_uids.contains(pod_uid) {
             // Already recorded; only the finalizer remains to be removed.
             None
         } else if phase(pod) == "Succeeded" {
@@ -79,7 +79,7 @@ pub(super) fn track(
         } else {
             (failure_action(spec, pod) != FailureAction::Ignore).then_some((&mut failed, &mut result.failed))
         };
-        let within_limit = result.release.len() < max_pods;
+        let within_limit = result.pods_to_untrack.len() < max_pods;
         if let Some((uncounted, total)) = counts {
             *total = total.saturating_add(1);
             if within_limit {
@@ -87,10 +87,10 @@ pub(super) fn track(
             }
         }
         if within_limit {
-            result.release.push(pod.clone());
+            result.pods_to_untrack.push(pod.clone());
         }
     }
-    let non_empty = |uids: Vec<String>| (!uids.is_empty()).then_some(uids);
+    let non_empty = |tracked_uids: Vec<String>| (!tracked_uids.is_empty()).then_some(tracked_uids);
     let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
     (uncounted.succeeded, uncounted.failed) = (non_empty(succeeded), non_empty(failed));
     result

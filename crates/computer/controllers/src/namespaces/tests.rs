@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn each_namespaced_kind_is_listed_once() {
-    let kinds = deletable(apimachinery::builtin::all());
+    let kinds = deletable_kinds(apimachinery::builtin::all());
     let count = |plural: &str, group: &str| {
         kinds.iter().filter(|kind| kind.kind.plural == plural && kind.kind.group == group).count()
     };
@@ -29,7 +29,7 @@ fn objects_with_gc_finalizers_are_deleted_again() {
 
 #[test]
 fn conditions_report_remaining_content() {
-    let mut remaining = Remaining::default();
+    let mut remaining = RemainingContent::default();
     assert!(remaining.is_empty());
     let kind = ApiKind::of::<k8s_openapi::api::core::v1::Pod>();
     remaining.record(&kind, &[serde_json::json!({"metadata": {"finalizers": ["example.com/hold"]}})]);

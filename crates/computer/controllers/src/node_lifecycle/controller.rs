@@ -59,7 +59,7 @@ impl Default for Options {
 }
 
 /// Starts the controller.
-pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, options: Options, tasks: &mut TaskSet) {
+pub fn spawn(client: &Client, informers: &Informers, recorder: EventRecorder, options: Options, tasks: &mut TaskSet) {
     let (nodes, pods, leases) = (informers.of::<Node>(), informers.of::<Pod>(), informers.of::<Lease>());
     pods.store().add_index(BY_NODE, |pod| vec![node_of(pod).to_owned()]);
     let reconciler = NodeReconciler {
@@ -67,7 +67,7 @@ pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, opti
         nodes: nodes.store().clone(),
         pods: pods.store().clone(),
         leases: leases.store().clone(),
-        events,
+        recorder,
         options,
         heartbeats: Mutex::default(),
     };
@@ -120,8 +120,8 @@ fn is_retained(pod: &Pod) -> bool {
 /// A node's last heartbeat, and the local time at which it was observed. Timeouts use the local time, so that clock
 /// skew or a controller restart does not look like a missed heartbeat.
 struct ObservedHeartbeat {
-    renewed: Option<jiff::Timestamp>,
-    heartbeat: Option<jiff::Timestamp>,
+    lease_renew_time: Option<jiff::Timestamp>,
+    status_heartbeat_time: Option<jiff::Timestamp>,
     observed_at: jiff::Timestamp,
 }
 
@@ -130,7 +130,7 @@ struct NodeReconciler {
     nodes: Store<Node>,
     pods: Store<Pod>,
     leases: Store<Lease>,
-    events: EventRecorder,
+    recorder: EventRecorder,
     options: Options,
     /// One entry per existing node.
     heartbeats: Mutex<HashMap<ObjectKey, ObservedHeartbeat>>,
@@ -140,14 +140,18 @@ impl NodeReconciler {
     /// The local time at which the node's latest heartbeat was first observed.
     fn last_heartbeat(&self, key: &ObjectKey, node: &Node, now: jiff::Timestamp) -> jiff::Timestamp {
         let lease = self.leases.get(&ObjectKey::new(key.cluster.clone(), LEASE_NAMESPACE, key.name.clone()));
-        let renewed = lease.and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0));
+        let lease_renew_time = lease.and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0));
         let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
         let ready = conditions.iter().find(|condition| condition.type_ == "Ready");
-        let heartbeat = ready.and_then(|ready| ready.last_heartbeat_time.as_ref()).map(|time| time.0);
+        let status_heartbeat_time = ready.and_then(|ready| ready.last_heartbeat_time.as_ref()).map(|time| time.0);
         let mut heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = heartbeats.entry(key.clone()).or_insert(ObservedHeartbeat { renewed, heartbeat, observed_at: now });
-        if last.renewed != renewed || last.heartbeat != heartbeat {
-            *last = ObservedHeartbeat { renewed, heartbeat, observed_at: now };
+        let last = heartbeats.entry(key.clone()).or_insert(ObservedHeartbeat {
+            lease_renew_time,
+            status_heartbeat_time,
+            observed_at: now,
+        });
+        if last.lease_renew_time != lease_renew_time || last.status_heartbeat_time != status_heartbeat_time {
+            *last = ObservedHeartbeat { lease_renew_time, status_heartbeat_time, observed_at: now };
         }
         last.observed_at
     }
@@ -176,11 +180,11 @@ impl NodeReconciler {
         let mut results = stream::iter(pods)
             .map(|(key, pod)| work(key, pod))
             .buffer_unordered(self.options.concurrent_requests.max(1));
-        let mut failed = Ok(());
+        let mut outcome = Ok(());
         while let Some(result) = results.next().await {
-            failed = failed.and(result);
+            outcome = outcome.and(result);
         }
-        failed
+        outcome
     }
 
     async fn patch_status(&self, key: &ObjectKey, pod: &Pod, status: Value) -> Result<(), ClientError> {
@@ -209,8 +213,8 @@ impl NodeReconciler {
     /// Force-deletes a Pod that has no node to confirm its termination.
     async fn force_delete(&self, key: ObjectKey, pod: Arc<Pod>) -> Result<(), ClientError> {
         if !is_finished(&pod) {
-            let lost = !node_of(&pod).is_empty();
-            let condition = lost.then(|| disruption_condition("DeletionByPodGC", "PodGC: node no longer exists"));
+            let was_bound = !node_of(&pod).is_empty();
+            let condition = was_bound.then(|| disruption_condition("DeletionByPodGC", "PodGC: node no longer exists"));
             let conditions: Vec<Value> = condition.into_iter().collect();
             self.patch_status(&key, &pod, json!({"phase": "Failed", "conditions": conditions})).await?;
         }
@@ -219,7 +223,7 @@ impl NodeReconciler {
 
     async fn evict(&self, key: ObjectKey, pod: Arc<Pod>) -> Result<(), ClientError> {
         let message = format!("Marking for deletion Pod {}/{}", key.namespace, key.name);
-        self.events.normal(&key.cluster, &*pod, "TaintManagerEviction", message);
+        self.recorder.normal(&key.cluster, &*pod, "TaintManagerEviction", message);
         let condition =
             disruption_condition("DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint");
         self.patch_status(&key, &pod, json!({"conditions": [condition]})).await?;
@@ -228,7 +232,7 @@ impl NodeReconciler {
 
     /// Marks a Pod on an unreachable node as not ready.
     async fn mark_not_ready(&self, key: ObjectKey, pod: Arc<Pod>) -> Result<(), ClientError> {
-        self.events.warning(&key.cluster, &*pod, "NodeNotReady", "Node is not ready");
+        self.recorder.warning(&key.cluster, &*pod, "NodeNotReady", "Node is not ready");
         let now = Time(jiff::Timestamp::now());
         let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": now});
         self.patch_status(&key, &pod, json!({"conditions": [condition]})).await
@@ -248,12 +252,12 @@ impl NodeReconciler {
             return Ok(Action::Done);
         }
         let now = jiff::Timestamp::now();
-        let mut next: Option<Duration> = None;
+        let mut requeue_after: Option<Duration> = None;
         let has_finished = pods.iter().any(|(_, pod)| is_retained(pod));
         pods.retain(|(_, pod)| !is_retained(pod));
         pods.retain(|(_, pod)| {
             let remaining = quarantine_left(pod, now, quarantine);
-            next = next.into_iter().chain(remaining).min();
+            requeue_after = requeue_after.into_iter().chain(remaining).min();
             remaining.is_none()
         });
         if has_finished {
@@ -264,7 +268,7 @@ impl NodeReconciler {
             pods.extend(excess.map(|pod| (ObjectKey::of(key.cluster.clone(), &pod.metadata), pod)));
         }
         self.for_each_pod(pods, |key, pod| self.force_delete(key, pod)).await?;
-        Ok(next.map_or(Action::Done, Action::After))
+        Ok(requeue_after.map_or(Action::Done, Action::After))
     }
 
     async fn sync_node(
@@ -279,24 +283,26 @@ impl NodeReconciler {
         let mut node = node;
         if !health.conditions.is_empty() {
             let was_ready = condition(&node, "Ready") == Some("True");
-            let version = node.metadata.resource_version.clone();
-            let patch = json!({"metadata": {"resourceVersion": version}, "status": {"conditions": health.conditions}});
+            let resource_version = node.metadata.resource_version.clone();
+            let patch =
+                json!({"metadata": {"resourceVersion": resource_version}, "status": {"conditions": health.conditions}});
             let patched = client.patch_status::<Node>("", &key.name, &Patch::Strategic(patch)).await?;
             self.nodes.observe(&key.cluster, &patched);
             if was_ready {
                 let message = format!("Node {} status is now: NodeNotReady", key.name);
-                self.events.normal(&key.cluster, &patched, "NodeNotReady", message);
+                self.recorder.normal(&key.cluster, &patched, "NodeNotReady", message);
             }
             node = Arc::new(patched);
         }
         if let Some(taints) = taints_to_write(&node, now) {
-            let version = node.metadata.resource_version.clone();
-            let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
+            let resource_version = node.metadata.resource_version.clone();
+            let patch = json!({"metadata": {"resourceVersion": resource_version}, "spec": {"taints": taints}});
             let patched = client.patch::<Node>("", &key.name, &Patch::Merge(patch)).await?;
             self.nodes.observe(&key.cluster, &patched);
             node = Arc::new(patched);
         }
-        Ok((node, health.look_again))
+        let grace_remaining = health.look_again;
+        Ok((node, grace_remaining))
     }
 }
 
@@ -327,7 +333,7 @@ impl Reconciler for NodeReconciler {
             return self.reconcile_missing_node(key, quarantine).await;
         };
         let now = jiff::Timestamp::now();
-        let (node, mut next) = self.sync_node(key, node, now).await?;
+        let (node, mut requeue_after) = self.sync_node(key, node, now).await?;
         if condition(&node, "Ready") == Some("Unknown") {
             let mut ready = self.pods_on_node(key);
             ready.retain(|(_, pod)| is_ready(pod));
@@ -337,16 +343,17 @@ impl Reconciler for NodeReconciler {
         if taints.iter().any(|taint| taint.effect == "NoExecute") {
             let mut to_evict = self.pods_on_node(key);
             to_evict.retain(|(_, pod)| !is_finished(pod));
-            to_evict.retain(|(_, pod)| match eviction(pod, taints, now, self.options.presumed_toleration) {
+            let default_toleration = self.options.presumed_toleration;
+            to_evict.retain(|(_, pod)| match eviction(pod, taints, now, default_toleration) {
                 Eviction::Stays => false,
                 Eviction::After(remaining) => {
-                    next = Some(next.map_or(remaining, |next| next.min(remaining)));
+                    requeue_after = Some(requeue_after.map_or(remaining, |requeue_after| requeue_after.min(remaining)));
                     false
                 }
                 Eviction::Now => true,
             });
             self.for_each_pod(to_evict, |key, pod| self.evict(key, pod)).await?;
         }
-        Ok(next.map_or(Action::Done, Action::After))
+        Ok(requeue_after.map_or(Action::Done, Action::After))
     }
 }

@@ -27,7 +27,7 @@ pub fn eviction(pod: &Pod, taints: &[Taint], now: jiff::Timestamp, default_toler
     let mut remaining: Option<Duration> = None;
     for taint in taints.iter().filter(|taint| taint.effect == "NoExecute") {
         let mut matching = tolerations.iter().filter(|toleration| tolerates(toleration, taint)).peekable();
-        let tolerated = if matching.peek().is_some() {
+        let toleration_period = if matching.peek().is_some() {
             matching
                 .filter_map(|toleration| toleration.toleration_seconds)
                 .min()
@@ -37,11 +37,11 @@ pub fn eviction(pod: &Pod, taints: &[Taint], now: jiff::Timestamp, default_toler
         } else {
             return Eviction::Now;
         };
-        let Some(tolerated) = tolerated else { continue };
-        let added = taint.time_added.as_ref().map_or(now, |added| added.0);
-        let elapsed = Duration::try_from(now.duration_since(added)).unwrap_or_default();
-        let rest = tolerated.saturating_sub(elapsed);
-        remaining = Some(remaining.map_or(rest, |remaining| remaining.min(rest)));
+        let Some(toleration_period) = toleration_period else { continue };
+        let added_at = taint.time_added.as_ref().map_or(now, |added_at| added_at.0);
+        let elapsed = Duration::try_from(now.duration_since(added_at)).unwrap_or_default();
+        let time_left = toleration_period.saturating_sub(elapsed);
+        remaining = Some(remaining.map_or(time_left, |remaining| remaining.min(time_left)));
     }
     match remaining {
         None => Eviction::Stays,

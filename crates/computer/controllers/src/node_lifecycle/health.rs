@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::time::Duration;
 
 /// The conditions that the node itself reports.
-const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
+const NODE_REPORTED_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 /// The result of a node health check.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,7 +33,7 @@ pub fn health(
     if elapsed < grace {
         return Health { conditions: Vec::new(), look_again: Some(grace - elapsed) };
     }
-    let unknown = |type_: &&str| {
+    let to_unknown_condition = |type_: &&str| {
         let (reason, message, heartbeat) = match find(type_) {
             Some(condition) if condition.status == "Unknown" => return None,
             Some(condition) => {
@@ -54,5 +54,5 @@ pub fn health(
             last_transition_time: Some(Time(now)),
         })
     };
-    Health { conditions: REPORTED.iter().filter_map(unknown).collect(), look_again: None }
+    Health { conditions: NODE_REPORTED_CONDITIONS.iter().filter_map(to_unknown_condition).collect(), look_again: None }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 const GRACE: Duration = Duration::from_secs(40);
-const STARTUP: Duration = Duration::from_secs(60);
+const STARTUP_GRACE: Duration = Duration::from_secs(60);
 const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
 
 fn node(spec: Value, conditions: Value) -> Node {
@@ -83,7 +83,7 @@ fn taints_follow_from_conditions() {
 }
 
 #[test]
-fn a_new_taint_carries_its_time_and_is_then_left_alone() {
+fn new_taint_gets_time_added_and_is_not_rewritten() {
     let mut node = node(json!({}), ready("Unknown"));
     let taints = taints_to_write(&node, at(0)).unwrap();
     assert!(taints.iter().all(|taint| taint.time_added.as_ref().unwrap().0 == at(0)));
@@ -92,12 +92,12 @@ fn a_new_taint_carries_its_time_and_is_then_left_alone() {
 }
 
 #[test]
-fn a_silent_node_is_unknown_after_the_grace() {
+fn conditions_become_unknown_after_grace_period() {
     let node = node(json!({}), ready("True"));
-    let soon = health(&node, at(0), at(39), GRACE, STARTUP);
-    assert_eq!(soon, Health { conditions: vec![], look_again: Some(Duration::from_secs(1)) });
-    let late = health(&node, at(0), at(40), GRACE, STARTUP);
-    let result: Vec<_> = late
+    let within_grace = health(&node, at(0), at(39), GRACE, STARTUP_GRACE);
+    assert_eq!(within_grace, Health { conditions: vec![], look_again: Some(Duration::from_secs(1)) });
+    let after_grace = health(&node, at(0), at(40), GRACE, STARTUP_GRACE);
+    let result: Vec<_> = after_grace
         .conditions
         .iter()
         .map(|c| (c.type_.as_str(), c.status.as_str(), c.reason.as_deref().unwrap(), c.message.as_deref().unwrap()))
@@ -110,19 +110,19 @@ fn a_silent_node_is_unknown_after_the_grace() {
 #[test]
 fn new_node_gets_startup_grace() {
     let node = node(json!({}), json!([]));
-    assert!(health(&node, at(0), at(59), GRACE, STARTUP).conditions.is_empty());
-    assert_eq!(health(&node, at(0), at(60), GRACE, STARTUP).conditions.len(), 4);
+    assert!(health(&node, at(0), at(59), GRACE, STARTUP_GRACE).conditions.is_empty());
+    assert_eq!(health(&node, at(0), at(60), GRACE, STARTUP_GRACE).conditions.len(), 4);
 }
 
 #[test]
 fn backwards_clock_does_not_expire_grace() {
     let node = node(json!({}), ready("True"));
-    assert_eq!(health(&node, at(100), at(0), GRACE, STARTUP).look_again, Some(GRACE));
+    assert_eq!(health(&node, at(100), at(0), GRACE, STARTUP_GRACE).look_again, Some(GRACE));
 }
 
 #[test]
 fn eviction_follows_tolerations() {
-    let exists = |seconds: Option<i64>| {
+    let tolerate_unreachable = |seconds: Option<i64>| {
         let mut toleration = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute"});
         if let Some(seconds) = seconds {
             toleration["tolerationSeconds"] = json!(seconds);
@@ -136,13 +136,18 @@ fn eviction_follows_tolerations() {
         ("not tolerated", json!([]), vec![taint("x", Some(0))], Eviction::Now),
         ("default toleration", json!([]), vec![taint(UNREACHABLE, Some(0))], Eviction::After(seconds(200))),
         ("default toleration expired", json!([]), vec![taint(NOT_READY, Some(-200))], Eviction::Now),
-        ("for ever", exists(None), vec![taint(UNREACHABLE, Some(-9999))], Eviction::Stays),
-        ("for a while", exists(Some(130)), vec![taint(UNREACHABLE, Some(0))], Eviction::After(seconds(30))),
-        ("for no time", exists(Some(0)), vec![taint(UNREACHABLE, Some(100))], Eviction::Now),
-        ("negative", exists(Some(-5)), vec![taint(UNREACHABLE, None)], Eviction::Now),
+        ("for ever", tolerate_unreachable(None), vec![taint(UNREACHABLE, Some(-9999))], Eviction::Stays),
+        (
+            "for a while",
+            tolerate_unreachable(Some(130)),
+            vec![taint(UNREACHABLE, Some(0))],
+            Eviction::After(seconds(30)),
+        ),
+        ("for no time", tolerate_unreachable(Some(0)), vec![taint(UNREACHABLE, Some(100))], Eviction::Now),
+        ("negative", tolerate_unreachable(Some(-5)), vec![taint(UNREACHABLE, None)], Eviction::Now),
         (
             "the other taint gets the default",
-            exists(None),
+            tolerate_unreachable(None),
             vec![taint(NOT_READY, Some(0))],
             Eviction::After(seconds(200)),
         ),
@@ -159,7 +164,7 @@ fn eviction_follows_tolerations() {
 }
 
 #[test]
-fn a_pod_waits_for_its_node_to_join_for_a_while() {
+fn pod_on_missing_node_is_kept_during_quarantine() {
     let pod = |metadata: Value, scheduled: Option<i64>| -> Pod {
         let scheduled = scheduled.map(
             |second| json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": at(second).to_string()}),
@@ -213,16 +218,16 @@ proptest! {
     #[test]
     fn taints_converge(conditions in any_conditions(), taints in any_taints(), cordoned: bool) {
         let mut node = node(json!({"taints": taints, "unschedulable": cordoned}), conditions);
-        let foreign = |node: &Node| -> Vec<String> {
+        let custom_taints = |node: &Node| -> Vec<String> {
             let taints = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
             format_taints(&taints).into_iter().filter(|taint| !taint.starts_with("node.kubernetes.io/")).collect()
         };
-        let before = foreign(&node);
+        let before = custom_taints(&node);
         if let Some(taints) = taints_to_write(&node, at(0)) {
             node.spec.as_mut().unwrap().taints = Some(taints);
         }
         prop_assert_eq!(taints_to_write(&node, at(1)), None);
-        prop_assert_eq!(foreign(&node), before);
+        prop_assert_eq!(custom_taints(&node), before);
     }
 
     /// A Pod is evicted exactly when its toleration expires.
@@ -239,16 +244,16 @@ proptest! {
 
     /// A node's conditions are written once.
     #[test]
-    fn unknown_conditions_are_written_once(conditions in any_conditions(), silent in 0i64..200) {
+    fn unknown_conditions_are_written_once(conditions in any_conditions(), seconds_since_heartbeat in 0i64..200) {
         let mut node = node(json!({}), conditions);
-        let result = health(&node, at(0), at(silent), GRACE, STARTUP);
-        prop_assert_eq!(result.look_again.is_some(), silent < if condition(&node, "Ready").is_some() { 40 } else { 60 });
+        let result = health(&node, at(0), at(seconds_since_heartbeat), GRACE, STARTUP_GRACE);
+        prop_assert_eq!(result.look_again.is_some(), seconds_since_heartbeat < if condition(&node, "Ready").is_some() { 40 } else { 60 });
         if result.look_again.is_none() {
-            let mut now = node.status.clone().unwrap().conditions.unwrap_or_default();
-            now.retain(|existing| result.conditions.iter().all(|new| new.type_ != existing.type_));
-            now.extend(result.conditions);
-            node.status.as_mut().unwrap().conditions = Some(now);
-            prop_assert!(health(&node, at(0), at(silent + 100), GRACE, STARTUP).conditions.is_empty());
+            let mut updated = node.status.clone().unwrap().conditions.unwrap_or_default();
+            updated.retain(|existing| result.conditions.iter().all(|new| new.type_ != existing.type_));
+            updated.extend(result.conditions);
+            node.status.as_mut().unwrap().conditions = Some(updated);
+            prop_assert!(health(&node, at(0), at(seconds_since_heartbeat + 100), GRACE, STARTUP_GRACE).conditions.is_empty());
             prop_assert_eq!(condition(&node, "Ready"), Some("Unknown"));
         }
     }

@@ -18,20 +18,20 @@ pub(super) enum Step {
     Delete(Vec<Arc<Pod>>),
 }
 
-/// Compares the active Pods with `spec.replicas`. Creates or deletes at most `max` Pods.
-pub(super) fn decide(set: &ReplicaSet, owned: &[Arc<Pod>], max: usize) -> Step {
+/// Compares the active Pods with `spec.replicas`. Creates or deletes at most `max_pods` Pods.
+pub(super) fn decide(set: &ReplicaSet, owned: &[Arc<Pod>], max_pods: usize) -> Step {
     let desired = set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
     let desired = usize::try_from(desired).unwrap_or(0);
     let mut active: Vec<&Arc<Pod>> = owned.iter().filter(|pod| is_active(pod)).collect();
     match active.len() {
-        actual if actual < desired => Step::Create((desired - actual).min(max)),
+        actual if actual < desired => Step::Create((desired - actual).min(max_pods)),
         actual if actual > desired => {
-            let mut on_node: HashMap<&str, usize> = HashMap::new();
+            let mut pods_per_node: HashMap<&str, usize> = HashMap::new();
             for pod in &active {
-                *on_node.entry(node(pod)).or_default() += 1;
+                *pods_per_node.entry(node(pod)).or_default() += 1;
             }
-            active.sort_by_cached_key(|pod| deletion_rank(pod, on_node.get(node(pod)).copied().unwrap_or(0)));
-            Step::Delete(active.into_iter().take((actual - desired).min(max)).cloned().collect())
+            active.sort_by_cached_key(|pod| deletion_rank(pod, pods_per_node.get(node(pod)).copied().unwrap_or(0)));
+            Step::Delete(active.into_iter().take((actual - desired).min(max_pods)).cloned().collect())
         }
         _ => Step::Nothing,
     }
@@ -50,18 +50,18 @@ pub(super) fn status(
     now: Timestamp,
 ) -> StatusUpdate {
     let spec = set.spec.as_ref();
-    let min_ready = spec.and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
+    let min_ready_seconds = spec.and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
     let template = spec.and_then(|spec| spec.template.as_ref()).and_then(|template| template.metadata.as_ref());
-    let (mut replicas, mut labelled, mut ready, mut available) = (0, 0, 0, 0);
+    let (mut replicas, mut fully_labeled, mut ready, mut available) = (0, 0, 0, 0);
     let mut requeue_after: Option<Duration> = None;
     for pod in owned.iter().filter(|pod| is_active(pod)) {
         replicas += 1;
-        let has_all = template.is_none_or(|template| {
+        let has_template_labels = template.is_none_or(|template| {
             labels(template).iter().all(|(key, value)| labels(&pod.metadata).get(key) == Some(value))
         });
-        labelled += i32::from(has_all);
+        fully_labeled += i32::from(has_template_labels);
         ready += i32::from(is_ready(pod));
-        match available_in(pod, min_ready, now) {
+        match available_in(pod, min_ready_seconds, now) {
             Some(Duration::ZERO) => available += 1,
             Some(remaining) => {
                 requeue_after = Some(requeue_after.map_or(remaining, |existing| existing.min(remaining)))
@@ -70,24 +70,25 @@ pub(super) fn status(
         }
     }
     let terminating = owned.iter().filter(|pod| pod.metadata.deletion_timestamp.is_some() && !is_finished(pod)).count();
-    let before = set.status.clone().unwrap_or_default();
-    let mut conditions = before.conditions.unwrap_or_default();
+    let old_status = set.status.clone().unwrap_or_default();
+    let mut conditions = old_status.conditions.unwrap_or_default();
     let existing = conditions.iter().find(|condition| condition.type_ == "ReplicaFailure").cloned();
     conditions.retain(|condition| condition.type_ != "ReplicaFailure");
     if let Some((reason, message)) = failure {
-        let since = existing.filter(|existing| existing.status == "True" && existing.reason.as_deref() == Some(reason));
+        let unchanged =
+            existing.filter(|existing| existing.status == "True" && existing.reason.as_deref() == Some(reason));
         conditions.push(ReplicaSetCondition {
             type_: "ReplicaFailure".to_owned(),
             status: "True".to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
-            last_transition_time: since.and_then(|existing| existing.last_transition_time).or(Some(Time(now))),
+            last_transition_time: unchanged.and_then(|existing| existing.last_transition_time).or(Some(Time(now))),
         });
     }
     let non_zero = |count: i32| (count != 0).then_some(count);
     let status = ReplicaSetStatus {
         replicas,
-        fully_labeled_replicas: non_zero(labelled),
+        fully_labeled_replicas: non_zero(fully_labeled),
         ready_replicas: non_zero(ready),
         available_replicas: non_zero(available),
         terminating_replicas: Some(i32::try_from(terminating).unwrap_or(i32::MAX)),

@@ -1,7 +1,7 @@
 use super::*;
 use serde_json::json;
 
-fn set(replicas: i32, min_ready: i32) -> ReplicaSet {
+fn replica_set(replicas: i32, min_ready: i32) -> ReplicaSet {
     test_support::from_value(json!({
         "metadata": {"name": "web", "namespace": "default", "uid": "rs", "generation": 2},
         "spec": {"replicas": replicas, "minReadySeconds": min_ready, "selector": {"matchLabels": {"app": "web"}},
@@ -26,13 +26,13 @@ fn pod(name: &str, phase: &str, node: &str, ready: bool) -> Arc<Pod> {
 #[test]
 fn missing_and_finished_pods_are_replaced() {
     let pods = [pod("a", "Running", "n1", true), pod("b", "Failed", "n1", false)];
-    assert_eq!(decide(&set(3, 0), &pods, 500), Step::Create(2));
-    assert_eq!(decide(&set(3, 0), &pods, 1), Step::Create(1), "bounded");
-    assert_eq!(decide(&set(1, 0), &pods, 500), Step::Nothing);
+    assert_eq!(decide(&replica_set(3, 0), &pods, 500), Step::Create(2));
+    assert_eq!(decide(&replica_set(3, 0), &pods, 1), Step::Create(1), "bounded");
+    assert_eq!(decide(&replica_set(1, 0), &pods, 500), Step::Nothing);
     let mut deleted = Pod::clone(&pods[0]);
     deleted.metadata.deletion_timestamp =
         Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(jiff::Timestamp::UNIX_EPOCH));
-    assert_eq!(decide(&set(1, 0), &[Arc::new(deleted)], 500), Step::Create(1), "a terminating Pod is replaced");
+    assert_eq!(decide(&replica_set(1, 0), &[Arc::new(deleted)], 500), Step::Create(1), "a terminating Pod is replaced");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn scale_down_follows_deletion_rank() {
         pod("pending", "Pending", "n4", false),
         pod("unassigned", "Pending", "", false),
     ];
-    let Step::Delete(deleted) = decide(&set(2, 0), &pods, 500) else { panic!("too many") };
+    let Step::Delete(deleted) = decide(&replica_set(2, 0), &pods, 500) else { panic!("too many") };
     let names: Vec<&str> = deleted.iter().map(|pod| crate::meta::name(&pod.metadata)).collect();
     assert_eq!(names, ["unassigned", "pending", "unready", "crowded"]);
 }
@@ -54,17 +54,17 @@ fn scale_down_follows_deletion_rank() {
 fn status_has_counts_and_requeue_delay() {
     let now: jiff::Timestamp = "2026-01-01T00:00:15Z".parse().unwrap();
     let pods = [pod("a", "Running", "n", true), pod("b", "Running", "n", false)];
-    let StatusUpdate { status: first, requeue_after } = status(&set(2, 30), &pods, None, now);
+    let StatusUpdate { status: first, requeue_after } = status(&replica_set(2, 30), &pods, None, now);
     assert_eq!((first.replicas, first.ready_replicas, first.available_replicas), (2, Some(1), None));
     assert_eq!((first.fully_labeled_replicas, first.observed_generation), (Some(2), Some(2)));
     assert_eq!(requeue_after, Some(std::time::Duration::from_secs(25)));
-    let StatusUpdate { status: later, requeue_after } = status(&set(2, 5), &pods, None, now);
+    let StatusUpdate { status: later, requeue_after } = status(&replica_set(2, 5), &pods, None, now);
     assert_eq!((later.available_replicas, requeue_after), (Some(1), None));
 }
 
 #[test]
 fn failure_condition_is_set_and_cleared() {
-    let mut set = set(1, 0);
+    let mut set = replica_set(1, 0);
     let at = |second| jiff::Timestamp::from_second(second).unwrap();
     let first = status(&set, &[], Some(("FailedCreate", "quota".into())), at(1)).status;
     set.status = Some(first.clone());
@@ -87,11 +87,11 @@ fn replication_controller_behaves_like_replica_set() {
     assert!(selector(&spec.selector).matches(pods[0].metadata.labels.as_ref().unwrap()));
 
     let at = jiff::Timestamp::from_second(1).unwrap();
-    let failed =
+    let failure_status =
         |object: &ReplicationController| status(&object.as_set(), &pods, Some(("FailedCreate", "quota".into())), at);
-    controller = controller.with_status(failed(&controller).status).unwrap();
+    controller = controller.with_status(failure_status(&controller).status).unwrap();
     let written = controller.status.clone().unwrap();
     assert_eq!((written.replicas, written.ready_replicas, written.observed_generation), (1, Some(1), Some(2)));
     assert_eq!(written.conditions.unwrap()[0].type_, "ReplicaFailure");
-    assert!(controller.with_status(failed(&controller).status).is_none(), "the status is unchanged");
+    assert!(controller.with_status(failure_status(&controller).status).is_none(), "the status is unchanged");
 }

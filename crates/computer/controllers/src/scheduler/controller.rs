@@ -1,6 +1,6 @@
 //! Binds the pending Pods of each cluster, and reports those that are unschedulable.
 
-use super::prepare::Volumes;
+use super::prepare::VolumePreparer;
 use crate::node_lifecycle::taints_by_state;
 use crate::volumes::claims_of;
 use async_trait::async_trait;
@@ -60,7 +60,7 @@ impl Default for Options {
 }
 
 /// Starts the scheduler.
-pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, options: Options, tasks: &mut TaskSet) {
+pub fn spawn(client: &Client, informers: &Informers, recorder: EventRecorder, options: Options, tasks: &mut TaskSet) {
     let (pods, nodes, namespaces) = (informers.of::<Pod>(), informers.of::<Node>(), informers.of::<Namespace>());
     let (claims, volumes) = (informers.of::<PersistentVolumeClaim>(), informers.of::<PersistentVolume>());
     let classes = informers.of::<StorageClass>();
@@ -71,11 +71,11 @@ pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, opti
         pods: pods.store().clone(),
         nodes: nodes.store().clone(),
         namespaces: namespaces.store().clone(),
-        volumes: Volumes { claims: claims.store().clone(), volumes: volumes.store().clone() },
+        volume_preparer: VolumePreparer { claims: claims.store().clone(), volumes: volumes.store().clone() },
         classes: classes.store().clone(),
         daemon_sets: daemon_sets.store().clone(),
         limit_ranges: limit_ranges.store().clone(),
-        events,
+        recorder,
         options,
         assumed: Mutex::default(),
     };
@@ -110,18 +110,19 @@ pub(super) fn pod_affects_scheduling(change: &Change<Pod>) -> bool {
 pub(super) fn node_affects_scheduling(change: &Change<Node>) -> bool {
     let (Some(before), Some(after)) = (&change.before, &change.after) else { return true };
     let allocatable = |node: &Node| node.status.as_ref().and_then(|status| status.allocatable.clone());
-    let keys = |node: &Node| -> Vec<_> {
+    let taints = |node: &Node| -> Vec<_> {
         taints_by_state(node).into_iter().map(|taint| (taint.key, taint.value, taint.effect)).collect()
     };
     before.metadata.labels != after.metadata.labels
         || before.metadata.uid != after.metadata.uid
         || before.metadata.deletion_timestamp.is_some() != after.metadata.deletion_timestamp.is_some()
         || allocatable(before) != allocatable(after)
-        || keys(before) != keys(after)
+        || taints(before) != taints(after)
 }
 
 fn namespace_affects_scheduling(change: &Change<Namespace>) -> bool {
-    let labels = |namespace: &Option<Arc<Namespace>>| namespace.as_ref().and_then(|one| one.metadata.labels.clone());
+    let labels =
+        |namespace: &Option<Arc<Namespace>>| namespace.as_ref().and_then(|namespace| namespace.metadata.labels.clone());
     labels(&change.before) != labels(&change.after)
 }
 
@@ -139,7 +140,7 @@ pub(super) fn sort_queue(pods: &mut [(ObjectKey, Arc<Pod>)]) {
 struct AssumedPod {
     uid: String,
     node: String,
-    since: Instant,
+    assumed_at: Instant,
     awaits_volumes: bool,
 }
 
@@ -147,7 +148,7 @@ struct AssumedPod {
 struct Placement {
     node: String,
     /// Whether its volumes have become ready, so that it can be bound.
-    ready: bool,
+    volumes_ready: bool,
 }
 
 struct Scheduler {
@@ -155,11 +156,11 @@ struct Scheduler {
     pods: Store<Pod>,
     nodes: Store<Node>,
     namespaces: Store<Namespace>,
-    volumes: Volumes,
+    volume_preparer: VolumePreparer,
     classes: Store<StorageClass>,
     daemon_sets: Store<DaemonSet>,
     limit_ranges: Store<LimitRange>,
-    events: EventRecorder,
+    recorder: EventRecorder,
     options: Options,
     /// Bounded, because entries expire after [`Options::assumed_for`] or [`Options::promised_for`].
     assumed: Mutex<HashMap<Arc<str>, HashMap<ObjectKey, AssumedPod>>>,
@@ -176,13 +177,14 @@ impl Scheduler {
 
     /// Returns a cluster's assumed Pods, after removing those that are confirmed, expired or cannot get their volumes.
     fn refresh_assumed(&self, cluster: &Arc<str>, storage: &Storage) -> HashMap<ObjectKey, Placement> {
-        let mut all = self.assumed();
-        let Some(cluster_pods) = all.get_mut(cluster) else { return HashMap::new() };
+        let mut assumed_by_cluster = self.assumed();
+        let Some(cluster_pods) = assumed_by_cluster.get_mut(cluster) else { return HashMap::new() };
         let mut placements = HashMap::new();
         cluster_pods.retain(|key, assumed| {
-            let limit = if assumed.awaits_volumes { self.options.promised_for } else { self.options.assumed_for };
+            let Options { promised_for: volume_binding_ttl, assumed_for: binding_ttl, .. } = self.options;
+            let ttl = if assumed.awaits_volumes { volume_binding_ttl } else { binding_ttl };
             let pod = self.pods.get(key).filter(|pod| uid(pod) == assumed.uid && needs_scheduling(pod));
-            let Some(pod) = pod.filter(|_| assumed.since.elapsed() < limit) else { return false };
+            let Some(pod) = pod.filter(|_| assumed.assumed_at.elapsed() < ttl) else { return false };
             let progress = match self.nodes.get(&ObjectKey::new(cluster.clone(), "", assumed.node.as_str())) {
                 _ if !assumed.awaits_volumes => BindingState::InProgress,
                 Some(node) => storage.progress(&pod, &node),
@@ -191,27 +193,27 @@ impl Scheduler {
             if progress == BindingState::Failed {
                 return false;
             }
-            let place = Placement { node: assumed.node.clone(), ready: progress == BindingState::Ready };
-            placements.insert(key.clone(), place);
+            let placement = Placement { node: assumed.node.clone(), volumes_ready: progress == BindingState::Ready };
+            placements.insert(key.clone(), placement);
             true
         });
         if cluster_pods.is_empty() {
-            all.remove(cluster);
-            all.shrink_if_sparse();
+            assumed_by_cluster.remove(cluster);
+            assumed_by_cluster.shrink_if_sparse();
         }
         placements
     }
 
-    /// The volumes of a cluster, if one of the waiting Pods claims any.
+    /// Builds the storage snapshot of a cluster. It is empty if no pending Pod uses a PersistentVolumeClaim.
     fn storage(&self, cluster: &Arc<str>, pending: &[(ObjectKey, Arc<Pod>)]) -> Storage {
-        let claimed = pending.iter().flat_map(|(key, pod)| claims_of(pod).map(|claim| key.sibling(&claim)));
-        let claimed: BTreeSet<ObjectKey> = claimed.collect();
-        if claimed.is_empty() {
+        let claim_keys = pending.iter().flat_map(|(key, pod)| claims_of(pod).map(|claim| key.sibling(&claim)));
+        let claim_keys: BTreeSet<ObjectKey> = claim_keys.collect();
+        if claim_keys.is_empty() {
             return Storage::default();
         }
         Storage::new(
-            claimed.iter().filter_map(|key| self.volumes.claims.get(key)),
-            self.volumes.volumes.in_cluster(cluster),
+            claim_keys.iter().filter_map(|key| self.volume_preparer.claims.get(key)),
+            self.volume_preparer.volumes.in_cluster(cluster),
             self.classes.in_cluster(cluster),
         )
     }
@@ -227,9 +229,9 @@ impl Scheduler {
             let node = node_of(&pod).to_owned();
             snapshot.place(pod, &node);
         }
-        for (key, place) in assumed {
+        for (key, placement) in assumed {
             if let Some(pod) = self.pods.get(key).filter(|pod| node_of(pod).is_empty()) {
-                snapshot.place(pod, &place.node);
+                snapshot.place(pod, &placement.node);
             }
         }
         snapshot
@@ -240,7 +242,7 @@ impl Scheduler {
         match client.bind_pod(&key.namespace, &key.name, uid(&pod), &node).await {
             Ok(()) => {
                 let message = format!("Successfully assigned {}/{} to {node}", key.namespace, key.name);
-                self.events.normal(&key.cluster, &*pod, "Scheduled", message);
+                self.recorder.normal(&key.cluster, &*pod, "Scheduled", message);
                 Ok(())
             }
             Err(error) => {
@@ -252,9 +254,9 @@ impl Scheduler {
     }
 
     /// Starts binding or provisioning a Pod's volumes for its node.
-    async fn prepare(&self, key: ObjectKey, node: String, needed: Vec<Preparation>) -> Result<(), ClientError> {
+    async fn prepare(&self, key: ObjectKey, node: String, preparations: Vec<Preparation>) -> Result<(), ClientError> {
         let client = self.client.cluster(key.cluster.clone());
-        let prepared = self.volumes.prepare(&client, &node, needed).await;
+        let prepared = self.volume_preparer.prepare(&client, &node, preparations).await;
         if prepared.is_err() {
             self.unassume(&key);
         }
@@ -268,28 +270,28 @@ impl Scheduler {
         pods: impl Iterator<Item = (&'a ObjectKey, &'a Arc<Pod>, &'a String)>,
         awaits_volumes: bool,
     ) {
-        let since = Instant::now();
+        let assumed_at = Instant::now();
         let mut pods = pods.peekable();
         if pods.peek().is_none() {
             return;
         }
-        let mut all = self.assumed();
-        let cluster_pods = all.entry(cluster.clone()).or_default();
+        let mut assumed_by_cluster = self.assumed();
+        let cluster_pods = assumed_by_cluster.entry(cluster.clone()).or_default();
         for (key, pod, node) in pods {
             cluster_pods.insert(
                 key.clone(),
-                AssumedPod { uid: uid(pod).to_owned(), node: node.clone(), since, awaits_volumes },
+                AssumedPod { uid: uid(pod).to_owned(), node: node.clone(), assumed_at, awaits_volumes },
             );
         }
     }
 
     /// Removes an assumed Pod.
     fn unassume(&self, key: &ObjectKey) {
-        let mut all = self.assumed();
-        if let Some(cluster_pods) = all.get_mut(&key.cluster) {
+        let mut assumed_by_cluster = self.assumed();
+        if let Some(cluster_pods) = assumed_by_cluster.get_mut(&key.cluster) {
             cluster_pods.remove(key);
             if cluster_pods.is_empty() {
-                all.remove(&key.cluster);
+                assumed_by_cluster.remove(&key.cluster);
             }
         }
     }
@@ -304,7 +306,7 @@ impl Scheduler {
         }) {
             return Ok(());
         }
-        let since = existing
+        let transition_time = existing
             .filter(|existing| existing.status == "False")
             .and_then(|existing| existing.last_transition_time.clone())
             .unwrap_or_else(|| Time(jiff::Timestamp::now()));
@@ -312,13 +314,13 @@ impl Scheduler {
             "metadata": {"uid": uid(&pod)},
             "status": {"conditions": [{
                 "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": cause,
-                "lastProbeTime": null, "lastTransitionTime": since,
+                "lastProbeTime": null, "lastTransitionTime": transition_time,
             }]},
         });
         let client = self.client.cluster(key.cluster.clone());
         match client.patch_status::<Pod>(&key.namespace, &key.name, &Patch::Strategic(patch)).await {
             Ok(patched) => {
-                self.events.warning(&key.cluster, &*pod, "FailedScheduling", cause);
+                self.recorder.warning(&key.cluster, &*pod, "FailedScheduling", cause);
                 self.pods.observe(&key.cluster, &patched);
                 Ok(())
             }
@@ -335,13 +337,14 @@ impl Reconciler<Arc<str>> for Scheduler {
         let mut pending = self.pods.indexed(PENDING_INDEX, cluster, "");
         let storage = self.storage(cluster, &pending);
         let assumed = self.refresh_assumed(cluster, &storage);
-        let (mut bindings, mut reservations, mut unschedulable, mut more) = (Vec::new(), Vec::new(), Vec::new(), false);
+        let (mut bindings, mut reservations, mut unschedulable, mut hit_binding_limit) =
+            (Vec::new(), Vec::new(), Vec::new(), false);
         pending.retain(|(key, pod)| match assumed.get(key) {
-            Some(Placement { node, ready: true }) => {
+            Some(Placement { node, volumes_ready: true }) => {
                 bindings.push((key.clone(), pod.clone(), node.clone()));
                 false
             }
-            place => place.is_none(),
+            placement => placement.is_none(),
         });
         let in_progress = assumed.len() > bindings.len();
         if pending.is_empty() && bindings.is_empty() {
@@ -349,11 +352,12 @@ impl Reconciler<Arc<str>> for Scheduler {
         }
         sort_queue(&mut pending);
         let mut snapshot = self.snapshot(cluster, &assumed, storage);
-        let (sets, ranges) = (self.daemon_sets.in_cluster(cluster), self.limit_ranges.in_cluster(cluster));
-        let mut daemons = (!sets.is_empty()).then(|| Daemons::new(&sets, &ranges, &self.pods.in_cluster(cluster)));
+        let (daemon_sets, limit_ranges) = (self.daemon_sets.in_cluster(cluster), self.limit_ranges.in_cluster(cluster));
+        let mut daemons = (!daemon_sets.is_empty())
+            .then(|| Daemons::new(&daemon_sets, &limit_ranges, &self.pods.in_cluster(cluster)));
         for (key, pod) in pending {
             if bindings.len() + reservations.len() >= self.options.max_bindings {
-                more = true;
+                hit_binding_limit = true;
                 break;
             }
             // DaemonSet Pods are first in the queue. After them, reserve capacity for those that do not exist yet.
@@ -361,11 +365,11 @@ impl Reconciler<Arc<str>> for Scheduler {
                 daemons.reserve_all(&mut snapshot);
             }
             match snapshot.schedule(&pod) {
-                Ok((node, needed)) => {
-                    if needed.is_empty() {
+                Ok((node, preparations)) => {
+                    if preparations.is_empty() {
                         bindings.push((key, pod, node));
                     } else {
-                        reservations.push((key, pod, node, needed));
+                        reservations.push((key, pod, node, preparations));
                     }
                 }
                 Err(cause) => unschedulable.push((key, pod, cause.to_string())),
@@ -376,29 +380,30 @@ impl Reconciler<Arc<str>> for Scheduler {
         let in_progress = in_progress || !reservations.is_empty();
         self.assume(cluster, bindings.iter().map(|(key, pod, node)| (key, pod, node)), false);
         self.assume(cluster, reservations.iter().map(|(key, pod, node, _)| (key, pod, node)), true);
-        let concurrent = self.options.concurrent_requests.max(1);
-        let mut failed = None;
+        let concurrency = self.options.concurrent_requests.max(1);
+        let mut first_error = None;
         let mut bound =
-            stream::iter(bindings).map(|(key, pod, node)| self.bind(key, pod, node)).buffer_unordered(concurrent);
+            stream::iter(bindings).map(|(key, pod, node)| self.bind(key, pod, node)).buffer_unordered(concurrency);
         while let Some(result) = bound.next().await {
-            failed = failed.or(result.err());
+            first_error = first_error.or(result.err());
         }
         let mut prepared = stream::iter(reservations)
-            .map(|(key, _, node, needed)| self.prepare(key, node, needed))
-            .buffer_unordered(concurrent);
+            .map(|(key, _, node, preparations)| self.prepare(key, node, preparations))
+            .buffer_unordered(concurrency);
         while let Some(result) = prepared.next().await {
-            failed = failed.or(result.err());
+            first_error = first_error.or(result.err());
         }
+        let max_status_updates = self.options.max_refusals;
         let has_unschedulable = !unschedulable.is_empty();
-        let mut patched = stream::iter(unschedulable.into_iter().take(self.options.max_refusals))
+        let mut patched = stream::iter(unschedulable.into_iter().take(max_status_updates))
             .map(|(key, pod, cause)| self.mark_unschedulable(key, pod, cause))
-            .buffer_unordered(concurrent);
+            .buffer_unordered(concurrency);
         while let Some(result) = patched.next().await {
-            failed = failed.or(result.err());
+            first_error = first_error.or(result.err());
         }
-        match failed {
+        match first_error {
             Some(error) => Err(error.into()),
-            None if more => Ok(Action::After(Duration::ZERO)),
+            None if hit_binding_limit => Ok(Action::After(Duration::ZERO)),
             None if in_progress => Ok(Action::After(self.options.assumed_for)),
             None if has_unschedulable => Ok(Action::After(self.options.retry)),
             None => Ok(Action::Done),

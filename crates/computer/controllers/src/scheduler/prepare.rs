@@ -2,19 +2,19 @@
 
 use crate::meta::annotation;
 use crate::pod_control::patch_if_unchanged;
-use crate::volumes::{SELECTED_NODE, bind};
+use crate::volumes::{SELECTED_NODE, bind_patch};
 use controller_runtime::{Client, ClientError, Store};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use scheduling::Preparation;
 use serde_json::json;
 
 /// The caches of claims and volumes.
-pub(super) struct Volumes {
+pub(super) struct VolumePreparer {
     pub(super) claims: Store<PersistentVolumeClaim>,
     pub(super) volumes: Store<PersistentVolume>,
 }
 
-impl Volumes {
+impl VolumePreparer {
     /// Starts the operations for a Pod on `node`. The volume binder or a provisioner completes them.
     pub(super) async fn prepare(
         &self,
@@ -25,7 +25,7 @@ impl Volumes {
         for preparation in preparations {
             match preparation {
                 Preparation::Bind(claim, volume) => {
-                    if let Some(patch) = bind(&volume, &claim) {
+                    if let Some(patch) = bind_patch(&volume, &claim) {
                         patch_if_unchanged(client, &self.volumes, &*volume, patch).await?;
                     }
                 }

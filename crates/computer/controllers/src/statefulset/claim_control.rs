@@ -66,7 +66,7 @@ impl ClaimControl {
     ) -> Result<(), ClientError> {
         for claim in claims::for_ordinal(set, spec, ordinal) {
             let Some(existing) = self.claims.get(&key.sibling(name(&claim.metadata))) else { continue };
-            if let Some(owners) = claims::owners(set, spec, pod, &existing) {
+            if let Some(owners) = claims::updated_owners(set, spec, pod, &existing) {
                 set_owners(client, &self.claims, &*existing, &owners).await?;
             }
         }

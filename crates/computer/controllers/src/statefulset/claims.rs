@@ -30,7 +30,7 @@ pub(super) fn matches_template_name(set: &StatefulSet, claim: &str) -> bool {
 }
 
 /// Adds the claims to a Pod's volumes, replacing volumes of the same name.
-pub(super) fn mount(set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i32, pod: &mut PodSpec) {
+pub(super) fn add_pod_volumes(set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i32, pod: &mut PodSpec) {
     if templates(spec).is_empty() {
         return;
     }
@@ -113,31 +113,32 @@ pub(super) fn is_stale(spec: &StatefulSetSpec, claim: &PersistentVolumeClaim, po
 /// The owner references that implement the retention policy: the set for `whenDeleted`, or a scaled-down Pod for
 /// `whenScaled`. Adds none if the claim has another controller. Returns `None` if nothing changes, or if an earlier set
 /// or Pod of the same name owns the claim.
-pub(super) fn owners(
+pub(super) fn updated_owners(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
     pod: &Pod,
     claim: &PersistentVolumeClaim,
 ) -> Option<Vec<OwnerReference>> {
-    let before = claim.metadata.owner_references.as_deref().unwrap_or_default();
-    let ours = |owner: &OwnerReference| refers_to(owner, set) || refers_to(owner, pod);
+    let old_owners = claim.metadata.owner_references.as_deref().unwrap_or_default();
+    let is_set_or_pod = |owner: &OwnerReference| refers_to(owner, set) || refers_to(owner, pod);
     let has_stale_uid = |owner: &OwnerReference| {
         (refers_to(owner, set) && owner.uid != uid(&set.metadata))
             || (refers_to(owner, pod) && owner.uid != uid(&pod.metadata))
     };
-    if before.iter().any(has_stale_uid) {
+    if old_owners.iter().any(has_stale_uid) {
         return None;
     }
-    let mut after: Vec<OwnerReference> = before.iter().filter(|owner| !ours(owner)).cloned().collect();
-    if controller_of(&claim.metadata).is_none_or(ours) {
+    let mut new_owners: Vec<OwnerReference> =
+        old_owners.iter().filter(|owner| !is_set_or_pod(owner)).cloned().collect();
+    if controller_of(&claim.metadata).is_none_or(is_set_or_pod) {
         let Retention { when_deleted, when_scaled } = Retention::of(spec);
         let scaled_down = ordinal(set, pod).is_some_and(|ordinal| !is_desired(spec, ordinal));
         if scaled_down && when_scaled == RetentionAction::Delete {
-            after.push(controller_reference(pod));
+            new_owners.push(controller_reference(pod));
         } else if when_deleted == RetentionAction::Delete {
-            after.push(controller_reference(set));
+            new_owners.push(controller_reference(set));
         }
     }
     let uids = |owners: &[OwnerReference]| owners.iter().map(|owner| owner.uid.clone()).collect::<Vec<_>>();
-    (uids(&after) != uids(before)).then_some(after)
+    (uids(&new_owners) != uids(old_owners)).then_some(new_owners)
 }

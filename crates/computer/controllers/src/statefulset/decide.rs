@@ -30,35 +30,35 @@ pub(super) struct Revisions<'a> {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     /// The ordinal and revision name of each Pod to create.
-    pub(super) create: Vec<(i32, String)>,
-    pub(super) delete: Vec<Arc<Pod>>,
+    pub(super) pods_to_create: Vec<(i32, String)>,
+    pub(super) pods_to_delete: Vec<Arc<Pod>>,
 }
 
 impl Plan {
     fn is_empty(&self) -> bool {
-        self.create.is_empty() && self.delete.is_empty()
+        self.pods_to_create.is_empty() && self.pods_to_delete.is_empty()
     }
 }
 
 /// The ordinal in the name of a Pod of the set.
 pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
-    let text = name(&pod.metadata).strip_prefix(name(&set.metadata))?.strip_prefix('-')?;
-    let ordinal: i32 = text.parse().ok().filter(|ordinal| *ordinal >= 0)?;
+    let suffix = name(&pod.metadata).strip_prefix(name(&set.metadata))?.strip_prefix('-')?;
+    let ordinal: i32 = suffix.parse().ok().filter(|ordinal| *ordinal >= 0)?;
     // Reject non-canonical numbers such as `web-01`.
-    (ordinal.to_string() == text).then_some(ordinal)
+    (ordinal.to_string() == suffix).then_some(ordinal)
 }
 
-fn start(spec: &StatefulSetSpec) -> i32 {
+fn start_ordinal(spec: &StatefulSetSpec) -> i32 {
     spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0)
 }
 
-fn end(spec: &StatefulSetSpec) -> i32 {
-    start(spec).saturating_add(spec.replicas.unwrap_or(1).max(0))
+fn end_ordinal(spec: &StatefulSetSpec) -> i32 {
+    start_ordinal(spec).saturating_add(spec.replicas.unwrap_or(1).max(0))
 }
 
 /// Whether an ordinal is in the desired range.
 pub(super) fn is_desired(spec: &StatefulSetSpec, ordinal: i32) -> bool {
-    (start(spec)..end(spec)).contains(&ordinal)
+    (start_ordinal(spec)..end_ordinal(spec)).contains(&ordinal)
 }
 
 fn is_terminating(pod: &Pod) -> bool {
@@ -74,7 +74,7 @@ fn is_healthy(pod: &Pod, spec: &StatefulSetSpec, now: Timestamp) -> bool {
     is_running_and_ready(pod) && available && !is_terminating(pod)
 }
 
-fn revision(pod: &Pod) -> &str {
+fn pod_revision(pod: &Pod) -> &str {
     labels(&pod.metadata).get(HASH_LABEL).map_or("", String::as_str)
 }
 
@@ -84,8 +84,8 @@ fn partition(spec: &StatefulSetSpec) -> Option<i32> {
     if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
         return None;
     }
-    let kept = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition).unwrap_or(0);
-    Some(start(spec).saturating_add(kept))
+    let offset = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition).unwrap_or(0);
+    Some(start_ordinal(spec).saturating_add(offset))
 }
 
 /// Plans a reconcile that creates at most `max_pods` Pods.
@@ -97,55 +97,62 @@ pub(super) fn plan(
     max_pods: usize,
     now: Timestamp,
 ) -> Plan {
-    let ordered = spec.pod_management_policy.as_deref() != Some("Parallel");
+    let is_ordered = spec.pod_management_policy.as_deref() != Some("Parallel");
     let mut by_ordinal: BTreeMap<i32, &Arc<Pod>> = BTreeMap::new();
     for pod in pods {
         if let Some(ordinal) = ordinal(set, pod) {
             by_ordinal.insert(ordinal, pod);
         }
     }
-    let desired = start(spec)..end(spec);
+    let desired_ordinals = start_ordinal(spec)..end_ordinal(spec);
     let mut plan = Plan::default();
     // Scale up in ascending order. With `OrderedReady`, each Pod waits until its predecessors are available.
-    for ordinal in desired.clone() {
+    for ordinal in desired_ordinals.clone() {
         match by_ordinal.get(&ordinal) {
-            None => plan.create.push((ordinal, revision_for(set, spec, revisions, ordinal))),
-            Some(pod) if is_finished(pod) && !is_terminating(pod) => plan.delete.push(Arc::clone(pod)),
-            Some(pod) if ordered && !is_healthy(pod, spec, now) => return plan,
+            None => plan.pods_to_create.push((ordinal, revision_for(set, spec, revisions, ordinal))),
+            Some(pod) if is_finished(pod) && !is_terminating(pod) => plan.pods_to_delete.push(Arc::clone(pod)),
+            Some(pod) if is_ordered && !is_healthy(pod, spec, now) => return plan,
             Some(_) => {}
         }
-        if ordered && !plan.is_empty() || plan.create.len() >= max_pods {
+        if is_ordered && !plan.is_empty() || plan.pods_to_create.len() >= max_pods {
             return plan;
         }
     }
     // Scale down in descending order. With `OrderedReady`, all desired Pods are available at this point.
-    let surplus: Vec<&Arc<Pod>> =
-        by_ordinal.iter().rev().filter(|(ordinal, _)| !desired.contains(ordinal)).map(|(_, pod)| *pod).collect();
+    let surplus: Vec<&Arc<Pod>> = by_ordinal
+        .iter()
+        .rev()
+        .filter(|(ordinal, _)| !desired_ordinals.contains(ordinal))
+        .map(|(_, pod)| *pod)
+        .collect();
     let first_unhealthy = surplus.iter().rev().find(|pod| !is_healthy(pod, spec, now)).map(|pod| name(&pod.metadata));
     for pod in surplus {
         if is_terminating(pod) {
-            if ordered {
+            if is_ordered {
                 return plan;
             }
             continue;
         }
-        if ordered && !is_healthy(pod, spec, now) && Some(name(&pod.metadata)) != first_unhealthy {
+        if is_ordered && !is_healthy(pod, spec, now) && Some(name(&pod.metadata)) != first_unhealthy {
             return plan;
         }
-        plan.delete.push(pod.clone());
-        if ordered {
+        plan.pods_to_delete.push(pod.clone());
+        if is_ordered {
             return plan;
         }
     }
     if !plan.is_empty() {
         return plan;
     }
-    // An update replaces one at a time, from the last to the partition.
+    // A rolling update replaces one Pod at a time, from the highest ordinal down to the partition.
     let Some(partition) = partition(spec) else { return plan };
-    for (_, pod) in by_ordinal.range(desired.start..desired.end).rev().take_while(|(ordinal, _)| **ordinal >= partition)
+    for (_, pod) in by_ordinal
+        .range(desired_ordinals.start..desired_ordinals.end)
+        .rev()
+        .take_while(|(ordinal, _)| **ordinal >= partition)
     {
-        if revision(pod) != revisions.update && !is_terminating(pod) {
-            plan.delete.push(Arc::clone(pod));
+        if pod_revision(pod) != revisions.update && !is_terminating(pod) {
+            plan.pods_to_delete.push(Arc::clone(pod));
             return plan;
         }
         if !is_healthy(pod, spec, now) {
@@ -159,18 +166,18 @@ pub(super) fn plan(
 fn revision_for(set: &StatefulSet, spec: &StatefulSetSpec, revisions: Revisions<'_>, ordinal: i32) -> String {
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let first_updated = match (partition(spec), rolling) {
-        (None, _) => start(spec),
+        (None, _) => start_ordinal(spec),
         (Some(partition), Some(_)) => partition,
         (Some(_), None) => {
             let current = set.status.as_ref().and_then(|status| status.current_replicas).unwrap_or(0);
-            start(spec).saturating_add(current)
+            start_ordinal(spec).saturating_add(current)
         }
     };
     if ordinal < first_updated { revisions.current.to_owned() } else { revisions.update.to_owned() }
 }
 
 /// Builds the Pod for an ordinal.
-pub(super) fn pod(
+pub(super) fn build_pod(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
     template: &PodTemplateSpec,
@@ -178,23 +185,23 @@ pub(super) fn pod(
     ordinal: i32,
 ) -> Pod {
     let pod_name = format!("{}-{ordinal}", name(&set.metadata));
-    let desired = template.metadata.clone().unwrap_or_default();
-    let mut labels = desired.labels.unwrap_or_default();
+    let template_metadata = template.metadata.clone().unwrap_or_default();
+    let mut labels = template_metadata.labels.unwrap_or_default();
     labels.insert(NAME_LABEL.to_owned(), pod_name.clone());
     labels.insert(INDEX_LABEL.to_owned(), ordinal.to_string());
     labels.insert(HASH_LABEL.to_owned(), revision.to_owned());
     let mut pod_spec = template.spec.clone().unwrap_or_default();
     pod_spec.hostname = Some(pod_name.clone());
     pod_spec.subdomain = spec.service_name.clone().filter(|name| !name.is_empty()).or(pod_spec.subdomain);
-    claims::mount(set, spec, ordinal, &mut pod_spec);
+    claims::add_pod_volumes(set, spec, ordinal, &mut pod_spec);
     Pod {
         metadata: ObjectMeta {
             name: Some(pod_name),
             generate_name: Some(format!("{}-", name(&set.metadata))),
             namespace: set.metadata.namespace.clone(),
             labels: Some(labels),
-            annotations: desired.annotations,
-            finalizers: desired.finalizers,
+            annotations: template_metadata.annotations,
+            finalizers: template_metadata.finalizers,
             owner_references: Some(vec![controller_reference(set)]),
             ..ObjectMeta::default()
         },
@@ -211,7 +218,7 @@ pub(super) fn status(
     pods: &[Arc<Pod>],
     now: Timestamp,
 ) -> (StatefulSetStatus, Option<Duration>) {
-    let before = set.status.clone().unwrap_or_default();
+    let old_status = set.status.clone().unwrap_or_default();
     let (mut replicas, mut ready, mut available, mut current, mut updated) = (0, 0, 0, 0, 0);
     let mut requeue_after: Option<Duration> = None;
     for pod in pods.iter().filter(|pod| ordinal(set, pod).is_some()) {
@@ -227,8 +234,8 @@ pub(super) fn status(
             }
         }
         if !is_terminating(pod) {
-            current += i32::from(revision(pod) == revisions.current);
-            updated += i32::from(revision(pod) == revisions.update);
+            current += i32::from(pod_revision(pod) == revisions.current);
+            updated += i32::from(pod_revision(pod) == revisions.update);
         }
     }
     let rolled_out = partition(spec).is_some() && updated == replicas && ready == replicas;
@@ -244,8 +251,8 @@ pub(super) fn status(
         current_revision: Some(current_revision.to_owned()),
         update_revision: Some(revisions.update.to_owned()),
         observed_generation: set.metadata.generation,
-        collision_count: before.collision_count.or(Some(0)),
-        conditions: before.conditions,
+        collision_count: old_status.collision_count.or(Some(0)),
+        conditions: old_status.conditions,
     };
     (status, requeue_after)
 }

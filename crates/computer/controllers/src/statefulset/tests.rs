@@ -2,7 +2,7 @@ use super::*;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-fn set(spec: Value) -> StatefulSet {
+fn stateful_set(spec: Value) -> StatefulSet {
     let mut object = json!({
         "metadata": {"name": "db", "namespace": "n", "uid": "s", "generation": 1},
         "spec": {"serviceName": "db", "selector": {"matchLabels": {"app": "db"}},
@@ -15,13 +15,13 @@ fn set(spec: Value) -> StatefulSet {
     test_support::from_value(object).unwrap()
 }
 
-const SAME: Revisions<'_> = Revisions { current: "db-a", update: "db-a" };
+const NO_UPDATE: Revisions<'_> = Revisions { current: "db-a", update: "db-a" };
 const ROLLING: Revisions<'_> = Revisions { current: "db-a", update: "db-b" };
 
 /// A Pod of an ordinal: `r` ready, `u` not ready, `t` terminating, `f` failed.
 fn pod(db: &StatefulSet, ordinal: i32, revision: &str, state: char) -> Arc<Pod> {
     let spec = db.spec.as_ref().unwrap();
-    let mut pod = decide::pod(db, spec, &spec.template, revision, ordinal);
+    let mut pod = decide::build_pod(db, spec, &spec.template, revision, ordinal);
     let ready = if state == 'r' { "True" } else { "False" };
     let phase = if state == 'f' { "Failed" } else { "Running" };
     let since = "2026-01-01T00:00:00Z";
@@ -41,8 +41,8 @@ const MAX_PODS: usize = 50;
 fn next_steps(db: &StatefulSet, revisions: Revisions<'_>, pods: &[(i32, &str, char)]) -> String {
     let pods: Vec<_> = pods.iter().map(|(ordinal, revision, state)| pod(db, *ordinal, revision, *state)).collect();
     let plan = plan(db, db.spec.as_ref().unwrap(), revisions, &pods, MAX_PODS, now());
-    let created = plan.create.iter().map(|(ordinal, revision)| format!("+{ordinal}:{revision}"));
-    let deleted = plan.delete.iter().map(|pod| format!("-{}", ordinal(db, pod).unwrap()));
+    let created = plan.pods_to_create.iter().map(|(ordinal, revision)| format!("+{ordinal}:{revision}"));
+    let deleted = plan.pods_to_delete.iter().map(|pod| format!("-{}", ordinal(db, pod).unwrap()));
     created.chain(deleted).collect::<Vec<_>>().join(" ")
 }
 
@@ -52,76 +52,77 @@ fn now() -> Timestamp {
 
 #[test]
 fn pods_are_created_and_deleted_in_order() {
-    let three = set(json!({"replicas": 3}));
-    let a = "db-a";
+    let three_replicas = stateful_set(json!({"replicas": 3}));
+    let old = "db-a";
     for (pods, expected) in [
         (vec![], "+0:db-a"),
-        (vec![(0, a, 'u')], ""),
-        (vec![(0, a, 't')], ""),
-        (vec![(0, a, 'r')], "+1:db-a"),
-        (vec![(0, a, 'f')], "-0"),
-        (vec![(0, a, 'r'), (2, a, 'r')], "+1:db-a"),
-        (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r')], ""),
+        (vec![(0, old, 'u')], ""),
+        (vec![(0, old, 't')], ""),
+        (vec![(0, old, 'r')], "+1:db-a"),
+        (vec![(0, old, 'f')], "-0"),
+        (vec![(0, old, 'r'), (2, old, 'r')], "+1:db-a"),
+        (vec![(0, old, 'r'), (1, old, 'r'), (2, old, 'r')], ""),
         // Scaling down deletes the highest ordinal first, one at a time.
-        (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r'), (3, a, 'r'), (4, a, 'r')], "-4"),
-        (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r'), (3, a, 'r'), (4, a, 't')], ""),
-        (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'u'), (3, a, 'r')], ""),
+        (vec![(0, old, 'r'), (1, old, 'r'), (2, old, 'r'), (3, old, 'r'), (4, old, 'r')], "-4"),
+        (vec![(0, old, 'r'), (1, old, 'r'), (2, old, 'r'), (3, old, 'r'), (4, old, 't')], ""),
+        (vec![(0, old, 'r'), (1, old, 'r'), (2, old, 'u'), (3, old, 'r')], ""),
         // An unhealthy surplus Pod is deleted only if no lower ordinal is unhealthy.
-        (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r'), (3, a, 'u')], "-3"),
-        (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r'), (3, a, 'u'), (4, a, 'u')], ""),
+        (vec![(0, old, 'r'), (1, old, 'r'), (2, old, 'r'), (3, old, 'u')], "-3"),
+        (vec![(0, old, 'r'), (1, old, 'r'), (2, old, 'r'), (3, old, 'u'), (4, old, 'u')], ""),
     ] {
-        assert_eq!(next_steps(&three, SAME, &pods), expected, "{pods:?}");
+        assert_eq!(next_steps(&three_replicas, NO_UPDATE, &pods), expected, "{pods:?}");
     }
-    let shifted = set(json!({"replicas": 2, "ordinals": {"start": 5}}));
-    assert_eq!(next_steps(&shifted, SAME, &[(5, a, 'r')]), "+6:db-a");
-    assert_eq!(next_steps(&shifted, SAME, &[(0, a, 'r'), (5, a, 'r'), (6, a, 'r')]), "-0");
-    let many = set(json!({"replicas": i32::MAX, "podManagementPolicy": "Parallel"}));
-    assert_eq!(next_steps(&many, SAME, &[]).split(' ').count(), MAX_PODS);
-    let parallel = set(json!({"replicas": 3, "podManagementPolicy": "Parallel"}));
-    assert_eq!(next_steps(&parallel, SAME, &[(1, a, 'u'), (4, a, 'u'), (5, a, 't')]), "+0:db-a +2:db-a -4");
-    let min_ready = set(json!({"replicas": 2, "minReadySeconds": 60}));
-    assert_eq!(next_steps(&min_ready, SAME, &[(0, a, 'r')]), "", "ready for 30 s only");
+    let shifted = stateful_set(json!({"replicas": 2, "ordinals": {"start": 5}}));
+    assert_eq!(next_steps(&shifted, NO_UPDATE, &[(5, old, 'r')]), "+6:db-a");
+    assert_eq!(next_steps(&shifted, NO_UPDATE, &[(0, old, 'r'), (5, old, 'r'), (6, old, 'r')]), "-0");
+    let many = stateful_set(json!({"replicas": i32::MAX, "podManagementPolicy": "Parallel"}));
+    assert_eq!(next_steps(&many, NO_UPDATE, &[]).split(' ').count(), MAX_PODS);
+    let parallel = stateful_set(json!({"replicas": 3, "podManagementPolicy": "Parallel"}));
+    assert_eq!(next_steps(&parallel, NO_UPDATE, &[(1, old, 'u'), (4, old, 'u'), (5, old, 't')]), "+0:db-a +2:db-a -4");
+    let min_ready = stateful_set(json!({"replicas": 2, "minReadySeconds": 60}));
+    assert_eq!(next_steps(&min_ready, NO_UPDATE, &[(0, old, 'r')]), "", "ready for 30 s only");
 }
 
 #[test]
 fn update_descends_to_the_partition() {
-    let (a, b) = ("db-a", "db-b");
-    let three = set(json!({"replicas": 3}));
+    let (old, new) = ("db-a", "db-b");
+    let three_replicas = stateful_set(json!({"replicas": 3}));
     for (pods, expected) in [
-        (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r')], "-2"),
-        (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 't')], ""),
-        (vec![(0, a, 'r'), (1, a, 'r')], "+2:db-b"),
-        (vec![(0, a, 'r'), (1, a, 'r'), (2, b, 'u')], ""),
-        (vec![(0, a, 'r'), (1, a, 'r'), (2, b, 'r')], "-1"),
-        (vec![(0, b, 'r'), (1, b, 'r'), (2, b, 'r')], ""),
+        (vec![(0, old, 'r'), (1, old, 'r'), (2, old, 'r')], "-2"),
+        (vec![(0, old, 'r'), (1, old, 'r'), (2, old, 't')], ""),
+        (vec![(0, old, 'r'), (1, old, 'r')], "+2:db-b"),
+        (vec![(0, old, 'r'), (1, old, 'r'), (2, new, 'u')], ""),
+        (vec![(0, old, 'r'), (1, old, 'r'), (2, new, 'r')], "-1"),
+        (vec![(0, new, 'r'), (1, new, 'r'), (2, new, 'r')], ""),
     ] {
-        assert_eq!(next_steps(&three, ROLLING, &pods), expected, "{pods:?}");
+        assert_eq!(next_steps(&three_replicas, ROLLING, &pods), expected, "{pods:?}");
     }
-    let canary =
-        set(json!({"replicas": 3, "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}}));
-    assert_eq!(next_steps(&canary, ROLLING, &[(0, a, 'r'), (1, a, 'r'), (2, b, 'r')]), "");
+    let canary = stateful_set(
+        json!({"replicas": 3, "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}}),
+    );
+    assert_eq!(next_steps(&canary, ROLLING, &[(0, old, 'r'), (1, old, 'r'), (2, new, 'r')]), "");
     assert_eq!(
-        next_steps(&canary, ROLLING, &[(0, a, 'r'), (2, b, 'r')]),
+        next_steps(&canary, ROLLING, &[(0, old, 'r'), (2, new, 'r')]),
         "+1:db-a",
         "old revision below the partition"
     );
     // The partition counts from the first ordinal.
     let shifted = |partition: i32| {
-        set(json!({"replicas": 3, "ordinals": {"start": 5},
+        stateful_set(json!({"replicas": 3, "ordinals": {"start": 5},
             "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": partition}}}))
     };
-    assert_eq!(next_steps(&shifted(6), ROLLING, &[(5, a, 'r'), (6, a, 'r'), (7, a, 'r')]), "");
-    assert_eq!(next_steps(&shifted(6), ROLLING, &[(5, a, 'r'), (6, a, 'r')]), "+7:db-a");
-    assert_eq!(next_steps(&shifted(1), ROLLING, &[(5, a, 'r'), (6, a, 'r'), (7, b, 'r')]), "-6");
-    assert_eq!(next_steps(&shifted(1), ROLLING, &[(5, a, 'r'), (6, b, 'r'), (7, b, 'r')]), "");
-    let on_delete = set(json!({"replicas": 2, "updateStrategy": {"type": "OnDelete"}}));
-    assert_eq!(next_steps(&on_delete, ROLLING, &[(0, a, 'r'), (1, a, 'r')]), "");
-    assert_eq!(next_steps(&on_delete, ROLLING, &[(0, a, 'r')]), "+1:db-b");
+    assert_eq!(next_steps(&shifted(6), ROLLING, &[(5, old, 'r'), (6, old, 'r'), (7, old, 'r')]), "");
+    assert_eq!(next_steps(&shifted(6), ROLLING, &[(5, old, 'r'), (6, old, 'r')]), "+7:db-a");
+    assert_eq!(next_steps(&shifted(1), ROLLING, &[(5, old, 'r'), (6, old, 'r'), (7, new, 'r')]), "-6");
+    assert_eq!(next_steps(&shifted(1), ROLLING, &[(5, old, 'r'), (6, new, 'r'), (7, new, 'r')]), "");
+    let on_delete = stateful_set(json!({"replicas": 2, "updateStrategy": {"type": "OnDelete"}}));
+    assert_eq!(next_steps(&on_delete, ROLLING, &[(0, old, 'r'), (1, old, 'r')]), "");
+    assert_eq!(next_steps(&on_delete, ROLLING, &[(0, old, 'r')]), "+1:db-b");
 }
 
 #[test]
-fn a_status_counts_by_revision_and_ends_the_update() {
-    let db = set(json!({"replicas": 2}));
+fn status_counts_pods_by_revision_and_completes_the_update() {
+    let db = stateful_set(json!({"replicas": 2}));
     let spec = db.spec.as_ref().unwrap();
     let count = |pods: &[(i32, &str, char)]| {
         let pods: Vec<_> = pods.iter().map(|(ordinal, revision, state)| pod(&db, *ordinal, revision, *state)).collect();
@@ -136,7 +137,7 @@ fn a_status_counts_by_revision_and_ends_the_update() {
 
 #[test]
 fn pod_identity_derives_from_ordinal() {
-    let db = set(json!({}));
+    let db = stateful_set(json!({}));
     let created = pod(&db, 7, "db-a", 'r');
     assert_eq!(created.metadata.generate_name.as_deref(), Some("db-"));
     let labels = created.metadata.labels.as_ref().unwrap();
@@ -151,7 +152,7 @@ fn pod_identity_derives_from_ordinal() {
 }
 
 fn with_storage(policy: Value) -> StatefulSet {
-    set(json!({"replicas": 2, "persistentVolumeClaimRetentionPolicy": policy, "volumeClaimTemplates": [{
+    stateful_set(json!({"replicas": 2, "persistentVolumeClaimRetentionPolicy": policy, "volumeClaimTemplates": [{
         "metadata": {"name": "data", "labels": {"tier": "one"}},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
     }]}))
@@ -179,24 +180,27 @@ fn every_pod_has_claims_of_its_own() {
 
 #[test]
 fn claim_owners_follow_retention_policy() {
-    let (keep, drop) = ("Retain", "Delete");
+    let (retain, delete) = ("Retain", "Delete");
     // `whenDeleted`, `whenScaled`, and the expected claim owner for a desired Pod and for a surplus Pod.
-    for (deleted, scaled, desired, surplus) in
-        [(keep, keep, "", ""), (drop, keep, "s", "s"), (keep, drop, "", "pod"), (drop, drop, "s", "pod")]
-    {
+    for (deleted, scaled, desired, surplus) in [
+        (retain, retain, "", ""),
+        (delete, retain, "s", "s"),
+        (retain, delete, "", "pod"),
+        (delete, delete, "s", "pod"),
+    ] {
         let db = with_storage(json!({"whenDeleted": deleted, "whenScaled": scaled}));
         let spec = db.spec.as_ref().unwrap();
         for (ordinal, expected) in [(0, desired), (2, surplus)] {
             let mut pod = Pod::clone(&pod(&db, ordinal, "db-a", 'r'));
             pod.metadata.uid = Some("pod".into());
             let mut claim = claims::for_ordinal(&db, spec, ordinal).remove(0);
-            if let Some(owners) = claims::owners(&db, spec, &pod, &claim) {
+            if let Some(owners) = claims::updated_owners(&db, spec, &pod, &claim) {
                 claim.metadata.owner_references = Some(owners);
             }
             let owners: Vec<&str> =
                 claim.metadata.owner_references.iter().flatten().map(|owner| owner.uid.as_str()).collect();
             assert_eq!(owners.join(" "), expected, "{deleted} {scaled} {ordinal}");
-            assert_eq!(claims::owners(&db, spec, &pod, &claim), None, "idempotent");
+            assert_eq!(claims::updated_owners(&db, spec, &pod, &claim), None, "idempotent");
 
             // A new Pod of the same name must wait for a claim that the old Pod owns.
             pod.metadata.uid = None;
@@ -217,9 +221,9 @@ fn foreign_claims_are_not_modified() {
         .unwrap();
         claim
     };
-    assert_eq!(claims::owners(&db, spec, &pod, &owned_by("Backup", "b", "x")), None);
+    assert_eq!(claims::updated_owners(&db, spec, &pod, &owned_by("Backup", "b", "x")), None);
     assert_eq!(
-        claims::owners(&db, spec, &pod, &owned_by("StatefulSet", "db", "before")),
+        claims::updated_owners(&db, spec, &pod, &owned_by("StatefulSet", "db", "before")),
         None,
         "owned by a deleted set"
     );

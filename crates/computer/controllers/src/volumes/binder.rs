@@ -3,7 +3,7 @@
 use super::claim::{self, Observation};
 use super::matching::{class_of, volume_of};
 use super::protection::{CLAIM_FINALIZER, VOLUME_FINALIZER, is_in_use, uses_claim, without_finalizer};
-use super::{USED_CLAIMS, volume};
+use super::{PODS_BY_CLAIM, volume};
 use crate::meta::{annotation, name, uid};
 use crate::pod_control::{patch_if_unchanged, write_status};
 use crate::pods::{is_finished, node};
@@ -17,7 +17,7 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// The annotation that marks the default StorageClass, and its beta form.
-const DEFAULT_CLASS: [&str; 2] =
+const DEFAULT_CLASS_ANNOTATIONS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
 /// Reconciles both kinds: a key with a namespace is a claim, and one without is a volume.
@@ -61,19 +61,19 @@ impl Binder {
             volume_name => self.volume(key, volume_name).into_iter().collect(),
         };
         let class = class_of(claim);
-        let mut waiting: Vec<String> = self
+        let mut unscheduled_pods: Vec<String> = self
             .pods
-            .indexed(USED_CLAIMS, &key.cluster, &format!("{}/{}", key.namespace, key.name))
+            .indexed(PODS_BY_CLAIM, &key.cluster, &format!("{}/{}", key.namespace, key.name))
             .into_iter()
             .filter(|(_, pod)| node(pod).is_empty() && !is_finished(pod))
             .map(|(key, _)| key.name.to_string())
             .collect();
-        waiting.sort();
+        unscheduled_pods.sort();
         Observation {
             volumes,
             class: self.classes.get(&ObjectKey::new(key.cluster.clone(), "", class)),
             default_class: default_class(&self.classes.in_cluster(&key.cluster)),
-            waiting,
+            unscheduled_pods,
         }
     }
 
@@ -93,15 +93,15 @@ impl Binder {
         }
         let plan = claim::plan(&claim, &observed);
         // Write the volume first, so that no other claim can bind it.
-        if let Some(volume) = &plan.bind
-            && let Some(patch) = volume::bind(volume, &claim)
+        if let Some(volume) = &plan.volume_to_bind
+            && let Some(patch) = volume::bind_patch(volume, &claim)
             && patch_if_unchanged(client, &self.volumes, &**volume, patch).await?.is_none()
         {
             return Ok(());
         }
         if let Some(patch) = claim::patch(&claim, &plan) {
-            let Some(changed) = patch_if_unchanged(client, &self.claims, &*claim, patch).await? else { return Ok(()) };
-            claim = Arc::new(changed);
+            let Some(patched) = patch_if_unchanged(client, &self.claims, &*claim, patch).await? else { return Ok(()) };
+            claim = Arc::new(patched);
         }
         let status = claim::status(&claim, &plan);
         let status_changed = claim.status.as_ref() != Some(&status);
@@ -112,7 +112,7 @@ impl Binder {
             }
         }
         // Report a lost claim once, but a pending claim on every reconcile.
-        if let Some(event) = plan.event.filter(|_| status_changed || !plan.lost) {
+        if let Some(event) = plan.event.filter(|_| status_changed || !plan.is_lost) {
             event.record(&self.recorder, &key.cluster, &*claim);
         }
         Ok(())
@@ -127,10 +127,10 @@ impl Binder {
         let claim = self.bound_claim(client, key, &volume).await?;
         let plan = volume::plan(&volume, claim.as_deref());
         if let Some(patch) = volume::patch(&volume, &plan) {
-            let Some(changed) = patch_if_unchanged(client, &self.volumes, &*volume, patch).await? else {
+            let Some(patched) = patch_if_unchanged(client, &self.volumes, &*volume, patch).await? else {
                 return Ok(());
             };
-            volume = Arc::new(changed);
+            volume = Arc::new(patched);
         }
         let status = volume::status(&volume, &plan, jiff::Timestamp::now());
         if volume.status.as_ref() != Some(&status) {
@@ -159,11 +159,11 @@ impl Binder {
         key: &ObjectKey,
         volume: &PersistentVolume,
     ) -> Result<Option<Arc<PersistentVolumeClaim>>, ClientError> {
-        let bound = volume::claim_uid(volume);
+        let bound_uid = volume::claim_uid(volume);
         let Some(claim) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return Ok(None) };
         let (namespace, claim) = (claim.namespace.as_deref().unwrap_or_default(), claim.name.as_deref());
-        let Some(claim) = claim.filter(|_| !bound.is_empty()) else { return Ok(None) };
-        let uid_matches = |claim: &PersistentVolumeClaim| uid(&claim.metadata) == bound;
+        let Some(claim) = claim.filter(|_| !bound_uid.is_empty()) else { return Ok(None) };
+        let uid_matches = |claim: &PersistentVolumeClaim| uid(&claim.metadata) == bound_uid;
         let cached = self.claims.get(&ObjectKey::new(key.cluster.clone(), namespace, claim));
         if let Some(cached) = cached.filter(|cached| uid_matches(cached)) {
             return Ok(Some(cached));
@@ -185,7 +185,7 @@ impl Binder {
         claim: &PersistentVolumeClaim,
     ) -> Result<(), ClientError> {
         let Some(finalizers) = without_finalizer(&claim.metadata, CLAIM_FINALIZER) else { return Ok(()) };
-        let cached = self.pods.indexed(USED_CLAIMS, &key.cluster, &format!("{}/{}", key.namespace, key.name));
+        let cached = self.pods.indexed(PODS_BY_CLAIM, &key.cluster, &format!("{}/{}", key.namespace, key.name));
         if cached.iter().any(|(_, pod)| uses_claim(pod, &key.name)) {
             return Ok(());
         }
@@ -209,10 +209,10 @@ async fn set_finalizers<K: ApiResource>(
 
 /// The newest default class. Ties are broken by name.
 fn default_class(classes: &[Arc<StorageClass>]) -> Option<String> {
-    let marked = classes
+    let defaults = classes
         .iter()
-        .filter(|class| DEFAULT_CLASS.iter().any(|mark| annotation(&class.metadata, mark) == Some("true")));
-    let newest = marked.min_by_key(|class| {
+        .filter(|class| DEFAULT_CLASS_ANNOTATIONS.iter().any(|key| annotation(&class.metadata, key) == Some("true")));
+    let newest = defaults.min_by_key(|class| {
         let created = class.metadata.creation_timestamp.as_ref().map(|time| time.0);
         (std::cmp::Reverse(created), name(&class.metadata).to_owned())
     });

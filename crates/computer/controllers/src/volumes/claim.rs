@@ -13,29 +13,29 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The annotation that requests a volume from a provisioner, and its beta form.
-const PROVISIONER: [&str; 2] =
+const PROVISIONER_ANNOTATIONS: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
 
 /// The objects that the decision depends on.
 #[derive(Debug, Default)]
 pub(super) struct Observation {
-    /// The volumes of its cluster.
+    /// The candidate volumes.
     pub(super) volumes: Vec<Arc<PersistentVolume>>,
     /// The claim's StorageClass, if it exists.
     pub(super) class: Option<Arc<StorageClass>>,
     /// The name of the default StorageClass.
     pub(super) default_class: Option<String>,
-    /// The Pods that use it and have no node yet.
-    pub(super) waiting: Vec<String>,
+    /// The names of the Pods that use the claim and have no node yet.
+    pub(super) unscheduled_pods: Vec<String>,
 }
 
 /// The changes to make to a claim.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// The volume that it is bound to.
-    pub(super) bind: Option<Arc<PersistentVolume>>,
+    /// The volume to bind the claim to, or that it is already bound to.
+    pub(super) volume_to_bind: Option<Arc<PersistentVolume>>,
     /// The claim's volume was deleted or is bound to another claim.
-    pub(super) lost: bool,
+    pub(super) is_lost: bool,
     /// The default class to assign.
     class: Option<String>,
     /// The provisioner to request a volume from.
@@ -44,40 +44,40 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    fn wait(event: PlannedEvent) -> Self {
+    fn pending(event: PlannedEvent) -> Self {
         Self { event: Some(event), ..Self::default() }
     }
 
     fn lost(reason: &'static str, message: &str) -> Self {
-        Self { lost: true, event: Some(PlannedEvent::warning(reason, message)), ..Self::default() }
+        Self { is_lost: true, event: Some(PlannedEvent::warning(reason, message)), ..Self::default() }
     }
 }
 
 /// Decides on a claim that is not being deleted.
 pub(super) fn plan(claim: &PersistentVolumeClaim, observed: &Observation) -> Plan {
-    let requested = volume_of(claim);
-    let volume = observed.volumes.iter().find(|volume| name(&volume.metadata) == requested);
+    let requested_name = volume_of(claim);
+    let volume = observed.volumes.iter().find(|volume| name(&volume.metadata) == requested_name);
     if annotation(&claim.metadata, BIND_COMPLETED).is_some() {
         return plan_bound(claim, volume);
     }
-    if requested.is_empty() {
+    if requested_name.is_empty() {
         return plan_unbound(claim, observed);
     }
     let Some(volume) = volume else { return Plan::default() };
-    let bind = Plan { bind: Some(volume.clone()), ..Plan::default() };
+    let bind_plan = Plan { volume_to_bind: Some(volume.clone()), ..Plan::default() };
     if is_reserved_for(volume, claim) {
-        return bind;
+        return bind_plan;
     }
     if volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some()) {
-        let message = format!("volume {requested:?} already bound to a different claim.");
-        return Plan::wait(PlannedEvent::warning("FailedBinding", message));
+        let message = format!("volume {requested_name:?} already bound to a different claim.");
+        return Plan::pending(PlannedEvent::warning("FailedBinding", message));
     }
     match mismatch(volume, claim) {
-        Some(cause) => Plan::wait(PlannedEvent::warning(
+        Some(cause) => Plan::pending(PlannedEvent::warning(
             "VolumeMismatch",
-            format!("Cannot bind to requested volume {requested:?}: {cause}"),
+            format!("Cannot bind to requested volume {requested_name:?}: {cause}"),
         )),
-        None => bind,
+        None => bind_plan,
     }
 }
 
@@ -92,7 +92,7 @@ fn plan_bound(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolum
     };
     let claim_ref = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     if claim_ref.is_none_or(|claim_ref| claim_ref.uid.as_deref() == Some(uid(&claim.metadata))) {
-        return Plan { bind: Some(volume.clone()), ..Plan::default() };
+        return Plan { volume_to_bind: Some(volume.clone()), ..Plan::default() };
     }
     Plan::lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
 }
@@ -104,7 +104,7 @@ fn plan_unbound(claim: &PersistentVolumeClaim, observed: &Observation) -> Plan {
         class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
     let mode = if delays_binding { MatchMode::PreBoundOnly } else { MatchMode::Binder };
     if let Some(volume) = best_match(claim, &observed.volumes, mode) {
-        return Plan { bind: Some(volume.clone()), ..Plan::default() };
+        return Plan { volume_to_bind: Some(volume.clone()), ..Plan::default() };
     }
     if !specifies_class(claim)
         && let Some(class) = &observed.default_class
@@ -112,7 +112,7 @@ fn plan_unbound(claim: &PersistentVolumeClaim, observed: &Observation) -> Plan {
         return Plan { class: Some(class.clone()), ..Plan::default() };
     }
     if delays_binding && annotation(&claim.metadata, SELECTED_NODE).is_none() {
-        return Plan::wait(match &observed.waiting[..] {
+        return Plan::pending(match &observed.unscheduled_pods[..] {
             [] => {
                 PlannedEvent::normal("WaitForFirstConsumer", "waiting for first consumer to be created before binding")
             }
@@ -123,13 +123,13 @@ fn plan_unbound(claim: &PersistentVolumeClaim, observed: &Observation) -> Plan {
             ),
         });
     }
-    let requested = class_of(claim);
-    if requested.is_empty() {
+    let requested_name = class_of(claim);
+    if requested_name.is_empty() {
         let message = "no persistent volumes available for this claim and no storage class is set";
-        return Plan::wait(PlannedEvent::normal("FailedBinding", message));
+        return Plan::pending(PlannedEvent::normal("FailedBinding", message));
     }
-    let failed = |cause: String| Plan::wait(PlannedEvent::warning("ProvisioningFailed", cause));
-    let Some(class) = class else { return failed(format!("storageclass.storage.k8s.io {requested:?} not found")) };
+    let failed = |cause: String| Plan::pending(PlannedEvent::warning("ProvisioningFailed", cause));
+    let Some(class) = class else { return failed(format!("storageclass.storage.k8s.io {requested_name:?} not found")) };
     if class.provisioner.starts_with(IN_TREE_PREFIX) {
         return failed(format!("no volume plugin matched name: {}", class.provisioner));
     }
@@ -154,7 +154,7 @@ pub(super) fn patch(claim: &PersistentVolumeClaim, plan: &Plan) -> Option<Value>
             patch["metadata"]["annotations"][key] = value.into();
         }
     };
-    if let Some(volume) = &plan.bind {
+    if let Some(volume) = &plan.volume_to_bind {
         if volume_of(claim) != name(&volume.metadata) {
             patch["spec"]["volumeName"] = name(&volume.metadata).into();
             annotate(&mut patch, BOUND_BY_CONTROLLER, "yes");
@@ -166,7 +166,7 @@ pub(super) fn patch(claim: &PersistentVolumeClaim, plan: &Plan) -> Option<Value>
     if let Some(class) = &plan.class {
         patch["spec"]["storageClassName"] = class.as_str().into();
     }
-    for key in PROVISIONER {
+    for key in PROVISIONER_ANNOTATIONS {
         if let Some(provisioner) = &plan.provisioner {
             annotate(&mut patch, key, provisioner);
         }
@@ -177,13 +177,13 @@ pub(super) fn patch(claim: &PersistentVolumeClaim, plan: &Plan) -> Option<Value>
 /// The status that follows from a plan.
 pub(super) fn status(claim: &PersistentVolumeClaim, plan: &Plan) -> PersistentVolumeClaimStatus {
     let mut status = claim.status.clone().unwrap_or_default();
-    let phase = match &plan.bind {
+    let phase = match &plan.volume_to_bind {
         Some(_) => "Bound",
-        None if plan.lost => "Lost",
+        None if plan.is_lost => "Lost",
         None => "Pending",
     };
     let phase_changed = status.phase.as_deref() != Some(phase);
-    match plan.bind.as_ref().and_then(|volume| volume.spec.as_ref()) {
+    match plan.volume_to_bind.as_ref().and_then(|volume| volume.spec.as_ref()) {
         Some(volume) => {
             status.access_modes = volume.access_modes.clone();
             if phase_changed {

@@ -4,7 +4,7 @@
 
 use super::protection::{CLAIM_FINALIZER, claim_of};
 use crate::context::Context;
-use crate::meta::{controller_reference, controllers, is_controlled_by, uid};
+use crate::meta::{controller_keys, controller_reference, is_controlled_by, uid};
 use async_trait::async_trait;
 use controller_runtime::{Action, BoxError, Client, Controller, EventRecorder, ObjectKey, Reconciler, Store};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
@@ -23,21 +23,21 @@ pub(super) fn start(context: &Context, tasks: &mut TaskSet) {
     };
     Controller::new("ephemeral-volumes", context.options.controller)
         .watch(&pods, |change| match &change.after {
-            Some(pod) if change.before.is_none() && volumes(pod).next().is_some() => vec![change.key.clone()],
+            Some(pod) if change.before.is_none() && ephemeral_volumes(pod).next().is_some() => vec![change.key.clone()],
             _ => Vec::new(),
         })
         // Recreate a claim that was deleted.
-        .watch(&claims, |change| if change.after.is_none() { controllers(change, "Pod") } else { Vec::new() })
+        .watch(&claims, |change| if change.after.is_none() { controller_keys(change, "Pod") } else { Vec::new() })
         .spawn(tasks, Arc::new(reconciler));
 }
 
-fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+fn ephemeral_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter(|volume| volume.ephemeral.is_some())
 }
 
 /// Builds the claim for an ephemeral volume.
-pub(super) fn claim(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim> {
+pub(super) fn build_claim(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim> {
     let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
     let template_metadata = template.metadata.clone().unwrap_or_default();
     Some(PersistentVolumeClaim {
@@ -69,8 +69,8 @@ impl Reconciler for EphemeralReconciler {
             return Ok(Action::Done);
         };
         let client = self.client.cluster(key.cluster.clone());
-        for volume in volumes(&pod) {
-            let Some(claim) = claim(&pod, volume) else { continue };
+        for volume in ephemeral_volumes(&pod) {
+            let Some(claim) = build_claim(&pod, volume) else { continue };
             let name = claim.metadata.name.as_deref().unwrap_or_default();
             let mut existing = self.claims.get(&key.sibling(name));
             if existing.is_none() {

@@ -14,20 +14,20 @@ pub(super) const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 
 /// The finalizers with `finalizer` added, or `None` if it is present or the object is terminating.
 pub(super) fn with_finalizer(metadata: &ObjectMeta, finalizer: &str) -> Option<Vec<String>> {
-    let mut all = metadata.finalizers.clone().unwrap_or_default();
-    if metadata.deletion_timestamp.is_some() || all.iter().any(|existing| existing == finalizer) {
+    let mut finalizers = metadata.finalizers.clone().unwrap_or_default();
+    if metadata.deletion_timestamp.is_some() || finalizers.iter().any(|existing| existing == finalizer) {
         return None;
     }
-    all.push(finalizer.to_owned());
-    Some(all)
+    finalizers.push(finalizer.to_owned());
+    Some(finalizers)
 }
 
 /// The finalizers with `finalizer` removed, or `None` if it is absent or the object is not terminating.
 pub(super) fn without_finalizer(metadata: &ObjectMeta, finalizer: &str) -> Option<Vec<String>> {
-    let mut all = metadata.finalizers.clone()?;
-    let before = all.len();
-    all.retain(|existing| existing != finalizer);
-    (metadata.deletion_timestamp.is_some() && all.len() < before).then_some(all)
+    let mut finalizers = metadata.finalizers.clone()?;
+    let old_len = finalizers.len();
+    finalizers.retain(|existing| existing != finalizer);
+    (metadata.deletion_timestamp.is_some() && finalizers.len() < old_len).then_some(finalizers)
 }
 
 /// Whether a scheduled Pod uses the claim.

@@ -50,61 +50,67 @@ fn class(overrides: Value) -> Option<Arc<StorageClass>> {
     Some(Arc::new(test_support::from_value(merged(base, &overrides)).unwrap()))
 }
 
-fn sized(name: &str, size: &str) -> Arc<PersistentVolume> {
+fn volume_with_size(name: &str, size: &str) -> Arc<PersistentVolume> {
     volume(name, json!({"spec": {"capacity": {"storage": size}}}))
 }
 
 /// The name of the best volume, or an empty string.
-fn chosen(claim: &PersistentVolumeClaim, volumes: &[Arc<PersistentVolume>], mode: MatchMode<'_>) -> String {
+fn best_match_name(claim: &PersistentVolumeClaim, volumes: &[Arc<PersistentVolume>], mode: MatchMode<'_>) -> String {
     best_match(claim, volumes, mode).map(|volume| name(&volume.metadata).to_owned()).unwrap_or_default()
 }
 
 #[test]
 fn smallest_matching_volume_is_chosen() {
-    let all = [sized("large", "20Gi"), sized("small", "1Gi"), sized("right", "6Gi"), sized("same", "6Gi")];
-    assert_eq!(chosen(&claim(json!({})), &all, MatchMode::Binder), "right");
+    let volumes = [
+        volume_with_size("large", "20Gi"),
+        volume_with_size("small", "1Gi"),
+        volume_with_size("right", "6Gi"),
+        volume_with_size("same", "6Gi"),
+    ];
+    assert_eq!(best_match_name(&claim(json!({})), &volumes, MatchMode::Binder), "right");
     let reserved = json!({"spec": {"claimRef": {"namespace": "n", "name": "data"}, "capacity": {"storage": "9Gi"}}});
-    let mut with = all.to_vec();
-    with.push(volume("kept", reserved));
-    assert_eq!(chosen(&claim(json!({})), &with, MatchMode::Binder), "kept", "for this claim");
-    assert_eq!(chosen(&claim(json!({})), &with, MatchMode::PreBoundOnly), "kept");
-    assert_eq!(chosen(&claim(json!({})), &all, MatchMode::PreBoundOnly), "");
+    let mut with_reserved = volumes.to_vec();
+    with_reserved.push(volume("kept", reserved));
+    assert_eq!(best_match_name(&claim(json!({})), &with_reserved, MatchMode::Binder), "kept", "for this claim");
+    assert_eq!(best_match_name(&claim(json!({})), &with_reserved, MatchMode::PreBoundOnly), "kept");
+    assert_eq!(best_match_name(&claim(json!({})), &volumes, MatchMode::PreBoundOnly), "");
 
     // The binder prefers fewer access modes. The scheduler prefers the smallest volume.
     let shared = json!({"spec": {"accessModes": ["ReadWriteOnce", "ReadWriteMany"]}});
-    let all = [volume("shared", shared), sized("plain", "9Gi")];
-    assert_eq!(chosen(&claim(json!({})), &all, MatchMode::Binder), "plain");
-    assert_eq!(chosen(&claim(json!({})), &all, MatchMode::Scheduler(&Node::default())), "shared");
+    let volumes = [volume("shared", shared), volume_with_size("plain", "9Gi")];
+    assert_eq!(best_match_name(&claim(json!({})), &volumes, MatchMode::Binder), "plain");
+    assert_eq!(best_match_name(&claim(json!({})), &volumes, MatchMode::Scheduler(&Node::default())), "shared");
 }
 
 #[test]
 fn incompatible_volumes_are_skipped() {
-    let any = json!({});
+    let defaults = json!({});
     for (claim_patch, volume_patch, fits) in [
-        (any.clone(), any.clone(), true),
-        (any.clone(), json!({"spec": {"capacity": {"storage": "4Gi"}}}), false),
-        (any.clone(), json!({"spec": {"storageClassName": "fast"}}), false),
+        (defaults.clone(), defaults.clone(), true),
+        (defaults.clone(), json!({"spec": {"capacity": {"storage": "4Gi"}}}), false),
+        (defaults.clone(), json!({"spec": {"storageClassName": "fast"}}), false),
         (json!({"spec": {"storageClassName": "fast"}}), json!({"spec": {"storageClassName": "fast"}}), true),
         (
             json!({"metadata": {"annotations": {"volume.beta.kubernetes.io/storage-class": "fast"}}}),
             json!({"spec": {"storageClassName": "fast"}}),
             true,
         ),
-        (json!({"spec": {"accessModes": ["ReadWriteMany"]}}), any.clone(), false),
-        (json!({"spec": {"volumeMode": "Block"}}), any.clone(), false),
-        (any.clone(), json!({"spec": {"volumeMode": "Filesystem"}}), true),
-        (json!({"spec": {"selector": {"matchLabels": {"disk": "ssd"}}}}), any.clone(), false),
+        (json!({"spec": {"accessModes": ["ReadWriteMany"]}}), defaults.clone(), false),
+        (json!({"spec": {"volumeMode": "Block"}}), defaults.clone(), false),
+        (defaults.clone(), json!({"spec": {"volumeMode": "Filesystem"}}), true),
+        (json!({"spec": {"selector": {"matchLabels": {"disk": "ssd"}}}}), defaults.clone(), false),
         (
             json!({"spec": {"selector": {"matchLabels": {"disk": "ssd"}}}}),
             json!({"metadata": {"labels": {"disk": "ssd"}}}),
             true,
         ),
-        (any.clone(), json!({"spec": {"claimRef": {"namespace": "n", "name": "other"}}}), false),
-        (any.clone(), json!({"spec": {"claimRef": {"namespace": "n", "name": "data", "uid": "before"}}}), false),
-        (any.clone(), json!({"status": {"phase": "Released"}}), false),
-        (any.clone(), json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), false),
+        (defaults.clone(), json!({"spec": {"claimRef": {"namespace": "n", "name": "other"}}}), false),
+        (defaults.clone(), json!({"spec": {"claimRef": {"namespace": "n", "name": "data", "uid": "before"}}}), false),
+        (defaults.clone(), json!({"status": {"phase": "Released"}}), false),
+        (defaults.clone(), json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), false),
     ] {
-        let chosen = chosen(&claim(claim_patch.clone()), &[volume("v", volume_patch.clone())], MatchMode::Binder);
+        let chosen =
+            best_match_name(&claim(claim_patch.clone()), &[volume("v", volume_patch.clone())], MatchMode::Binder);
         assert_eq!(chosen == "v", fits, "{claim_patch} {volume_patch}");
     }
 }
@@ -113,7 +119,7 @@ fn incompatible_volumes_are_skipped() {
 fn outcome(claim: &PersistentVolumeClaim, observed: &Observation) -> (String, String, Value, String) {
     let plan = super::claim::plan(claim, observed);
     let status = super::claim::status(claim, &plan);
-    let bound = plan.bind.as_ref().map(|volume| name(&volume.metadata).to_owned()).unwrap_or_default();
+    let bound = plan.volume_to_bind.as_ref().map(|volume| name(&volume.metadata).to_owned()).unwrap_or_default();
     let patch = super::claim::patch(claim, &plan).unwrap_or_default();
     let event = plan.event.map(|event| format!("{}: {}", event.reason, event.message)).unwrap_or_default();
     (bound, status.phase.unwrap(), patch, event)
@@ -128,36 +134,36 @@ fn a_claim_is_bound_and_stays_bound() {
     assert_eq!((bound.as_str(), phase.as_str()), ("v", "Bound"));
     assert_eq!(patch["spec"]["volumeName"], "v");
     assert_eq!(patch["metadata"]["annotations"]["pv.kubernetes.io/bound-by-controller"], "yes");
-    let volume_patch = bind(&free, &unbound).unwrap();
+    let volume_patch = bind_patch(&free, &unbound).unwrap();
     assert_eq!(volume_patch["spec"]["claimRef"]["uid"], "c");
     assert_eq!(volume_patch["metadata"]["annotations"]["pv.kubernetes.io/bound-by-controller"], "yes");
 
     // A bound claim needs no further changes while its volume exists.
     let bound = claim(merged(patch, &json!({"status": {"phase": "Bound", "accessModes": ["ReadWriteOnce"]}})));
-    let taken = volume("v", volume_patch);
+    let bound_volume = volume("v", volume_patch);
     let status = super::claim::status(&bound, &super::claim::plan(&bound, &Observation::default()));
     assert_eq!(status.phase.as_deref(), Some("Lost"));
-    let observed = Observation { volumes: vec![taken.clone()], ..Observation::default() };
+    let observed = Observation { volumes: vec![bound_volume.clone()], ..Observation::default() };
     assert_eq!(outcome(&bound, &observed), ("v".into(), "Bound".into(), Value::Null, String::new()));
-    assert_eq!(bind(&taken, &bound), None);
+    assert_eq!(bind_patch(&bound_volume, &bound), None);
     assert!(is_bound(&bound) && !is_bound(&unbound));
 }
 
 #[test]
 fn pending_claims_report_the_reason() {
-    let fast = json!({"spec": {"storageClassName": "fast"}});
+    let fast_class = json!({"spec": {"storageClassName": "fast"}});
     let no_class = json!({"spec": {"storageClassName": null}});
     let named = json!({"spec": {"volumeName": "v"}});
     let delayed = json!({"volumeBindingMode": "WaitForFirstConsumer"});
     let with_volumes = |volumes: Vec<Arc<PersistentVolume>>| Observation { volumes, ..Observation::default() };
-    let waiting = |pods: &[&str]| Observation {
+    let with_unscheduled_pods = |pods: &[&str]| Observation {
         class: class(delayed.clone()),
-        waiting: pods.iter().map(|pod| (*pod).to_owned()).collect(),
-        volumes: vec![volume("v", fast.clone())],
+        unscheduled_pods: pods.iter().map(|pod| (*pod).to_owned()).collect(),
+        volumes: vec![volume("v", fast_class.clone())],
         ..Observation::default()
     };
     let external = merged(delayed.clone(), &json!({"provisioner": "example.com/disk"}));
-    let selected = merged(fast.clone(), &json!({"metadata": {"annotations": {SELECTED_NODE: "n1"}}}));
+    let selected = merged(fast_class.clone(), &json!({"metadata": {"annotations": {SELECTED_NODE: "n1"}}}));
     for (overrides, observed, expected) in [
         (
             json!({}),
@@ -165,15 +171,27 @@ fn pending_claims_report_the_reason() {
             "FailedBinding: no persistent volumes available for this claim and no storage class is set",
         ),
         (no_class.clone(), Observation { default_class: Some("fast".into()), ..Observation::default() }, ""),
-        (fast.clone(), with_volumes(vec![]), "ProvisioningFailed: storageclass.storage.k8s.io \"fast\" not found"),
         (
-            fast.clone(),
+            fast_class.clone(),
+            with_volumes(vec![]),
+            "ProvisioningFailed: storageclass.storage.k8s.io \"fast\" not found",
+        ),
+        (
+            fast_class.clone(),
             Observation { class: class(json!({})), ..Observation::default() },
             "ProvisioningFailed: no volume plugin matched name: kubernetes.io/no-provisioner",
         ),
-        (fast.clone(), waiting(&[]), "WaitForFirstConsumer: waiting for first consumer to be created before binding"),
-        (fast.clone(), waiting(&["p"]), "WaitForPodScheduled: waiting for pod p to be scheduled"),
-        (fast.clone(), waiting(&["p", "q"]), "WaitForPodScheduled: waiting for pods p,q to be scheduled"),
+        (
+            fast_class.clone(),
+            with_unscheduled_pods(&[]),
+            "WaitForFirstConsumer: waiting for first consumer to be created before binding",
+        ),
+        (fast_class.clone(), with_unscheduled_pods(&["p"]), "WaitForPodScheduled: waiting for pod p to be scheduled"),
+        (
+            fast_class.clone(),
+            with_unscheduled_pods(&["p", "q"]),
+            "WaitForPodScheduled: waiting for pods p,q to be scheduled",
+        ),
         (
             selected,
             Observation { class: class(external), ..Observation::default() },
@@ -184,7 +202,7 @@ fn pending_claims_report_the_reason() {
         (named.clone(), with_volumes(vec![]), ""),
         (
             named.clone(),
-            with_volumes(vec![sized("v", "1Gi")]),
+            with_volumes(vec![volume_with_size("v", "1Gi")]),
             "VolumeMismatch: Cannot bind to requested volume \"v\": requested PV is too small",
         ),
         (
@@ -208,7 +226,8 @@ fn a_claim_whose_volume_is_gone_is_lost() {
     let bound = |volume: &str| {
         claim(json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}, "spec": {"volumeName": volume}}))
     };
-    let another = volume("v", json!({"spec": {"claimRef": {"namespace": "n", "name": "data", "uid": "other"}}}));
+    let bound_to_other_claim =
+        volume("v", json!({"spec": {"claimRef": {"namespace": "n", "name": "data", "uid": "other"}}}));
     for (claim, volumes, expected) in [
         (
             bound(""),
@@ -218,7 +237,7 @@ fn a_claim_whose_volume_is_gone_is_lost() {
         (bound("v"), vec![], "ClaimLost: Bound claim has lost its PersistentVolume. Data on the volume is lost!"),
         (
             bound("v"),
-            vec![another],
+            vec![bound_to_other_claim],
             "ClaimMisbound: Two claims are bound to the same volume, this one is bound incorrectly",
         ),
     ] {
@@ -228,7 +247,7 @@ fn a_claim_whose_volume_is_gone_is_lost() {
 }
 
 #[test]
-fn phases_of_a_volume() {
+fn volume_phase_follows_claim_and_reclaim_policy() {
     let reference = json!({"spec": {"claimRef": {"namespace": "n", "name": "data", "uid": "c"}}});
     let policy = |policy: &str| merged(reference.clone(), &json!({"spec": {"persistentVolumeReclaimPolicy": policy}}));
     let provisioned = json!({"metadata": {"annotations": {"pv.kubernetes.io/provisioned-by": "example.com/disk"}}});
@@ -279,9 +298,9 @@ fn objects_in_use_are_protected() {
     assert!(uses_claim(&pod("n1"), "data") && uses_claim(&pod("n1"), "p-b"));
     assert!(!uses_claim(&pod(""), "data") && !uses_claim(&pod("n1"), "other"));
     let mut metadata = volume("v", json!({"metadata": {"finalizers": ["x"]}})).metadata.clone();
-    let all = with_finalizer(&metadata, VOLUME_FINALIZER).unwrap();
-    assert_eq!(all, ["x", VOLUME_FINALIZER]);
-    metadata.finalizers = Some(all);
+    let finalizers = with_finalizer(&metadata, VOLUME_FINALIZER).unwrap();
+    assert_eq!(finalizers, ["x", VOLUME_FINALIZER]);
+    metadata.finalizers = Some(finalizers);
     assert_eq!(with_finalizer(&metadata, VOLUME_FINALIZER), None);
     assert_eq!(without_finalizer(&metadata, VOLUME_FINALIZER), None, "not terminating");
     metadata.deletion_timestamp = test_support::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
@@ -297,7 +316,7 @@ fn ephemeral_claims_are_owned_by_their_pod() {
     }))
     .unwrap();
     let volume = &pod.spec.as_ref().unwrap().volumes.as_ref().unwrap()[0];
-    let claim = ephemeral::claim(&pod, volume).unwrap();
+    let claim = ephemeral::build_claim(&pod, volume).unwrap();
     assert_eq!((name(&claim.metadata), class_of(&claim)), ("p-scratch", "fast"));
     assert_eq!(claim.metadata.owner_references.unwrap()[0].uid, "u");
 }
@@ -306,21 +325,21 @@ proptest! {
     /// No volume is bound twice or is too small, and a claim stays unbound only if no volume fits.
     #[test]
     fn no_volume_has_two_claims(sizes in proptest::collection::vec(1u8..9, 0..8), requested in proptest::collection::vec(1u8..9, 0..8)) {
-        let mut volumes: Vec<_> = sizes.iter().enumerate().map(|(index, size)| sized(&format!("v{index}"), &format!("{size}Gi"))).collect();
+        let mut volumes: Vec<_> = sizes.iter().enumerate().map(|(index, size)| volume_with_size(&format!("v{index}"), &format!("{size}Gi"))).collect();
         for (index, size) in requested.iter().enumerate() {
             let overrides = json!({"metadata": {"name": format!("c{index}"), "uid": format!("c{index}")},
                 "spec": {"resources": {"requests": {"storage": format!("{size}Gi")}}}});
             let claim = claim(overrides);
             let free = |volume: &PersistentVolume| volume.spec.as_ref().unwrap().claim_ref.is_none();
-            let enough = |index: usize| sizes[index] >= *size;
-            let fits: Vec<usize> = (0..volumes.len()).filter(|index| free(&volumes[*index]) && enough(*index)).collect();
+            let is_large_enough = |index: usize| sizes[index] >= *size;
+            let fits: Vec<usize> = (0..volumes.len()).filter(|index| free(&volumes[*index]) && is_large_enough(*index)).collect();
             let (bound, _, _, _) = outcome(&claim, &Observation { volumes: volumes.clone(), ..Observation::default() });
             match bound.strip_prefix('v').map(|index| index.parse::<usize>().unwrap()) {
                 None => prop_assert!(fits.is_empty()),
                 Some(chosen) => {
                     prop_assert!(fits.contains(&chosen));
                     prop_assert!(fits.iter().all(|other| sizes[*other] >= sizes[chosen]), "the smallest");
-                    let patch = bind(&volumes[chosen], &claim).unwrap();
+                    let patch = bind_patch(&volumes[chosen], &claim).unwrap();
                     let before = test_support::to_value(&*volumes[chosen]).unwrap();
                     volumes[chosen] = Arc::new(test_support::from_value(merged(before, &patch)).unwrap());
                 }

@@ -73,7 +73,10 @@ fn reclaim_policy(volume: &PersistentVolume) -> &str {
 fn reclaim(volume: &PersistentVolume) -> Plan {
     match reclaim_policy(volume) {
         "Retain" => Plan::phase("Released"),
-        "Delete" if annotation(&volume.metadata, PROVISIONED_BY).is_some_and(|by| !by.starts_with(IN_TREE_PREFIX)) => {
+        "Delete"
+            if annotation(&volume.metadata, PROVISIONED_BY)
+                .is_some_and(|provisioner| !provisioner.starts_with(IN_TREE_PREFIX)) =>
+        {
             Plan::phase("Released")
         }
         "Delete" => Plan::failed(PlannedEvent::warning(
@@ -110,7 +113,7 @@ pub(super) fn patch(volume: &PersistentVolume, plan: &Plan) -> Option<Value> {
 }
 
 /// The merge patch that binds a volume to a claim, or `None` if it is already bound to it.
-pub(crate) fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Value> {
+pub(crate) fn bind_patch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Value> {
     if claim_uid(volume) == uid(&claim.metadata) {
         return None;
     }
@@ -123,14 +126,14 @@ pub(crate) fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
 
 /// The status that follows from a plan.
 pub(super) fn status(volume: &PersistentVolume, plan: &Plan, now: Timestamp) -> PersistentVolumeStatus {
-    let before = volume.status.clone().unwrap_or_default();
+    let old_status = volume.status.clone().unwrap_or_default();
     match plan.phase {
-        Some(phase) if before.phase.as_deref() != Some(phase) => PersistentVolumeStatus {
+        Some(phase) if old_status.phase.as_deref() != Some(phase) => PersistentVolumeStatus {
             phase: Some(phase.to_owned()),
             message: (!plan.message.is_empty()).then(|| plan.message.clone()),
             reason: None,
             last_phase_transition_time: Some(Time(now)),
         },
-        _ => before,
+        _ => old_status,
     }
 }

@@ -6,7 +6,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-const TRIGGER: &str = "endpoints.kubernetes.io/last-change-trigger-time";
+const TRIGGER_TIME_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
 impl TestEnv {
     /// The manager and addresses of each slice of the Service `db`.
@@ -28,7 +28,7 @@ async fn endpoints_have_trigger_time_annotation() {
     let spec = json!({"ports": [{"port": 5432}], "selector": {"app": "db"}});
     let service: Service = env.create(json!({"metadata": metadata, "spec": spec})).await;
     let created = service.metadata.creation_timestamp.map(|time| time.0.to_string());
-    let trigger_time = |metadata: &ObjectMeta| metadata.annotations.as_ref()?.get(TRIGGER).cloned();
+    let trigger_time = |metadata: &ObjectMeta| metadata.annotations.as_ref()?.get(TRIGGER_TIME_ANNOTATION).cloned();
     eventually!("a slice", !env.slices().await.is_empty());
     let slices: Vec<EndpointSlice> = env.client.list("default", &ListOptions::default()).await.unwrap();
     let endpoints = env.client.get::<Endpoints>("default", "db").await.unwrap().unwrap();
@@ -48,8 +48,8 @@ async fn user_managed_endpoints_are_mirrored() {
     let subsets = |ip: &str| json!([{"addresses": [{"ip": ip}], "ports": [{"port": 5432}]}]);
     env.create::<Endpoints>(json!({"metadata": metadata, "subsets": subsets("192.0.2.1")})).await;
     eventually!("a slice", env.slices().await == mirrored("192.0.2.1"));
-    let moved = Patch::Merge(json!({"subsets": subsets("192.0.2.2")}));
-    client.patch::<Endpoints>("default", "db", &moved).await.unwrap();
+    let change_address = Patch::Merge(json!({"subsets": subsets("192.0.2.2")}));
+    client.patch::<Endpoints>("default", "db", &change_address).await.unwrap();
     eventually!("the slice follows", env.slices().await == mirrored("192.0.2.2"));
 
     let selector = |app: Value| Patch::Merge(json!({"spec": {"selector": {"app": app}}}));
@@ -59,7 +59,7 @@ async fn user_managed_endpoints_are_mirrored() {
     client.patch::<Service>("default", "db", &selector(Value::Null)).await.unwrap();
     // The controller overwrites the Endpoints until its cache has the Service without a selector.
     eventually!("mirroring resumes", {
-        client.patch::<Endpoints>("default", "db", &moved).await.unwrap();
+        client.patch::<Endpoints>("default", "db", &change_address).await.unwrap();
         env.slices().await == mirrored("192.0.2.2")
     });
 

@@ -10,7 +10,7 @@ fn job(completions: i32) -> Value {
 }
 
 #[tokio::test]
-async fn finished_pods_may_be_removed() {
+async fn deleted_finished_pods_are_counted_once() {
     let env = TestEnv::start();
     let client = &env.client;
     env.create::<Job>(job(4)).await;
@@ -55,7 +55,7 @@ async fn deleting_a_job_removes_tracking_finalizers() {
 }
 
 #[tokio::test]
-async fn a_pod_that_never_ran_is_replaced_too() {
+async fn deleted_pending_pod_is_replaced_and_counted_as_failed() {
     let env = TestEnv::start();
     let client = &env.client;
     let mut job = job(1);

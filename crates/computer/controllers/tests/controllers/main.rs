@@ -22,10 +22,10 @@ struct TestEnv {
 }
 
 /// A `FakeApi` that also supports the Pod `binding` subresource.
-struct Api(FakeApi);
+struct FakeApiWithBinding(FakeApi);
 
 #[async_trait::async_trait]
-impl Transport for Api {
+impl Transport for FakeApiWithBinding {
     async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
         if let Some(pod) = request.uri().path().strip_suffix("/binding").map(str::to_owned) {
             let binding: Value = serde_json::from_slice(request.body())?;
@@ -41,7 +41,7 @@ impl Transport for Api {
 
 impl TestEnv {
     fn start() -> Self {
-        let api = Arc::new(Api(FakeApi::default()));
+        let api = Arc::new(FakeApiWithBinding(FakeApi::default()));
         let client = Client::new(api, "one");
         let mut tasks = TaskSet::new(Shutdown::new());
         let options = controllers::Options::new(apimachinery::builtin::definitions(), "test-ca");
@@ -80,7 +80,7 @@ impl TestEnv {
 
 /// Polls until a condition is true, or panics after a timeout.
 macro_rules! eventually {
-    ($what:expr, $condition:expr) => {{
+    ($description:expr, $condition:expr) => {{
         let mut satisfied = false;
         for _ in 0..1500 {
             if $condition {
@@ -89,7 +89,7 @@ macro_rules! eventually {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        assert!(satisfied, "timed out waiting for: {}", $what);
+        assert!(satisfied, "timed out waiting for: {}", $description);
     }};
 }
 
@@ -113,7 +113,7 @@ async fn deployment_rolls_out_rolls_back_scales_and_is_deleted() {
     let client = &env.client;
     env.create::<Deployment>(workload("Deployment", 3, "one")).await;
     let deployment = || async { client.get::<Deployment>("default", "web").await.unwrap().unwrap() };
-    let complete = |object: &Deployment, replicas: i32| {
+    let is_rolled_out = |object: &Deployment, replicas: i32| {
         let status = object.status.clone().unwrap_or_default();
         status.observed_generation == object.metadata.generation
             && status.updated_replicas == Some(replicas)
@@ -122,7 +122,7 @@ async fn deployment_rolls_out_rolls_back_scales_and_is_deleted() {
     };
     eventually!("three Pods", {
         env.set_pod_phases("Running").await;
-        complete(&deployment().await, 3)
+        is_rolled_out(&deployment().await, 3)
     });
     let image = |image: &str| {
         Patch::Strategic(json!({"spec": {"template": {"metadata": {"labels": {"app": "web"}},
@@ -131,7 +131,7 @@ async fn deployment_rolls_out_rolls_back_scales_and_is_deleted() {
     client.patch::<Deployment>("default", "web", &image("two")).await.unwrap();
     eventually!("all replaced", {
         env.set_pod_phases("Running").await;
-        complete(&deployment().await, 3)
+        is_rolled_out(&deployment().await, 3)
             && env
                 .pods()
                 .await
@@ -142,14 +142,14 @@ async fn deployment_rolls_out_rolls_back_scales_and_is_deleted() {
     client.patch::<Deployment>("default", "web", &image("one")).await.unwrap();
     eventually!("the rollback becomes revision 3", {
         env.set_pod_phases("Running").await;
-        let now = deployment().await;
-        complete(&now, 3) && now.metadata.annotations.unwrap()["deployment.kubernetes.io/revision"] == "3"
+        let current = deployment().await;
+        is_rolled_out(&current, 3) && current.metadata.annotations.unwrap()["deployment.kubernetes.io/revision"] == "3"
     });
     assert_eq!(client.list::<ReplicaSet>("default", &ListOptions::default()).await.unwrap().len(), 2);
     client.patch::<Deployment>("default", "web", &Patch::Merge(json!({"spec": {"replicas": 1}}))).await.unwrap();
     eventually!("scaled down", {
         env.set_pod_phases("Running").await;
-        complete(&deployment().await, 1) && env.pods().await.len() == 1
+        is_rolled_out(&deployment().await, 1) && env.pods().await.len() == 1
     });
 
     let options = DeleteOptions::default().with_propagation(Propagation::Foreground);
@@ -183,7 +183,7 @@ async fn orphan_deletion_keeps_pods_and_background_deletion_removes_them() {
 }
 
 #[tokio::test]
-async fn a_daemon_set_follows_the_nodes() {
+async fn daemon_set_runs_one_pod_per_node() {
     let env = TestEnv::start();
     let client = &env.client;
     let mut set = workload("DaemonSet", 0, "one");
@@ -246,16 +246,16 @@ async fn namespace_gets_defaults_and_is_emptied_on_deletion() {
     env.create::<Namespace>(json!({"metadata": {"name": "team"}})).await;
     eventually!("the default account exists", client.get::<ServiceAccount>("team", "default").await.unwrap().is_some());
     eventually!("the CA bundle exists", {
-        let map = client.get::<ConfigMap>("team", "kube-root-ca.crt").await.unwrap();
-        map.and_then(|map| map.data).is_some_and(|data| data["ca.crt"] == "test-ca")
+        let config_map = client.get::<ConfigMap>("team", "kube-root-ca.crt").await.unwrap();
+        config_map.and_then(|config_map| config_map.data).is_some_and(|data| data["ca.crt"] == "test-ca")
     });
     client
         .patch::<ConfigMap>("team", "kube-root-ca.crt", &Patch::Merge(json!({"data": {"ca.crt": "forged"}})))
         .await
         .unwrap();
     eventually!("the CA bundle is restored", {
-        let map = client.get::<ConfigMap>("team", "kube-root-ca.crt").await.unwrap();
-        map.and_then(|map| map.data).is_some_and(|data| data["ca.crt"] == "test-ca")
+        let config_map = client.get::<ConfigMap>("team", "kube-root-ca.crt").await.unwrap();
+        config_map.and_then(|config_map| config_map.data).is_some_and(|data| data["ca.crt"] == "test-ca")
     });
     env.create::<ConfigMap>(
         json!({"metadata": {"name": "held", "namespace": "team", "finalizers": ["example.com/hold"]}}),

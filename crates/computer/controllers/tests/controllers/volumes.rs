@@ -27,13 +27,13 @@ async fn stateful_set_claims_follow_retention_policy() {
         env.set_pod_phases("Running").await;
         names(&claims().await) == ["data-web-0"] && env.pods().await.len() == 1
     });
-    let deleted = claims().await[0].metadata.uid.clone();
+    let deleted_uid = claims().await[0].metadata.uid.clone();
     client.delete::<PersistentVolumeClaim>("default", "data-web-0", &DeleteOptions::default()).await.unwrap();
     client.delete::<Pod>("default", "web-0", &DeleteOptions::default()).await.unwrap();
     eventually!("both are recreated", {
         // The deleted claim is listed until its finalizer is removed.
         let claims = claims().await;
-        names(&claims) == ["data-web-0"] && claims[0].metadata.uid != deleted && env.pods().await.len() == 1
+        names(&claims) == ["data-web-0"] && claims[0].metadata.uid != deleted_uid && env.pods().await.len() == 1
     });
     client.delete::<StatefulSet>("default", "web", &DeleteOptions::default()).await.unwrap();
     eventually!("the Pods are deleted", env.pods().await.is_empty());

@@ -23,7 +23,7 @@ const EXTERNAL_VERSION: &str = "v1beta1";
 pub(super) enum Subject<'a> {
     /// Each Pod that a selector selects.
     Pods(&'a str),
-    /// One object of a resource, such as `ingresses.networking.k8s.io`.
+    /// One object, given by its qualified resource (such as `ingresses.networking.k8s.io`) and its name.
     Object(&'a str, &'a str),
     /// The namespace itself.
     Namespace,
@@ -36,22 +36,22 @@ pub(super) fn path(
     subject: Subject<'_>,
     metric: &MetricIdentifier,
 ) -> Result<String, String> {
-    let (object, pods) = match subject {
+    let (subject_path, pod_selector) = match subject {
         Subject::Pods(selector) => ("pods/*".to_owned(), selector),
         Subject::Object(resource, name) => (format!("{resource}/{}", encode(name)), ""),
         Subject::Namespace => ("metrics".to_owned(), ""),
     };
-    let path = format!("/apis/{CUSTOM_GROUP}/{version}/namespaces/{namespace}/{object}/{}", encode(&metric.name));
-    Ok(path + &query([("labelSelector", pods), ("metricLabelSelector", &selector(metric)?)]))
+    let path = format!("/apis/{CUSTOM_GROUP}/{version}/namespaces/{namespace}/{subject_path}/{}", encode(&metric.name));
+    Ok(path + &query([("labelSelector", pod_selector), ("metricLabelSelector", &metric_selector(metric)?)]))
 }
 
 /// The path of an external metric.
 pub(super) fn external_path(namespace: &str, metric: &MetricIdentifier) -> Result<String, String> {
     let path = format!("/apis/{EXTERNAL_GROUP}/{EXTERNAL_VERSION}/namespaces/{namespace}/{}", encode(&metric.name));
-    Ok(path + &query([("labelSelector", &selector(metric)?)]))
+    Ok(path + &query([("labelSelector", &metric_selector(metric)?)]))
 }
 
-fn selector(metric: &MetricIdentifier) -> Result<String, String> {
+fn metric_selector(metric: &MetricIdentifier) -> Result<String, String> {
     let Some(selector) = &metric.selector else { return Ok(String::new()) };
     let selector = serde_json::to_value(selector).map_err(|error| error.to_string())?;
     LabelSelector::from_object(&selector).map(|selector| selector.to_string()).map_err(|error| error.message)

@@ -10,22 +10,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A `FakeApi` with metrics. Requests hang for metrics in the cluster `slow` and for the group `slow.example`.
 #[derive(Clone, Default)]
-struct Api {
-    stored: FakeApi,
-    waiting: Arc<AtomicUsize>,
+struct FakeMetricsApi {
+    inner: FakeApi,
+    hanging_requests: Arc<AtomicUsize>,
 }
 
 #[async_trait]
-impl Transport for Api {
+impl Transport for FakeMetricsApi {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
         let uri = request.uri().to_string();
-        let metrics = uri.contains("/apis/custom.") || uri.contains("/apis/external.");
-        if (metrics && uri.starts_with("/clusters/slow/")) || uri.contains("/apis/slow.example/") {
-            self.waiting.fetch_add(1, Ordering::Relaxed);
+        let is_metrics_request = uri.contains("/apis/custom.") || uri.contains("/apis/external.");
+        if (is_metrics_request && uri.starts_with("/clusters/slow/")) || uri.contains("/apis/slow.example/") {
+            self.hanging_requests.fetch_add(1, Ordering::Relaxed);
             std::future::pending::<()>().await;
         }
-        if !metrics {
-            return self.stored.send(request).await;
+        if !is_metrics_request {
+            return self.inner.send(request).await;
         }
         let missing = json!({"kind": "Status", "status": "Failure", "reason": "NotFound", "code": 404,
             "message": "the server could not find the metric for pods"});
@@ -77,19 +77,24 @@ fn service(group: &str, version: &str, priority: i32) -> APIService {
     .unwrap()
 }
 
-const CUSTOM: &str = "custom.metrics.k8s.io";
-const EXTERNAL: &str = "external.metrics.k8s.io";
+const CUSTOM_GROUP: &str = "custom.metrics.k8s.io";
+const EXTERNAL_GROUP: &str = "external.metrics.k8s.io";
 
-async fn read(services: &[APIService], metric: Value) -> (Reading, bool) {
-    let client = Client::new(Arc::new(Api::default()), "one");
+async fn read_metric(api_services: &[APIService], metric: Value) -> (Reading, bool) {
+    let client = Client::new(Arc::new(FakeMetricsApi::default()), "one");
     let store = Store::new();
-    services.iter().for_each(|service| store.apply(&"one".into(), service.clone()));
-    let targets = ScaleClient { definitions: apimachinery::builtin::definitions().into() };
-    let source =
-        MetricsClient { client: &client, services: &store, targets: &targets, namespace: "n", selector: "app=web" };
+    api_services.iter().for_each(|service| store.apply(&"one".into(), service.clone()));
+    let scale_client = ScaleClient { definitions: apimachinery::builtin::definitions().into() };
+    let source = MetricsClient {
+        client: &client,
+        api_services: &store,
+        scale_client: &scale_client,
+        namespace: "n",
+        selector: "app=web",
+    };
     let metric: MetricSpec = test_support::from_value(metric).unwrap();
     let mut readings = source.read(&[metric]).await;
-    (readings.values.pop().unwrap(), readings.served)
+    (readings.values.pop().unwrap(), readings.api_is_served)
 }
 
 fn pods_metric(metric: Value) -> Value {
@@ -105,22 +110,25 @@ fn external(metric: Value) -> Value {
     json!({"type": "External", "external": {"metric": metric, "target": {"type": "AverageValue", "averageValue": "10"}}})
 }
 
-fn jobs() -> Value {
+fn keda_metric() -> Value {
     external(json!({"name": "s0-jobs", "selector": {"matchLabels": {"scaledobject.keda.sh/name": "web"}}}))
 }
 
 #[tokio::test]
 async fn metric_requests_match_upstream() {
-    let services = [
-        service(CUSTOM, "v1beta1", 100),
-        service(CUSTOM, "v1beta2", 200),
-        service(CUSTOM, "v9", 300),
-        service(EXTERNAL, "v1beta1", 100),
+    let api_services = [
+        service(CUSTOM_GROUP, "v1beta1", 100),
+        service(CUSTOM_GROUP, "v1beta2", 200),
+        service(CUSTOM_GROUP, "v9", 300),
+        service(EXTERNAL_GROUP, "v1beta1", 100),
     ];
     let requests = json!({"name": "requests"});
-    let (reading, served) = read(&services, pods_metric(requests.clone())).await;
+    let (reading, api_is_served) = read_metric(&api_services, pods_metric(requests.clone())).await;
     let Reading::Pods(Ok(samples)) = reading else { panic!("{reading:?}") };
-    assert_eq!((samples["p0"].value, samples["p1"].value, samples["p0"].at, served), (1500, 2000, at(-10), true));
+    assert_eq!(
+        (samples["p0"].value, samples["p1"].value, samples["p0"].at, api_is_served),
+        (1500, 2000, at(-10), true)
+    );
     assert_eq!(samples["p0"].window, SignedDuration::from_secs(60));
     let verbs = json!({"matchExpressions": [{"key": "verb", "operator": "In", "values": ["GET", "PUT"]}]});
     let failed = |api: &str, cause: &str| Err(format!("unable to fetch metrics from {api} metrics API: {cause}"));
@@ -139,64 +147,64 @@ async fn metric_requests_match_upstream() {
             object_metric("v1", "Pod", json!({"name": "other"})),
             failed("custom", "the server could not find the metric for pods"),
         ),
-        (jobs(), Ok(30_000)),
+        (keda_metric(), Ok(30_000)),
         (external(json!({"name": "none"})), Err("no metrics returned from external metrics API".to_owned())),
     ] {
         let case = metric.to_string();
-        assert_eq!(read(&services, metric).await, (Reading::Value(expected), true), "{case}");
+        assert_eq!(read_metric(&api_services, metric).await, (Reading::Value(expected), true), "{case}");
     }
-    let none = pods_metric(json!({"name": "requests", "selector": {"matchLabels": {"verb": "GET"}}}));
+    let unmatched = pods_metric(json!({"name": "requests", "selector": {"matchLabels": {"verb": "GET"}}}));
     let cause = Err("no metrics returned from custom metrics API".to_owned());
-    assert_eq!(read(&services, none).await, (Reading::Pods(cause), true));
+    assert_eq!(read_metric(&api_services, unmatched).await, (Reading::Pods(cause), true));
 }
 
 #[tokio::test]
 async fn missing_metrics_api_is_reported() {
     let requests = json!({"name": "requests"});
     let custom = "unable to fetch metrics from custom metrics API: ";
-    let none = format!("{custom}no custom metrics API (custom.metrics.k8s.io) registered");
-    assert_eq!(read(&[], pods_metric(requests.clone())).await, (Reading::Pods(Err(none.clone())), false));
+    let message = format!("{custom}no custom metrics API (custom.metrics.k8s.io) registered");
+    assert_eq!(read_metric(&[], pods_metric(requests.clone())).await, (Reading::Pods(Err(message.clone())), false));
     let ingress = object_metric("networking.k8s.io/v1", "Ingress", requests.clone());
-    assert_eq!(read(&[], ingress).await, (Reading::Value(Err(none)), false));
+    assert_eq!(read_metric(&[], ingress).await, (Reading::Value(Err(message)), false));
     let unknown = format!("{custom}no known available metric versions found");
-    let later = [service(CUSTOM, "v9", 1)];
-    assert_eq!(read(&later, pods_metric(requests)).await, (Reading::Pods(Err(unknown)), true));
-    let none = "unable to fetch metrics from external metrics API: the server could not find the requested resource \
+    let unsupported_version = [service(CUSTOM_GROUP, "v9", 1)];
+    assert_eq!(read_metric(&unsupported_version, pods_metric(requests)).await, (Reading::Pods(Err(unknown)), true));
+    let message = "unable to fetch metrics from external metrics API: the server could not find the requested resource \
                 (get s0-jobs.external.metrics.k8s.io)";
-    assert_eq!(read(&[], jobs()).await, (Reading::Value(Err(none.to_owned())), false));
+    assert_eq!(read_metric(&[], keda_metric()).await, (Reading::Value(Err(message.to_owned())), false));
 }
 
 /// Uses an autoscaler like the one that KEDA creates for a `ScaledObject`.
 #[tokio::test]
 async fn slow_metrics_server_does_not_block_other_clusters() {
-    let api = Api::default();
+    let api = FakeMetricsApi::default();
     let client = Client::new(Arc::new(api.clone()), "one");
     let mut tasks = TaskSet::new(Shutdown::new());
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
     let options = crate::Options::new(apimachinery::builtin::definitions(), "");
     start(&Context { client: client.clone(), informers: informers.clone(), options }, &mut tasks);
     informers.start(&mut tasks);
-    let sets = ApiKind::of::<StatefulSet>();
+    let stateful_set_kind = ApiKind::of::<StatefulSet>();
     // `FakeApi` serves the object itself as its scale subresource.
     let set = json!({"metadata": {"name": "web"}, "spec": {"replicas": 2, "selector": {}, "serviceName": "",
         "template": {}}, "status": {"replicas": 2, "selector": "app=web"}});
-    let mut hpa = autoscaler(json!([jobs()]));
+    let mut hpa = autoscaler(json!([keda_metric()]));
     hpa.spec.scale_target_ref.kind = "StatefulSet".into();
-    let slow = client.cluster("slow");
-    slow.dynamic(sets.clone()).create("n", &set).await.unwrap();
-    slow.create(&service(EXTERNAL, "v1beta1", 100)).await.unwrap();
+    let slow_cluster = client.cluster("slow");
+    slow_cluster.dynamic(stateful_set_kind.clone()).create("n", &set).await.unwrap();
+    slow_cluster.create(&service(EXTERNAL_GROUP, "v1beta1", 100)).await.unwrap();
     for index in 0..2 * MIN_WORKERS {
         let mut hpa = hpa.clone();
         hpa.metadata.name = Some(format!("web-{index}"));
-        slow.create(&hpa).await.unwrap();
+        slow_cluster.create(&hpa).await.unwrap();
     }
     for _ in 0..1000 {
-        if api.waiting.load(Ordering::Relaxed) > 0 {
+        if api.hanging_requests.load(Ordering::Relaxed) > 0 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    client.dynamic(sets.clone()).create("n", &set).await.unwrap();
+    client.dynamic(stateful_set_kind.clone()).create("n", &set).await.unwrap();
     client.create(&hpa).await.unwrap();
     let reason = || async {
         let status = client.get::<HorizontalPodAutoscaler>("n", "web").await.unwrap().unwrap().status;
@@ -217,16 +225,16 @@ async fn slow_metrics_server_does_not_block_other_clusters() {
         }
         assert_eq!(actual, expected);
         // Registering the metrics API afterwards triggers another reconcile.
-        let _ = client.create(&service(EXTERNAL, "v1beta1", 100)).await;
+        let _ = client.create(&service(EXTERNAL_GROUP, "v1beta1", 100)).await;
     }
-    assert_eq!(client.dynamic(sets).get("n", "web").await.unwrap().unwrap()["spec"]["replicas"], 3);
+    assert_eq!(client.dynamic(stateful_set_kind).get("n", "web").await.unwrap().unwrap()["spec"]["replicas"], 3);
     tasks.shutdown().trigger();
     tasks.join(Duration::from_secs(10)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn target_discovery_times_out_and_is_retried() {
-    let api = Api::default();
+    let api = FakeMetricsApi::default();
     let client = Client::new(Arc::new(api.clone()), "one");
     let mut tasks = TaskSet::new(Shutdown::new());
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
@@ -237,9 +245,9 @@ async fn target_discovery_times_out_and_is_retried() {
     hpa.spec.scale_target_ref.api_version = Some("slow.example/v1".into());
     client.create(&hpa).await.unwrap();
     tokio::time::sleep(RECONCILE_TIMEOUT * 3 / 2).await;
-    assert_eq!(api.waiting.load(Ordering::Relaxed), 2, "the request is retried");
-    let begin = tokio::time::Instant::now();
+    assert_eq!(api.hanging_requests.load(Ordering::Relaxed), 2, "the request is retried");
+    let started = tokio::time::Instant::now();
     tasks.shutdown().trigger();
     tasks.join(Duration::from_secs(60)).await.unwrap();
-    assert!(begin.elapsed() < Duration::from_secs(1), "{:?}", begin.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
 }

@@ -23,7 +23,7 @@ fn endpoints(subsets: &Value) -> Endpoints {
 }
 
 /// Names the created slices, as the API server would.
-fn stored(plan: Plan) -> Vec<Arc<EndpointSlice>> {
+fn with_generated_names(plan: Plan) -> Vec<Arc<EndpointSlice>> {
     let named = |(index, mut slice): (usize, EndpointSlice)| {
         slice.metadata.name = Some(format!("db-{index}"));
         Arc::new(slice)
@@ -32,18 +32,18 @@ fn stored(plan: Plan) -> Vec<Arc<EndpointSlice>> {
 }
 
 fn initial_slices(source: &Endpoints) -> Vec<Arc<EndpointSlice>> {
-    stored(mirror(&service(json!({})), Some(source), &Vec::<Arc<EndpointSlice>>::new()))
+    with_generated_names(mirror(&service(json!({})), Some(source), &Vec::<Arc<EndpointSlice>>::new()))
 }
 
 /// Family, ports, and addresses with their readiness.
 fn summary(slices: &[Arc<EndpointSlice>]) -> Value {
-    let one = |slice: &Arc<EndpointSlice>| {
+    let summarize = |slice: &Arc<EndpointSlice>| {
         let ports: Vec<_> = slice.ports.iter().flatten().map(|port| port.port).collect();
         let entry = |endpoint: &Endpoint| json!([endpoint.addresses[0], endpoint.conditions.as_ref().unwrap().ready]);
         let endpoints: Vec<_> = slice.endpoints.iter().flatten().map(entry).collect();
         json!([slice.address_type, ports, endpoints])
     };
-    slices.iter().map(one).collect()
+    slices.iter().map(summarize).collect()
 }
 
 #[test]
@@ -76,27 +76,27 @@ fn mirrored_slice_has_all_fields() {
 #[test]
 fn subsets_become_slices_by_ports_and_family() {
     let addresses = |ips: &[&str]| -> Value { ips.iter().map(|ip| json!({"ip": ip})).collect() };
-    let (one, two) = (json!([{"port": 1}]), json!([{"name": "a", "port": 1}, {"name": "b", "port": 2}]));
+    let (one_port, two_ports) = (json!([{"port": 1}]), json!([{"name": "a", "port": 1}, {"name": "b", "port": 2}]));
     for (subsets, expected) in [
         (json!([]), json!([])),
         (
-            json!([{"addresses": addresses(&["192.0.2.2"]), "notReadyAddresses": addresses(&["192.0.2.1"]), "ports": one}]),
+            json!([{"addresses": addresses(&["192.0.2.2"]), "notReadyAddresses": addresses(&["192.0.2.1"]), "ports": one_port}]),
             json!([["IPv4", [1], [["192.0.2.1", false], ["192.0.2.2", true]]]]),
         ),
         (
-            json!([{"addresses": addresses(&["2001:db8::1", "192.0.2.1"]), "ports": one}]),
+            json!([{"addresses": addresses(&["2001:db8::1", "192.0.2.1"]), "ports": one_port}]),
             json!([["IPv4", [1], [["192.0.2.1", true]]], ["IPv6", [1], [["2001:db8::1", true]]]]),
         ),
         (
-            json!([{"addresses": addresses(&["192.0.2.1"]), "ports": one}, {"addresses": addresses(&["192.0.2.1"]), "ports": two}]),
+            json!([{"addresses": addresses(&["192.0.2.1"]), "ports": one_port}, {"addresses": addresses(&["192.0.2.1"]), "ports": two_ports}]),
             json!([["IPv4", [1], [["192.0.2.1", true]]], ["IPv4", [1, 2], [["192.0.2.1", true]]]]),
         ),
         (json!([{"addresses": addresses(&["192.0.2.1"])}]), json!([["IPv4", [], [["192.0.2.1", true]]]])),
     ] {
         let slices = initial_slices(&endpoints(&subsets));
         assert_eq!(summary(&slices), expected, "{subsets}");
-        let again = mirror(&service(json!({})), Some(&endpoints(&subsets)), &slices);
-        assert!(again.is_empty(), "{subsets}: {again:?}");
+        let second_plan = mirror(&service(json!({})), Some(&endpoints(&subsets)), &slices);
+        assert!(second_plan.is_empty(), "{subsets}: {second_plan:?}");
     }
 }
 
@@ -108,13 +108,13 @@ fn a_subset_has_a_thousand_addresses_at_most() {
     let subset =
         json!({"addresses": addresses(1, 900), "notReadyAddresses": addresses(2, 900), "ports": [{"port": 1}]});
     let slices = initial_slices(&endpoints(&json!([subset])));
-    let all = slices[0].endpoints.as_ref().unwrap();
-    let ready = all.iter().filter(|endpoint| endpoint.conditions.as_ref().unwrap().ready == Some(true)).count();
-    assert_eq!((slices.len(), all.len(), ready), (1, 1000, 900));
+    let mirrored = slices[0].endpoints.as_ref().unwrap();
+    let ready = mirrored.iter().filter(|endpoint| endpoint.conditions.as_ref().unwrap().ready == Some(true)).count();
+    assert_eq!((slices.len(), mirrored.len(), ready), (1, 1000, 900));
 }
 
 #[test]
-fn some_endpoints_are_not_mirrored() {
+fn slices_are_deleted_when_endpoints_are_missing_or_opt_out() {
     let source = endpoints(&json!([{"addresses": [{"ip": "192.0.2.1"}], "ports": [{"port": 1}]}]));
     let slices = initial_slices(&source);
     let changed = |change: fn(&mut Endpoints)| {
@@ -126,7 +126,7 @@ fn some_endpoints_are_not_mirrored() {
     let skipped =
         changed(|source| drop(source.metadata.labels.as_mut().unwrap().insert(SKIP_LABEL.into(), "true".into())));
     assert_eq!(skipped.as_ref().unwrap().metadata.labels.as_ref().unwrap()[label], "true");
-    let leader = |source: &mut Endpoints| {
+    let mark_as_leader_lock = |source: &mut Endpoints| {
         drop(source.metadata.annotations.as_mut().unwrap().insert(LEADER_ANNOTATION.into(), "{}".into()))
     };
     for (spec, endpoints, deleted) in [
@@ -135,7 +135,7 @@ fn some_endpoints_are_not_mirrored() {
         (&json!({"selector": {"app": "db"}, "type": "ExternalName"}), Some(source.clone()), 0),
         (&plain, None, 1),
         (&plain, skipped, 1),
-        (&plain, changed(leader), 1),
+        (&plain, changed(mark_as_leader_lock), 1),
     ] {
         let plan = mirror(&service(spec.clone()), endpoints.as_ref(), &slices);
         assert_eq!((plan.create.len(), plan.update.len(), plan.delete.len()), (0, 0, deleted), "{spec} {endpoints:?}");
