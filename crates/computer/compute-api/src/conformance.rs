@@ -49,7 +49,7 @@ pub async fn run<H: Harness>(harness: &H) {
 }
 
 async fn unknown_ids_are_lost_and_released<H: Harness>(harness: &H) {
-    let (provider, id) = (harness.open().await, id("unknown"));
+    let (provider, id) = (harness.open().await, machine_id("unknown"));
     assert_lost(&provider, &id, "an id that was never provisioned").await;
     provider.joined(&id).await;
     assert_releases(&provider, &id).await;
@@ -58,7 +58,7 @@ async fn unknown_ids_are_lost_and_released<H: Harness>(harness: &H) {
 }
 
 async fn rejected_requests_leak_nothing<H: Harness>(harness: &H) {
-    let (provider, id) = (harness.open().await, id("refused"));
+    let (provider, id) = (harness.open().await, machine_id("refused"));
     match provider.provision(&harness.bad_request(&id)).await {
         Ok(_) => panic!("a bad request was accepted"),
         Err(ProvisionError::Declined(reason) | ProvisionError::Failed(reason)) => {
@@ -67,11 +67,11 @@ async fn rejected_requests_leak_nothing<H: Harness>(harness: &H) {
     }
     assert_lost(&provider, &id, "a refused machine").await;
     assert_eq!(provider.list().await, Ok(vec![]), "a refused machine is not listed");
-    assert_gone(harness, &id, "a refusal").await;
+    assert_no_resources_left(harness, &id, "a refusal").await;
 }
 
 async fn provision_is_idempotent_and_survives_restarts<H: Harness>(harness: &H) {
-    let (provider, id) = (harness.open().await, id("survivor"));
+    let (provider, id) = (harness.open().await, machine_id("survivor"));
     let request = harness.request(&id);
     // Concurrent and repeated requests create one machine.
     let (first, second) = tokio::join!(provider.provision(&request), provider.provision(&request));
@@ -96,7 +96,7 @@ async fn provision_is_idempotent_and_survives_restarts<H: Harness>(harness: &H) 
     assert_eq!(provider.observe(&id).await, MachineState::Running, "an adopted machine is not started again");
 
     assert_releases(&provider, &id).await;
-    assert_gone(harness, &id, "release").await;
+    assert_no_resources_left(harness, &id, "release").await;
     assert_eq!(provider.list().await, Ok(vec![]), "a released machine is not listed");
     assert_lost(&provider, &id, "a released machine").await;
     assert_releases(&provider, &id).await;
@@ -106,7 +106,7 @@ async fn provision_is_idempotent_and_survives_restarts<H: Harness>(harness: &H) 
 }
 
 async fn lost_machines_are_listed_until_released<H: Harness>(harness: &H) {
-    let (watched, unwatched) = (id("dies-while-watched"), id("dies-unwatched"));
+    let (watched, unwatched) = (machine_id("dies-while-watched"), machine_id("dies-unwatched"));
     let provider = harness.open().await;
     assert_accepted(provider.provision(&harness.request(&watched)).await);
     assert_accepted(provider.provision(&harness.request(&unwatched)).await);
@@ -127,27 +127,27 @@ async fn lost_machines_are_listed_until_released<H: Harness>(harness: &H) {
     assert_eq!(listed, both, "a lost machine is listed until it is released");
     for id in [watched, unwatched] {
         assert_releases(&provider, &id).await;
-        assert_gone(harness, &id, "release of a lost machine").await;
+        assert_no_resources_left(harness, &id, "release of a lost machine").await;
     }
     assert_eq!(provider.list().await, Ok(vec![]), "nothing is left");
 }
 
 async fn release_affects_only_one_machine<H: Harness>(harness: &H) {
-    let (kept, removed) = (id("stays"), id("goes"));
+    let (kept, removed) = (machine_id("stays"), machine_id("goes"));
     let provider = harness.open().await;
     assert_accepted(provider.provision(&harness.request(&kept)).await);
     assert_accepted(provider.provision(&harness.request(&removed)).await);
     // Two callers concurrently release a machine that is still starting.
     let (first, second) = tokio::join!(provider.release(&removed), provider.release(&removed));
     assert_eq!((first, second), (Ok(()), Ok(())), "release is idempotent");
-    assert_gone(harness, &removed, "release of a starting machine").await;
+    assert_no_resources_left(harness, &removed, "release of a starting machine").await;
     assert_eq!(provider.list().await, Ok(vec![kept.clone()]), "the other machine stays");
     wait_until_running(harness, &provider, &kept).await;
     assert_releases(&provider, &kept).await;
-    assert_gone(harness, &kept, "release").await;
+    assert_no_resources_left(harness, &kept, "release").await;
 }
 
-fn id(name: &str) -> MachineId {
+fn machine_id(name: &str) -> MachineId {
     MachineId(format!("conformance-{name}"))
 }
 
@@ -161,35 +161,35 @@ async fn assert_releases<P: NodeProvider>(provider: &P, id: &MachineId) {
     assert_eq!(provider.release(id).await, Ok(()), "{id} is released");
 }
 
-async fn assert_gone<H: Harness>(harness: &H, id: &MachineId, after: &str) {
-    let traces = harness.traces(id).await;
-    assert!(traces.is_empty(), "{after} left traces of {id}: {traces:?}");
+async fn assert_no_resources_left<H: Harness>(harness: &H, id: &MachineId, operation: &str) {
+    let leaked_resources = harness.traces(id).await;
+    assert!(leaked_resources.is_empty(), "{operation} left traces of {id}: {leaked_resources:?}");
 }
 
-async fn assert_lost<P: NodeProvider>(provider: &P, id: &MachineId, what: &str) {
+async fn assert_lost<P: NodeProvider>(provider: &P, id: &MachineId, description: &str) {
     match provider.observe(id).await {
         MachineState::Lost { reason } => assert!(!reason.trim().is_empty(), "a lost machine has a reason"),
-        other => panic!("{what} is {other:?}, not Lost"),
+        other => panic!("{description} is {other:?}, not Lost"),
     }
 }
 
 async fn wait_until_running<H: Harness>(harness: &H, provider: &H::Provider, id: &MachineId) {
-    let start = Instant::now();
+    let (start, timeout) = (Instant::now(), harness.patience());
     loop {
         let state = provider.observe(id).await;
         match state {
             MachineState::Running => return,
             MachineState::Lost { reason } => panic!("{id} was lost: {reason}"),
-            _ if start.elapsed() < harness.patience() => tokio::time::sleep(POLL_INTERVAL).await,
-            other => panic!("{id} is still {other:?} after {:?}", harness.patience()),
+            _ if start.elapsed() < timeout => tokio::time::sleep(POLL_INTERVAL).await,
+            other => panic!("{id} is still {other:?} after {timeout:?}"),
         }
     }
 }
 
 async fn wait_until_lost<H: Harness>(harness: &H, provider: &H::Provider, id: &MachineId) {
-    let start = Instant::now();
+    let (start, timeout) = (Instant::now(), harness.patience());
     while !matches!(provider.observe(id).await, MachineState::Lost { .. }) {
-        assert!(start.elapsed() < harness.patience(), "{id} was not reported lost");
+        assert!(start.elapsed() < timeout, "{id} was not reported lost");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

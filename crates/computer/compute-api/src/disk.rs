@@ -1,4 +1,4 @@
-//! The `DiskAttacher` seam: makes a file of the control plane available to a machine as a block device.
+//! The `DiskAttacher` trait: makes a file of the control plane available to a machine as a block device.
 
 use crate::MachineId;
 use async_trait::async_trait;

@@ -1,4 +1,4 @@
-//! The conformance suite of the [`DiskAttacher`] seam. It uses the [`Harness`] of the provider suite.
+//! The conformance suite for [`DiskAttacher`] implementations. It uses the [`Harness`] of the provider suite.
 
 use crate::DiskAccess::{ReadOnly, ReadWrite};
 use crate::conformance::Harness;
@@ -18,36 +18,37 @@ pub async fn run<H: Harness<Provider: DiskAttacher>>(harness: &H, directory: &Pa
         path
     });
     let is_locked = |path: &Path| File::open(path).expect("the file exists").try_lock().is_err();
-    let [first, second] = ["disks-1", "disks-2"].map(|name| MachineId(name.to_owned()));
+    let [machine_a, machine_b] = ["disks-1", "disks-2"].map(|name| MachineId(name.to_owned()));
     let provider = harness.open().await;
-    for id in [&first, &second] {
+    for id in [&machine_a, &machine_b] {
         provider.provision(&harness.request(id)).await.expect("the machine starts");
     }
 
-    let address = provider.attach(&first, &volume, ReadWrite).await.expect("a free disk attaches");
+    let address = provider.attach(&machine_a, &volume, ReadWrite).await.expect("a free disk attaches");
     assert!(is_locked(&volume), "an attachment holds the lock");
     for access in [ReadWrite, ReadOnly] {
-        assert_eq!(provider.attach(&second, &volume, access).await, Err(DiskError::InUse));
+        assert_eq!(provider.attach(&machine_b, &volume, access).await, Err(DiskError::InUse));
     }
-    assert_ne!(provider.attach(&first, &image, ReadOnly).await.expect("a second disk attaches"), address);
-    assert_eq!(provider.attach(&second, &image, ReadWrite).await, Err(DiskError::InUse));
-    provider.attach(&second, &image, ReadOnly).await.expect("readers share a disk");
+    assert_ne!(provider.attach(&machine_a, &image, ReadOnly).await.expect("a second disk attaches"), address);
+    assert_eq!(provider.attach(&machine_b, &image, ReadWrite).await, Err(DiskError::InUse));
+    provider.attach(&machine_b, &image, ReadOnly).await.expect("readers share a disk");
 
     drop(provider);
     let provider = harness.open().await;
-    assert_eq!(provider.attach(&first, &volume, ReadWrite).await, Ok(address), "attachments survive a restart");
-    provider.detach(&second, &volume).await.expect("a disk that is not attached detaches");
-    assert_eq!(provider.attach(&second, &volume, ReadWrite).await, Err(DiskError::InUse));
-    provider.detach(&first, &volume).await.expect("the disk detaches");
-    provider.attach(&second, &volume, ReadWrite).await.expect("a detached disk moves");
+    assert_eq!(provider.attach(&machine_a, &volume, ReadWrite).await, Ok(address), "attachments survive a restart");
+    provider.detach(&machine_b, &volume).await.expect("a disk that is not attached detaches");
+    assert_eq!(provider.attach(&machine_b, &volume, ReadWrite).await, Err(DiskError::InUse));
+    provider.detach(&machine_a, &volume).await.expect("the disk detaches");
+    provider.attach(&machine_b, &volume, ReadWrite).await.expect("a detached disk moves");
 
-    harness.destroy(&second).await;
-    let deadline = Instant::now() + harness.patience();
-    while let Err(error) = provider.attach(&first, &volume, ReadWrite).await {
+    harness.destroy(&machine_b).await;
+    let timeout = harness.patience();
+    let deadline = Instant::now() + timeout;
+    while let Err(error) = provider.attach(&machine_a, &volume, ReadWrite).await {
         assert!(Instant::now() < deadline, "the disk of a destroyed machine does not move: {error}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    for id in [&first, &second] {
+    for id in [&machine_a, &machine_b] {
         provider.release(id).await.expect("the machine is released");
         provider.detach(id, &volume).await.expect("a released machine has no disks");
     }

@@ -1,4 +1,4 @@
-//! The `NodeService` seam: requests that node agents send to the control plane outside the Kubernetes API.
+//! The `NodeService` trait: requests that node agents send to the control plane outside the Kubernetes API.
 
 use crate::MachineId;
 use api_values::status::ApiError;

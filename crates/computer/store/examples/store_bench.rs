@@ -11,21 +11,35 @@ use std::time::{Duration, Instant};
 use store::{Embedded, Error, KeyRange, Op, RangeOptions, Store, Txn, WatchItem, embedded};
 
 const VALUE_BYTES: usize = 1024;
+/// A prime that scatters consecutive operations across the keys.
+const KEY_STRIDE: u64 = 7919;
 
 struct Scale {
     seconds_per_step: f64,
-    keys: u64,
-    updates: u64,
-    watchers: u64,
-    restart_keys: u64,
+    key_count: u64,
+    update_count: u64,
+    watcher_count: u64,
+    restart_key_count: u64,
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let scale = if arguments.iter().any(|argument| argument == "--quick") {
-        Scale { seconds_per_step: 0.5, keys: 1000, updates: 20_000, watchers: 1000, restart_keys: 50_000 }
+        Scale {
+            seconds_per_step: 0.5,
+            key_count: 1000,
+            update_count: 20_000,
+            watcher_count: 1000,
+            restart_key_count: 50_000,
+        }
     } else {
-        Scale { seconds_per_step: 3.0, keys: 1000, updates: 300_000, watchers: 10_000, restart_keys: 1_000_000 }
+        Scale {
+            seconds_per_step: 3.0,
+            key_count: 1000,
+            update_count: 300_000,
+            watcher_count: 10_000,
+            restart_key_count: 1_000_000,
+        }
     };
     let base = arguments.iter().find(|argument| !argument.starts_with('-')).map_or_else(std::env::temp_dir, Into::into);
     let directory = base.join(format!("store-bench-{}", std::process::id()));
@@ -39,7 +53,7 @@ fn report(name: &str, value: f64, unit: &str) {
     println!("{name:<40} {value:>12.2} {unit}");
 }
 
-/// Generates an incompressible value.
+/// Generates an incompressible value with a linear congruential generator.
 fn value(mut seed: u64) -> Bytes {
     let mut bytes = Vec::with_capacity(VALUE_BYTES);
     while bytes.len() < VALUE_BYTES {
@@ -64,24 +78,24 @@ async fn measure(directory: &Path, scale: &Scale) -> Result<(), Error> {
         let options = embedded::Options { journal_bytes, ..options };
         let store = Arc::new(Embedded::open(directory.join(name), options)?);
         for concurrency in [1, 16, 128] {
-            puts(&store, concurrency, scale).await?;
+            measure_puts(&store, concurrency, scale).await?;
         }
     }
 
     let store = Arc::new(Embedded::open(directory.join("updates"), embedded::Options::default())?);
-    updates(&store, scale).await?;
+    measure_updates(&store, scale).await?;
     drop(store);
 
     let store = Arc::new(Embedded::open(directory.join("large"), embedded::Options::default())?);
-    for first in (0..scale.restart_keys).step_by(5000) {
+    for first in (0..scale.restart_key_count).step_by(5000) {
         commit(&store, (first..first + 5000).map(|key| put(key, key)).collect()).await?;
     }
-    reads(&store, scale).await?;
-    watches(&store, scale).await?;
+    measure_reads(&store, scale).await?;
+    measure_watches(&store, scale).await?;
     drop(store);
     let start = Instant::now();
     let store = Embedded::open(directory.join("large"), embedded::Options::default())?;
-    report(&format!("restart, {} keys", scale.restart_keys), millis(start.elapsed()), "ms");
+    report(&format!("restart, {} keys", scale.restart_key_count), millis(start.elapsed()), "ms");
     drop(store);
     Ok(())
 }
@@ -97,19 +111,19 @@ async fn join(tasks: Vec<tokio::task::JoinHandle<Result<(), Error>>>) -> Result<
     Ok(())
 }
 
-async fn puts(store: &Arc<Embedded>, concurrency: u64, scale: &Scale) -> Result<(), Error> {
-    let (count, nanos) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+async fn measure_puts(store: &Arc<Embedded>, concurrency: u64, scale: &Scale) -> Result<(), Error> {
+    let (count, total_latency_nanos) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let start = Instant::now();
     let end = start + Duration::from_secs_f64(scale.seconds_per_step);
-    let keys = scale.keys;
+    let key_count = scale.key_count;
     let writers = (0..concurrency).map(|writer| {
-        let (store, count, nanos) = (store.clone(), count.clone(), nanos.clone());
+        let (store, count, total_latency_nanos) = (store.clone(), count.clone(), total_latency_nanos.clone());
         tokio::spawn(async move {
             let mut seed = writer;
             while Instant::now() < end {
-                let one = Instant::now();
-                commit(&store, vec![put(seed * 7919 % keys, seed)]).await?;
-                nanos.fetch_add(one.elapsed().as_nanos() as u64, Ordering::Relaxed);
+                let put_start = Instant::now();
+                commit(&store, vec![put(seed * KEY_STRIDE % key_count, seed)]).await?;
+                total_latency_nanos.fetch_add(put_start.elapsed().as_nanos() as u64, Ordering::Relaxed);
                 count.fetch_add(1, Ordering::Relaxed);
                 seed += concurrency;
             }
@@ -121,24 +135,24 @@ async fn puts(store: &Arc<Embedded>, concurrency: u64, scale: &Scale) -> Result<
     report(&format!("puts, {concurrency} concurrent"), count as f64 / start.elapsed().as_secs_f64(), "1/s");
     report(
         &format!("put latency, {concurrency} concurrent"),
-        nanos.load(Ordering::Relaxed) as f64 / count as f64 / 1e6,
+        total_latency_nanos.load(Ordering::Relaxed) as f64 / count as f64 / 1e6,
         "ms",
     );
     Ok(())
 }
 
-async fn updates(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
+async fn measure_updates(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
     const WRITERS: u64 = 128;
-    let (keys, each) = (scale.keys, scale.updates / WRITERS);
-    let peak = Arc::new(AtomicU64::new(0));
+    let (key_count, updates_per_writer) = (scale.key_count, scale.update_count / WRITERS);
+    let peak_file_bytes = Arc::new(AtomicU64::new(0));
     let writers = (0..WRITERS).map(|writer| {
-        let (store, peak) = (store.clone(), peak.clone());
+        let (store, peak_file_bytes) = (store.clone(), peak_file_bytes.clone());
         tokio::spawn(async move {
-            for number in 0..each {
+            for number in 0..updates_per_writer {
                 let seed = number * WRITERS + writer;
-                commit(&store, vec![put(seed * 7919 % keys, seed)]).await?;
+                commit(&store, vec![put(seed * KEY_STRIDE % key_count, seed)]).await?;
                 if number % 64 == 0 {
-                    peak.fetch_max(store.disk_bytes()?, Ordering::Relaxed);
+                    peak_file_bytes.fetch_max(store.disk_bytes()?, Ordering::Relaxed);
                 }
             }
             Ok(())
@@ -146,26 +160,31 @@ async fn updates(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
     });
     let start = Instant::now();
     join(writers.collect()).await?;
-    report(&format!("{} updates of {keys} keys", each * WRITERS), start.elapsed().as_secs_f64(), "s");
+    report(
+        &format!("{} updates of {key_count} keys", updates_per_writer * WRITERS),
+        start.elapsed().as_secs_f64(),
+        "s",
+    );
     let content = store.content_bytes().await?;
     report("live content", content.live as f64 / 1e6, "MB");
     report("retained history", content.history as f64 / 1e6, "MB");
-    report("file, peak", peak.load(Ordering::Relaxed) as f64 / 1e6, "MB");
-    let size = store.disk_bytes()? as f64;
-    report("file, at the end", size / 1e6, "MB");
-    report("file / content", size / (content.live + content.history) as f64, "x");
-    tokio::time::sleep(embedded::Options::default().quiet + Duration::from_secs(2)).await;
-    let size = store.disk_bytes()? as f64;
-    report("file, after idling", size / 1e6, "MB");
-    report("file / content, after idling", size / (content.live + content.history) as f64, "x");
+    report("file, peak", peak_file_bytes.load(Ordering::Relaxed) as f64 / 1e6, "MB");
+    let file_bytes = store.disk_bytes()? as f64;
+    report("file, at the end", file_bytes / 1e6, "MB");
+    report("file / content", file_bytes / (content.live + content.history) as f64, "x");
+    let idle_timeout = embedded::Options::default().quiet;
+    tokio::time::sleep(idle_timeout + Duration::from_secs(2)).await;
+    let file_bytes = store.disk_bytes()? as f64;
+    report("file, after idling", file_bytes / 1e6, "MB");
+    report("file / content, after idling", file_bytes / (content.live + content.history) as f64, "x");
     Ok(())
 }
 
-async fn reads(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
+async fn measure_reads(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
     const READS: u64 = 20_000;
     let start = Instant::now();
     for number in 0..READS {
-        let key = number * 7919 % scale.restart_keys;
+        let key = number * KEY_STRIDE % scale.restart_key_count;
         store.get(format!("r/core/pods/cluster/default/pod-{key:08}").as_bytes(), None).await?;
     }
     report("get", start.elapsed().as_secs_f64() * 1e6 / READS as f64, "us");
@@ -184,18 +203,18 @@ async fn reads(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
 }
 
 /// Measures write throughput with many idle watches and one watch on all keys.
-async fn watches(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
+async fn measure_watches(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
     const WRITES: u64 = 2000;
     let revision = store.revision();
-    let mut idle = Vec::new();
-    for number in 0..scale.watchers {
-        idle.push(store.watch(&KeyRange::prefix(format!("r/other/cluster-{number}/")), revision).await?);
+    let mut idle_watches = Vec::new();
+    for number in 0..scale.watcher_count {
+        idle_watches.push(store.watch(&KeyRange::prefix(format!("r/other/cluster-{number}/")), revision).await?);
     }
-    let mut all = store.watch(&KeyRange::prefix(""), revision).await?;
+    let mut all_keys_watch = store.watch(&KeyRange::prefix(""), revision).await?;
     let follower = tokio::spawn(async move {
         let mut seen = 0;
         while seen < WRITES {
-            match all.next().await {
+            match all_keys_watch.next().await {
                 Some(Ok(WatchItem::Changes { .. })) => seen += 1,
                 Some(Ok(WatchItem::Progress(_))) => {}
                 Some(Err(error)) => return Err(error),
@@ -217,7 +236,7 @@ async fn watches(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
     join(writers.collect()).await?;
     join(vec![follower]).await?;
     let rate = WRITES as f64 / start.elapsed().as_secs_f64();
-    report(&format!("puts, 16 concurrent, {} idle watches", scale.watchers), rate, "1/s");
-    drop(idle);
+    report(&format!("puts, 16 concurrent, {} idle watches", scale.watcher_count), rate, "1/s");
+    drop(idle_watches);
     Ok(())
 }

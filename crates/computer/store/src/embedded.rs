@@ -200,7 +200,7 @@ impl Store for Embedded {
 
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error> {
         self.shared.wait_for_flush().await;
-        self.shared.read(|snapshot| snapshot.check(Some(after))).await?;
+        self.shared.read(|snapshot| snapshot.check_revision(Some(after))).await?;
         Ok(Box::pin(Watch::new(self.shared.hub.clone(), self.shared.clone(), range.clone(), after)))
     }
 

@@ -81,7 +81,7 @@ impl Shared {
 }
 
 impl State {
-    fn check(&self, at: Option<Revision>) -> Result<Revision, Error> {
+    fn check_revision(&self, at: Option<Revision>) -> Result<Revision, Error> {
         let requested = at.unwrap_or(self.revision);
         if requested > self.revision {
             return Err(Error::Future { requested, newest: self.revision });
@@ -94,7 +94,8 @@ impl State {
 
     /// Reconstructs the range at revision `at` by undoing all later changes.
     fn snapshot(&self, range: &KeyRange, at: Revision) -> BTreeMap<Bytes, Entry> {
-        let mut entries: BTreeMap<_, _> = self.within(range).map(|(key, entry)| (key.clone(), entry.clone())).collect();
+        let mut entries: BTreeMap<_, _> =
+            self.live_in_range(range).map(|(key, entry)| (key.clone(), entry.clone())).collect();
         for event in self.log.iter().rev().take_while(|event| event.revision > at) {
             for change in event.changes.iter().filter(|change| range.contains(change.key())) {
                 match change.previous() {
@@ -106,7 +107,7 @@ impl State {
         entries
     }
 
-    fn within(&self, range: &KeyRange) -> impl Iterator<Item = (&Bytes, &Entry)> {
+    fn live_in_range(&self, range: &KeyRange) -> impl Iterator<Item = (&Bytes, &Entry)> {
         let end = match &range.end {
             // An inverted range would panic in the map.
             Some(end) => Bound::Excluded(end.max(&range.start).clone()),
@@ -115,7 +116,7 @@ impl State {
         self.live.range((Bound::Included(range.start.clone()), end))
     }
 
-    fn conflict(&self, txn: &Txn) -> Option<Commit> {
+    fn find_conflict(&self, txn: &Txn) -> Option<Commit> {
         for (key, condition) in &txn.conditions {
             let current = self.live.get(key);
             let holds = match condition {
@@ -146,7 +147,7 @@ impl State {
                     changes.extend(self.live.remove(&key).map(|previous| Change::Delete { previous }));
                 }
                 Op::DeleteRange { range } => {
-                    let keys: Vec<_> = self.within(&range).map(|(key, _)| key.clone()).collect();
+                    let keys: Vec<_> = self.live_in_range(&range).map(|(key, _)| key.clone()).collect();
                     for key in keys {
                         changes.extend(self.live.remove(&key).map(|previous| Change::Delete { previous }));
                     }
@@ -168,14 +169,14 @@ impl State {
 impl Store for Memory {
     async fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, Error> {
         let state = self.shared.lock();
-        let revision = state.check(at)?;
+        let revision = state.check_revision(at)?;
         let range = KeyRange::key(Bytes::copy_from_slice(key));
         Ok(state.snapshot(&range, revision).into_values().next())
     }
 
     async fn range(&self, range: &KeyRange, options: RangeOptions) -> Result<RangeResult, Error> {
         let state = self.shared.lock();
-        let revision = state.check(options.at)?;
+        let revision = state.check_revision(options.at)?;
         let mut entries: Vec<_> = state.snapshot(range, revision).into_values().collect();
         let limit = options.limit.map_or(usize::MAX, usize::from);
         let more = entries.len() > limit;
@@ -186,7 +187,7 @@ impl Store for Memory {
     async fn commit(&self, txn: Txn) -> Result<Commit, Error> {
         validate(&txn, Limits { entry_bytes: self.options.max_entry_bytes, txn_bytes: self.options.max_txn_bytes })?;
         let mut state = self.shared.lock();
-        if let Some(conflict) = state.conflict(&txn) {
+        if let Some(conflict) = state.find_conflict(&txn) {
             return Ok(conflict);
         }
         let changes = state.apply(txn);
@@ -203,7 +204,7 @@ impl Store for Memory {
     }
 
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error> {
-        self.shared.lock().check(Some(after))?;
+        self.shared.lock().check_revision(Some(after))?;
         Ok(Box::pin(Watch::new(self.hub.clone(), self.shared.clone(), range.clone(), after)))
     }
 
@@ -229,7 +230,7 @@ impl Store for Memory {
 impl ChangeLog for Shared {
     async fn read_after(&self, after: Revision) -> Result<Chunk, Error> {
         let state = self.lock();
-        state.check(Some(after))?;
+        state.check_revision(Some(after))?;
         let first = state.log.partition_point(|event| event.revision <= after);
         Ok(Chunk { events: state.log.range(first..).cloned().collect(), through: state.revision })
     }

@@ -15,11 +15,11 @@ pub(crate) struct Limits {
 
 /// Checks a transaction and returns its size in bytes.
 pub(crate) fn validate(txn: &Txn, limits: Limits) -> Result<usize, Error> {
-    let mut total = 0;
+    let mut total_bytes = 0;
     let mut keys: BTreeSet<&Bytes> = BTreeSet::new();
     let mut ranges: Vec<&KeyRange> = Vec::new();
     for (key, _) in &txn.conditions {
-        total += check_key(key, limits)?;
+        total_bytes += check_key(key, limits)?;
     }
     for op in &txn.ops {
         let key = match op {
@@ -28,28 +28,28 @@ pub(crate) fn validate(txn: &Txn, limits: Limits) -> Result<usize, Error> {
                 if bytes > limits.entry_bytes {
                     return Err(Error::TooLarge { bytes, limit: limits.entry_bytes });
                 }
-                total += value.len();
+                total_bytes += value.len();
                 key
             }
             Op::Delete { key } => key,
             Op::DeleteRange { range } => {
-                total += range.start.len() + range.end.as_ref().map_or(0, Bytes::len);
+                total_bytes += range.start.len() + range.end.as_ref().map_or(0, Bytes::len);
                 if !range.is_empty() {
                     ranges.push(range);
                 }
                 continue;
             }
         };
-        total += check_key(key, limits)?;
+        total_bytes += check_key(key, limits)?;
         if !keys.insert(key) {
             return Err(changed_twice(key));
         }
     }
     check_ranges(&keys, ranges)?;
-    if total > limits.txn_bytes {
-        return Err(Error::TooLarge { bytes: total, limit: limits.txn_bytes });
+    if total_bytes > limits.txn_bytes {
+        return Err(Error::TooLarge { bytes: total_bytes, limit: limits.txn_bytes });
     }
-    Ok(total)
+    Ok(total_bytes)
 }
 
 fn check_key(key: &Bytes, limits: Limits) -> Result<usize, Error> {

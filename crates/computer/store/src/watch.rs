@@ -60,9 +60,9 @@ impl Event {
 }
 
 fn change_bytes(change: &Change) -> usize {
-    let value = match change {
+    let value_bytes = match change {
         Change::Put { entry, .. } => entry.value.len(),
         Change::Delete { .. } => 0,
     };
-    size_of::<Change>() + change.key().len() + value + change.previous().map_or(0, |entry| entry.value.len())
+    size_of::<Change>() + change.key().len() + value_bytes + change.previous().map_or(0, |entry| entry.value.len())
 }

@@ -50,11 +50,11 @@ pub(super) async fn past_revisions_are_readable(store: &dyn Store) {
         assert_eq!(&entries, expected, "the range at revision {revision}");
         assert_eq!(store.count(&all_keys(), at).await, Ok(expected.len()), "the count at revision {revision}");
         for key in ["a", "b", "c", "d"] {
-            let then = expected.iter().find(|(name, _)| name == key).map(|(_, value)| value.clone());
-            assert_eq!(value(store, key, at).await, then, "{key} at revision {revision}");
+            let expected_value = expected.iter().find(|(name, _)| name == key).map(|(_, value)| value.clone());
+            assert_eq!(value(store, key, at).await, expected_value, "{key} at revision {revision}");
         }
-        let (one, more) = list(store, &all_keys(), limited(1, at)).await;
-        assert_eq!((&one[..], more), (&expected[..expected.len().min(1)], expected.len() > 1));
+        let (first_page, more) = list(store, &all_keys(), limited(1, at)).await;
+        assert_eq!((&first_page[..], more), (&expected[..expected.len().min(1)], expected.len() > 1));
     }
     let old = get(store, "a", Some(Revision(2))).await;
     assert_eq!(old.map(|entry| (entry.created, entry.modified)), Some((Revision(1), Revision(2))));
@@ -102,12 +102,12 @@ pub(super) async fn compacted_and_future_revisions_are_rejected(store: &dyn Stor
         commit(store, vec![put("a", &number.to_string()), put(&format!("b/{number}"), "v")]).await;
     }
     let newest = store.revision();
-    let future = Error::Future { requested: Revision(newest.0 + 1), newest };
-    let after = Some(Revision(newest.0 + 1));
-    assert_eq!(store.get(b"a", after).await, Err(future.clone()));
-    let options = RangeOptions { at: after, limit: None };
-    assert_eq!(store.range(&all_keys(), options).await.map(|_| ()), Err(future.clone()));
-    assert_eq!(store.compact(Revision(newest.0 + 1)).await, Err(future));
+    let future_error = Error::Future { requested: Revision(newest.0 + 1), newest };
+    let future_revision = Some(Revision(newest.0 + 1));
+    assert_eq!(store.get(b"a", future_revision).await, Err(future_error.clone()));
+    let options = RangeOptions { at: future_revision, limit: None };
+    assert_eq!(store.range(&all_keys(), options).await.map(|_| ()), Err(future_error.clone()));
+    assert_eq!(store.compact(Revision(newest.0 + 1)).await, Err(future_error));
 
     store.compact(Revision(6)).await.expect("compacting works");
     assert_eq!(store.compacted(), Revision(6));

@@ -56,11 +56,11 @@ pub(super) async fn created_revision_resets_only_on_delete(store: &dyn Store) {
     assert_eq!(entry.map(|entry| (entry.created, entry.modified)), Some((first, second)));
     commit(store, vec![delete("a")]).await;
     assert_eq!(get(store, "a", None).await, None, "a deleted key is gone");
-    let again = commit(store, vec![put("a", "3")]).await;
+    let recreated = commit(store, vec![put("a", "3")]).await;
     let entry = get(store, "a", None).await;
     assert_eq!(
         entry.map(|entry| (entry.created, entry.modified)),
-        Some((again, again)),
+        Some((recreated, recreated)),
         "re-creation resets `created`"
     );
 }
@@ -72,8 +72,8 @@ pub(super) async fn ranges_are_deleted(store: &dyn Store) {
     let revision = commit(store, vec![delete_prefix("a/"), put("c", "v")]).await;
     assert_eq!(revision.0, before.0 + 1, "a range is deleted at one revision, with the other operations");
     let (entries, _) = list(store, &all_keys(), RangeOptions::default()).await;
-    let left: Vec<_> = entries.iter().map(|(key, _)| key.as_str()).collect();
-    assert_eq!(left, ["a", "a0", "b", "c"]);
+    let remaining: Vec<_> = entries.iter().map(|(key, _)| key.as_str()).collect();
+    assert_eq!(remaining, ["a", "a0", "b", "c"]);
     let inverted = KeyRange { start: bytes("z"), end: Some(bytes("a")) };
     assert_eq!(commit(store, vec![Op::DeleteRange { range: inverted }]).await, revision, "an inverted range is empty");
     commit(store, vec![Op::DeleteRange { range: all_keys() }]).await;
@@ -98,8 +98,8 @@ pub(super) async fn malformed_transactions_are_rejected(store: &dyn Store) {
             other => panic!("{kinds} must be invalid, not {other:?}"),
         }
     }
-    let large = Txn { conditions: vec![], ops: vec![put("x", "1"), oversize] };
-    let rejected = store.commit(large).await;
+    let oversized_txn = Txn { conditions: vec![], ops: vec![put("x", "1"), oversize] };
+    let rejected = store.commit(oversized_txn).await;
     assert!(matches!(rejected, Err(Error::TooLarge { bytes, .. }) if bytes > OVERSIZE_BYTES), "{rejected:?}");
     let condition = Txn { conditions: vec![(Bytes::new(), Condition::Absent)], ops: vec![put("x", "1")] };
     assert!(matches!(store.commit(condition).await, Err(Error::Invalid(_))), "a condition needs a key");
@@ -119,14 +119,14 @@ fn kind(op: &Op) -> &'static str {
 /// Each writer increments a counter by compare-and-swap and updates a second key in the same transaction.
 pub(super) async fn concurrent_compare_and_swap_loses_no_update(store: Arc<dyn Store>) {
     const WRITERS: usize = 8;
-    const ADDITIONS: usize = 20;
+    const INCREMENTS_PER_WRITER: usize = 20;
     commit(&*store, vec![put("counter", "0"), put("mirror", "0")]).await;
     let writers: Vec<_> = (0..WRITERS)
         .map(|_| {
             let store = store.clone();
             tokio::spawn(async move {
-                for _ in 0..ADDITIONS {
-                    add_one(&*store).await;
+                for _ in 0..INCREMENTS_PER_WRITER {
+                    increment_counter(&*store).await;
                 }
             })
         })
@@ -134,13 +134,17 @@ pub(super) async fn concurrent_compare_and_swap_loses_no_update(store: Arc<dyn S
     for writer in writers {
         writer.await.expect("no writer fails");
     }
-    let total = (WRITERS * ADDITIONS).to_string();
+    let total = (WRITERS * INCREMENTS_PER_WRITER).to_string();
     assert_eq!(value(&*store, "counter", None).await.as_ref(), Some(&total));
     assert_eq!(value(&*store, "mirror", None).await.as_ref(), Some(&total), "both keys change together");
-    assert_eq!(store.revision(), Revision(1 + (WRITERS * ADDITIONS) as u64), "each success takes one revision");
+    assert_eq!(
+        store.revision(),
+        Revision(1 + (WRITERS * INCREMENTS_PER_WRITER) as u64),
+        "each success takes one revision"
+    );
 }
 
-async fn add_one(store: &dyn Store) {
+async fn increment_counter(store: &dyn Store) {
     loop {
         let entry = get(store, "counter", None).await.expect("the counter exists");
         let count: usize = String::from_utf8_lossy(&entry.value).parse().expect("the counter is a number");

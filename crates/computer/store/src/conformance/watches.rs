@@ -19,7 +19,7 @@ fn describe(change: &Change) -> String {
     }
 }
 
-async fn expect(watch: &mut WatchStream, revision: Revision, changes: &[&str]) {
+async fn expect_changes(watch: &mut WatchStream, revision: Revision, changes: &[&str]) {
     let (at, seen) = next_changes(watch).await;
     assert_eq!(
         (at, seen.iter().map(describe).collect::<Vec<_>>()),
@@ -30,11 +30,11 @@ async fn expect(watch: &mut WatchStream, revision: Revision, changes: &[&str]) {
 pub(super) async fn live_changes_arrive_in_order(store: &dyn Store) {
     let mut stream = watch(store, &all_keys(), Revision(0)).await;
     let first = commit(store, vec![put("b", "1"), put("a", "1")]).await;
-    expect(&mut stream, first, &["b: none -> 1", "a: none -> 1"]).await;
+    expect_changes(&mut stream, first, &["b: none -> 1", "a: none -> 1"]).await;
     let second = commit(store, vec![put("a", "2")]).await;
     let third = commit(store, vec![delete("b"), delete("none")]).await;
-    expect(&mut stream, second, &["a: 1 -> 2"]).await;
-    expect(&mut stream, third, &["b: 1 -> none"]).await;
+    expect_changes(&mut stream, second, &["a: 1 -> 2"]).await;
+    expect_changes(&mut stream, third, &["b: 1 -> none"]).await;
     commit(store, vec![delete("none")]).await;
     let fourth = commit(store, vec![put("b", "2"), delete_prefix("a")]).await;
     let (_, changes) = next_changes(&mut stream).await;
@@ -47,19 +47,19 @@ pub(super) async fn live_changes_arrive_in_order(store: &dyn Store) {
 pub(super) async fn changes_are_filtered_by_range(store: &dyn Store) {
     commit(store, vec![put("a/0", "0")]).await;
     let start = store.revision();
-    let mut prefix = watch(store, &KeyRange::prefix("a/"), start).await;
+    let mut prefix_watch = watch(store, &KeyRange::prefix("a/"), start).await;
     let mut key = watch(store, &KeyRange::key("a/2"), start).await;
-    let mut between = watch(store, &KeyRange { start: bytes("a/2"), end: Some(bytes("b/1")) }, start).await;
+    let mut range_watch = watch(store, &KeyRange { start: bytes("a/2"), end: Some(bytes("b/1")) }, start).await;
     let mut inverted = watch(store, &KeyRange { start: bytes("b"), end: Some(bytes("a")) }, start).await;
     let first = commit(store, vec![put("a/1", "1"), put("a/2", "1"), put("b/0", "1"), put("b/1", "1")]).await;
     commit(store, vec![put("c", "1")]).await;
     let third = commit(store, vec![put("a/2", "2"), put("a/20", "2")]).await;
-    expect(&mut prefix, first, &["a/1: none -> 1", "a/2: none -> 1"]).await;
-    expect(&mut prefix, third, &["a/2: 1 -> 2", "a/20: none -> 2"]).await;
-    expect(&mut key, first, &["a/2: none -> 1"]).await;
-    expect(&mut key, third, &["a/2: 1 -> 2"]).await;
-    expect(&mut between, first, &["a/2: none -> 1", "b/0: none -> 1"]).await;
-    expect(&mut between, third, &["a/2: 1 -> 2", "a/20: none -> 2"]).await;
+    expect_changes(&mut prefix_watch, first, &["a/1: none -> 1", "a/2: none -> 1"]).await;
+    expect_changes(&mut prefix_watch, third, &["a/2: 1 -> 2", "a/20: none -> 2"]).await;
+    expect_changes(&mut key, first, &["a/2: none -> 1"]).await;
+    expect_changes(&mut key, third, &["a/2: 1 -> 2"]).await;
+    expect_changes(&mut range_watch, first, &["a/2: none -> 1", "b/0: none -> 1"]).await;
+    expect_changes(&mut range_watch, third, &["a/2: 1 -> 2", "a/20: none -> 2"]).await;
     assert!(matches!(next(&mut inverted).await, Ok(WatchItem::Progress(_))), "an empty range sees no change");
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn history_is_replayed(store: &dyn Store) {
     for after in 0..=5 {
         let mut stream = watch(store, &range, Revision(after)).await;
         for (revision, changes) in expected.iter().filter(|(revision, _)| *revision > after) {
-            expect(&mut stream, Revision(*revision), changes).await;
+            expect_changes(&mut stream, Revision(*revision), changes).await;
         }
         match next(&mut stream).await {
             Ok(WatchItem::Progress(at)) => assert_eq!(at, Revision(5), "a watch reports progress once caught up"),
@@ -97,28 +97,30 @@ pub(super) async fn no_gaps_or_duplicates_with_concurrent_writers(store: Arc<dyn
             let store = store.clone();
             tokio::spawn(async move {
                 for number in 0..WRITES {
-                    let own = format!("w/{writer}/{}", number % 7);
-                    let op = if number % 5 == 4 { delete(&own) } else { put(&own, &number.to_string()) };
+                    let key = format!("w/{writer}/{}", number % 7);
+                    let op = if number % 5 == 4 { delete(&key) } else { put(&key, &number.to_string()) };
                     commit(&*store, vec![op, put("w/last", &format!("{writer}/{number}"))]).await;
                 }
             })
         })
         .collect();
-    let total = Revision((WRITERS * WRITES) as u64);
+    let final_revision = Revision((WRITERS * WRITES) as u64);
     let mut followers = Vec::new();
-    for eighth in 0..8 {
-        while store.revision().0 < total.0 * eighth / 8 {
+    for watcher_index in 0..8 {
+        while store.revision().0 < final_revision.0 * watcher_index / 8 {
             tokio::task::yield_now().await;
         }
         let (store, after) = (store.clone(), Revision(store.revision().0 / 2));
-        followers.push(tokio::spawn(async move { follow(&*store, &KeyRange::prefix("w/"), after, total).await }));
+        followers.push(tokio::spawn(async move {
+            list_and_watch(&*store, &KeyRange::prefix("w/"), after, final_revision).await
+        }));
     }
     for writer in writers {
         writer.await.expect("no writer fails");
     }
     followers.push(tokio::spawn({
         let store = store.clone();
-        async move { follow(&*store, &KeyRange::prefix("w/"), Revision(0), total).await }
+        async move { list_and_watch(&*store, &KeyRange::prefix("w/"), Revision(0), final_revision).await }
     }));
     let live = store.range(&all_keys(), RangeOptions::default()).await.expect("the end state can be read");
     let live: BTreeMap<_, _> = live.entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
@@ -128,7 +130,12 @@ pub(super) async fn no_gaps_or_duplicates_with_concurrent_writers(store: Arc<dyn
 }
 
 /// Lists at a revision and applies every change after it, checking order and continuity.
-async fn follow(store: &dyn Store, range: &KeyRange, after: Revision, last: Revision) -> BTreeMap<Bytes, crate::Entry> {
+async fn list_and_watch(
+    store: &dyn Store,
+    range: &KeyRange,
+    after: Revision,
+    last: Revision,
+) -> BTreeMap<Bytes, crate::Entry> {
     let list =
         store.range(range, RangeOptions { at: Some(after), limit: None }).await.expect("the revision is retained");
     let mut state: BTreeMap<_, _> = list.entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
@@ -168,13 +175,17 @@ pub(super) async fn compacted_and_future_start_revisions_are_rejected(store: &dy
     let mut stream = watch(store, &all_keys(), Revision(6)).await;
     for number in 7..=10u64 {
         let change = format!("a: {} -> {}", number - 2, number - 1);
-        expect(&mut stream, Revision(number), &[&change]).await;
+        expect_changes(&mut stream, Revision(number), &[&change]).await;
     }
 }
 
 pub(super) async fn lagging_watch_is_terminated(store: Arc<dyn Store>) {
-    let mut slow = watch(&*store, &KeyRange::prefix("k/"), Revision(0)).await;
-    assert_eq!(next(&mut slow).await, Ok(WatchItem::Progress(Revision(0))), "a watch on an empty store is caught up");
+    let mut slow_watch = watch(&*store, &KeyRange::prefix("k/"), Revision(0)).await;
+    assert_eq!(
+        next(&mut slow_watch).await,
+        Ok(WatchItem::Progress(Revision(0))),
+        "a watch on an empty store is caught up"
+    );
     let mut unrelated = watch(&*store, &KeyRange::prefix("other/"), Revision(0)).await;
     assert_eq!(next(&mut unrelated).await, Ok(WatchItem::Progress(Revision(0))));
     const WRITERS: usize = 50;
@@ -193,7 +204,7 @@ pub(super) async fn lagging_watch_is_terminated(store: Arc<dyn Store>) {
     }
     let mut seen = 0;
     let error = loop {
-        match next(&mut slow).await {
+        match next(&mut slow_watch).await {
             Ok(WatchItem::Changes { revision, .. }) => {
                 seen += 1;
                 assert_eq!(revision, Revision(seen), "delivered revisions are contiguous");
@@ -203,9 +214,9 @@ pub(super) async fn lagging_watch_is_terminated(store: Arc<dyn Store>) {
         }
     };
     assert_eq!(error, Error::WatchLagged);
-    assert!(has_ended(&mut slow).await, "the stream ends after the lag error");
+    assert!(has_ended(&mut slow_watch).await, "the stream ends after the lag error");
     let last = commit(&*store, vec![put("other/a", "1")]).await;
-    expect(&mut unrelated, last, &["other/a: none -> 1"]).await;
+    expect_changes(&mut unrelated, last, &["other/a: none -> 1"]).await;
 }
 
 async fn has_ended(stream: &mut WatchStream) -> bool {
@@ -245,6 +256,6 @@ pub(super) async fn many_watches_see_their_own_key(store: &dyn Store) {
     let ops = (0..COUNT).map(|number| Op::Put { key: format!("k/{number:04}").into(), value: "v".into() });
     let revision = commit(store, ops.collect()).await;
     for (number, stream) in streams.iter_mut().enumerate() {
-        expect(stream, revision, &[&format!("k/{number:04}: none -> v")]).await;
+        expect_changes(stream, revision, &[&format!("k/{number:04}: none -> v")]).await;
     }
 }

@@ -94,7 +94,9 @@ impl Request {
     /// Returns an upper bound on the request's size in the journal, or `None` if it cannot be journaled.
     pub(super) fn journal_bytes(&self) -> Option<usize> {
         match self {
-            Self::Commit { txn, permit, .. } => Some(Transactions::size(txn.ops.len(), permit.num_permits())),
+            Self::Commit { txn, permit, .. } => {
+                Some(Transactions::max_encoded_bytes(txn.ops.len(), permit.num_permits()))
+            }
             Self::Compact { .. } => None,
         }
     }

@@ -49,9 +49,9 @@ impl Default for DataFileWriter {
 
 #[derive(Default)]
 struct Schedule {
-    at: Option<Instant>,
+    wake_at: Option<Instant>,
     /// The error of a failed flush. The writer thread handles it by reopening the data file.
-    failed: Option<redb::Error>,
+    flush_error: Option<redb::Error>,
     closed: bool,
 }
 
@@ -61,12 +61,12 @@ impl CheckpointControl {
         self.file_writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Schedules the checkpointer to run no later than `after` from now.
-    pub(super) fn wake_after(&self, after: Duration) {
-        let Some(at) = Instant::now().checked_add(after) else { return };
+    /// Schedules the checkpointer to run no later than `delay` from now.
+    pub(super) fn wake_after(&self, delay: Duration) {
+        let Some(wake_at) = Instant::now().checked_add(delay) else { return };
         let mut schedule = self.schedule();
-        if schedule.at.is_none_or(|scheduled| at < scheduled) {
-            schedule.at = Some(at);
+        if schedule.wake_at.is_none_or(|scheduled| wake_at < scheduled) {
+            schedule.wake_at = Some(wake_at);
             self.wakeup.notify_one();
         }
     }
@@ -89,7 +89,7 @@ impl CheckpointControl {
 
     /// Returns and clears the error of a failed flush.
     pub(super) fn take_failure(&self) -> Option<redb::Error> {
-        self.schedule().failed.take()
+        self.schedule().flush_error.take()
     }
 
     /// Signals the checkpointer thread to stop.
@@ -106,11 +106,11 @@ impl CheckpointControl {
     fn wait(&self) -> bool {
         let mut schedule = self.schedule();
         loop {
-            let remaining = schedule.at.map(|at| at.saturating_duration_since(Instant::now()));
+            let remaining = schedule.wake_at.map(|wake_at| wake_at.saturating_duration_since(Instant::now()));
             schedule = match remaining {
                 _ if schedule.closed => return false,
                 Some(Duration::ZERO) => {
-                    schedule.at = None;
+                    schedule.wake_at = None;
                     return true;
                 }
                 Some(remaining) => self
@@ -135,8 +135,8 @@ impl DataFileWriter {
         let events = memtable.unflushed();
         let mut write_txn = WriteTxn::begin(file)?;
         write_txn.with_tables(|tables| events.iter().try_for_each(|event| tables.record(event)))?;
-        let changes = events.iter().map(|event| event.changes.len()).sum();
-        let mut state = self.trim(&mut write_txn, options.retention(), changes, options.trim_step)?;
+        let change_count = events.iter().map(|event| event.changes.len()).sum();
+        let mut state = self.trim(&mut write_txn, options.retention(), change_count, options.trim_step)?;
         let fsync = matches!(durability, Durability::Immediate);
         if !write_txn.is_empty() || (fsync && self.needs_fsync) {
             state = write_txn.commit(durability)?;
@@ -149,7 +149,8 @@ impl DataFileWriter {
 
     /// Returns whether no work is pending and the last commit is at least [`Options::settle`] old.
     fn is_idle(&self, shared: &Shared) -> bool {
-        let delay_elapsed = self.dirty_since.is_none_or(|commit| commit.elapsed() >= shared.options.settle);
+        let checkpoint_delay = shared.options.settle;
+        let delay_elapsed = self.dirty_since.is_none_or(|commit| commit.elapsed() >= checkpoint_delay);
         delay_elapsed && !self.trim_pending && shared.memtable.unflushed_bytes() == 0
     }
 
@@ -163,11 +164,11 @@ impl DataFileWriter {
         &mut self,
         write_txn: &mut WriteTxn,
         retention: Retention,
-        changes: usize,
+        change_count: usize,
         min_records: usize,
     ) -> Result<State, redb::Error> {
         // Removing more records than were added lets history shrink to its limits under continuous writes.
-        let max_records = min_records.max(2 * changes).max(1);
+        let max_records = min_records.max(2 * change_count).max(1);
         self.trim_pending = write_txn.with_tables(|tables| tables.trim(retention, max_records))? == max_records;
         Ok(write_txn.state)
     }
@@ -176,11 +177,12 @@ impl DataFileWriter {
 /// Runs the checkpointer until [`CheckpointControl::close`] is called.
 pub(super) fn run(shared: &Shared) {
     let checkpoints = &shared.checkpoints;
+    let Options { draft_time: flush_interval, settle: checkpoint_delay, .. } = shared.options;
     while checkpoints.wait() {
         let mut file_writer = checkpoints.lock_data_file();
         // If the file is unavailable or a flush has failed, the writer thread must reopen it first.
         let Ok(file) = shared.file() else { continue };
-        if checkpoints.schedule().failed.is_some() {
+        if checkpoints.schedule().flush_error.is_some() {
             continue;
         }
         let requested = checkpoints.checkpointed_revision() < checkpoints.requested_revision.load(Ordering::Acquire);
@@ -193,17 +195,17 @@ pub(super) fn run(shared: &Shared) {
                 if requested || idle {
                     checkpoints.record_checkpoint(&state);
                 }
-                shared.compact(state.compacted);
+                shared.advance_compacted(state.compacted);
             })
         };
         match result {
             Ok(()) if file_writer.trim_pending => checkpoints.wake_after(COMPACTION_PAUSE),
             // Writes that arrived during the flush saw a non-empty memtable and did not schedule another flush.
-            Ok(()) if shared.memtable.unflushed_bytes() > 0 => checkpoints.wake_after(shared.options.draft_time),
-            Ok(()) if file_writer.dirty_since.is_some() => checkpoints.wake_after(shared.options.settle),
+            Ok(()) if shared.memtable.unflushed_bytes() > 0 => checkpoints.wake_after(flush_interval),
+            Ok(()) if file_writer.dirty_since.is_some() => checkpoints.wake_after(checkpoint_delay),
             Ok(()) => {}
             Err(cause) => {
-                checkpoints.schedule().failed = Some(cause);
+                checkpoints.schedule().flush_error = Some(cause);
                 shared.writer_wakeup.notify_one();
             }
         }

@@ -37,11 +37,11 @@ impl Committer {
         requests: &[Request],
     ) -> Result<bool, redb::Error> {
         let Some(bytes) = requests.iter().map(Request::journal_bytes).sum::<Option<usize>>() else { return Ok(false) };
-        let unflushed = shared.memtable.unflushed_bytes();
-        if unflushed > shared.options.queue_bytes {
+        let unflushed_bytes = shared.memtable.unflushed_bytes();
+        if unflushed_bytes > shared.options.queue_bytes {
             return Ok(false);
         }
-        if self.space_budget < bytes || unflushed == 0 {
+        if self.space_budget < bytes || unflushed_bytes == 0 {
             self.space_budget = SPACE_CHECK_INTERVAL_BYTES.max(bytes);
             // Acknowledged writes must fit in the data file later, even if the whole journal has to be replayed.
             if !file.has_space(self.journal.len() + self.space_budget as u64, self.journal.unallocated_bytes()) {
@@ -82,12 +82,15 @@ impl Committer {
         }
         if shared.memtable.unflushed_bytes() > 0 {
             // Flush first, so that readers never merge older memtable entries with the result of this batch.
-            shared.compact(file_writer.flush(file, &shared.memtable, &shared.options, Durability::None)?.compacted);
+            shared.advance_compacted(
+                file_writer.flush(file, &shared.memtable, &shared.options, Durability::None)?.compacted,
+            );
         }
         let state = self.write_through(&mut file_writer, file, shared, requests, mode, batch)?;
-        shared.compact(state.compacted);
+        shared.advance_compacted(state.compacted);
         if file_writer.trim_pending {
-            shared.checkpoints.wake_after(shared.options.draft_time);
+            let flush_interval = shared.options.draft_time;
+            shared.checkpoints.wake_after(flush_interval);
         }
         Ok(file_writer.trim_pending)
     }
@@ -100,18 +103,18 @@ impl Committer {
         requests: &[Request],
         batch: &mut CommitBatch,
     ) -> Result<(), redb::Error> {
-        let before = shared.hub.revision();
-        let mut staging = StagedWrites::new(file, &shared.memtable, before);
+        let base_revision = shared.hub.revision();
+        let mut staging = StagedWrites::new(file, &shared.memtable, base_revision);
         for request in requests {
             batch.apply(request, |txn| staging.apply(txn))?;
         }
         let Some(newest) = batch.last_revision else { return Ok(()) };
-        if self.journal.append(before.0, &batch.transactions).map_err(redb::Error::Io)? {
-            shared.checkpoints.request_checkpoint(before.0);
+        if self.journal.append(base_revision.0, &batch.transactions).map_err(redb::Error::Io)? {
+            shared.checkpoints.request_checkpoint(base_revision.0);
         }
         let Options { draft_time: flush_interval, draft_bytes: flush_bytes, history_revisions, .. } = shared.options;
         let (bytes_before, bytes_after) = shared.memtable.add(&batch.events);
-        shared.compact(newest.saturating_sub(history_revisions));
+        shared.advance_compacted(newest.saturating_sub(history_revisions));
         if bytes_after >= flush_bytes && bytes_before < flush_bytes {
             shared.checkpoints.wake_after(Default::default());
         } else if bytes_before == 0 {
@@ -134,7 +137,7 @@ impl Committer {
         let mut write_txn = WriteTxn::begin(file)?;
         write_txn.with_tables(|tables| {
             if disk_full {
-                tables.without_history();
+                tables.disable_history();
             }
             requests.iter().try_for_each(|request| match request {
                 Request::Compact { revision, .. } => {
@@ -144,24 +147,25 @@ impl Committer {
                 request => batch.apply(request, |txn| tables.apply(txn)),
             })
         })?;
-        let changes = batch.events.iter().map(|event| event.changes.len()).sum();
+        let change_count = batch.events.iter().map(|event| event.changes.len()).sum();
         let options = &shared.options;
         let (retention, min_records) = match disk_full {
             true => (Retention { revisions: 0, bytes: 0 }, EMERGENCY_TRIM_RECORDS),
             false => (options.retention(), options.trim_step),
         };
-        let mut state = file_writer.trim(&mut write_txn, retention, changes, min_records)?;
+        let mut state = file_writer.trim(&mut write_txn, retention, change_count, min_records)?;
         if !write_txn.is_empty()
             || (mode == CommitMode::Checkpoint && (file_writer.needs_fsync || self.journal.has_records()))
         {
             let _suspended = shared.memtable.read_cache.suspend();
             state = write_txn.commit(Durability::Immediate)?;
             (file_writer.needs_fsync, file_writer.dirty_since) = (false, Some(Instant::now()));
-            shared.checkpoints.wake_after(options.settle);
+            let checkpoint_delay = options.settle;
+            shared.checkpoints.wake_after(checkpoint_delay);
             shared.checkpoints.record_checkpoint(&state);
-            self.journal.restart();
+            self.journal.rewind();
             if disk_full {
-                self.journal.release().map_err(redb::Error::Io)?;
+                self.journal.truncate().map_err(redb::Error::Io)?;
             }
         }
         Ok(state)

@@ -17,10 +17,10 @@ pub(super) trait StateView {
 pub(super) fn evaluate(
     txn: &Txn,
     newest: Revision,
-    current: &impl StateView,
+    view: &impl StateView,
 ) -> Result<(Commit, Option<Event>), redb::Error> {
     for (key, condition) in &txn.conditions {
-        let current = current.get(key)?;
+        let current = view.get(key)?;
         let holds = match condition {
             Condition::Absent => current.is_none(),
             Condition::Present => current.is_some(),
@@ -35,14 +35,14 @@ pub(super) fn evaluate(
     for op in &txn.ops {
         match op {
             Op::Put { key, value } => {
-                let previous = current.get(key)?;
+                let previous = view.get(key)?;
                 let created = previous.as_ref().map_or(revision, |entry| entry.created);
                 let entry = Entry { key: key.clone(), value: value.clone(), created, modified: revision };
                 changes.push(Change::Put { entry, previous });
             }
-            Op::Delete { key } => changes.extend(current.get(key)?.map(|previous| Change::Delete { previous })),
+            Op::Delete { key } => changes.extend(view.get(key)?.map(|previous| Change::Delete { previous })),
             Op::DeleteRange { range } => {
-                changes.extend(current.range(range)?.into_iter().map(|previous| Change::Delete { previous }));
+                changes.extend(view.range(range)?.into_iter().map(|previous| Change::Delete { previous }));
             }
         }
     }

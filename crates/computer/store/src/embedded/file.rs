@@ -18,6 +18,8 @@ const DATA_FILE: &str = "store.redb";
 const TEMP_FILE: &str = "store.redb.new";
 const JOURNAL_FILE: &str = "journal";
 const LOCK_FILE: &str = "lock";
+/// The unit of `st_blocks`.
+const STAT_BLOCK_BYTES: u64 = 512;
 
 /// A store directory, exclusively locked until dropped.
 #[derive(Debug)]
@@ -38,28 +40,29 @@ impl Drop for Directory {
 impl Directory {
     /// Creates the directory if needed and takes its lock.
     pub(super) fn lock(path: &Path) -> Result<Self, Error> {
-        let failed = |context: &str, cause: io::Error| failure(&format!("{context} in {}", path.display()), &cause);
-        std::fs::create_dir_all(path).map_err(|cause| failed("cannot create the store directory", cause))?;
+        let directory_error =
+            |context: &str, cause: io::Error| io_error(&format!("{context} in {}", path.display()), &cause);
+        std::fs::create_dir_all(path).map_err(|cause| directory_error("cannot create the store directory", cause))?;
         let lock = OpenOptions::new()
             .create(true)
             .truncate(false)
             .write(true)
             .open(path.join(LOCK_FILE))
-            .map_err(|cause| failed("cannot open the lock file", cause))?;
+            .map_err(|cause| directory_error("cannot open the lock file", cause))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path: path.to_owned(), lock }),
             Err(TryLockError::WouldBlock) => Err(Error::Locked { path: path.display().to_string() }),
-            Err(TryLockError::Error(cause)) => Err(failed("cannot take the lock", cause)),
+            Err(TryLockError::Error(cause)) => Err(directory_error("cannot take the lock", cause)),
         }
     }
 
     /// Fails if the data file or the journal is missing, because continuing would lose acknowledged writes. In a new
     /// store the data file is created first and stays empty until the journal exists.
-    pub(super) fn check(&self) -> Result<(), Error> {
+    pub(super) fn ensure_files_exist(&self) -> Result<(), Error> {
         let length = |name| match std::fs::metadata(self.path.join(name)) {
             Ok(file) => Ok(Some(file.len())),
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(cause) => Err(failure(&format!("cannot stat {name} in {}", self.path.display()), &cause)),
+            Err(cause) => Err(io_error(&format!("cannot stat {name} in {}", self.path.display()), &cause)),
         };
         let missing = |name: &str, help: &str| {
             Err(Error::Failed(format!("{name} is missing in {}: restore it, or {help}", self.path.display())))
@@ -71,7 +74,7 @@ impl Directory {
             }
             (None, None) => File::create_new(self.path.join(DATA_FILE))
                 .map(drop)
-                .map_err(|cause| failure(&format!("cannot create the data file in {}", self.path.display()), &cause)),
+                .map_err(|cause| io_error(&format!("cannot create the data file in {}", self.path.display()), &cause)),
             (Some(_), _) => Ok(()),
         }
     }
@@ -79,7 +82,7 @@ impl Directory {
     /// Rejects a journal in an unknown format. Must run before any file is modified.
     pub(super) fn check_journal_format(&self) -> Result<(), Error> {
         let path = self.path.join(JOURNAL_FILE);
-        journal::check_format(&path).map_err(|cause| failure(&format!("cannot open {}", path.display()), &cause))
+        journal::check_format(&path).map_err(|cause| io_error(&format!("cannot open {}", path.display()), &cause))
     }
 
     /// Removes the temporary file left by an interrupted creation, shrink or rewrite.
@@ -87,7 +90,7 @@ impl Directory {
         match std::fs::remove_file(self.path.join(TEMP_FILE)) {
             Ok(()) => Ok(()),
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(cause) => Err(failure(&format!("cannot remove a temporary file in {}", self.path.display()), &cause)),
+            Err(cause) => Err(io_error(&format!("cannot remove a temporary file in {}", self.path.display()), &cause)),
         }
     }
 
@@ -99,9 +102,9 @@ impl Directory {
     /// Like `open_data`, with the given allocation policy.
     pub(super) fn open_data_with(&self, allocation: Allocation, options: &Options) -> Result<OpenFile, Error> {
         let path = self.path.join(DATA_FILE);
-        let data =
-            std::fs::metadata(&path).map_err(|cause| failure(&format!("cannot stat {}", path.display()), &cause))?;
-        if data.len() == 0 {
+        let metadata =
+            std::fs::metadata(&path).map_err(|cause| io_error(&format!("cannot stat {}", path.display()), &cause))?;
+        if metadata.len() == 0 {
             // Initialize a temporary file and rename it: redb rejects a file whose initialization was interrupted.
             self.remove_temp()?;
             drop(OpenFile::open(&self.path.join(TEMP_FILE), None, options.cache_bytes, allocation)?);
@@ -116,7 +119,7 @@ impl Directory {
     pub(super) fn open_journal(&self, options: &Options) -> Result<Journal, Error> {
         let path = self.path.join(JOURNAL_FILE);
         Journal::open(&path, options.journal_bytes)
-            .map_err(|cause| failure(&format!("cannot open {}", path.display()), &cause))
+            .map_err(|cause| io_error(&format!("cannot open {}", path.display()), &cause))
     }
 
     /// Opens the file that will replace the data file.
@@ -126,7 +129,7 @@ impl Directory {
         if let Some(label) = label {
             header::encode(label)
                 .and_then(|header| std::fs::write(&path, header))
-                .map_err(|cause| failure(&format!("cannot write {}", path.display()), &cause))?;
+                .map_err(|cause| io_error(&format!("cannot write {}", path.display()), &cause))?;
         }
         OpenFile::open(&path, label.map(<[u8]>::to_vec), cache_bytes, Allocation::Preallocate)
     }
@@ -134,14 +137,14 @@ impl Directory {
     /// Renames the temporary file over the data file. The caller must have fsynced it.
     pub(super) fn replace_data(&self) -> Result<(), Error> {
         std::fs::rename(self.path.join(TEMP_FILE), self.path.join(DATA_FILE))
-            .map_err(|cause| failure(&format!("cannot replace the data file in {}", self.path.display()), &cause))?;
+            .map_err(|cause| io_error(&format!("cannot replace the data file in {}", self.path.display()), &cause))?;
         self.sync()
     }
 
     fn sync(&self) -> Result<(), Error> {
         File::open(&self.path)
             .and_then(|directory| directory.sync_all())
-            .map_err(|cause| failure(&format!("cannot fsync {}", self.path.display()), &cause))
+            .map_err(|cause| io_error(&format!("cannot fsync {}", self.path.display()), &cause))
     }
 }
 
@@ -150,7 +153,7 @@ pub(super) fn read_label(directory: &Path) -> Result<Option<Vec<u8>>, Error> {
     let path = directory.join(DATA_FILE);
     match File::open(&path).and_then(|file| header::read_label(&file)) {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map_err(|cause| failure(&format!("cannot open {}", path.display()), &cause)),
+        result => result.map_err(|cause| io_error(&format!("cannot open {}", path.display()), &cause)),
     }
 }
 
@@ -187,15 +190,15 @@ impl OpenFile {
             .read(true)
             .write(true)
             .open(path)
-            .map_err(|cause| failure(&format!("cannot open {}", path.display()), &cause))?;
-        let size = file.metadata().map_err(|cause| failure(&format!("cannot stat {}", path.display()), &cause))?;
+            .map_err(|cause| io_error(&format!("cannot open {}", path.display()), &cause))?;
+        let metadata = file.metadata().map_err(|cause| io_error(&format!("cannot stat {}", path.display()), &cause))?;
         let file = Arc::new(Storage {
             file,
             header_bytes: if label.is_some() { HEADER_BYTES as u64 } else { 0 },
-            retired: RwLock::new(false),
+            writes_disabled: RwLock::new(false),
             io_bytes: AtomicU64::new(0),
             allow_sparse: AtomicBool::new(allocation == Allocation::AllowSparse),
-            has_holes: AtomicBool::new(size.blocks() * 512 < size.len()),
+            has_holes: AtomicBool::new(metadata.blocks() * STAT_BLOCK_BYTES < metadata.len()),
         });
         let db = Database::builder()
             .set_cache_size(cache_bytes)
@@ -218,8 +221,8 @@ impl OpenFile {
     }
 
     /// Makes all further writes through this handle fail, so that the file can be reopened. Reads continue to work.
-    pub(super) fn retire(&self) {
-        *self.file.retired.write().unwrap_or_else(PoisonError::into_inner) = true;
+    pub(super) fn disable_writes(&self) {
+        *self.file.writes_disabled.write().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
     /// Sets the allocation policy for future growth.
@@ -227,18 +230,19 @@ impl OpenFile {
         self.file.allow_sparse.store(allocation == Allocation::AllowSparse, Ordering::Relaxed);
     }
 
-    /// Returns whether at least `DELETION_RESERVE_BYTES` is free, on disk or inside the file given `content` bytes of data.
-    pub(super) fn has_reserve(&self, content: u64) -> bool {
+    /// Returns whether at least `DELETION_RESERVE_BYTES` is free, on disk or inside the file given `content_bytes` of
+    /// data.
+    pub(super) fn has_reserve(&self, content_bytes: u64) -> bool {
         let (allocated, free) = self.disk_usage();
         // Values leave up to half of their pages empty.
-        free.max(allocated.saturating_sub(content.saturating_mul(2))) >= DELETION_RESERVE_BYTES
+        free.max(allocated.saturating_sub(content_bytes.saturating_mul(2))) >= DELETION_RESERVE_BYTES
     }
 
-    /// Returns whether `changes` bytes are certain to fit after other files have used `others` more bytes of the disk.
-    pub(super) fn has_space(&self, changes: u64, others: u64) -> bool {
+    /// Returns whether `change_bytes` are certain to fit after other files have used another `other_bytes` of the disk.
+    pub(super) fn has_space(&self, change_bytes: u64, other_bytes: u64) -> bool {
         let (allocated, free) = self.disk_usage();
         // The file may need to double, and its free pages may be too fragmented to use.
-        free.saturating_sub(others) >= allocated.max(2 * changes).max(DELETION_RESERVE_BYTES)
+        free.saturating_sub(other_bytes) >= allocated.max(2 * change_bytes).max(DELETION_RESERVE_BYTES)
     }
 
     /// Returns the bytes allocated to the file and the bytes free on its file system.
@@ -267,7 +271,7 @@ impl OpenFile {
 
     /// Returns the disk space allocated to the file.
     pub(super) fn disk_bytes(&self) -> Result<u64, Error> {
-        allocated_bytes(&self.file.file).map_err(|cause| failure("cannot stat the data file", &cause))
+        allocated_bytes(&self.file.file).map_err(|cause| io_error("cannot stat the data file", &cause))
     }
 }
 
@@ -277,7 +281,7 @@ struct Storage {
     /// The offset at which redb's part of the file starts.
     header_bytes: u64,
     /// Every write holds the read lock, so no write is in flight once this is set.
-    retired: RwLock<bool>,
+    writes_disabled: RwLock<bool>,
     /// Bytes read and written.
     io_bytes: AtomicU64,
     allow_sparse: AtomicBool,
@@ -294,8 +298,8 @@ impl Storage {
     }
 
     fn modify<T>(&self, modify: impl FnOnce() -> io::Result<T>) -> Result<T, BackendError> {
-        let retired = self.retired.read().unwrap_or_else(PoisonError::into_inner);
-        if *retired {
+        let writes_disabled = self.writes_disabled.read().unwrap_or_else(PoisonError::into_inner);
+        if *writes_disabled {
             return Err(BackendError::Io(io::Error::other(
                 "the data file has been reopened; this handle is read-only",
             )));
@@ -303,12 +307,12 @@ impl Storage {
         modify().map_err(BackendError::Io)
     }
 
-    fn count(&self, bytes: usize) {
+    fn record_io(&self, bytes: usize) {
         self.io_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
-/// Replaces redb's own file backend, which neither limits growth nor can be retired.
+/// Replaces redb's own file backend, which can neither limit growth nor disable writes.
 #[derive(Debug)]
 struct Backend(Arc<Storage>);
 
@@ -318,7 +322,7 @@ impl StorageBackend for Backend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
-        self.0.count(out.len());
+        self.0.record_io(out.len());
         self.0.file.read_exact_at(out, self.0.header_bytes + offset)
     }
 
@@ -326,13 +330,13 @@ impl StorageBackend for Backend {
     fn set_len(&self, len: u64) -> Result<(), io::Error> {
         let len = self.0.header_bytes + len;
         Ok(self.0.modify(|| {
-            let old = self.0.file.metadata()?.len();
-            if len <= old {
+            let old_len = self.0.file.metadata()?.len();
+            if len <= old_len {
                 return self.0.file.set_len(len);
             }
             let Err(cause) = allocate(&self.0.file, len) else { return Ok(()) };
             // Some file systems keep a partial allocation after a failure.
-            self.0.file.set_len(old)?;
+            self.0.file.set_len(old_len)?;
             if !is_out_of_space(&cause) || !self.0.allow_sparse.load(Ordering::Relaxed) {
                 return Err(cause);
             }
@@ -346,12 +350,13 @@ impl StorageBackend for Backend {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
-        self.0.count(data.len());
+        self.0.record_io(data.len());
         Ok(self.0.modify(|| self.0.file.write_all_at(data, self.0.header_bytes + offset))?)
     }
 }
 
-/// Extends a file to `len`, preallocating where supported. Fails if less than `DELETION_RESERVE_BYTES` would remain free.
+/// Extends a file to `len`, preallocating where supported. Fails if less than `DELETION_RESERVE_BYTES` would remain
+/// free.
 fn allocate(file: &File, len: u64) -> io::Result<()> {
     if len == 0 {
         return Ok(());
@@ -368,7 +373,7 @@ fn allocate(file: &File, len: u64) -> io::Result<()> {
 
 /// Returns the disk space allocated to a file.
 fn allocated_bytes(file: &File) -> io::Result<u64> {
-    Ok(file.metadata()?.blocks() * 512)
+    Ok(file.metadata()?.blocks() * STAT_BLOCK_BYTES)
 }
 
 /// Returns the free space of the file system that holds `file`, if it reports any size.
@@ -377,14 +382,14 @@ fn free_bytes(file: &File) -> Option<u64> {
     Some(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
-fn failure(context: &str, cause: &io::Error) -> Error {
+fn io_error(context: &str, cause: &io::Error) -> Error {
     if is_out_of_space(cause) { Error::OutOfSpace } else { Error::Failed(format!("{context}: {cause}")) }
 }
 
 /// Converts a redb error, prefixing its message with `context`.
 pub(super) fn store_error(context: &str, cause: redb::Error) -> Error {
     match cause {
-        redb::Error::Io(cause) => failure(context, &cause),
+        redb::Error::Io(cause) => io_error(context, &cause),
         cause => Error::Failed(format!("{context}: {cause}")),
     }
 }

@@ -22,7 +22,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 const SALT_BYTES: usize = 16;
-const RECORD_HEADER_BYTES: usize = SALT_BYTES + 8 + 4 + 4;
+const RECORD_HEADER_BYTES: usize = SALT_BYTES + size_of::<u64>() + 2 * size_of::<u32>();
 /// Offset of the first segment. The header block before it is written only once.
 const FIRST_SEGMENT_OFFSET: u64 = 4096;
 
@@ -42,7 +42,7 @@ pub(super) struct Journal {
     /// Offset of the active segment.
     segment_start: u64,
     /// Offset of the next record.
-    end: u64,
+    write_offset: u64,
     /// The revision at the last segment switch. The previous segment contains nothing newer.
     switch_revision: u64,
     /// Bytes in the previous segment that recovery may still need.
@@ -62,7 +62,7 @@ impl Journal {
             segment_bytes,
             salt,
             segment_start: FIRST_SEGMENT_OFFSET,
-            end: FIRST_SEGMENT_OFFSET,
+            write_offset: FIRST_SEGMENT_OFFSET,
             switch_revision: 0,
             previous_len: 0,
             preallocated: false,
@@ -76,7 +76,7 @@ impl Journal {
 
     /// Returns the number of bytes that recovery may have to replay.
     pub(super) fn len(&self) -> u64 {
-        self.previous_len + self.end - self.segment_start
+        self.previous_len + self.write_offset - self.segment_start
     }
 
     /// Returns the disk space that preallocation still needs.
@@ -87,42 +87,45 @@ impl Journal {
     /// Returns whether a payload of `bytes` can be appended, given the last checkpoint. Preallocates the file if
     /// needed.
     pub(super) fn has_space(&mut self, bytes: usize, checkpointed_revision: u64) -> io::Result<bool> {
-        let size = (RECORD_HEADER_BYTES + bytes) as u64;
-        let fits = size <= self.segment_bytes && (self.fits(size) || self.switch_revision <= checkpointed_revision);
+        let record_bytes = (RECORD_HEADER_BYTES + bytes) as u64;
+        let fits = record_bytes <= self.segment_bytes
+            && (self.fits(record_bytes) || self.switch_revision <= checkpointed_revision);
         Ok(fits && (self.preallocated || self.preallocate()?))
     }
 
-    fn fits(&self, size: u64) -> bool {
-        self.end + size <= self.segment_start + self.segment_bytes
+    fn fits(&self, record_bytes: u64) -> bool {
+        self.write_offset + record_bytes <= self.segment_start + self.segment_bytes
     }
 
-    /// Appends and fsyncs the transactions that follow revision `after`. The caller must have checked `has_space`.
+    /// Appends and fsyncs the transactions that follow revision `base_revision`. The caller must have checked
+    /// `has_space`.
     ///
-    /// Returns `true` if the journal switched segments. `after` must then be checkpointed before the next switch.
-    pub(super) fn append(&mut self, after: u64, transactions: &Transactions) -> io::Result<bool> {
+    /// Returns `true` if the journal switched segments. `base_revision` must then be checkpointed before the next
+    /// switch.
+    pub(super) fn append(&mut self, base_revision: u64, transactions: &Transactions) -> io::Result<bool> {
         let Transactions(payload) = transactions;
         let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
         let mut record = Vec::with_capacity(RECORD_HEADER_BYTES + payload.len());
         record.extend(self.salt);
-        record.extend(after.to_be_bytes());
+        record.extend(base_revision.to_be_bytes());
         record.extend(length.to_be_bytes());
-        record.extend(checksum(after, payload).to_be_bytes());
+        record.extend(checksum(base_revision, payload).to_be_bytes());
         record.extend(payload);
-        let size = record.len() as u64;
-        let switches = !self.fits(size);
-        if switches {
-            self.previous_len = self.end - self.segment_start;
+        let record_bytes = record.len() as u64;
+        let switches_segment = !self.fits(record_bytes);
+        if switches_segment {
+            self.previous_len = self.write_offset - self.segment_start;
             self.segment_start = if self.segment_start == FIRST_SEGMENT_OFFSET {
                 FIRST_SEGMENT_OFFSET + self.segment_bytes
             } else {
                 FIRST_SEGMENT_OFFSET
             };
-            (self.end, self.switch_revision) = (self.segment_start, after);
+            (self.write_offset, self.switch_revision) = (self.segment_start, base_revision);
         }
-        self.file.write_all_at(&record, self.end)?;
+        self.file.write_all_at(&record, self.write_offset)?;
         self.file.sync_data()?;
-        self.end += size;
-        Ok(switches)
+        self.write_offset += record_bytes;
+        Ok(switches_segment)
     }
 
     /// Writes the header and zero-fills both segments, so that appends never allocate. Returns `false` on a full disk.
@@ -139,14 +142,14 @@ impl Journal {
     }
 
     /// Rewinds to the first segment. All records must have been checkpointed.
-    pub(super) fn restart(&mut self) {
-        (self.segment_start, self.end, self.switch_revision, self.previous_len) =
+    pub(super) fn rewind(&mut self) {
+        (self.segment_start, self.write_offset, self.switch_revision, self.previous_len) =
             (FIRST_SEGMENT_OFFSET, FIRST_SEGMENT_OFFSET, 0, 0);
     }
 
     /// Truncates the file to free its disk space. All records must have been checkpointed.
-    pub(super) fn release(&mut self) -> io::Result<()> {
-        self.restart();
+    pub(super) fn truncate(&mut self) -> io::Result<()> {
+        self.rewind();
         self.preallocated = false;
         self.salt = rand::random();
         self.file.set_len(0)
@@ -173,12 +176,12 @@ impl Journal {
         }
         while !rest.is_empty() {
             match parse_record(&mut rest, salt) {
-                Some((after, payload)) => records.push((after, decode(payload).ok_or_else(damaged)?)),
+                Some((base_revision, payload)) => records.push((base_revision, decode(payload).ok_or_else(damaged)?)),
                 // Skip over a torn or partly overwritten record.
                 None => rest = &rest[1..],
             }
         }
-        records.sort_by_key(|(after, _)| *after);
+        records.sort_by_key(|(base_revision, _)| *base_revision);
         Ok(records)
     }
 }
@@ -207,14 +210,14 @@ pub(super) fn check_format(path: &Path) -> io::Result<()> {
 /// Consumes one record from `rest` if its salt and checksum are valid.
 fn parse_record<'a>(rest: &mut &'a [u8], salt: &[u8]) -> Option<(u64, &'a [u8])> {
     let mut bytes = rest.strip_prefix(salt)?;
-    let after = u64::from_be_bytes(*take(&mut bytes)?);
+    let base_revision = u64::from_be_bytes(*take(&mut bytes)?);
     let length = u32::from_be_bytes(*take(&mut bytes)?) as usize;
     let expected = u32::from_be_bytes(*take(&mut bytes)?);
     let (payload, next) = bytes.split_at_checked(length)?;
-    let valid = length > 0 && checksum(after, payload) == expected;
+    let valid = length > 0 && checksum(base_revision, payload) == expected;
     valid.then(|| {
         *rest = next;
-        (after, payload)
+        (base_revision, payload)
     })
 }
 
@@ -224,9 +227,9 @@ fn damaged() -> io::Error {
     )
 }
 
-fn checksum(after: u64, payload: &[u8]) -> u32 {
+fn checksum(base_revision: u64, payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&after.to_be_bytes());
+    hasher.update(&base_revision.to_be_bytes());
     hasher.update(payload);
     hasher.finalize()
 }
@@ -237,40 +240,41 @@ pub(super) struct Transactions(Vec<u8>);
 
 impl Transactions {
     /// Returns an upper bound on the encoded size of `ops` operations with `bytes` of keys and values.
-    pub(super) fn size(ops: usize, bytes: usize) -> usize {
+    pub(super) fn max_encoded_bytes(ops: usize, bytes: usize) -> usize {
+        // The operation count takes 4 bytes. Each operation adds at most a tag, a flag and two 4-byte lengths.
         4 + 10 * ops + bytes
     }
 
     pub(super) fn push(&mut self, txn: &Txn) {
-        self.number(txn.ops.len());
+        self.push_length(txn.ops.len());
         for op in &txn.ops {
             match op {
                 Op::Put { key, value } => {
                     self.0.push(PUT);
-                    self.bytes(key);
-                    self.bytes(value);
+                    self.push_bytes(key);
+                    self.push_bytes(value);
                 }
                 Op::Delete { key } => {
                     self.0.push(DELETE);
-                    self.bytes(key);
+                    self.push_bytes(key);
                 }
                 Op::DeleteRange { range } => {
                     self.0.push(DELETE_RANGE);
-                    self.bytes(&range.start);
+                    self.push_bytes(&range.start);
                     self.0.push(u8::from(range.end.is_some()));
-                    self.bytes(range.end.as_deref().unwrap_or_default());
+                    self.push_bytes(range.end.as_deref().unwrap_or_default());
                 }
             }
         }
     }
 
-    fn bytes(&mut self, bytes: &[u8]) {
-        self.number(bytes.len());
+    fn push_bytes(&mut self, bytes: &[u8]) {
+        self.push_length(bytes.len());
         self.0.extend_from_slice(bytes);
     }
 
     /// Transactions are limited to far less than 4 GiB.
-    fn number(&mut self, number: usize) {
+    fn push_length(&mut self, number: usize) {
         self.0.extend(u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes());
     }
 }
@@ -336,11 +340,11 @@ mod tests {
     }
 
     /// Appends a record if it fits, and returns whether it did.
-    fn append(journal: &mut Journal, after: u64, values: &[&str], checkpointed_revision: u64) -> bool {
+    fn append(journal: &mut Journal, base_revision: u64, values: &[&str], checkpointed_revision: u64) -> bool {
         let transactions = encoded(values);
         let fits = journal.has_space(transactions.0.len(), checkpointed_revision).unwrap();
         if fits {
-            journal.append(after, &transactions).unwrap();
+            journal.append(base_revision, &transactions).unwrap();
         }
         fits
     }
@@ -348,7 +352,10 @@ mod tests {
     /// Reads the records of the journal at `path`.
     fn read_records(path: &Path) -> Vec<(u64, Vec<Vec<Op>>)> {
         let records = Journal::open(path, 0).unwrap().read().unwrap();
-        records.into_iter().map(|(after, txns)| (after, txns.into_iter().map(|txn| txn.ops).collect())).collect()
+        records
+            .into_iter()
+            .map(|(base_revision, txns)| (base_revision, txns.into_iter().map(|txn| txn.ops).collect()))
+            .collect()
     }
 
     #[test]
@@ -361,10 +368,10 @@ mod tests {
         assert!(append(&mut journal, 6, &["z"], 0));
         assert_eq!(read_records(&path), [(4, vec![txn("x").ops, txn("y").ops]), (6, vec![txn("z").ops])]);
         // Overwrite the old records with one of a different length, which leaves a fragment behind it.
-        journal.restart();
+        journal.rewind();
         assert!(append(&mut journal, 7, &["x", "y", "z"], 0));
         assert_eq!(read_records(&path).last().unwrap(), &(7, vec![txn("x").ops, txn("y").ops, txn("z").ops]));
-        journal.release().unwrap();
+        journal.truncate().unwrap();
         assert!(!journal.has_records() && read_records(&path).is_empty());
         assert!(append(&mut journal, 8, &["x"], 0));
         assert_eq!(read_records(&path).len(), 1);
@@ -382,7 +389,7 @@ mod tests {
             }
             let rejected = "x".repeat(next as usize % 90);
             assert!(journal.len() <= 1000 && next > journal.switch_revision, "round {round}");
-            let found: Vec<u64> = read_records(&path).into_iter().map(|(after, _)| after).collect();
+            let found: Vec<u64> = read_records(&path).into_iter().map(|(base_revision, _)| base_revision).collect();
             let needed: Vec<u64> = (checkpointed_revision..next).collect();
             assert!(found.ends_with(&needed), "round {round}: {found:?} instead of {needed:?}");
             checkpointed_revision = journal.switch_revision;
@@ -400,29 +407,35 @@ mod tests {
         let mut journal = Journal::open(&path, 40 * SECTOR as u64).unwrap();
         let mut checkpointed_revision = 0;
         for next in 0..200 {
-            let before = std::fs::read(&path).unwrap();
+            let old_content = std::fs::read(&path).unwrap();
             let values = ["x".repeat(rand::random_range(1..3 * SECTOR)), next.to_string()];
             let values = values.each_ref().map(String::as_str);
             if !append(&mut journal, next, &values, checkpointed_revision) {
                 checkpointed_revision = journal.switch_revision;
                 assert!(append(&mut journal, next, &values, checkpointed_revision));
             }
-            let after = std::fs::read(&path).unwrap();
-            if before.is_empty() {
+            let new_content = std::fs::read(&path).unwrap();
+            if old_content.is_empty() {
                 continue;
             }
-            let sectors = before.chunks(SECTOR).zip(after.chunks(SECTOR));
+            let sectors = old_content.chunks(SECTOR).zip(new_content.chunks(SECTOR));
             let surviving = sectors.map(|(old, new)| if rand::random() { old } else { new });
             std::fs::write(&crashed, surviving.collect::<Vec<_>>().concat()).unwrap();
-            let surviving: Vec<_> =
-                read_records(&crashed).into_iter().filter(|(after, _)| *after >= checkpointed_revision).collect();
-            assert!(
-                (checkpointed_revision..next)
-                    .eq(surviving.iter().map(|(after, _)| *after).filter(|after| *after < next))
-            );
+            let surviving: Vec<_> = read_records(&crashed)
+                .into_iter()
+                .filter(|(base_revision, _)| *base_revision >= checkpointed_revision)
+                .collect();
+            assert!((checkpointed_revision..next).eq(
+                surviving.iter().map(|(base_revision, _)| *base_revision).filter(|base_revision| *base_revision < next)
+            ));
             // The interrupted record is either complete or absent.
             let expected = values.map(|value| txn(value).ops).to_vec();
-            assert!(surviving.iter().filter(|(after, _)| *after >= next).all(|last| *last == (next, expected.clone())));
+            assert!(
+                surviving
+                    .iter()
+                    .filter(|(base_revision, _)| *base_revision >= next)
+                    .all(|last| *last == (next, expected.clone()))
+            );
         }
         assert!(checkpointed_revision > 100);
     }
@@ -456,10 +469,10 @@ mod tests {
             std::fs::write(directory.path().join("store.redb.new"), "in progress").unwrap();
             let read = |name| std::fs::read(directory.path().join(name)).unwrap();
             let contents = || ["journal", "store.redb", "store.redb.new"].map(read);
-            let before = contents();
+            let old_content = contents();
             let error = open_store(&directory).map(drop).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
-            assert!(contents() == before);
+            assert!(contents() == old_content);
         }
     }
 
@@ -469,14 +482,14 @@ mod tests {
         let path = directory.path().join("journal");
         let mut journal = Journal::open(&path, 1 << 20).unwrap();
         assert!(append(&mut journal, 1, &["x"], 0));
-        let first = journal.end;
+        let first = journal.write_offset;
         assert!(append(&mut journal, 2, &["y"], 0));
-        for at in first..journal.end {
+        for offset in first..journal.write_offset {
             let mut byte = [0];
-            journal.file.read_exact_at(&mut byte, at).unwrap();
-            journal.file.write_all_at(&[byte[0] ^ 1], at).unwrap();
-            assert_eq!(read_records(&path).len(), 1, "byte {at} is damaged");
-            journal.file.write_all_at(&byte, at).unwrap();
+            journal.file.read_exact_at(&mut byte, offset).unwrap();
+            journal.file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
+            assert_eq!(read_records(&path).len(), 1, "byte {offset} is damaged");
+            journal.file.write_all_at(&byte, offset).unwrap();
         }
         assert_eq!(read_records(&path).len(), 2);
     }
@@ -488,6 +501,6 @@ mod tests {
         assert!(!append(&mut journal, 1, &[&"x".repeat(500)], 0));
         assert!(!journal.has_records());
         while append(&mut journal, 1, &["x"], 0) {}
-        assert!(journal.has_records() && journal.end <= FIRST_SEGMENT_OFFSET + 1000);
+        assert!(journal.has_records() && journal.write_offset <= FIRST_SEGMENT_OFFSET + 1000);
     }
 }

@@ -47,7 +47,7 @@ impl Memtable {
     /// Adds journaled transactions. Returns the memtable's size in bytes before and after.
     pub(super) fn add(&self, events: &[Arc<Event>]) -> (usize, usize) {
         let mut state = self.write();
-        let before = state.bytes;
+        let bytes_before = state.bytes;
         self.read_cache.invalidate(events.iter().flat_map(|event| event.changes.iter().map(Change::key)));
         for event in events {
             state.revision = event.revision;
@@ -57,7 +57,7 @@ impl Memtable {
                 state.entries.insert(change.key().clone(), (event.revision, change.entry().cloned()));
             }
         }
-        (before, state.bytes)
+        (bytes_before, state.bytes)
     }
 
     /// Returns the unflushed transactions, oldest first.
@@ -73,22 +73,22 @@ impl Memtable {
     pub(super) fn evict_flushed(&self, events: &[Arc<Event>]) {
         let Some(newest) = events.last().map(|event| event.revision) else { return };
         let mut state = self.write();
-        let mut old = Vec::new();
+        let mut evicted = Vec::new();
         for change in events.iter().flat_map(|event| &event.changes) {
             if let MapEntry::Occupied(occupied) = state.entries.entry(change.key().clone())
                 && occupied.get().0 <= newest
             {
-                old.push(occupied.remove_entry());
+                evicted.push(occupied.remove_entry());
             }
         }
         let flushed = state.events.partition_point(|event| event.revision <= newest);
         let flushed: Vec<_> = state.events.drain(..flushed).collect();
         state.bytes -= flushed.iter().map(|event| event.bytes).sum::<usize>();
-        let live = self.read_cache.invalidate_live();
+        let live_table = self.read_cache.invalidate_live();
         drop(state);
         self.flushed.send_replace(newest);
         // Deallocate outside the lock.
-        drop((old, flushed, live));
+        drop((evicted, flushed, live_table));
     }
 
     /// Runs `swap_file` and clears the memtable, blocking new reads meanwhile. The new file must contain all of its
@@ -98,11 +98,11 @@ impl Memtable {
         let result = swap_file();
         let revision = state.revision;
         self.read_cache.clear();
-        let old = std::mem::take(&mut *state);
+        let evicted = std::mem::take(&mut *state);
         state.revision = revision;
         drop(state);
         self.flushed.send_replace(revision);
-        drop(old);
+        drop(evicted);
         result
     }
 
@@ -128,16 +128,16 @@ impl Memtable {
             Lookup::Miss(epoch) => epoch,
         };
         // Get the table after checking the memtable, so that it includes any entry evicted before that check.
-        let live = match self.read_cache.live() {
-            Ok(live) => live,
+        let live_table = match self.read_cache.live() {
+            Ok(live_table) => live_table,
             Err(epoch) => {
                 // Call `file` after reading the epoch, or a table from a replaced file could be cached.
-                let live = Arc::new(Snapshot::open(&*file().map_err(ReadError::Store)?)?.live()?);
-                self.read_cache.put_live(epoch, live.clone());
-                live
+                let live_table = Arc::new(Snapshot::open(&*file().map_err(ReadError::Store)?)?.live()?);
+                self.read_cache.put_live(epoch, live_table.clone());
+                live_table
             }
         };
-        let entry = live.get(key)?;
+        let entry = live_table.get(key)?;
         self.read_cache.put(epoch, key, entry.as_ref());
         Ok(entry)
     }
@@ -173,7 +173,7 @@ impl State {
     pub(super) fn snapshot(&self, file: &OpenFile, range: &KeyRange) -> Result<Snapshot, ReadError> {
         let mut snapshot = Snapshot::open(file)?;
         if !self.entries.is_empty() {
-            snapshot.add(self.revision, self.range(range));
+            snapshot.set_overlay(self.revision, self.range(range));
         }
         Ok(snapshot)
     }

@@ -35,7 +35,7 @@ impl Offline {
         let directory = Directory::lock(path)?;
         directory.check_journal_format()?;
         file::read_label(path)?;
-        directory.check()?;
+        directory.ensure_files_exist()?;
         Ok(Self { directory, options })
     }
 
@@ -62,15 +62,15 @@ impl Offline {
     ) -> Result<(), Error> {
         self.directory.remove_temp()?;
         let mut journal = self.directory.open_journal(&self.options)?;
-        let old = recovery::open(&self.directory, &self.options, &mut journal)?;
-        let state = recovery::prepare(&old)?;
+        let old_file = recovery::open(&self.directory, &self.options, &mut journal)?;
+        let state = recovery::prepare(&old_file)?;
         // Recovery has truncated the journal. Its old values must not reappear after a power failure.
-        journal.sync().map_err(|cause| failed(redb::Error::Io(cause)))?;
+        journal.sync().map_err(|cause| rewrite_error(redb::Error::Io(cause)))?;
         let copied = self
             .directory
             .open_temp(self.options.cache_bytes, Some(label))
-            .and_then(|new| copy(&old, &new, state, &mut transform));
-        drop(old);
+            .and_then(|new_file| copy(&old_file, &new_file, state, &mut transform));
+        drop(old_file);
         match copied {
             Ok(()) => self.directory.replace_data(),
             Err(error) => self.directory.remove_temp().and(Err(error)),
@@ -79,42 +79,42 @@ impl Offline {
 }
 
 fn copy(
-    old: &OpenFile,
-    new: &OpenFile,
+    old_file: &OpenFile,
+    new_file: &OpenFile,
     state: State,
     transform: &mut impl FnMut(&[u8], Bytes) -> Result<Bytes, Error>,
 ) -> Result<(), Error> {
-    let from = old.db.begin_read().map_err(failed)?;
-    let to = new.begin_write().map_err(failed)?;
+    let read_txn = old_file.db.begin_read().map_err(rewrite_error)?;
+    let write_txn = new_file.begin_write().map_err(rewrite_error)?;
     let mut state = State { live_bytes: 0, history_bytes: 0, ..state };
 
-    let mut live = to.open_table(LIVE).map_err(failed)?;
-    for item in from.open_table(LIVE).map_err(failed)?.iter().map_err(failed)? {
-        let (key, bytes) = item.map_err(failed)?;
-        let entry = decode_live(Bytes::copy_from_slice(key.value()), bytes.value()).map_err(failed)?;
+    let mut live = write_txn.open_table(LIVE).map_err(rewrite_error)?;
+    for item in read_txn.open_table(LIVE).map_err(rewrite_error)?.iter().map_err(rewrite_error)? {
+        let (key, bytes) = item.map_err(rewrite_error)?;
+        let entry = decode_live(Bytes::copy_from_slice(key.value()), bytes.value()).map_err(rewrite_error)?;
         let value = transform(&entry.key, entry.value)?;
         state.live_bytes += live_cost(&entry.key, &value);
-        live.insert(key.value(), &encode_live(entry.created, entry.modified, &value)[..]).map_err(failed)?;
+        live.insert(key.value(), &encode_live(entry.created, entry.modified, &value)[..]).map_err(rewrite_error)?;
     }
 
-    let mut log = to.open_table(LOG).map_err(failed)?;
-    for item in from.open_table(LOG).map_err(failed)?.iter().map_err(failed)? {
-        let (position, bytes) = item.map_err(failed)?;
-        let mut record = Record::decode(bytes.value()).map_err(failed)?;
+    let mut log = write_txn.open_table(LOG).map_err(rewrite_error)?;
+    for item in read_txn.open_table(LOG).map_err(rewrite_error)?.iter().map_err(rewrite_error)? {
+        let (position, bytes) = item.map_err(rewrite_error)?;
+        let mut record = Record::decode(bytes.value()).map_err(rewrite_error)?;
         if let Some(previous) = &mut record.previous {
             previous.value = transform(&previous.key, std::mem::take(&mut previous.value))?;
         }
         let bytes = record.encode();
         state.history_bytes += history_cost(&bytes, &record.key);
-        log.insert(position.value(), &bytes[..]).map_err(failed)?;
+        log.insert(position.value(), &bytes[..]).map_err(rewrite_error)?;
     }
 
     drop((live, log));
-    copy_table(&from, &to, HISTORY, &|| false).map_err(failed)?;
-    to.open_table(META).map_err(failed)?.insert("", state.encode()).map_err(failed)?;
-    to.commit().map_err(failed)
+    copy_table(&read_txn, &write_txn, HISTORY, &|| false).map_err(rewrite_error)?;
+    write_txn.open_table(META).map_err(rewrite_error)?.insert("", state.encode()).map_err(rewrite_error)?;
+    write_txn.commit().map_err(rewrite_error)
 }
 
-fn failed(cause: impl Into<redb::Error>) -> Error {
+fn rewrite_error(cause: impl Into<redb::Error>) -> Error {
     store_error("cannot rewrite the data file", cause.into())
 }

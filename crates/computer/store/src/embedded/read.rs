@@ -40,13 +40,13 @@ impl Snapshot {
     }
 
     /// Overlays unflushed writes up to `revision`.
-    pub(super) fn add(&mut self, revision: Revision, writes: Writes) {
+    pub(super) fn set_overlay(&mut self, revision: Revision, writes: Writes) {
         self.state.revision = self.state.revision.max(revision.0);
         self.overlay = writes;
     }
 
     /// Checks that `at` is readable. Returns it if it is a past revision, and `None` if it is the newest.
-    pub(super) fn check(&self, at: Option<Revision>) -> Result<Option<u64>, ReadError> {
+    pub(super) fn check_revision(&self, at: Option<Revision>) -> Result<Option<u64>, ReadError> {
         let Some(requested) = at else { return Ok(None) };
         let (newest, oldest) = (Revision(self.state.revision), Revision(self.state.compacted));
         if requested > newest {
@@ -59,12 +59,12 @@ impl Snapshot {
     }
 
     pub(super) fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, ReadError> {
-        if let Some(at) = self.check(at)? {
-            let later = self.txn.open_table(HISTORY)?.range((key, at + 1)..=(key, u64::MAX))?.next();
-            if let Some(later) = later {
-                let (index, position) = later?;
+        if let Some(at) = self.check_revision(at)? {
+            let next_change = self.txn.open_table(HISTORY)?.range((key, at + 1)..=(key, u64::MAX))?.next();
+            if let Some(next_change) = next_change {
+                let (history_key, position) = next_change?;
                 let log = self.txn.open_table(LOG)?;
-                return Ok(record(&log, index.value().1, position.value())?.previous);
+                return Ok(read_record(&log, history_key.value().1, position.value())?.previous);
             }
         }
         Ok(self.live()?.get(key)?)
@@ -76,7 +76,7 @@ impl Snapshot {
     }
 
     pub(super) fn range(&self, range: &KeyRange, at: Option<Revision>) -> Result<Scan, ReadError> {
-        let past = match self.check(at)? {
+        let history_cursor = match self.check_revision(at)? {
             None => None,
             Some(at) => {
                 let start = Bound::Included((&range.start[..], 0));
@@ -87,35 +87,41 @@ impl Snapshot {
         };
         let end = range.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
         let live = self.txn.open_table(LIVE)?.range::<&[u8]>((Bound::Included(&range.start[..]), end))?.peekable();
-        Ok(Scan { live, past, overlay: self.overlay.clone(), _reader: self.reader.clone() })
+        Ok(Scan { live, history_cursor, overlay: self.overlay.clone(), _reader: self.reader.clone() })
     }
 
     /// Reads complete transactions after revision `after`, stopping once `max_changes` is reached.
     pub(super) fn changes_after(&self, after: Revision, max_changes: usize) -> Result<Chunk, ReadError> {
         const MAX_CHUNK_BYTES: usize = 1 << 20;
-        self.check(Some(after))?;
+        self.check_revision(Some(after))?;
         let log = self.txn.open_table(LOG)?;
         let history = self.txn.open_table(HISTORY)?;
         let live = self.live()?;
         let mut events = Vec::new();
-        let mut current: (u64, Vec<Change>) = (0, Vec::new());
+        let mut pending_txn: (u64, Vec<Change>) = (0, Vec::new());
         let (mut count, mut bytes) = (0, 0);
         for item in log.range((after.0 + 1, 0)..)? {
-            let (at, record_bytes) = item?;
-            let revision = at.value().0;
-            if revision != current.0 {
+            let (log_key, record_bytes) = item?;
+            let revision = log_key.value().0;
+            if revision != pending_txn.0 {
                 if count >= max_changes || bytes >= MAX_CHUNK_BYTES {
-                    let through = Revision(current.0);
-                    push(&mut events, current);
+                    let through = Revision(pending_txn.0);
+                    push_event(&mut events, pending_txn);
                     return Ok(Chunk { events, through });
                 }
-                push(&mut events, std::mem::replace(&mut current, (revision, Vec::new())));
+                push_event(&mut events, std::mem::replace(&mut pending_txn, (revision, Vec::new())));
             }
             count += 1;
             bytes += record_bytes.value().len();
-            current.1.push(replay(revision, Record::decode(record_bytes.value())?, &history, &log, &live)?);
+            pending_txn.1.push(reconstruct_change(
+                revision,
+                Record::decode(record_bytes.value())?,
+                &history,
+                &log,
+                &live,
+            )?);
         }
-        push(&mut events, current);
+        push_event(&mut events, pending_txn);
         Ok(Chunk { events, through: Revision(self.state.revision) })
     }
 }
@@ -133,7 +139,7 @@ impl LiveTable {
     }
 }
 
-fn push(events: &mut Vec<Arc<Event>>, (revision, changes): (u64, Vec<Change>)) {
+fn push_event(events: &mut Vec<Arc<Event>>, (revision, changes): (u64, Vec<Change>)) {
     if !changes.is_empty() {
         events.push(Arc::new(Event::new(Revision(revision), changes)));
     }
@@ -143,23 +149,23 @@ type Log = ReadOnlyTable<(u64, u32), &'static [u8]>;
 type History = ReadOnlyTable<(&'static [u8], u64), u32>;
 
 /// Reconstructs a change from its log record. The new value is in the key's next record, or else in the live table.
-fn replay(
+fn reconstruct_change(
     revision: u64,
     change: Record,
     history: &History,
     log: &Log,
     live: &LiveTable,
 ) -> Result<Change, redb::Error> {
-    let Record { key, put, previous } = change;
-    if !put {
+    let Record { key, is_put, previous } = change;
+    if !is_put {
         let previous = previous.ok_or_else(|| corrupt("a delete record in the log has no previous entry"))?;
         return Ok(Change::Delete { previous });
     }
     let next = history.range((&key[..], revision + 1)..=(&key[..], u64::MAX))?.next();
     let entry = match next {
         Some(next) => {
-            let (index, position) = next?;
-            record(log, index.value().1, position.value())?.previous
+            let (history_key, position) = next?;
+            read_record(log, history_key.value().1, position.value())?.previous
         }
         None => live.get(&key)?,
     };
@@ -167,7 +173,7 @@ fn replay(
     Ok(Change::Put { entry, previous })
 }
 
-fn record(log: &Log, revision: u64, position: u32) -> Result<Record, redb::Error> {
+fn read_record(log: &Log, revision: u64, position: u32) -> Result<Record, redb::Error> {
     let bytes = log.get((revision, position))?.ok_or_else(|| corrupt("a log record is missing"))?;
     Record::decode(bytes.value())
 }
@@ -175,7 +181,7 @@ fn record(log: &Log, revision: u64, position: u32) -> Result<Record, redb::Error
 /// A range being read in key order. It owns its snapshot and can move between threads.
 pub(super) struct Scan {
     live: Peekable<Range<'static, &'static [u8], &'static [u8]>>,
-    past: Option<HistoryCursor>,
+    history_cursor: Option<HistoryCursor>,
     /// Unflushed writes, which override entries of the live table.
     overlay: Writes,
     _reader: ReaderGuard,
@@ -203,7 +209,7 @@ impl Scan {
     /// Counts the remaining entries. At the newest revision this does not decode them.
     pub(super) fn count(mut self) -> Result<usize, ReadError> {
         let mut count = 0;
-        if self.past.is_some() {
+        if self.history_cursor.is_some() {
             while self.next_entry()?.is_some() {
                 count += 1;
             }
@@ -218,28 +224,28 @@ impl Scan {
 
     fn next_entry(&mut self) -> Result<Option<Entry>, ReadError> {
         loop {
-            let Some(past) = &mut self.past else { return self.next_newest() };
+            let Some(history_cursor) = &mut self.history_cursor else { return self.next_newest() };
             let live_key = match self.live.peek() {
                 Some(Ok((key, _))) => Some(Bytes::copy_from_slice(key.value())),
                 Some(Err(_)) => return self.next_live(),
                 None => None,
             };
-            let changed_key = match past.changes.peek() {
+            let changed_key = match history_cursor.changes.peek() {
                 Some(Ok((key, _))) if live_key.as_ref().is_none_or(|live| key.value().0 <= &live[..]) => {
                     Bytes::copy_from_slice(key.value().0)
                 }
                 Some(Ok(_)) | None => return self.next_live(),
                 Some(Err(_)) => {
-                    past.changes.next().transpose()?;
+                    history_cursor.changes.next().transpose()?;
                     continue;
                 }
             };
-            if let Some(undone) = past.undo(&changed_key)? {
+            if let Some(past_state) = history_cursor.undo(&changed_key)? {
                 if live_key.as_ref() == Some(&changed_key) {
                     self.live.next().transpose()?;
                 }
-                if undone.is_some() {
-                    return Ok(undone);
+                if past_state.is_some() {
+                    return Ok(past_state);
                 }
             } else if live_key.as_ref() == Some(&changed_key) {
                 return self.next_live();
@@ -273,14 +279,16 @@ impl HistoryCursor {
     /// Consumes all changes to `key`. If any is newer than `self.at`, returns the key's state before the first of
     /// those.
     fn undo(&mut self, key: &[u8]) -> Result<Option<Option<Entry>>, ReadError> {
-        let mut undone = None;
-        while let Some(item) = self.changes.next_if(|item| item.as_ref().map_or(true, |(at, _)| at.value().0 == key)) {
-            let (at, position) = item?;
-            let revision = at.value().1;
-            if undone.is_none() && revision > self.at {
-                undone = Some(record(&self.log, revision, position.value())?.previous);
+        let mut past_state = None;
+        while let Some(item) =
+            self.changes.next_if(|item| item.as_ref().map_or(true, |(history_key, _)| history_key.value().0 == key))
+        {
+            let (history_key, position) = item?;
+            let revision = history_key.value().1;
+            if past_state.is_none() && revision > self.at {
+                past_state = Some(read_record(&self.log, revision, position.value())?.previous);
             }
         }
-        Ok(undone)
+        Ok(past_state)
     }
 }

@@ -26,10 +26,10 @@ struct State {
     epoch: CacheEpoch,
     /// Set during a direct commit to the data file, when any read result may already be stale.
     suspended: bool,
-    new: HashMap<Bytes, Option<Entry>>,
-    old: HashMap<Bytes, Option<Entry>>,
-    /// Size of the `new` generation.
-    bytes: usize,
+    new_generation: HashMap<Bytes, Option<Entry>>,
+    old_generation: HashMap<Bytes, Option<Entry>>,
+    /// Size of `new_generation`.
+    size_bytes: usize,
     /// The live table as of the latest commit to the data file.
     live: Option<Arc<LiveTable>>,
 }
@@ -58,10 +58,10 @@ impl ReadCache {
 
     pub(super) fn get(&self, key: &[u8]) -> Lookup {
         let state = &mut *self.state();
-        if let Some(entry) = state.new.get(key) {
+        if let Some(entry) = state.new_generation.get(key) {
             return Lookup::Hit(entry.clone());
         }
-        if let Some((key, entry)) = state.old.remove_entry(key) {
+        if let Some((key, entry)) = state.old_generation.remove_entry(key) {
             state.put(key, entry.clone(), self.generation_bytes);
             return Lookup::Hit(entry);
         }
@@ -102,8 +102,8 @@ impl ReadCache {
         let state = &mut *self.state();
         state.epoch.0 += 1;
         for key in keys {
-            state.new.remove(key);
-            state.old.remove(key);
+            state.new_generation.remove(key);
+            state.old_generation.remove(key);
         }
     }
 
@@ -129,17 +129,17 @@ impl ReadCache {
 
 impl State {
     fn put(&mut self, key: Bytes, entry: Option<Entry>, generation_bytes: usize) {
-        let bytes = ENTRY_OVERHEAD_BYTES + key.len() + entry.as_ref().map_or(0, |entry| entry.value.len());
+        let size_bytes = ENTRY_OVERHEAD_BYTES + key.len() + entry.as_ref().map_or(0, |entry| entry.value.len());
         // Large entries are rarely read and would evict many small ones.
-        if bytes > generation_bytes / 8 {
+        if size_bytes > generation_bytes / 8 {
             return;
         }
-        if self.bytes + bytes > generation_bytes {
-            self.old = std::mem::take(&mut self.new);
-            self.bytes = 0;
+        if self.size_bytes + size_bytes > generation_bytes {
+            self.old_generation = std::mem::take(&mut self.new_generation);
+            self.size_bytes = 0;
         }
-        self.bytes += bytes;
-        self.new.insert(key, entry);
+        self.size_bytes += size_bytes;
+        self.new_generation.insert(key, entry);
     }
 }
 
@@ -170,22 +170,22 @@ mod tests {
     fn expect_miss(cache: &ReadCache, key: &str) -> CacheEpoch {
         match cache.get(key.as_bytes()) {
             Lookup::Miss(epoch) => epoch,
-            Lookup::Hit(entry) => panic!("{key} is dirty_since: {entry:?}"),
+            Lookup::Hit(entry) => panic!("{key} is cached: {entry:?}"),
         }
     }
 
     #[test]
     fn fill_from_before_a_write_is_ignored() {
         let cache = ReadCache::new(1 << 20);
-        let before = expect_miss(&cache, "a");
-        cache.put(before, b"a", Some(&entry("a", "1")));
-        cache.put(before, b"b", None);
+        let stale_epoch = expect_miss(&cache, "a");
+        cache.put(stale_epoch, b"a", Some(&entry("a", "1")));
+        cache.put(stale_epoch, b"b", None);
         assert_eq!(cache.get(b"a"), Lookup::Hit(Some(entry("a", "1"))));
         assert_eq!(cache.get(b"b"), Lookup::Hit(None));
         cache.invalidate([&Bytes::from("a")]);
         assert_eq!(cache.get(b"b"), Lookup::Hit(None));
-        cache.put(before, b"a", Some(&entry("a", "1")));
-        assert_ne!(expect_miss(&cache, "a"), before);
+        cache.put(stale_epoch, b"a", Some(&entry("a", "1")));
+        assert_ne!(expect_miss(&cache, "a"), stale_epoch);
     }
 
     #[test]
@@ -193,11 +193,11 @@ mod tests {
         let cache = ReadCache::new(1 << 20);
         cache.put(expect_miss(&cache, "a"), b"a", None);
         let suspended = cache.suspend();
-        let during = expect_miss(&cache, "a");
-        cache.put(during, b"a", None);
-        assert_eq!(expect_miss(&cache, "a"), during);
+        let suspended_epoch = expect_miss(&cache, "a");
+        cache.put(suspended_epoch, b"a", None);
+        assert_eq!(expect_miss(&cache, "a"), suspended_epoch);
         drop(suspended);
-        cache.put(during, b"a", None);
+        cache.put(suspended_epoch, b"a", None);
         cache.put(expect_miss(&cache, "a"), b"a", Some(&entry("a", "2")));
         assert_eq!(cache.get(b"a"), Lookup::Hit(Some(entry("a", "2"))));
         cache.clear();
@@ -218,6 +218,11 @@ mod tests {
         }
         expect_miss(&cache, "once-0");
         let state = cache.state();
-        assert!(state.new.len() + state.old.len() < 1000, "{} and {}", state.new.len(), state.old.len());
+        assert!(
+            state.new_generation.len() + state.old_generation.len() < 1000,
+            "{} and {}",
+            state.new_generation.len(),
+            state.old_generation.len()
+        );
     }
 }

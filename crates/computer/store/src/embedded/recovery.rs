@@ -10,11 +10,11 @@ use redb::{Durability, ReadableDatabase, TableError};
 
 /// Opens the data file and replays the journal. On success the data file is fsynced and the journal is empty.
 pub(super) fn open(directory: &Directory, options: &Options, journal: &mut Journal) -> Result<OpenFile, Error> {
-    let failed = |cause| store_error("cannot replay the journal", cause);
+    let replay_error = |cause| store_error("cannot replay the journal", cause);
     let mut attempt = |history, allocation| {
         let file = directory.open_data_with(allocation, options)?;
         // A redb handle is unusable after an error.
-        replay(&file, journal, history).inspect_err(|_| file.retire()).map_err(failed)?;
+        replay(&file, journal, history).inspect_err(|_| file.disable_writes()).map_err(replay_error)?;
         Ok(file)
     };
     let mut opened = attempt(History::Retain, Allocation::Preallocate);
@@ -58,14 +58,14 @@ fn replay(file: &OpenFile, journal: &mut Journal, history: History) -> Result<()
         let mut write_txn = WriteTxn::begin(file)?;
         write_txn.with_tables(|tables| {
             if history == History::Discard {
-                tables.without_history();
+                tables.disable_history();
             }
-            for (after, transactions) in records {
-                if *after > tables.state.revision {
-                    return Err(corrupt(&gap_message(tables.state.revision, *after)));
+            for (base_revision, transactions) in records {
+                if *base_revision > tables.state.revision {
+                    return Err(corrupt(&gap_message(tables.state.revision, *base_revision)));
                 }
                 // Skip older records, which are already checkpointed.
-                if *after == tables.state.revision {
+                if *base_revision == tables.state.revision {
                     for transaction in transactions {
                         tables.apply(transaction)?;
                     }
@@ -77,12 +77,12 @@ fn replay(file: &OpenFile, journal: &mut Journal, history: History) -> Result<()
             write_txn.commit(Durability::Immediate)?;
         }
     }
-    journal.release().map_err(redb::Error::Io)
+    journal.truncate().map_err(redb::Error::Io)
 }
 
-fn gap_message(newest: u64, after: u64) -> String {
+fn gap_message(newest: u64, base_revision: u64) -> String {
     format!(
-        "the journal is missing records between revisions {newest} and {after}: it is damaged, or belongs to \
+        "the journal is missing records between revisions {newest} and {base_revision}: it is damaged, or belongs to \
          another data file. Restore the correct journal, or empty it (`truncate --size=0`) to continue without its writes"
     )
 }

@@ -43,13 +43,13 @@ impl State {
         Ok(Self { revision, compacted, history_bytes, live_bytes })
     }
 
-    /// Advances the compacted revision so that at most `keep` past revisions stay readable.
-    pub(super) fn compact(&mut self, keep: u64) {
-        self.compacted = self.compacted.max(self.revision.saturating_sub(keep));
+    /// Advances the compacted revision so that at most `max_revisions` past revisions stay readable.
+    pub(super) fn compact(&mut self, max_revisions: u64) {
+        self.compacted = self.compacted.max(self.revision.saturating_sub(max_revisions));
     }
 
     /// Returns the total size of live data and history.
-    pub(super) fn content(self) -> u64 {
+    pub(super) fn content_bytes(self) -> u64 {
         self.live_bytes + self.history_bytes
     }
 
@@ -78,19 +78,22 @@ pub(super) fn decode_live(key: Bytes, bytes: &[u8]) -> Result<Entry, redb::Error
 pub(super) struct Record {
     pub(super) key: Bytes,
     /// Whether the change was a put.
-    pub(super) put: bool,
+    pub(super) is_put: bool,
     /// The entry before the change.
     pub(super) previous: Option<Entry>,
 }
 
-const PUT: u8 = 1;
-const PREVIOUS: u8 = 2;
+/// A record starts with one byte of flags and the 4-byte length of its key.
+const RECORD_HEADER_BYTES: usize = 5;
+const FLAG_PUT: u8 = 1;
+const FLAG_HAS_PREVIOUS: u8 = 2;
 
 impl Record {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let value = self.previous.as_ref().map_or(0, |entry| entry.value.len());
-        let mut bytes = Vec::with_capacity(5 + self.key.len() + REVISIONS_BYTES + value);
-        bytes.push(if self.put { PUT } else { 0 } | if self.previous.is_some() { PREVIOUS } else { 0 });
+        let value_bytes = self.previous.as_ref().map_or(0, |entry| entry.value.len());
+        let mut bytes = Vec::with_capacity(RECORD_HEADER_BYTES + self.key.len() + REVISIONS_BYTES + value_bytes);
+        bytes
+            .push(if self.is_put { FLAG_PUT } else { 0 } | if self.previous.is_some() { FLAG_HAS_PREVIOUS } else { 0 });
         // Keys are limited to far less than 4 GiB.
         bytes.extend((self.key.len() as u32).to_be_bytes());
         bytes.extend(&self.key);
@@ -105,8 +108,8 @@ impl Record {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, redb::Error> {
         let (flags, key, rest) = Self::split(bytes)?;
         let key = Bytes::copy_from_slice(key);
-        let previous = if flags & PREVIOUS == 0 { None } else { Some(decode_live(key.clone(), rest)?) };
-        Ok(Self { key, put: flags & PUT != 0, previous })
+        let previous = if flags & FLAG_HAS_PREVIOUS == 0 { None } else { Some(decode_live(key.clone(), rest)?) };
+        Ok(Self { key, is_put: flags & FLAG_PUT != 0, previous })
     }
 
     /// Decodes only the key of a record.
@@ -115,18 +118,18 @@ impl Record {
     }
 
     fn split(bytes: &[u8]) -> Result<(u8, &[u8], &[u8]), redb::Error> {
-        let short = || corrupt("a log record is too short");
-        let (flags, rest) = bytes.split_first().ok_or_else(short)?;
-        let (length, rest) = rest.split_first_chunk::<4>().ok_or_else(short)?;
-        let (key, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or_else(short)?;
+        let too_short = || corrupt("a log record is too short");
+        let (flags, rest) = bytes.split_first().ok_or_else(too_short)?;
+        let (length, rest) = rest.split_first_chunk::<4>().ok_or_else(too_short)?;
+        let (key, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or_else(too_short)?;
         Ok((*flags, key, rest))
     }
 }
 
 /// Returns the accounted size of a log record and its index entry.
 pub(super) fn history_cost(record: &[u8], key: &[u8]) -> u64 {
-    const KEYS_AND_POSITION: usize = 8 + 4 + 8 + 4;
-    (record.len() + key.len() + KEYS_AND_POSITION) as u64
+    const KEYS_AND_POSITION_BYTES: usize = 8 + 4 + 8 + 4;
+    (record.len() + key.len() + KEYS_AND_POSITION_BYTES) as u64
 }
 
 /// Returns the accounted size of a live record.

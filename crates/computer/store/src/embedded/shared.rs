@@ -23,13 +23,13 @@ pub(super) struct Shared {
     pub(super) checkpoints: CheckpointControl,
     /// Wakes the writer thread to handle a failure or to start its idle timer.
     pub(super) writer_wakeup: Notify,
-    slot: RwLock<Slot>,
+    slot: RwLock<FileSlot>,
     compacted: AtomicU64,
     /// Incremented whenever `slot` changes.
     generation: watch::Sender<u64>,
 }
 
-enum Slot {
+enum FileSlot {
     Open(Arc<OpenFile>),
     /// Reopening the file failed with this error.
     Broken(Error),
@@ -38,13 +38,14 @@ enum Slot {
 
 impl Shared {
     pub(super) fn new(options: Options, hub: Arc<Hub>, file: OpenFile, state: State) -> Self {
+        let read_cache_bytes = options.familiar_bytes;
         Self {
             options,
             hub,
-            memtable: Memtable::new(options.familiar_bytes),
+            memtable: Memtable::new(read_cache_bytes),
             checkpoints: CheckpointControl::default(),
             writer_wakeup: Notify::new(),
-            slot: RwLock::new(Slot::Open(Arc::new(file))),
+            slot: RwLock::new(FileSlot::Open(Arc::new(file))),
             compacted: AtomicU64::new(state.compacted),
             generation: watch::Sender::new(0),
         }
@@ -55,27 +56,27 @@ impl Shared {
     }
 
     /// Advances the oldest readable revision.
-    pub(super) fn compact(&self, revision: u64) {
+    pub(super) fn advance_compacted(&self, revision: u64) {
         self.compacted.fetch_max(revision, Ordering::AcqRel);
     }
 
     /// Returns the currently open data file.
     pub(super) fn file(&self) -> Result<Arc<OpenFile>, Error> {
         match &*self.slot.read().unwrap_or_else(PoisonError::into_inner) {
-            Slot::Open(file) => Ok(file.clone()),
-            Slot::Broken(error) => Err(error.clone()),
-            Slot::Closed => Err(Error::Closed),
+            FileSlot::Open(file) => Ok(file.clone()),
+            FileSlot::Broken(error) => Err(error.clone()),
+            FileSlot::Closed => Err(Error::Closed),
         }
     }
 
     /// Installs a reopened data file, or the error from reopening it. The file must contain every durable write.
-    pub(super) fn replace(&self, file: Result<OpenFile, Error>) {
+    pub(super) fn replace_file(&self, file: Result<OpenFile, Error>) {
         let new = match file {
-            Ok(file) => Slot::Open(Arc::new(file)),
-            Err(error) => Slot::Broken(error),
+            Ok(file) => FileSlot::Open(Arc::new(file)),
+            Err(error) => FileSlot::Broken(error),
         };
         // Drop the old file outside the lock, because closing a database writes to disk.
-        drop(self.memtable.clear_after(|| self.set(new)));
+        drop(self.memtable.clear_after(|| self.swap_slot(new)));
     }
 
     /// Reopens the file to empty its page cache, unless it has readers. Returns whether it was reopened. New readers
@@ -86,16 +87,16 @@ impl Shared {
     pub(super) fn reopen_unused(&self, open: impl FnOnce() -> Result<OpenFile, Error>) -> Result<bool, Error> {
         let mut slot = self.slot.write().unwrap_or_else(PoisonError::into_inner);
         // Readers clone the `Arc` under this lock, so no new read can start after this check.
-        if !matches!(&*slot, Slot::Open(file) if Arc::strong_count(file) == 1 && file.has_no_readers()) {
+        if !matches!(&*slot, FileSlot::Open(file) if Arc::strong_count(file) == 1 && file.has_no_readers()) {
             return Ok(false);
         }
         // Close cleanly before reopening: two redb handles would not see each other's page allocations.
-        *slot = Slot::Closed;
+        *slot = FileSlot::Closed;
         let opened = open();
         let result = opened.as_ref().map(|_| true).map_err(Clone::clone);
         *slot = match opened {
-            Ok(file) => Slot::Open(Arc::new(file)),
-            Err(error) => Slot::Broken(error),
+            Ok(file) => FileSlot::Open(Arc::new(file)),
+            Err(error) => FileSlot::Broken(error),
         };
         drop(slot);
         self.generation.send_modify(|generation| *generation += 1);
@@ -105,16 +106,16 @@ impl Shared {
     pub(super) fn close(&self) {
         self.hub.close();
         let file = self.file();
-        drop(self.memtable.clear_after(|| self.set(Slot::Closed)));
+        drop(self.memtable.clear_after(|| self.swap_slot(FileSlot::Closed)));
         // An in-flight read may outlive the directory lock, so its handle must not write on drop. If there is no such
         // read, dropping the handle here closes the file cleanly.
         if let Ok(Err(shared)) = file.map(Arc::try_unwrap) {
-            shared.retire();
+            shared.disable_writes();
         }
     }
 
     /// Returns the previous slot. Drop it outside all locks, because closing a database writes to disk.
-    fn set(&self, new: Slot) -> Slot {
+    fn swap_slot(&self, new: FileSlot) -> FileSlot {
         let old = std::mem::replace(&mut *self.slot.write().unwrap_or_else(PoisonError::into_inner), new);
         self.generation.send_modify(|generation| *generation += 1);
         old
@@ -150,7 +151,7 @@ impl Shared {
                 Ok(result) => return Ok(result),
                 Err(cause) => cause,
             };
-            let retry = is_replaced(&cause) && timeout_at(deadline, generation.changed()).await.is_ok();
+            let retry = is_reopening(&cause) && timeout_at(deadline, generation.changed()).await.is_ok();
             match cause {
                 _ if retry => {}
                 ReadError::Store(error) => return Err(error),
@@ -173,7 +174,7 @@ impl Shared {
     pub(super) async fn range(&self, range: &KeyRange, options: RangeOptions) -> Result<RangeResult, Error> {
         let limit = options.limit.map_or(usize::MAX, usize::from);
         // Read one extra entry to find out whether there are more.
-        let wanted = limit.saturating_add(1);
+        let max_entries = limit.saturating_add(1);
         if options.at.is_some() {
             self.wait_for_flush().await;
         }
@@ -188,13 +189,13 @@ impl Shared {
                     Some(_) => Snapshot::open(&file),
                 };
                 drop(memtable);
-                Ok(snapshot.and_then(|snapshot| read_inline(&snapshot, range, options, wanted)))
+                Ok(snapshot.and_then(|snapshot| read_inline(&snapshot, range, options, max_entries)))
             };
-            let (revision, mut part) = self.retry_on_reopen(open).await?;
-            if let Some(scan) = part.rest.take() {
-                part.entries = match read_rest(scan, part.entries, wanted).await {
+            let (revision, mut partial) = self.retry_on_reopen(open).await?;
+            if let Some(scan) = partial.rest.take() {
+                partial.entries = match read_rest(scan, partial.entries, max_entries).await {
                     Ok(entries) => entries,
-                    Err(cause) if is_replaced(&cause) && attempt < MAX_RANGE_ATTEMPTS => {
+                    Err(cause) if is_reopening(&cause) && attempt < MAX_RANGE_ATTEMPTS => {
                         attempt += 1;
                         continue;
                     }
@@ -202,9 +203,9 @@ impl Shared {
                     Err(ReadError::Store(error)) => return Err(error),
                 };
             }
-            let more = part.entries.len() > limit;
-            part.entries.truncate(limit);
-            return Ok(RangeResult { entries: part.entries, revision, more });
+            let more = partial.entries.len() > limit;
+            partial.entries.truncate(limit);
+            return Ok(RangeResult { entries: partial.entries, revision, more });
         }
     }
 }
@@ -220,7 +221,7 @@ impl Shared {
             let scan = self.read(|snapshot| snapshot.range(range, at)).await?;
             match tokio::task::spawn_blocking(move || scan.count()).await {
                 Ok(Ok(count)) => return Ok(count),
-                Ok(Err(cause)) if is_replaced(&cause) && attempt < MAX_RANGE_ATTEMPTS => attempt += 1,
+                Ok(Err(cause)) if is_reopening(&cause) && attempt < MAX_RANGE_ATTEMPTS => attempt += 1,
                 Ok(Err(ReadError::File(cause))) => return Err(store_error("cannot read the data file", cause)),
                 Ok(Err(ReadError::Store(error))) => return Err(error),
                 Err(cause) => return Err(Error::Failed(format!("counting a range was interrupted: {cause}"))),
@@ -230,7 +231,7 @@ impl Shared {
 }
 
 /// Returns whether a read failed because the data file is being reopened.
-fn is_replaced(cause: &ReadError) -> bool {
+fn is_reopening(cause: &ReadError) -> bool {
     matches!(cause, ReadError::File(redb::Error::PreviousIo | redb::Error::DatabaseClosed))
 }
 
@@ -247,24 +248,24 @@ fn read_inline(
     snapshot: &Snapshot,
     range: &KeyRange,
     options: RangeOptions,
-    wanted: usize,
+    max_entries: usize,
 ) -> Result<(Revision, PartialRange), ReadError> {
-    snapshot.check(options.at)?;
+    snapshot.check_revision(options.at)?;
     let revision = options.at.unwrap_or(Revision(snapshot.state.revision));
-    let mut part = PartialRange { entries: Vec::new(), rest: None };
+    let mut partial = PartialRange { entries: Vec::new(), rest: None };
     if !range.is_empty() {
         let mut scan = snapshot.range(range, options.at)?;
-        let full = scan.read_to(&mut part.entries, wanted.min(INLINE_ENTRIES))?;
-        if full && part.entries.len() < wanted {
-            part.rest = Some(scan);
+        let reached_limit = scan.read_to(&mut partial.entries, max_entries.min(INLINE_ENTRIES))?;
+        if reached_limit && partial.entries.len() < max_entries {
+            partial.rest = Some(scan);
         }
     }
-    Ok((revision, part))
+    Ok((revision, partial))
 }
 
-async fn read_rest(mut scan: Scan, mut entries: Vec<Entry>, wanted: usize) -> Result<Vec<Entry>, ReadError> {
+async fn read_rest(mut scan: Scan, mut entries: Vec<Entry>, max_entries: usize) -> Result<Vec<Entry>, ReadError> {
     let reading = tokio::task::spawn_blocking(move || {
-        scan.read_to(&mut entries, wanted)?;
+        scan.read_to(&mut entries, max_entries)?;
         Ok(entries)
     });
     match reading.await {

@@ -30,24 +30,27 @@ impl Shrinker {
         interrupted: impl Fn() -> bool,
     ) -> Result<(), Error> {
         let options = &shared.options;
-        let Ok(old) = shared.file() else { return Ok(()) };
-        let size = old.disk_bytes()?;
-        if size <= options.shrink_min_bytes.max(self.threshold_bytes) {
+        let Ok(old_file) = shared.file() else { return Ok(()) };
+        let file_bytes = old_file.disk_bytes()?;
+        if file_bytes <= options.shrink_min_bytes.max(self.threshold_bytes) {
             return Ok(());
         }
-        let read = old.db.begin_read().map_err(|cause| failed(cause.into()))?;
-        let state =
-            read.open_table(META).map_err(redb::Error::from).and_then(|meta| State::load(&meta)).map_err(failed)?;
-        let content = state.content();
-        if size <= content.saturating_mul(options.shrink_ratio) {
+        let read_txn = old_file.db.begin_read().map_err(|cause| copy_error(cause.into()))?;
+        let state = read_txn
+            .open_table(META)
+            .map_err(redb::Error::from)
+            .and_then(|meta| State::load(&meta))
+            .map_err(copy_error)?;
+        let content = state.content_bytes();
+        if file_bytes <= content.saturating_mul(options.shrink_ratio) {
             return Ok(());
         }
         // Do not retry at the same size if the copy fails.
-        self.threshold_bytes = size;
+        self.threshold_bytes = file_bytes;
         let copied = directory
-            .open_temp(COPY_CACHE_BYTES.min(options.cache_bytes), old.label.as_deref())
-            .and_then(|new| copy(&read, &new, &interrupted).map_err(failed));
-        drop(read);
+            .open_temp(COPY_CACHE_BYTES.min(options.cache_bytes), old_file.label.as_deref())
+            .and_then(|new_file| copy(&read_txn, &new_file, &interrupted).map_err(copy_error));
+        drop(read_txn);
         match copied {
             Ok(true) => {}
             Ok(false) => {
@@ -62,19 +65,19 @@ impl Shrinker {
         let replaced = directory.replace_data();
         // Even if the rename failed or is not durable, continue with the file that now has the data file's name. This
         // thread holds the write lock, so the copy missed no write.
-        old.retire();
-        let new = directory.open_data(options);
-        let shrunk = new.as_ref().map_err(Error::clone).and_then(OpenFile::disk_bytes);
-        shared.replace(new);
+        old_file.disable_writes();
+        let new_file = directory.open_data(options);
+        let shrunk_bytes = new_file.as_ref().map_err(Error::clone).and_then(OpenFile::disk_bytes);
+        shared.replace_file(new_file);
         replaced?;
-        let shrunk = shrunk?;
-        self.threshold_bytes = shrunk.saturating_mul(2);
-        tracing::debug!(from = size, to = shrunk, content, "shrank the data file");
+        let shrunk_bytes = shrunk_bytes?;
+        self.threshold_bytes = shrunk_bytes.saturating_mul(2);
+        tracing::debug!(from = file_bytes, to = shrunk_bytes, content, "shrank the data file");
         Ok(())
     }
 }
 
-fn failed(cause: redb::Error) -> Error {
+fn copy_error(cause: redb::Error) -> Error {
     store_error("cannot copy the data file", cause)
 }
 

@@ -13,24 +13,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+/// Disables the checkpoint delay (`settle`) and the idle timeout (`quiet`), so that writes stay in the journal.
+fn without_timed_checkpoints() -> Options {
+    Options { settle: Duration::MAX, quiet: Duration::MAX, ..Options::default() }
+}
+
 fn entry() -> Entry {
     Entry { key: "key".into(), value: "value".into(), created: Revision(1), modified: Revision(u64::MAX) }
 }
 
 #[test]
 fn records_round_trip() {
-    for (put, previous) in [(true, None), (true, Some(entry())), (false, Some(entry()))] {
-        let record = Record { key: "key".into(), put, previous: previous.clone() };
+    for (is_put, previous) in [(true, None), (true, Some(entry())), (false, Some(entry()))] {
+        let record = Record { key: "key".into(), is_put, previous: previous.clone() };
         let decoded = Record::decode(&record.encode()).unwrap();
-        assert_eq!((decoded.key, decoded.put, decoded.previous), ("key".into(), put, previous));
+        assert_eq!((decoded.key, decoded.is_put, decoded.previous), ("key".into(), is_put, previous));
     }
 }
 
 #[test]
 fn truncated_records_are_corrupt() {
-    let encoded = Record { key: "key".into(), put: true, previous: Some(entry()) }.encode();
-    let value = encoded.len() - entry().value.len();
-    for length in 0..value {
+    let encoded = Record { key: "key".into(), is_put: true, previous: Some(entry()) }.encode();
+    let value_offset = encoded.len() - entry().value.len();
+    for length in 0..value_offset {
         let result = Record::decode(&encoded[..length]).map(drop);
         assert!(matches!(result, Err(redb::Error::Corrupted(_))), "{length} bytes: {result:?}");
     }
@@ -47,7 +52,7 @@ async fn data_file_is_reopened_after_an_io_error() {
     let directory = tempfile::tempdir().unwrap();
     let store = Embedded::open(directory.path(), Options::default()).unwrap();
     put(&store, "1").await.unwrap();
-    store.shared.file().unwrap().retire();
+    store.shared.file().unwrap().disable_writes();
     assert!(matches!(store.compact(Revision(1)).await, Err(Error::Failed(_))), "the I/O error is reported");
     assert_eq!(store.get(b"key", None).await.unwrap().unwrap().value, "1");
     assert_eq!(put(&store, "2").await, Ok(Commit::Done { revision: Revision(2) }));
@@ -69,19 +74,19 @@ async fn crash_copy(store: &Embedded, directory: &Path) -> tempfile::TempDir {
 async fn recovery_replays_the_journal() {
     let directory = tempfile::tempdir().unwrap();
     // The journal holds only a few records, so it fills up repeatedly.
-    let options = Options { journal_bytes: 1000, settle: Duration::MAX, quiet: Duration::MAX, ..Options::default() };
+    let options = Options { journal_bytes: 1000, ..without_timed_checkpoints() };
     let store = Embedded::open(directory.path(), options).unwrap();
     let values: Vec<String> = (0..50).map(|number| number.to_string()).collect();
     for value in &values {
         put(&store, value.clone().leak()).await.unwrap();
         let copy = crash_copy(&store, directory.path()).await;
-        let after = Embedded::open(copy.path(), options).unwrap();
-        assert_eq!(after.revision(), store.revision());
-        assert_eq!(after.get(b"key", None).await.unwrap().unwrap().value, value.as_bytes());
-        let past = after.get(b"key", Some(Revision(1))).await.unwrap().unwrap();
+        let recovered = Embedded::open(copy.path(), options).unwrap();
+        assert_eq!(recovered.revision(), store.revision());
+        assert_eq!(recovered.get(b"key", None).await.unwrap().unwrap().value, value.as_bytes());
+        let past = recovered.get(b"key", Some(Revision(1))).await.unwrap().unwrap();
         assert_eq!(past.value, "0", "history is replayed too");
         // The recovered store accepts new writes.
-        assert_eq!(put(&after, "on").await, Ok(Commit::Done { revision: Revision(store.revision().0 + 1) }));
+        assert_eq!(put(&recovered, "on").await, Ok(Commit::Done { revision: Revision(store.revision().0 + 1) }));
     }
 }
 
@@ -122,7 +127,7 @@ async fn reads_are_monotonic() {
 #[tokio::test]
 async fn journal_of_another_store_is_rejected() {
     let (directory, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let options = Options { settle: Duration::MAX, quiet: Duration::MAX, ..Options::default() };
+    let options = without_timed_checkpoints();
     let store = Embedded::open(directory.path(), options).unwrap();
     put(&store, "1").await.unwrap();
     store.compact(Revision(1)).await.unwrap();
@@ -136,7 +141,7 @@ async fn journal_of_another_store_is_rejected() {
 #[tokio::test]
 async fn missing_or_damaged_files_are_reported() {
     let directory = tempfile::tempdir().unwrap();
-    let options = Options { settle: Duration::MAX, quiet: Duration::MAX, ..Options::default() };
+    let options = without_timed_checkpoints();
     let store = Embedded::open(directory.path(), options).unwrap();
     for value in ["1", "2", "3"] {
         put(&store, value).await.unwrap();
@@ -146,10 +151,10 @@ async fn missing_or_damaged_files_are_reported() {
     let copy = crash_copy(&store, directory.path()).await;
     let journal = copy.path().join("journal");
     let mut bytes = std::fs::read(&journal).unwrap();
-    let mut salt = bytes.windows(16).enumerate().filter(|(_, window)| *window == &bytes[..16]);
+    let mut salt_offsets = bytes.windows(16).enumerate().filter(|(_, window)| *window == &bytes[..16]);
     // The salt occurs in the file header and then at the start of each record.
-    let (second, _) = salt.nth(2).unwrap();
-    bytes[second + 40] ^= 1;
+    let (second_record, _) = salt_offsets.nth(2).unwrap();
+    bytes[second_record + 40] ^= 1;
     std::fs::write(&journal, &bytes).unwrap();
     assert!(error(&copy).contains("between revisions 1 and 2:"), "{}", error(&copy));
     // Apply the fix that the error message suggests.
@@ -233,10 +238,10 @@ async fn idle_store_frees_memory() {
     assert_eq!(store.get(b"key", None).await.unwrap().unwrap().value, "after");
 }
 
-async fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let end = tokio::time::Instant::now() + Duration::from_secs(30);
-    while !holds() {
-        assert!(tokio::time::Instant::now() < end, "timed out waiting until {what}");
+async fn eventually(description: &str, condition: impl Fn() -> bool) {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
+    while !condition() {
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -244,8 +249,8 @@ async fn eventually(what: &str, holds: impl Fn() -> bool) {
 #[tokio::test]
 async fn checkpoint_follows_the_last_write() {
     let directory = tempfile::tempdir().unwrap();
-    let settle = Duration::from_millis(10);
-    let options = Options { draft_time: settle, settle, quiet: Duration::MAX, ..Options::default() };
+    let delay = Duration::from_millis(10);
+    let options = Options { draft_time: delay, settle: delay, quiet: Duration::MAX, ..Options::default() };
     let store = Embedded::open(directory.path(), options).unwrap();
     put(&store, "value").await.unwrap();
     let checkpoints = &store.shared.checkpoints;
@@ -253,6 +258,6 @@ async fn checkpoint_follows_the_last_write() {
     while checkpoints.checkpointed_revision() < store.revision().0 || checkpoints.lock_data_file().dirty_since.is_some()
     {
         assert!(start.elapsed() < Duration::from_secs(60), "timed out waiting for a checkpoint");
-        tokio::time::sleep(settle).await;
+        tokio::time::sleep(delay).await;
     }
 }

@@ -36,7 +36,7 @@ impl<'txn> Tables<'txn> {
     }
 
     /// Stops recording history, to save disk space. After the next change, only the newest revision is readable.
-    pub(super) fn without_history(&mut self) {
+    pub(super) fn disable_history(&mut self) {
         self.log_changes = false;
     }
 
@@ -53,7 +53,7 @@ impl<'txn> Tables<'txn> {
     pub(super) fn record(&mut self, event: &Event) -> Result<(), redb::Error> {
         for (position, change) in event.changes.iter().enumerate() {
             let key = change.key();
-            let put = match change {
+            let is_put = match change {
                 Change::Put { entry, .. } => {
                     self.live.insert(&key[..], &encode_live(entry.created, entry.modified, &entry.value)[..])?;
                     self.state.live_bytes += live_cost(key, &entry.value);
@@ -67,7 +67,7 @@ impl<'txn> Tables<'txn> {
             let previous = change.previous();
             let bytes = previous.map_or(0, |entry| live_cost(&entry.key, &entry.value));
             self.state.live_bytes = self.state.live_bytes.saturating_sub(bytes);
-            let record = Record { key: key.clone(), put, previous: previous.cloned() };
+            let record = Record { key: key.clone(), is_put, previous: previous.cloned() };
             self.append(event.revision, position, &record)?;
         }
         self.state.revision = event.revision.0;
@@ -90,24 +90,24 @@ impl<'txn> Tables<'txn> {
         Ok(())
     }
 
-    /// Removes up to `max_records` log records that are compacted or exceed `retention`, and returns their number. The newest
-    /// revision always stays readable.
+    /// Removes up to `max_records` log records that are compacted or exceed `retention`, and returns their number. The
+    /// newest revision always stays readable.
     pub(super) fn trim(&mut self, retention: Retention, max_records: usize) -> Result<usize, redb::Error> {
         self.state.compact(retention.revisions);
         let mut removed = 0;
         while removed < max_records {
-            let Some(first) = self.log.first()? else { break };
-            let at = first.0.value();
-            if at.0 > self.state.compacted && self.state.history_bytes <= retention.bytes {
+            let Some(oldest) = self.log.first()? else { break };
+            let (revision, position) = oldest.0.value();
+            if revision > self.state.compacted && self.state.history_bytes <= retention.bytes {
                 break;
             }
-            let key = Bytes::copy_from_slice(Record::decode_key(first.1.value())?);
-            let cost = history_cost(first.1.value(), &key);
-            drop(first);
-            self.log.remove(at)?;
-            self.history.remove((&key[..], at.0))?;
+            let key = Bytes::copy_from_slice(Record::decode_key(oldest.1.value())?);
+            let cost = history_cost(oldest.1.value(), &key);
+            drop(oldest);
+            self.log.remove((revision, position))?;
+            self.history.remove((&key[..], revision))?;
             self.state.history_bytes = self.state.history_bytes.saturating_sub(cost);
-            self.state.compacted = self.state.compacted.max(at.0);
+            self.state.compacted = self.state.compacted.max(revision);
             removed += 1;
         }
         Ok(removed)

@@ -20,13 +20,13 @@ pub(super) struct WriterState {
     /// Whether more history remains to be trimmed after the last commit.
     pub(super) trim_pending: bool,
     /// Whether a write has happened since the writer thread's last idle check.
-    pub(super) written: bool,
+    pub(super) wrote_since_idle_check: bool,
     /// Number of requests in the writer thread's last batch.
     pub(super) last_batch_len: usize,
     /// Duration of the last inline commit.
     last_inline_duration: Duration,
     /// A failed inline commit. No write proceeds until the writer thread has resolved it.
-    pub(super) failed: Option<FailedCommit>,
+    pub(super) failed_commit: Option<FailedCommit>,
     /// Set during a commit. If it is set when the lock is acquired, a commit panicked or the store has closed.
     pub(super) poisoned: bool,
 }
@@ -43,10 +43,10 @@ impl WriteLock {
         let writer_state = WriterState {
             committer: Committer::new(journal),
             trim_pending: false,
-            written: true,
+            wrote_since_idle_check: true,
             last_batch_len: 0,
             last_inline_duration: Duration::ZERO,
-            failed: None,
+            failed_commit: None,
             poisoned: false,
         };
         Self { writer_state: Mutex::new(writer_state) }
@@ -61,7 +61,7 @@ impl WriteLock {
         let Ok(mut writer_state) = self.writer_state.try_lock() else { return Err(request) };
         let writer_state = &mut *writer_state;
         // The last batch had concurrent writers, so more are likely and group commit will be faster.
-        if writer_state.last_batch_len > 1 || writer_state.failed.is_some() || writer_state.poisoned {
+        if writer_state.last_batch_len > 1 || writer_state.failed_commit.is_some() || writer_state.poisoned {
             return Err(request);
         }
         let Some(file) = shared.file().ok().filter(|file| file.ensure_allocated()) else { return Err(request) };
@@ -73,22 +73,20 @@ impl WriteLock {
         writer_state.poisoned = true;
         let committer = &mut writer_state.committer;
         let mut commit = || committer.write_to_journal(&file, shared, &requests, &mut batch);
+        let max_blocking_time = shared.options.quick_step;
         let start = Instant::now();
         // On a fast disk, the fsync takes less time than moving this worker's tasks to another thread.
-        let result = if writer_state.last_inline_duration < shared.options.quick_step {
-            commit()
-        } else {
-            block_in_place(commit)
-        };
+        let result =
+            if writer_state.last_inline_duration < max_blocking_time { commit() } else { block_in_place(commit) };
         writer_state.last_inline_duration = start.elapsed();
         writer_state.poisoned = false;
         drop(file);
         // After the first write, wake the writer thread so that it starts its idle timer.
-        let mut wake_writer = !std::mem::replace(&mut writer_state.written, true);
+        let mut wake_writer = !std::mem::replace(&mut writer_state.wrote_since_idle_check, true);
         match result {
             Ok(()) => batch.complete(shared, requests),
             Err(cause) => {
-                writer_state.failed = Some(FailedCommit { requests, batch, cause });
+                writer_state.failed_commit = Some(FailedCommit { requests, batch, cause });
                 wake_writer = true;
             }
         }

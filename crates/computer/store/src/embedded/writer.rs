@@ -53,7 +53,7 @@ impl Writer {
         {
             // Prevent further inline commits, even if this thread panicked during a commit.
             let mut writer_state = self.write_lock.writer_state.blocking_lock();
-            (writer_state.poisoned, writer_state.failed) = (true, None);
+            (writer_state.poisoned, writer_state.failed_commit) = (true, None);
         }
         self.shared.checkpoints.close();
         if checkpointer.is_ok_and(|checkpointer| checkpointer.join().is_err()) {
@@ -64,54 +64,55 @@ impl Writer {
 
     async fn serve(&mut self) {
         let mut batch = Vec::new();
-        let limit = self.shared.options.group_transactions.max(1);
+        let max_batch_len = self.shared.options.group_transactions.max(1);
         let write_lock = self.write_lock.clone();
-        let mut idle_timeout = self.shared.options.quiet;
+        let idle_timeout = self.shared.options.quiet;
+        let mut wait_timeout = idle_timeout;
         loop {
             let wakeup = async {
                 tokio::select! {
                     biased;
-                    count = self.requests.recv_many(&mut batch, limit) => Some(count),
+                    count = self.requests.recv_many(&mut batch, max_batch_len) => Some(count),
                     () = self.shared.writer_wakeup.notified() => None,
                 }
             };
-            let wakeup = timeout(idle_timeout, wakeup).await;
+            let wakeup = timeout(wait_timeout, wakeup).await;
             let writer_state = &mut *write_lock.writer_state.lock().await;
             if writer_state.poisoned {
                 tracing::error!("a commit panicked; closing the store, which will recover when it is next opened");
                 return;
             }
-            if let Some(failed) = writer_state.failed.take() {
-                self.resolve_failed_commit(writer_state, failed).await;
+            if let Some(failed_commit) = writer_state.failed_commit.take() {
+                self.resolve_failed_commit(writer_state, failed_commit).await;
             }
             if let Some(cause) = self.shared.checkpoints.take_failure()
                 && let Err(cause) = self.recover(writer_state, cause, CommitBatch::default()).await
             {
                 tracing::warn!(%cause, "reopened the data file after a failed flush");
             }
-            idle_timeout = self.shared.options.quiet;
+            wait_timeout = idle_timeout;
             match wakeup {
                 Ok(Some(0)) => {
                     self.checkpoint(writer_state).await;
                     return;
                 }
                 Ok(Some(_)) => {
-                    writer_state.written = true;
-                    self.handle(writer_state, std::mem::take(&mut batch)).await;
+                    writer_state.wrote_since_idle_check = true;
+                    self.commit_and_reply(writer_state, std::mem::take(&mut batch)).await;
                 }
                 Ok(None) => {}
                 // Not idle yet: a write has happened since the last check.
-                Err(_) if std::mem::take(&mut writer_state.written) => {}
+                Err(_) if std::mem::take(&mut writer_state.wrote_since_idle_check) => {}
                 Err(_) => {
                     // An idle store has no timer running.
-                    idle_timeout = Duration::MAX;
+                    wait_timeout = Duration::MAX;
                     if self.checkpoint(writer_state).await {
                         self.shrink();
                         self.release_memory(writer_state);
                     }
                     // Keep retrying a failed reopen. Clients that read before writing would never trigger it.
                     if self.shared.file().is_err() {
-                        idle_timeout = self.shared.options.quiet;
+                        wait_timeout = idle_timeout;
                     }
                 }
             }
@@ -141,12 +142,13 @@ impl Writer {
 
     /// Frees the watch buffer, the read cache and the page cache of an idle store.
     fn release_memory(&mut self, writer_state: &mut WriterState) {
-        self.shared.hub.release();
+        self.shared.hub.free_ring();
         let mut file_writer = self.shared.checkpoints.lock_data_file();
         self.shared.memtable.read_cache.clear();
         let options = &self.shared.options;
         let cache_bytes = self.shared.file().map_or(0, |file| file.io_bytes());
-        if cache_bytes <= options.quiet_cache_bytes as u64 {
+        let max_idle_cache_bytes = options.quiet_cache_bytes as u64;
+        if cache_bytes <= max_idle_cache_bytes {
             return;
         }
         match self.shared.reopen_unused(|| self.directory.open_data(options)) {
@@ -156,7 +158,7 @@ impl Writer {
             }
             // A read is in progress. Retry after the next idle period.
             Ok(false) => {
-                writer_state.written = true;
+                writer_state.wrote_since_idle_check = true;
                 self.shared.writer_wakeup.notify_one();
             }
             Err(cause) => tracing::error!(%cause, "cannot reopen the data file; retrying at the next write"),
@@ -164,18 +166,18 @@ impl Writer {
     }
 
     /// Commits a batch and replies to its requests.
-    async fn handle(&mut self, writer_state: &mut WriterState, requests: Vec<Request>) {
+    async fn commit_and_reply(&mut self, writer_state: &mut WriterState, requests: Vec<Request>) {
         writer_state.last_batch_len = requests.len();
         let result = self.commit(writer_state, &requests, CommitMode::Normal).await;
         self.reply(writer_state, requests, result).await;
     }
 
     /// Determines the outcome of a failed inline commit and replies.
-    async fn resolve_failed_commit(&mut self, writer_state: &mut WriterState, failed: FailedCommit) {
-        let FailedCommit { requests, batch, cause } = failed;
+    async fn resolve_failed_commit(&mut self, writer_state: &mut WriterState, failed_commit: FailedCommit) {
+        let FailedCommit { requests, batch, cause } = failed_commit;
         let retryable = is_previous_io_error(&cause);
         match self.recover(writer_state, cause, batch).await {
-            Err(_) if retryable => self.handle(writer_state, requests).await,
+            Err(_) if retryable => self.commit_and_reply(writer_state, requests).await,
             result => self.reply(writer_state, requests, result).await,
         }
     }
@@ -199,10 +201,10 @@ impl Writer {
         }
         self.discard_history(writer_state).await;
         for request in requests {
-            let single = std::slice::from_ref(&request);
-            let mut result = self.commit(writer_state, single, CommitMode::DiskFull).await;
+            let single_request = std::slice::from_ref(&request);
+            let mut result = self.commit(writer_state, single_request, CommitMode::DiskFull).await;
             if matches!(result, Err(Error::OutOfSpace)) && request.is_deletion() {
-                result = self.commit(writer_state, single, CommitMode::DiskFullDeletion).await;
+                result = self.commit(writer_state, single_request, CommitMode::DiskFullDeletion).await;
             }
             match result {
                 Ok(batch) => batch.complete(&self.shared, [request]),
@@ -227,23 +229,23 @@ impl Writer {
                 Err(_) => self.reopen(writer_state).await.and_then(|_| self.shared.file())?,
             };
             // Journaled writes need allocated blocks when they are flushed, and only deletions may use the reserve.
-            let fits = match mode {
+            let has_space = match mode {
                 CommitMode::Normal | CommitMode::Checkpoint => file.ensure_allocated(),
                 CommitMode::DiskFull => {
                     let state = self.shared.read(|snapshot| Ok(snapshot.state)).await?;
-                    file.ensure_allocated() || file.has_reserve(state.content())
+                    file.ensure_allocated() || file.has_reserve(state.content_bytes())
                 }
                 CommitMode::DiskFullDeletion => true,
             };
-            if !fits {
+            if !has_space {
                 return Err(Error::OutOfSpace);
             }
             let mut batch = CommitBatch::default();
             writer_state.poisoned = true;
-            let written = writer_state.committer.write(&file, &self.shared, requests, mode, &mut batch);
+            let result = writer_state.committer.write(&file, &self.shared, requests, mode, &mut batch);
             writer_state.poisoned = false;
             drop(file);
-            let cause = match written {
+            let cause = match result {
                 Ok(trim_pending) => {
                     writer_state.trim_pending = trim_pending;
                     return Ok(batch);
@@ -296,9 +298,9 @@ impl Writer {
         {
             let mut file_writer = self.shared.checkpoints.lock_data_file();
             if let Ok(old) = self.shared.file() {
-                old.retire();
+                old.disable_writes();
             }
-            self.shared.replace(recovery::open(
+            self.shared.replace_file(recovery::open(
                 &self.directory,
                 &self.shared.options,
                 &mut writer_state.committer.journal,
@@ -310,9 +312,9 @@ impl Writer {
         let caught_up = self.catch_up().await;
         if let Err(error) = &caught_up {
             if let Ok(unreadable) = self.shared.file() {
-                unreadable.retire();
+                unreadable.disable_writes();
             }
-            self.shared.replace(Err(error.clone()));
+            self.shared.replace_file(Err(error.clone()));
         }
         caught_up
     }
@@ -328,7 +330,7 @@ impl Writer {
                 Err(error) => return Err(error),
             }
         }
-        self.shared.compact(state.compacted);
+        self.shared.advance_compacted(state.compacted);
         Ok(state)
     }
 }

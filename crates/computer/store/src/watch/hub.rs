@@ -14,16 +14,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(crate) struct Hub {
     pub(super) options: WatchOptions,
     state: Mutex<State>,
-    /// Copy of [`State::last`] that is read without the lock.
+    /// Copy of [`State::last_revision`] that is read without the lock.
     revision: AtomicU64,
 }
 
 struct State {
-    /// The transactions in `(ring_start, last]` that changed something, oldest first.
+    /// The transactions in `(ring_start, last_revision]` that changed something, oldest first.
     ring: VecDeque<Arc<Event>>,
     ring_bytes: usize,
     ring_start: Revision,
-    last: Revision,
+    last_revision: Revision,
     index: Index,
     next_id: u64,
     closed: bool,
@@ -43,7 +43,7 @@ pub(super) struct Subscriber {
 struct Queue {
     events: VecDeque<Arc<Event>>,
     bytes: usize,
-    ended: Option<Error>,
+    terminal_error: Option<Error>,
 }
 
 /// The result of [`Hub::attach`].
@@ -62,7 +62,7 @@ impl Hub {
                 ring: VecDeque::new(),
                 ring_bytes: 0,
                 ring_start: revision,
-                last: revision,
+                last_revision: revision,
                 index: Index::default(),
                 next_id: 0,
                 closed: false,
@@ -78,13 +78,13 @@ impl Hub {
 
     /// Delivers `events`, which must be in revision order, to the matching watchers.
     ///
-    /// `acknowledge` runs after the revision has advanced but before watchers are woken, so that a large fan-out does not
-    /// delay the replies to writers.
+    /// `acknowledge` runs after the revision has advanced but before watchers are woken, so that a large fan-out does
+    /// not delay the replies to writers.
     pub(crate) fn publish(&self, events: Vec<Arc<Event>>, acknowledge: impl FnOnce()) {
         let Some(newest) = events.last() else { return acknowledge() };
         let mut state = self.lock();
-        state.last = newest.revision;
-        self.revision.store(state.last.0, Ordering::Release);
+        state.last_revision = newest.revision;
+        self.revision.store(state.last_revision.0, Ordering::Release);
         acknowledge();
         for event in events {
             state.deliver(&event, self.options);
@@ -102,19 +102,19 @@ impl Hub {
     pub(crate) fn skip_to(&self, revision: Revision) {
         let mut state = self.lock();
         (state.ring, state.ring_bytes) = (VecDeque::new(), 0);
-        (state.ring_start, state.last) = (revision, revision);
+        (state.ring_start, state.last_revision) = (revision, revision);
         self.revision.store(revision.0, Ordering::Release);
         for subscriber in state.index.drain() {
-            subscriber.end(Error::WatchLagged);
+            subscriber.terminate(Error::WatchLagged);
         }
     }
 
     /// Frees the ring buffer. Watches that start at an older revision then read the change log.
-    pub(crate) fn release(&self) {
+    pub(crate) fn free_ring(&self) {
         let mut state = self.lock();
         state.ring = VecDeque::new();
         state.ring_bytes = 0;
-        state.ring_start = state.last;
+        state.ring_start = state.last_revision;
     }
 
     /// Returns the number and total size of the transactions in the ring.
@@ -130,7 +130,7 @@ impl Hub {
         state.closed = true;
         state.ring.clear();
         for subscriber in state.index.drain() {
-            subscriber.end(Error::Closed);
+            subscriber.terminate(Error::Closed);
         }
     }
 
@@ -167,7 +167,7 @@ impl Hub {
     pub(super) fn progress(&self, subscriber: &Subscriber) -> Option<Revision> {
         let state = self.lock();
         let queue = subscriber.lock();
-        (queue.events.is_empty() && queue.ended.is_none()).then_some(state.last.max(subscriber.after))
+        (queue.events.is_empty() && queue.terminal_error.is_none()).then_some(state.last_revision.max(subscriber.after))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -189,7 +189,7 @@ impl State {
     fn deliver(&mut self, event: &Arc<Event>, options: WatchOptions) {
         let mut matching: HashMap<u64, Arc<Subscriber>> = HashMap::new();
         for change in &event.changes {
-            self.index.each(change.key(), |watcher| {
+            self.index.for_each_watcher(change.key(), |watcher| {
                 matching.entry(watcher.id).or_insert_with(|| watcher.clone());
             });
         }
@@ -208,11 +208,11 @@ impl Subscriber {
             return true;
         }
         let mut queue = self.lock();
-        let full = queue.events.len() >= options.buffer_transactions
+        let is_full = queue.events.len() >= options.buffer_transactions
             || (!queue.events.is_empty() && queue.bytes + event.bytes > options.buffer_bytes);
-        if full {
+        if is_full {
             drop(queue);
-            self.end(Error::WatchLagged);
+            self.terminate(Error::WatchLagged);
             return false;
         }
         queue.bytes += event.bytes;
@@ -222,9 +222,9 @@ impl Subscriber {
         true
     }
 
-    fn end(&self, error: Error) {
+    fn terminate(&self, error: Error) {
         let mut queue = self.lock();
-        *queue = Queue { ended: Some(error), ..Queue::default() };
+        *queue = Queue { terminal_error: Some(error), ..Queue::default() };
         drop(queue);
         self.waker.wake();
     }
@@ -232,7 +232,7 @@ impl Subscriber {
     /// Returns the next queued transaction, or the error that terminated the watch.
     pub(super) fn pop(&self) -> Result<Option<Arc<Event>>, Error> {
         let mut queue = self.lock();
-        if let Some(error) = &queue.ended {
+        if let Some(error) = &queue.terminal_error {
             return Err(error.clone());
         }
         let event = queue.events.pop_front();

@@ -15,32 +15,33 @@ type Bucket = HashMap<u64, Arc<Subscriber>>;
 pub(super) struct Index {
     keys: HashMap<Bytes, Bucket>,
     prefixes: HashMap<Bytes, Bucket>,
+    /// The number of watched prefixes of each length.
     prefix_lengths: BTreeMap<usize, usize>,
     others: Bucket,
 }
 
-enum Shape {
+enum RangeKind {
     Key,
     Prefix,
     Other,
 }
 
-fn shape(range: &KeyRange) -> Shape {
+fn range_kind(range: &KeyRange) -> RangeKind {
     if *range == KeyRange::key(range.start.clone()) {
-        Shape::Key
+        RangeKind::Key
     } else if *range == KeyRange::prefix(range.start.clone()) {
-        Shape::Prefix
+        RangeKind::Prefix
     } else {
-        Shape::Other
+        RangeKind::Other
     }
 }
 
 impl Index {
     pub(super) fn insert(&mut self, watcher: Arc<Subscriber>) {
         let start = watcher.range.start.clone();
-        match shape(&watcher.range) {
-            Shape::Key => self.keys.entry(start).or_default().insert(watcher.id, watcher),
-            Shape::Prefix => {
+        match range_kind(&watcher.range) {
+            RangeKind::Key => self.keys.entry(start).or_default().insert(watcher.id, watcher),
+            RangeKind::Prefix => {
                 let length = start.len();
                 let bucket = self.prefixes.entry(start).or_default();
                 if bucket.is_empty() {
@@ -48,17 +49,17 @@ impl Index {
                 }
                 bucket.insert(watcher.id, watcher)
             }
-            Shape::Other => self.others.insert(watcher.id, watcher),
+            RangeKind::Other => self.others.insert(watcher.id, watcher),
         };
     }
 
     pub(super) fn remove(&mut self, watcher: &Subscriber) {
         let start = &watcher.range.start;
-        match shape(&watcher.range) {
-            Shape::Key => {
+        match range_kind(&watcher.range) {
+            RangeKind::Key => {
                 remove_from(&mut self.keys, start, watcher.id);
             }
-            Shape::Prefix => {
+            RangeKind::Prefix => {
                 if remove_from(&mut self.prefixes, start, watcher.id)
                     && let Some(count) = self.prefix_lengths.get_mut(&start.len())
                 {
@@ -68,32 +69,32 @@ impl Index {
                     }
                 }
             }
-            Shape::Other => {
+            RangeKind::Other => {
                 self.others.remove(&watcher.id);
                 self.others.shrink_if_sparse();
             }
         }
     }
 
-    /// Calls `found` with every watcher of `key`.
-    pub(super) fn each(&self, key: &[u8], mut found: impl FnMut(&Arc<Subscriber>)) {
+    /// Calls `visit` with every watcher of `key`.
+    pub(super) fn for_each_watcher(&self, key: &[u8], mut visit: impl FnMut(&Arc<Subscriber>)) {
         if let Some(bucket) = self.keys.get(key) {
-            bucket.values().for_each(&mut found);
+            bucket.values().for_each(&mut visit);
         }
         for length in self.prefix_lengths.range(..=key.len()).map(|(length, _)| *length) {
             if let Some(bucket) = self.prefixes.get(&key[..length]) {
-                bucket.values().for_each(&mut found);
+                bucket.values().for_each(&mut visit);
             }
         }
-        self.others.values().filter(|watcher| watcher.range.contains(key)).for_each(found);
+        self.others.values().filter(|watcher| watcher.range.contains(key)).for_each(visit);
     }
 
     pub(super) fn drain(&mut self) -> Vec<Arc<Subscriber>> {
         let index = std::mem::take(self);
-        let mut all: Vec<_> = index.others.into_values().collect();
-        all.extend(index.keys.into_values().flat_map(Bucket::into_values));
-        all.extend(index.prefixes.into_values().flat_map(Bucket::into_values));
-        all
+        let mut watchers: Vec<_> = index.others.into_values().collect();
+        watchers.extend(index.keys.into_values().flat_map(Bucket::into_values));
+        watchers.extend(index.prefixes.into_values().flat_map(Bucket::into_values));
+        watchers
     }
 
     #[cfg(test)]

@@ -40,7 +40,7 @@ pub(crate) struct Watch {
     phase: Phase,
     /// Whether to report progress as soon as no changes are pending.
     progress_due: bool,
-    timer: Pin<Box<Sleep>>,
+    progress_timer: Pin<Box<Sleep>>,
 }
 
 enum Phase {
@@ -52,7 +52,7 @@ enum Phase {
 
 impl Watch {
     pub(crate) fn new(hub: Arc<Hub>, log: Arc<dyn ChangeLog>, range: KeyRange, after: Revision) -> Self {
-        let timer = Box::pin(sleep(hub.options.progress_interval));
+        let progress_timer = Box::pin(sleep(hub.options.progress_interval));
         let mut watch = Self {
             hub,
             log,
@@ -61,7 +61,7 @@ impl Watch {
             ready: VecDeque::new(),
             phase: Phase::Attaching,
             progress_due: true,
-            timer,
+            progress_timer,
         };
         // Attach eagerly, so that changes before the first poll are not lost. On failure, the first poll retries and
         // returns the error.
@@ -83,20 +83,20 @@ impl Watch {
 
     fn next_ready(&mut self) -> Option<WatchItem> {
         while let Some(event) = self.ready.pop_front() {
-            if let Some(item) = self.visible(&event) {
+            if let Some(item) = self.changes_in_range(&event) {
                 return Some(item);
             }
         }
         None
     }
 
-    fn visible(&self, event: &Event) -> Option<WatchItem> {
+    fn changes_in_range(&self, event: &Event) -> Option<WatchItem> {
         let changes: Vec<_> =
             event.changes.iter().filter(|change| self.range.contains(change.key())).cloned().collect();
         (!changes.is_empty()).then_some(WatchItem::Changes { revision: event.revision, changes })
     }
 
-    fn end(&mut self, error: Error) -> Poll<Option<Result<WatchItem, Error>>> {
+    fn terminate(&mut self, error: Error) -> Poll<Option<Result<WatchItem, Error>>> {
         self.unsubscribe();
         self.phase = Phase::Ended;
         Poll::Ready(Some(Err(error)))
@@ -117,14 +117,14 @@ impl Watch {
     /// Reports progress if it is due, now or by the timer.
     fn poll_progress(&mut self, subscriber: &Subscriber, cx: &mut Context<'_>) -> Poll<Option<WatchItem>> {
         if !self.progress_due {
-            ready!(self.timer.as_mut().poll(cx));
+            ready!(self.progress_timer.as_mut().poll(cx));
             self.progress_due = true;
         }
         // Deliver any newly queued transaction first.
         let Some(revision) = self.hub.progress(subscriber) else { return Poll::Ready(None) };
         self.progress_due = false;
         let next = Instant::now() + self.hub.options.progress_interval;
-        self.timer.as_mut().reset(next);
+        self.progress_timer.as_mut().reset(next);
         Poll::Ready(Some(WatchItem::Progress(revision)))
     }
 }
@@ -141,15 +141,15 @@ impl Stream for Watch {
             match &mut this.phase {
                 Phase::Attaching => {
                     if let Err(error) = this.attach() {
-                        return this.end(error);
+                        return this.terminate(error);
                     }
                 }
                 Phase::Reading(chunk) => {
                     let chunk = match ready!(chunk.as_mut().poll(cx)) {
                         Ok(chunk) => chunk,
                         // The revision was available when the watch started, so the consumer was too slow.
-                        Err(Error::Compacted { .. }) => return this.end(Error::WatchLagged),
-                        Err(error) => return this.end(error),
+                        Err(Error::Compacted { .. }) => return this.terminate(Error::WatchLagged),
+                        Err(error) => return this.terminate(error),
                     };
                     this.cursor = chunk.through;
                     this.ready.extend(chunk.events);
@@ -173,7 +173,7 @@ impl Stream for Watch {
                                 return Poll::Ready(Some(Ok(item)));
                             }
                         }
-                        Err(error) => return this.end(error),
+                        Err(error) => return this.terminate(error),
                     }
                 }
                 Phase::Ended => return Poll::Ready(None),

@@ -18,17 +18,17 @@ fn event(revision: u64, keys: &[&str]) -> Arc<Event> {
     Arc::new(Event::new(Revision(revision), changes.collect()))
 }
 
-/// A fake log that retains the newest `kept` revisions up to `last`. Each one changes key `a`.
-struct Log {
-    kept: u64,
+/// A fake log that retains the newest `retained` revisions up to `last`. Each one changes key `a`.
+struct FakeLog {
+    retained: u64,
     last: u64,
 }
 
 #[async_trait]
-impl ChangeLog for Log {
+impl ChangeLog for FakeLog {
     async fn read_after(&self, after: Revision) -> Result<Chunk, Error> {
-        if after.0 < self.last - self.kept {
-            return Err(Error::Compacted { requested: after, oldest: Revision(self.last - self.kept) });
+        if after.0 < self.last - self.retained {
+            return Err(Error::Compacted { requested: after, oldest: Revision(self.last - self.retained) });
         }
         let through = Revision((after.0 + 2).min(self.last));
         let events = (after.0 + 1..=through.0).map(|revision| event(revision, &["a"])).collect();
@@ -46,11 +46,11 @@ fn options() -> WatchOptions {
 }
 
 fn watch(hub: &Arc<Hub>, range: KeyRange, after: u64) -> Watch {
-    Watch::new(hub.clone(), Arc::new(Log { kept: 10, last: 10 }), range, Revision(after))
+    Watch::new(hub.clone(), Arc::new(FakeLog { retained: 10, last: 10 }), range, Revision(after))
 }
 
 /// Drains the items that are ready without waiting.
-fn available(watch: &mut Watch) -> Vec<Result<u64, Error>> {
+fn drain_ready(watch: &mut Watch) -> Vec<Result<u64, Error>> {
     let mut seen = Vec::new();
     while let Some(Some(item)) = watch.next().now_or_never() {
         match item {
@@ -77,16 +77,16 @@ async fn switch_from_log_to_ring_has_no_gap() {
 }
 
 #[tokio::test]
-async fn a_released_ring_leaves_no_gap() {
+async fn freeing_the_ring_leaves_no_gap() {
     let hub = Arc::new(Hub::new(options(), Revision(8)));
     hub.publish(vec![event(9, &["a"]), event(10, &["a"])], || ());
     let mut before = watch(&hub, KeyRange::prefix("a"), 9);
-    assert_eq!(available(&mut before), [Ok(10)]);
-    hub.release();
+    assert_eq!(drain_ready(&mut before), [Ok(10)]);
+    hub.free_ring();
     let mut after = watch(&hub, KeyRange::prefix("a"), 7);
     hub.publish(vec![event(11, &["a"])], || ());
-    assert_eq!(available(&mut before), [Ok(11)]);
-    assert_eq!(available(&mut after), [Ok(8), Ok(9), Ok(10), Ok(11)]);
+    assert_eq!(drain_ready(&mut before), [Ok(11)]);
+    assert_eq!(drain_ready(&mut after), [Ok(8), Ok(9), Ok(10), Ok(11)]);
 }
 
 /// A list can return a revision before the hub has published it.
@@ -96,7 +96,7 @@ async fn watch_ahead_of_the_hub_gets_no_duplicate() {
     let mut watch = watch(&hub, KeyRange::prefix("a"), 11);
     assert_eq!(watch.next().await, Some(Ok(WatchItem::Progress(Revision(11)))));
     hub.publish(vec![event(11, &["a"]), event(12, &["a"])], || ());
-    assert_eq!(available(&mut watch), [Ok(12)]);
+    assert_eq!(drain_ready(&mut watch), [Ok(12)]);
 }
 
 #[tokio::test]
@@ -104,17 +104,17 @@ async fn history_gap_terminates_only_existing_watches() {
     let hub = Arc::new(Hub::new(options(), Revision(10)));
     let mut before = watch(&hub, KeyRange::prefix("a"), 10);
     hub.skip_to(Revision(15));
-    assert_eq!(available(&mut before), [Err(Error::WatchLagged)]);
+    assert_eq!(drain_ready(&mut before), [Err(Error::WatchLagged)]);
     assert_eq!(hub.revision(), Revision(15));
     let mut after = watch(&hub, KeyRange::prefix("a"), 15);
     hub.publish(vec![event(16, &["a"])], || ());
-    assert_eq!(available(&mut after), [Ok(16)]);
+    assert_eq!(drain_ready(&mut after), [Ok(16)]);
 }
 
 #[tokio::test]
 async fn watch_overtaken_by_compaction_is_terminated() {
     let hub = Arc::new(Hub::new(options(), Revision(10)));
-    let log = Arc::new(Log { kept: 3, last: 10 });
+    let log = Arc::new(FakeLog { retained: 3, last: 10 });
     let mut watch = Watch::new(hub, log, KeyRange::prefix("a"), Revision(2));
     assert_eq!(watch.next().await, Some(Err(Error::WatchLagged)));
     assert_eq!(watch.next().await, None);
@@ -127,25 +127,25 @@ async fn only_the_lagging_watch_is_terminated() {
     let mut narrow = watch(&hub, KeyRange::key("a/2"), 10);
     let mut other = watch(&hub, KeyRange { start: "b".into(), end: Some("c".into()) }, 10);
     hub.publish((11..=13).map(|revision| event(revision, &["a/1"])).collect(), || ());
-    assert_eq!(available(&mut slow), [Ok(11), Ok(12), Ok(13)], "an exactly full buffer does not overflow");
+    assert_eq!(drain_ready(&mut slow), [Ok(11), Ok(12), Ok(13)], "an exactly full buffer does not overflow");
     hub.publish((14..=17).map(|revision| event(revision, &["a/1"])).collect(), || ());
     hub.publish(vec![event(18, &["a/2", "b/1"])], || ());
-    assert_eq!(available(&mut slow), [Err(Error::WatchLagged)]);
-    assert_eq!(available(&mut narrow), [Ok(18)]);
-    assert_eq!(available(&mut other), [Ok(18)]);
+    assert_eq!(drain_ready(&mut slow), [Err(Error::WatchLagged)]);
+    assert_eq!(drain_ready(&mut narrow), [Ok(18)]);
+    assert_eq!(drain_ready(&mut other), [Ok(18)]);
     drop((slow, narrow, other));
     assert!(hub.has_no_watchers(), "dropped watches leave nothing behind");
 }
 
 #[tokio::test]
 async fn bytes_are_bounded_but_one_transaction_always_fits() {
-    let small = WatchOptions { buffer_bytes: 500, ring_bytes: 500, ..options() };
-    let hub = Arc::new(Hub::new(small, Revision(10)));
+    let small_buffers = WatchOptions { buffer_bytes: 500, ring_bytes: 500, ..options() };
+    let hub = Arc::new(Hub::new(small_buffers, Revision(10)));
     let mut watch = watch(&hub, KeyRange::prefix(""), 10);
     hub.publish(vec![event(11, &["a", "b", "c", "d", "e"])], || ());
-    assert_eq!(available(&mut watch), [Ok(11)]);
+    assert_eq!(drain_ready(&mut watch), [Ok(11)]);
     hub.publish(vec![event(12, &["a", "b"]), event(13, &["a", "b"])], || ());
-    assert_eq!(available(&mut watch), [Err(Error::WatchLagged)]);
+    assert_eq!(drain_ready(&mut watch), [Err(Error::WatchLagged)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -170,8 +170,8 @@ async fn closing_ends_every_watch() {
     let mut before = watch(&hub, KeyRange::key("a"), 10);
     hub.close();
     let mut after = watch(&hub, KeyRange::prefix("a"), 10);
-    assert_eq!(available(&mut before), [Err(Error::Closed)]);
-    assert_eq!(available(&mut after), [Err(Error::Closed)]);
+    assert_eq!(drain_ready(&mut before), [Err(Error::Closed)]);
+    assert_eq!(drain_ready(&mut after), [Err(Error::Closed)]);
     assert!(hub.has_no_watchers());
 }
 
@@ -179,8 +179,12 @@ async fn closing_ends_every_watch() {
 async fn index_shrinks_when_watches_are_dropped() {
     let hub = Arc::new(Hub::new(options(), Revision(10)));
     let ranges = (0..2000).map(|number| KeyRange::prefix(format!("r/core/pods/cluster-{number}/")));
-    let all: Vec<_> = ranges.map(|range| watch(&hub, range, 10)).collect();
-    let full = hub.index_capacity();
-    drop(all);
-    assert!(hub.has_no_watchers() && full >= 2000 && hub.index_capacity() < 100, "{full} {}", hub.index_capacity());
+    let watches: Vec<_> = ranges.map(|range| watch(&hub, range, 10)).collect();
+    let peak_capacity = hub.index_capacity();
+    drop(watches);
+    assert!(
+        hub.has_no_watchers() && peak_capacity >= 2000 && hub.index_capacity() < 100,
+        "{peak_capacity} {}",
+        hub.index_capacity()
+    );
 }

@@ -14,13 +14,13 @@ fn watch_options() -> WatchOptions {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory() {
+async fn memory_driver_conforms() {
     let options = memory::Options { watch: watch_options(), ..memory::Options::default() };
     store::conformance::run(|| async { Arc::new(Memory::new(options)) as Arc<dyn Store> }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn embedded() {
+async fn embedded_driver_conforms() {
     let options = embedded::Options { watch: watch_options(), ..embedded::Options::default() };
     let directories = Mutex::new(Vec::new());
     store::conformance::run(|| async {

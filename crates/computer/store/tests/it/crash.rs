@@ -36,6 +36,7 @@ fn options() -> embedded::Options {
         history_revisions: 300,
         history_bytes: 200 << 10,
         trim_step: 16,
+        // The idle timeout, after which the store shrinks its file.
         quiet: Duration::from_millis(1),
         quiet_cache_bytes: 0,
         shrink_min_bytes: 0,
@@ -69,16 +70,16 @@ fn writer_process() {
 }
 
 async fn write(store: Arc<Embedded>, writer: u64, seed: u64) {
-    let mut random = StdRng::seed_from_u64(seed ^ writer);
+    let mut rng = StdRng::seed_from_u64(seed ^ writer);
     loop {
-        let token: u64 = random.random();
-        let value = Bytes::from(vec![b'.'; random.random_range(0..3000)]);
+        let token: u64 = rng.random();
+        let value = Bytes::from(vec![b'.'; rng.random_range(0..3000)]);
         let token_value = Bytes::from(format!("{token}"));
         let mut ops: Vec<_> = (0..ATOMIC_KEYS)
             .map(|number| Op::Put { key: atomic_key(writer, number).into(), value: token_value.clone() })
             .collect();
-        let random_key = format!("random/{writer}/{}", random.random_range(0..RANDOM_KEYS));
-        ops.push(match random.random_range(0..4) {
+        let random_key = format!("random/{writer}/{}", rng.random_range(0..RANDOM_KEYS));
+        ops.push(match rng.random_range(0..4) {
             0 => Op::DeleteRange { range: KeyRange::prefix(random_key) },
             1 => Op::Delete { key: random_key.into() },
             _ => Op::Put { key: random_key.into(), value },
@@ -89,8 +90,8 @@ async fn write(store: Arc<Embedded>, writer: u64, seed: u64) {
         // Use a single write call, so that a kill cannot leave a partial line.
         let line = format!("\nacknowledged {writer} {revision} {token}\n");
         std::io::stdout().write_all(line.as_bytes()).unwrap();
-        if random.random_range(0..20) == 0 {
-            tokio::time::sleep(Duration::from_millis(random.random_range(0..4))).await;
+        if rng.random_range(0..20) == 0 {
+            tokio::time::sleep(Duration::from_millis(rng.random_range(0..4))).await;
         }
     }
 }
@@ -100,11 +101,11 @@ struct Acknowledged {
     token: u64,
 }
 
-fn start_writer(directory: &Path, random: &mut StdRng) -> Child {
+fn start_writer(directory: &Path, rng: &mut StdRng) -> Child {
     Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "crash::writer_process", "--nocapture", "--test-threads=1"])
         .env(DIRECTORY_VAR, directory)
-        .env(SEED_VAR, random.random::<u64>().to_string())
+        .env(SEED_VAR, rng.random::<u64>().to_string())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -113,17 +114,17 @@ fn start_writer(directory: &Path, random: &mut StdRng) -> Child {
 
 /// Starts a writer, kills it at a random moment, and returns the newest acknowledged transaction
 /// of each of its tasks, and how many there were.
-fn run_and_kill(directory: &Path, random: &mut StdRng) -> (BTreeMap<u64, Acknowledged>, usize) {
-    let mut child = start_writer(directory, random);
+fn run_and_kill(directory: &Path, rng: &mut StdRng) -> (BTreeMap<u64, Acknowledged>, usize) {
+    let mut child = start_writer(directory, rng);
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let (after_lines, then) = (random.random_range(0..60), Duration::from_micros(random.random_range(0..4000)));
+    let (kill_after_count, kill_delay) = (rng.random_range(0..60), Duration::from_micros(rng.random_range(0..4000)));
     // Some kills come while the child is still opening the store.
-    let early = random.random_range(0..10) == 0;
-    if early {
-        kill_after(&mut child, Duration::from_micros(random.random_range(0..20_000)));
+    let kill_early = rng.random_range(0..10) == 0;
+    if kill_early {
+        kill_after(&mut child, Duration::from_micros(rng.random_range(0..20_000)));
     }
-    let mut newest = BTreeMap::new();
-    let (mut count, mut killed) = (0, early);
+    let mut last_acknowledged = BTreeMap::new();
+    let (mut count, mut killed) = (0, kill_early);
     for line in lines {
         let line = line.unwrap();
         let mut words = line.split(' ');
@@ -132,10 +133,10 @@ fn run_and_kill(directory: &Path, random: &mut StdRng) -> (BTreeMap<u64, Acknowl
         }
         let mut number = || words.next().unwrap().parse::<u64>().unwrap();
         let (writer, revision, token) = (number(), number(), number());
-        newest.insert(writer, Acknowledged { revision, token });
+        last_acknowledged.insert(writer, Acknowledged { revision, token });
         count += 1;
-        if count > after_lines && !killed {
-            kill_after(&mut child, then);
+        if count > kill_after_count && !killed {
+            kill_after(&mut child, kill_delay);
             killed = true;
         }
     }
@@ -143,7 +144,7 @@ fn run_and_kill(directory: &Path, random: &mut StdRng) -> (BTreeMap<u64, Acknowl
     std::io::Read::read_to_string(child.stderr.as_mut().unwrap(), &mut stderr).unwrap();
     let status = child.wait().unwrap();
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9), "not killed by us: {stderr}");
-    (newest, count)
+    (last_acknowledged, count)
 }
 
 /// Busy-waits for precision, because the time of the kill is the test's input.
@@ -155,27 +156,27 @@ fn kill_after(child: &mut Child, delay: Duration) {
     child.kill().unwrap();
 }
 
-async fn verify(store: &Embedded, newest: &BTreeMap<u64, Acknowledged>, before: Revision) {
+async fn verify(store: &Embedded, last_acknowledged: &BTreeMap<u64, Acknowledged>, previous_revision: Revision) {
     let revision = store.revision();
-    assert!(revision >= before, "revisions went back from {before} to {revision}");
+    assert!(revision >= previous_revision, "revisions went back from {previous_revision} to {revision}");
     let range = store.range(&KeyRange::prefix("atomic/"), RangeOptions::default()).await.unwrap();
     let entries: BTreeMap<_, _> = range.entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
     for writer in 0..WRITERS {
         let find = |number| entries.get(atomic_key(writer, number).as_bytes());
         let first = find(0);
         for number in 1..ATOMIC_KEYS {
-            let same = find(number).map(|entry| (&entry.value, entry.modified));
-            assert_eq!(same, first.map(|entry| (&entry.value, entry.modified)), "writer {writer}: a torn transaction");
+            let other = find(number).map(|entry| (&entry.value, entry.modified));
+            assert_eq!(other, first.map(|entry| (&entry.value, entry.modified)), "writer {writer}: a torn transaction");
         }
-        let Some(acknowledged) = newest.get(&writer) else { continue };
+        let Some(acknowledged) = last_acknowledged.get(&writer) else { continue };
         let entry = first.unwrap_or_else(|| panic!("writer {writer}: an acknowledged write is gone"));
         // One transaction that was not acknowledged may have followed.
         if entry.modified.0 == acknowledged.revision {
             assert_eq!(entry.value, acknowledged.token.to_string(), "writer {writer}: a wrong value");
         } else {
             assert!(entry.modified.0 > acknowledged.revision, "writer {writer}: an acknowledged write is lost");
-            let then = Some(Revision(acknowledged.revision));
-            let entry = store.get(atomic_key(writer, 0).as_bytes(), then).await.unwrap().unwrap();
+            let acknowledged_at = Some(Revision(acknowledged.revision));
+            let entry = store.get(atomic_key(writer, 0).as_bytes(), acknowledged_at).await.unwrap().unwrap();
             assert_eq!(entry.value, acknowledged.token.to_string(), "writer {writer}: a wrong value");
         }
     }
@@ -185,10 +186,10 @@ async fn verify(store: &Embedded, newest: &BTreeMap<u64, Acknowledged>, before: 
 /// Checks that the retained history has no gaps, and that replaying it produces the live state.
 async fn verify_history(store: &Embedded, revision: Revision) {
     let mut at = store.compacted();
-    let all = KeyRange::prefix(Bytes::new());
-    let oldest = store.range(&all, RangeOptions { at: Some(at), limit: None }).await.unwrap();
+    let all_keys = KeyRange::prefix(Bytes::new());
+    let oldest = store.range(&all_keys, RangeOptions { at: Some(at), limit: None }).await.unwrap();
     let mut state: BTreeMap<_, _> = oldest.entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
-    let mut watch = store.watch(&all, at).await.unwrap();
+    let mut watch = store.watch(&all_keys, at).await.unwrap();
     // The first progress notification marks the end of the replay.
     while let WatchItem::Changes { revision, changes } = watch.next().await.unwrap().unwrap() {
         assert_eq!(revision.0, at.0 + 1, "a revision is missing");
@@ -202,7 +203,7 @@ async fn verify_history(store: &Embedded, revision: Revision) {
         }
     }
     assert_eq!(at, revision);
-    let live = store.range(&all, RangeOptions::default()).await.unwrap();
+    let live = store.range(&all_keys, RangeOptions::default()).await.unwrap();
     assert!(live.entries.iter().eq(state.values()), "history does not lead to the live state");
 }
 
@@ -213,13 +214,13 @@ fn seed() -> u64 {
 #[test]
 fn store_opens_after_a_kill_during_creation() {
     let seed = seed();
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     for round in 0..CREATION_ROUNDS {
         let directory = tempfile::tempdir().unwrap();
-        let mut child = start_writer(directory.path(), &mut random);
+        let mut child = start_writer(directory.path(), &mut rng);
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         assert!(lines.any(|line| line.unwrap() == OPENING), "the child exited before opening the store");
-        kill_after(&mut child, Duration::from_micros(random.random_range(0..10_000)));
+        kill_after(&mut child, Duration::from_micros(rng.random_range(0..10_000)));
         child.wait().unwrap();
         Embedded::open(directory.path(), options())
             .unwrap_or_else(|error| panic!("{SEED_VAR}={seed}, round {round}: cannot open: {error}"));
@@ -244,22 +245,22 @@ fn acknowledged_writes_survive_kills() {
 
 /// Runs `rounds` kill-and-verify cycles on one store. Returns the number of acknowledged transactions.
 fn kill_writers(seed: u64, rounds: u64) -> usize {
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let directory = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (mut revision, mut acknowledged, mut slowest) = (Revision(0), 0, Duration::ZERO);
+    let (mut revision, mut acknowledged, mut slowest_open) = (Revision(0), 0, Duration::ZERO);
     for round in 0..rounds {
-        let (newest, count) = run_and_kill(directory.path(), &mut random);
+        let (last_acknowledged, count) = run_and_kill(directory.path(), &mut rng);
         acknowledged += count;
         let start = Instant::now();
         // Disable the history limits, so that no compaction runs during verification.
         let unbounded = embedded::Options { history_revisions: u64::MAX, history_bytes: u64::MAX, ..options() };
         let store = Embedded::open(directory.path(), unbounded)
             .unwrap_or_else(|error| panic!("seed {seed}, round {round}: cannot open: {error}"));
-        slowest = slowest.max(start.elapsed());
-        runtime.block_on(verify(&store, &newest, revision));
+        slowest_open = slowest_open.max(start.elapsed());
+        runtime.block_on(verify(&store, &last_acknowledged, revision));
         revision = store.revision();
     }
-    println!("{rounds} kills, {acknowledged} acknowledged transactions, slowest opening {slowest:?}");
+    println!("{rounds} kills, {acknowledged} acknowledged transactions, slowest opening {slowest_open:?}");
     acknowledged
 }

@@ -9,8 +9,8 @@ fn options() -> embedded::Options {
     embedded::Options { cache_bytes: 1 << 20, history_bytes: 256 << 10, ..embedded::Options::default() }
 }
 
-async fn put(store: &Embedded, key: &str, bytes: usize) -> Result<Revision, Error> {
-    let op = Op::Put { key: Bytes::copy_from_slice(key.as_bytes()), value: vec![b'v'; bytes].into() };
+async fn put(store: &Embedded, key: &str, value_bytes: usize) -> Result<Revision, Error> {
+    let op = Op::Put { key: Bytes::copy_from_slice(key.as_bytes()), value: vec![b'v'; value_bytes].into() };
     match store.commit(Txn { conditions: vec![], ops: vec![op] }).await? {
         Commit::Done { revision } => Ok(revision),
         Commit::Conflict { .. } => unreachable!("there is no condition"),
@@ -18,7 +18,7 @@ async fn put(store: &Embedded, key: &str, bytes: usize) -> Result<Revision, Erro
 }
 
 /// Writes until the disk is full, checks that nothing is lost, and returns the number of successful writes.
-async fn fill(store: &Embedded) -> usize {
+async fn fill_disk(store: &Embedded) -> usize {
     let mut count = 0;
     let error = loop {
         match put(store, &format!("k/{count:05}"), 20_000).await {
@@ -32,12 +32,12 @@ async fn fill(store: &Embedded) -> usize {
     assert_eq!(store.revision(), Revision(count as u64), "a rejected write keeps the revision");
     for _ in 0..3 {
         assert_eq!(put(store, "big", 2 << 20).await, Err(Error::OutOfSpace));
-        check(store, count).await;
+        assert_all_readable(store, count).await;
     }
     count
 }
 
-async fn check(store: &Embedded, count: usize) {
+async fn assert_all_readable(store: &Embedded, count: usize) {
     let all = store.range(&KeyRange::prefix(Bytes::new()), RangeOptions::default()).await.unwrap();
     assert_eq!(all.entries.len(), count, "every acknowledged write can be read, and no other");
     assert!(all.entries.iter().all(|entry| entry.value.len() == 20_000));
@@ -67,11 +67,11 @@ async fn values_that_fill_half_a_page_are_not_lost() {
     let path = disk.path().join("store");
     let mut store = Embedded::open(&path, options()).unwrap();
     let mut written = Vec::new();
-    for (round, bytes) in [66_000, 33_000, 16_500, 8_250, 4_120, 2_060, 100].into_iter().enumerate() {
+    for (round, value_bytes) in [66_000, 33_000, 16_500, 8_250, 4_120, 2_060, 100].into_iter().enumerate() {
         for number in 0.. {
             let key = format!("{round}/{number}");
-            match put(&store, &key, bytes).await {
-                Ok(_) => written.push((key, bytes)),
+            match put(&store, &key, value_bytes).await {
+                Ok(_) => written.push((key, value_bytes)),
                 Err(error) => {
                     assert_eq!(error, Error::OutOfSpace);
                     break;
@@ -85,11 +85,11 @@ async fn values_that_fill_half_a_page_are_not_lost() {
                 store = Embedded::open(&path, options()).unwrap();
             }
             let all = store.range(&KeyRange::prefix(Bytes::new()), RangeOptions::default()).await.unwrap();
-            assert_eq!(all.entries.len(), written.len(), "after {bytes} bytes did not fit");
+            assert_eq!(all.entries.len(), written.len(), "after {value_bytes} bytes did not fit");
         }
     }
-    for (key, bytes) in written {
-        assert_eq!(store.get(key.as_bytes(), None).await.unwrap().unwrap().value.len(), bytes);
+    for (key, value_bytes) in written {
+        assert_eq!(store.get(key.as_bytes(), None).await.unwrap().unwrap().value.len(), value_bytes);
     }
 }
 
@@ -108,17 +108,17 @@ async fn fragmented_free_space_is_not_relied_on() {
         let op = Op::Delete { key: format!("k/{number:05}").into() };
         store.commit(Txn { conditions: vec![], ops: vec![op] }).await.unwrap();
     }
-    let mut large = 0;
-    while put(&store, &format!("large/{large}"), 300_000).await.is_ok() {
-        large += 1;
-        assert!(large < 30, "the disk never filled up");
+    let mut large_count = 0;
+    while put(&store, &format!("large/{large_count}"), 300_000).await.is_ok() {
+        large_count += 1;
+        assert!(large_count < 30, "the disk never filled up");
     }
     for reopened in [false, true] {
         if reopened {
             drop(store);
             store = Embedded::open(&path, options).unwrap();
         }
-        assert_eq!(store.count(&KeyRange::prefix("large/"), None).await, Ok(large));
+        assert_eq!(store.count(&KeyRange::prefix("large/"), None).await, Ok(large_count));
         assert_eq!(store.count(&KeyRange::prefix("k/"), None).await, Ok(300));
     }
     put(&store, "k/00000", 100).await.unwrap();
@@ -145,7 +145,7 @@ async fn deletion_frees_space_on_a_full_disk() {
     for size in SIZES {
         let Some(disk) = Tmpfs::mount(size) else { return };
         let store = Embedded::open(disk.path().join("store"), options()).unwrap();
-        let count = fill(&store).await;
+        let count = fill_disk(&store).await;
         delete_half(&store, count).await;
     }
 }
@@ -156,18 +156,18 @@ async fn store_opens_on_a_full_disk() {
     let Some(disk) = Tmpfs::mount("size=48m") else { return };
     let path = disk.path().join("store");
     let mut store = Embedded::open(&path, options()).unwrap();
-    let mut keys = Vec::new();
-    for bytes in [200_000, 20_000, 2_000, 200] {
-        while put(&store, &format!("k/{}", keys.len()), bytes).await.is_ok() {
-            keys.push(bytes);
+    let mut value_sizes = Vec::new();
+    for value_bytes in [200_000, 20_000, 2_000, 200] {
+        while put(&store, &format!("k/{}", value_sizes.len()), value_bytes).await.is_ok() {
+            value_sizes.push(value_bytes);
         }
         let all = store.range(&KeyRange::prefix("k/"), RangeOptions::default()).await.unwrap();
-        assert_eq!(all.entries.len(), keys.len(), "after {bytes} bytes did not fit");
+        assert_eq!(all.entries.len(), value_sizes.len(), "after {value_bytes} bytes did not fit");
         drop(store);
         store = Embedded::open(&path, options()).unwrap();
-        assert_eq!(store.revision(), Revision(keys.len() as u64));
+        assert_eq!(store.revision(), Revision(value_sizes.len() as u64));
     }
-    let written: usize = keys.iter().sum();
+    let written: usize = value_sizes.iter().sum();
     assert!(written > 12 << 20, "only {written} bytes fit");
     for key in 0..50 {
         let op = Op::Delete { key: format!("k/{key}").into() };
@@ -183,7 +183,7 @@ async fn writes_resume_when_space_is_freed() {
     let store = Embedded::open(disk.path().join("store"), options()).unwrap();
     let ballast = disk.path().join("ballast");
     std::fs::write(&ballast, vec![0; 17 << 20]).unwrap();
-    let count = fill(&store).await;
+    let count = fill_disk(&store).await;
     std::fs::remove_file(ballast).unwrap();
     assert_writable(&store, count).await;
     drop(store);

@@ -16,10 +16,10 @@ async fn put_all(store: &Embedded, keys: std::ops::Range<usize>, bytes: usize) {
     store.commit(Txn { conditions: vec![], ops }).await.unwrap();
 }
 
-async fn eventually<F: Future<Output = bool>>(what: &str, holds: impl Fn() -> F) {
+async fn eventually<F: Future<Output = bool>>(description: &str, condition: impl Fn() -> F) {
     let end = Instant::now() + WAIT_TIMEOUT;
-    while !holds().await {
-        assert!(Instant::now() < end, "not within {WAIT_TIMEOUT:?}: {what}");
+    while !condition().await {
+        assert!(Instant::now() < end, "not within {WAIT_TIMEOUT:?}: {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -107,8 +107,8 @@ async fn large_store_opens_quickly_after_a_kill() {
     }
     let start = Instant::now();
     let copied = Embedded::open(copy.path(), embedded::Options::default()).unwrap();
-    let took = start.elapsed();
-    assert!(took < Duration::from_millis(500), "opening 100,000 keys took {took:?}");
+    let elapsed = start.elapsed();
+    assert!(elapsed < Duration::from_millis(500), "opening 100,000 keys took {elapsed:?}");
     assert_eq!(copied.revision(), store.revision());
 }
 
@@ -126,14 +126,14 @@ async fn file_shrinks_with_concurrent_readers() {
     for first in (0..20_000).step_by(1000) {
         put_all(&store, first..first + 1000, 1000).await;
     }
-    let full = store.disk_bytes().unwrap();
+    let initial_file_bytes = store.disk_bytes().unwrap();
     let mut watch = store.watch(&KeyRange::prefix(""), store.revision()).await.unwrap();
     let range = KeyRange { start: "k/0001000".into(), end: None };
     store.commit(Txn { conditions: vec![], ops: vec![Op::DeleteRange { range }] }).await.unwrap();
     let reader = tokio::spawn({
-        let (store, full) = (store.clone(), full);
+        let (store, initial_file_bytes) = (store.clone(), initial_file_bytes);
         async move {
-            while store.disk_bytes().unwrap() > full / 4 {
+            while store.disk_bytes().unwrap() > initial_file_bytes / 4 {
                 let result = store.range(&KeyRange::prefix("k/"), RangeOptions::default()).await.unwrap();
                 assert_eq!(result.entries.len(), 1000);
                 tokio::task::yield_now().await;

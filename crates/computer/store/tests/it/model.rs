@@ -10,7 +10,7 @@ use store::{
     memory,
 };
 
-const HISTORY: u64 = 12;
+const HISTORY_REVISIONS: u64 = 12;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -86,11 +86,12 @@ async fn replay(store: &dyn Store, range: &KeyRange, after: Revision) -> Result<
     }
 }
 
-async fn compare(steps: Vec<Step>) {
+async fn assert_drivers_agree(steps: Vec<Step>) {
     let directory = tempfile::tempdir().unwrap();
     let options = embedded::Options {
-        history_revisions: HISTORY,
+        history_revisions: HISTORY_REVISIONS,
         replay_step: 2,
+        // A short idle timeout, so that the store shrinks and reopens its file between steps.
         quiet: Duration::from_millis(1),
         quiet_cache_bytes: 0,
         shrink_min_bytes: 0,
@@ -99,7 +100,7 @@ async fn compare(steps: Vec<Step>) {
         ..embedded::Options::default()
     };
     let model = Memory::new(memory::Options {
-        history_revisions: HISTORY,
+        history_revisions: HISTORY_REVISIONS,
         watch: watch_options(),
         ..memory::Options::default()
     });
@@ -130,16 +131,16 @@ async fn compare(steps: Vec<Step>) {
         }
         assert_eq!((store.revision(), store.compacted()), (model.revision(), model.compacted()));
     }
-    let all = KeyRange::prefix(Bytes::new());
+    let all_keys = KeyRange::prefix(Bytes::new());
     for at in (model.compacted().0..=model.revision().0).map(Revision) {
         let options = RangeOptions { at: Some(at), limit: None };
-        assert_eq!(store.range(&all, options).await, model.range(&all, options).await);
-        assert_eq!(replay(&store, &all, at).await, replay(&model, &all, at).await);
+        assert_eq!(store.range(&all_keys, options).await, model.range(&all_keys, options).await);
+        assert_eq!(replay(&store, &all_keys, at).await, replay(&model, &all_keys, at).await);
     }
     let content = store.content_bytes().await.unwrap();
     assert_eq!(content.history == 0, model.compacted() == model.revision(), "history size accounting");
     store.compact(store.revision()).await.unwrap();
-    store.commit(Txn { conditions: vec![], ops: vec![Op::DeleteRange { range: all.clone() }] }).await.unwrap();
+    store.commit(Txn { conditions: vec![], ops: vec![Op::DeleteRange { range: all_keys.clone() }] }).await.unwrap();
     assert_eq!(store.content_bytes().await.unwrap().live, 0, "live size accounting");
 }
 
@@ -153,6 +154,6 @@ proptest! {
             _ => tokio::runtime::Builder::new_multi_thread(),
         };
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
-        runtime.block_on(compare(steps));
+        runtime.block_on(assert_drivers_agree(steps));
     }
 }

@@ -108,6 +108,7 @@ fn a_damaged_or_newer_header_is_rejected_unchanged() {
         bytes[offset] ^= 1;
         bytes
     };
+    // Corrupt the magic string, the label's length and the label, then truncate. Byte 11 is the format version.
     let damaged = [flip(0), flip(12), flip(20), intact[..10].to_vec(), intact[..4096].to_vec()];
     for (bytes, message) in damaged.map(|bytes| (bytes, "is damaged")).into_iter().chain([(flip(11), "has format 3")]) {
         fs::write(&path, &bytes).unwrap();
