@@ -1,4 +1,4 @@
-//! Looks up the denial and the node limit of accounts in the informer caches.
+//! Looks up in the informer caches whether an account is denied, and how many nodes it may have.
 //!
 //! The API server enforces both when a NodeClaim is created, so a stale cache only causes a retry.
 
@@ -17,8 +17,8 @@ pub(crate) struct NodeBudget {
 }
 
 impl NodeBudget {
-    pub(crate) fn is_exhausted_by(self, nodes: usize) -> bool {
-        (self.used_elsewhere + nodes) as u64 >= self.limit
+    pub(crate) fn is_exhausted_by(self, node_count: usize) -> bool {
+        (self.used_elsewhere + node_count) as u64 >= self.limit
     }
 }
 

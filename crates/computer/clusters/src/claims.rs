@@ -1,7 +1,7 @@
 //! The NodeClaim controller: provisions, monitors and releases the machine of each claim.
 
 use crate::conditions;
-use crate::observe::{is_ready, size};
+use crate::observe::{is_ready, node_size};
 use crate::options::{Options, POD_CIDR};
 use api::{NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimPhase};
 use async_trait::async_trait;
@@ -63,11 +63,11 @@ impl NodeClaimReconciler {
         let spec = &claim.spec;
         let lifetime = self.options.join_token_lifetime;
         let token = self.logical_clusters.issue_join_token(&spec.logical_cluster, &spec.node_name, lifetime).await?;
-        let size = size(spec, &self.options);
+        let size = node_size(spec, &self.options);
         let mut labels = claim.metadata.labels.clone().unwrap_or_default();
         labels.retain(|key, _| key == POD_LIMIT_LABEL);
         labels.insert(SIZE_LABEL.to_owned(), size.to_label());
-        let boot = BootConfig {
+        let boot_config = BootConfig {
             server: self.options.node_url.clone(),
             cluster: spec.logical_cluster.clone(),
             node_name: spec.node_name.clone(),
@@ -87,7 +87,7 @@ impl NodeClaimReconciler {
             node_name: spec.node_name.clone(),
             cpus: size.cpus,
             memory_mib: size.memory_mib,
-            boot_config: serde_json::to_string(&boot)?,
+            boot_config: serde_json::to_string(&boot_config)?,
             join_secret: Secret::new(serde_json::to_string(&JoinSecret { token })?),
         };
         let mut options = ProvisionOptions::default();
@@ -113,8 +113,10 @@ impl NodeClaimReconciler {
                 .await?;
                 Ok(Action::After(self.options.observe_interval))
             }
-            Err(ProvisionError::Declined(reason)) => self.fail(workspace, claim, true, &reason).await,
-            Err(error @ ProvisionError::Failed(_)) => self.fail(workspace, claim, false, &error.to_string()).await,
+            Err(ProvisionError::Declined(reason)) => self.mark_failed(workspace, claim, true, &reason).await,
+            Err(error @ ProvisionError::Failed(_)) => {
+                self.mark_failed(workspace, claim, false, &error.to_string()).await
+            }
         }
     }
 
@@ -131,13 +133,15 @@ impl NodeClaimReconciler {
         }
         if let MachineState::Lost { reason } = self.provider.observe(id).await {
             let hint = if reason.contains("failed calling webhook") { WEBHOOK_HINT } else { "" };
-            return self.fail(workspace, claim, false, &format!("the machine was lost: {reason}{hint}")).await;
+            return self.mark_failed(workspace, claim, false, &format!("the machine was lost: {reason}{hint}")).await;
         }
-        let created = claim.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
-        let limit = self.options.join_timeout;
-        let waited = jiff::Timestamp::now().as_second().saturating_sub(created);
-        if u64::try_from(waited).is_ok_and(|waited| waited > limit.as_secs()) {
-            return self.fail(workspace, claim, false, &format!("the node did not join within {limit:?}")).await;
+        let created_at = claim.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
+        let join_timeout = self.options.join_timeout;
+        let age_seconds = jiff::Timestamp::now().as_second().saturating_sub(created_at);
+        if u64::try_from(age_seconds).is_ok_and(|age_seconds| age_seconds > join_timeout.as_secs()) {
+            return self
+                .mark_failed(workspace, claim, false, &format!("the node did not join within {join_timeout:?}"))
+                .await;
         }
         Ok(Action::After(self.options.observe_interval))
     }
@@ -164,7 +168,7 @@ impl NodeClaimReconciler {
                 _ => {}
             }
         }
-        self.fail(workspace, claim, false, &format!("the machine was lost: {reason}")).await
+        self.mark_failed(workspace, claim, false, &format!("the machine was lost: {reason}")).await
     }
 
     /// Destroys the machine, deletes its Node (the agent no longer can), and removes the claim's finalizer.
@@ -195,7 +199,8 @@ impl NodeClaimReconciler {
         Ok(Action::Done)
     }
 
-    /// Containers may still run at release, for example after `kubectl delete node` or the forced deletion of a Pod.
+    /// Asks a running node to flush its volumes before its machine is destroyed. Containers may still be writing, for
+    /// example after `kubectl delete node` or the forced deletion of a Pod.
     async fn flush_volumes(&self, claim: &NodeClaim, id: &MachineId) {
         let Some(flusher) = &self.options.volume_flusher else { return };
         if self.provider.observe(id).await != MachineState::Running {
@@ -213,7 +218,7 @@ impl NodeClaimReconciler {
         self.nodes.store().get(&key)
     }
 
-    async fn fail(
+    async fn mark_failed(
         &self,
         workspace: &Client,
         claim: &NodeClaim,
@@ -235,9 +240,9 @@ impl NodeClaimReconciler {
         &self,
         workspace: &Client,
         claim: &NodeClaim,
-        change: impl FnOnce(&mut NodeClaim) + Send,
+        mutate: impl FnOnce(&mut NodeClaim) + Send,
     ) -> Result<(), BoxError> {
         let ObjectMeta { name, uid, .. } = &claim.metadata;
-        crate::change::change(workspace, name.as_deref().unwrap_or_default(), uid.as_deref(), change).await
+        crate::update::update_object(workspace, name.as_deref().unwrap_or_default(), uid.as_deref(), mutate).await
     }
 }

@@ -14,25 +14,25 @@ impl ClusterIndex {
     /// Creates an index that the informer keeps up to date.
     pub(crate) fn new(clusters: &Informer<Cluster>) -> Self {
         let index = Self::default();
-        let updated = index.clone();
-        clusters.store().on_change(move |change| updated.apply(change));
+        let handler_index = index.clone();
+        clusters.store().on_change(move |change| handler_index.apply(change));
         index
     }
 
     fn apply(&self, change: &Change<Cluster>) {
-        let Some(logical) = change.object().status.logical_cluster.as_deref() else { return };
+        let Some(logical_cluster) = change.object().status.logical_cluster.as_deref() else { return };
         let mut index = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if change.after.is_some() {
-            index.insert(logical.into(), change.key.clone());
+            index.insert(logical_cluster.into(), change.key.clone());
         } else {
-            index.remove(logical);
+            index.remove(logical_cluster);
             index.shrink_if_sparse();
         }
     }
 
     /// The `Cluster` object of a logical cluster.
-    pub(crate) fn get(&self, logical: &str) -> Option<ObjectKey> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(logical).cloned()
+    pub(crate) fn get(&self, logical_cluster: &str) -> Option<ObjectKey> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).get(logical_cluster).cloned()
     }
 }
 

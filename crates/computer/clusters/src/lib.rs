@@ -9,7 +9,6 @@
 //! The [`scale`] module is a legacy API that is kept for compatibility.
 
 mod accounts;
-mod change;
 mod claims;
 mod cluster_index;
 mod conditions;
@@ -22,6 +21,7 @@ pub mod scale;
 mod scaler;
 mod service;
 mod settings;
+mod update;
 mod workspaces;
 
 pub use claims::VolumeFlusher;

@@ -1,11 +1,11 @@
 //! The Cluster lifecycle controller: moves a cluster through Initializing, Ready and Draining, and stops it.
 
 use crate::accounts::Accounts;
-use crate::change::change;
 use crate::conditions;
 use crate::observe::CLUSTER_LABEL;
 use crate::options::Options;
-use crate::scale::{gate, roll_up};
+use crate::scale::{check_teardown, earliest_expiry};
+use crate::update::update_object;
 use api::{CLUSTER_FINALIZER, Cluster, ClusterPhase, NodeClaim};
 use async_trait::async_trait;
 use controller_runtime::{
@@ -25,24 +25,27 @@ pub(crate) struct LifecycleReconciler {
 impl Reconciler for LifecycleReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(cached) = self.clusters.store().get(key) else { return Ok(Action::Done) };
-        let Some(logical) = cached.status.logical_cluster.clone() else { return Ok(Action::Done) };
+        let Some(logical_cluster) = cached.status.logical_cluster.clone() else { return Ok(Action::Done) };
         let workspace = self.client.cluster(key.cluster.clone());
         if cached.metadata.deletion_timestamp.is_some() {
-            return self.drain(&workspace, key, &cached, &logical).await;
+            return self.drain(&workspace, key, &cached, &logical_cluster).await;
         }
-        if cached.status.phase == ClusterPhase::Initializing && !self.logical_clusters.ready(&logical).await? {
+        if cached.status.phase == ClusterPhase::Initializing && !self.logical_clusters.ready(&logical_cluster).await? {
             return Ok(Action::Done);
         }
-        let (uid, stopped) = (cached.metadata.uid.as_deref(), self.stop_reason(key, &cached));
-        if let Some((reason, _)) = stopped
+        let (uid, stop_reason) = (cached.metadata.uid.as_deref(), self.stop_reason(key, &cached));
+        if let Some((reason, _)) = stop_reason
             && let Some(action) = self.release_nodes(&workspace, key, uid, ClusterPhase::Ready, reason).await?
         {
             return Ok(action);
         }
         let mut desired = Cluster::clone(&cached);
-        self.set_status(&mut desired, &logical, stopped);
+        self.set_status(&mut desired, &logical_cluster, stop_reason);
         if desired.status != cached.status {
-            change(&workspace, &key.name, uid, |cluster| self.set_status(cluster, &logical, stopped)).await?;
+            update_object(&workspace, &key.name, uid, |cluster| {
+                self.set_status(cluster, &logical_cluster, stop_reason)
+            })
+            .await?;
         }
         Ok(Action::Done)
     }
@@ -58,21 +61,24 @@ impl LifecycleReconciler {
     }
 
     /// Sets the status of an initialized cluster. It depends on the server's options, which a restart can change.
-    fn set_status(&self, cluster: &mut Cluster, logical: &str, stopped: Option<(&str, &str)>) {
+    fn set_status(&self, cluster: &mut Cluster, logical_cluster: &str, stop_reason: Option<(&str, &str)>) {
         let status = &mut cluster.status;
         status.phase = ClusterPhase::Ready;
-        if let Some((reason, message)) = stopped {
+        if let Some((reason, message)) = stop_reason {
             conditions::set(&mut status.conditions, "Ready", false, reason, message);
             status.conditions.retain(|condition| condition.type_ != "Scaling");
             status.nodes = Some(0);
         } else {
             conditions::set(&mut status.conditions, "Ready", true, "Answering", "the API is available");
         }
-        status.url = Some(format!("{}/clusters/{logical}", self.options.url));
-        let limit = self.options.max_node_disk_mib;
-        if let Some(mib) = cluster.spec.nodes.disk_mi_b.filter(|mib| mib.unsigned_abs() > limit) {
-            let message =
-                format!("nodes get a disk of {limit} MiB instead of {mib} MiB; raise `serve --max-node-disk`");
+        status.url = Some(format!("{}/clusters/{logical_cluster}", self.options.url));
+        let max_disk_mib = self.options.max_node_disk_mib;
+        if let Some(requested_mib) =
+            cluster.spec.nodes.disk_mi_b.filter(|requested_mib| requested_mib.unsigned_abs() > max_disk_mib)
+        {
+            let message = format!(
+                "nodes get a disk of {max_disk_mib} MiB instead of {requested_mib} MiB; raise `serve --max-node-disk`"
+            );
             conditions::set(&mut status.conditions, "DiskLimited", true, "ServerLimit", &message);
         } else {
             status.conditions.retain(|condition| condition.type_ != "DiskLimited");
@@ -94,19 +100,20 @@ impl LifecycleReconciler {
             return Ok(None);
         }
         let to_delete: Vec<_> = claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()).collect();
-        let observed: Vec<_> = to_delete.iter().map(|claim| crate::observe::claim(claim)).collect();
-        let expiry_check = gate(roll_up(&observed), jiff::Timestamp::now().as_second());
+        let observed: Vec<_> = to_delete.iter().map(|claim| crate::observe::summarize_claim(claim)).collect();
+        let expiry_check = check_teardown(earliest_expiry(&observed), jiff::Timestamp::now().as_second());
         let (reason, message) = match &expiry_check {
             Ok(()) => (reason, "releasing nodes"),
             Err(message) => ("TeardownRefused", message.as_str()),
         };
-        change(workspace, &key.name, uid, |cluster: &mut Cluster| {
+        update_object(workspace, &key.name, uid, |cluster: &mut Cluster| {
             cluster.status.phase = phase;
             conditions::set(&mut cluster.status.conditions, "Ready", false, reason, message);
         })
         .await?;
         if expiry_check.is_err() {
-            return Ok(Some(Action::After(self.options.gate_interval)));
+            let retry_interval = self.options.gate_interval;
+            return Ok(Some(Action::After(retry_interval)));
         }
         for claim in to_delete {
             let name = claim.metadata.name.as_deref().unwrap_or_default();
@@ -124,14 +131,14 @@ impl LifecycleReconciler {
         workspace: &Client,
         key: &ObjectKey,
         cached: &Cluster,
-        logical: &str,
+        logical_cluster: &str,
     ) -> Result<Action, BoxError> {
         let uid = cached.metadata.uid.as_deref();
         if let Some(action) = self.release_nodes(workspace, key, uid, ClusterPhase::Draining, "Draining").await? {
             return Ok(action);
         }
-        self.logical_clusters.purge(logical).await?;
-        change(workspace, &key.name, uid, |cluster: &mut Cluster| {
+        self.logical_clusters.purge(logical_cluster).await?;
+        update_object(workspace, &key.name, uid, |cluster: &mut Cluster| {
             if let Some(finalizers) = &mut cluster.metadata.finalizers {
                 finalizers.retain(|finalizer| finalizer != CLUSTER_FINALIZER);
             }

@@ -6,7 +6,8 @@ use controller_runtime::{Change, Informer};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// The machine of each node, by logical cluster and node name. It is built from `NodeClaim`s, which tenants cannot write.
+/// The machine of each node, by logical cluster and node name. It is built from `NodeClaim`s, which tenants cannot
+/// write.
 #[derive(Clone, Debug, Default)]
 pub struct MachineIndex(Arc<RwLock<BTreeMap<(String, String), MachineId>>>);
 
@@ -15,8 +16,8 @@ impl MachineIndex {
     #[must_use]
     pub fn new(claims: &Informer<NodeClaim>) -> Self {
         let index = Self::default();
-        let updated = index.clone();
-        claims.store().on_change(move |change| updated.apply(change));
+        let handler_index = index.clone();
+        claims.store().on_change(move |change| handler_index.apply(change));
         index
     }
 

@@ -5,7 +5,7 @@ mod convert;
 mod tests;
 mod view;
 
-pub(crate) use convert::{claim, size};
+pub(crate) use convert::{node_size, summarize_claim};
 pub(crate) use view::{Machine, View, is_ready};
 
 use crate::Options;
@@ -31,39 +31,43 @@ pub(crate) async fn observe(
     options: &Options,
 ) -> Result<View, BoxError> {
     let (nodes, revision) = list::<Node>(tenant, "", None).await?;
-    let at = Some(revision.as_str());
-    let mut claims = list::<NodeClaim>(workspace, &format!("labelSelector={CLUSTER_LABEL}%3D{cluster}&"), at).await?.0;
-    claims.sort_by_cached_key(|object| (object.metadata.creation_timestamp.clone(), claim(object).pod_range));
-    let machines =
-        claims.iter().map(|object| Machine { claim: claim(object), size: size(&object.spec, options) }).collect();
+    let at_revision = Some(revision.as_str());
+    let mut claims =
+        list::<NodeClaim>(workspace, &format!("labelSelector={CLUSTER_LABEL}%3D{cluster}&"), at_revision).await?.0;
+    claims.sort_by_cached_key(|claim| (claim.metadata.creation_timestamp.clone(), summarize_claim(claim).pod_range));
+    let machines = claims
+        .iter()
+        .map(|claim| Machine { claim: summarize_claim(claim), size: node_size(&claim.spec, options) })
+        .collect();
     let (mut finished, pods): (Vec<_>, _) =
-        list::<Pod>(tenant, "", at).await?.0.into_iter().partition(|pod| is_finished(pod));
+        list::<Pod>(tenant, "", at_revision).await?.0.into_iter().partition(|pod| is_finished(pod));
     let mut view = View { machines, nodes, pods, ..View::default() };
 
     // The other kinds are read only if they can affect the decision.
     if !view.pods.is_empty() {
-        view.daemon_sets = list(tenant, "", at).await?.0;
+        view.daemon_sets = list(tenant, "", at_revision).await?.0;
     }
     if !view.daemon_sets.is_empty() {
-        view.limit_ranges = list(tenant, "", at).await?.0;
+        view.limit_ranges = list(tenant, "", at_revision).await?.0;
     }
     if view.pods.iter().any(|pod| pod.spec.as_ref().is_some_and(|spec| spec.affinity.is_some())) {
-        view.namespaces = list(tenant, "", at).await?.0;
+        view.namespaces = list(tenant, "", at_revision).await?.0;
     }
     if view.pods.iter().any(|pod| claims_of(pod).next().is_some()) {
-        let (claims, volumes) = (list(tenant, "", at).await?.0, list(tenant, "", at).await?.0);
-        view.storage = Storage::new(claims, volumes, list(tenant, "", at).await?.0);
+        let (claims, volumes) = (list(tenant, "", at_revision).await?.0, list(tenant, "", at_revision).await?.0);
+        view.storage = Storage::new(claims, volumes, list(tenant, "", at_revision).await?.0);
     }
     if view.nodes.len() > 1 {
-        view.budgets = list(tenant, "", at).await?.0;
+        view.budgets = list(tenant, "", at_revision).await?.0;
     }
     finished.retain(|pod| view.node(node_of(pod)).is_some());
     if let Some(archive) = options.logs.clone().filter(|_| !finished.is_empty()) {
-        let logical = tenant.cluster_name().clone();
+        let logical_cluster = tenant.cluster_name().clone();
         // An unreadable archive must not stop scaling. The collector reports the error.
-        let archived = runtime::spawn_blocking(move || archive.pods(&logical)).await?.unwrap_or_default();
+        let archived =
+            runtime::spawn_blocking(move || archive.archived_pod_uids(&logical_cluster)).await?.unwrap_or_default();
         finished.retain(|pod| !archived.contains(uid(&pod.metadata)));
-        view.unsaved_logs = finished.iter().map(|pod| node_of(pod).to_owned()).collect();
+        view.nodes_with_unarchived_logs = finished.iter().map(|pod| node_of(pod).to_owned()).collect();
     }
     Ok(view)
 }
@@ -80,26 +84,27 @@ struct PageMetadata {
     #[serde(default)]
     resource_version: String,
     #[serde(default, rename = "continue")]
-    next: String,
+    continue_token: String,
 }
 
-/// Lists a kind across all namespaces, at revision `at` or else at the latest revision.
+/// Lists a kind across all namespaces, at revision `at_revision` or else at the latest revision.
 async fn list<K: ApiResource>(
     client: &Client,
-    select: &str,
-    at: Option<&str>,
+    selector_query: &str,
+    at_revision: Option<&str>,
 ) -> Result<(Vec<Arc<K>>, String), BoxError> {
     let path = ApiKind::of::<K>().path("");
-    let limit = client.options().page_size;
+    let page_size = client.options().page_size;
     let mut objects = Vec::new();
-    let exact = at.map_or(String::new(), |at| format!("&resourceVersion={at}&resourceVersionMatch=Exact"));
-    let mut query = format!("{path}?{select}limit={limit}{exact}");
+    let revision_query = at_revision
+        .map_or(String::new(), |at_revision| format!("&resourceVersion={at_revision}&resourceVersionMatch=Exact"));
+    let mut url = format!("{path}?{selector_query}limit={page_size}{revision_query}");
     loop {
-        let page: Page<K> = client.get_json(&query).await?;
+        let page: Page<K> = client.get_json(&url).await?;
         objects.extend(page.items.into_iter().map(Arc::new));
-        if page.metadata.next.is_empty() {
+        if page.metadata.continue_token.is_empty() {
             return Ok((objects, page.metadata.resource_version));
         }
-        query = format!("{path}?{select}limit={limit}&continue={}", page.metadata.next);
+        url = format!("{path}?{selector_query}limit={page_size}&continue={}", page.metadata.continue_token);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The server does not call [`decide`], so changing it has no effect on how clusters scale. The server's scaler is the
 //! private `scaler` module, which simulates the scheduler. It shares only [`Options`], [`Claim`], [`ClaimState`],
-//! [`Backoff`], [`roll_up`] and [`gate`] with this module.
+//! [`Backoff`], [`earliest_expiry`] and [`check_teardown`] with this module.
 //!
 //! [`decide`] estimates the number of nodes from Pod counts and requests. It first checks whether there is any work, so
 //! that a wrong estimate cannot prevent scaling to zero. It reads the node count from each observation; [`State`] holds
@@ -11,6 +11,7 @@
 mod backoff;
 mod baseline;
 mod demand;
+mod deprecated;
 mod expiry;
 mod loads;
 mod observation;
@@ -25,11 +26,13 @@ mod tests;
 
 pub use backoff::Backoff;
 pub use baseline::Baseline;
-pub use expiry::{gate, roll_up};
+#[allow(deprecated)]
+pub use deprecated::{gate, growth, most, roll_up, waiting};
+pub use expiry::{check_teardown, earliest_expiry};
 pub use loads::{Load, load};
 pub use observation::{Claim, ClaimState, Node, Observation, Pod, Workload, WorkloadKey, WorkloadKind};
 pub use resources::Resources;
-pub use waiting::{growth, most, waiting};
+pub use waiting::{machine_counts, max_allocatable, unschedulable_pods};
 
 use std::collections::BTreeMap;
 
@@ -120,27 +123,28 @@ pub struct Decision {
 pub fn decide(observation: &Observation, state: &State, baseline: &Baseline, now: i64, options: &Options) -> Decision {
     let demand = baseline::compute_demand(observation, baseline).retain_satisfiable(observation, options);
     let target = demand::target(&demand, options);
-    let mut next = state.clone();
-    next.node_idle_since.retain(|name, _| observation.nodes.iter().any(|node| node.name == *name));
+    let mut next_state = state.clone();
+    next_state.node_idle_since.retain(|name, _| observation.nodes.iter().any(|node| node.name == *name));
     if target == 0 || observation.claims.iter().any(|claim| claim.state == ClaimState::Joined) {
-        next.backoff = None;
+        next_state.backoff = None;
     }
 
     let failed = failed_claims(observation, now, options);
     if !failed.is_empty() {
         let declined = observation.claims.iter().find(|claim| claim.state == ClaimState::Declined);
         if let Some(claim) = declined.filter(|_| target > 0) {
-            let before = state.backoff;
-            next.backoff = Some(Backoff::after_decline(before, now, options.backoff_base, options.backoff_cap));
+            let previous_backoff = state.backoff;
+            next_state.backoff =
+                Some(Backoff::after_decline(previous_backoff, now, options.backoff_base, options.backoff_cap));
             let reason = format!("provisioning failed: {}", claim.message);
-            return decision(Action::GiveUp(failed), next, target, None, reason);
+            return decision(Action::GiveUp(failed), next_state, target, None, reason);
         }
-        let deleted = observation.claims.iter().find(|claim| is_deleted(observation, claim));
+        let deleted = observation.claims.iter().find(|claim| is_node_deleted(observation, claim));
         let reason = match deleted {
             Some(claim) => format!("node {} was deleted; releasing its machine", claim.node),
             None => "a machine was lost".to_owned(),
         };
-        return decision(Action::GiveUp(failed), next, target, None, reason);
+        return decision(Action::GiveUp(failed), next_state, target, None, reason);
     }
     // A claim counts only until its Node appears, so that no machine is counted twice.
     let starting = observation.claims.iter().filter(|claim| {
@@ -149,40 +153,43 @@ pub fn decide(observation: &Observation, state: &State, baseline: &Baseline, now
     let not_releasing = |node: &&Node| {
         !observation.claims.iter().any(|claim| claim.node == node.name && claim.state == ClaimState::Releasing)
     };
-    let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let (closed, open): (Vec<_>, Vec<_>) = observation.nodes.iter().filter(not_releasing).partition(|node| node.closed);
-    let (closed, count) = (to_u32(closed.len()), to_u32(open.len() + starting.count()));
+    let to_u32 = |node_count: usize| u32::try_from(node_count).unwrap_or(u32::MAX);
+    let (unschedulable, schedulable): (Vec<_>, Vec<_>) =
+        observation.nodes.iter().filter(not_releasing).partition(|node| node.closed);
+    let (unschedulable, node_count) = (to_u32(unschedulable.len()), to_u32(schedulable.len() + starting.count()));
 
     if target == 0 {
-        return scale_to_zero(observation, next, now, count.saturating_add(closed), options);
+        return scale_to_zero(observation, next_state, now, node_count.saturating_add(unschedulable), options);
     }
-    next.idle_since = None;
-    update_idle_timers(observation, baseline, &mut next, now);
-    let desired = demand::nodes(&unschedulable::exclude(observation, &demand), options).min(target);
-    if count <= desired {
+    next_state.idle_since = None;
+    update_idle_timers(observation, baseline, &mut next_state, now);
+    let desired = demand::useful_nodes(&unschedulable::exclude(observation, &demand), options).min(target);
+    if node_count <= desired {
         // There is no surplus, so only unschedulable nodes may be released.
-        next.node_idle_since.retain(|name, _| observation.nodes.iter().any(|node| node.closed && node.name == *name));
+        next_state
+            .node_idle_since
+            .retain(|name, _| observation.nodes.iter().any(|node| node.closed && node.name == *name));
     }
     // Unschedulable nodes count toward the maximum until they have been empty for the hold time. This gives an operator
     // who drained a node time to uncordon it.
-    let headroom = options.max_nodes.max(1).saturating_sub(count.saturating_add(closed));
-    let missing = desired.saturating_sub(count);
+    let headroom = options.max_nodes.max(1).saturating_sub(node_count.saturating_add(unschedulable));
+    let missing = desired.saturating_sub(node_count);
     if missing.min(headroom) > 0 {
-        if let Some(wait) = next.backoff.filter(|wait| now < wait.until) {
-            let reason = format!("provisioning failed {} times in a row; backing off", wait.declines);
-            return decision(Action::Nothing, next, target, Some(wait.until), reason);
+        if let Some(backoff) = next_state.backoff.filter(|backoff| now < backoff.until) {
+            let reason = format!("provisioning failed {} times in a row; backing off", backoff.declines);
+            return decision(Action::Nothing, next_state, target, Some(backoff.until), reason);
         }
-        let reason = format!("{desired} nodes are needed; {count} are running or starting");
-        return decision(Action::Provision(missing.min(headroom)), next, target, None, reason);
+        let reason = format!("{desired} nodes are needed; {node_count} are running or starting");
+        return decision(Action::Provision(missing.min(headroom)), next_state, target, None, reason);
     }
     let reason = if missing > 0 {
-        format!("{missing} more nodes are needed, but {closed} are unschedulable and no more are allowed")
-    } else if count > desired {
+        format!("{missing} more nodes are needed, but {unschedulable} are unschedulable and no more are allowed")
+    } else if node_count > desired {
         "more nodes than needed; holding before release".to_owned()
     } else {
         "the node count matches the demand".to_owned()
     };
-    scale_in(observation, baseline, decision(Action::Nothing, next, target, None, reason), now, options)
+    scale_in(observation, baseline, decision(Action::Nothing, next_state, target, None, reason), now, options)
 }
 
 fn decision(action: Action, state: State, target: u32, wake_at: Option<i64>, reason: String) -> Decision {
@@ -191,13 +198,13 @@ fn decision(action: Action, state: State, target: u32, wake_at: Option<i64>, rea
 
 /// Whether the claim's Node was deleted. The claim records that it joined, so a booting machine is never mistaken for a
 /// deleted one, even after a restart.
-fn is_deleted(observation: &Observation, claim: &Claim) -> bool {
+fn is_node_deleted(observation: &Observation, claim: &Claim) -> bool {
     claim.state == ClaimState::Joined && !observation.nodes.iter().any(|node| node.name == claim.node)
 }
 
 /// The claims that failed, or whose node was deleted or has been not Ready for too long.
 fn failed_claims(observation: &Observation, now: i64, options: &Options) -> Vec<String> {
-    let lost = |claim: &Claim| {
+    let is_lost = |claim: &Claim| {
         let node = observation.nodes.iter().find(|node| node.name == claim.node);
         node.and_then(|node| node.not_ready_since).is_some_and(|since| now - since >= options.loss_grace)
     };
@@ -206,7 +213,7 @@ fn failed_claims(observation: &Observation, now: i64, options: &Options) -> Vec<
         .iter()
         .filter(|claim| match claim.state {
             ClaimState::Declined | ClaimState::Failed => true,
-            ClaimState::Joined => lost(claim) || is_deleted(observation, claim),
+            ClaimState::Joined => is_lost(claim) || is_node_deleted(observation, claim),
             ClaimState::Coming | ClaimState::Releasing => false,
         })
         .map(|claim| claim.name.clone())
@@ -215,40 +222,52 @@ fn failed_claims(observation: &Observation, now: i64, options: &Options) -> Vec<
 
 /// The earliest time at which a node that is not Ready exceeds `loss_grace`.
 fn next_loss_deadline(observation: &Observation, options: &Options) -> Option<i64> {
-    let claimed = |node: &&Node| {
+    let has_claim = |node: &&Node| {
         observation.claims.iter().any(|claim| claim.node == node.name && claim.state == ClaimState::Joined)
     };
-    let since = observation.nodes.iter().filter(claimed).filter_map(|node| node.not_ready_since).min()?;
+    let since = observation.nodes.iter().filter(has_claim).filter_map(|node| node.not_ready_since).min()?;
     Some(since + options.loss_grace)
 }
 
-fn scale_to_zero(observation: &Observation, mut next: State, now: i64, count: u32, options: &Options) -> Decision {
-    next.node_idle_since.clear();
-    let claimed = observation.claims.iter().any(|claim| claim.state != ClaimState::Releasing);
-    if count == 0 && !claimed {
+fn scale_to_zero(
+    observation: &Observation,
+    mut next_state: State,
+    now: i64,
+    node_count: u32,
+    options: &Options,
+) -> Decision {
+    next_state.node_idle_since.clear();
+    let has_claim = observation.claims.iter().any(|claim| claim.state != ClaimState::Releasing);
+    if node_count == 0 && !has_claim {
         return decision(Action::Nothing, State::default(), 0, None, "the cluster is idle".to_owned());
     }
-    if !claimed {
+    if !has_claim {
         // Nodes without a claim are not managed by the scaler.
-        next.idle_since = None;
-        return decision(Action::Nothing, next, 0, None, "the cluster is idle; no claim is held".to_owned());
+        next_state.idle_since = None;
+        return decision(Action::Nothing, next_state, 0, None, "the cluster is idle; no claim is held".to_owned());
     }
-    let since = *next.idle_since.get_or_insert(now);
+    let since = *next_state.idle_since.get_or_insert(now);
     if now - since >= options.hold {
-        return decision(Action::Teardown, next, 0, None, format!("the cluster has been idle for {} s", now - since));
+        return decision(
+            Action::Teardown,
+            next_state,
+            0,
+            None,
+            format!("the cluster has been idle for {} s", now - since),
+        );
     }
     let reason = "the cluster is idle; holding before zero".to_owned();
-    decision(Action::Nothing, next, 0, Some(since + options.hold), reason)
+    decision(Action::Nothing, next_state, 0, Some(since + options.hold), reason)
 }
 
 /// Starts the timers of idle nodes and clears those of busy nodes.
-fn update_idle_timers(observation: &Observation, baseline: &Baseline, next: &mut State, now: i64) {
+fn update_idle_timers(observation: &Observation, baseline: &Baseline, next_state: &mut State, now: i64) {
     for node in &observation.nodes {
         let load = load(observation, baseline, &node.name);
         if load.busy == 0 && !load.incoming {
-            next.node_idle_since.entry(node.name.clone()).or_insert(now);
+            next_state.node_idle_since.entry(node.name.clone()).or_insert(now);
         } else {
-            next.node_idle_since.remove(&node.name);
+            next_state.node_idle_since.remove(&node.name);
         }
     }
 }
@@ -264,11 +283,11 @@ fn scale_in(
 ) -> Decision {
     let idle_since = &mut no_op.state.node_idle_since;
     // A recently created Pod may be about to be bound to any schedulable node.
-    let placing = loads::unplaced_until(observation, now, options.hold);
+    let binding_expected_until = loads::unplaced_until(observation, now, options.hold);
     let candidate = observation
         .nodes
         .iter()
-        .filter(|node| node.closed || placing.is_none())
+        .filter(|node| node.closed || binding_expected_until.is_none())
         .filter_map(|node| {
             let claim = observation.claims.iter().find(|c| c.node == node.name && c.state == ClaimState::Joined)?;
             let since = *idle_since.get(&node.name)?;
@@ -285,8 +304,8 @@ fn scale_in(
         let reason = format!("node {} is idle", node.name);
         return decision(action, no_op.state, no_op.target, Some(now + options.hold), reason);
     }
-    let holds = idle_since.values().map(|since| since + options.hold).filter(|at| *at > now);
-    let placed = placing.filter(|_| !idle_since.is_empty());
-    no_op.wake_at = holds.chain(placed).chain(next_loss_deadline(observation, options)).min();
+    let hold_deadlines = idle_since.values().map(|since| since + options.hold).filter(|at| *at > now);
+    let binding_deadline = binding_expected_until.filter(|_| !idle_since.is_empty());
+    no_op.wake_at = hold_deadlines.chain(binding_deadline).chain(next_loss_deadline(observation, options)).min();
     no_op
 }

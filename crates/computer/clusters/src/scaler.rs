@@ -1,4 +1,4 @@
-//! The scaler: observes a cluster, decides, and carries the decision out through claims.
+//! The scaler: observes a cluster, decides which nodes it needs, and creates or deletes NodeClaims accordingly.
 
 mod consolidation;
 mod decide;
@@ -21,15 +21,15 @@ use controller_runtime::{Action, BoxError, Client, EventRecorder, Informer, Obje
 use decide::{State, decide};
 use execute::Executor;
 use futures_util::future::join_all;
-use report::{Report, Reported};
+use report::{Report, ReportedObstacles};
 use runtime::Shrink;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Steps of one decision that are in flight at a time.
-const CONCURRENT_STEPS: usize = 16;
-/// Delay of the next decision after a step failed.
+/// Maximum number of steps of one decision that are executed concurrently.
+const MAX_CONCURRENT_STEPS: usize = 16;
+/// Delay before the next decision if a step has failed.
 const RETRY_SECONDS: i64 = 5;
 
 pub(crate) struct Scaler {
@@ -38,7 +38,7 @@ pub(crate) struct Scaler {
     accounts: Accounts,
     options: Arc<Options>,
     events: EventRecorder,
-    states: StateMap<(State, Reported)>,
+    states: StateMap<(State, ReportedObstacles)>,
 }
 
 impl Scaler {
@@ -63,12 +63,12 @@ impl<T: Clone + Default + PartialEq> StateMap<T> {
     }
 
     fn set(&self, key: &ObjectKey, state: T) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if state == T::default() {
-            all.remove(key);
-            all.shrink_if_sparse();
+            states.remove(key);
+            states.shrink_if_sparse();
         } else {
-            all.insert(key.clone(), state);
+            states.insert(key.clone(), state);
         }
     }
 }
@@ -86,8 +86,8 @@ impl Reconciler for Scaler {
             self.states.set(key, Default::default());
             return Ok(Action::Done);
         };
-        let Some(logical) = cluster.status.logical_cluster.as_deref() else { return Ok(Action::Done) };
-        let (tenant, workspace) = (&self.client.cluster(logical), &self.client.cluster(key.cluster.clone()));
+        let Some(logical_cluster) = cluster.status.logical_cluster.as_deref() else { return Ok(Action::Done) };
+        let (tenant, workspace) = (&self.client.cluster(logical_cluster), &self.client.cluster(key.cluster.clone()));
         let view = observe(tenant, workspace, &key.name, &self.options).await?;
         let mut settings = Settings::new(&self.options, &cluster.spec);
         if let Some(budget) = self.accounts.node_budget(key) {
@@ -105,7 +105,7 @@ impl Reconciler for Scaler {
         self.states.set(key, (decision.state.clone(), reported));
         let executor = Executor { tenant, workspace, events: &self.events, cluster, view, settings, now };
         let mut retry_at = None;
-        for steps in decision.steps.chunks(CONCURRENT_STEPS) {
+        for steps in decision.steps.chunks(MAX_CONCURRENT_STEPS) {
             let results = join_all(steps.iter().map(|step| executor.execute(step))).await;
             for error in results.into_iter().filter_map(Result::err) {
                 let error = runtime::error_chain(&*error);

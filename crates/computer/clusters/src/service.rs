@@ -46,12 +46,12 @@ impl Clusters {
         let accounts = Accounts::new(&self.informers, options.account_limits);
         // The keys of many tenants can be in one workspace, so a limit per cluster would let tenants block each other.
         let queue = QueueOptions { per_cluster: usize::MAX, ..QueueOptions::default() };
-        let limits = ControllerOptions { workers: options.workers, queue, ..ControllerOptions::default() };
+        let controller_options = ControllerOptions { workers: options.workers, queue, ..ControllerOptions::default() };
 
-        let workspace_of = accounts.clone();
-        Controller::new("workspaces", limits)
+        let watched_accounts = accounts.clone();
+        Controller::new("workspaces", controller_options)
             .primary(&workspaces)
-            .watch(&clusters, move |change| workspace_of.workspace_key(&change.key.cluster).into_iter().collect())
+            .watch(&clusters, move |change| watched_accounts.workspace_key(&change.key.cluster).into_iter().collect())
             .spawn(
                 tasks,
                 Arc::new(WorkspaceReconciler {
@@ -60,10 +60,10 @@ impl Clusters {
                     logical_clusters: self.logical_clusters.clone(),
                 }),
             );
-        let owner = |change: &Change<NodeClaim>| vec![change.key.sibling(&change.object().spec.cluster_name)];
-        Controller::new("clusters", limits)
+        let owning_cluster = |change: &Change<NodeClaim>| vec![change.key.sibling(&change.object().spec.cluster_name)];
+        Controller::new("clusters", controller_options)
             .primary(&clusters)
-            .watch(&claims, owner)
+            .watch(&claims, owning_cluster)
             .watch(&workspaces, accounts.on_workspace_change())
             .spawn(
                 tasks,
@@ -78,13 +78,13 @@ impl Clusters {
         claims
             .store()
             .add_index(NODE_INDEX, |claim| vec![node_index_key(&claim.spec.logical_cluster, &claim.spec.node_name)]);
-        let (by_node, index) = (claims.store().clone(), cluster_index.clone());
-        Controller::new("node-claims", limits)
+        let (claim_store, index) = (claims.store().clone(), cluster_index.clone());
+        Controller::new("node-claims", controller_options)
             .primary(&claims)
             .watch(&nodes, move |change| {
                 let Some(cluster_key) = index.get(&change.key.cluster) else { return Vec::new() };
                 let node = node_index_key(&change.key.cluster, &change.key.name);
-                by_node.indexed(NODE_INDEX, &cluster_key.cluster, &node).into_iter().map(|(key, _)| key).collect()
+                claim_store.indexed(NODE_INDEX, &cluster_key.cluster, &node).into_iter().map(|(key, _)| key).collect()
             })
             .spawn(
                 tasks,
@@ -102,7 +102,7 @@ impl Clusters {
             crate::logs::collector::spawn(&self.client, &self.informers, archive, events.clone(), tasks);
         }
         // The scaler has no primary watch, so an empty cluster is never reconciled.
-        Controller::new("scaler", limits)
+        Controller::new("scaler", controller_options)
             .watch(&clusters, |change| match (&change.before, &change.after) {
                 (Some(before), Some(after)) if before.spec != after.spec => vec![change.key.clone()],
                 // After a restart, the cluster's Pods may have been listed before the cluster was indexed.
@@ -110,7 +110,7 @@ impl Clusters {
                 (Some(_), None) => vec![change.key.clone()],
                 _ => Vec::new(),
             })
-            .watch(&claims, owner)
+            .watch(&claims, owning_cluster)
             .watch(&claims, accounts.on_claim_removal())
             .watch(&workspaces, accounts.on_workspace_change())
             .watch(&nodes, to_cluster_key(&cluster_index))

@@ -5,24 +5,27 @@ use crate::options::Options;
 use api::ClusterSpec;
 use node_api::size::NodeSize;
 
-/// A controller needs a moment to replace a Pod, and the node must not be released in that gap.
+/// Minimum time that an empty node is kept. A controller needs a moment to replace a Pod, and the node must not be
+/// released in that gap.
 const MIN_HOLD_SECONDS: i64 = 2;
 /// Each node takes one of the cluster's 256 Pod ranges.
 const MAX_NODES: usize = 256;
 
-/// Durations are in seconds.
+/// The effective scaling settings of one cluster. Durations are in seconds.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) max_nodes: usize,
     pub(crate) pods_per_node: u32,
-    pub(crate) hold: i64,
-    pub(crate) loss_grace: i64,
+    /// How long an empty node is kept before it is released.
+    pub(crate) hold_seconds: i64,
+    /// How long a node may be not Ready before its machine is released.
+    pub(crate) loss_grace_seconds: i64,
     pub(crate) backoff_base: i64,
     pub(crate) backoff_cap: i64,
     /// The sizes that a new node can have, in ascending order. Never empty.
     pub(crate) sizes: Vec<NodeSize>,
     /// `None` for a cluster in `root`.
-    pub(crate) account: Option<NodeBudget>,
+    pub(crate) account_budget: Option<NodeBudget>,
 }
 
 impl Settings {
@@ -31,18 +34,18 @@ impl Settings {
         Self {
             max_nodes: (positive(spec.nodes.max).unwrap_or(defaults.max_nodes) as usize).clamp(1, MAX_NODES),
             pods_per_node: positive(spec.nodes.pods_per_node).unwrap_or(defaults.pods_per_node).max(1),
-            hold: spec.nodes.hold_seconds.map_or(defaults.hold, i64::from).max(MIN_HOLD_SECONDS),
-            loss_grace: defaults.loss_grace,
+            hold_seconds: spec.nodes.hold_seconds.map_or(defaults.hold, i64::from).max(MIN_HOLD_SECONDS),
+            loss_grace_seconds: defaults.loss_grace,
             backoff_base: defaults.backoff_base,
             backoff_cap: defaults.backoff_cap,
             sizes: sizes(options, spec),
-            account: None,
+            account_budget: None,
         }
     }
 
     /// Adds the limits for a cluster of an account. Only the operator may exceed the maximum node size.
     pub(crate) fn limit_to_account(&mut self, options: &Options, budget: NodeBudget) {
-        self.account = Some(budget);
+        self.account_budget = Some(budget);
         for size in &mut self.sizes {
             size.cpus = size.cpus.min(options.max_node_cpus);
             size.memory_mib = size.memory_mib.min(options.max_node_memory_mib);
@@ -54,18 +57,19 @@ fn positive(value: Option<i32>) -> Option<u32> {
     value.filter(|value| *value > 0).map(i32::unsigned_abs)
 }
 
-/// Each size costs the host a VM snapshot, so there are few: memory doubles with each step, CPUs double one step
-/// later, and the disk, which is sparse, has either the default or the maximum size.
+/// Lists the sizes that a new node can have. The host keeps one VM snapshot per size, so the list is short: memory
+/// doubles with each step, CPUs double one step later, and the disk, which is sparse, has either the default or the
+/// maximum size.
 fn sizes(options: &Options, spec: &ClusterSpec) -> Vec<NodeSize> {
     let doubled = |base: u32, times: u32, max: u32| base.saturating_mul(1 << times).min(max);
     let mut sizes = Vec::new();
     for step in 0..u32::BITS {
         let cpus = doubled(options.node_cpus, step.saturating_sub(1), options.max_node_cpus);
-        let memory = doubled(options.node_memory_mib, step, options.max_node_memory_mib);
-        sizes.extend([options.node_disk_mib, options.max_node_disk_mib].map(|disk| NodeSize {
+        let memory_mib = doubled(options.node_memory_mib, step, options.max_node_memory_mib);
+        sizes.extend([options.node_disk_mib, options.max_node_disk_mib].map(|disk_mib| NodeSize {
             cpus: positive(spec.nodes.cpus).unwrap_or(cpus),
-            memory_mib: positive(spec.nodes.memory_mi_b).unwrap_or(memory),
-            disk_mib: positive(spec.nodes.disk_mi_b).unwrap_or(disk).min(options.max_node_disk_mib),
+            memory_mib: positive(spec.nodes.memory_mi_b).unwrap_or(memory_mib),
+            disk_mib: positive(spec.nodes.disk_mi_b).unwrap_or(disk_mib).min(options.max_node_disk_mib),
         }));
     }
     sizes.sort_unstable();

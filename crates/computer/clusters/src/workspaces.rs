@@ -1,6 +1,6 @@
 //! The workspace controller: deletes the Clusters of a deleted Workspace, and then purges its logical cluster.
 
-use crate::change::change;
+use crate::update::update_object;
 use api::{Cluster, WORKSPACE_FINALIZER, Workspace};
 use async_trait::async_trait;
 use controller_runtime::{
@@ -37,7 +37,7 @@ impl Reconciler for WorkspaceReconciler {
         }
         self.logical_clusters.purge(account).await?;
         let root = self.client.cluster(key.cluster.clone());
-        change(&root, &key.name, workspace.metadata.uid.as_deref(), |workspace: &mut Workspace| {
+        update_object(&root, &key.name, workspace.metadata.uid.as_deref(), |workspace: &mut Workspace| {
             if let Some(finalizers) = &mut workspace.metadata.finalizers {
                 finalizers.retain(|finalizer| finalizer != WORKSPACE_FINALIZER);
             }

@@ -1,7 +1,7 @@
 //! The volume limit that all clusters of an account share.
 
 use crate::Options;
-use crate::files::Files;
+use crate::files::ImageFiles;
 use api::account::{ROOT, Resources, account_of};
 use api::{Cluster, Workspace};
 use controller_runtime::{Informers, ObjectKey, Store};
@@ -42,7 +42,8 @@ impl Accounts {
     }
 }
 
-/// All volumes of an account, or of a cluster in `root`, share one key, so that concurrent claims cannot exceed a limit.
+/// Returns the work queue key for a logical cluster. All clusters of an account share one key, and a cluster in `root`
+/// has its own. This serializes provisioning, so that concurrent claims cannot exceed a limit.
 pub(crate) fn queue_key(logical_cluster: &str) -> ObjectKey {
     ObjectKey::new(account_of(logical_cluster).unwrap_or(logical_cluster), "", "")
 }
@@ -53,11 +54,11 @@ pub(crate) fn queue_key(logical_cluster: &str) -> ObjectKey {
 /// If a volume directory cannot be read.
 pub async fn used_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64> {
     let options = Options::new(state_dir.to_owned());
-    let mut total = 0;
+    let mut total_bytes = 0;
     for cluster in clusters {
-        let files = Files::new(&options, cluster);
+        let files = ImageFiles::new(&options, cluster);
         let images = runtime::spawn_blocking(move || files.list()).await.map_err(io::Error::other)??;
-        total += images.values().map(|image| image.bytes).sum::<u64>();
+        total_bytes += images.values().map(|image| image.bytes).sum::<u64>();
     }
-    Ok(total)
+    Ok(total_bytes)
 }

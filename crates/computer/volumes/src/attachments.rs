@@ -2,7 +2,7 @@
 
 use crate::Options;
 use crate::controller::patch_claim_status;
-use crate::files::Files;
+use crate::files::ImageFiles;
 use crate::objects::{self, RESIZE_PENDING, name, quantity};
 use api_values::status::ApiError;
 use async_trait::async_trait;
@@ -28,20 +28,20 @@ pub(crate) struct Attachments {
 impl NodeService for Attachments {
     async fn call(&self, node: &CallingNode, body: Bytes) -> Result<Bytes, ApiError> {
         let request = serde_json::from_slice(&body).map_err(|error| ApiError::bad_request(error.to_string()))?;
-        let files = Files::new(&self.options, &node.cluster);
+        let files = ImageFiles::new(&self.options, &node.cluster);
         let (Request::Attach { handle } | Request::Detach { handle } | Request::ReportSize { handle, .. }) = &request;
         let path = files.path(handle).map_err(|error| ApiError::bad_request(error.to_string()))?;
-        let unreadable = |error| file_error(handle, &error);
+        let to_api_error = |error| file_error(handle, &error);
         let response = match request {
             Request::Attach { .. } => {
                 self.authorize(node, handle).await?;
-                let bytes = files.run(handle, Files::commit).await.map_err(unreadable)?;
+                let bytes = files.run_blocking(handle, ImageFiles::commit).await.map_err(to_api_error)?;
                 let address = self.attacher.attach(&node.machine, &path, DiskAccess::ReadWrite).await;
                 json!(Attachment { address: address.map_err(disk_error)?, bytes })
             }
             Request::Detach { .. } => json!(self.attacher.detach(&node.machine, &path).await.map_err(disk_error)?),
             Request::ReportSize { bytes, .. } => {
-                let size = files.run(handle, Files::size).await.map_err(unreadable)?;
+                let size = files.run_blocking(handle, ImageFiles::size_bytes).await.map_err(to_api_error)?;
                 if bytes == size {
                     self.finish_resize(node, handle, bytes).await?;
                 }
@@ -55,8 +55,11 @@ impl NodeService for Attachments {
 impl Attachments {
     /// The claims that are bound to a volume with this handle.
     fn claims_of(&self, cluster: &str, handle: &str) -> Vec<Arc<PersistentVolumeClaim>> {
-        let volumes =
-            self.volumes.in_cluster(cluster).into_iter().filter(|volume| objects::handle(volume) == Some(handle));
+        let volumes = self
+            .volumes
+            .in_cluster(cluster)
+            .into_iter()
+            .filter(|volume| objects::volume_handle(volume) == Some(handle));
         let claims = volumes.filter_map(|volume| {
             let claim = objects::claim_ref(&volume)?;
             let key = ObjectKey::new(cluster, claim.namespace.as_deref()?, claim.name.as_deref()?);
@@ -65,13 +68,13 @@ impl Attachments {
         claims.collect()
     }
 
-    /// Like Secrets, a volume is available only to a node that has a Pod that uses it.
+    /// Checks that a Pod on the calling node uses the volume. The same rule governs a node's access to Secrets.
     async fn authorize(&self, node: &CallingNode, handle: &str) -> Result<(), ApiError> {
         let client = self.client.cluster(node.cluster.as_str());
-        let on_node = ListOptions::fields(format!("spec.nodeName={}", node.name));
+        let node_selector = ListOptions::fields(format!("spec.nodeName={}", node.name));
         for claim in self.claims_of(&node.cluster, handle) {
             let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
-            let pods: Vec<Pod> = client.list(namespace, &on_node).await.map_err(ApiError::internal)?;
+            let pods: Vec<Pod> = client.list(namespace, &node_selector).await.map_err(ApiError::internal)?;
             if pods.iter().any(|pod| uses_claim(pod, name(&claim.metadata))) {
                 return Ok(());
             }

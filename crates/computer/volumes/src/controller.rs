@@ -1,9 +1,9 @@
-//! Executes the [`plan`] of a cluster.
+//! The volume provisioner: computes the [`plan`] for each cluster and executes its steps.
 
 use crate::Options;
 use crate::accounts::{Accounts, Budget, queue_key, used_bytes};
-use crate::files::Files;
-use crate::objects::{self, FINALIZER, PROVISIONED_BY, RESIZE_PENDING, handle, name, quantity};
+use crate::files::ImageFiles;
+use crate::objects::{self, FINALIZER, PROVISIONED_BY, RESIZE_PENDING, name, quantity, volume_handle};
 use crate::plan::{PROVISIONING_FAILED, RESIZE_FAILED, Snapshot, Step, plan};
 use api::Cluster;
 use api::account::{account_of, is_account_id};
@@ -23,21 +23,22 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The storage limits of the clusters that set one, in bytes, by logical cluster.
 #[derive(Clone, Default)]
-pub(crate) struct Limits(Arc<Mutex<BTreeMap<String, u64>>>);
+pub(crate) struct StorageLimits(Arc<Mutex<BTreeMap<String, u64>>>);
 
-impl Limits {
+impl StorageLimits {
     /// Records the limit of a `Cluster`, and returns its queue key if its limit or its account's clusters have changed.
     pub(crate) fn apply(&self, change: &Change<Cluster>) -> Option<ObjectKey> {
-        let logical = change.object().status.logical_cluster.as_deref()?;
+        let logical_cluster = change.object().status.logical_cluster.as_deref()?;
         let limit = change.after.as_ref().and_then(|cluster| cluster.spec.storage.limit_mi_b);
         let limit = limit.map(|mib| u64::try_from(mib).unwrap_or_default() << 20);
         let mut limits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let previous = match limit {
-            Some(limit) => limits.insert(logical.to_owned(), limit),
-            None => limits.remove(logical),
+            Some(limit) => limits.insert(logical_cluster.to_owned(), limit),
+            None => limits.remove(logical_cluster),
         };
-        let changes_account = account_of(logical).is_some() && change.before.is_some() != change.after.is_some();
-        (previous != limit || changes_account).then(|| queue_key(logical))
+        let changes_account =
+            account_of(logical_cluster).is_some() && change.before.is_some() != change.after.is_some();
+        (previous != limit || changes_account).then(|| queue_key(logical_cluster))
     }
 
     fn get(&self, cluster: &str) -> u64 {
@@ -49,7 +50,7 @@ pub(crate) struct Provisioner {
     pub client: Client,
     pub claims: Store<PersistentVolumeClaim>,
     pub volumes: Store<PersistentVolume>,
-    pub limits: Limits,
+    pub limits: StorageLimits,
     pub accounts: Accounts,
     pub events: EventRecorder,
     pub options: Options,
@@ -70,25 +71,25 @@ impl Provisioner {
     async fn reconcile_account(&self, account: &str) -> Result<Action, BoxError> {
         let Some(limit) = self.accounts.limit(account) else { return Ok(Action::Done) };
         let clusters = self.accounts.logical_clusters(account);
-        let mut total = used_bytes(&self.options.state_dir, &clusters).await?;
+        let mut account_bytes = used_bytes(&self.options.state_dir, &clusters).await?;
         let mut action = Action::Done;
         for cluster in &clusters {
-            let used = || used_bytes(&self.options.state_dir, std::slice::from_ref(cluster));
-            let used_elsewhere = total.saturating_sub(used().await?);
+            let cluster_bytes = || used_bytes(&self.options.state_dir, std::slice::from_ref(cluster));
+            let used_elsewhere = account_bytes.saturating_sub(cluster_bytes().await?);
             let budget = Some(Budget { limit, used_elsewhere });
             if let retry @ Action::After(_) = self.reconcile_cluster(&cluster.as_str().into(), budget).await? {
                 action = retry;
             }
-            total = used_elsewhere + used().await?;
+            account_bytes = used_elsewhere + cluster_bytes().await?;
         }
         Ok(action)
     }
 
     async fn reconcile_cluster(&self, cluster: &Arc<str>, account: Option<Budget>) -> Result<Action, BoxError> {
-        let (client, files) = (self.client.cluster(cluster.clone()), Files::new(&self.options, cluster));
-        let listed = files.clone();
+        let (client, files) = (self.client.cluster(cluster.clone()), ImageFiles::new(&self.options, cluster));
+        let files_to_list = files.clone();
         let snapshot = Snapshot {
-            images: runtime::spawn_blocking(move || listed.list()).await??,
+            images: runtime::spawn_blocking(move || files_to_list.list()).await??,
             claims: self.claims.in_cluster(cluster),
             volumes: self.volumes.in_cluster(cluster),
             max_bytes: self.limits.get(cluster).min(self.options.max_cluster_bytes),
@@ -110,27 +111,27 @@ impl Provisioner {
         Ok(action)
     }
 
-    async fn execute(&self, client: &Client, files: &Files, step: &Step<'_>) -> Result<(), BoxError> {
+    async fn execute(&self, client: &Client, files: &ImageFiles, step: &Step<'_>) -> Result<(), BoxError> {
         match *step {
             Step::Provision { claim, bytes } => self.provision(client, files, claim, bytes).await?,
             Step::Expand { claim, volume, bytes } => expand(client, files, claim, volume, bytes).await?,
             Step::Reject { claim, reason, ref message } => {
                 self.events.warning(client.cluster_name(), claim, reason, message)
             }
-            Step::Commit(handle) => files.run(handle, Files::commit).await.map(drop)?,
-            Step::Discard(handle) => files.run(handle, Files::discard_pending).await?,
+            Step::Commit(handle) => files.run_blocking(handle, ImageFiles::commit).await.map(drop)?,
+            Step::Discard(handle) => files.run_blocking(handle, ImageFiles::discard_pending).await?,
             Step::Adopt(volume) => {
                 let finalizers: Vec<&str> = other_finalizers(volume).chain([FINALIZER]).collect();
                 let metadata = json!({"finalizers": finalizers, "annotations": {PROVISIONED_BY: DRIVER}});
                 patch_metadata(client, volume, metadata).await?;
             }
-            Step::Retain(volume) => remove(client, volume).await?,
+            Step::Retain(volume) => remove_volume_object(client, volume).await?,
             Step::Delete(volume) => {
                 // The cache may lag behind a user who has just changed the policy or bound the volume again.
                 let live = client.get::<PersistentVolume>("", name(&volume.metadata)).await?;
                 if live.is_some_and(|live| live.metadata.resource_version == volume.metadata.resource_version) {
-                    files.run(handle(volume).unwrap_or_default(), Files::delete).await?;
-                    remove(client, volume).await?;
+                    files.run_blocking(volume_handle(volume).unwrap_or_default(), ImageFiles::delete).await?;
+                    remove_volume_object(client, volume).await?;
                 }
             }
         }
@@ -140,7 +141,7 @@ impl Provisioner {
     async fn provision(
         &self,
         client: &Client,
-        files: &Files,
+        files: &ImageFiles,
         claim: &PersistentVolumeClaim,
         bytes: u64,
     ) -> Result<(), BoxError> {
@@ -150,12 +151,12 @@ impl Provisioner {
             class.ok_or_else(|| format!("there is no StorageClass {class_name:?} with the provisioner {DRIVER}"))?;
         let volume = objects::new_volume(claim, &class, bytes)?;
         let handle = name(&volume.metadata);
-        files.run(handle, move |files, handle| files.create(handle, bytes)).await?;
+        files.run_blocking(handle, move |files, handle| files.create(handle, bytes)).await?;
         match client.create(&volume).await {
             Err(error) if error.is_already_exists() => return Ok(()),
             created => self.volumes.observe(client.cluster_name(), &created?),
         }
-        files.run(handle, Files::commit).await?;
+        files.run_blocking(handle, ImageFiles::commit).await?;
         let message = format!("Successfully provisioned volume {handle}");
         self.events.normal(client.cluster_name(), claim, "ProvisioningSucceeded", message);
         Ok(())
@@ -164,12 +165,14 @@ impl Provisioner {
 
 async fn expand(
     client: &Client,
-    files: &Files,
+    files: &ImageFiles,
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
     bytes: u64,
 ) -> Result<(), BoxError> {
-    files.run(handle(volume).unwrap_or_default(), move |files, handle| files.grow(handle, bytes)).await?;
+    files
+        .run_blocking(volume_handle(volume).unwrap_or_default(), move |files, handle| files.grow(handle, bytes))
+        .await?;
     let capacity = json!({"spec": {"capacity": {"storage": quantity(bytes)}}});
     client.patch::<PersistentVolume>("", name(&volume.metadata), &Patch::Merge(capacity)).await?;
     let message = "Waiting for a node that mounts the volume to grow its file system.";
@@ -186,32 +189,33 @@ pub(crate) async fn patch_claim_status(
     let patch =
         Patch::Strategic(json!({"metadata": {"resourceVersion": claim.metadata.resource_version}, "status": status}));
     let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
-    unless_changed(client.patch_status::<PersistentVolumeClaim>(namespace, name(&claim.metadata), &patch).await)
+    ignore_conflict(client.patch_status::<PersistentVolumeClaim>(namespace, name(&claim.metadata), &patch).await)
 }
 
 /// Deletes a PersistentVolume, or removes the finalizer if it is being deleted.
-async fn remove(client: &Client, volume: &PersistentVolume) -> Result<(), BoxError> {
+async fn remove_volume_object(client: &Client, volume: &PersistentVolume) -> Result<(), BoxError> {
     if volume.metadata.deletion_timestamp.is_some() {
         return patch_metadata(client, volume, json!({"finalizers": other_finalizers(volume).collect::<Vec<_>>()}))
             .await;
     }
     let options =
         DeleteOptions::default().with_resource_version(volume.metadata.resource_version.clone().unwrap_or_default());
-    unless_changed(client.delete::<PersistentVolume>("", name(&volume.metadata), &options).await).map(drop)
+    ignore_conflict(client.delete::<PersistentVolume>("", name(&volume.metadata), &options).await).map(drop)
 }
 
 async fn patch_metadata(client: &Client, volume: &PersistentVolume, mut metadata: Value) -> Result<(), BoxError> {
     metadata["resourceVersion"] = json!(volume.metadata.resource_version);
     let patch = Patch::Merge(json!({"metadata": metadata}));
-    unless_changed(client.patch::<PersistentVolume>("", name(&volume.metadata), &patch).await).map(drop)
+    ignore_conflict(client.patch::<PersistentVolume>("", name(&volume.metadata), &patch).await).map(drop)
 }
 
 fn other_finalizers(volume: &PersistentVolume) -> impl Iterator<Item = &str> {
     volume.metadata.finalizers.iter().flatten().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER)
 }
 
-/// A conflict is not an error, because the change that caused it triggers another reconcile.
-fn unless_changed<T>(result: Result<T, controller_runtime::ClientError>) -> Result<bool, BoxError> {
+/// Returns whether a write was applied. A conflict or a missing object is not an error, because the change that caused
+/// it triggers another reconcile.
+fn ignore_conflict<T>(result: Result<T, controller_runtime::ClientError>) -> Result<bool, BoxError> {
     match result {
         Ok(_) => Ok(true),
         Err(error) if error.is_conflict() || error.is_not_found() => Ok(false),

@@ -1,7 +1,8 @@
 //! Notifies tenants when the host's disk is full.
 //!
-//! Images are sparse, so a guest's write can find the disk full. The VMM then pauses the node, which can no longer report
-//! anything. The Events need space too, so a reserve file exists while there are nodes and is deleted first.
+//! Images are sparse, so a guest's write can find the disk full. The VMM then pauses the node, which can no longer
+//! report anything. Storing the Events needs disk space too. The monitor therefore keeps a reserve file while there are
+//! nodes, and deletes it before it records them.
 
 use crate::files::free_bytes;
 use api::NodeClaim;
@@ -18,8 +19,8 @@ const RESERVE_FILE: &str = "disk-reserve";
 const RESERVE_BYTES: u64 = 32 << 20;
 /// The disk counts as full below this much free space. Deleting the reserve file alone does not free enough for nodes
 /// to resume.
-const FULL_BYTES: u64 = 16 << 20;
-const RECOVERED_BYTES: u64 = 64 << 20;
+const FULL_THRESHOLD_BYTES: u64 = 16 << 20;
+const RECOVERED_THRESHOLD_BYTES: u64 = 64 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -27,8 +28,8 @@ const MESSAGE: &str = "The host's disk is full. A node that writes to a disk or 
                        frees space. Data that was fsynced is safe.";
 
 pub(crate) fn start(state_dir: PathBuf, informers: &Informers, events: EventRecorder, tasks: &mut TaskSet) {
-    let (nodes, pods) = (informers.of::<NodeClaim>().store().clone(), informers.of::<Pod>().store().clone());
-    let (monitor, shutdown) = (Monitor { state_dir, nodes, pods, events }, tasks.shutdown().clone());
+    let (node_claims, pods) = (informers.of::<NodeClaim>().store().clone(), informers.of::<Pod>().store().clone());
+    let (monitor, shutdown) = (Monitor { state_dir, node_claims, pods, events }, tasks.shutdown().clone());
     tasks.spawn("disk pressure", TaskPolicy::Restart(BackoffOptions::default()), move || {
         let (monitor, shutdown) = (monitor.clone(), shutdown.clone());
         async move { shutdown.unless_triggered(monitor.run()).await.unwrap_or(Ok(())) }
@@ -38,27 +39,27 @@ pub(crate) fn start(state_dir: PathBuf, informers: &Informers, events: EventReco
 #[derive(Clone)]
 struct Monitor {
     state_dir: PathBuf,
-    nodes: Store<NodeClaim>,
+    node_claims: Store<NodeClaim>,
     pods: Store<Pod>,
     events: EventRecorder,
 }
 
 impl Monitor {
     async fn run(&self) -> Result<(), runtime::BoxError> {
-        let (mut reported, mut had_nodes) = (None::<Instant>, true);
+        let (mut last_reported_at, mut had_nodes) = (None::<Instant>, true);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let has_nodes = !self.nodes.is_empty();
+            let has_nodes = !self.node_claims.is_empty();
             if !std::mem::replace(&mut had_nodes, has_nodes) && !has_nodes {
                 continue;
             }
             let dir = self.state_dir.clone();
             let free = runtime::spawn_blocking(move || update_reserve(&dir, has_nodes)).await??;
-            if free >= RECOVERED_BYTES {
-                reported = None;
-            } else if reported.map_or(free < FULL_BYTES, |at| at.elapsed() >= REPEAT_INTERVAL) {
+            if free >= RECOVERED_THRESHOLD_BYTES {
+                last_reported_at = None;
+            } else if last_reported_at.map_or(free < FULL_THRESHOLD_BYTES, |at| at.elapsed() >= REPEAT_INTERVAL) {
                 self.report();
-                reported = Some(Instant::now());
+                last_reported_at = Some(Instant::now());
             }
         }
     }
@@ -78,11 +79,11 @@ impl Monitor {
 fn update_reserve(dir: &Path, has_nodes: bool) -> io::Result<u64> {
     let (free, reserve) = (free_bytes(dir)?, dir.join(RESERVE_FILE));
     if reserve.exists() {
-        if !has_nodes || free < FULL_BYTES {
+        if !has_nodes || free < FULL_THRESHOLD_BYTES {
             fs::remove_file(reserve)?;
         }
     } else if has_nodes
-        && free >= RECOVERED_BYTES + 2 * RESERVE_BYTES
+        && free >= RECOVERED_THRESHOLD_BYTES + 2 * RESERVE_BYTES
         && let Err(error) = fallocate(File::create(reserve)?, FallocateFlags::empty(), 0, RESERVE_BYTES)
     {
         tracing::debug!(%error, "cannot reserve disk space");

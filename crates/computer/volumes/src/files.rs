@@ -11,10 +11,10 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-const COMMITTED: &str = "img";
-const PENDING: &str = "pending";
-/// The image that is being formatted. A cluster creates one at a time.
-const FORMATTING: &str = "formatting";
+const COMMITTED_EXTENSION: &str = "img";
+const PENDING_EXTENSION: &str = "pending";
+/// The temporary file name of an image that is being formatted. A cluster creates only one image at a time.
+const FORMATTING_FILE: &str = "formatting";
 const MAX_HANDLE_LENGTH: usize = 63;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(crate) struct Image {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Files {
+pub(crate) struct ImageFiles {
     dir: PathBuf,
     min_free_bytes: u64,
 }
@@ -36,18 +36,18 @@ pub(crate) fn is_valid_handle(handle: &str) -> bool {
 
 /// The space that unprivileged users have on the disk of `path`.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
-    let disk = rustix::fs::statvfs(path)?;
-    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    let stats = rustix::fs::statvfs(path)?;
+    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
-impl Files {
+impl ImageFiles {
     pub(crate) fn new(options: &Options, cluster: &str) -> Self {
         let dir = options.state_dir.join("clusters").join(cluster).join("volumes");
         Self { dir, min_free_bytes: options.min_free_bytes }
     }
 
     /// Runs an operation on one volume, on a blocking thread.
-    pub(crate) async fn run<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         handle: &str,
         operation: impl FnOnce(&Self, &str) -> io::Result<T> + Send + 'static,
@@ -59,22 +59,24 @@ impl Files {
     /// The path of a committed image.
     pub(crate) fn path(&self, handle: &str) -> io::Result<PathBuf> {
         if !is_valid_handle(handle) {
-            let rule = format!("a volumeHandle has 1 to {MAX_HANDLE_LENGTH} letters, digits and dashes");
-            return Err(io::Error::new(ErrorKind::InvalidInput, rule));
+            let message = format!("a volumeHandle has 1 to {MAX_HANDLE_LENGTH} letters, digits and dashes");
+            return Err(io::Error::new(ErrorKind::InvalidInput, message));
         }
-        Ok(self.dir.join(handle).with_extension(COMMITTED))
+        Ok(self.dir.join(handle).with_extension(COMMITTED_EXTENSION))
     }
 
     pub(crate) fn list(&self) -> io::Result<BTreeMap<String, Image>> {
         let mut images = BTreeMap::new();
-        for entry in if_exists(fs::read_dir(&self.dir))?.into_iter().flatten() {
+        for entry in ignore_not_found(fs::read_dir(&self.dir))?.into_iter().flatten() {
             let entry = entry?;
             let name = entry.file_name();
-            if let Some((handle, extension @ (COMMITTED | PENDING))) =
+            if let Some((handle, extension @ (COMMITTED_EXTENSION | PENDING_EXTENSION))) =
                 name.to_str().and_then(|name| name.split_once('.'))
             {
-                images
-                    .insert(handle.to_owned(), Image { bytes: entry.metadata()?.len(), pending: extension == PENDING });
+                images.insert(
+                    handle.to_owned(),
+                    Image { bytes: entry.metadata()?.len(), pending: extension == PENDING_EXTENSION },
+                );
             }
         }
         Ok(images)
@@ -83,21 +85,22 @@ impl Files {
     /// Creates a pending image, unless the volume has an image.
     pub(crate) fn create(&self, handle: &str, bytes: u64) -> io::Result<()> {
         let committed = self.path(handle)?;
-        let pending = committed.with_extension(PENDING);
+        let pending = committed.with_extension(PENDING_EXTENSION);
         if pending.try_exists()? || committed.try_exists()? {
             return Ok(());
         }
         self.require_free_space()?;
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let temporary = self.dir.join(FORMATTING);
-        // A new inode, because the mke2fs of a control plane that was killed may still write to the old one.
-        if_exists(fs::remove_file(&temporary))?;
+        let temporary = self.dir.join(FORMATTING_FILE);
+        // Use a new inode, because an mke2fs process that outlived a killed control plane may still write to the old
+        // one.
+        ignore_not_found(fs::remove_file(&temporary))?;
         let file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
         file.set_len(bytes)?;
         ext4::format(&temporary, Durability::Journaled)?;
         file.sync_all()?;
         fs::rename(&temporary, pending)?;
-        // Every directory below the state directory may be new.
+        // Fsync `volumes`, `<cluster>`, `clusters` and the state directory, because each may have a new entry.
         self.dir.ancestors().take(4).try_for_each(|dir| File::open(dir)?.sync_all())
     }
 
@@ -105,13 +108,13 @@ impl Files {
     pub(crate) fn commit(&self, handle: &str) -> io::Result<u64> {
         let committed = self.path(handle)?;
         if !committed.try_exists()? {
-            if_exists(fs::rename(committed.with_extension(PENDING), &committed))?;
+            ignore_not_found(fs::rename(committed.with_extension(PENDING_EXTENSION), &committed))?;
         }
         File::open(&self.dir)?.sync_all()?;
-        self.size(handle)
+        self.size_bytes(handle)
     }
 
-    pub(crate) fn size(&self, handle: &str) -> io::Result<u64> {
+    pub(crate) fn size_bytes(&self, handle: &str) -> io::Result<u64> {
         Ok(fs::metadata(self.path(handle)?)?.len())
     }
 
@@ -126,13 +129,13 @@ impl Files {
     }
 
     pub(crate) fn discard_pending(&self, handle: &str) -> io::Result<()> {
-        if_exists(fs::remove_file(self.path(handle)?.with_extension(PENDING))).map(drop)
+        ignore_not_found(fs::remove_file(self.path(handle)?.with_extension(PENDING_EXTENSION))).map(drop)
     }
 
     /// Deletes an image that no node has attached.
     pub(crate) fn delete(&self, handle: &str) -> io::Result<()> {
         let path = self.path(handle)?;
-        let Some(file) = if_exists(File::open(&path))? else { return self.discard_pending(handle) };
+        let Some(file) = ignore_not_found(File::open(&path))? else { return self.discard_pending(handle) };
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::Error::other("the volume is still attached to a node"),
             TryLockError::Error(error) => error,
@@ -153,7 +156,7 @@ impl Files {
     }
 }
 
-fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
@@ -168,7 +171,7 @@ mod tests {
     #[test]
     fn a_committed_image_is_never_reformatted_shrunk_or_deleted_while_attached() {
         let dir = tempfile::tempdir().unwrap();
-        let files = Files::new(&Options::new(dir.path().to_owned()), "c");
+        let files = ImageFiles::new(&Options::new(dir.path().to_owned()), "c");
         files.create("v", 10 << 30).unwrap();
         assert_eq!(files.list().unwrap()["v"], Image { bytes: 10 << 30, pending: true });
         assert_eq!(files.commit("v").unwrap(), 10 << 30);
@@ -192,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_handle_cannot_leave_the_directory_of_its_cluster() {
-        let files = Files::new(&Options::new("/state".into()), "c");
+        let files = ImageFiles::new(&Options::new("/state".into()), "c");
         for handle in ["", "..", "../../other/volumes/v", "/v", "v.img", &"v".repeat(64)] {
             assert_eq!(files.path(handle).unwrap_err().kind(), ErrorKind::InvalidInput, "{handle}");
         }

@@ -24,7 +24,7 @@ pub(crate) fn name(metadata: &ObjectMeta) -> &str {
 }
 
 /// The handle of a volume of this driver.
-pub(crate) fn handle(volume: &PersistentVolume) -> Option<&str> {
+pub(crate) fn volume_handle(volume: &PersistentVolume) -> Option<&str> {
     volume.spec.as_ref()?.csi.as_ref().filter(|csi| csi.driver == DRIVER).map(|csi| csi.volume_handle.as_str())
 }
 
@@ -44,7 +44,8 @@ pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> &str {
 
 /// Whether a volume and a claim name each other.
 pub(crate) fn are_bound(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    volume_name(claim) == name(&volume.metadata) && claim_ref(volume).is_some_and(|to| to.uid == claim.metadata.uid)
+    volume_name(claim) == name(&volume.metadata)
+        && claim_ref(volume).is_some_and(|claim_ref| claim_ref.uid == claim.metadata.uid)
 }
 
 pub(crate) fn class_name(claim: &PersistentVolumeClaim) -> &str {
@@ -69,7 +70,11 @@ pub(crate) fn volume_capacity(volume: &PersistentVolume) -> u64 {
 }
 
 pub(crate) fn is_resize_pending(claim: &PersistentVolumeClaim) -> bool {
-    claim.status.iter().flat_map(|status| status.conditions.iter().flatten()).any(|one| one.type_ == RESIZE_PENDING)
+    claim
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten())
+        .any(|condition| condition.type_ == RESIZE_PENDING)
 }
 
 fn storage_bytes(resources: Option<&Resources>) -> u64 {

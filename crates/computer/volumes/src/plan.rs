@@ -1,11 +1,13 @@
-//! Decides which volumes of a cluster to create, expand and delete. Pure.
+//! Decides which volumes of a cluster to create, expand and delete. Performs no I/O.
 
 #[cfg(test)]
 mod tests;
 
 use crate::accounts::Budget;
 use crate::files::Image;
-use crate::objects::{self, FINALIZER, annotation, are_bound, claim_ref, handle, handle_for, quantity, volume_name};
+use crate::objects::{
+    self, FINALIZER, annotation, are_bound, claim_ref, handle_for, quantity, volume_handle, volume_name,
+};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use node_api::volume::DRIVER;
 use std::collections::BTreeMap;
@@ -13,7 +15,7 @@ use std::sync::Arc;
 
 /// The binder sets this annotation when a claim needs a new volume.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// A smaller ext4 file system has little space besides its journal.
+/// Minimum size of an image. In a smaller ext4 file system, the journal would take most of the space.
 const MIN_VOLUME_BYTES: u64 = 16 << 20;
 const MAX_LISTED_HANDLES: usize = 5;
 
@@ -56,17 +58,17 @@ pub(crate) enum Step<'a> {
 pub(crate) fn plan(snapshot: &Snapshot) -> Vec<Step<'_>> {
     let mut steps = Vec::new();
     for (handle, _) in snapshot.images.iter().filter(|(_, image)| image.pending) {
-        if snapshot.references(handle) > 0 {
+        if snapshot.reference_count(handle) > 0 {
             steps.push(Step::Commit(handle));
         } else if !snapshot.claims.iter().any(|claim| needs_volume(claim) && handle_for(claim) == *handle) {
             steps.push(Step::Discard(handle));
         }
     }
-    steps.extend(snapshot.volumes.iter().filter_map(|volume| reclaim(snapshot, volume)));
+    steps.extend(snapshot.volumes.iter().filter_map(|volume| plan_reclaim(snapshot, volume)));
     let mut usage =
         Usage { bytes: snapshot.images.values().map(|image| image.bytes).sum(), volumes: snapshot.images.len() };
     for claim in &snapshot.claims {
-        let decide = if needs_volume(claim) { provision } else { expand };
+        let decide = if needs_volume(claim) { plan_provision } else { plan_expansion };
         steps.extend(decide(snapshot, claim, &mut usage));
     }
     steps
@@ -74,8 +76,8 @@ pub(crate) fn plan(snapshot: &Snapshot) -> Vec<Step<'_>> {
 
 impl Snapshot {
     /// The number of PersistentVolumes with this handle.
-    fn references(&self, wanted: &str) -> usize {
-        self.volumes.iter().filter(|volume| handle(volume) == Some(wanted)).count()
+    fn reference_count(&self, handle: &str) -> usize {
+        self.volumes.iter().filter(|volume| volume_handle(volume) == Some(handle)).count()
     }
 }
 
@@ -89,18 +91,18 @@ fn image_bytes(claim: &PersistentVolumeClaim) -> u64 {
     objects::requested_bytes(claim).max(MIN_VOLUME_BYTES).next_multiple_of(1 << 20)
 }
 
-fn provision<'a>(snapshot: &'a Snapshot, claim: &'a PersistentVolumeClaim, usage: &mut Usage) -> Option<Step<'a>> {
+fn plan_provision<'a>(snapshot: &'a Snapshot, claim: &'a PersistentVolumeClaim, usage: &mut Usage) -> Option<Step<'a>> {
     let (handle, bytes) = (handle_for(claim), image_bytes(claim));
     if let Some(image) = snapshot.images.get(&handle) {
-        return (snapshot.references(&handle) == 0).then_some(Step::Provision { claim, bytes: image.bytes });
+        return (snapshot.reference_count(&handle) == 0).then_some(Step::Provision { claim, bytes: image.bytes });
     }
-    Some(match unsupported(claim).map(str::to_owned).or_else(|| usage.add(snapshot, bytes, 1).err()) {
+    Some(match unsupported_reason(claim).map(str::to_owned).or_else(|| usage.try_reserve(snapshot, bytes, 1).err()) {
         Some(message) => Step::Reject { claim, reason: PROVISIONING_FAILED, message },
         None => Step::Provision { claim, bytes },
     })
 }
 
-fn unsupported(claim: &PersistentVolumeClaim) -> Option<&'static str> {
+fn unsupported_reason(claim: &PersistentVolumeClaim) -> Option<&'static str> {
     let spec = claim.spec.as_ref()?;
     if spec.access_modes.iter().flatten().any(|mode| !mode.starts_with("ReadWriteOnce")) {
         Some("a volume attaches to one node at a time; use the access mode ReadWriteOnce or ReadWriteOncePod")
@@ -117,26 +119,26 @@ fn unsupported(claim: &PersistentVolumeClaim) -> Option<&'static str> {
     }
 }
 
-fn expand<'a>(snapshot: &'a Snapshot, claim: &'a PersistentVolumeClaim, usage: &mut Usage) -> Option<Step<'a>> {
+fn plan_expansion<'a>(snapshot: &'a Snapshot, claim: &'a PersistentVolumeClaim, usage: &mut Usage) -> Option<Step<'a>> {
     let capacity = objects::claim_capacity(claim);
     if capacity == 0 || objects::requested_bytes(claim) <= capacity {
         return None;
     }
     let volume = snapshot.volumes.iter().find(|volume| are_bound(volume, claim))?;
-    let current = snapshot.images.get(handle(volume)?)?.bytes;
-    let bytes = image_bytes(claim).max(current);
-    if bytes > current
-        && let Err(message) = usage.add(snapshot, bytes - current, 0)
+    let current_bytes = snapshot.images.get(volume_handle(volume)?)?.bytes;
+    let bytes = image_bytes(claim).max(current_bytes);
+    if bytes > current_bytes
+        && let Err(message) = usage.try_reserve(snapshot, bytes - current_bytes, 0)
     {
         return Some(Step::Reject { claim, reason: RESIZE_FAILED, message });
     }
     let awaits_node =
-        bytes == current && objects::volume_capacity(volume) == bytes && objects::is_resize_pending(claim);
+        bytes == current_bytes && objects::volume_capacity(volume) == bytes && objects::is_resize_pending(claim);
     (!awaits_node).then_some(Step::Expand { claim, volume, bytes })
 }
 
-fn reclaim<'a>(snapshot: &Snapshot, volume: &'a PersistentVolume) -> Option<Step<'a>> {
-    let handle = handle(volume)?;
+fn plan_reclaim<'a>(snapshot: &Snapshot, volume: &'a PersistentVolume) -> Option<Step<'a>> {
+    let handle = volume_handle(volume)?;
     let deleting = volume.metadata.deletion_timestamp.is_some();
     if !volume.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER) {
         return (!deleting).then_some(Step::Adopt(volume));
@@ -151,7 +153,7 @@ fn reclaim<'a>(snapshot: &Snapshot, volume: &'a PersistentVolume) -> Option<Step
     if snapshot.claims.iter().any(|claim| are_bound(volume, claim)) {
         return None;
     }
-    let owns_image = snapshot.images.contains_key(handle) && snapshot.references(handle) == 1;
+    let owns_image = snapshot.images.contains_key(handle) && snapshot.reference_count(handle) == 1;
     Some(if deletes_data && owns_image { Step::Delete(volume) } else { Step::Retain(volume) })
 }
 
@@ -162,21 +164,21 @@ struct Usage {
 }
 
 impl Usage {
-    fn add(&mut self, snapshot: &Snapshot, bytes: u64, volumes: usize) -> Result<(), String> {
+    fn try_reserve(&mut self, snapshot: &Snapshot, bytes: u64, volumes: usize) -> Result<(), String> {
         let mut message = if self.volumes + volumes > snapshot.max_volumes {
             format!("the cluster has the maximum of {} volumes; delete one", snapshot.max_volumes)
         } else if let Some(Budget { limit, used_elsewhere }) = snapshot.account
             && (used_elsewhere + self.bytes).saturating_add(bytes) > limit
         {
-            let [more, limit, used] = [bytes, limit, used_elsewhere + self.bytes].map(quantity);
+            let [requested, limit, used] = [bytes, limit, used_elsewhere + self.bytes].map(quantity);
             format!(
-                "{more} more would exceed the account's volume limit of {limit} ({used} in use across its clusters); \
+                "{requested} more would exceed the account's volume limit of {limit} ({used} in use across its clusters); \
                  delete a volume, or ask the operator to raise the limit"
             )
         } else if self.bytes.saturating_add(bytes) > snapshot.max_bytes {
-            let [more, limit, used] = [bytes, snapshot.max_bytes, self.bytes].map(quantity);
+            let [requested, limit, used] = [bytes, snapshot.max_bytes, self.bytes].map(quantity);
             format!(
-                "{more} more would exceed the cluster's storage limit of {limit} ({used} in use); delete a volume, or \
+                "{requested} more would exceed the cluster's storage limit of {limit} ({used} in use); delete a volume, or \
                  raise the limit with `cluster update --storage-limit` (at most `serve --max-cluster-storage`)"
             )
         } else {
@@ -184,7 +186,7 @@ impl Usage {
             return Ok(());
         };
         let retained =
-            snapshot.images.iter().filter(|(handle, image)| !image.pending && snapshot.references(handle) == 0);
+            snapshot.images.iter().filter(|(handle, image)| !image.pending && snapshot.reference_count(handle) == 0);
         let retained: Vec<&str> = retained.map(|(handle, _)| handle.as_str()).take(MAX_LISTED_HANDLES).collect();
         if !retained.is_empty() {
             message += &format!("; retained volumes without a PersistentVolume count too: {}", retained.join(", "));

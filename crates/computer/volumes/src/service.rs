@@ -2,7 +2,7 @@
 
 use crate::accounts::{Accounts, queue_key};
 use crate::attachments::Attachments;
-use crate::controller::{Limits, Provisioner};
+use crate::controller::{Provisioner, StorageLimits};
 use crate::disk_pressure;
 use api::account::Resources;
 use api::{Cluster, Workspace};
@@ -56,7 +56,7 @@ pub fn start(
     let (claims, volumes) = (informers.of::<PersistentVolumeClaim>(), informers.of::<PersistentVolume>());
     let events = EventRecorder::start(client, node_api::volume::DRIVER, EventOptions::default(), tasks);
     disk_pressure::start(options.state_dir.clone(), informers, events.clone(), tasks);
-    let limits = Limits::default();
+    let limits = StorageLimits::default();
     let provisioner = Provisioner {
         client: client.clone(),
         claims: claims.store().clone(),

@@ -12,17 +12,17 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// The first line of a file, which gives the format's version.
-const COMPLETE: &[u8] = b"pod-log/1 complete\n";
-const TRUNCATED: &[u8] = b"pod-log/1 truncated\n";
+const HEADER_COMPLETE: &[u8] = b"pod-log/1 complete\n";
+const HEADER_TRUNCATED: &[u8] = b"pod-log/1 truncated\n";
 /// The directory of the Pod whose logs are being written. A cluster has one writer.
-const STAGING: &str = ".staging";
-/// Files count in whole blocks, which also limits their number.
+const STAGING_DIR: &str = ".staging";
+/// File sizes are rounded up to whole blocks, so that the size limit also bounds the number of files.
 const BLOCK_BYTES: u64 = 4096;
 
 /// The logs of finished Pods in a state directory.
 #[derive(Clone, Debug)]
 pub struct LogArchive {
-    clusters: PathBuf,
+    clusters_dir: PathBuf,
     /// Maximum size of one container's log, timestamps included. The newest lines are kept.
     pub max_container_bytes: usize,
     /// Maximum size of one cluster's logs. The logs of the Pods that were archived first are deleted first.
@@ -41,8 +41,8 @@ pub struct ArchivedLog {
 impl LogArchive {
     /// The archive in a state directory, with the default limits. Creates no file.
     #[must_use]
-    pub fn new(state: &Path) -> Self {
-        Self { clusters: state.join("clusters"), max_container_bytes: 4 << 20, max_cluster_bytes: 128 << 20 }
+    pub fn new(state_dir: &Path) -> Self {
+        Self { clusters_dir: state_dir.join("clusters"), max_container_bytes: 4 << 20, max_cluster_bytes: 128 << 20 }
     }
 
     /// Reads a container's log. Returns `None` if the archive does not have it.
@@ -56,17 +56,18 @@ impl LogArchive {
         container: &str,
         options: &LogOptions,
     ) -> io::Result<Option<ArchivedLog>> {
-        let path = child(&child(&self.directory(cluster)?, uid)?, &file_name(container, options.previous))?;
-        let Some(bytes) = if_found(fs::read(path))? else { return Ok(None) };
-        let body = bytes.strip_prefix(COMPLETE).or_else(|| bytes.strip_prefix(TRUNCATED));
+        let path =
+            join_checked(&join_checked(&self.directory(cluster)?, uid)?, &file_name(container, options.previous))?;
+        let Some(bytes) = ignore_not_found(fs::read(path))? else { return Ok(None) };
+        let body = bytes.strip_prefix(HEADER_COMPLETE).or_else(|| bytes.strip_prefix(HEADER_TRUNCATED));
         let body =
             body.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the archived log has an unknown format"))?;
         let text = text::select(body, options, jiff::Timestamp::now());
-        Ok(Some(ArchivedLog { text, truncated: bytes.starts_with(TRUNCATED) }))
+        Ok(Some(ArchivedLog { text, truncated: bytes.starts_with(HEADER_TRUNCATED) }))
     }
 
     /// The uids of the Pods that have been archived.
-    pub(crate) fn pods(&self, cluster: &str) -> io::Result<HashSet<String>> {
+    pub(crate) fn archived_pod_uids(&self, cluster: &str) -> io::Result<HashSet<String>> {
         Ok(entries(&self.directory(cluster)?)?
             .iter()
             .filter_map(|entry| entry.file_name().into_string().ok())
@@ -75,47 +76,48 @@ impl LogArchive {
 
     /// The clusters that have archived logs.
     pub(super) fn clusters(&self) -> io::Result<Vec<String>> {
-        let with_logs = entries(&self.clusters)?.into_iter().filter(|entry| entry.path().join("logs").exists());
+        let with_logs = entries(&self.clusters_dir)?.into_iter().filter(|entry| entry.path().join("logs").exists());
         Ok(with_logs.filter_map(|entry| entry.file_name().into_string().ok()).collect())
     }
 
     /// Stores the logs of a Pod under their [`file_name`]s, after deleting older logs to make room.
     pub(super) fn save(&self, cluster: &str, uid: &str, logs: &[(String, ArchivedLog)]) -> io::Result<()> {
         let directory = self.directory(cluster)?;
-        let staging = directory.join(STAGING);
-        if_found(fs::remove_dir_all(&staging))?;
-        let size = |log: &ArchivedLog| ((TRUNCATED.len() + log.text.len()) as u64).next_multiple_of(BLOCK_BYTES);
-        let needed = logs.iter().map(|(_, log)| size(log)).sum();
-        shrink(&directory, (self.max_cluster_bytes as u64).saturating_sub(needed))?;
+        let staging = directory.join(STAGING_DIR);
+        ignore_not_found(fs::remove_dir_all(&staging))?;
+        let size = |log: &ArchivedLog| ((HEADER_TRUNCATED.len() + log.text.len()) as u64).next_multiple_of(BLOCK_BYTES);
+        let needed_bytes = logs.iter().map(|(_, log)| size(log)).sum();
+        evict_oldest(&directory, (self.max_cluster_bytes as u64).saturating_sub(needed_bytes))?;
         DirBuilder::new().recursive(true).mode(0o700).create(&staging)?;
         for (name, log) in logs {
-            let mut file = File::create(child(&staging, name)?)?;
-            file.write_all(if log.truncated { TRUNCATED } else { COMPLETE })?;
+            let mut file = File::create(join_checked(&staging, name)?)?;
+            file.write_all(if log.truncated { HEADER_TRUNCATED } else { HEADER_COMPLETE })?;
             file.write_all(&log.text)?;
             // The kernel's own file times are too coarse to order consecutive Pods.
             file.set_modified(std::time::SystemTime::now())?;
             file.sync_all()?;
         }
         File::open(&staging)?.sync_all()?;
-        fs::rename(&staging, child(&directory, uid)?)?;
+        fs::rename(&staging, join_checked(&directory, uid)?)?;
         File::open(&directory)?.sync_all()
     }
 
     /// Deletes the logs of all Pods except these. Returns the uids of the Pods that remain.
     pub(super) fn retain(&self, cluster: &str, uids: &HashSet<String>) -> io::Result<HashSet<String>> {
         let directory = self.directory(cluster)?;
-        let (kept, deleted): (HashSet<_>, _) = self.pods(cluster)?.into_iter().partition(|uid| uids.contains(uid));
+        let (kept, deleted): (HashSet<_>, _) =
+            self.archived_pod_uids(cluster)?.into_iter().partition(|uid| uids.contains(uid));
         for uid in deleted {
-            if_found(fs::remove_dir_all(directory.join(uid)))?;
+            ignore_not_found(fs::remove_dir_all(directory.join(uid)))?;
         }
         if kept.is_empty() {
-            if_found(fs::remove_dir(directory))?;
+            ignore_not_found(fs::remove_dir(directory))?;
         }
         Ok(kept)
     }
 
     fn directory(&self, cluster: &str) -> io::Result<PathBuf> {
-        Ok(child(&self.clusters, cluster)?.join("logs"))
+        Ok(join_checked(&self.clusters_dir, cluster)?.join("logs"))
     }
 }
 
@@ -124,7 +126,7 @@ pub(super) fn file_name(container: &str, previous: bool) -> String {
 }
 
 /// Deletes the oldest files of a cluster until the others take at most `max_bytes`.
-fn shrink(directory: &Path, max_bytes: u64) -> io::Result<()> {
+fn evict_oldest(directory: &Path, max_bytes: u64) -> io::Result<()> {
     let mut files = Vec::new();
     for pod in entries(directory)? {
         for file in entries(&pod.path())? {
@@ -133,17 +135,17 @@ fn shrink(directory: &Path, max_bytes: u64) -> io::Result<()> {
         }
     }
     files.sort_unstable();
-    let mut total = 0;
+    let mut total_bytes = 0;
     for (_, bytes, path) in files.into_iter().rev() {
-        total += bytes;
-        if total > max_bytes {
+        total_bytes += bytes;
+        if total_bytes > max_bytes {
             fs::remove_file(path)?;
         }
     }
     Ok(())
 }
 
-fn child(directory: &Path, name: &str) -> io::Result<PathBuf> {
+fn join_checked(directory: &Path, name: &str) -> io::Result<PathBuf> {
     if name.is_empty() || name.starts_with('.') || name.contains('/') {
         return Err(io::Error::new(ErrorKind::InvalidInput, format!("{name:?} is not a valid file name")));
     }
@@ -151,10 +153,10 @@ fn child(directory: &Path, name: &str) -> io::Result<PathBuf> {
 }
 
 fn entries(directory: &Path) -> io::Result<Vec<DirEntry>> {
-    if_found(fs::read_dir(directory))?.into_iter().flatten().collect()
+    ignore_not_found(fs::read_dir(directory))?.into_iter().flatten().collect()
 }
 
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         other => other.map(Some),

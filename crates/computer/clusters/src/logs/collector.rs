@@ -22,7 +22,7 @@ use std::time::Duration;
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A reconcile starts no further copy after this time, and is requeued.
 const BATCH_DURATION: Duration = Duration::from_secs(30);
-/// The logs of one Pod are buffered in memory. Together they may be this many times the limit of a container.
+/// The logs of one Pod are buffered in memory. Their total size is limited to this multiple of the per-container limit.
 const FULL_LOGS_PER_POD: usize = 4;
 
 pub(crate) fn spawn(
@@ -74,7 +74,7 @@ impl Reconciler<Arc<str>> for Collector {
                     .get(&ObjectKey::new(cluster.clone(), "", node_of(pod)))
                     .is_some_and(|node| is_ready(&node))
         });
-        // A Pod that always fails must not always come before the others of its node.
+        // Shuffle the Pods, so that one whose copy always fails cannot starve the other Pods on its node.
         pods.sort_by_cached_key(|_| rand::random::<u32>());
         let (mut result, mut failed_nodes) = (Ok(Action::Done), HashSet::new());
         for pod in &pods {
@@ -84,7 +84,7 @@ impl Reconciler<Arc<str>> for Collector {
             if failed_nodes.contains(node_of(pod)) {
                 continue;
             }
-            let copied = tokio::time::timeout(COPY_TIMEOUT, self.copy(cluster, pod)).await;
+            let copied = tokio::time::timeout(COPY_TIMEOUT, self.archive_pod_logs(cluster, pod)).await;
             if let Err(error) = copied.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 let message = format!("cannot archive the logs, will retry: {}", runtime::error_chain(&*error));
                 self.events.warning(cluster, &**pod, "FailedArchiveLogs", message);
@@ -97,12 +97,12 @@ impl Reconciler<Arc<str>> for Collector {
 }
 
 impl Collector {
-    async fn copy(&self, cluster: &Arc<str>, pod: &Pod) -> Result<(), BoxError> {
-        let instances = instances(pod);
-        let max_bytes = self.archive.max_container_bytes * FULL_LOGS_PER_POD / instances.len().max(FULL_LOGS_PER_POD);
+    async fn archive_pod_logs(&self, cluster: &Arc<str>, pod: &Pod) -> Result<(), BoxError> {
+        let log_sources = log_sources(pod);
+        let max_bytes = self.archive.max_container_bytes * FULL_LOGS_PER_POD / log_sources.len().max(FULL_LOGS_PER_POD);
         let client = self.client.cluster(cluster.clone());
         let mut logs = Vec::new();
-        for (container, previous) in instances {
+        for (container, previous) in log_sources {
             let path = format!(
                 "/api/v1/namespaces/{}/pods/{}/log?container={}&previous={previous}&timestamps=true&tailLines={}",
                 encode(namespace(&pod.metadata)),
@@ -110,7 +110,7 @@ impl Collector {
                 encode(container),
                 max_bytes / PREFIX_BYTES + 1,
             );
-            logs.extend(fetch(&client, &path, max_bytes).await?.map(|log| (file_name(container, previous), log)));
+            logs.extend(fetch_log(&client, &path, max_bytes).await?.map(|log| (file_name(container, previous), log)));
         }
         // The cluster and its directory may have been deleted in the meantime.
         if self.pods.get(&ObjectKey::of(cluster.clone(), &pod.metadata)).is_none() {
@@ -122,21 +122,22 @@ impl Collector {
 }
 
 /// The `container` and `previous` parameters of each log that the Pod can have.
-fn instances(pod: &Pod) -> Vec<(&str, bool)> {
+fn log_sources(pod: &Pod) -> Vec<(&str, bool)> {
     let Some(status) = &pod.status else { return Vec::new() };
-    let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
-    let mut instances = Vec::new();
-    for container in lists.into_iter().flatten().flatten() {
-        instances.push((container.name.as_str(), false));
+    let status_lists =
+        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
+    let mut log_sources = Vec::new();
+    for container in status_lists.into_iter().flatten().flatten() {
+        log_sources.push((container.name.as_str(), false));
         if container.restart_count > 0 {
-            instances.push((container.name.as_str(), true));
+            log_sources.push((container.name.as_str(), true));
         }
     }
-    instances
+    log_sources
 }
 
 /// Returns `None` if the node has no such log, for example because the container never started.
-async fn fetch(client: &Client, path: &str, max_bytes: usize) -> Result<Option<ArchivedLog>, BoxError> {
+async fn fetch_log(client: &Client, path: &str, max_bytes: usize) -> Result<Option<ArchivedLog>, BoxError> {
     let response = client.raw(Method::GET, path, "application/json", Default::default()).await?;
     match response.status() {
         StatusCode::OK => {}

@@ -32,8 +32,8 @@ fn options_select_lines() {
 fn truncation_keeps_the_newest_lines_with_their_timestamps() {
     let (first, last) = (line(1, "first\n"), line(2, &format!("{}end\n", "x".repeat(65))));
     let whole = format!("{first}{last}");
-    let cut = line(2, &format!("{}end\n", "x".repeat(35)));
-    for (max_bytes, expected) in [(137, &whole), (136, &last), (100, &last), (70, &cut)] {
+    let truncated = line(2, &format!("{}end\n", "x".repeat(35)));
+    for (max_bytes, expected) in [(137, &whole), (136, &last), (100, &last), (70, &truncated)] {
         let mut text = whole.clone().into_bytes();
         assert_eq!(keep_tail(&mut text, max_bytes), *expected != whole);
         assert_eq!(&String::from_utf8(text).unwrap(), expected, "{max_bytes}");
@@ -42,8 +42,8 @@ fn truncation_keeps_the_newest_lines_with_their_timestamps() {
 
 #[test]
 fn oldest_logs_are_evicted_and_deleted_pods_are_removed() {
-    let state = tempfile::tempdir().unwrap();
-    let mut archive = LogArchive::new(state.path());
+    let state_dir = tempfile::tempdir().unwrap();
+    let mut archive = LogArchive::new(state_dir.path());
     archive.max_cluster_bytes = 8192;
     for (cluster, uid) in [("other", "z"), ("dev", "c"), ("dev", "b"), ("dev", "a")] {
         let log = ArchivedLog { text: line(1, uid).into_bytes(), truncated: uid == "a" };
@@ -53,9 +53,9 @@ fn oldest_logs_are_evicted_and_deleted_pods_are_removed() {
     assert_eq!(read("dev", "a").unwrap(), Some(ArchivedLog { text: b"a".to_vec(), truncated: true }));
     assert!(read("dev", "b").unwrap().is_some() && read("other", "z").unwrap().is_some());
     assert_eq!(read("dev", "c").unwrap(), None);
-    assert!(archive.pods("dev").unwrap().contains("c"), "its logs are not copied again");
+    assert!(archive.archived_pod_uids("dev").unwrap().contains("c"), "its logs are not copied again");
     assert_eq!(read("dev", "../../other/logs/z").unwrap_err().kind(), std::io::ErrorKind::InvalidInput);
-    std::fs::write(state.path().join("clusters/dev/logs/b/main.log"), "pod-log/2\n").unwrap();
+    std::fs::write(state_dir.path().join("clusters/dev/logs/b/main.log"), "pod-log/2\n").unwrap();
     assert!(read("dev", "b").unwrap_err().to_string().contains("unknown format"));
 
     let only_a = HashSet::from(["a".to_owned()]);

@@ -6,8 +6,8 @@ use compute_api::NodeExpiry;
 use node_api::size::NodeSize;
 use scheduling::meta::name;
 
-/// The size of a claim's machine. The disk has the server's default and limit.
-pub(crate) fn size(spec: &NodeClaimSpec, options: &crate::Options) -> NodeSize {
+/// The size of a claim's machine. The server's default and maximum apply to the disk size.
+pub(crate) fn node_size(spec: &NodeClaimSpec, options: &crate::Options) -> NodeSize {
     NodeSize {
         cpus: spec.cpus.unsigned_abs(),
         memory_mib: spec.memory_mi_b.unsigned_abs(),
@@ -15,7 +15,8 @@ pub(crate) fn size(spec: &NodeClaimSpec, options: &crate::Options) -> NodeSize {
     }
 }
 
-pub(crate) fn claim(claim: &NodeClaim) -> scale::Claim {
+/// Reduces a NodeClaim to the fields that scaling decisions use.
+pub(crate) fn summarize_claim(claim: &NodeClaim) -> scale::Claim {
     let state = match claim.status.phase {
         _ if claim.metadata.deletion_timestamp.is_some() => ClaimState::Releasing,
         NodeClaimPhase::Pending | NodeClaimPhase::Provisioning => ClaimState::Coming,
@@ -27,10 +28,15 @@ pub(crate) fn claim(claim: &NodeClaim) -> scale::Claim {
     scale::Claim {
         name: name(&claim.metadata).to_owned(),
         node: claim.spec.node_name.clone(),
+        // The third octet of `10.244.N.0/24`.
         pod_range: claim.spec.pod_cidr.split('.').nth(2).and_then(|byte| byte.parse().ok()),
         state,
         message: claim.status.message.clone().unwrap_or_default(),
-        expiry: claim.status.node_expiry.map(|at| if at == 0 { NodeExpiry::Unlimited } else { NodeExpiry::At(at) }),
+        // A `nodeExpiry` of zero means that the machine does not expire.
+        expiry: claim
+            .status
+            .node_expiry
+            .map(|expires_at| if expires_at == 0 { NodeExpiry::Unlimited } else { NodeExpiry::At(expires_at) }),
     }
 }
 

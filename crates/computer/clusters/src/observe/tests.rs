@@ -1,4 +1,4 @@
-//! The states of claims.
+//! Tests for converting NodeClaims to claim states.
 
 use super::convert;
 use crate::scale::ClaimState;
@@ -10,10 +10,12 @@ fn object<K: DeserializeOwned>(value: Value) -> K {
 }
 
 #[test]
-fn a_machine_that_never_joined_backs_off_and_a_lost_one_does_not() {
+fn failed_claim_counts_as_declined_unless_its_node_joined() {
     let claim = |status: Value| {
         let spec = json!({"clusterName": "c", "logicalCluster": "l", "nodeName": "n", "podCidr": "10.244.7.0/24", "cpus": 1, "memoryMiB": 512});
-        convert::claim(&object(json!({"apiVersion": "", "kind": "", "metadata": {}, "spec": spec, "status": status})))
+        convert::summarize_claim(&object(
+            json!({"apiVersion": "", "kind": "", "metadata": {}, "spec": spec, "status": status}),
+        ))
     };
     let joined = json!([{"type": "Joined", "status": "True", "reason": "", "message": "", "lastTransitionTime": "1970-01-01T00:01:00Z"}]);
     assert_eq!(claim(json!({"phase": "Failed"})).state, ClaimState::Declined);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// The input of a scaling decision.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct View {
-    /// In the order in which they were requested.
+    /// The cluster's machines, in the order in which they were requested.
     pub(crate) machines: Vec<Machine>,
     pub(crate) nodes: Vec<Arc<Node>>,
     /// Finished Pods are omitted.
@@ -25,10 +25,10 @@ pub(crate) struct View {
     pub(crate) budgets: Vec<Arc<PodDisruptionBudget>>,
     pub(crate) storage: Storage,
     /// Nodes that have a finished Pod whose logs are not archived yet.
-    pub(crate) unsaved_logs: BTreeSet<String>,
+    pub(crate) nodes_with_unarchived_logs: BTreeSet<String>,
 }
 
-/// A `NodeClaim`.
+/// The state and the machine size of one `NodeClaim`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Machine {
     pub(crate) claim: Claim,
@@ -36,8 +36,8 @@ pub(crate) struct Machine {
 }
 
 impl View {
-    pub(crate) fn node(&self, wanted: &str) -> Option<&Arc<Node>> {
-        self.nodes.iter().find(|node| name(&node.metadata) == wanted)
+    pub(crate) fn node(&self, node_name: &str) -> Option<&Arc<Node>> {
+        self.nodes.iter().find(|node| name(&node.metadata) == node_name)
     }
 
     pub(crate) fn pods_on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Arc<Pod>> {
@@ -45,12 +45,12 @@ impl View {
     }
 
     /// Machines that are starting or have joined.
-    pub(crate) fn active(&self) -> impl Iterator<Item = &Machine> {
+    pub(crate) fn active_machines(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|machine| matches!(machine.claim.state, ClaimState::Coming | ClaimState::Joined))
     }
 
     /// Machines whose node is not Ready yet.
-    pub(crate) fn starting(&self) -> impl Iterator<Item = &Machine> {
+    pub(crate) fn starting_machines(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|Machine { claim, .. }| {
             claim.state == ClaimState::Coming && !self.node(&claim.node).is_some_and(|node| is_ready(node))
         })

@@ -10,11 +10,11 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Records a decline at `now`. The delay starts at `base` and doubles each time, up to `cap`.
+    /// Records a decline at `now`. The delay starts at `base_seconds` and doubles each time, up to `max_seconds`.
     #[must_use]
-    pub fn after_decline(before: Option<Self>, now: i64, base: i64, cap: i64) -> Self {
-        let declines = before.map_or(0, |b| b.declines).saturating_add(1);
+    pub fn after_decline(previous: Option<Self>, now: i64, base_seconds: i64, max_seconds: i64) -> Self {
+        let declines = previous.map_or(0, |previous| previous.declines).saturating_add(1);
         let factor = 1_i64 << (declines - 1).min(30);
-        Self { declines, until: now.saturating_add(base.max(1).saturating_mul(factor).min(cap.max(1))) }
+        Self { declines, until: now.saturating_add(base_seconds.max(1).saturating_mul(factor).min(max_seconds.max(1))) }
     }
 }

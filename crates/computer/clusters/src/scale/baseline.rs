@@ -31,7 +31,7 @@ pub(super) struct Demand<'a> {
     /// Pods that belong to no observed workload.
     pub(super) bare_pods: Vec<&'a super::observation::Pod>,
     /// Unschedulable nodes.
-    pub(super) closed: Vec<&'a str>,
+    pub(super) unschedulable_nodes: Vec<&'a str>,
 }
 
 impl<'a> Demand<'a> {
@@ -40,30 +40,37 @@ impl<'a> Demand<'a> {
         Self {
             workloads: self.workloads.iter().copied().filter(|(workload, _)| workload.only_on.is_none()).collect(),
             bare_pods: self.bare_pods.iter().copied().filter(|pod| pod.only_on.is_none()).collect(),
-            closed: self.closed.clone(),
+            unschedulable_nodes: self.unschedulable_nodes.clone(),
         }
     }
 
     /// The number of schedulable nodes that the rest of the demand is pinned to.
     pub(super) fn pinned_nodes(&self) -> usize {
         let workload_pins =
-            self.workloads.iter().filter(|(_, wants)| *wants > 0).map(|(workload, _)| &workload.only_on);
-        let all = workload_pins.chain(self.bare_pods.iter().map(|pod| &pod.only_on)).flatten().flatten();
-        all.map(String::as_str).filter(|node| !self.closed.contains(node)).collect::<BTreeSet<_>>().len()
+            self.workloads.iter().filter(|(_, desired_pods)| *desired_pods > 0).map(|(workload, _)| &workload.only_on);
+        let pinned = workload_pins.chain(self.bare_pods.iter().map(|pod| &pod.only_on)).flatten().flatten();
+        pinned
+            .map(String::as_str)
+            .filter(|node| !self.unschedulable_nodes.contains(node))
+            .collect::<BTreeSet<_>>()
+            .len()
     }
 
     /// Removes demand that no new node would help: Pods that are too large, match no node or are bound to a deleted
     /// node. A workload with a bound Pod remains, such as a Deployment whose new template is too large.
     pub(super) fn retain_satisfiable(mut self, observation: &Observation, options: &Options) -> Self {
-        let largest = observation.nodes.iter().map(|node| node.offers).fold(options.machine, Resources::larger);
-        let fits = |requests| largest.holds(Resources::default(), requests);
-        let placed = |workload: &Workload| {
+        // `offers` is a node's allocatable resources, and `each` is the requests of one Pod of a workload.
+        let largest = observation.nodes.iter().map(|node| node.offers).fold(options.machine, Resources::component_max);
+        let fits = |requests| largest.has_room_for(Resources::default(), requests);
+        let has_bound_pod = |workload: &Workload| {
             let pods = observation.pods.iter().filter(|pod| pod.workload.as_ref() == Some(&workload.key));
             pods.filter(|pod| !pod.terminal).any(|pod| pod.node.is_some())
         };
-        let has_eligible_node = |only_on: &Option<Vec<String>>| only_on.as_ref().is_none_or(|nodes| !nodes.is_empty());
-        self.workloads
-            .retain(|(workload, _)| fits(workload.each) && has_eligible_node(&workload.only_on) || placed(workload));
+        let has_eligible_node =
+            |eligible_nodes: &Option<Vec<String>>| eligible_nodes.as_ref().is_none_or(|nodes| !nodes.is_empty());
+        self.workloads.retain(|(workload, _)| {
+            fits(workload.each) && has_eligible_node(&workload.only_on) || has_bound_pod(workload)
+        });
         self.bare_pods.retain(|pod| match &pod.node {
             Some(node) => observation.nodes.iter().any(|known| known.name == *node),
             None => fits(pod.requests) && has_eligible_node(&pod.only_on),
@@ -77,7 +84,9 @@ pub(super) fn compute_demand<'a>(observation: &'a Observation, baseline: &Baseli
     let workloads = observation
         .workloads
         .iter()
-        .filter(|w| w.key.kind != super::observation::WorkloadKind::DaemonSet && !baseline.covers(w))
+        .filter(|workload| {
+            workload.key.kind != super::observation::WorkloadKind::DaemonSet && !baseline.covers(workload)
+        })
         .map(|workload| (workload, workload.wants))
         .collect();
     let is_observed = |key: &WorkloadKey| observation.workloads.iter().any(|workload| workload.key == *key);
@@ -86,5 +95,5 @@ pub(super) fn compute_demand<'a>(observation: &'a Observation, baseline: &Baseli
         .iter()
         .filter(|pod| !pod.follows_node && !pod.terminal && !pod.workload.as_ref().is_some_and(is_observed))
         .collect();
-    Demand { workloads, bare_pods, closed: Vec::new() }
+    Demand { workloads, bare_pods, unschedulable_nodes: Vec::new() }
 }

@@ -7,20 +7,21 @@ use super::resources::Resources;
 /// Whether there is any work. This is independent of the estimates, so that they cannot hide work or prevent scaling to
 /// zero.
 pub(super) fn has_work(demand: &Demand<'_>) -> bool {
-    !demand.bare_pods.is_empty() || demand.workloads.iter().any(|(_, wants)| *wants > 0)
+    !demand.bare_pods.is_empty() || demand.workloads.iter().any(|(_, desired_pods)| *desired_pods > 0)
 }
 
 pub(super) fn pod_count(demand: &Demand<'_>) -> u64 {
-    demand.bare_pods.len() as u64 + demand.workloads.iter().map(|(_, wants)| u64::from(*wants)).sum::<u64>()
+    demand.bare_pods.len() as u64
+        + demand.workloads.iter().map(|(_, desired_pods)| u64::from(*desired_pods)).sum::<u64>()
 }
 
 /// The desired number of nodes: zero without work, otherwise from 1 to `max_nodes`.
 pub(super) fn target(demand: &Demand<'_>, options: &Options) -> u32 {
-    if has_work(demand) { nodes(demand, options).max(1) } else { 0 }
+    if has_work(demand) { useful_nodes(demand, options).max(1) } else { 0 }
 }
 
 /// The number of useful nodes, up to `max_nodes`. Pinned Pods need at most the nodes that they are pinned to.
-pub(super) fn nodes(demand: &Demand<'_>, options: &Options) -> u32 {
+pub(super) fn useful_nodes(demand: &Demand<'_>, options: &Options) -> u32 {
     let pinned_nodes = u32::try_from(demand.pinned_nodes()).unwrap_or(u32::MAX);
     let useful = estimate(&demand.unpinned(), options).saturating_add(pinned_nodes);
     estimate(demand, options).min(useful).min(options.max_nodes.max(1))
@@ -37,10 +38,11 @@ const MAX_PACKED_PODS: u32 = 10_000;
 
 /// Bin-packs the requests with first-fit decreasing, up to `max_nodes`. Ignores Pods that fit no node.
 fn nodes_by_requests(demand: &Demand<'_>, options: &Options) -> u32 {
-    let bare = demand.bare_pods.iter().map(|pod| (pod.requests, 1));
-    let mut sizes: Vec<(Resources, u32)> =
-        bare.chain(demand.workloads.iter().map(|(workload, wants)| (workload.each, *wants))).collect();
-    sizes.retain(|(size, _)| options.node.holds(Resources::default(), *size));
+    let bare_requests = demand.bare_pods.iter().map(|pod| (pod.requests, 1));
+    let mut sizes: Vec<(Resources, u32)> = bare_requests
+        .chain(demand.workloads.iter().map(|(workload, desired_pods)| (workload.each, *desired_pods)))
+        .collect();
+    sizes.retain(|(size, _)| options.node.has_room_for(Resources::default(), *size));
     sizes.sort_by(|a, b| b.cmp(a));
     let mut nodes: Vec<Resources> = Vec::new();
     let max_nodes = options.max_nodes.max(1);
@@ -51,7 +53,7 @@ fn nodes_by_requests(demand: &Demand<'_>, options: &Options) -> u32 {
             continue;
         }
         for _ in 0..count.min(max_pods) {
-            if let Some(used) = nodes.iter_mut().find(|used| options.node.holds(**used, size)) {
+            if let Some(used) = nodes.iter_mut().find(|used| options.node.has_room_for(**used, size)) {
                 *used = used.plus(size);
             } else if nodes.len() < max_nodes as usize {
                 nodes.push(size);

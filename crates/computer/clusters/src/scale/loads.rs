@@ -6,15 +6,15 @@ use super::observation::{Observation, Pod};
 /// The Pod counts of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Live Pods beyond the baseline.
+    /// The number of unfinished Pods that are not part of the baseline.
     pub busy: usize,
-    /// Live Pods of the baseline, which can move to another node.
+    /// The number of unfinished baseline Pods, which can move to another node.
     pub evictable: usize,
     /// Whether an unbound Pod targets this node.
     pub incoming: bool,
 }
 
-/// Computes the load of a node, ignoring DaemonSet, static and finished Pods.
+/// Computes the load of a node. Ignores DaemonSet and static Pods (`follows_node`) and finished Pods (`terminal`).
 #[must_use]
 pub fn load(observation: &Observation, baseline: &Baseline, node: &str) -> Load {
     let mut load = Load::default();
@@ -29,12 +29,12 @@ pub fn load(observation: &Observation, baseline: &Baseline, node: &str) -> Load 
     load
 }
 
-/// The time at which the newest unbound Pod without a target node is `hold` seconds old, if that is in the future.
+/// The time at which the newest unbound Pod without a target node is `hold_seconds` old, if that is in the future.
 /// Until then, the scheduler may be about to bind it to an idle node. A Pod of unknown age counts as new.
-pub(super) fn unplaced_until(observation: &Observation, now: i64, hold: i64) -> Option<i64> {
+pub(super) fn unplaced_until(observation: &Observation, now: i64, hold_seconds: i64) -> Option<i64> {
     let is_pending = |pod: &&Pod| !pod.terminal && !pod.follows_node && pod.node.is_none() && pod.names_node.is_none();
     let pods = observation.pods.iter().filter(is_pending);
-    pods.map(|pod| pod.created.unwrap_or(now) + hold).filter(|until| *until > now).max()
+    pods.map(|pod| pod.created.unwrap_or(now) + hold_seconds).filter(|until| *until > now).max()
 }
 
 fn in_baseline(observation: &Observation, baseline: &Baseline, pod: &Pod) -> bool {

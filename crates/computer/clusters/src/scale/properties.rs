@@ -82,22 +82,22 @@ fn step(observation: &Observation, state: &State, now: i64) -> Decision {
 proptest! {
     #[test]
     fn target_is_bounded_and_zero_only_when_idle(observation in observations()) {
-        let got = step(&observation, &State::default(), 2000);
+        let decision = step(&observation, &State::default(), 2000);
         let node_exists = |node: &String| observation.nodes.iter().any(|known| known.name == *node);
         let has_eligible_node = |only_on: &Option<Vec<String>>| only_on.as_ref().is_none_or(|nodes| !nodes.is_empty());
-        let wants = observation.pods.iter().any(|p| !p.follows_node && !p.terminal
+        let has_work = observation.pods.iter().any(|p| !p.follows_node && !p.terminal
             && p.node.as_ref().map_or_else(|| has_eligible_node(&p.only_on), node_exists))
             || observation.workloads.iter().any(|w| w.key.kind != WorkloadKind::DaemonSet && w.wants > 0
                 && w.each.cpu_milli <= Options::default().machine.cpu_milli && has_eligible_node(&w.only_on));
-        prop_assert_eq!(got.target > 0, wants);
-        prop_assert!(got.target <= Options::default().max_nodes);
+        prop_assert_eq!(decision.target > 0, has_work);
+        prop_assert!(decision.target <= Options::default().max_nodes);
     }
 
     #[test]
     fn busy_nodes_are_never_released(observation in observations()) {
-        let ages = NAMES.iter().map(|n| ((*n).to_owned(), 0)).collect();
-        let old = State { idle_since: Some(0), node_idle_since: ages, backoff: None };
-        match step(&observation, &old, 10_000).action {
+        let idle_timers = NAMES.iter().map(|n| ((*n).to_owned(), 0)).collect();
+        let long_idle = State { idle_since: Some(0), node_idle_since: idle_timers, backoff: None };
+        match step(&observation, &long_idle, 10_000).action {
             Action::Teardown => prop_assert_eq!(step(&observation, &State::default(), 0).target, 0),
             Action::Release { node, .. } => {
                 let load = load(&observation, &Baseline::default(), &node);
@@ -109,15 +109,15 @@ proptest! {
 
     #[test]
     fn provisioning_respects_target_and_maximum(observation in observations()) {
-        let got = step(&observation, &State::default(), 2000);
-        if let Action::Provision(more) = got.action {
-            let staying = |node: &&Node| !observation.claims.iter().any(
+        let decision = step(&observation, &State::default(), 2000);
+        if let Action::Provision(added) = decision.action {
+            let is_not_releasing = |node: &&Node| !observation.claims.iter().any(
                 |claim| claim.node == node.name && claim.state == ClaimState::Releasing);
-            let total = observation.nodes.iter().filter(staying).count();
-            let open = observation.nodes.iter().filter(staying).filter(|node| !node.closed).count();
-            prop_assert!(open + more as usize <= got.target as usize);
-            prop_assert!(total + more as usize <= Options::default().max_nodes as usize);
-            prop_assert!(more > 0);
+            let total = observation.nodes.iter().filter(is_not_releasing).count();
+            let schedulable = observation.nodes.iter().filter(is_not_releasing).filter(|node| !node.closed).count();
+            prop_assert!(schedulable + added as usize <= decision.target as usize);
+            prop_assert!(total + added as usize <= Options::default().max_nodes as usize);
+            prop_assert!(added > 0);
         }
     }
 
@@ -129,17 +129,17 @@ proptest! {
         observation.nodes.retain(|node| observation.claims.iter().any(|claim| claim.node == node.name));
         let (mut state, mut now) = (State::default(), 2000);
         for _ in 0..8 {
-            let got = step(&observation, &state, now);
-            let gone: Vec<String> = match &got.action {
+            let decision = step(&observation, &state, now);
+            let released: Vec<String> = match &decision.action {
                 Action::Teardown => observation.claims.iter().map(|claim| claim.name.clone()).collect(),
                 Action::GiveUp(claims) => claims.clone(),
                 _ => Vec::new(),
             };
-            observation.nodes.retain(|node| !gone.contains(&node.name));
-            observation.claims.retain(|claim| !gone.contains(&claim.name) && claim.state != ClaimState::Releasing);
+            observation.nodes.retain(|node| !released.contains(&node.name));
+            observation.claims.retain(|claim| !released.contains(&claim.name) && claim.state != ClaimState::Releasing);
             observation.nodes.retain(|node| observation.claims.iter().any(|claim| claim.node == node.name));
-            state = got.state;
-            now = got.wake_at.unwrap_or(now + 1);
+            state = decision.state;
+            now = decision.wake_at.unwrap_or(now + 1);
         }
         prop_assert!(observation.claims.is_empty() && observation.nodes.is_empty(), "left: {:?}", observation);
         prop_assert_eq!(step(&observation, &state, now).state, State::default());
@@ -147,9 +147,9 @@ proptest! {
 
     #[test]
     fn a_decision_that_does_nothing_is_stable(observation in observations()) {
-        let got = step(&observation, &State::default(), 2000);
-        if got.action == Action::Nothing {
-            prop_assert_eq!(&step(&observation, &got.state, 2000), &got);
+        let decision = step(&observation, &State::default(), 2000);
+        if decision.action == Action::Nothing {
+            prop_assert_eq!(&step(&observation, &decision.state, 2000), &decision);
         }
     }
 }

@@ -15,7 +15,7 @@ pub struct Resources {
 impl Resources {
     /// Whether `used` plus `other` fits within this capacity.
     #[must_use]
-    pub fn holds(&self, used: Self, other: Self) -> bool {
+    pub fn has_room_for(&self, used: Self, other: Self) -> bool {
         used.cpu_milli.saturating_add(other.cpu_milli) <= self.cpu_milli
             && used.memory.saturating_add(other.memory) <= self.memory
     }
@@ -31,7 +31,7 @@ impl Resources {
 
     /// The component-wise maximum.
     #[must_use]
-    pub fn larger(self, other: Self) -> Self {
+    pub fn component_max(self, other: Self) -> Self {
         Self { cpu_milli: self.cpu_milli.max(other.cpu_milli), memory: self.memory.max(other.memory) }
     }
 }
@@ -39,9 +39,9 @@ impl Resources {
 /// Formats as `cpu 1500m, memory 448Mi`, rounding memory down to MiB.
 impl fmt::Display for Resources {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let number = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
-        let cpu = Quantity::from_milli(number(self.cpu_milli), Format::DecimalSi);
-        let memory = Quantity::from_units(number(self.memory >> 20 << 20), Format::BinarySi);
+        let to_i64 = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
+        let cpu = Quantity::from_milli(to_i64(self.cpu_milli), Format::DecimalSi);
+        let memory = Quantity::from_units(to_i64(self.memory >> 20 << 20), Format::BinarySi);
         write!(formatter, "cpu {cpu}, memory {memory}")
     }
 }

@@ -7,24 +7,25 @@ use std::collections::HashMap;
 
 /// Subtracts the Pods that run on unschedulable nodes from the demand.
 pub(super) fn exclude<'a>(observation: &'a Observation, demand: &Demand<'a>) -> Demand<'a> {
-    let closed: Vec<&str> =
+    let unschedulable_nodes: Vec<&str> =
         observation.nodes.iter().filter(|node| node.closed).map(|node| node.name.as_str()).collect();
-    let on_unschedulable_node = |pod: &Pod| pod.node.as_deref().is_some_and(|node| closed.contains(&node));
-    let mut staying: HashMap<&WorkloadKey, u32> = HashMap::new();
-    // A terminating Pod is not subtracted, because its replacement needs another node.
+    let on_unschedulable_node = |pod: &Pod| pod.node.as_deref().is_some_and(|node| unschedulable_nodes.contains(&node));
+    let mut pods_by_workload: HashMap<&WorkloadKey, u32> = HashMap::new();
+    // A terminating (`going`) Pod is not subtracted, because its replacement needs another node.
     for pod in observation.pods.iter().filter(|pod| !pod.terminal && !pod.going && on_unschedulable_node(pod)) {
         if let Some(key) = &pod.workload {
-            *staying.entry(key).or_default() += 1;
+            *pods_by_workload.entry(key).or_default() += 1;
         }
     }
-    let remaining = |wants: u32, key| wants.saturating_sub(staying.get(key).copied().unwrap_or(0));
+    let remaining =
+        |desired_pods: u32, key| desired_pods.saturating_sub(pods_by_workload.get(key).copied().unwrap_or(0));
     Demand {
         workloads: demand
             .workloads
             .iter()
-            .map(|(workload, wants)| (*workload, remaining(*wants, &workload.key)))
+            .map(|(workload, desired_pods)| (*workload, remaining(*desired_pods, &workload.key)))
             .collect(),
         bare_pods: demand.bare_pods.iter().copied().filter(|pod| !on_unschedulable_node(pod)).collect(),
-        closed,
+        unschedulable_nodes,
     }
 }

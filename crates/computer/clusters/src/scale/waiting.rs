@@ -4,8 +4,9 @@ use super::observation::{ClaimState, Observation, Pod};
 use super::resources::Resources;
 use super::{Action, Decision, Options};
 
-/// The Pods that the scheduler marked unschedulable.
-pub fn waiting(observation: &Observation) -> impl Iterator<Item = &Pod> {
+/// The unbound Pods that the scheduler marked unschedulable (`refused`). Omits Pods that are finished (`terminal`),
+/// terminating (`going`), or DaemonSet or static Pods (`follows_node`).
+pub fn unschedulable_pods(observation: &Observation) -> impl Iterator<Item = &Pod> {
     observation
         .pods
         .iter()
@@ -15,14 +16,17 @@ pub fn waiting(observation: &Observation) -> impl Iterator<Item = &Pod> {
 /// The largest request that a node could satisfy. Until a node reports its allocatable resources, this is the machine
 /// size.
 #[must_use]
-pub fn most(observation: &Observation, options: &Options) -> Resources {
-    let offers = observation.nodes.iter().map(|node| node.offers).filter(|offers| *offers != Resources::default());
-    offers.reduce(Resources::larger).map_or(options.machine, |offers| offers.larger(options.node))
+pub fn max_allocatable(observation: &Observation, options: &Options) -> Resources {
+    let allocatable =
+        observation.nodes.iter().map(|node| node.offers).filter(|allocatable| *allocatable != Resources::default());
+    allocatable
+        .reduce(Resources::component_max)
+        .map_or(options.machine, |allocatable| allocatable.component_max(options.node))
 }
 
 /// The number of joined machines, and the expected number once the decision takes effect.
 #[must_use]
-pub fn growth(observation: &Observation, decision: &Decision) -> (usize, usize) {
+pub fn machine_counts(observation: &Observation, decision: &Decision) -> (usize, usize) {
     let count = |state| observation.claims.iter().filter(|claim| claim.state == state).count();
     let requested = if let Action::Provision(requested) = decision.action { requested as usize } else { 0 };
     let joined = count(ClaimState::Joined);

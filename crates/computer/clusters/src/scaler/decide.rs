@@ -2,10 +2,10 @@
 //!
 //! Times are Unix times, and durations are in seconds.
 
-use super::consolidation::{self, is_protected, to_move};
+use super::consolidation::{self, is_protected, pods_to_move};
 use super::explain::Obstacle;
 use super::scale_out::{self, ScaleOut};
-use super::simulation::{TERMINATION_WINDOW_SECONDS, deadline, has_scheduler};
+use super::simulation::{TERMINATION_WINDOW_SECONDS, has_scheduler, termination_deadline};
 use crate::observe::{Machine, View};
 use crate::scale::{Backoff, Claim, ClaimState};
 use crate::settings::Settings;
@@ -23,10 +23,10 @@ use std::sync::Arc;
 const DRAIN_TIMEOUT_SECONDS: i64 = 600;
 /// No drain starts for this time after one was cancelled.
 const DRAIN_COOLDOWN_SECONDS: i64 = 300;
-/// Maximum delay of a release for archiving the logs of finished Pods.
+/// Maximum time that the release of a node waits for the logs of its finished Pods to be archived.
 const LOG_WAIT_SECONDS: i64 = 60;
-/// A Pod with claims is not reported as blocked before this age: they may be about to be bound.
-const CLAIM_WAIT_SECONDS: i64 = 3;
+/// A Pod that uses PVCs is not reported as blocked until it is this old, because its PVCs may be about to be bound.
+const PVC_WAIT_SECONDS: i64 = 3;
 /// A custom scheduler has this long to act on a Pod before the Pod is reported as blocked.
 const CUSTOM_SCHEDULER_WAIT_SECONDS: i64 = 60;
 
@@ -68,14 +68,14 @@ pub(super) enum Step {
 /// The Cluster's `Scaling` condition.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Status {
-    pub(super) scaling: bool,
+    pub(super) is_scaling: bool,
     pub(super) reason: &'static str,
     pub(super) message: String,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Decision {
-    /// Independent of each other.
+    /// The steps to execute. They are independent of each other and may run concurrently.
     pub(super) steps: Vec<Step>,
     pub(super) state: State,
     pub(super) status: Status,
@@ -85,10 +85,11 @@ pub(super) struct Decision {
 }
 
 pub(super) fn decide(view: &View, state: &State, settings: &Settings, now: i64) -> Decision {
-    let mut planner = Planner { view, settings, now, out: Decision { state: state.clone(), ..Decision::default() } };
+    let mut planner =
+        Planner { view, settings, now, decision: Decision { state: state.clone(), ..Decision::default() } };
     planner.abandon_failed_machines();
-    if planner.out.steps.is_empty() {
-        planner.out.scale_out = scale_out::plan(view, state, settings, now);
+    if planner.decision.steps.is_empty() {
+        planner.decision.scale_out = scale_out::plan(view, state, settings, now);
         planner.continue_drains();
         planner.scale_out();
         planner.release_empty_nodes();
@@ -96,16 +97,16 @@ pub(super) fn decide(view: &View, state: &State, settings: &Settings, now: i64) 
         planner.sync_pod_limits();
         planner.summarize();
     }
-    planner.out
+    planner.decision
 }
 
 /// Whether the Pod keeps its node from being released. A Pod that is long past its grace period does not.
-pub(super) fn holds_node(pod: &Pod, now: i64) -> bool {
+pub(super) fn keeps_node_in_use(pod: &Pod, now: i64) -> bool {
     !is_daemon(pod) && may_be_running(pod, now)
 }
 
 fn may_be_running(pod: &Pod, now: i64) -> bool {
-    deadline(pod).is_none_or(|deadline| now < deadline + TERMINATION_WINDOW_SECONDS)
+    termination_deadline(pod).is_none_or(|deadline| now < deadline + TERMINATION_WINDOW_SECONDS)
 }
 
 fn not_ready_since(node: &Node) -> Option<i64> {
@@ -118,22 +119,22 @@ struct Planner<'a> {
     view: &'a View,
     settings: &'a Settings,
     now: i64,
-    out: Decision,
+    decision: Decision,
 }
 
 impl Planner<'_> {
     /// Whether `time` has come. If not, schedules a decision for it.
-    fn is_due(&mut self, time: i64) -> bool {
+    fn is_due_or_schedule(&mut self, time: i64) -> bool {
         if time > self.now {
-            self.out.wake_at = Some(self.out.wake_at.map_or(time, |other| other.min(time)));
+            self.decision.wake_at = Some(self.decision.wake_at.map_or(time, |other| other.min(time)));
         }
         time <= self.now
     }
 
-    /// Sets the status, unless an earlier phase has.
-    fn report(&mut self, scaling: bool, reason: &'static str, message: String) {
-        if self.out.status.reason.is_empty() {
-            self.out.status = Status { scaling, reason, message };
+    /// Sets the status, unless an earlier phase of this decision has already set it.
+    fn set_status(&mut self, is_scaling: bool, reason: &'static str, message: String) {
+        if self.decision.status.reason.is_empty() {
+            self.decision.status = Status { is_scaling, reason, message };
         }
     }
 
@@ -142,130 +143,133 @@ impl Planner<'_> {
         for Machine { claim, size } in &view.machines {
             let (reason, cause) = match (&claim.state, view.node(&claim.node)) {
                 (ClaimState::Declined, _) => {
-                    let backoff = match self.out.state.failures.get(size).map(|failure| failure.backoff) {
+                    let backoff = match self.decision.state.failures.get(size).map(|failure| failure.backoff) {
                         // Machines that were requested together count as one attempt.
                         Some(backoff) if now < backoff.until => backoff,
-                        before => Backoff::after_decline(before, now, settings.backoff_base, settings.backoff_cap),
+                        previous => Backoff::after_decline(previous, now, settings.backoff_base, settings.backoff_cap),
                     };
-                    self.out.state.failures.insert(*size, Failure { backoff, message: claim.message.clone() });
+                    self.decision.state.failures.insert(*size, Failure { backoff, message: claim.message.clone() });
                     ("Declined", claim.message.as_str())
                 }
                 (ClaimState::Failed, _) => ("MachineLost", claim.message.as_str()),
                 (ClaimState::Joined, None) => ("MachineLost", "its Node object was deleted"),
                 (ClaimState::Joined, Some(node))
-                    if not_ready_since(node).is_some_and(|since| self.is_due(since + settings.loss_grace)) =>
+                    if not_ready_since(node)
+                        .is_some_and(|since| self.is_due_or_schedule(since + settings.loss_grace_seconds)) =>
                 {
                     ("MachineLost", "it has not been Ready for too long")
                 }
                 _ => continue,
             };
-            self.report(true, reason, format!("removing node {}: {cause}", claim.node));
-            self.out.steps.push(Step::Abandon(Claim { message: cause.to_owned(), ..claim.clone() }));
+            self.set_status(true, reason, format!("removing node {}: {cause}", claim.node));
+            self.decision.steps.push(Step::Abandon(Claim { message: cause.to_owned(), ..claim.clone() }));
         }
     }
 
     fn continue_drains(&mut self) {
         let (view, now) = (self.view, self.now);
-        for node in view.active().filter_map(|machine| view.node(&machine.claim.node)) {
+        for node in view.active_machines().filter_map(|machine| view.node(&machine.claim.node)) {
             let name = name(&node.metadata);
             let Some(since) = draining_since(node) else {
-                // The user has uncordoned the node. With the annotation, their next cordon would look like a drain.
+                // The user has uncordoned the node. Remove the annotation, or the user's next cordon would be mistaken
+                // for a drain.
                 if annotation(&node.metadata, SCALE_IN_ANNOTATION).is_some() {
                     self.cancel_drain(name);
                 }
                 continue;
             };
-            let has_pods = to_move(view, name).next().is_some();
-            // The node may have room for the pending Pods. If it cannot be uncordoned, the next decision launches.
-            let is_needed = has_pods && !self.out.scale_out.launch.is_empty();
-            if is_needed && self.out.state.no_drain_until.is_none() {
-                self.out.scale_out.launch.clear();
-                self.out.scale_out.waiting.clear();
+            let has_pods = pods_to_move(view, name).next().is_some();
+            // The draining node may have room for the pending Pods, so try to uncordon it before launching a node. If
+            // that fails, the next decision launches one.
+            let is_needed = has_pods && !self.decision.scale_out.sizes_to_launch.is_empty();
+            if is_needed && self.decision.state.no_drain_until.is_none() {
+                self.decision.scale_out.sizes_to_launch.clear();
+                self.decision.scale_out.waiting_pods.clear();
             }
             let is_stuck = has_pods
-                && (self.is_due(since.saturating_add(DRAIN_TIMEOUT_SECONDS))
+                && (self.is_due_or_schedule(since.saturating_add(DRAIN_TIMEOUT_SECONDS))
                     || !consolidation::can_drain(view, name, now));
             if is_needed || is_stuck || is_protected(node) {
                 self.cancel_drain(name);
-            } else if view.pods_on(name).any(|pod| holds_node(pod, now)) {
-                self.out.steps.extend(consolidation::next_eviction(view, name).map(Step::Evict));
-                self.report(true, "Consolidating", format!("moving the Pods of node {name} to other nodes"));
+            } else if view.pods_on(name).any(|pod| keeps_node_in_use(pod, now)) {
+                self.decision.steps.extend(consolidation::next_eviction(view, name).map(Step::Evict));
+                self.set_status(true, "Consolidating", format!("moving the Pods of node {name} to other nodes"));
             }
         }
     }
 
     fn cancel_drain(&mut self, node: &str) {
-        self.out.steps.push(Step::Uncordon(node.to_owned()));
-        self.out.state.no_drain_until = Some(self.now + DRAIN_COOLDOWN_SECONDS);
+        self.decision.steps.push(Step::Uncordon(node.to_owned()));
+        self.decision.state.no_drain_until = Some(self.now + DRAIN_COOLDOWN_SECONDS);
     }
 
     fn scale_out(&mut self) {
-        let Decision { steps, state, scale_out: plan, .. } = &mut self.out;
+        let Decision { steps, state, scale_out: plan, .. } = &mut self.decision;
         steps.extend(plan.nominations.iter().cloned().map(|(pod, node)| Step::Nominate(pod, node)));
-        if !plan.launch.is_empty() {
-            steps.push(Step::Launch(plan.launch.clone()));
+        if !plan.sizes_to_launch.is_empty() {
+            steps.push(Step::Launch(plan.sizes_to_launch.clone()));
         }
         let is_backing_off = plan.blocked.iter().any(|(_, obstacle)| matches!(obstacle, Obstacle::BackingOff(_)));
-        if plan.waiting.is_empty() && plan.nominations.is_empty() && !is_backing_off {
+        if plan.waiting_pods.is_empty() && plan.nominations.is_empty() && !is_backing_off {
             state.failures.clear();
         }
-        let retries: Vec<i64> = state.failures.values().map(|failure| failure.backoff.until).collect();
-        if !plan.waiting.is_empty() {
-            let nodes = plan.launch.len() + self.view.starting().count();
-            let mut message = format!("starting {nodes} node(s) for {} pending Pod(s)", plan.waiting.len());
+        let retry_times: Vec<i64> = state.failures.values().map(|failure| failure.backoff.until).collect();
+        if !plan.waiting_pods.is_empty() {
+            let nodes = plan.sizes_to_launch.len() + self.view.starting_machines().count();
+            let mut message = format!("starting {nodes} node(s) for {} pending Pod(s)", plan.waiting_pods.len());
             if let Some(failure) = state.failures.values().next() {
                 message = format!("{message}; the last attempt failed: {}", failure.message);
             }
-            self.report(true, "Provisioning", message);
+            self.set_status(true, "Provisioning", message);
         }
-        let deadlines = self.view.pods.iter().filter_map(|pod| deadline(pod));
-        for time in deadlines.map(|deadline| deadline + TERMINATION_WINDOW_SECONDS).chain(retries) {
-            self.is_due(time);
+        let deadlines = self.view.pods.iter().filter_map(|pod| termination_deadline(pod));
+        for time in deadlines.map(|deadline| deadline + TERMINATION_WINDOW_SECONDS).chain(retry_times) {
+            self.is_due_or_schedule(time);
         }
     }
 
     fn release_empty_nodes(&mut self) {
         let (view, now) = (self.view, self.now);
-        let before = std::mem::take(&mut self.out.state.empty_since);
-        for Machine { claim, size } in view.active() {
+        let previous = std::mem::take(&mut self.decision.state.empty_since);
+        for Machine { claim, size } in view.active_machines() {
             let node = view.node(&claim.node);
-            if view.pods_on(&claim.node).any(|pod| holds_node(pod, now))
-                || self.out.scale_out.receiving.contains(&claim.node)
+            if view.pods_on(&claim.node).any(|pod| keeps_node_in_use(pod, now))
+                || self.decision.scale_out.receiving_nodes.contains(&claim.node)
                 || node.is_some_and(|node| is_protected(node))
             {
                 continue;
             }
-            let since = before.get(&claim.node).copied().unwrap_or(now);
-            self.out.state.empty_since.insert(claim.node.clone(), since);
+            let since = previous.get(&claim.node).copied().unwrap_or(now);
+            self.decision.state.empty_since.insert(claim.node.clone(), since);
             let is_drained = node.is_some_and(|node| draining_since(node).is_some());
             let blocks_other_size = self
-                .out
+                .decision
                 .scale_out
                 .blocked
                 .iter()
                 .any(|(_, obstacle)| matches!(obstacle, Obstacle::MaxNodes { size: needed, .. } | Obstacle::AccountNodes { size: needed, .. } if needed != size));
-            let release_at = since + if is_drained || blocks_other_size { 0 } else { self.settings.hold };
-            if !self.is_due(release_at) {
+            let release_at = since + if is_drained || blocks_other_size { 0 } else { self.settings.hold_seconds };
+            if !self.is_due_or_schedule(release_at) {
                 continue;
             }
-            self.report(true, "Releasing", format!("releasing node {}, which runs no workload", claim.node));
-            let with_volumes: Vec<_> = view
+            self.set_status(true, "Releasing", format!("releasing node {}, which runs no workload", claim.node));
+            let pods_with_volumes: Vec<_> = view
                 .pods_on(&claim.node)
                 .filter(|pod| claims_of(pod).next().is_some() && may_be_running(pod, now))
                 .collect();
-            let running: Vec<_> = with_volumes.iter().filter(|pod| !is_terminating(pod)).collect();
-            if !running.is_empty() && !self.is_due(release_at + DRAIN_TIMEOUT_SECONDS) {
+            let running: Vec<_> = pods_with_volumes.iter().filter(|pod| !is_terminating(pod)).collect();
+            if !running.is_empty() && !self.is_due_or_schedule(release_at + DRAIN_TIMEOUT_SECONDS) {
                 // The DaemonSet controller does not replace Pods on a node that the scaler has cordoned.
                 if is_drained {
-                    self.out.steps.extend(running.into_iter().map(|pod| Step::StopDaemon(Arc::clone(pod))));
+                    self.decision.steps.extend(running.into_iter().map(|pod| Step::StopDaemon(Arc::clone(pod))));
                 } else {
-                    self.out.steps.push(Step::Cordon(claim.node.clone()));
+                    self.decision.steps.push(Step::Cordon(claim.node.clone()));
                 }
-            } else if view.unsaved_logs.contains(&claim.node) && now < release_at + LOG_WAIT_SECONDS {
+            } else if view.nodes_with_unarchived_logs.contains(&claim.node) && now < release_at + LOG_WAIT_SECONDS {
                 // Archiving a log changes no object, so no watch reports it.
-                self.is_due(now + 1);
-            } else if with_volumes.len() == running.len() {
-                self.out.steps.push(Step::Release(claim.clone()));
+                self.is_due_or_schedule(now + 1);
+            } else if pods_with_volumes.len() == running.len() {
+                self.decision.steps.push(Step::Release(claim.clone()));
             }
         }
     }
@@ -273,66 +277,73 @@ impl Planner<'_> {
     /// Drains one node at a time, and only while nothing else changes the set of nodes.
     fn start_drain(&mut self) {
         let (view, now) = (self.view, self.now);
-        let before = self.out.state.drain_candidate.take();
-        if view.nodes.len() > 1 && self.out.state.no_drain_until.is_some_and(|until| !self.is_due(until)) {
+        let previous = self.decision.state.drain_candidate.take();
+        if view.nodes.len() > 1
+            && self.decision.state.no_drain_until.is_some_and(|until| !self.is_due_or_schedule(until))
+        {
             return;
         }
-        if !self.out.steps.is_empty() {
+        if !self.decision.steps.is_empty() {
             return;
         }
-        self.out.state.no_drain_until = None;
+        self.decision.state.no_drain_until = None;
         let is_usable = |node: &String| view.node(node).is_none_or(|node| !is_cordoned(node));
-        if !self.out.scale_out.waiting.is_empty()
-            || self.out.state.empty_since.keys().any(is_usable)
+        if !self.decision.scale_out.waiting_pods.is_empty()
+            || self.decision.state.empty_since.keys().any(is_usable)
             || view.nodes.iter().any(|node| draining_since(node).is_some())
         {
             return;
         }
-        let Some(node) = consolidation::candidate(view, now) else { return };
-        let since = before.filter(|(other, _)| other == node).map_or(now, |(_, since)| since);
-        self.out.state.drain_candidate = Some((node.to_owned(), since));
-        if self.is_due(since + self.settings.hold) {
-            self.out.steps.push(Step::Cordon(node.to_owned()));
-            self.report(true, "Consolidating", format!("moving the Pods of node {node} to other nodes"));
+        let Some(node) = consolidation::drain_candidate(view, now) else { return };
+        let since = previous.filter(|(other, _)| other == node).map_or(now, |(_, since)| since);
+        self.decision.state.drain_candidate = Some((node.to_owned(), since));
+        if self.is_due_or_schedule(since + self.settings.hold_seconds) {
+            self.decision.steps.push(Step::Cordon(node.to_owned()));
+            self.set_status(true, "Consolidating", format!("moving the Pods of node {node} to other nodes"));
         }
     }
 
     fn sync_pod_limits(&mut self) {
-        let (view, limit) = (self.view, self.settings.pods_per_node.to_string());
-        let nodes = view.active().filter_map(|machine| view.node(&machine.claim.node));
-        let outdated = nodes.filter(|node| labels(&node.metadata).get(POD_LIMIT_LABEL) != Some(&limit));
-        self.out.steps.extend(outdated.map(|node| Step::SetPodLimit(name(&node.metadata).to_owned())));
+        let (view, pod_limit) = (self.view, self.settings.pods_per_node.to_string());
+        let nodes = view.active_machines().filter_map(|machine| view.node(&machine.claim.node));
+        let outdated = nodes.filter(|node| labels(&node.metadata).get(POD_LIMIT_LABEL) != Some(&pod_limit));
+        self.decision.steps.extend(outdated.map(|node| Step::SetPodLimit(name(&node.metadata).to_owned())));
     }
 
     fn summarize(&mut self) {
-        let mut blocked = std::mem::take(&mut self.out.scale_out.blocked);
+        let mut blocked = std::mem::take(&mut self.decision.scale_out.blocked);
         if let Some((pod, obstacle)) = blocked.first() {
             let message = format!("Pod {}/{} is pending: {obstacle}", namespace(&pod.metadata), name(&pod.metadata));
-            self.report(matches!(obstacle, Obstacle::BackingOff(_)), obstacle.reason(), message);
+            self.set_status(matches!(obstacle, Obstacle::BackingOff(_)), obstacle.reason(), message);
         }
         blocked.retain(|(pod, _)| {
             let delay = if !has_scheduler(pod) {
                 CUSTOM_SCHEDULER_WAIT_SECONDS
             } else if claims_of(pod).next().is_some() {
-                CLAIM_WAIT_SECONDS
+                PVC_WAIT_SECONDS
             } else {
                 return true;
             };
-            pod.metadata.creation_timestamp.as_ref().is_none_or(|created| self.is_due(created.0.as_second() + delay))
+            pod.metadata
+                .creation_timestamp
+                .as_ref()
+                .is_none_or(|created| self.is_due_or_schedule(created.0.as_second() + delay))
         });
-        self.out.scale_out.blocked = blocked;
-        let (reason, message) = match self.out.state.empty_since.len() {
+        self.decision.scale_out.blocked = blocked;
+        let (reason, message) = match self.decision.state.empty_since.len() {
             0 if self.view.nodes.is_empty() => ("Steady", "no Pod needs a node".to_owned()),
             0 => ("Steady", "no Pod needs another node".to_owned()),
-            empty => ("Holding", format!("keeping {empty} empty node(s) for {} s", self.settings.hold)),
+            empty_count => {
+                ("Holding", format!("keeping {empty_count} empty node(s) for {} s", self.settings.hold_seconds))
+            }
         };
-        self.report(false, reason, message);
+        self.set_status(false, reason, message);
     }
 }
 
 #[cfg(test)]
+mod fake_cluster;
+#[cfg(test)]
 mod properties;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod world;

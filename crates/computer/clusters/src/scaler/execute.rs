@@ -1,6 +1,6 @@
 //! Carries out the steps of a scaling decision.
 
-use super::decide::{Step, holds_node};
+use super::decide::{Step, keeps_node_in_use};
 use super::plan;
 use crate::observe::View;
 use crate::scale::Claim;
@@ -29,7 +29,7 @@ impl Executor<'_> {
         let cluster = name(&self.cluster.metadata);
         let result = match step {
             Step::Launch(sizes) => {
-                let claims = plan::claims(self.cluster, self.view, sizes, self.settings.pods_per_node)?;
+                let claims = plan::build_claims(self.cluster, self.view, sizes, self.settings.pods_per_node)?;
                 for (claim, size) in claims.iter().zip(sizes) {
                     self.workspace.create(claim).await?;
                     tracing::info!(cluster, node = claim.spec.node_name, size = size.to_label(), "claimed");
@@ -70,23 +70,24 @@ impl Executor<'_> {
         }
     }
 
-    /// The scheduler may have chosen the node since the decision, so the Pods are listed again after the cordon.
+    /// Cordons an empty node and deletes its NodeClaim. The scheduler may have bound a Pod to the node since the
+    /// decision, so this lists the Pods again after the cordon.
     async fn release(&self, claim: &Claim) -> Result<(), ClientError> {
         let cluster = name(&self.cluster.metadata);
         let mut cordoned = false;
         if self.view.node(&claim.node).is_some_and(|node| !is_cordoned(node)) {
             match self.set_cordon(&claim.node, Some(self.now)).await {
                 Ok(()) => cordoned = true,
-                // A webhook for Nodes whose Pods are gone must not keep the cluster from reaching zero nodes.
+                // An admission webhook for Nodes fails once its own Pods are gone. That must not keep the cluster from
+                // scaling to zero.
                 Err(error) => tracing::info!(cluster, node = claim.node, %error, "cannot cordon an empty node"),
             }
         }
         let pods: Vec<Pod> = self.tenant.list("", &ListOptions::default()).await?;
         let is_new = |pod: &Pod| !self.view.pods.iter().any(|known| known.metadata.uid == pod.metadata.uid);
-        let is_needed = pods
-            .iter()
-            .filter(|pod| !is_finished(pod) && !is_daemon(pod))
-            .any(|pod| (node_of(pod) == claim.node && holds_node(pod, self.now)) || (is_pending(pod) && is_new(pod)));
+        let is_needed = pods.iter().filter(|pod| !is_finished(pod) && !is_daemon(pod)).any(|pod| {
+            (node_of(pod) == claim.node && keeps_node_in_use(pod, self.now)) || (is_pending(pod) && is_new(pod))
+        });
         if is_needed {
             return if cordoned { self.set_cordon(&claim.node, None).await } else { Ok(()) };
         }

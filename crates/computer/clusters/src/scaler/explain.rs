@@ -38,10 +38,11 @@ impl Obstacle {
     }
 }
 
-/// `free` is what the largest size has left after its DaemonSet Pods.
+/// Explains which requests no node size can satisfy. `free` holds the resources that the largest size has left after
+/// its DaemonSet Pods.
 pub(super) fn too_large(requested: &Resources, free: &Resources) -> Obstacle {
-    let lacking = requested.0.iter().filter(|(resource, amount)| **amount > free.get(resource));
-    let reasons = lacking.map(|(resource, amount)| {
+    let insufficient = requested.0.iter().filter(|(resource, amount)| **amount > free.get(resource));
+    let reasons = insufficient.map(|(resource, amount)| {
         let flag = match resource.as_str() {
             "cpu" => "cpus",
             "memory" => "memory",
@@ -60,7 +61,8 @@ pub(super) fn too_large(requested: &Resources, free: &Resources) -> Obstacle {
     Obstacle::TooLarge(reasons.collect::<Vec<_>>().join("; "))
 }
 
-/// Adds the labels and volumes concerned to the scheduler's `reasons` for rejecting the new `node`.
+/// Explains why a new `node` would not run the Pod: the scheduler's `reasons`, plus the labels and volumes that cause
+/// them.
 pub(super) fn constraints(pod: &Pod, reasons: &[String], node: &Node, storage: &Storage) -> Obstacle {
     let mut parts = vec![format!("a new node would not run it: {}", reasons.join(", "))];
     parts.extend(missing_labels(pod, node).into_iter().map(|label| format!("new nodes do not have the label {label}")));
@@ -83,16 +85,26 @@ fn missing_labels(pod: &Pod, node: &Node) -> BTreeSet<String> {
     let (Some(spec), labels) = (&pod.spec, labels(&node.metadata)) else { return BTreeSet::new() };
     let selector = spec.node_selector.iter().flatten().filter(|(key, value)| labels.get(*key) != Some(*value));
     let spread = spec.topology_spread_constraints.iter().flatten();
-    let mut keys: Vec<_> =
-        spread.filter(|c| c.when_unsatisfiable != "ScheduleAnyway").map(|c| &c.topology_key).collect();
+    let mut keys: Vec<_> = spread
+        .filter(|constraint| constraint.when_unsatisfiable != "ScheduleAnyway")
+        .map(|constraint| &constraint.topology_key)
+        .collect();
     if let Some(affinity) = &spec.affinity {
-        let required =
-            affinity.node_affinity.iter().flat_map(|a| &a.required_during_scheduling_ignored_during_execution);
+        let required = affinity
+            .node_affinity
+            .iter()
+            .flat_map(|affinity| &affinity.required_during_scheduling_ignored_during_execution);
         let terms = required.flat_map(|selector| &selector.node_selector_terms);
         let expressions = terms.flat_map(|term| term.match_expressions.iter().flatten());
-        keys.extend(expressions.filter(|e| !matches!(&*e.operator, "NotIn" | "DoesNotExist")).map(|e| &e.key));
-        let required =
-            affinity.pod_affinity.iter().flat_map(|a| &a.required_during_scheduling_ignored_during_execution);
+        keys.extend(
+            expressions
+                .filter(|expression| !matches!(&*expression.operator, "NotIn" | "DoesNotExist"))
+                .map(|expression| &expression.key),
+        );
+        let required = affinity
+            .pod_affinity
+            .iter()
+            .flat_map(|affinity| &affinity.required_during_scheduling_ignored_during_execution);
         keys.extend(required.flatten().map(|term| &term.topology_key));
     }
     let absent = keys.into_iter().filter(|key| !labels.contains_key(*key)).cloned();

@@ -19,7 +19,7 @@ pub(crate) enum Error {
 }
 
 /// Builds one claim per size, each with a node name and a Pod range of its own.
-pub(super) fn claims(
+pub(super) fn build_claims(
     cluster: &Cluster,
     view: &View,
     sizes: &[NodeSize],
@@ -28,11 +28,11 @@ pub(super) fn claims(
     let name = cluster.metadata.name.clone().ok_or(Error::NoIdentity)?;
     let uid = cluster.metadata.uid.clone().ok_or(Error::NoIdentity)?;
     let logical_cluster = cluster.status.logical_cluster.clone().ok_or(Error::NoIdentity)?;
-    let mut taken: Vec<u8> = view.machines.iter().filter_map(|machine| machine.claim.pod_range).collect();
+    let mut used_ranges: Vec<u8> = view.machines.iter().filter_map(|machine| machine.claim.pod_range).collect();
     let mut claims = Vec::new();
     for size in sizes {
-        let range = (0..=u8::MAX).find(|range| !taken.contains(range)).ok_or(Error::NoRange)?;
-        taken.push(range);
+        let range = (0..=u8::MAX).find(|range| !used_ranges.contains(range)).ok_or(Error::NoRange)?;
+        used_ranges.push(range);
         let node_name = node_name(&name, rand::random());
         claims.push(NodeClaim {
             api_version: API_VERSION.to_owned(),
@@ -69,7 +69,7 @@ pub(super) fn claims(
     Ok(claims)
 }
 
-/// `<cluster>-<5 characters>`, of the alphabet that Kubernetes uses for generated names.
+/// Generates `<cluster>-<5 random characters>`, using the alphabet of Kubernetes' generated names.
 fn node_name(cluster: &str, mut random: u32) -> String {
     const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     // The name is also a host name and a label value, which have at most 63 characters.

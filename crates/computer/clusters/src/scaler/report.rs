@@ -1,11 +1,11 @@
 //! Reports a scaling decision in the Cluster's status, and in Events like those of the cluster autoscaler.
 
 use super::decide::{Decision, Status, Step};
-use crate::change::change;
 use crate::conditions;
 use crate::observe::View;
-use crate::scale::roll_up;
+use crate::scale::earliest_expiry;
 use crate::settings::Settings;
+use crate::update::update_object;
 use api::Cluster;
 use compute_api::NodeExpiry;
 use controller_runtime::{BoxError, Client, EventRecorder};
@@ -13,11 +13,11 @@ use scheduling::meta::{name, namespace, uid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Pods that get an Event from one decision, for each of the two reasons.
+/// Maximum number of waiting Pods, and separately of blocked Pods, for which one decision records Events.
 const MAX_REPORTED_PODS: usize = 256;
 
 /// The obstacle last reported for each pending Pod, by uid. `None` if a node is starting for the Pod.
-pub(super) type Reported = BTreeMap<String, Option<String>>;
+pub(super) type ReportedObstacles = BTreeMap<String, Option<String>>;
 
 pub(super) struct Report<'a> {
     pub(super) cluster: &'a Cluster,
@@ -27,61 +27,65 @@ pub(super) struct Report<'a> {
 }
 
 impl Report<'_> {
-    /// Records the Events that are not in `before`.
+    /// Records Events for the Pods whose state differs from `previous`, and returns the new states.
     pub(super) fn record_events(
         &self,
         events: &EventRecorder,
         workspace: &Arc<str>,
         tenant: &Arc<str>,
-        before: Reported,
-    ) -> Reported {
+        previous: ReportedObstacles,
+    ) -> ReportedObstacles {
         let Decision { steps, status, scale_out, .. } = self.decision;
         if matches!(steps.first(), Some(Step::Abandon(_))) {
             events.warning(workspace, self.cluster, status.reason, &status.message);
-            return before;
+            return previous;
         }
-        let mut after = Reported::new();
+        let mut current = ReportedObstacles::new();
         let mut is_new = |uid: &str, obstacle: Option<String>| {
-            let changed = before.get(uid) != Some(&obstacle);
-            after.insert(uid.to_owned(), obstacle);
+            let changed = previous.get(uid) != Some(&obstacle);
+            current.insert(uid.to_owned(), obstacle);
             changed
         };
-        let (cluster, active, max) =
-            (name(&self.cluster.metadata), self.view.active().count(), self.settings.max_nodes);
-        let (from, to) = (active - self.view.starting().count(), active + scale_out.launch.len());
-        for pod in scale_out.waiting.iter().take(MAX_REPORTED_PODS) {
+        let (cluster, active_count, max_nodes) =
+            (name(&self.cluster.metadata), self.view.active_machines().count(), self.settings.max_nodes);
+        let (current_nodes, target_nodes) =
+            (active_count - self.view.starting_machines().count(), active_count + scale_out.sizes_to_launch.len());
+        for pod in scale_out.waiting_pods.iter().take(MAX_REPORTED_PODS) {
             if is_new(uid(&pod.metadata), None) {
-                let message = format!("pod triggered scale-up: [{{{cluster} {from}->{to} (max: {max})}}]");
+                let message = format!(
+                    "pod triggered scale-up: [{{{cluster} {current_nodes}->{target_nodes} (max: {max_nodes})}}]"
+                );
                 events.normal(tenant, &**pod, "TriggeredScaleUp", message);
             }
         }
         // The Cluster gets one Event per obstacle, however many Pods it blocks.
-        let mut on_cluster: BTreeSet<String> = before.values().flatten().cloned().collect();
+        let mut reported_on_cluster: BTreeSet<String> = previous.values().flatten().cloned().collect();
         for (pod, obstacle) in scale_out.blocked.iter().take(MAX_REPORTED_PODS) {
             if is_new(uid(&pod.metadata), Some(obstacle.to_string())) {
                 events.warning(tenant, &**pod, "NotTriggerScaleUp", format!("pod didn't trigger scale-up: {obstacle}"));
             }
-            if on_cluster.insert(obstacle.to_string()) {
+            if reported_on_cluster.insert(obstacle.to_string()) {
                 let message =
                     format!("Pod {}/{} is pending: {obstacle}", namespace(&pod.metadata), name(&pod.metadata));
                 events.warning(workspace, self.cluster, "NotTriggerScaleUp", message);
             }
         }
-        after
+        current
     }
 
     /// Writes the scaler's part of the Cluster's status, if it has changed.
     pub(super) async fn write_status(&self, workspace: &Client) -> Result<(), BoxError> {
-        let Status { scaling, reason, message } = &self.decision.status;
-        let expiry = roll_up(self.view.machines.iter().map(|machine| &machine.claim)).map(|expiry| match expiry {
-            NodeExpiry::Unlimited => 0,
-            NodeExpiry::At(at) => at,
-        });
+        let Status { is_scaling, reason, message } = &self.decision.status;
+        let expiry =
+            earliest_expiry(self.view.machines.iter().map(|machine| &machine.claim)).map(|expiry| match expiry {
+                NodeExpiry::Unlimited => 0,
+                NodeExpiry::At(at) => at,
+            });
         let metadata = &self.cluster.metadata;
-        change(workspace, name(metadata), metadata.uid.as_deref(), |cluster: &mut Cluster| {
+        update_object(workspace, name(metadata), metadata.uid.as_deref(), |cluster: &mut Cluster| {
             cluster.status.nodes = Some(i32::try_from(self.view.nodes.len()).unwrap_or(i32::MAX));
             cluster.status.node_expiry = expiry;
-            conditions::set(&mut cluster.status.conditions, "Scaling", *scaling, reason, message);
+            conditions::set(&mut cluster.status.conditions, "Scaling", *is_scaling, reason, message);
         })
         .await
     }

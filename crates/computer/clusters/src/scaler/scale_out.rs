@@ -2,7 +2,7 @@
 
 use super::decide::State;
 use super::explain::{self, Obstacle};
-use super::simulation::{Pending, Simulation, has_scheduler, new_node};
+use super::simulation::{PendingPod, Simulation, has_scheduler, new_node};
 use crate::observe::View;
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::Pod;
@@ -18,98 +18,103 @@ const TRIAL_NODE: &str = "~trial";
 
 #[derive(Debug, Default)]
 pub(super) struct ScaleOut {
-    pub(super) launch: Vec<NodeSize>,
-    /// Pods that will run on a node that is starting or is in `launch`.
-    pub(super) waiting: Vec<Arc<Pod>>,
+    pub(super) sizes_to_launch: Vec<NodeSize>,
+    /// Pods that will run on a node that is starting or is in `sizes_to_launch`.
+    pub(super) waiting_pods: Vec<Arc<Pod>>,
     /// Pods that no new node can run, and that fit an existing node above its Pod limit.
     pub(super) nominations: Vec<(Arc<Pod>, String)>,
     /// Pods that stay pending.
     pub(super) blocked: Vec<(Arc<Pod>, Obstacle)>,
     /// Nodes that are about to receive a Pod.
-    pub(super) receiving: BTreeSet<String>,
+    pub(super) receiving_nodes: BTreeSet<String>,
 }
 
 pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) -> ScaleOut {
     let mut plan = ScaleOut::default();
     let mut simulation = Simulation::new(view, now);
-    let on_existing = simulation.placed.len();
-    for machine in view.starting() {
-        simulation.join(&new_node(&machine.claim.node, machine.size, settings.pods_per_node));
+    let placed_on_existing = simulation.placed.len();
+    for machine in view.starting_machines() {
+        simulation.add_node(&new_node(&machine.claim.node, machine.size, settings.pods_per_node));
     }
-    let mut verdicts = BTreeMap::new();
+    let mut size_by_class = BTreeMap::new();
     while !simulation.pending.is_empty() {
         let trials = Trials::new(&simulation, settings);
-        let at_limit = view.active().count() + plan.launch.len() >= settings.max_nodes;
-        let exhausted =
-            settings.account.filter(|budget| budget.is_exhausted_by(view.machines.len() + plan.launch.len()));
-        verdicts.clear();
-        for Pending { pod, class } in &simulation.pending {
-            verdicts.entry(*class).or_insert_with(|| {
+        let at_max_nodes = view.active_machines().count() + plan.sizes_to_launch.len() >= settings.max_nodes;
+        let exhausted_budget = settings
+            .account_budget
+            .filter(|budget| budget.is_exhausted_by(view.machines.len() + plan.sizes_to_launch.len()));
+        size_by_class.clear();
+        for PendingPod { pod, class } in &simulation.pending {
+            size_by_class.entry(*class).or_insert_with(|| {
                 let requested = pod.spec.as_ref().map(requests).unwrap_or_default();
                 let smallest = trials.size_for(pod, &requested, view)?;
                 let size = colocated_requests(pod, &simulation.pending, view)
-                    .and_then(|together| trials.size_for(pod, &together, view).ok())
+                    .and_then(|combined_requests| trials.size_for(pod, &combined_requests, view).ok())
                     .filter(|size| !state.failures.contains_key(size))
                     .unwrap_or(smallest);
                 match state.failures.get(&size).filter(|failure| now < failure.backoff.until) {
-                    _ if at_limit => Err(Obstacle::MaxNodes { limit: settings.max_nodes, size }),
-                    _ if let Some(budget) = exhausted => Err(Obstacle::AccountNodes { limit: budget.limit, size }),
+                    _ if at_max_nodes => Err(Obstacle::MaxNodes { limit: settings.max_nodes, size }),
+                    _ if let Some(budget) = exhausted_budget => {
+                        Err(Obstacle::AccountNodes { limit: budget.limit, size })
+                    }
                     Some(failure) => Err(Obstacle::BackingOff(failure.message.clone())),
                     None => Ok(size),
                 }
             });
         }
-        // The largest size comes first, because smaller Pods can use the rest of it.
-        let Some(size) = verdicts.values().flatten().max().copied() else { break };
-        simulation.join(&new_node(&format!("~{:03}", plan.launch.len()), size, settings.pods_per_node));
-        plan.launch.push(size);
+        // Launch the largest needed size first, because smaller Pods can use its remaining capacity.
+        let Some(size) = size_by_class.values().flatten().max().copied() else { break };
+        simulation.add_node(&new_node(&format!("~{:03}", plan.sizes_to_launch.len()), size, settings.pods_per_node));
+        plan.sizes_to_launch.push(size);
     }
-    plan.waiting = simulation.placed[on_existing..].iter().map(|(pod, _)| pod.clone()).collect();
+    plan.waiting_pods = simulation.placed[placed_on_existing..].iter().map(|(pod, _)| pod.clone()).collect();
 
     // The Pod limit spreads Pods over nodes, but must not keep a Pod from running.
-    let within_limits = simulation.placed.len();
+    let placed_within_limits = simulation.placed.len();
     simulation.snapshot.ignore_pod_limits();
-    simulation.run();
-    if plan.waiting.is_empty() {
-        let above_limits = simulation.placed[within_limits..].iter();
+    simulation.schedule_pending();
+    if plan.waiting_pods.is_empty() {
+        let above_limits = simulation.placed[placed_within_limits..].iter();
         plan.nominations = above_limits.filter(|(pod, node)| nominated_node(pod) != Some(node)).cloned().collect();
     }
-    plan.receiving = simulation.placed.into_iter().map(|(_, node)| node).collect();
-    for Pending { pod, class } in simulation.pending {
-        if let Some(Err(obstacle)) = verdicts.get(&class) {
+    plan.receiving_nodes = simulation.placed.into_iter().map(|(_, node)| node).collect();
+    for PendingPod { pod, class } in simulation.pending {
+        if let Some(Err(obstacle)) = size_by_class.get(&class) {
             plan.blocked.push((pod, obstacle.clone()));
         }
     }
     for pod in view.pods.iter().filter(|pod| is_pending(pod) && !has_scheduler(pod)) {
         let scheduler = custom_scheduler(pod).unwrap_or_default();
-        let why = format!("its scheduler {scheduler:?} has not marked it unschedulable; check that the scheduler runs");
-        plan.blocked.push((pod.clone(), Obstacle::Constraints(why)));
+        let message =
+            format!("its scheduler {scheduler:?} has not marked it unschedulable; check that the scheduler runs");
+        plan.blocked.push((pod.clone(), Obstacle::Constraints(message)));
     }
     plan
 }
 
-/// The requests of all Pods that a disk ties to the node of `pod`: the pending Pods that share its claims, and the extra
-/// Pod of a rolling update. `None` if it has no such claim.
-fn colocated_requests(pod: &Pod, pending: &[Pending], view: &View) -> Option<Resources> {
-    fn claims(pod: &Pod) -> impl Iterator<Item = (&Option<String>, &String)> {
+/// The total requests of all Pods that must run on the same node as `pod` because they share a disk: the pending Pods
+/// that use its PVCs, and the surge Pod of a rolling update. Returns `None` if the Pod uses no disk.
+fn colocated_requests(pod: &Pod, pending: &[PendingPod], view: &View) -> Option<Resources> {
+    fn pvc_keys(pod: &Pod) -> impl Iterator<Item = (&Option<String>, &String)> {
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         volumes
             .filter_map(|volume| Some((&pod.metadata.namespace, &volume.persistent_volume_claim.as_ref()?.claim_name)))
     }
     let mut drivers = view.storage.volumes_of(pod).filter_map(|volume| volume.spec.as_ref()?.csi.as_ref());
     drivers.find(|csi| csi.driver == DISK_DRIVER)?;
-    let own: BTreeSet<_> = claims(pod).collect();
-    let sharing =
-        pending.iter().map(|other| &*other.pod).filter(|other| claims(other).any(|claim| own.contains(&claim)));
+    let own_pvcs: BTreeSet<_> = pvc_keys(pod).collect();
+    let sharing_pods =
+        pending.iter().map(|other| &*other.pod).filter(|other| pvc_keys(other).any(|claim| own_pvcs.contains(&claim)));
     let may_surge = pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "ReplicaSet");
-    let mut together = Resources::default();
-    for spec in sharing.chain(may_surge.then_some(pod)).filter_map(|pod| pod.spec.as_ref()) {
-        together.add(&requests(spec));
+    let mut combined_requests = Resources::default();
+    for spec in sharing_pods.chain(may_surge.then_some(pod)).filter_map(|pod| pod.spec.as_ref()) {
+        combined_requests.add(&requests(spec));
     }
-    (!own.is_empty()).then_some(together)
+    (!own_pvcs.is_empty()).then_some(combined_requests)
 }
 
-/// The cluster with one more node, for each size. Sizes that run the most DaemonSets come first, then smaller sizes.
+/// For each node size, a snapshot of the cluster with one additional node of that size. Sizes that can run the most
+/// DaemonSets come first, then smaller sizes.
 struct Trials(Vec<(NodeSize, Snapshot)>);
 
 impl Trials {

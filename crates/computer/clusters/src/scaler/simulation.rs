@@ -12,18 +12,18 @@ use scheduling::{POD_LIMIT_LABEL, Snapshot};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// Pending Pods in one simulation. The others are considered when these have been bound.
+/// Maximum number of pending Pods in one simulation. Further Pods are considered after these have been bound.
 const MAX_PENDING: usize = 2000;
-/// Equivalent pending Pods in one simulation, so that one large workload cannot hide the others.
+/// Maximum number of equivalent pending Pods in one simulation, so that one large workload cannot crowd out the others.
 const MAX_PENDING_PER_CLASS: usize = 256;
 /// The resources of a terminating Pod count as free within this time of its deadline. Waiting for them is cheaper than
 /// starting a node that would be unused afterwards.
 pub(super) const TERMINATION_WINDOW_SECONDS: i64 = 30;
 
 #[derive(Clone)]
-pub(super) struct Pending {
+pub(super) struct PendingPod {
     pub(super) pod: Arc<Pod>,
-    /// Pods of one class fit the same nodes.
+    /// The Pod's equivalence class. Pods of the same class fit the same nodes.
     pub(super) class: usize,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Simulation {
     pub(super) snapshot: Snapshot,
     pub(super) daemons: Daemons,
     /// Pods that fit no node so far, in the scheduler's order. DaemonSet Pods are omitted: no other node helps them.
-    pub(super) pending: Vec<Pending>,
+    pub(super) pending: Vec<PendingPod>,
     /// Pods that the simulation has placed, with their nodes.
     pub(super) placed: Vec<(Arc<Pod>, String)>,
 }
@@ -40,16 +40,17 @@ impl Simulation {
     /// Schedules the pending Pods on the nodes that have joined.
     pub(super) fn new(view: &View, now: i64) -> Self {
         let releasing = view.machines.iter().filter(|machine| machine.claim.state == ClaimState::Releasing);
-        let absent: HashSet<&str> = releasing.chain(view.starting()).map(|machine| &*machine.claim.node).collect();
+        let unavailable_nodes: HashSet<&str> =
+            releasing.chain(view.starting_machines()).map(|machine| &*machine.claim.node).collect();
         let mut snapshot =
-            Snapshot::new(view.nodes.iter().filter(|node| !absent.contains(name(&node.metadata))).cloned());
+            Snapshot::new(view.nodes.iter().filter(|node| !unavailable_nodes.contains(name(&node.metadata))).cloned());
         snapshot.set_storage(view.storage.clone());
         for namespace in &view.namespaces {
             snapshot.add_namespace(name(&namespace.metadata), labels(&namespace.metadata).clone());
         }
         let window = -TERMINATION_WINDOW_SECONDS..TERMINATION_WINDOW_SECONDS;
         for pod in &view.pods {
-            let is_leaving = deadline(pod).is_some_and(|deadline| window.contains(&(now - deadline)))
+            let is_leaving = termination_deadline(pod).is_some_and(|deadline| window.contains(&(now - deadline)))
                 && view.node(node_of(pod)).is_some_and(|node| is_ready(node));
             if !is_leaving {
                 snapshot.place(pod.clone(), node_of(pod));
@@ -62,34 +63,35 @@ impl Simulation {
             if is_daemon(pod) {
                 let _ = snapshot.schedule(pod);
             } else if pending.len() < MAX_PENDING {
-                let next = classes.len();
-                let (class, count) = classes.entry(equivalence_key(pod)).or_insert((next, 0));
+                let next_class = classes.len();
+                let (class, count) = classes.entry(equivalence_key(pod)).or_insert((next_class, 0));
                 *count += 1;
                 if *count <= MAX_PENDING_PER_CLASS {
-                    pending.push(Pending { pod: pod.clone(), class: *class });
+                    pending.push(PendingPod { pod: pod.clone(), class: *class });
                 }
             }
         }
         let daemons = Daemons::new(&view.daemon_sets, &view.limit_ranges, &view.pods);
         daemons.reserve_all(&mut snapshot);
         let mut simulation = Self { snapshot, daemons, pending, placed: Vec::new() };
-        simulation.run();
+        simulation.schedule_pending();
         simulation
     }
 
     /// Adds a node and schedules its DaemonSet Pods and the pending Pods.
-    pub(super) fn join(&mut self, node: &Arc<Node>) {
+    pub(super) fn add_node(&mut self, node: &Arc<Node>) {
         self.snapshot.add_node(node.clone());
         self.daemons.reserve(&mut self.snapshot, name(&node.metadata));
-        self.run();
+        self.schedule_pending();
     }
 
-    /// Repeats the scheduler's pass until it places nothing: one Pod can satisfy the affinity of an earlier one.
-    pub(super) fn run(&mut self) {
+    /// Runs scheduling passes until one places no Pod. Several passes are needed because placing a Pod can satisfy the
+    /// affinity of a Pod that is earlier in the queue.
+    pub(super) fn schedule_pending(&mut self) {
         let mut unschedulable = HashSet::new();
         loop {
-            let before = self.pending.len();
-            self.pending.retain(|Pending { pod, class }| {
+            let pending_before = self.pending.len();
+            self.pending.retain(|PendingPod { pod, class }| {
                 if !unschedulable.insert(*class) {
                     return true;
                 }
@@ -98,21 +100,23 @@ impl Simulation {
                 unschedulable.clear();
                 false
             });
-            if self.pending.len() == before {
+            if self.pending.len() == pending_before {
                 return;
             }
         }
     }
 }
 
-/// A custom scheduler shows that it is running by marking the Pod unschedulable.
+/// Whether a running scheduler is responsible for the Pod. A custom scheduler counts as running once it has marked the
+/// Pod unschedulable.
 pub(super) fn has_scheduler(pod: &Pod) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    custom_scheduler(pod).is_none() || conditions.any(|c| c.type_ == "PodScheduled" && c.status == "False")
+    custom_scheduler(pod).is_none()
+        || conditions.any(|condition| condition.type_ == "PodScheduled" && condition.status == "False")
 }
 
 /// The Unix time at which the grace period of a terminating Pod ends.
-pub(super) fn deadline(pod: &Pod) -> Option<i64> {
+pub(super) fn termination_deadline(pod: &Pod) -> Option<i64> {
     pod.metadata.deletion_timestamp.as_ref().map(|time| time.0.as_second())
 }
 

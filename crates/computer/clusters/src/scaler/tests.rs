@@ -28,7 +28,7 @@ fn claims_get_unique_names_and_the_lowest_free_ranges() {
     let size = NodeSize::default();
     let view =
         View { machines: [releasing(0), releasing(2)].map(|claim| Machine { claim, size }).into(), ..View::default() };
-    let claims = plan::claims(&cluster(), &view, &[size; 2], 8).unwrap();
+    let claims = plan::build_claims(&cluster(), &view, &[size; 2], 8).unwrap();
     let ranges: Vec<&str> = claims.iter().map(|claim| claim.spec.pod_cidr.as_str()).collect();
     assert_eq!(ranges, ["10.244.1.0/24", "10.244.3.0/24"], "a releasing machine keeps its range");
     assert_ne!(claims[0].spec.node_name, claims[1].spec.node_name);
@@ -39,9 +39,12 @@ fn claims_get_unique_names_and_the_lowest_free_ranges() {
 #[test]
 fn no_claim_without_a_free_range_or_an_identity() {
     let size = NodeSize::default();
-    assert!(matches!(plan::claims(&cluster(), &View::default(), &[size; 257], 8), Err(plan::Error::NoRange)));
-    assert_eq!(plan::claims(&cluster(), &View::default(), &[size; 256], 8).unwrap().len(), 256);
-    assert!(matches!(plan::claims(&Cluster::default(), &View::default(), &[size; 1], 8), Err(plan::Error::NoIdentity)));
+    assert!(matches!(plan::build_claims(&cluster(), &View::default(), &[size; 257], 8), Err(plan::Error::NoRange)));
+    assert_eq!(plan::build_claims(&cluster(), &View::default(), &[size; 256], 8).unwrap().len(), 256);
+    assert!(matches!(
+        plan::build_claims(&Cluster::default(), &View::default(), &[size; 1], 8),
+        Err(plan::Error::NoIdentity)
+    ));
 }
 
 #[test]

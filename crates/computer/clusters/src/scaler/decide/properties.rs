@@ -1,6 +1,7 @@
-//! The scaler and the scheduler agree, for generated Pod constraints and cluster settings.
+//! Property tests that check that the scaler and the scheduler agree, for generated Pod constraints and cluster
+//! settings.
 
-use super::world::*;
+use super::fake_cluster::*;
 use super::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -20,10 +21,10 @@ enum Constraint {
 
 #[derive(Clone, Debug)]
 struct Case {
-    nodes: Value,
-    /// CPU and memory.
-    daemon: Option<(u32, u32)>,
-    /// Replicas, CPU, memory and constraints.
+    node_settings: Value,
+    /// The requests of the DaemonSet, if there is one: millicores and MiB.
+    daemon_requests: Option<(u32, u32)>,
+    /// For each workload: its replicas, its requests in millicores and MiB, and its constraints.
     workloads: Vec<(usize, u32, u32, Vec<Constraint>)>,
 }
 
@@ -39,21 +40,21 @@ fn cases() -> impl Strategy<Value = Case> {
     ];
     let cpu = select(vec![0, 0, 100, 250, 400, 600, 1000, 1500, 5000]);
     let memory = select(vec![0, 0, 64, 200, 421, 422, 1500]);
-    let nodes = (1..12, 1..9, proptest::option::of(1..3), select(vec![None, Some(512), Some(2048)])).prop_map(
+    let node_settings = (1..12, 1..9, proptest::option::of(1..3), select(vec![None, Some(512), Some(2048)])).prop_map(
         |(max, pods, cpus, memory)| json!({"max": max, "podsPerNode": pods, "cpus": cpus, "memoryMiB": memory}),
     );
     (
-        nodes,
+        node_settings,
         proptest::option::of((0..1200_u32, 0..300_u32)),
         vec((1..5_usize, cpu, memory, vec(constraint, 1..3)), 1..5),
     )
-        .prop_map(|(nodes, daemon, workloads)| Case { nodes, daemon, workloads })
+        .prop_map(|(node_settings, daemon_requests, workloads)| Case { node_settings, daemon_requests, workloads })
 }
 
-fn world(case: &Case) -> World {
-    let mut world = World::new(case.nodes.clone());
-    if let Some((cpu, memory)) = case.daemon {
-        world.add_daemon_set(&spec(cpu, memory, json!({})));
+fn build_cluster(case: &Case) -> FakeCluster {
+    let mut cluster = FakeCluster::new(case.node_settings.clone());
+    if let Some((cpu, memory)) = case.daemon_requests {
+        cluster.add_daemon_set(&spec(cpu, memory, json!({})));
     }
     let app = |index: usize| format!("app{}", index % case.workloads.len());
     for (index, (replicas, cpu, memory, constraints)) in case.workloads.iter().enumerate() {
@@ -65,7 +66,7 @@ fn world(case: &Case) -> World {
                 Constraint::Affinity(other) => affinity("podAffinity", &app(*other)),
                 Constraint::Spread(key, min_domains) => spread(key, &app(index), *min_domains),
                 Constraint::Selector(os) => json!({"nodeSelector": {"kubernetes.io/os": os}}),
-                Constraint::Claim(name) => claim(name),
+                Constraint::Claim(name) => pvc_volume(name),
                 Constraint::HostPort => {
                     spec["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
                     continue;
@@ -73,36 +74,36 @@ fn world(case: &Case) -> World {
             };
             spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         }
-        world.deploy(&app(index), *replicas, &spec);
+        cluster.deploy(&app(index), *replicas, &spec);
     }
-    world
+    cluster
 }
 
 /// Adds a node of each size to a copy of the cluster and runs the scheduler.
-fn one_more_node_helps(world: &World) -> bool {
-    world.view.machines.len() < world.settings.max_nodes
-        && world.settings.sizes.iter().any(|size| {
-            let mut larger = world.clone();
+fn one_more_node_helps(cluster: &FakeCluster) -> bool {
+    cluster.view.machines.len() < cluster.settings.max_nodes
+        && cluster.settings.sizes.iter().any(|size| {
+            let mut larger = cluster.clone();
             larger.execute(&Step::Launch(vec![*size]));
-            larger.join(0);
+            larger.join_node(0);
             larger.schedule();
-            larger.pending() < world.pending()
+            larger.pending_pod_count() < cluster.pending_pod_count()
         })
 }
 
 proptest! {
     #[test]
     fn the_scheduler_uses_every_launched_node_and_needs_no_other(case in cases()) {
-        let mut world = world(&case);
-        let planned = world.step().scale_out.launch;
-        world.step();
-        while world.join(0) {
-            world.step();
+        let mut cluster = build_cluster(&case);
+        let planned = cluster.step().scale_out.sizes_to_launch;
+        cluster.step();
+        while cluster.join_node(0) {
+            cluster.step();
         }
-        world.schedule();
-        prop_assert_eq!(world.launched.len(), planned.len(), "the first decision launches all nodes");
-        prop_assert!(!world.loads().contains(&0), "a node is unused: {:?}", world.loads());
-        prop_assert!(!one_more_node_helps(&world));
+        cluster.schedule();
+        prop_assert_eq!(cluster.launched.len(), planned.len(), "the first decision launches all nodes");
+        prop_assert!(!cluster.pods_per_node().contains(&0), "a node is unused: {:?}", cluster.pods_per_node());
+        prop_assert!(!one_more_node_helps(&cluster));
     }
 
     #[test]
@@ -111,22 +112,22 @@ proptest! {
         joins in vec((0..12_usize, any::<bool>()), 12),
         survivors in vec(any::<bool>(), 16),
     ) {
-        let mut world = world(&case);
-        world.step();
+        let mut cluster = build_cluster(&case);
+        cluster.step();
         for (choice, simultaneous) in joins {
-            if world.join(choice) && !simultaneous {
-                world.step();
+            if cluster.join_node(choice) && !simultaneous {
+                cluster.step();
             }
         }
         for survivors in [vec![true; 16], survivors, Vec::new()] {
             let mut survives = survivors.into_iter();
-            world.view.pods.retain(|pod| is_daemon(pod) || survives.next() == Some(true));
-            let decision = world.settle();
-            prop_assert!(!world.loads().contains(&0), "an empty node stays: {:?}", world.loads());
-            prop_assert!(!one_more_node_helps(&world));
-            prop_assert_eq!(decision.scale_out.blocked.len(), world.pending(), "every pending Pod has an explanation");
+            cluster.view.pods.retain(|pod| is_daemon(pod) || survives.next() == Some(true));
+            let decision = cluster.settle();
+            prop_assert!(!cluster.pods_per_node().contains(&0), "an empty node stays: {:?}", cluster.pods_per_node());
+            prop_assert!(!one_more_node_helps(&cluster));
+            prop_assert_eq!(decision.scale_out.blocked.len(), cluster.pending_pod_count(), "every pending Pod has an explanation");
         }
-        prop_assert!(world.view.machines.is_empty());
-        prop_assert_eq!(world.state, State::default());
+        prop_assert!(cluster.view.machines.is_empty());
+        prop_assert_eq!(cluster.state, State::default());
     }
 }

@@ -1,19 +1,19 @@
 //! Examples of scaling decisions.
 
-use super::world::*;
+use super::fake_cluster::*;
 use super::*;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-fn plain(cpu_milli: u32, memory_mib: u32) -> Value {
+fn spec_requesting(cpu_milli: u32, memory_mib: u32) -> Value {
     spec(cpu_milli, memory_mib, json!({}))
 }
 
-fn settled(nodes: Value, replicas: usize, spec: &Value) -> World {
-    let mut world = World::new(nodes);
-    world.deploy("web", replicas, spec);
-    world.settle();
-    world
+fn settled_cluster(nodes: Value, replicas: usize, spec: &Value) -> FakeCluster {
+    let mut cluster = FakeCluster::new(nodes);
+    cluster.deploy("web", replicas, spec);
+    cluster.settle();
+    cluster
 }
 
 fn time(seconds: i64) -> Option<Time> {
@@ -22,16 +22,20 @@ fn time(seconds: i64) -> Option<Time> {
 
 #[test]
 fn exactly_the_needed_nodes_start() {
-    for (nodes, replicas, spec, loads) in [
+    for (nodes, replicas, spec, expected_pods) in [
         (json!({}), 3, spec(0, 0, affinity("podAntiAffinity", "web")), vec![1, 1, 1]),
-        (json!({}), 3, plain(400, 0), vec![2, 1]),
-        (json!({}), 9, plain(0, 0), vec![8, 1]),
-        (json!({"podsPerNode": 2}), 4, plain(0, 0), vec![2, 2]),
-        (json!({"podsPerNode": 2, "max": 2}), 6, plain(100, 10), vec![3, 3]),
-        (json!({"podsPerNode": 1}), 3, spec(0, 0, claim("disk")), vec![3]),
+        (json!({}), 3, spec_requesting(400, 0), vec![2, 1]),
+        (json!({}), 9, spec_requesting(0, 0), vec![8, 1]),
+        (json!({"podsPerNode": 2}), 4, spec_requesting(0, 0), vec![2, 2]),
+        (json!({"podsPerNode": 2, "max": 2}), 6, spec_requesting(100, 10), vec![3, 3]),
+        (json!({"podsPerNode": 1}), 3, spec(0, 0, pvc_volume("disk")), vec![3]),
     ] {
-        let world = settled(nodes.clone(), replicas, &spec);
-        assert_eq!((world.launched.len(), world.loads()), (loads.len(), loads), "{nodes} {spec}");
+        let cluster = settled_cluster(nodes.clone(), replicas, &spec);
+        assert_eq!(
+            (cluster.launched.len(), cluster.pods_per_node()),
+            (expected_pods.len(), expected_pods),
+            "{nodes} {spec}"
+        );
     }
 }
 
@@ -42,9 +46,9 @@ fn a_node_has_room_for_the_pods_that_share_a_claim_and_for_a_rolling_update() {
         (json!({}), 4, "2cpu-2048Mi-20480Mi"),
         (json!({"memoryMiB": 512}), 1, "1cpu-512Mi-20480Mi"),
     ] {
-        let world = settled(nodes, replicas, &spec(0, 256, claim("disk")));
-        assert_eq!(world.loads(), [replicas]);
-        assert_eq!(world.launched, [NodeSize::from_label(size).unwrap()]);
+        let cluster = settled_cluster(nodes, replicas, &spec(0, 256, pvc_volume("disk")));
+        assert_eq!(cluster.pods_per_node(), [replicas]);
+        assert_eq!(cluster.launched, [NodeSize::from_label(size).unwrap()]);
     }
 }
 
@@ -52,13 +56,13 @@ fn a_node_has_room_for_the_pods_that_share_a_claim_and_for_a_rolling_update() {
 fn a_node_is_sized_for_its_pod() {
     let scratch = json!({"containers": [{"resources": {"requests": {"ephemeral-storage": "30Gi"}}}]});
     for (nodes, spec, size) in [
-        (json!({}), plain(1000, 421), "1cpu-512Mi-20480Mi"),
-        (json!({}), plain(0, 422), "1cpu-1024Mi-20480Mi"),
-        (json!({}), plain(1500, 0), "2cpu-2048Mi-20480Mi"),
+        (json!({}), spec_requesting(1000, 421), "1cpu-512Mi-20480Mi"),
+        (json!({}), spec_requesting(0, 422), "1cpu-1024Mi-20480Mi"),
+        (json!({}), spec_requesting(1500, 0), "2cpu-2048Mi-20480Mi"),
         (json!({}), scratch, "1cpu-512Mi-204800Mi"),
-        (json!({"cpus": 1, "diskMiB": 999_999}), plain(0, 5000), "1cpu-8192Mi-204800Mi"),
+        (json!({"cpus": 1, "diskMiB": 999_999}), spec_requesting(0, 5000), "1cpu-8192Mi-204800Mi"),
     ] {
-        assert_eq!(settled(nodes, 1, &spec).launched, [NodeSize::from_label(size).unwrap()]);
+        assert_eq!(settled_cluster(nodes, 1, &spec).launched, [NodeSize::from_label(size).unwrap()]);
     }
 }
 
@@ -68,110 +72,110 @@ fn daemon_sets_count_with_their_defaulted_requests() {
     for (resources, nodes) in
         [(json!({"requests": {"cpu": "200m"}}), 1), (json!({"limits": {"cpu": "100m"}}), 1), (json!({}), 2)]
     {
-        let mut world = World::new(json!({}));
-        world.view.limit_ranges.push(object(json!({"metadata": {"namespace": "ns"}, "spec": {"limits": limits}})));
-        world.add_daemon_set(&json!({"containers": [{"resources": resources}]}));
-        assert!(world.step().steps.is_empty());
-        world.deploy("web", 2, &plain(400, 0));
-        assert_eq!(world.step().scale_out.launch.len(), nodes, "{resources}");
+        let mut cluster = FakeCluster::new(json!({}));
+        cluster.view.limit_ranges.push(object(json!({"metadata": {"namespace": "ns"}, "spec": {"limits": limits}})));
+        cluster.add_daemon_set(&json!({"containers": [{"resources": resources}]}));
+        assert!(cluster.step().steps.is_empty());
+        cluster.deploy("web", 2, &spec_requesting(400, 0));
+        assert_eq!(cluster.step().scale_out.sizes_to_launch.len(), nodes, "{resources}");
     }
 }
 
 #[test]
 fn a_pod_that_no_node_helps_gets_an_explanation_and_no_node() {
     for (spec, cause) in [
-        (plain(0, 422), "it requests memory 422Mi, but the largest node has 421Mi left"),
-        (plain(4001, 0), "--max-node-cpus"),
+        (spec_requesting(0, 422), "it requests memory 422Mi, but the largest node has 421Mi left"),
+        (spec_requesting(4001, 0), "--max-node-cpus"),
         (spec(0, 0, json!({"nodeSelector": {"tier": "fast"}})), "new nodes do not have the label tier=fast"),
         (spec(0, 0, spread("rack", "web", 1)), "new nodes do not have the label rack"),
-        (spec(0, 0, claim("local")), "PersistentVolume local is tied to particular nodes"),
-        (spec(0, 0, claim("missing")), "persistentvolumeclaim \"missing\" not found"),
+        (spec(0, 0, pvc_volume("local")), "PersistentVolume local is tied to particular nodes"),
+        (spec(0, 0, pvc_volume("missing")), "persistentvolumeclaim \"missing\" not found"),
         (spec(0, 0, json!({"schedulerName": "mine"})), "its scheduler \"mine\""),
     ] {
-        let mut world = settled(json!({"memoryMiB": 512}), 1, &spec);
-        let message = world.step().status.message;
-        assert!(world.launched.is_empty() && message.contains(cause), "{message}");
+        let mut cluster = settled_cluster(json!({"memoryMiB": 512}), 1, &spec);
+        let message = cluster.step().status.message;
+        assert!(cluster.launched.is_empty() && message.contains(cause), "{message}");
     }
-    assert_eq!(settled(json!({"max": 1}), 2, &plain(600, 0)).step().status.reason, "MaxNodesReached");
+    assert_eq!(settled_cluster(json!({"max": 1}), 2, &spec_requesting(600, 0)).step().status.reason, "MaxNodesReached");
 }
 
 #[test]
 fn a_declined_size_backs_off_without_blocking_other_sizes() {
-    let mut world = settled(json!({}), 1, &plain(600, 0));
-    world.deploy("large", 1, &plain(4000, 0));
+    let mut cluster = settled_cluster(json!({}), 1, &spec_requesting(600, 0));
+    cluster.deploy("large", 1, &spec_requesting(4000, 0));
     for delay in [15, 30] {
-        world.now += 15;
-        assert_eq!(world.step().status.reason, "Provisioning");
-        world.view.machines[1].claim.state = ClaimState::Declined;
-        world.view.machines[1].claim.message = "out of memory".to_owned();
-        assert_eq!(world.step().status.reason, "Declined");
-        let waiting = world.step();
-        assert_eq!((waiting.status.reason, waiting.wake_at), ("BackingOff", Some(world.now + delay)));
+        cluster.now += 15;
+        assert_eq!(cluster.step().status.reason, "Provisioning");
+        cluster.view.machines[1].claim.state = ClaimState::Declined;
+        cluster.view.machines[1].claim.message = "out of memory".to_owned();
+        assert_eq!(cluster.step().status.reason, "Declined");
+        let waiting = cluster.step();
+        assert_eq!((waiting.status.reason, waiting.wake_at), ("BackingOff", Some(cluster.now + delay)));
         assert!(waiting.status.message.ends_with("out of memory"));
     }
-    world.deploy("small", 1, &plain(600, 0));
-    assert_eq!(world.step().scale_out.launch, world.launched[..1]);
+    cluster.deploy("small", 1, &spec_requesting(600, 0));
+    assert_eq!(cluster.step().scale_out.sizes_to_launch, cluster.launched[..1]);
 }
 
 #[test]
 fn a_terminating_pod_keeps_its_node_and_its_replacement_waits() {
-    let mut world = settled(json!({"holdSeconds": 0, "cpus": 1}), 1, &spec(600, 0, claim("disk")));
-    let deadline = world.now + 30;
-    world.pod_mut("web-0").metadata.deletion_timestamp = time(deadline);
-    let mut replaced = world.clone();
-    replaced.deploy("next", 1, &plain(600, 0));
+    let mut cluster = settled_cluster(json!({"holdSeconds": 0, "cpus": 1}), 1, &spec(600, 0, pvc_volume("disk")));
+    let deadline = cluster.now + 30;
+    cluster.pod_mut("web-0").metadata.deletion_timestamp = time(deadline);
+    let mut replaced = cluster.clone();
+    replaced.deploy("next", 1, &spec_requesting(600, 0));
     assert!(replaced.step().steps.is_empty());
-    world.settle();
-    assert!(world.view.machines.is_empty() && world.now > deadline);
+    cluster.settle();
+    assert!(cluster.view.machines.is_empty() && cluster.now > deadline);
 }
 
 #[test]
 fn an_empty_node_waits_for_the_hold_and_a_limited_time_for_logs() {
-    for (unsaved, delay) in [("other", HOLD), ("n00", HOLD + LOG_WAIT_SECONDS)] {
-        let mut world = settled(json!({}), 1, &plain(0, 0));
-        let start = world.now;
-        world.view.pods.clear();
-        world.view.unsaved_logs.insert(unsaved.to_owned());
-        world.settle();
-        assert_eq!((world.view.machines.len(), world.now - start), (0, delay));
+    for (node_with_logs, delay) in [("other", HOLD_SECONDS), ("n00", HOLD_SECONDS + LOG_WAIT_SECONDS)] {
+        let mut cluster = settled_cluster(json!({}), 1, &spec_requesting(0, 0));
+        let start = cluster.now;
+        cluster.view.pods.clear();
+        cluster.view.nodes_with_unarchived_logs.insert(node_with_logs.to_owned());
+        cluster.settle();
+        assert_eq!((cluster.view.machines.len(), cluster.now - start), (0, delay));
     }
 }
 
 #[test]
 fn a_daemon_with_a_claim_is_stopped_before_its_node() {
-    let mut world = World::new(json!({}));
-    world.add_daemon_set(&spec(0, 0, claim("disk")));
-    world.deploy("web", 1, &plain(0, 0));
-    world.settle();
-    world.view.pods.retain(|pod| is_daemon(pod));
-    world.now = world.step().wake_at.unwrap();
-    let steps: Vec<_> = (0..3).flat_map(|_| world.step().steps).collect();
+    let mut cluster = FakeCluster::new(json!({}));
+    cluster.add_daemon_set(&spec(0, 0, pvc_volume("disk")));
+    cluster.deploy("web", 1, &spec_requesting(0, 0));
+    cluster.settle();
+    cluster.view.pods.retain(|pod| is_daemon(pod));
+    cluster.now = cluster.step().wake_at.unwrap();
+    let steps: Vec<_> = (0..3).flat_map(|_| cluster.step().steps).collect();
     assert!(matches!(steps[..], [Step::Cordon(_), Step::StopDaemon(_), Step::Release(_)]), "{steps:?}");
 }
 
 /// Two nodes with two Pods each, which would fit on one node.
-fn underused(spec: &Value) -> World {
-    let mut world = settled(json!({"podsPerNode": 2}), 4, spec);
-    world.settings.pods_per_node = 8;
-    world.step();
-    world
+fn underused_cluster(spec: &Value) -> FakeCluster {
+    let mut cluster = settled_cluster(json!({"podsPerNode": 2}), 4, spec);
+    cluster.settings.pods_per_node = 8;
+    cluster.step();
+    cluster
 }
 
 #[test]
 fn consolidation_evicts_one_replica_at_a_time_and_resumes_after_a_restart() {
-    let mut world = underused(&plain(100, 0));
-    world.now = world.step().wake_at.unwrap();
-    assert!(matches!(world.step().steps[..], [Step::Cordon(_)]));
-    let mut uncordoned = world.clone();
+    let mut cluster = underused_cluster(&spec_requesting(100, 0));
+    cluster.now = cluster.step().wake_at.unwrap();
+    assert!(matches!(cluster.step().steps[..], [Step::Cordon(_)]));
+    let mut uncordoned = cluster.clone();
     uncordoned.node_mut("n00").spec = None;
     assert!(matches!(uncordoned.step().steps[..], [Step::Uncordon(_)]) && uncordoned.step().steps.is_empty());
-    let mut busy = world.clone();
-    busy.deploy("more", 2, &plain(700, 0));
+    let mut busy = cluster.clone();
+    busy.deploy("more", 2, &spec_requesting(700, 0));
     assert!(matches!(busy.step().steps[..], [Step::Uncordon(_)]), "new Pods cancel the drain");
-    world.state = State::default();
-    assert!(matches!(world.step().steps[..], [Step::Evict(_)]));
-    world.settle();
-    assert_eq!((world.loads(), world.evictions, world.launched.len()), (vec![4], 2, 2));
+    cluster.state = State::default();
+    assert!(matches!(cluster.step().steps[..], [Step::Evict(_)]));
+    cluster.settle();
+    assert_eq!((cluster.pods_per_node(), cluster.evictions, cluster.launched.len()), (vec![4], 2, 2));
 }
 
 #[test]
@@ -185,43 +189,45 @@ fn consolidation_leaves_protected_pods_alone() {
         },
         |pod| pod.status = None,
     ];
-    let mut worlds =
-        vec![underused(&spec(0, 0, json!({"volumes": [{"name": "v", "emptyDir": {}}]}))), underused(&plain(0, 0))];
+    let mut clusters = vec![
+        underused_cluster(&spec(0, 0, json!({"volumes": [{"name": "v", "emptyDir": {}}]}))),
+        underused_cluster(&spec_requesting(0, 0)),
+    ];
     let budget =
         json!({"metadata": {"namespace": "ns"}, "spec": {"selector": {}}, "status": {"disruptionsAllowed": 0}});
-    worlds[1].view.budgets.push(object(budget));
+    clusters[1].view.budgets.push(object(budget));
     for change in changes {
-        let mut world = underused(&plain(0, 0));
-        world.view.pods.iter_mut().map(Arc::make_mut).for_each(change);
-        worlds.push(world);
+        let mut cluster = underused_cluster(&spec_requesting(0, 0));
+        cluster.view.pods.iter_mut().map(Arc::make_mut).for_each(change);
+        clusters.push(cluster);
     }
-    for (index, mut world) in worlds.into_iter().enumerate() {
-        world.settle();
-        assert_eq!((world.loads(), world.evictions), (vec![2, 2], 0), "case {index}");
+    for (index, mut cluster) in clusters.into_iter().enumerate() {
+        cluster.settle();
+        assert_eq!((cluster.pods_per_node(), cluster.evictions), (vec![2, 2], 0), "case {index}");
     }
 }
 
 #[test]
 fn a_node_that_stays_not_ready_is_removed() {
-    let mut world = settled(json!({}), 1, &plain(0, 0));
-    let start = world.now;
-    let ready = &mut world.node_mut("n00").status.as_mut().unwrap().conditions.as_mut().unwrap()[0];
+    let mut cluster = settled_cluster(json!({}), 1, &spec_requesting(0, 0));
+    let start = cluster.now;
+    let ready = &mut cluster.node_mut("n00").status.as_mut().unwrap().conditions.as_mut().unwrap()[0];
     (ready.status, ready.last_transition_time) = ("Unknown".to_owned(), time(start));
-    world.now = world.step().wake_at.unwrap();
-    assert_eq!((world.step().status.reason, world.now - start), ("MachineLost", 60));
+    cluster.now = cluster.step().wake_at.unwrap();
+    assert_eq!((cluster.step().status.reason, cluster.now - start), ("MachineLost", 60));
 }
 
 #[test]
 fn an_account_limits_the_number_and_size_of_nodes() {
-    let mut world = World::new(json!({"cpus": 64, "memoryMiB": 1_000_000}));
-    world.deploy("web", 3, &plain(3000, 0));
+    let mut cluster = FakeCluster::new(json!({"cpus": 64, "memoryMiB": 1_000_000}));
+    cluster.deploy("web", 3, &spec_requesting(3000, 0));
     for (used_elsewhere, nodes, reason) in
         [(3, 0, "AccountLimitReached"), (1, 2, "AccountLimitReached"), (0, 3, "Steady")]
     {
         let budget = crate::accounts::NodeBudget { limit: 3, used_elsewhere };
-        world.settings.limit_to_account(&crate::Options::default(), budget);
-        world.settle();
-        assert_eq!(world.launched, vec![NodeSize::from_label("4cpu-8192Mi-20480Mi").unwrap(); nodes]);
-        assert_eq!(world.step().status.reason, reason);
+        cluster.settings.limit_to_account(&crate::Options::default(), budget);
+        cluster.settle();
+        assert_eq!(cluster.launched, vec![NodeSize::from_label("4cpu-8192Mi-20480Mi").unwrap(); nodes]);
+        assert_eq!(cluster.step().status.reason, reason);
     }
 }

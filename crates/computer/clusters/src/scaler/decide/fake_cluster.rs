@@ -7,7 +7,7 @@ use scheduling::pods::{is_pending, node_of, queue_key};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-pub(super) const HOLD: i64 = 120;
+pub(super) const HOLD_SECONDS: i64 = 120;
 pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 
 pub(super) fn object<K: DeserializeOwned>(value: Value) -> Arc<K> {
@@ -33,12 +33,12 @@ pub(super) fn spread(key: &str, app: &str, min_domains: u32) -> Value {
     }]})
 }
 
-pub(super) fn claim(name: &str) -> Value {
+pub(super) fn pvc_volume(name: &str) -> Value {
     json!({"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}]})
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct World {
+pub(super) struct FakeCluster {
     pub(super) view: View,
     pub(super) state: State,
     pub(super) settings: Settings,
@@ -47,8 +47,9 @@ pub(super) struct World {
     pub(super) evictions: usize,
 }
 
-impl World {
-    /// A cluster with this `spec.nodes`, a claim `disk`, and a claim `local` whose node is gone.
+impl FakeCluster {
+    /// Creates a cluster with the given `spec.nodes` and two bound PVCs: `disk`, and `local`, whose volume is on a node
+    /// that no longer exists.
     pub(super) fn new(nodes: Value) -> Self {
         let settings = Settings::new(&crate::Options::default(), &object::<api::ClusterSpec>(json!({"nodes": nodes})));
         let claims = ["disk", "local"].map(|name| {
@@ -83,21 +84,21 @@ impl World {
         self.view.daemon_sets.push(object(set));
     }
 
-    pub(super) fn pod_mut(&mut self, wanted: &str) -> &mut Pod {
-        Arc::make_mut(self.view.pods.iter_mut().find(|pod| name(&pod.metadata) == wanted).unwrap())
+    pub(super) fn pod_mut(&mut self, object_name: &str) -> &mut Pod {
+        Arc::make_mut(self.view.pods.iter_mut().find(|pod| name(&pod.metadata) == object_name).unwrap())
     }
 
-    pub(super) fn node_mut(&mut self, wanted: &str) -> &mut Node {
-        Arc::make_mut(self.view.nodes.iter_mut().find(|node| name(&node.metadata) == wanted).unwrap())
+    pub(super) fn node_mut(&mut self, object_name: &str) -> &mut Node {
+        Arc::make_mut(self.view.nodes.iter_mut().find(|node| name(&node.metadata) == object_name).unwrap())
     }
 
-    pub(super) fn pending(&self) -> usize {
+    pub(super) fn pending_pod_count(&self) -> usize {
         self.view.pods.iter().filter(|pod| is_pending(pod) && !is_daemon(pod)).count()
     }
 
     /// The number of Pods on each node, without DaemonSet Pods.
-    pub(super) fn loads(&self) -> Vec<usize> {
-        self.view.nodes.iter().map(|node| to_move(&self.view, name(&node.metadata)).count()).collect()
+    pub(super) fn pods_per_node(&self) -> Vec<usize> {
+        self.view.nodes.iter().map(|node| pods_to_move(&self.view, name(&node.metadata)).count()).collect()
     }
 
     pub(super) fn schedule(&mut self) {
@@ -105,25 +106,25 @@ impl World {
         snapshot.set_storage(self.view.storage.clone());
         self.view.pods.iter().for_each(|pod| snapshot.place(pod.clone(), node_of(pod)));
         self.view.pods.sort_by_cached_key(|pod| queue_key(pod));
-        let mut bound = false;
+        let mut bound_any = false;
         for pod in self.view.pods.iter_mut().filter(|pod| is_pending(pod)) {
             if let Ok((node, _)) = snapshot.schedule(pod) {
                 let pod = Arc::make_mut(pod);
                 pod.spec.get_or_insert_default().node_name = Some(node);
                 pod.status =
                     test_support::from_value(json!({"conditions": [{"type": "Ready", "status": "True"}]})).ok();
-                bound = true;
+                bound_any = true;
             }
         }
-        if bound {
+        if bound_any {
             self.schedule();
         }
     }
 
     /// Registers the node of one of the starting machines and creates its DaemonSet Pod.
-    pub(super) fn join(&mut self, choice: usize) -> bool {
+    pub(super) fn join_node(&mut self, choice: usize) -> bool {
         let mut starting: Vec<_> =
-            self.view.machines.iter_mut().filter(|m| m.claim.state == ClaimState::Coming).collect();
+            self.view.machines.iter_mut().filter(|machine| machine.claim.state == ClaimState::Coming).collect();
         let Some(index) = choice.checked_rem(starting.len()) else { return false };
         starting[index].claim.state = ClaimState::Joined;
         let node = starting[index].claim.node.clone();
@@ -137,7 +138,7 @@ impl World {
     }
 
     pub(super) fn execute(&mut self, step: &Step) {
-        let (now, limit) = (self.now.to_string(), self.settings.pods_per_node.to_string());
+        let (now, pod_limit) = (self.now.to_string(), self.settings.pods_per_node.to_string());
         match step {
             Step::Launch(sizes) => {
                 for size in sizes {
@@ -155,7 +156,7 @@ impl World {
                 }
             }
             Step::Abandon(claim) | Step::Release(claim) => {
-                assert!(matches!(step, Step::Abandon(_)) || to_move(&self.view, &claim.node).next().is_none());
+                assert!(matches!(step, Step::Abandon(_)) || pods_to_move(&self.view, &claim.node).next().is_none());
                 self.view.machines.retain(|machine| machine.claim != *claim);
                 self.view.nodes.retain(|node| name(&node.metadata) != claim.node);
                 self.view.pods.retain(|pod| node_of(pod) != claim.node);
@@ -177,7 +178,11 @@ impl World {
                     Some(node.clone());
             }
             Step::SetPodLimit(node) => {
-                self.node_mut(node).metadata.labels.get_or_insert_default().insert(POD_LIMIT_LABEL.to_owned(), limit);
+                self.node_mut(node)
+                    .metadata
+                    .labels
+                    .get_or_insert_default()
+                    .insert(POD_LIMIT_LABEL.to_owned(), pod_limit);
             }
         }
     }
@@ -196,7 +201,7 @@ impl World {
     pub(super) fn settle(&mut self) -> Decision {
         for _ in 0..300 {
             let decision = self.step();
-            if !self.join(0) && decision.steps.is_empty() {
+            if !self.join_node(0) && decision.steps.is_empty() {
                 let Some(time) = decision.wake_at else { return decision };
                 self.now = time;
             }

@@ -4,7 +4,7 @@ use controller_runtime::{ApiResource, BoxError, Client};
 
 /// Fetches an object, applies `mutate` and writes the result. Does nothing if the object is gone, has a different uid
 /// or is unchanged. Metadata and status use separate requests, so `mutate` must change only one of them.
-pub(crate) async fn change<K: ApiResource + PartialEq>(
+pub(crate) async fn update_object<K: ApiResource + PartialEq>(
     workspace: &Client,
     name: &str,
     uid: Option<&str>,
@@ -43,19 +43,21 @@ mod tests {
         let uid = created.metadata.uid.as_deref();
         let read = async || workspace.get::<Cluster>("", "dev").await.unwrap().unwrap();
 
-        change::<Cluster>(&workspace, "dev", uid, |_| ()).await.unwrap();
+        update_object::<Cluster>(&workspace, "dev", uid, |_| ()).await.unwrap();
         assert_eq!(read().await, created, "nothing to write");
-        change::<Cluster>(&workspace, "dev", uid, |cluster| cluster.status.phase = ClusterPhase::Ready).await.unwrap();
+        update_object::<Cluster>(&workspace, "dev", uid, |cluster| cluster.status.phase = ClusterPhase::Ready)
+            .await
+            .unwrap();
         assert_eq!(read().await.status.phase, ClusterPhase::Ready);
-        change::<Cluster>(&workspace, "dev", uid, |cluster| cluster.metadata.finalizers = None).await.unwrap();
+        update_object::<Cluster>(&workspace, "dev", uid, |cluster| cluster.metadata.finalizers = None).await.unwrap();
         assert_eq!(read().await.metadata.finalizers.unwrap_or_default(), Vec::<String>::new());
         let before = read().await;
-        change::<Cluster>(&workspace, "dev", Some("stale-uid"), |cluster| {
+        update_object::<Cluster>(&workspace, "dev", Some("stale-uid"), |cluster| {
             cluster.status.phase = ClusterPhase::Draining;
         })
         .await
         .unwrap();
         assert_eq!(read().await, before, "an object with another uid is not updated");
-        change::<Cluster>(&workspace, "none", uid, |_| ()).await.unwrap();
+        update_object::<Cluster>(&workspace, "none", uid, |_| ()).await.unwrap();
     }
 }
