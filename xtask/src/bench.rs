@@ -2,7 +2,7 @@
 
 mod wake;
 
-use crate::step::{cargo, step, target_directory};
+use crate::step::{cargo, run_step, target_directory};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Parser};
 use std::path::{Path, PathBuf};
@@ -16,17 +16,17 @@ pub(crate) struct Options {
 }
 
 /// The number of services in the Idunn benchmark.
-const IDUNN_TARGETS: &str = "100";
+const IDUNN_SERVICE_COUNT: &str = "100";
 
 /// Builds and runs a benchmark.
 pub(crate) fn run(options: &Options) -> Result<()> {
     if options.arguments.first().is_some_and(|benchmark| benchmark == "idunn") {
-        return idunn();
+        return run_idunn_benchmark();
     }
     if options.arguments.first().is_some_and(|benchmark| benchmark == "wake") {
         return wake::run(&wake::Options::parse_from(&options.arguments));
     }
-    step(
+    run_step(
         "building with optimisations",
         cargo(&[
             "build",
@@ -39,40 +39,42 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             "--features",
             "socialweb-computer/jemalloc",
         ])
-        .env(crate::artifacts::EMBED_AGENT, "off"),
+        .env(crate::artifacts::EMBED_AGENT_VARIABLE, "off"),
         "Fix the compiler errors.",
     )?;
-    let release = target_directory().join("release");
-    let mut command = Command::new(release.join("benchmarks"));
-    command.arg("--program").arg(release.join("socialweb-computer")).args(&options.arguments);
+    let release_dir = target_directory().join("release");
+    let mut command = Command::new(release_dir.join("benchmarks"));
+    command.arg("--program").arg(release_dir.join("socialweb-computer")).args(&options.arguments);
     if options.arguments.first().is_some_and(|benchmark| benchmark == "api") {
-        match etcd(&target_directory().join("etcd")) {
+        match find_or_download_etcd(&target_directory().join("etcd")) {
             Ok(program) => drop(command.arg("--etcd").arg(program)),
             Err(error) => eprintln!("==> no comparison with etcd: {error:#}"),
         }
     }
-    step("benchmark", &mut command, "See the output above.")
+    run_step("benchmark", &mut command, "See the output above.")
 }
 
 /// Runs the Idunn benchmark. It is part of Idunn's integration tests, because they have the host fixtures.
-fn idunn() -> Result<()> {
-    let (service, test) = (["build", "--example", "staged-ledger"], ["test", "--test", "it"]);
-    let release = |arguments: &[&str]| {
+fn run_idunn_benchmark() -> Result<()> {
+    let (service_arguments, test_arguments) = (["build", "--example", "staged-ledger"], ["test", "--test", "it"]);
+    let cargo_release = |arguments: &[&str]| {
         let mut command = cargo(arguments);
         command.args(["--quiet", "--release", "--package", "idunn"]);
         command
     };
     let hint = "Fix the compiler errors.";
-    step("building a service", &mut release(&service), hint)?;
-    step("building Idunn with optimisations", release(&test).arg("--no-run"), hint)?;
-    let mut command = release(&test);
-    command.args(["--", "performance::", "--nocapture", "--test-threads", "1"]).env("IDUNN_TARGETS", IDUNN_TARGETS);
-    step("benchmark", &mut command, "See the output above. The machine must be otherwise idle.")
+    run_step("building a service", &mut cargo_release(&service_arguments), hint)?;
+    run_step("building Idunn with optimisations", cargo_release(&test_arguments).arg("--no-run"), hint)?;
+    let mut command = cargo_release(&test_arguments);
+    command
+        .args(["--", "performance::", "--nocapture", "--test-threads", "1"])
+        .env("IDUNN_TARGETS", IDUNN_SERVICE_COUNT);
+    run_step("benchmark", &mut command, "See the output above. The machine must be otherwise idle.")
 }
 
 /// Returns the installed etcd, or downloads Debian's `etcd-server`. The package is only unpacked, because installing it
 /// needs root and starts a service.
-fn etcd(directory: &Path) -> Result<PathBuf> {
+fn find_or_download_etcd(directory: &Path) -> Result<PathBuf> {
     let installed = Path::new("/usr/bin/etcd");
     if installed.exists() {
         return Ok(installed.to_owned());
@@ -83,16 +85,17 @@ fn etcd(directory: &Path) -> Result<PathBuf> {
     }
     std::fs::create_dir_all(directory)?;
     eprintln!("==> downloading etcd-server");
-    output(Command::new("apt-get").args(["download", "-q", "etcd-server"]).current_dir(directory))?;
+    run_quietly(Command::new("apt-get").args(["download", "-q", "etcd-server"]).current_dir(directory))?;
     let package = std::fs::read_dir(directory)?
         .filter_map(|entry| Some(entry.ok()?.path()))
         .find(|path| path.extension().is_some_and(|extension| extension == "deb"))
         .context("apt-get downloaded no package")?;
-    output(Command::new("dpkg-deb").arg("--extract").arg(package).arg(directory))?;
+    run_quietly(Command::new("dpkg-deb").arg("--extract").arg(package).arg(directory))?;
     Ok(unpacked)
 }
 
-fn output(command: &mut Command) -> Result<()> {
+/// Runs a command, and shows its stderr only if it fails.
+fn run_quietly(command: &mut Command) -> Result<()> {
     let output = command.output().with_context(|| format!("{command:?} cannot be started"))?;
     if !output.status.success() {
         bail!("{command:?} failed:\n{}", String::from_utf8_lossy(&output.stderr));

@@ -1,6 +1,6 @@
 //! `cargo xtask check`: static checks of the workspace.
 
-use crate::step::{cargo, root, step};
+use crate::step::{cargo, run_step, workspace_root};
 use crate::{layers, licences, links};
 use anyhow::{Context, Result};
 
@@ -9,37 +9,37 @@ const TEST_FEATURES: &str = "controller-runtime/test-util,idunn/failpoints";
 
 /// Runs every check, the quickest first.
 pub(crate) fn run() -> Result<()> {
-    source_checks()?;
-    step(
+    check_sources()?;
+    run_step(
         "lint",
         &mut cargo(&["clippy", "--workspace", "--all-targets", "--test", "e2e", "--quiet", "--", "-D", "warnings"]),
         "Fix clippy's findings.",
     )?;
-    documentation()
+    check_documentation()
 }
 
 /// Runs the checks that need no compilation.
-fn source_checks() -> Result<()> {
-    step("format", &mut cargo(&["fmt", "--all", "--check"]), "Run `cargo fmt --all`.")?;
-    let metadata = metadata()?;
+fn check_sources() -> Result<()> {
+    run_step("format", &mut cargo(&["fmt", "--all", "--check"]), "Run `cargo fmt --all`.")?;
+    let metadata = read_cargo_metadata()?;
     eprintln!("==> layers");
-    layers::check(&metadata, &std::fs::read_to_string(root().join("layers.toml")).context("layers.toml")?)?;
+    layers::check(&metadata, &std::fs::read_to_string(workspace_root().join("layers.toml")).context("layers.toml")?)?;
     eprintln!("==> Markdown links");
-    links::check(&root())?;
+    links::check(&workspace_root())?;
     eprintln!("==> licences");
     licences::check(&metadata)
 }
 
 /// Runs rustdoc with warnings denied.
-fn documentation() -> Result<()> {
+fn check_documentation() -> Result<()> {
     let mut command = cargo(&["doc", "--workspace", "--no-deps", "--document-private-items", "--quiet"]);
     command.args(["--features", TEST_FEATURES]);
     command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links");
-    step("documentation", &mut command, "Fix the doc comments.")
+    run_step("documentation", &mut command, "Fix the doc comments.")
 }
 
-/// `cargo metadata` of the workspace and all its dependencies.
-fn metadata() -> Result<serde_json::Value> {
+/// Returns the output of `cargo metadata` for the workspace and all its dependencies.
+fn read_cargo_metadata() -> Result<serde_json::Value> {
     let output = cargo(&["metadata", "--format-version=1", "--locked"]).output().context("cargo metadata")?;
     anyhow::ensure!(output.status.success(), "cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).context("cargo metadata printed no JSON")

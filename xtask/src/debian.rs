@@ -2,7 +2,7 @@
 
 use crate::clients::create_if_missing;
 use crate::host;
-use crate::step::{cache_directory, cargo, step, target_directory};
+use crate::step::{cache_directory, cargo, run_step, target_directory};
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::PathBuf;
@@ -25,19 +25,19 @@ cpio --quiet --create --format=newc < tmp/list > tmp/root.cpio";
 ///
 /// `release` is a Debian codename, and defaults to the host's.
 pub(crate) fn run(release: Option<&str>) -> Result<()> {
-    host::packages_for_debian()?;
-    let root_archive = root_archive(release)?;
+    host::install_debian_vm_packages()?;
+    let root_archive = build_root_archive(release)?;
     // Selects only the necessary packages, which is faster in a fresh clone.
-    let packages = ["--package", "idunn", "--package", "idunn-runtime", "--package", "e2e", "--test", "e2e"];
-    step(
+    let package_flags = ["--package", "idunn", "--package", "idunn-runtime", "--package", "e2e", "--test", "e2e"];
+    run_step(
         "building Idunn and its test",
-        cargo(&["build", "--bins", "--example", "ledger"]).args(packages),
+        cargo(&["build", "--bins", "--example", "ledger"]).args(package_flags),
         "Fix the compiler errors.",
     )?;
-    step(
+    run_step(
         "Idunn on Debian",
         cargo(&["test", "--quiet"])
-            .args(packages)
+            .args(package_flags)
             .args(["--", "--nocapture", "systemd::"])
             .env("E2E_DEBIAN", root_archive)
             .env("E2E_PROGRAMS", target_directory().join("debug"))
@@ -48,12 +48,13 @@ pub(crate) fn run(release: Option<&str>) -> Result<()> {
 }
 
 /// Returns the cached root file system as an initramfs archive. It is rebuilt when the mmdebstrap arguments change.
-fn root_archive(release: Option<&str>) -> Result<PathBuf> {
-    let host_release = fs::read_to_string("/etc/os-release").context("/etc/os-release")?;
-    let host_release = host_release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
-    let name = release.or(host_release).context("/etc/os-release has no VERSION_CODENAME: pass `--debian CODENAME`")?;
+fn build_root_archive(release: Option<&str>) -> Result<PathBuf> {
+    let os_release = fs::read_to_string("/etc/os-release").context("/etc/os-release")?;
+    let host_codename = os_release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+    let codename =
+        release.or(host_codename).context("/etc/os-release has no VERSION_CODENAME: pass `--debian CODENAME`")?;
     // For any other release, mmdebstrap uses its default sources.
-    let sources = if Some(name) == host_release { e2e::debian_sources()? } else { String::new() };
+    let sources = if Some(codename) == host_codename { e2e::debian_sources()? } else { String::new() };
     let options = [
         "--variant=essential",
         "--format=null",
@@ -61,23 +62,23 @@ fn root_archive(release: Option<&str>) -> Result<PathBuf> {
         &format!("--include={PACKAGES}"),
         &format!("--customize-hook={PACK_SCRIPT}"),
         &format!("--customize-hook=download /tmp/{ROOT_ARCHIVE} {ROOT_ARCHIVE}"),
-        name,
+        codename,
         "/dev/null",
     ];
     let arguments: Vec<&str> = options.into_iter().chain(sources.lines()).collect();
-    let directory = cache_directory().join("debian").join(name);
-    let (key_file, cache_key) = ("source", arguments.join("\n"));
-    if fs::read_to_string(directory.join(key_file)).is_ok_and(|found| found != cache_key) {
+    let directory = cache_directory().join("debian").join(codename);
+    let (cache_key_file, cache_key) = ("source", arguments.join("\n"));
+    if fs::read_to_string(directory.join(cache_key_file)).is_ok_and(|stored_key| stored_key != cache_key) {
         fs::remove_dir_all(&directory).with_context(|| format!("cannot remove {}", directory.display()))?;
     }
-    create_if_missing(&directory, |partial| {
-        fs::create_dir_all(partial)?;
-        step(
-            &format!("building a Debian {name} root file system"),
-            Command::new("mmdebstrap").args(&arguments).current_dir(partial),
+    create_if_missing(&directory, |temp_dir| {
+        fs::create_dir_all(temp_dir)?;
+        run_step(
+            &format!("building a Debian {codename} root file system"),
+            Command::new("mmdebstrap").args(&arguments).current_dir(temp_dir),
             "See mmdebstrap's output above.",
         )?;
-        Ok(fs::write(partial.join(key_file), &cache_key)?)
+        Ok(fs::write(temp_dir.join(cache_key_file), &cache_key)?)
     })?;
     Ok(directory.join(ROOT_ARCHIVE))
 }

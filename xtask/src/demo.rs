@@ -4,9 +4,9 @@ mod idunn;
 mod timings;
 mod transcript;
 
-use crate::artifacts::{self, BIN, BuildMode};
+use crate::artifacts::{self, BIN_DIR, BuildMode};
 use crate::host;
-use crate::step::{root, step};
+use crate::step::{run_step, workspace_root};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use e2e::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
@@ -16,7 +16,7 @@ use timings::Timings;
 use transcript::Transcript;
 
 /// Seconds after which the demo cluster releases an idle node.
-const HOLD: &str = "5";
+const HOLD_SECONDS: &str = "5";
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -51,11 +51,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.scenario == Scenario::Idunn {
         return idunn::run(options);
     }
-    host::packages_for_clusters()?;
-    let artifacts = artifacts::make(options.build_mode())?;
+    host::install_cluster_demo_packages()?;
+    let artifacts = artifacts::build_all(options.build_mode())?;
     let mut prepare = Command::new(&artifacts.program);
     prepare.arg("prepare-host").env("SOCIALWEB_AGENT", &artifacts.agent);
-    step("preparing this host for VMs", &mut prepare, "Try `socialweb-computer check-host`.")?;
+    run_step("preparing this host for VMs", &mut prepare, "Try `socialweb-computer check-host`.")?;
     let mut timings = Timings::default();
     let demo_started = Instant::now();
     let env = TestEnv::new(artifacts, &[])?;
@@ -67,45 +67,46 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             transcript.heading(&format!("Round {round} of {}", options.runs));
         }
         transcript.heading("Create a cluster, which is Ready with no nodes");
-        let created = Instant::now();
-        transcript.program(&["cluster", "create", "demo", "--hold", HOLD])?;
-        timings.record("create to Ready", created.elapsed());
+        let create_started = Instant::now();
+        transcript.run_program(&["cluster", "create", "demo", "--hold", HOLD_SECONDS])?;
+        timings.record("create to Ready", create_started.elapsed());
         let kubectl = env.kubectl("demo")?;
-        transcript.kubectl(&kubectl, &["get", "nodes"])?;
-        transcript.kubectl(&kubectl, &["get", "namespaces"])?;
+        transcript.run_kubectl(&kubectl, &["get", "nodes"])?;
+        transcript.run_kubectl(&kubectl, &["get", "namespaces"])?;
 
-        workload(&env, &transcript, &kubectl, &mut timings, round == 1)?;
+        demo_workload(&env, &transcript, &kubectl, &mut timings, round == 1)?;
         if round == 1 {
-            persistent_data(&env, &transcript, &kubectl)?;
+            demo_persistent_data(&env, &transcript, &kubectl)?;
         }
 
         transcript.heading("Delete the cluster");
-        transcript.program(&["cluster", "delete", "demo"])?;
+        transcript.run_program(&["cluster", "delete", "demo"])?;
     }
     env.teardown()?;
     println!("the control plane has stopped and its files are deleted\n");
     timings.print();
     println!("\nThe demo took {:.0} s. Next:", demo_started.elapsed().as_secs_f32());
-    println!("  {BIN}/socialweb-computer serve --help     run your own server; see docs/getting-started.md");
+    println!("  {BIN_DIR}/socialweb-computer serve --help     run your own server; see docs/getting-started.md");
     println!("  cargo xtask test                              run every check and test");
     Ok(())
 }
 
-fn workload(
+/// Runs a Deployment from zero nodes and back. With `verbose`, also shows events, logs, exec and port-forward.
+fn demo_workload(
     env: &TestEnv,
     transcript: &Transcript<'_>,
     kubectl: &Kubectl,
     timings: &mut Timings,
     verbose: bool,
 ) -> Result<()> {
-    let show = |arguments: &[&str]| transcript.kubectl(kubectl, arguments);
+    let show_kubectl = |arguments: &[&str]| transcript.run_kubectl(kubectl, arguments);
     transcript.heading("Apply a Deployment: its Pod is Pending at zero nodes");
-    let manifest = root().join("examples/hello.yaml");
+    let manifest = workspace_root().join("examples/hello.yaml");
     let manifest = manifest.to_str().context("the workspace's path is not UTF-8")?;
-    show(&["apply", "-f", manifest])?;
-    let applied = Instant::now();
+    show_kubectl(&["apply", "-f", manifest])?;
+    let applied_at = Instant::now();
     if verbose {
-        show(&["get", "pods"])?;
+        show_kubectl(&["get", "pods"])?;
         let pod = kubectl.output(&["get", "pods", "-l", "app=hello", "-o", "name"])?;
         // Fails while the Pod is Pending, and succeeds if the node has already started.
         transcript.try_kubectl(kubectl, &["exec", pod.trim(), "--", "true"])?;
@@ -113,60 +114,67 @@ fn workload(
             let events = kubectl.output(&["get", "events", "--field-selector", "reason=FailedScheduling"])?;
             Ok(events.contains("no nodes available to schedule pods"))
         })?;
-        show(&["get", "events", "--field-selector", "reason=FailedScheduling"])?;
+        show_kubectl(&["get", "events", "--field-selector", "reason=FailedScheduling"])?;
     }
 
     transcript.heading("A VM starts and joins as a node");
-    let started = env.wait_for_machine()?.started()?;
-    timings.record("apply to VM start", started.saturating_duration_since(applied));
+    let vm_started_at = env.wait_for_machine()?.started()?;
+    timings.record("apply to VM start", vm_started_at.saturating_duration_since(applied_at));
     until("a node", WAIT_TIMEOUT, || Ok(!kubectl.names(&["nodes"])?.is_empty()))?;
     kubectl.wait(&["node", "--all"], "--for=condition=Ready")?;
-    let ready = Instant::now();
-    timings.record("VM start to Node Ready", ready.saturating_duration_since(started));
-    show(&["get", "nodes"])?;
+    let node_ready_at = Instant::now();
+    timings.record("VM start to Node Ready", node_ready_at.saturating_duration_since(vm_started_at));
+    show_kubectl(&["get", "nodes"])?;
     kubectl.wait(&["pod", "-l", "app=hello"], "--for=jsonpath={.status.phase}=Running")?;
-    timings.record("Node Ready to Pod Running", ready.elapsed());
-    timings.record("apply to Pod Running", applied.elapsed());
-    show(&["wait", "deployment/hello", "--for=condition=Available", "--timeout=60s"])?;
-    show(&["get", "pods", "-o", "wide"])?;
+    timings.record("Node Ready to Pod Running", node_ready_at.elapsed());
+    timings.record("apply to Pod Running", applied_at.elapsed());
+    show_kubectl(&["wait", "deployment/hello", "--for=condition=Available", "--timeout=60s"])?;
+    show_kubectl(&["get", "pods", "-o", "wide"])?;
 
     if verbose {
         transcript.heading("Use logs, exec and port-forward");
-        show(&["logs", "deployment/hello"])?;
-        show(&["exec", "deployment/hello", "--", "sh", "-c", "echo inside $(hostname); wget -qO- http://hello"])?;
-        let page = transcript.page(kubectl, "deployment/hello", 8080)?;
+        show_kubectl(&["logs", "deployment/hello"])?;
+        show_kubectl(&[
+            "exec",
+            "deployment/hello",
+            "--",
+            "sh",
+            "-c",
+            "echo inside $(hostname); wget -qO- http://hello",
+        ])?;
+        let page = transcript.fetch_page(kubectl, "deployment/hello", 8080)?;
         ensure!(page.contains("hello from a cluster"), "port-forward returned {page:?}");
     }
 
     transcript.heading("Delete the Deployment: the idle node is released");
-    show(&["delete", "-f", manifest])?;
-    let deleted = Instant::now();
+    show_kubectl(&["delete", "-f", manifest])?;
+    let deleted_at = Instant::now();
     until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
     env.wait_for_no_machines()?;
-    timings.record("delete to zero (hold of 5 s included)", deleted.elapsed());
-    show(&["get", "nodes"])?;
-    show(&["get", "namespaces"])?;
+    timings.record("delete to zero nodes (5 s idle included)", deleted_at.elapsed());
+    show_kubectl(&["get", "nodes"])?;
+    show_kubectl(&["get", "namespaces"])?;
     ensure!(kubectl.output(&["get", "ns", "default", "-o", "name"])?.contains("default"), "the API is not responding");
     Ok(())
 }
 
 /// Runs a Job twice on one volume, with zero nodes in between.
-fn persistent_data(env: &TestEnv, transcript: &Transcript<'_>, kubectl: &Kubectl) -> Result<()> {
-    let show = |arguments: &[&str]| transcript.kubectl(kubectl, arguments);
-    let manifest = root().join("examples/counter.yaml");
+fn demo_persistent_data(env: &TestEnv, transcript: &Transcript<'_>, kubectl: &Kubectl) -> Result<()> {
+    let show_kubectl = |arguments: &[&str]| transcript.run_kubectl(kubectl, arguments);
+    let manifest = workspace_root().join("examples/counter.yaml");
     let manifest = manifest.to_str().context("the workspace's path is not UTF-8")?;
     let titles = ["A Job writes to a volume, and its log outlives the node", "The next node finds the data"];
     for (earlier_runs, title) in titles.into_iter().enumerate() {
         transcript.heading(title);
-        show(&["apply", "-f", manifest])?;
-        show(&["wait", "job/counter", "--for=condition=Complete", "--timeout=120s"])?;
+        show_kubectl(&["apply", "-f", manifest])?;
+        show_kubectl(&["wait", "job/counter", "--for=condition=Complete", "--timeout=120s"])?;
         until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
         env.wait_for_no_machines()?;
-        show(&["get", "nodes"])?;
-        show(&["logs", "job/counter"])?;
+        show_kubectl(&["get", "nodes"])?;
+        show_kubectl(&["logs", "job/counter"])?;
         let log = kubectl.output(&["logs", "job/counter"])?;
         ensure!(log.lines().count() == earlier_runs + 1, "the volume has lost data: {log:?}");
-        show(&["delete", "job/counter"])?;
+        show_kubectl(&["delete", "job/counter"])?;
     }
     Ok(())
 }

@@ -47,53 +47,55 @@ const PACKAGES: &[Package] = &[
 ];
 
 /// The packages that the cluster demo needs.
-const CLUSTERS: [&str; 6] = ["qemu-system-x86", "e2fsprogs", "make", "python3-pip", "busybox-static", "xz-utils"];
+const CLUSTER_DEMO_PACKAGES: [&str; 6] =
+    ["qemu-system-x86", "e2fsprogs", "make", "python3-pip", "busybox-static", "xz-utils"];
 
 /// The packages that the Idunn demo needs.
-const IDUNN: [&str; 3] = ["bubblewrap", "git", "nginx"];
+const IDUNN_DEMO_PACKAGES: [&str; 3] = ["bubblewrap", "git", "nginx"];
 
 /// The packages that build a Debian root file system. `uidmap` is needed only without root.
-const DEBIAN: [&str; 3] = ["mmdebstrap", "cpio", "uidmap"];
+const DEBIAN_VM_PACKAGES: [&str; 3] = ["mmdebstrap", "cpio", "uidmap"];
 
 /// Installs the packages that the tests need. Without root or apt, the error lists the missing ones.
 ///
 /// # Errors
 /// When packages are missing and cannot be installed.
-pub(crate) fn packages() -> Result<()> {
-    install(|package| package.name != "cpio" && (package.name != "uidmap" || !is_root()))
+pub(crate) fn install_test_packages() -> Result<()> {
+    // Only the Debian VM needs `cpio`, and root does not need `uidmap`.
+    install_missing(|package| package.name != "cpio" && (package.name != "uidmap" || !is_root()))
 }
 
 /// Installs only the packages that the cluster demo needs. Some of the others start services.
 ///
 /// # Errors
-/// As [`packages`].
-pub(crate) fn packages_for_clusters() -> Result<()> {
-    install(|package| CLUSTERS.contains(&package.name))
+/// See [`install_test_packages`].
+pub(crate) fn install_cluster_demo_packages() -> Result<()> {
+    install_missing(|package| CLUSTER_DEMO_PACKAGES.contains(&package.name))
 }
 
 /// Installs only the packages that the Idunn demo needs.
 ///
 /// # Errors
-/// As [`packages`].
-pub(crate) fn packages_for_idunn() -> Result<()> {
-    install(|package| IDUNN.contains(&package.name))
+/// See [`install_test_packages`].
+pub(crate) fn install_idunn_demo_packages() -> Result<()> {
+    install_missing(|package| IDUNN_DEMO_PACKAGES.contains(&package.name))
 }
 
 /// Installs only the packages that build and boot a Debian VM.
 ///
 /// # Errors
-/// As [`packages`].
-pub(crate) fn packages_for_debian() -> Result<()> {
-    install(|package| match package.name {
+/// See [`install_test_packages`].
+pub(crate) fn install_debian_vm_packages() -> Result<()> {
+    install_missing(|package| match package.name {
         "uidmap" => !is_root(),
-        name => name == "qemu-system-x86" || DEBIAN.contains(&name),
+        name => name == "qemu-system-x86" || DEBIAN_VM_PACKAGES.contains(&name),
     })
 }
 
-fn install(wanted: fn(&Package) -> bool) -> Result<()> {
+fn install_missing(is_needed: fn(&Package) -> bool) -> Result<()> {
     let missing: Vec<&str> = PACKAGES
         .iter()
-        .filter(|package| wanted(package))
+        .filter(|package| is_needed(package))
         .filter(|package| !package.files.iter().any(|path| Path::new(path).exists()))
         .map(|package| package.name)
         .collect();
@@ -105,13 +107,13 @@ fn install(wanted: fn(&Package) -> bool) -> Result<()> {
         bail!("these Debian packages are missing: {}.\nInstall them as root with `{command}`", missing.join(", "));
     }
     eprintln!("==> installing {}", missing.join(", "));
-    apt(&["update", "-q"])?;
+    run_apt_get(&["update", "-q"])?;
     let mut arguments = vec!["install", "-y", "-q", "--no-install-recommends"];
     arguments.extend(missing);
-    apt(&arguments)
+    run_apt_get(&arguments)
 }
 
-fn apt(arguments: &[&str]) -> Result<()> {
+fn run_apt_get(arguments: &[&str]) -> Result<()> {
     let output = Command::new("apt-get")
         .args(arguments)
         .env("DEBIAN_FRONTEND", "noninteractive")

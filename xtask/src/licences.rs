@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use serde_json::Value;
 
-const ALLOWED: [&str; 12] = [
+const ALLOWED_LICENCES: [&str; 12] = [
     "Apache-2.0",
     "Apache-2.0 WITH LLVM-exception",
     "MIT",
@@ -24,36 +24,40 @@ const LICENCE_OVERRIDES: [(&str, &str); 2] = [("rust-criu", "MIT"), ("tokio-tung
 /// Checks the licence of every package in the lock file.
 ///
 /// # Errors
-/// Every package whose licence expression cannot be satisfied with the allowed ones.
+/// Lists every package whose licence expression cannot be satisfied with the allowed licences.
 pub(crate) fn check(metadata: &Value) -> Result<()> {
     let packages = metadata["packages"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let bad: Vec<String> = packages
+    let rejected: Vec<String> = packages
         .iter()
         .filter(|package| {
-            let from_file =
+            let licence_override =
                 LICENCE_OVERRIDES.iter().find(|(name, _)| package["name"] == *name).map(|(_, licence)| *licence);
-            !package["license"].as_str().or(from_file).is_some_and(allowed)
+            !package["license"].as_str().or(licence_override).is_some_and(is_allowed)
         })
         .map(|package| format!("{} {}: {}", package["name"], package["version"], package["license"]))
         .collect();
-    if bad.is_empty() {
+    if rejected.is_empty() {
         return Ok(());
     }
-    bail!("these dependencies have no licence that we may use:\n  {}", bad.join("\n  "))
+    bail!("these dependencies have no licence that we may use:\n  {}", rejected.join("\n  "))
 }
 
-/// Whether an SPDX expression can be satisfied. `OR` binds weaker than `AND`; `/` is the old `OR`.
-fn allowed(expression: &str) -> bool {
+/// Whether the allowed licences satisfy an SPDX expression. `AND` has precedence over `OR`, and `/` is an obsolete
+/// spelling of `OR`.
+fn is_allowed(expression: &str) -> bool {
     let expression = expression.replace('/', " OR ");
-    if let Some((before, inner, after)) = innermost(&expression) {
-        let verdict = if allowed(inner) { ALLOWED[0] } else { "none" };
-        return allowed(&format!("{before}{verdict}{after}"));
+    if let Some((before, inner, after)) = split_at_innermost_parentheses(&expression) {
+        // Replace the parenthesised expression with a single name that evaluates to the same result.
+        let replacement = if is_allowed(inner) { ALLOWED_LICENCES[0] } else { "none" };
+        return is_allowed(&format!("{before}{replacement}{after}"));
     }
-    expression.split(" OR ").any(|all| all.split(" AND ").all(|one| ALLOWED.contains(&one.trim())))
+    expression
+        .split(" OR ")
+        .any(|alternative| alternative.split(" AND ").all(|licence| ALLOWED_LICENCES.contains(&licence.trim())))
 }
 
-/// Splits around the innermost parentheses.
-fn innermost(expression: &str) -> Option<(&str, &str, &str)> {
+/// Returns the text before, inside and after the innermost parentheses.
+fn split_at_innermost_parentheses(expression: &str) -> Option<(&str, &str, &str)> {
     let close = expression.find(')')?;
     let open = expression[..close].rfind('(')?;
     Some((&expression[..open], &expression[open + 1..close], &expression[close + 1..]))

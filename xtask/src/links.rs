@@ -7,20 +7,21 @@ use std::path::{Path, PathBuf};
 
 /// Checks every Markdown file below `root`. External URLs are not fetched.
 pub(crate) fn check(root: &Path) -> Result<()> {
-    let mut broken = Vec::new();
+    let mut broken_links = Vec::new();
     for file in markdown_files(root)? {
-        let text = read(&file)?;
+        let text = read_file(&file)?;
         for (event, range) in Parser::new_ext(&text, Options::ENABLE_TABLES).into_offset_iter() {
+            // A destination with `:` or `@` is an external URL or an email address.
             if let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = event
                 && !dest_url.contains([':', '@'])
                 && let Err(error) = check_link(&file, &dest_url)
             {
                 let line = text[..range.start].matches('\n').count() + 1;
-                broken.push(format!("{}:{line}: {dest_url}: {error}", file.strip_prefix(root)?.display()));
+                broken_links.push(format!("{}:{line}: {dest_url}: {error}", file.strip_prefix(root)?.display()));
             }
         }
     }
-    ensure!(broken.is_empty(), "broken Markdown links:\n  {}", broken.join("\n  "));
+    ensure!(broken_links.is_empty(), "broken Markdown links:\n  {}", broken_links.join("\n  "));
     Ok(())
 }
 
@@ -29,13 +30,13 @@ fn check_link(file: &Path, link: &str) -> Result<()> {
     let target = if path.is_empty() { file.to_owned() } else { file.with_file_name(path) };
     ensure!(target.exists(), "no such file");
     if !anchor.is_empty() && is_markdown(&target) {
-        ensure!(anchors(&read(&target)?).iter().any(|heading| heading == anchor), "no such heading");
+        ensure!(heading_anchors(&read_file(&target)?).iter().any(|heading| heading == anchor), "no such heading");
     }
     Ok(())
 }
 
 /// Returns the anchors of a page's headings: lower case, with hyphens for spaces and without other punctuation.
-fn anchors(text: &str) -> Vec<String> {
+fn heading_anchors(text: &str) -> Vec<String> {
     let (mut anchors, mut title) = (Vec::new(), String::new());
     for event in Parser::new(text) {
         match event {
@@ -78,7 +79,7 @@ fn is_markdown(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "md")
 }
 
-fn read(file: &Path) -> Result<String> {
+fn read_file(file: &Path) -> Result<String> {
     fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
@@ -90,8 +91,8 @@ mod tests {
     fn only_missing_files_and_headings_are_reported() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("docs")).unwrap();
-        let valid = "# The host's `disk`\n[a](docs) [b](#the-hosts-disk) [c](https://example.invalid) `[d](code)`";
-        fs::write(root.path().join("README.md"), valid).unwrap();
+        let readme = "# The host's `disk`\n[a](docs) [b](#the-hosts-disk) [c](https://example.invalid) `[d](code)`";
+        fs::write(root.path().join("README.md"), readme).unwrap();
         let page = "[a](../README.md#the-hosts-disk)\n[b](README.md)\n[c](../README.md#other)";
         fs::write(root.path().join("docs/page.md"), page).unwrap();
         let error = check(root.path()).unwrap_err().to_string();
@@ -103,6 +104,6 @@ mod tests {
 
     #[test]
     fn the_manual_has_no_broken_links() {
-        check(&crate::step::root()).unwrap();
+        check(&crate::step::workspace_root()).unwrap();
     }
 }

@@ -47,10 +47,10 @@ fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Command::Check => check::run(),
         Command::Test(options) => test::run(&options),
-        Command::E2e(options) => test::end_to_end(&options),
+        Command::E2e(options) => test::run_end_to_end(&options),
         Command::Demo(options) => demo::run(&options),
         Command::Bench(options) => bench::run(&options),
-        Command::Artifacts => artifacts::print(),
+        Command::Artifacts => artifacts::build_and_print(),
         Command::Dist => dist::run(),
     };
     match result {

@@ -14,14 +14,14 @@ pub(crate) fn disable_incremental() {
 }
 
 /// The root of the workspace.
-pub(crate) fn root() -> PathBuf {
+pub(crate) fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lives in the workspace").to_owned()
 }
 
 /// Creates a cargo command that runs in the workspace and builds into [`target_directory`].
 pub(crate) fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(root()).args(arguments).env("CARGO_TARGET_DIR", target_directory());
+    command.current_dir(workspace_root()).args(arguments).env("CARGO_TARGET_DIR", target_directory());
     // `cargo run` sets these variables for xtask. Build scripts that track them would otherwise rerun, and their
     // dependents rebuild, on every switch between `cargo xtask` and `cargo test`.
     for (name, _) in std::env::vars_os() {
@@ -38,27 +38,27 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
 /// Returns `CARGO_TARGET_DIR`, or `<cache>/socialweb-computer/target` if it exists, or else `target`. The cached
 /// directory lets a fresh clone reuse an earlier build.
 pub(crate) fn target_directory() -> PathBuf {
-    if let Some(set) = std::env::var_os("CARGO_TARGET_DIR") {
-        return root().join(set);
+    if let Some(configured) = std::env::var_os("CARGO_TARGET_DIR") {
+        return workspace_root().join(configured);
     }
     let cached = cache_directory().join("target");
-    if cached.is_dir() { cached } else { root().join("target") }
+    if cached.is_dir() { cached } else { workspace_root().join("target") }
 }
 
-/// The project's folder in the user's cache.
+/// The project's directory in the user's cache directory.
 pub(crate) fn cache_directory() -> PathBuf {
-    let base = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(|| {
+    let user_cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(|| {
         let home = std::env::var_os("HOME")?;
         Some(Path::new(&home).join(".cache"))
     });
-    base.unwrap_or_else(|| root().join("target")).join("socialweb-computer")
+    user_cache.unwrap_or_else(|| workspace_root().join("target")).join("socialweb-computer")
 }
 
 /// Runs a command as a named step and prints its time.
 ///
 /// # Errors
 /// If the command cannot start or fails. `hint` is appended to the message as a suggested fix.
-pub(crate) fn step(name: &str, command: &mut Command, hint: &str) -> Result<()> {
+pub(crate) fn run_step(name: &str, command: &mut Command, hint: &str) -> Result<()> {
     eprintln!("==> {name}");
     let start_time = Instant::now();
     let status = command.status().with_context(|| format!("{name}: cannot start {:?}", command.get_program()))?;

@@ -1,18 +1,18 @@
 //! `cargo xtask test` and `cargo xtask e2e`: install prerequisites and run the tests.
 
 use crate::artifacts::BuildMode;
-use crate::step::{cargo, disable_incremental, step};
+use crate::step::{cargo, disable_incremental, run_step};
 use crate::{artifacts, check, clients, debian, dist, host, interop};
 use anyhow::{Result, ensure};
 use clap::Args;
 use std::process::Command;
 
-/// Kept low, because each end-to-end test runs its own server and VMs.
+/// The number of end-to-end tests that run in parallel. It is low, because each test runs its own server and VMs.
 const E2E_THREADS: u32 = 3;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Rounds of the store's crash test
+    /// Number of rounds in the store's crash test
     #[arg(long, default_value_t = 200)]
     crash_rounds: u32,
 }
@@ -33,72 +33,72 @@ pub(crate) struct EndToEndOptions {
 /// Runs all checks and tests.
 pub(crate) fn run(options: &Options) -> Result<()> {
     disable_incremental();
-    host::packages()?;
+    host::install_test_packages()?;
     // Only the last step needs the clients and the node agent. Preparing them in the background uses idle CPU time.
-    let prepared = std::thread::spawn(|| {
-        clients::fetch(&artifacts::kubectl()?)?;
+    let e2e_preparation = std::thread::spawn(|| {
+        clients::fetch(&artifacts::fetch_kubectl()?)?;
         interop::check()?;
-        artifacts::agent(&["--quiet"])
+        artifacts::build_agent(&["--quiet"])
     });
     check::run()?;
     // More threads than CPUs, because the slowest tests mostly wait for child processes.
-    let threads = 2 * std::thread::available_parallelism()?.get();
-    let tests = |arguments: &[&str]| {
+    let thread_count = 2 * std::thread::available_parallelism()?.get();
+    let test_command = |arguments: &[&str]| {
         let mut command = cargo(&["test", "--workspace", "--quiet"]);
         command.args(arguments).env("STORE_CRASH_ROUNDS", options.crash_rounds.to_string());
-        command.env("RUST_TEST_THREADS", threads.to_string());
+        command.env("RUST_TEST_THREADS", thread_count.to_string());
         command
     };
-    step("building the tests", &mut tests(&["--no-run"]), "Fix the compiler errors.")?;
-    step(
+    run_step("building the tests", &mut test_command(&["--no-run"]), "Fix the compiler errors.")?;
+    run_step(
         "tests",
-        &mut tests(&[]),
+        &mut test_command(&[]),
         "The failing test is named above; run it alone with `cargo test -p <crate> <name>`.",
     )?;
-    prepared.join().map_err(|_| anyhow::anyhow!("the thread that prepares the end-to-end tests panicked"))??;
-    suite(None)?;
+    e2e_preparation.join().map_err(|_| anyhow::anyhow!("the thread that prepares the end-to-end tests panicked"))??;
+    run_e2e_suite(None)?;
     eprintln!("\nEverything passed. Next: `cargo xtask demo` shows the product at work.");
     Ok(())
 }
 
 /// Runs the end-to-end tests.
-pub(crate) fn end_to_end(options: &EndToEndOptions) -> Result<()> {
+pub(crate) fn run_end_to_end(options: &EndToEndOptions) -> Result<()> {
     if options.filter.as_deref() == Some("systemd") {
         return debian::run(options.debian.as_deref());
     }
     ensure!(options.debian.is_none(), "`--debian` applies only to the `systemd` test");
-    host::packages()?;
+    host::install_test_packages()?;
     if options.filter.as_deref() == Some("install") {
         return dist::test_installations();
     }
-    suite(options.filter.as_deref())
+    run_e2e_suite(options.filter.as_deref())
 }
 
-fn suite(filter: Option<&str>) -> Result<()> {
+fn run_e2e_suite(filter: Option<&str>) -> Result<()> {
     interop::install()?;
-    step(
+    run_step(
         "end-to-end tests",
-        &mut suite_command(filter)?,
+        &mut prepare_e2e_command(filter)?,
         "The failing test is named above; run it alone with `cargo xtask e2e <name>`.",
     )
 }
 
 /// Builds the artifacts, and returns the command that runs the end-to-end tests.
-pub(crate) fn suite_command(filter: Option<&str>) -> Result<Command> {
-    let artifacts = artifacts::make(BuildMode::Tests)?;
-    let clients = clients::fetch(&artifacts.kubectl)?;
-    let (variable, artifacts) = artifacts.to_variable()?;
-    let idunn = artifacts::idunn(BuildMode::Tests)?;
-    let (idunn_variable, idunn) = idunn.to_variable();
+pub(crate) fn prepare_e2e_command(filter: Option<&str>) -> Result<Command> {
+    let artifacts = artifacts::build_all(BuildMode::Tests)?;
+    let clients_dir = clients::fetch(&artifacts.kubectl)?;
+    let (artifacts_variable, artifacts_json) = artifacts.to_variable()?;
+    let idunn = artifacts::build_idunn(BuildMode::Tests)?;
+    let (idunn_variable, idunn_dir) = idunn.to_variable();
     let mut command = cargo(&["test", "--workspace", "--test", "e2e", "--quiet", "--"]);
     command
         .arg(format!("--test-threads={E2E_THREADS}"))
         .args(["--skip", "systemd::"])
         .args(filter)
         .env("PATH", interop::search_path())
-        .env(variable, artifacts)
-        .env(e2e::Tools::variable(), clients)
-        .env(idunn_variable, idunn)
+        .env(artifacts_variable, artifacts_json)
+        .env(e2e::Tools::variable(), clients_dir)
+        .env(idunn_variable, idunn_dir)
         .env("RUST_LIB_BACKTRACE", "0");
     Ok(command)
 }

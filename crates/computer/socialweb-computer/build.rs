@@ -1,6 +1,7 @@
-//! Embeds the node agent, because `cargo install` installs the programs of only one package, built with one set of flags.
+//! Embeds the node agent in the program. `cargo install` cannot install the agent separately, because it builds only
+//! one package, with one set of compiler flags.
 //!
-//! `SOCIALWEB_EMBED_AGENT` is `build`, `off`, or the absolute path of a prebuilt agent. The default is `build` for the
+//! `SOCIALWEB_EMBED_AGENT` is `build_agent`, `off`, or the absolute path of a prebuilt agent. The default is `build_agent` for the
 //! release profile and for `cargo install --git`, and `off` otherwise.
 
 use std::hash::{DefaultHasher, Hasher as _};
@@ -8,60 +9,68 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::{env, fs, io};
 
-const VARIABLE: &str = "SOCIALWEB_EMBED_AGENT";
-const AGENT: &str = "socialweb-node";
+const EMBED_AGENT_VARIABLE: &str = "SOCIALWEB_EMBED_AGENT";
+const AGENT_PACKAGE: &str = "socialweb-node";
 const GUEST_TARGET: &str = "x86_64-unknown-linux-gnu";
-/// Relative to this package, in which cargo runs the script.
-const WORKSPACE: &str = "../../..";
+/// The workspace root, relative to this package's directory, in which cargo runs the script.
+const WORKSPACE_ROOT: &str = "../../..";
 
 fn main() -> ExitCode {
-    match embed() {
+    match embed_agent() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("cannot embed the node agent: {error}");
-            eprintln!("Set {VARIABLE} to `build`, to `off`, or to the absolute path of a prebuilt static agent.");
+            eprintln!(
+                "Set {EMBED_AGENT_VARIABLE} to `build`, to `off`, or to the absolute path of a prebuilt static agent."
+            );
             ExitCode::FAILURE
         }
     }
 }
 
-fn embed() -> Result<(), String> {
-    println!("cargo::rerun-if-env-changed={VARIABLE}");
-    let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
-    let read = |path: &Path| fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
-    let setting = env::var_os(VARIABLE).unwrap_or_default();
-    let agent = match setting.to_str().ok_or("the path is not UTF-8")? {
+fn embed_agent() -> Result<(), String> {
+    println!("cargo::rerun-if-env-changed={EMBED_AGENT_VARIABLE}");
+    let out_dir = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
+    let read_file = |path: &Path| fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
+    let setting = env::var_os(EMBED_AGENT_VARIABLE).unwrap_or_default();
+    let agent_binary = match setting.to_str().ok_or("the path is not UTF-8")? {
         "off" => Vec::new(),
         "" if !embeds_by_default() => Vec::new(),
-        "" | "build" => read(&build(&out.join("target"))?)?,
+        "" | "build" => read_file(&build_agent(&out_dir.join("target"))?)?,
         path if Path::new(path).is_absolute() => {
             println!("cargo::rerun-if-changed={path}");
-            let agent = read(Path::new(path))?;
-            agent.starts_with(b"\x7fELF").then_some(agent).ok_or(format!("{path} is not an executable"))?
+            let agent_binary = read_file(Path::new(path))?;
+            agent_binary
+                .starts_with(b"\x7fELF")
+                .then_some(agent_binary)
+                .ok_or(format!("{path} is not an executable"))?
         }
         other => return Err(format!("{other:?} is not an absolute path")),
     };
     let mut hasher = DefaultHasher::new();
-    hasher.write(&agent);
+    hasher.write(&agent_binary);
     println!("cargo::rustc-env=EMBEDDED_AGENT_ID={:016x}", hasher.finish());
-    fs::write(out.join(AGENT), agent).map_err(|error| format!("cannot write to {}: {error}", out.display()))
+    fs::write(out_dir.join(AGENT_PACKAGE), agent_binary)
+        .map_err(|error| format!("cannot write to {}: {error}", out_dir.display()))
 }
 
 fn embeds_by_default() -> bool {
     // Cargo creates `.cargo-ok` in its own git checkouts, which identifies `cargo install --debug --git`.
-    env::var("PROFILE").is_ok_and(|profile| profile == "release") || Path::new(WORKSPACE).join(".cargo-ok").exists()
+    env::var("PROFILE").is_ok_and(|profile| profile == "release")
+        || Path::new(WORKSPACE_ROOT).join(".cargo-ok").exists()
 }
 
-/// Builds the static agent in a nested cargo. It needs its own target directory: the outer cargo has locked the other.
-fn build(target_dir: &Path) -> Result<PathBuf, String> {
+/// Builds the static agent with a nested cargo. It needs its own target directory, because the outer cargo has locked
+/// the main one.
+fn build_agent(target_dir: &Path) -> Result<PathBuf, String> {
     for input in ["Cargo.toml", "Cargo.lock", "crates"] {
-        println!("cargo::rerun-if-changed={WORKSPACE}/{input}");
+        println!("cargo::rerun-if-changed={WORKSPACE_ROOT}/{input}");
     }
     let mut cargo = Command::new(env::var_os("CARGO").ok_or("CARGO is not set")?);
     // An explicit target keeps `crt-static` away from build scripts and procedural macros.
-    cargo.args(["build", "--locked", "--profile", "node", "--target", GUEST_TARGET, "--package", AGENT]);
-    cargo.arg("--target-dir").arg(target_dir).env("CARGO_BUILD_BUILD_DIR", target_dir).current_dir(WORKSPACE);
-    // These describe this package and would leak into the agent's build scripts. Registry settings and the jobserver
+    cargo.args(["build", "--locked", "--profile", "node", "--target", GUEST_TARGET, "--package", AGENT_PACKAGE]);
+    cargo.arg("--target-dir").arg(target_dir).env("CARGO_BUILD_BUILD_DIR", target_dir).current_dir(WORKSPACE_ROOT);
+    // These variables describe this package, so the agent's build must not see them. Registry settings and the jobserver
     // are inherited.
     let prefixes = ["CARGO_CFG_", "CARGO_FEATURE_", "CARGO_MANIFEST_", "CARGO_PKG_", "DEP_", "OUT_DIR"];
     for (name, _) in env::vars_os() {
@@ -79,5 +88,5 @@ fn build(target_dir: &Path) -> Result<PathBuf, String> {
              Debian, glibc-static on Fedora)"
         ));
     }
-    Ok(target_dir.join(GUEST_TARGET).join("node").join(AGENT))
+    Ok(target_dir.join(GUEST_TARGET).join("node").join(AGENT_PACKAGE))
 }

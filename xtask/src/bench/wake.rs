@@ -1,4 +1,4 @@
-//! `cargo xtask bench wake`: the time from creating a Pod at zero nodes until its container runs.
+//! `cargo xtask bench measure_wake_time`: the time from creating a Pod at zero nodes until its container runs.
 
 use crate::artifacts::{self, BuildMode};
 use crate::host;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask bench wake")]
 pub(super) struct Options {
-    /// Measured rounds, after one that fills the caches
+    /// Number of measured rounds. One additional round runs first, to fill the caches
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
     /// Build the control plane with optimisations. The node agent always has them
@@ -24,59 +24,62 @@ pub(super) struct Options {
     baseline: Option<PathBuf>,
 }
 
+/// One workload to measure, with its own cluster.
 struct Case<'a> {
     name: &'static str,
     env: &'a TestEnv,
     kubectl: Kubectl,
     pod: Value,
-    times: Vec<Duration>,
+    durations: Vec<Duration>,
 }
 
 pub(super) fn run(options: &Options) -> Result<()> {
-    host::packages()?;
-    let artifacts = artifacts::make(if options.release { BuildMode::Release } else { BuildMode::Tests })?;
+    host::install_test_packages()?;
+    let artifacts = artifacts::build_all(if options.release { BuildMode::Release } else { BuildMode::Tests })?;
     let registry = Registry::start()?;
-    let postgres = DebianImage::POSTGRES.push(&registry, &target_directory().join("tmp"))?;
+    let postgres_image = DebianImage::POSTGRES.push(&registry, &target_directory().join("tmp"))?;
     let env = TestEnv::new(artifacts.clone(), &[&registry.serve_flag()])?;
-    let baseline_cache = format!("--cache={}", target_directory().join("tmp/baseline-cache").display());
-    let baseline = options.baseline.as_ref().map(|directory| {
+    let baseline_cache_flag = format!("--cache={}", target_directory().join("tmp/baseline-cache").display());
+    let baseline_env = options.baseline.as_ref().map(|directory| {
         let (program, agent) = (directory.join("socialweb-computer"), directory.join("socialweb-node"));
-        TestEnv::new(Artifacts { program, agent, ..artifacts }, &[&baseline_cache])
+        TestEnv::new(Artifacts { program, agent, ..artifacts }, &[&baseline_cache_flag])
     });
-    let baseline = baseline.transpose().context("cannot start the baseline")?;
+    let baseline_env = baseline_env.transpose().context("cannot start the baseline")?;
 
-    let mut large = Case::new("postgres-and-volume", &env, &postgres)?;
-    registry.create_secret(&large.kubectl, "registry")?;
-    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+    let mut postgres_case = Case::new("postgres-and-volume", &env, &postgres_image)?;
+    registry.create_secret(&postgres_case.kubectl, "registry")?;
+    let pvc = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "8Gi"}}}});
-    large.kubectl.apply(&claim.to_string())?;
-    let spec = &mut large.pod["spec"];
+    postgres_case.kubectl.apply(&pvc.to_string())?;
+    let spec = &mut postgres_case.pod["spec"];
     spec["imagePullSecrets"] = json!([{"name": "registry"}]);
     spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
     spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
-    let mut cases = vec![Case::new("busybox", &env, IMAGE)?, large];
-    cases.extend(baseline.as_ref().map(|env| Case::new("baseline-busybox", env, IMAGE)).transpose()?);
+    let mut cases = vec![Case::new("busybox", &env, IMAGE)?, postgres_case];
+    cases.extend(baseline_env.as_ref().map(|env| Case::new("baseline-busybox", env, IMAGE)).transpose()?);
 
     // The cases alternate, so that a change in the host's load affects all of them.
     for round in 0..=options.runs {
         for case in &mut cases {
-            let time = case.wake()?;
-            case.times.extend((round > 0).then_some(time));
+            let duration = case.measure_wake_time()?;
+            // Round 0 only fills the caches.
+            case.durations.extend((round > 0).then_some(duration));
         }
     }
-    println!("{:<22} {:>8} {:>8} {:>8}", "seconds", "minimum", "median", "maximum");
+    println!("{:<22} {:>8} {:>8} {:>8}", "wake time in seconds", "minimum", "median", "maximum");
     let mut medians = Vec::new();
-    for Case { name, mut times, .. } in cases {
-        times.sort();
-        let [minimum, median, maximum] = [0, times.len() / 2, times.len() - 1].map(|at| times[at].as_secs_f64());
+    for Case { name, mut durations, .. } in cases {
+        durations.sort();
+        let [minimum, median, maximum] =
+            [0, durations.len() / 2, durations.len() - 1].map(|index| durations[index].as_secs_f64());
         println!("{name:<22} {minimum:>8.2} {median:>8.2} {maximum:>8.2}");
         medians.push(median);
     }
     println!("postgres-and-volume / busybox: {:.2} (target: at most 2)", medians[1] / medians[0]);
-    if let Some(baseline) = medians.get(2) {
-        println!("busybox / baseline-busybox: {:.2} (target: at most 1.3)", medians[0] / baseline);
+    if let Some(baseline_median) = medians.get(2) {
+        println!("busybox / baseline-busybox: {:.2} (target: at most 1.3)", medians[0] / baseline_median);
     }
-    baseline.into_iter().chain([env]).try_for_each(TestEnv::teardown)
+    baseline_env.into_iter().chain([env]).try_for_each(TestEnv::teardown)
 }
 
 impl<'a> Case<'a> {
@@ -84,19 +87,20 @@ impl<'a> Case<'a> {
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "wake"}, "spec": {
             "terminationGracePeriodSeconds": 1,
             "containers": [{"name": "main", "image": image, "command": ["sleep", "9999"]}]}});
-        Ok(Self { name, env, kubectl: env.cluster(name, &["--hold=1"])?, pod, times: Vec::new() })
+        // `--hold=1` releases an idle node after one second, so that the next round soon starts from zero nodes.
+        Ok(Self { name, env, kubectl: env.cluster(name, &["--hold=1"])?, pod, durations: Vec::new() })
     }
 
     /// Measures from the response to the create request until a watch shows the Pod as Running.
-    fn wake(&self) -> Result<Duration> {
+    fn measure_wake_time(&self) -> Result<Duration> {
         let watch = self.kubectl.stream(&["get", "pods", "--watch"])?;
         self.kubectl.run_with(&["create", "--validate=false", "-f", "-"], self.pod.to_string())?.ok()?;
-        let created = Instant::now();
+        let created_at = Instant::now();
         watch.wait_for_output("Running", WAIT_TIMEOUT)?;
-        let time = created.elapsed();
+        let duration = created_at.elapsed();
         self.kubectl.run_ok(&["delete", "pod/wake"])?;
         self.env.wait_for_no_machines()?;
         e2e::until("zero nodes", WAIT_TIMEOUT, || Ok(self.kubectl.names(&["nodes"])?.is_empty()))?;
-        Ok(time)
+        Ok(duration)
     }
 }

@@ -24,19 +24,19 @@ impl<'a> Transcript<'a> {
     }
 
     /// Runs `socialweb-computer`.
-    pub(super) fn program(&self, arguments: &[&str]) -> Result<()> {
+    pub(super) fn run_program(&self, arguments: &[&str]) -> Result<()> {
         println!("$ socialweb-computer {}", shell_join(arguments));
         print_indented(&self.env.run(arguments)?);
         Ok(())
     }
 
     /// Runs kubectl.
-    pub(super) fn kubectl(&self, kubectl: &Kubectl, arguments: &[&str]) -> Result<()> {
+    pub(super) fn run_kubectl(&self, kubectl: &Kubectl, arguments: &[&str]) -> Result<()> {
         println!("$ kubectl {}", shell_join(arguments));
         let result = kubectl.run(arguments)?;
-        let errors = result.errors.clone();
+        let stderr = result.errors.clone();
         print_indented(&result.ok()?);
-        print_indented(&errors);
+        print_indented(&stderr);
         Ok(())
     }
 
@@ -50,7 +50,7 @@ impl<'a> Transcript<'a> {
     }
 
     /// Fetches a page through `kubectl port-forward`.
-    pub(super) fn page(&self, kubectl: &Kubectl, target: &str, port: u16) -> Result<String> {
+    pub(super) fn fetch_page(&self, kubectl: &Kubectl, target: &str, port: u16) -> Result<String> {
         println!("$ kubectl port-forward {target} :{port}");
         let forward = kubectl.port_forward(target, port)?;
         println!("    Forwarding from 127.0.0.1:{} -> {port}", forward.port());

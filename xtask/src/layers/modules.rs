@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The layer entry that stands for all modules that are not listed by name.
-const OTHERS: &str = "*";
+const WILDCARD: &str = "*";
 
 /// One `[modules.<crate>]` table of `layers.toml`.
 #[derive(Deserialize)]
@@ -22,72 +22,77 @@ pub(super) struct ModuleRules {
 
 impl ModuleRules {
     /// The index of a module's layer, and the entry that matches the module.
-    fn layer<'a>(&self, module: &'a str) -> Option<(usize, &'a str)> {
-        [module, OTHERS].into_iter().find_map(|entry| {
+    fn find_layer<'a>(&self, module: &'a str) -> Option<(usize, &'a str)> {
+        [module, WILDCARD].into_iter().find_map(|entry| {
             Some((self.layers.iter().position(|layer| layer.iter().any(|name| name == entry))?, entry))
         })
     }
 
     /// Returns all violations in the library whose source directory is `src`.
-    pub(super) fn problems(&self, src: &Path) -> Result<Vec<String>> {
-        let (root_path, root) = read_module(src, &["crate".to_owned()])?;
-        let mut problems = Vec::new();
+    pub(super) fn find_violations(&self, src: &Path) -> Result<Vec<String>> {
+        let (root_path, crate_root) = read_module(src, &["crate".to_owned()])?;
+        let mut violations = Vec::new();
         for name in self.layers.iter().flatten().chain(self.deny.keys()) {
-            if name != OTHERS && !is_top_level(&root, name) {
-                problems.push(format!("{}: module `{name}` is listed but does not exist", root_path.display()));
+            if name != WILDCARD && !is_top_level(&crate_root, name) {
+                violations.push(format!("{}: module `{name}` is listed but does not exist", root_path.display()));
             }
         }
-        let mut pending = root.submodules.clone();
+        let mut pending = crate_root.submodules.clone();
         while let Some(module) = pending.pop() {
-            let from = &module[1];
-            if self.layer(from).is_none() {
-                problems.push(format!("{}: module `{from}` has no layer", root_path.display()));
+            // Element 0 of a module path is `crate`, and element 1 is the top-level module.
+            let importer = &module[1];
+            if self.find_layer(importer).is_none() {
+                violations.push(format!("{}: module `{importer}` has no layer", root_path.display()));
                 continue;
             }
-            let (path, file) = read_module(src, &module)?;
+            let (file_path, file) = read_module(src, &module)?;
             for reference in &file.references {
-                if let Some(problem) = self.check_path(&root, from, &resolve(&root, &reference.segments)) {
-                    problems.push(format!("{}: {problem}", path.display()));
+                if let Some(violation) =
+                    self.check_path(&crate_root, importer, &resolve_reexport(&crate_root, &reference.segments))
+                {
+                    violations.push(format!("{}: {violation}", file_path.display()));
                 }
             }
             pending.extend(file.submodules);
         }
-        problems.sort();
-        Ok(problems)
+        violations.sort();
+        Ok(violations)
     }
 
-    /// Returns the reason that the top-level module `from` must not use `path`, if there is one.
-    fn check_path(&self, root: &SourceFile, from: &str, path: &[String]) -> Option<String> {
-        let text = path.join("::");
-        let is_prefix = |prefix: &&String| format!("{text}::").starts_with(&format!("{prefix}::"));
-        if let Some(prefix) = self.deny.get(from).into_iter().flatten().find(is_prefix) {
-            return Some(format!("`{from}` must not use `{prefix}`"));
+    /// Returns the reason that the top-level module `importer` must not use `path`, if there is one.
+    fn check_path(&self, crate_root: &SourceFile, importer: &str, path: &[String]) -> Option<String> {
+        let path_text = path.join("::");
+        let is_prefix = |prefix: &&String| format!("{path_text}::").starts_with(&format!("{prefix}::"));
+        if let Some(prefix) = self.deny.get(importer).into_iter().flatten().find(is_prefix) {
+            return Some(format!("`{importer}` must not use `{prefix}`"));
         }
         if path[0] != "crate" {
             return None;
         }
-        let Some(to) = path.get(1).filter(|name| is_top_level(root, name)) else {
-            return Some(format!("`{from}` uses `{text}` from the crate root; import from a module instead"));
+        let Some(imported) = path.get(1).filter(|name| is_top_level(crate_root, name)) else {
+            return Some(format!("`{importer}` uses `{path_text}` from the crate root; import from a module instead"));
         };
-        let ((from_layer, from_entry), (to_layer, to_entry)) = (self.layer(from)?, self.layer(to)?);
-        let is_allowed = from_entry == to_entry || to_layer > from_layer;
-        (!is_allowed).then(|| format!("`{from}` uses `{text}`, but `{to}` is not in a lower layer"))
+        let ((importer_layer, importer_entry), (imported_layer, imported_entry)) =
+            (self.find_layer(importer)?, self.find_layer(imported)?);
+        // Equal entries mean the same module, or two modules under the wildcard. A higher index is a lower layer.
+        let is_allowed = importer_entry == imported_entry || imported_layer > importer_layer;
+        (!is_allowed).then(|| format!("`{importer}` uses `{path_text}`, but `{imported}` is not in a lower layer"))
     }
 }
 
-fn is_top_level(root: &SourceFile, name: &str) -> bool {
-    root.submodules.iter().any(|module| module[1] == name)
+fn is_top_level(crate_root: &SourceFile, name: &str) -> bool {
+    crate_root.submodules.iter().any(|module| module[1] == name)
 }
 
 /// Replaces a name that the crate root re-exports with its original path.
-fn resolve(root: &SourceFile, path: &[String]) -> Vec<String> {
+fn resolve_reexport(crate_root: &SourceFile, path: &[String]) -> Vec<String> {
     if let [first, name, rest @ ..] = path
         && first == "crate"
         && name != "*"
-        && !is_top_level(root, name)
-        && let Some(export) = root.references.iter().find(|export| export.imported_as.as_ref() == Some(name))
+        && !is_top_level(crate_root, name)
+        && let Some(export) = crate_root.references.iter().find(|export| export.imported_as.as_ref() == Some(name))
     {
-        let prefix = if is_top_level(root, &export.segments[0]) { &path[..1] } else { &[] };
+        let prefix = if is_top_level(crate_root, &export.segments[0]) { &path[..1] } else { &[] };
         return [prefix, &export.segments, rest].concat();
     }
     path.to_vec()
@@ -102,17 +107,17 @@ fn read_module(src: &Path, module: &[String]) -> Result<(PathBuf, SourceFile)> {
 }
 
 /// Reports every `mod.rs` under `directory`.
-pub(super) fn mod_files(directory: &Path) -> Result<Vec<String>> {
-    let mut problems = Vec::new();
+pub(super) fn find_mod_rs_files(directory: &Path) -> Result<Vec<String>> {
+    let mut violations = Vec::new();
     for entry in std::fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            problems.extend(mod_files(&entry.path())?);
+            violations.extend(find_mod_rs_files(&entry.path())?);
         } else if entry.file_name() == "mod.rs" {
-            problems.push(format!("{}: rename it to {}.rs", entry.path().display(), directory.display()));
+            violations.push(format!("{}: rename it to {}.rs", entry.path().display(), directory.display()));
         }
     }
-    Ok(problems)
+    Ok(violations)
 }
 
 #[cfg(test)]

@@ -41,11 +41,11 @@ impl SourceFile {
                     continue;
                 }
                 // A visibility such as `pub(in crate::a)` is not an import.
-                (Ident(word), _) if word == "pub" => {
+                (Ident(ident), _) if ident == "pub" => {
                     rest = if tail.first().is_some_and(is_visibility_scope) { &tail[1..] } else { tail };
                     continue;
                 }
-                (Ident(word), [Ident(name), body, tail @ ..]) if word == "mod" => {
+                (Ident(ident), [Ident(name), body, tail @ ..]) if ident == "mod" => {
                     let child = [module, &[name.to_string()]].concat();
                     match body {
                         _ if is_test_item => {}
@@ -54,7 +54,7 @@ impl SourceFile {
                     }
                     tail
                 }
-                (Ident(word), _) if word == "use" => self.scan_path(tail, Vec::new(), module, true),
+                (Ident(ident), _) if ident == "use" => self.scan_path(tail, Vec::new(), module, true),
                 (Ident(_), _) if strip_separator(tail).is_some() => self.scan_path(rest, Vec::new(), module, false),
                 (Group(group), _) => {
                     self.scan(group.stream(), module);
@@ -84,15 +84,15 @@ impl SourceFile {
                     }
                     return tail;
                 }
-                TokenTree::Ident(word) if word == "self" || word == "super" => {
+                TokenTree::Ident(ident) if ident == "self" || ident == "super" => {
                     if segments.is_empty() {
                         segments = module.to_vec();
                     }
-                    if word == "super" {
+                    if ident == "super" {
                         segments.pop();
                     }
                 }
-                TokenTree::Ident(word) => segments.push(word.to_string()),
+                TokenTree::Ident(ident) => segments.push(ident.to_string()),
                 _ if is_punct(token, '*') => segments.push("*".into()),
                 _ => break,
             }
@@ -102,7 +102,7 @@ impl SourceFile {
         }
         let imported_as = match rest {
             _ if !is_use => None,
-            [TokenTree::Ident(word), alias, ..] if word == "as" => Some(alias.to_string()),
+            [TokenTree::Ident(ident), alias, ..] if ident == "as" => Some(alias.to_string()),
             _ => segments.last().cloned(),
         };
         if !segments.is_empty() {

@@ -13,10 +13,10 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Prints `value` as JSON, or the text that `human` returns.
-    pub(crate) fn print(self, value: &impl Serialize, human: impl FnOnce() -> String) -> Result<()> {
+    /// Prints `value` as JSON, or the text that `render_text` returns.
+    pub(crate) fn print(self, value: &impl Serialize, render_text: impl FnOnce() -> String) -> Result<()> {
         let text = match self {
-            Self::Human => human(),
+            Self::Human => render_text(),
             Self::Json => serde_json::to_string_pretty(value)?,
         };
         write_line(text.trim_end_matches('\n'))
@@ -33,36 +33,38 @@ pub(crate) fn write_line(text: &str) -> Result<()> {
 
 /// Formats a table with aligned columns.
 pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
-    let all: Vec<Vec<&str>> = std::iter::once(headings.to_vec())
+    let all_rows: Vec<Vec<&str>> = std::iter::once(headings.to_vec())
         .chain(rows.iter().map(|row| row.iter().map(String::as_str).collect()))
         .collect();
-    let width = |column: usize| all.iter().filter_map(|row| row.get(column)).map(|c| c.chars().count()).max();
-    let widths: Vec<usize> = (0..headings.len()).map(|column| width(column).unwrap_or(0)).collect();
-    let line = |row: &Vec<&str>| {
+    let column_width =
+        |column: usize| all_rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
+    let widths: Vec<usize> = (0..headings.len()).map(|column| column_width(column).unwrap_or(0)).collect();
+    let format_row = |row: &Vec<&str>| {
         let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
         format!("{}\n", cells.join("   ").trim_end())
     };
-    all.iter().map(line).collect()
+    all_rows.iter().map(format_row).collect()
 }
 
-/// Progress on standard error: one line that is rewritten on a terminal, plain lines otherwise.
+/// Shows progress on standard error. On a terminal, each message replaces the previous one.
 pub(crate) struct Progress {
-    terminal: bool,
-    last: String,
+    is_terminal: bool,
+    last_message: String,
 }
 
 impl Progress {
     pub(crate) fn new() -> Self {
-        Self { terminal: std::io::stderr().is_terminal(), last: String::new() }
+        Self { is_terminal: std::io::stderr().is_terminal(), last_message: String::new() }
     }
 
     /// Shows `text`, unless it repeats the previous message.
     pub(crate) fn update(&mut self, text: &str) {
-        if text == self.last {
+        if text == self.last_message {
             return;
         }
-        text.clone_into(&mut self.last);
-        if self.terminal {
+        text.clone_into(&mut self.last_message);
+        if self.is_terminal {
+            // The escape sequence erases the current line.
             eprint!("\r\x1b[K{text}");
         } else {
             eprintln!("{text}");
@@ -72,7 +74,7 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.terminal && !self.last.is_empty() {
+        if self.is_terminal && !self.last_message.is_empty() {
             eprint!("\r\x1b[K");
         }
     }

@@ -26,26 +26,32 @@ use tokio::task::JoinSet;
 
 /// Bytes of data in each ConfigMap.
 const PAYLOAD_BYTES: usize = 512;
-/// Number of alternating rounds per measurement.
+/// Each measurement is split into this many rounds, and the two servers take turns in each round.
 const ROUNDS: usize = 5;
+const CONCURRENT_GET_COUNT: usize = 20_000;
+const CONCURRENT_UPDATE_COUNT: usize = 5_000;
+const SMALL_LIST_REQUEST_COUNT: usize = 100;
+const LARGE_LIST_REQUEST_COUNT: usize = 10;
+const SINGLE_WATCH_WRITE_COUNT: usize = 200;
+const FAN_OUT_WRITE_COUNT: usize = 20;
 const WATCHES_PER_CONNECTION: usize = 100;
 const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Args)]
 pub(crate) struct Options {
     /// Number of requests in each sequential measurement
-    #[arg(long, default_value_t = 2_000)]
-    single: usize,
-    /// ConfigMaps in the small list
-    #[arg(long, default_value_t = 500)]
-    small: usize,
-    /// ConfigMaps in the large list
-    #[arg(long, default_value_t = 50_000)]
-    large: usize,
-    /// Requests in flight in the concurrent measurements
+    #[arg(long = "single", value_name = "N", default_value_t = 2_000)]
+    sequential_requests: usize,
+    /// Number of ConfigMaps in the small list
+    #[arg(long = "small", value_name = "N", default_value_t = 500)]
+    small_list_len: usize,
+    /// Number of ConfigMaps in the large list
+    #[arg(long = "large", value_name = "N", default_value_t = 50_000)]
+    large_list_len: usize,
+    /// Number of requests in flight in the concurrent measurements
     #[arg(long, default_value_t = 64)]
     concurrency: usize,
-    /// Number of watches in the fan-out measurement
+    /// Number of watches that receive each event in the fan-out measurement
     #[arg(long, default_value_t = 1_000)]
     watchers: usize,
     /// The etcd binary to compare with. If omitted, only the API server is measured
@@ -54,184 +60,216 @@ pub(crate) struct Options {
 }
 
 /// The latencies of one operation: first the API server's, then etcd's.
-struct Row {
+struct Measurement {
     operation: String,
     results: Vec<Latencies>,
 }
 
-impl Row {
+impl Measurement {
     /// The API server's median latency divided by etcd's.
-    fn ratio(&self) -> f64 {
-        let median = |backend: usize| self.results.get(backend).map_or(f64::NAN, |f| f.percentile(50).as_secs_f64());
+    fn median_ratio(&self) -> f64 {
+        let median =
+            |index: usize| self.results.get(index).map_or(f64::NAN, |latencies| latencies.percentile(50).as_secs_f64());
         median(0) / median(1)
     }
 }
 
-/// Runs the benchmark and prints the results. Fails if a create or the large list is slower than etcd.
+/// Runs the benchmark and prints the results. Fails if creating objects or listing the large namespace is slower than
+/// in etcd.
 pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
-    let Options { small, large, .. } = *options;
+    let Options { small_list_len, large_list_len, .. } = *options;
     // The default temporary directory may be a tmpfs, where fsync costs nothing.
-    let state = tempfile::tempdir_in(program.parent().context("the program has no directory")?)?;
-    let server = Arc::new(Server::start(program, &state.path().join("server")).await?);
+    let data_dir = tempfile::tempdir_in(program.parent().context("the program has no directory")?)?;
+    let server = Arc::new(Server::start(program, &data_dir.path().join("server")).await?);
     let api_server = ApiServerClient::new(server.clone(), PAYLOAD_BYTES);
-    for group in ["single", "small", "large", "watched"] {
-        api_server.create_group(group).await?;
+    // The namespaces for the sequential creates, the two lists and the watches.
+    for namespace in ["single", "small", "large", "watched"] {
+        api_server.create_namespace(namespace).await?;
     }
-    let sample = ObjectKey { group: "watched", name: 0 };
-    api_server.create(sample).await?;
-    let value = api_server.read(sample).await?;
-    let process = match &options.etcd {
-        Some(program) => Some(etcd::Process::start(program, &state.path().join("etcd")).await?),
+    // etcd gets the JSON of this object as its value, so that both servers store the same number of bytes.
+    let sample_key = ObjectKey { namespace: "watched", index: 0 };
+    api_server.create(sample_key).await?;
+    let sample_json = api_server.get_json(sample_key).await?;
+    let etcd_process = match &options.etcd {
+        Some(program) => Some(etcd::Process::start(program, &data_dir.path().join("etcd")).await?),
         None => None,
     };
     let mut backends: Vec<&dyn Backend> = vec![&api_server];
     let etcd;
-    if let Some(process) = &process {
-        etcd = process.backend(value.clone()).await?;
-        etcd.create(sample).await?;
+    if let Some(etcd_process) = &etcd_process {
+        etcd = etcd_process.connect(sample_json.clone()).await?;
+        etcd.create(sample_key).await?;
         backends.push(&etcd);
     }
 
-    println!("{:<36} {:>26} {:>26}", format!("objects of {} bytes", value.len()), "server", "etcd");
-    println!("{:<36} {1:>8} {2:>8} {3:>8} {1:>8} {2:>8} {3:>8}", "", "p50 ms", "p99 ms", "1/s");
-    let bench = Bench { backends };
-    let single = bench
-        .requests("create, one at a time", options.single, 1, |backend, n| backend.create(key("single", n)))
+    println!("{:<36} {:>26} {:>26}", format!("operation ({}-byte objects)", sample_json.len()), "API server", "etcd");
+    println!("{:<36} {1:>8} {2:>8} {3:>8} {1:>8} {2:>8} {3:>8}", "", "p50 ms", "p99 ms", "ops/s");
+    let runner = Runner { backends };
+    let sequential_creates = runner
+        .measure_requests("create, sequential", options.sequential_requests, 1, |backend, n| {
+            backend.create(key("single", n))
+        })
         .await?;
     let concurrency = options.concurrency;
-    bench.requests("fill the small list", small, concurrency, |backend, n| backend.create(key("small", n))).await?;
-    let create = format!("create, {concurrency} at a time");
-    let create = bench.requests(&create, large, concurrency, |backend, n| backend.create(key("large", n))).await?;
-    bench
-        .requests("get, one at a time", options.single, 1, |backend, n| {
-            expect_bytes(backend.get(key("large", n % large)), PAYLOAD_BYTES)
+    runner
+        .measure_requests("create, to fill the small list", small_list_len, concurrency, |backend, n| {
+            backend.create(key("small", n))
         })
         .await?;
-    let get = format!("get, {concurrency} at a time");
-    bench
-        .requests(&get, 20_000, concurrency, |backend, n| {
-            expect_bytes(backend.get(key("large", n % large)), PAYLOAD_BYTES)
+    let label = format!("create, {concurrency} concurrent");
+    let concurrent_creates = runner
+        .measure_requests(&label, large_list_len, concurrency, |backend, n| backend.create(key("large", n)))
+        .await?;
+    runner
+        .measure_requests("get, sequential", options.sequential_requests, 1, |backend, n| {
+            check_response_size(backend.get(key("large", n % large_list_len)), PAYLOAD_BYTES)
         })
         .await?;
-    let update = format!("update, {concurrency} at a time");
-    bench.requests(&update, 5_000, concurrency, |backend, n| backend.update(key("large", n % large))).await?;
+    let label = format!("get, {concurrency} concurrent");
+    runner
+        .measure_requests(&label, CONCURRENT_GET_COUNT, concurrency, |backend, n| {
+            check_response_size(backend.get(key("large", n % large_list_len)), PAYLOAD_BYTES)
+        })
+        .await?;
+    let label = format!("update, {concurrency} concurrent");
+    runner
+        .measure_requests(&label, CONCURRENT_UPDATE_COUNT, concurrency, |backend, n| {
+            backend.update(key("large", n % large_list_len))
+        })
+        .await?;
+    // etcd has no equivalent of server-side apply.
     let started = Instant::now();
-    let samples = run_concurrently(5_000, concurrency, |n| api_server.apply(key("large", n % large))).await?;
-    let mut applied = Latencies::default();
-    applied.add(samples, started.elapsed());
-    print(&format!("apply, {concurrency} at a time"), &[applied]);
-    let list = format!("list of {small}");
-    bench.requests(&list, 100, 1, |backend, _| expect_bytes(backend.list("small"), small * PAYLOAD_BYTES)).await?;
-    let list = format!("list of {large}");
-    let list =
-        bench.requests(&list, 10, 1, |backend, _| expect_bytes(backend.list("large"), large * PAYLOAD_BYTES)).await?;
-    bench.watches(1, 200).await?;
-    bench.watches(options.watchers, 20).await?;
+    let samples =
+        run_concurrently(CONCURRENT_UPDATE_COUNT, concurrency, |n| api_server.apply(key("large", n % large_list_len)))
+            .await?;
+    let mut apply_latencies = Latencies::default();
+    apply_latencies.add(samples, started.elapsed());
+    print_row(&format!("apply, {concurrency} concurrent"), &[apply_latencies]);
+    let label = format!("list, {small_list_len} objects");
+    runner
+        .measure_requests(&label, SMALL_LIST_REQUEST_COUNT, 1, |backend, _| {
+            check_response_size(backend.list("small"), small_list_len * PAYLOAD_BYTES)
+        })
+        .await?;
+    let label = format!("list, {large_list_len} objects");
+    let large_lists = runner
+        .measure_requests(&label, LARGE_LIST_REQUEST_COUNT, 1, |backend, _| {
+            check_response_size(backend.list("large"), large_list_len * PAYLOAD_BYTES)
+        })
+        .await?;
+    runner.measure_event_delivery(1, SINGLE_WATCH_WRITE_COUNT).await?;
+    runner.measure_event_delivery(options.watchers, FAN_OUT_WRITE_COUNT).await?;
 
-    let peak = |id| peak_rss_kib(id).map_or_else(|| "unknown".to_owned(), |kib| format!("{} MiB", kib / 1024));
-    let etcd_peak = process.as_ref().map_or_else(String::new, |process| peak(process.id()));
-    println!("{:<36} {:>26} {:>26}", "peak resident memory", peak(server.id()), etcd_peak);
+    let peak_memory = |pid| peak_rss_kib(pid).map_or_else(|| "unknown".to_owned(), |kib| format!("{} MiB", kib / 1024));
+    let etcd_peak = etcd_process.as_ref().map_or_else(String::new, |etcd_process| peak_memory(etcd_process.id()));
+    println!("{:<36} {:>26} {:>26}", "peak resident memory", peak_memory(server.id()), etcd_peak);
     println!();
-    if process.is_none() {
+    if etcd_process.is_none() {
         println!("no etcd to compare with: the targets were not checked");
         return Ok(());
     }
-    let rows = [(&single, "put"), (&create, "put"), (&list, "range")];
-    for (row, etcd_operation) in rows {
-        println!("{}: {:.2} times as long as etcd's {etcd_operation}, at most 1", row.operation, row.ratio());
+    let comparisons = [(&sequential_creates, "put"), (&concurrent_creates, "put"), (&large_lists, "range")];
+    for (measurement, etcd_operation) in comparisons {
+        println!(
+            "{}: median latency is {:.2}x etcd's {etcd_operation} (target: at most 1x)",
+            measurement.operation,
+            measurement.median_ratio()
+        );
     }
-    for (row, etcd_operation) in rows {
-        ensure!(row.ratio() <= 1.0, "{}: slower than etcd's {etcd_operation}", row.operation);
+    for (measurement, etcd_operation) in comparisons {
+        ensure!(measurement.median_ratio() <= 1.0, "{}: slower than etcd's {etcd_operation}", measurement.operation);
     }
     Ok(())
 }
 
-fn key(group: &str, name: usize) -> ObjectKey<'_> {
-    ObjectKey { group, name }
+fn key(namespace: &str, index: usize) -> ObjectKey<'_> {
+    ObjectKey { namespace, index }
 }
 
 /// Awaits a read and checks the size of the response.
-async fn expect_bytes(reading: impl Future<Output = Result<usize>>, min_bytes: usize) -> Result<()> {
-    let length = reading.await?;
-    ensure!(length >= min_bytes, "a read returned {length} bytes, expected at least {min_bytes}");
+async fn check_response_size(request: impl Future<Output = Result<usize>>, min_bytes: usize) -> Result<()> {
+    let response_bytes = request.await?;
+    ensure!(response_bytes >= min_bytes, "a read returned {response_bytes} bytes, expected at least {min_bytes}");
     Ok(())
 }
 
-struct Bench<'a> {
+/// Runs each measurement against every backend and prints its table row.
+struct Runner<'a> {
     backends: Vec<&'a dyn Backend>,
 }
 
-impl Bench<'_> {
-    /// Sends `count` numbered requests to each server, in alternating rounds.
-    async fn requests<'s, F>(
+impl Runner<'_> {
+    /// Calls `send_request` with the indexes `0..request_count` for each backend, in alternating rounds.
+    async fn measure_requests<'s, F>(
         &'s self,
         operation: &str,
-        count: usize,
+        request_count: usize,
         concurrency: usize,
-        request: impl Fn(&'s dyn Backend, usize) -> F,
-    ) -> Result<Row>
+        send_request: impl Fn(&'s dyn Backend, usize) -> F,
+    ) -> Result<Measurement>
     where
         F: Future<Output = Result<()>>,
     {
         let mut results = vec![Latencies::default(); self.backends.len()];
         for round in 0..ROUNDS {
-            let numbers = round * count / ROUNDS..(round + 1) * count / ROUNDS;
+            let indexes = round * request_count / ROUNDS..(round + 1) * request_count / ROUNDS;
             for (backend, results) in self.backends.iter().zip(&mut results) {
                 let started = Instant::now();
                 let samples =
-                    run_concurrently(numbers.len(), concurrency, |n| request(*backend, numbers.start + n)).await?;
+                    run_concurrently(indexes.len(), concurrency, |n| send_request(*backend, indexes.start + n)).await?;
                 results.add(samples, started.elapsed());
             }
         }
-        print(operation, &results);
-        Ok(Row { operation: operation.to_owned(), results })
+        print_row(operation, &results);
+        Ok(Measurement { operation: operation.to_owned(), results })
     }
 
     /// Measures the time from the start of a write until each watcher receives the event.
-    async fn watches(&self, watchers: usize, writes: usize) -> Result<()> {
+    async fn measure_event_delivery(&self, watch_count: usize, write_count: usize) -> Result<()> {
         let mut results = Vec::new();
         for backend in &self.backends {
-            let (sender, mut receiver) = mpsc::channel(watchers);
+            let (sender, mut receiver) = mpsc::channel(watch_count);
             let (mut tasks, mut connection) = (JoinSet::new(), backend.connect().await?);
-            for number in 1..=watchers {
-                let mut changes = connection.watch("watched").await?;
+            for opened_watches in 1..=watch_count {
+                let mut event_batches = connection.watch("watched").await?;
                 let sender = sender.clone();
                 tasks.spawn(async move {
-                    while let Some(Ok(count)) = changes.next().await {
-                        for _ in 0..count {
+                    while let Some(Ok(event_count)) = event_batches.next().await {
+                        for _ in 0..event_count {
                             let _ = sender.send(Instant::now()).await;
                         }
                     }
                 });
-                if number % WATCHES_PER_CONNECTION == 0 {
+                if opened_watches % WATCHES_PER_CONNECTION == 0 {
                     connection = backend.connect().await?;
                 }
             }
             let (mut latencies, started) = (Latencies::default(), Instant::now());
             let mut samples = Vec::new();
-            for _ in 0..writes {
-                let started = Instant::now();
+            for _ in 0..write_count {
+                let write_started = Instant::now();
                 backend.update(key("watched", 0)).await?;
-                for _ in 0..watchers {
-                    let received = tokio::time::timeout(WATCH_TIMEOUT, receiver.recv()).await;
-                    let received = received.context("a watch missed a change")?.context("all watches have closed")?;
-                    samples.push(received - started);
+                for _ in 0..watch_count {
+                    let received_at = tokio::time::timeout(WATCH_TIMEOUT, receiver.recv()).await;
+                    let received_at =
+                        received_at.context("a watch missed a change")?.context("all watches have closed")?;
+                    samples.push(received_at - write_started);
                 }
             }
             latencies.add(samples, started.elapsed());
             results.push(latencies);
         }
-        print(&format!("write to event, {watchers} watching"), &results);
+        print_row(&format!("event delivery, {watch_count} watches"), &results);
         Ok(())
     }
 }
 
-fn print(operation: &str, results: &[Latencies]) {
+fn print_row(operation: &str, results: &[Latencies]) {
     let results: Vec<String> = results.iter().map(ToString::to_string).collect();
     println!("{operation:<36} {}", results.join(" "));
 }
 
-/// Sends numbered requests, `concurrency` at a time, and returns their latencies.
+/// Calls `request` with the indexes `0..count`, with up to `concurrency` calls in flight. Returns their latencies.
 async fn run_concurrently<F: Future<Output = Result<()>>>(
     count: usize,
     concurrency: usize,

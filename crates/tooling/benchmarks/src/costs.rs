@@ -13,7 +13,7 @@ use apimachinery::builtin::{self, base};
 use apiserver::{LocalTransport, ServerBuilder};
 use bytes::Bytes;
 use controller_runtime::Transport;
-use counting::{CountingStore, Reads};
+use counting::{CountingStore, ReadCounts};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::fmt;
@@ -21,7 +21,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 
-/// Small enough that the store reads the list on the calling thread, where allocations are counted.
+/// The number of listed objects. It is small enough that the store reads them on the calling thread, where allocations
+/// are counted.
 const LIST_LENGTH: u64 = 200;
 const COLLECTION_PATH: &str = "/clusters/root/api/v1/namespaces/default/configmaps";
 
@@ -29,20 +30,20 @@ const COLLECTION_PATH: &str = "/clusters/root/api/v1/namespaces/default/configma
 pub(crate) struct Cost {
     pub(crate) operation: &'static str,
     pub(crate) allocations: u64,
-    /// Bytes allocated, most of them copies.
-    pub(crate) bytes: u64,
-    pub(crate) reads: Reads,
+    /// The total size of the allocations.
+    pub(crate) allocated_bytes: u64,
+    pub(crate) store_reads: ReadCounts,
 }
 
 impl fmt::Display for Cost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { operation, allocations, bytes, reads } = self;
-        write!(f, "{operation:<36} {allocations:>5} allocations of {bytes:>6} bytes, {reads}")
+        let Self { operation, allocations, allocated_bytes, store_reads } = self;
+        write!(f, "{operation:<36} {allocations:>5} allocations, {allocated_bytes:>6} bytes, {store_reads}")
     }
 }
 
 /// An API server in this process.
-struct Api {
+struct InProcessServer {
     runtime: Runtime,
     transport: LocalTransport,
     store: Arc<CountingStore>,
@@ -54,31 +55,32 @@ struct Api {
 /// When a request fails.
 pub(crate) fn measure() -> Result<Vec<Cost>> {
     let directory = tempfile::tempdir()?;
-    let api = Api::open(directory.path())?;
+    let server = InProcessServer::open(directory.path())?;
     for number in 0..LIST_LENGTH {
-        api.send("POST", COLLECTION_PATH, &config_map(number))?;
+        server.send("POST", COLLECTION_PATH, &config_map(number))?;
     }
-    let one = format!("{COLLECTION_PATH}/object-1");
-    let apply = format!("{one}?fieldManager=benchmark&force=true");
+    let object_path = format!("{COLLECTION_PATH}/object-1");
+    let apply_path = format!("{object_path}?fieldManager=benchmark&force=true");
     let mut costs = Vec::new();
-    let mut measure = |operation, method, path: &str, body: &dyn Fn(u64) -> Value| {
-        api.send(method, path, &body(LIST_LENGTH))?;
-        let cost = api.cost(operation, method, path, &body(LIST_LENGTH + 1))?;
+    let mut measure_operation = |operation, method, path: &str, build_body: &dyn Fn(u64) -> Value| {
+        // The two bodies use different numbers, so that the measured write is neither a duplicate nor a no-op.
+        server.send(method, path, &build_body(LIST_LENGTH))?;
+        let cost = server.measure_request(operation, method, path, &build_body(LIST_LENGTH + 1))?;
         costs.push(cost);
         anyhow::Ok(())
     };
-    measure("create", "POST", COLLECTION_PATH, &config_map)?;
-    measure("get", "GET", &one, &|_| Value::Null)?;
-    measure("update", "PUT", &one, &|number| changed(number, 1))?;
-    measure("apply", "PATCH", &apply, &|number| changed(number, 1))?;
+    measure_operation("create", "POST", COLLECTION_PATH, &config_map)?;
+    measure_operation("get", "GET", &object_path, &|_| Value::Null)?;
+    measure_operation("update", "PUT", &object_path, &updated_config_map)?;
+    measure_operation("apply", "PATCH", &apply_path, &updated_config_map)?;
     // Subtracting a one-item list removes the fixed cost of a list request.
-    let few = api.cost("list", "GET", &format!("{COLLECTION_PATH}?limit=1"), &Value::Null)?;
-    let all = api.cost("list", "GET", COLLECTION_PATH, &Value::Null)?;
+    let one_item_list = server.measure_request("list", "GET", &format!("{COLLECTION_PATH}?limit=1"), &Value::Null)?;
+    let full_list = server.measure_request("list", "GET", COLLECTION_PATH, &Value::Null)?;
     costs.push(Cost {
-        operation: "list, each object",
-        allocations: all.allocations.saturating_sub(few.allocations).div_ceil(LIST_LENGTH),
-        bytes: all.bytes.saturating_sub(few.bytes).div_ceil(LIST_LENGTH),
-        reads: all.reads,
+        operation: "list, per object",
+        allocations: full_list.allocations.saturating_sub(one_item_list.allocations).div_ceil(LIST_LENGTH),
+        allocated_bytes: full_list.allocated_bytes.saturating_sub(one_item_list.allocated_bytes).div_ceil(LIST_LENGTH),
+        store_reads: full_list.store_reads,
     });
     Ok(costs)
 }
@@ -91,18 +93,19 @@ fn config_map(number: u64) -> Value {
     })
 }
 
-fn changed(number: u64, object: u64) -> Value {
-    let mut config_map = config_map(object);
+/// Returns the ConfigMap `object-1` with `number` in its data.
+fn updated_config_map(number: u64) -> Value {
+    let mut config_map = config_map(1);
     config_map["data"]["number"] = number.to_string().into();
     config_map
 }
 
-impl Api {
+impl InProcessServer {
     fn open(directory: &std::path::Path) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let store =
             Arc::new(CountingStore::new(store::Embedded::open(directory, store::embedded::Options::default())?));
-        let base = |root_ca_pem: &str| {
+        let base_objects = |root_ca_pem: &str| {
             base::objects(&base::BaseParams {
                 root_ca_pem: root_ca_pem.to_owned(),
                 kubernetes_ip: Ipv4Addr::new(10, 96, 0, 1),
@@ -114,7 +117,7 @@ impl Api {
         let server = runtime.block_on(ServerBuilder::open(
             store.clone(),
             builtin::definitions(),
-            base,
+            base_objects,
             apiserver::Options::default(),
             apiserver::registry::Options::default(),
         ))?;
@@ -124,14 +127,16 @@ impl Api {
     }
 
     fn send(&self, method: &str, path: &str, body: &Value) -> Result<()> {
-        self.cost("", method, path, body).map(|_| ())
+        self.measure_request("", method, path, body).map(|_| ())
     }
 
-    fn cost(&self, operation: &'static str, method: &str, path: &str, body: &Value) -> Result<Cost> {
+    fn measure_request(&self, operation: &'static str, method: &str, path: &str, body: &Value) -> Result<Cost> {
         let body = if body.is_null() { Bytes::new() } else { Bytes::from(body.to_string()) };
-        let kind = if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" };
-        let request = http::Request::builder().method(method).uri(path).header("content-type", kind).body(body)?;
-        self.store.take();
+        let content_type = if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" };
+        let request =
+            http::Request::builder().method(method).uri(path).header("content-type", content_type).body(body)?;
+        // Reset the counters.
+        self.store.take_counts();
         let mut response = None;
         let AllocationInfo { count_total, bytes_total, .. } = allocation_counter::measure(|| {
             response = Some(self.runtime.block_on(async {
@@ -141,6 +146,11 @@ impl Api {
         });
         let (status, body) = response.context("no response")?.map_err(anyhow::Error::from_boxed)?;
         ensure!(status.is_success(), "{method} {path}: {}", String::from_utf8_lossy(&body));
-        Ok(Cost { operation, allocations: count_total, bytes: bytes_total, reads: self.store.take() })
+        Ok(Cost {
+            operation,
+            allocations: count_total,
+            allocated_bytes: bytes_total,
+            store_reads: self.store.take_counts(),
+        })
     }
 }

@@ -14,52 +14,57 @@ const SETTLE_TIME: Duration = Duration::from_secs(8);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs the benchmark and prints its figures.
-pub(crate) async fn run(program: &Path, counts: &[usize], concurrency: usize) -> Result<()> {
-    let state = tempfile::tempdir()?;
-    let server = Server::start(program, state.path()).await?;
+/// Creates clusters up to each of `cluster_counts` and prints the server's resource usage. Then measures their
+/// deletion, and a restart after a crash.
+pub(crate) async fn run(program: &Path, cluster_counts: &[usize], concurrency: usize) -> Result<()> {
+    let state_dir = tempfile::tempdir()?;
+    let server = Server::start(program, state_dir.path()).await?;
     println!("empty server: ready after {:.1} ms", millis(server.ready_after));
     println!("empty server: {}", settled_usage(&server).await?);
     // Warm up, so that one-time initialisation is part of the baseline.
-    create(&server.client, 0..1, 1).await?;
+    create_clusters(&server.client, 0..1, 1).await?;
     wait_until_ready(&server.client, 1).await?;
-    delete(&server.client, 1, 1).await?;
-    let empty = settled_usage(&server).await?;
-    println!("empty again after its first cluster: {empty}");
+    delete_clusters(&server.client, 1, 1).await?;
+    let baseline = settled_usage(&server).await?;
+    println!("baseline after creating and deleting one cluster: {baseline}");
 
-    let (mut existing, mut last) = (0, empty);
-    for &count in counts {
-        ensure!(count > existing, "the numbers of clusters must ascend");
-        let (elapsed, mut latencies) = create(&server.client, existing..count, concurrency).await?;
+    let (mut previous_count, mut previous_usage) = (0, baseline);
+    for &count in cluster_counts {
+        ensure!(count > previous_count, "--clusters must be in ascending order");
+        let (elapsed, mut latencies) = create_clusters(&server.client, previous_count..count, concurrency).await?;
         latencies.sort();
         wait_until_ready(&server.client, count).await?;
-        let now = settled_usage(&server).await?;
+        let usage = settled_usage(&server).await?;
         println!(
             "{count} clusters: {:.0} creates/s, create p50 {:.2} ms, p99 {:.2} ms",
-            (count - existing) as f64 / elapsed.as_secs_f64(),
+            (count - previous_count) as f64 / elapsed.as_secs_f64(),
             millis(latencies[latencies.len() / 2]),
             millis(latencies[latencies.len() * 99 / 100])
         );
-        let slope = (now.rss_kib as f64 - last.rss_kib as f64) / (count - existing) as f64;
-        println!("{count} clusters: {now}; {slope:.1} KiB per cluster since {existing}");
-        (existing, last) = (count, now);
+        let kib_per_cluster = (usage.rss_kib as f64 - previous_usage.rss_kib as f64) / (count - previous_count) as f64;
+        println!("{count} clusters: {usage}; {kib_per_cluster:.1} KiB per added cluster");
+        (previous_count, previous_usage) = (count, usage);
     }
 
-    let elapsed = delete(&server.client, existing, concurrency).await?;
-    // Idle threads and caches are released on several timers.
+    let (max_count, peak_usage) = (previous_count, previous_usage);
+    let elapsed = delete_clusters(&server.client, max_count, concurrency).await?;
+    // Wait longer than usual, because idle threads and caches have their own expiry timers.
     tokio::time::sleep(SETTLE_TIME * 5).await;
-    let after = settled_usage(&server).await?;
-    let grown = last.rss_kib.saturating_sub(empty.rss_kib).max(1);
-    let released = last.rss_kib.saturating_sub(after.rss_kib);
-    println!("delete of {existing} clusters: {:.1} s", elapsed.as_secs_f64());
-    println!("empty again: {after}; {:.0} % of the growth was released", 100.0 * released as f64 / grown as f64);
+    let usage_after_deletion = settled_usage(&server).await?;
+    let growth_kib = peak_usage.rss_kib.saturating_sub(baseline.rss_kib).max(1);
+    let released_kib = peak_usage.rss_kib.saturating_sub(usage_after_deletion.rss_kib);
+    println!("deleting {max_count} clusters: {:.1} s", elapsed.as_secs_f64());
+    println!(
+        "after deletion: {usage_after_deletion}; {:.0} % of the added memory was released",
+        100.0 * released_kib as f64 / growth_kib as f64
+    );
 
-    create(&server.client, 0..existing, concurrency).await?;
+    create_clusters(&server.client, 0..max_count, concurrency).await?;
     server.kill()?;
-    let server = Server::start(program, state.path()).await?;
-    println!("restart with {existing} clusters after a crash: ready after {:.1} ms", millis(server.ready_after));
-    wait_until_ready(&server.client, existing).await?;
-    println!("restarted with {existing} clusters: {}", settled_usage(&server).await?);
+    let server = Server::start(program, state_dir.path()).await?;
+    println!("restart with {max_count} clusters after a crash: ready after {:.1} ms", millis(server.ready_after));
+    wait_until_ready(&server.client, max_count).await?;
+    println!("restarted with {max_count} clusters: {}", settled_usage(&server).await?);
     Ok(())
 }
 
@@ -69,22 +74,22 @@ async fn settled_usage(server: &Server) -> Result<Usage> {
 }
 
 /// Creates clusters, and returns the total time and each request's latency.
-async fn create(
+async fn create_clusters(
     client: &Client,
-    numbers: std::ops::Range<usize>,
+    indexes: std::ops::Range<usize>,
     concurrency: usize,
 ) -> Result<(Duration, Vec<Duration>)> {
     let started = Instant::now();
-    let latencies = stream::iter(numbers)
-        .map(|number| async move {
+    let latencies = stream::iter(indexes)
+        .map(|index| async move {
             let cluster = Cluster {
                 api_version: API_VERSION.to_owned(),
                 kind: "Cluster".to_owned(),
-                metadata: ObjectMeta { name: Some(name(number)), ..ObjectMeta::default() },
+                metadata: ObjectMeta { name: Some(cluster_name(index)), ..ObjectMeta::default() },
                 ..Cluster::default()
             };
             let started = Instant::now();
-            client.create(&cluster).await.with_context(|| format!("cluster {number}"))?;
+            client.create(&cluster).await.with_context(|| format!("cluster {index}"))?;
             anyhow::Ok(started.elapsed())
         })
         .buffer_unordered(concurrency)
@@ -97,35 +102,35 @@ async fn wait_until_ready(client: &Client, count: usize) -> Result<()> {
     let started = Instant::now();
     loop {
         let clusters: Vec<Cluster> = client.list("", &ListOptions::default()).await?;
-        let ready = clusters.iter().filter(|cluster| cluster.status.phase == ClusterPhase::Ready).count();
-        if ready == count {
+        let ready_count = clusters.iter().filter(|cluster| cluster.status.phase == ClusterPhase::Ready).count();
+        if ready_count == count {
             return Ok(());
         }
-        ensure!(started.elapsed() < WAIT_TIMEOUT, "{ready} of {count} clusters are Ready after {WAIT_TIMEOUT:?}");
+        ensure!(started.elapsed() < WAIT_TIMEOUT, "{ready_count} of {count} clusters are Ready after {WAIT_TIMEOUT:?}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Deletes clusters and returns how long it took until all were gone.
-async fn delete(client: &Client, count: usize, concurrency: usize) -> Result<Duration> {
+async fn delete_clusters(client: &Client, count: usize, concurrency: usize) -> Result<Duration> {
     let started = Instant::now();
     stream::iter(0..count)
-        .map(|number| async move { client.delete::<Cluster>("", &name(number), &DeleteOptions::default()).await })
+        .map(|index| async move { client.delete::<Cluster>("", &cluster_name(index), &DeleteOptions::default()).await })
         .buffer_unordered(concurrency)
         .try_collect::<Vec<()>>()
         .await?;
     loop {
-        let left: Vec<Cluster> = client.list("", &ListOptions::default()).await?;
-        if left.is_empty() {
+        let remaining: Vec<Cluster> = client.list("", &ListOptions::default()).await?;
+        if remaining.is_empty() {
             return Ok(started.elapsed());
         }
-        ensure!(started.elapsed() < WAIT_TIMEOUT, "{} clusters are left after {WAIT_TIMEOUT:?}", left.len());
+        ensure!(started.elapsed() < WAIT_TIMEOUT, "{} clusters are left after {WAIT_TIMEOUT:?}", remaining.len());
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn name(number: usize) -> String {
-    format!("density-{number}")
+fn cluster_name(index: usize) -> String {
+    format!("density-{index}")
 }
 
 fn millis(duration: Duration) -> f64 {

@@ -22,74 +22,75 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay after a rejected request, and between readiness polls.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const NAMESPACE: &str = "default";
-const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Requests in flight from the quiet cluster
-    #[arg(long, default_value_t = 2)]
-    share: usize,
+    /// Number of requests in flight from the quiet cluster
+    #[arg(long = "share", value_name = "N", default_value_t = 2)]
+    quiet_concurrency: usize,
     /// Concurrency of the flooding cluster, as a multiple of --share
-    #[arg(long, default_value_t = 10)]
-    flood: usize,
-    /// Number of rounds, each with a quiet phase and a flood phase
+    #[arg(long = "flood", value_name = "N", default_value_t = 10)]
+    flood_factor: usize,
+    /// Number of rounds, each with a baseline phase and a flood phase
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Duration of each phase in seconds
-    #[arg(long, default_value_t = 4)]
-    seconds: u64,
+    #[arg(long = "seconds", value_name = "SECONDS", default_value_t = 4)]
+    phase_seconds: u64,
     /// Maximum ratio of the p99 under flood to the p99 without it
-    #[arg(long, default_value_t = 2.0)]
-    bound: f64,
+    #[arg(long = "bound", value_name = "RATIO", default_value_t = 2.0)]
+    max_p99_ratio: f64,
 }
 
 /// Runs the benchmark and prints its figures.
 pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
-    let state = tempfile::tempdir()?;
-    let server = Server::start(program, state.path()).await?;
-    let quiet = client(&cluster(&server.client, "quiet").await?)?;
-    let credential = state.path().join("noisy.kubeconfig");
-    std::fs::write(&credential, cluster(&server.client, "noisy").await?)?;
-    let noisy = client(&std::fs::read_to_string(&credential)?)?;
-    let duration = Duration::from_secs(options.seconds);
+    let state_dir = tempfile::tempdir()?;
+    let server = Server::start(program, state_dir.path()).await?;
+    let quiet_client = client(&create_cluster(&server.client, "quiet").await?)?;
+    let flood_kubeconfig = state_dir.path().join("noisy.kubeconfig");
+    std::fs::write(&flood_kubeconfig, create_cluster(&server.client, "noisy").await?)?;
+    let flood_client = client(&std::fs::read_to_string(&flood_kubeconfig)?)?;
+    let duration = Duration::from_secs(options.phase_seconds);
     // Both clusters get the same objects, so that only the request rate differs.
-    for client in [&quiet, &noisy] {
-        prepare(client, options.share * options.flood).await?;
+    for client in [&quiet_client, &flood_client] {
+        create_config_maps(client, options.quiet_concurrency * options.flood_factor).await?;
     }
-    measure(&quiet, options.share, duration).await?;
+    // Warm up.
+    measure_latency(&quiet_client, options.quiet_concurrency, duration).await?;
 
-    let (mut alone, mut flooded, mut flood_requests) = (Vec::new(), Vec::new(), 0);
+    let (mut baseline, mut under_flood, mut flood_requests) = (Vec::new(), Vec::new(), 0);
     let monitor = StallMonitor::start()?;
     for _ in 0..options.rounds {
-        alone.extend(measure(&quiet, options.share, duration).await?);
-        let flood = Flood::start(&credential, options.share * options.flood)?;
+        baseline.extend(measure_latency(&quiet_client, options.quiet_concurrency, duration).await?);
+        let flood = FloodProcess::start(&flood_kubeconfig, options.quiet_concurrency * options.flood_factor)?;
         // Let the flood connect and reach a steady state.
         tokio::time::sleep(RETRY_INTERVAL * 10).await;
-        flooded.extend(measure(&quiet, options.share, duration).await?);
+        under_flood.extend(measure_latency(&quiet_client, options.quiet_concurrency, duration).await?);
         flood_requests += flood.stop()?;
     }
     match monitor.stop() {
-        Ok(stalls) => exclude_stalled(&stalls, &mut alone, &mut flooded)?,
-        Err(cause) => println!("cannot detect CPU stalls: {cause:#}"),
+        Ok(stalls) => exclude_stalled(&stalls, &mut baseline, &mut under_flood)?,
+        Err(error) => println!("cannot detect CPU stalls: {error:#}"),
     }
-    println!("requests of the quiet cluster: {} alone, {} under flood", alone.len(), flooded.len());
-    println!("requests of the noisy cluster ({}x the concurrency): {flood_requests}", options.flood);
+    println!("quiet cluster: {} baseline requests, {} under flood", baseline.len(), under_flood.len());
+    println!("flooding cluster ({}x the concurrency): {flood_requests} requests", options.flood_factor);
     for operation in Operation::ALL {
-        let select = |samples: &[Sample]| {
+        let samples_of_operation = |samples: &[Sample]| {
             samples.iter().filter(|sample| sample.operation == operation).copied().collect::<Vec<_>>()
         };
-        let (mut alone, mut flooded) = (select(&alone), select(&flooded));
-        let [(p50, p99), (flooded_p50, flooded_p99)] = [percentiles(&mut alone)?, percentiles(&mut flooded)?];
-        println!("{operation:?}: p50 {p50:.2?}, p99 {p99:.2?}; under flood {flooded_p50:.2?}, {flooded_p99:.2?}");
+        let (mut baseline, mut under_flood) = (samples_of_operation(&baseline), samples_of_operation(&under_flood));
+        let [(p50, p99), (flooded_p50, flooded_p99)] = [p50_and_p99(&mut baseline)?, p50_and_p99(&mut under_flood)?];
+        println!("{operation:?}: p50 {p50:.2?}, p99 {p99:.2?}; flooded p50 {flooded_p50:.2?}, p99 {flooded_p99:.2?}");
     }
-    let ratio = ratio(&mut alone, &mut flooded)?;
-    println!("p99 ratio: {ratio:.2}, at most {:.2}", options.bound);
-    ensure!(ratio <= options.bound, "a flood slows another cluster by more than {:.2}x", options.bound);
+    let ratio = p99_ratio(&mut baseline, &mut under_flood)?;
+    println!("p99 under flood / baseline p99: {ratio:.2} (target: at most {:.2})", options.max_p99_ratio);
+    ensure!(ratio <= options.max_p99_ratio, "a flood slows another cluster by more than {:.2}x", options.max_p99_ratio);
     Ok(())
 }
 
 /// Creates a cluster and returns its kubeconfig.
-async fn cluster(admin: &Client, name: &str) -> Result<String> {
+async fn create_cluster(admin: &Client, name: &str) -> Result<String> {
     let cluster = Cluster {
         api_version: API_VERSION.to_owned(),
         kind: "Cluster".to_owned(),
@@ -107,10 +108,13 @@ async fn cluster(admin: &Client, name: &str) -> Result<String> {
 }
 
 /// Creates one ConfigMap per worker.
-async fn prepare(client: &Client, workers: usize) -> Result<()> {
-    for worker in 0..workers {
-        let metadata =
-            ObjectMeta { name: Some(name(worker)), namespace: Some(NAMESPACE.to_owned()), ..ObjectMeta::default() };
+async fn create_config_maps(client: &Client, worker_count: usize) -> Result<()> {
+    for worker in 0..worker_count {
+        let metadata = ObjectMeta {
+            name: Some(config_map_name(worker)),
+            namespace: Some(NAMESPACE.to_owned()),
+            ..ObjectMeta::default()
+        };
         let data = BTreeMap::from([("payload".to_owned(), "x".repeat(1000))]);
         client.create(&ConfigMap { metadata, data: Some(data), ..ConfigMap::default() }).await?;
     }
@@ -118,23 +122,23 @@ async fn prepare(client: &Client, workers: usize) -> Result<()> {
 }
 
 /// Sends requests for `duration` and returns their latencies.
-async fn measure(client: &Client, workers: usize, duration: Duration) -> Result<Vec<Sample>> {
-    let end = Instant::now() + duration;
-    let work = (0..workers).map(|worker| async move {
-        let mut latencies = Vec::new();
+async fn measure_latency(client: &Client, worker_count: usize, duration: Duration) -> Result<Vec<Sample>> {
+    let deadline = Instant::now() + duration;
+    let workers = (0..worker_count).map(|worker| async move {
+        let mut samples = Vec::new();
         for iteration in 0.. {
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 break;
             }
             let started = Instant::now();
             let operation = Operation::ALL[iteration % Operation::ALL.len()];
-            request(client, worker, iteration, operation).await?;
-            latencies.push(Sample { operation, started, elapsed: started.elapsed() });
+            send_request(client, worker, iteration, operation).await?;
+            samples.push(Sample { operation, started, elapsed: started.elapsed() });
         }
-        anyhow::Ok(latencies)
+        anyhow::Ok(samples)
     });
-    let latencies: Result<Vec<_>> = join_all(work).await.into_iter().collect();
-    Ok(latencies?.concat())
+    let samples: Result<Vec<_>> = join_all(workers).await.into_iter().collect();
+    Ok(samples?.concat())
 }
 
 /// The operations that each worker cycles through.
@@ -158,14 +162,16 @@ struct Sample {
 }
 
 /// Sends a request and discards the response body, so that client-side parsing is not measured.
-async fn request(client: &Client, worker: usize, iteration: usize, operation: Operation) -> Result<()> {
-    let name = name(worker);
+async fn send_request(client: &Client, worker: usize, iteration: usize, operation: Operation) -> Result<()> {
+    let name = config_map_name(worker);
     let (method, path, body) = match operation {
-        Operation::Patch => {
-            (Method::PATCH, format!("{OBJECTS}/{name}"), json!({"data": {"turn": iteration.to_string()}}).to_string())
-        }
-        Operation::Get => (Method::GET, format!("{OBJECTS}/{name}"), String::new()),
-        Operation::List => (Method::GET, OBJECTS.to_owned(), String::new()),
+        Operation::Patch => (
+            Method::PATCH,
+            format!("{CONFIG_MAPS_PATH}/{name}"),
+            json!({"data": {"turn": iteration.to_string()}}).to_string(),
+        ),
+        Operation::Get => (Method::GET, format!("{CONFIG_MAPS_PATH}/{name}"), String::new()),
+        Operation::List => (Method::GET, CONFIG_MAPS_PATH.to_owned(), String::new()),
     };
     let response = client.raw(method, &path, "application/merge-patch+json", body.into()).await?;
     ensure!(response.status().is_success(), "{path}: {}", response.status());
@@ -176,65 +182,67 @@ async fn request(client: &Client, worker: usize, iteration: usize, operation: Op
     Ok(())
 }
 
-fn name(worker: usize) -> String {
+fn config_map_name(worker: usize) -> String {
     format!("worker-{worker}")
 }
 
 /// Removes the samples that overlap a CPU stall.
-fn exclude_stalled(stalls: &[Stall], alone: &mut Vec<Sample>, flooded: &mut Vec<Sample>) -> Result<()> {
-    let (unfiltered_ratio, all) = (ratio(alone, flooded)?, alone.len() + flooded.len());
-    for samples in [&mut *alone, &mut *flooded] {
-        samples.retain(|request| {
-            stalls.iter().all(|(from, to)| request.started + request.elapsed < *from || *to < request.started)
+fn exclude_stalled(stalls: &[Stall], baseline: &mut Vec<Sample>, under_flood: &mut Vec<Sample>) -> Result<()> {
+    let (unfiltered_ratio, total_samples) = (p99_ratio(baseline, under_flood)?, baseline.len() + under_flood.len());
+    for samples in [&mut *baseline, &mut *under_flood] {
+        samples.retain(|sample| {
+            stalls.iter().all(|(start, end)| sample.started + sample.elapsed < *start || *end < sample.started)
         });
     }
-    let (times, time) = (stalls.len(), stalls.iter().map(|(from, to)| *to - *from).sum::<Duration>());
-    let excluded = all - alone.len() - flooded.len();
-    println!("the hypervisor stalled a CPU {times} times, for {time:.0?} in all");
+    let (stall_count, stall_duration) =
+        (stalls.len(), stalls.iter().map(|(start, end)| *end - *start).sum::<Duration>());
+    let excluded = total_samples - baseline.len() - under_flood.len();
+    println!("the hypervisor stalled a CPU {stall_count} times, for {stall_duration:.0?} in total");
     println!("requests excluded because of stalls: {excluded}; with them, the p99 ratio is {unfiltered_ratio:.2}");
     Ok(())
 }
 
 /// The p99 under flood divided by the p99 without it.
-fn ratio(alone: &mut [Sample], flooded: &mut [Sample]) -> Result<f64> {
-    Ok(percentiles(flooded)?.1.as_secs_f64() / percentiles(alone)?.1.as_secs_f64())
+fn p99_ratio(baseline: &mut [Sample], under_flood: &mut [Sample]) -> Result<f64> {
+    Ok(p50_and_p99(under_flood)?.1.as_secs_f64() / p50_and_p99(baseline)?.1.as_secs_f64())
 }
 
 /// Returns the p50 and the p99.
-fn percentiles(samples: &mut [Sample]) -> Result<(Duration, Duration)> {
+fn p50_and_p99(samples: &mut [Sample]) -> Result<(Duration, Duration)> {
     samples.sort_unstable_by_key(|sample| sample.elapsed);
-    let at = |percent: usize| samples.get(samples.len() * percent / 100).map(|sample| sample.elapsed);
-    at(50).zip(at(99)).context("no request completed")
+    let percentile = |percent: usize| samples.get(samples.len() * percent / 100).map(|sample| sample.elapsed);
+    percentile(50).zip(percentile(99)).context("no request completed")
 }
 
 /// A child process that sends requests continuously. It runs under `SCHED_IDLE`, so that, like a remote client, it
 /// takes no CPU time from the server or from the measuring client.
-struct Flood(Child);
+struct FloodProcess(Child);
 
-impl Flood {
-    fn start(kubeconfig: &Path, workers: usize) -> Result<Self> {
+impl FloodProcess {
+    fn start(kubeconfig: &Path, worker_count: usize) -> Result<Self> {
         let child = Command::new("chrt")
             .args(["--idle", "0"])
             .arg(std::env::current_exe()?)
-            .args(["--program", "-", "flood", "--workers", &workers.to_string(), "--kubeconfig"])
+            // `--program` is a required flag, but the `flood` subcommand does not use it.
+            .args(["--program", "-", "flood", "--workers", &worker_count.to_string(), "--kubeconfig"])
             .arg(kubeconfig)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .context("the flood cannot be started")?;
+            .context("cannot start the flood process")?;
         Ok(Self(child))
     }
 
     /// Stops the flood and returns its number of successful requests.
     fn stop(mut self) -> Result<usize> {
         drop(self.0.stdin.take());
-        let mut succeeded = String::new();
-        self.0.stdout.take().context("the flood process has no stdout")?.read_to_string(&mut succeeded)?;
-        succeeded.trim().parse().context("the flood failed")
+        let mut stdout = String::new();
+        self.0.stdout.take().context("the flood process has no stdout")?.read_to_string(&mut stdout)?;
+        stdout.trim().parse().context("the flood failed")
     }
 }
 
-impl Drop for Flood {
+impl Drop for FloodProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -253,13 +261,13 @@ pub(crate) struct FloodOptions {
 /// Sends requests until stdin closes, then prints the number that succeeded.
 pub(crate) async fn flood(options: &FloodOptions) -> Result<()> {
     let client = client(&std::fs::read_to_string(&options.kubeconfig)?)?;
-    let succeeded = AtomicUsize::new(0);
-    let work = (0..options.workers).map(|worker| {
-        let (client, succeeded) = (&client, &succeeded);
+    let success_count = AtomicUsize::new(0);
+    let workers = (0..options.workers).map(|worker| {
+        let (client, success_count) = (&client, &success_count);
         async move {
             for iteration in 0.. {
-                match request(client, worker, iteration, Operation::ALL[iteration % Operation::ALL.len()]).await {
-                    Ok(()) => drop(succeeded.fetch_add(1, Ordering::Relaxed)),
+                match send_request(client, worker, iteration, Operation::ALL[iteration % Operation::ALL.len()]).await {
+                    Ok(()) => drop(success_count.fetch_add(1, Ordering::Relaxed)),
                     Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
                 }
             }
@@ -267,9 +275,9 @@ pub(crate) async fn flood(options: &FloodOptions) -> Result<()> {
     });
     let stdin_closed = tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new()));
     tokio::select! {
-        _ = join_all(work) => {}
+        _ = join_all(workers) => {}
         stdin_closed = stdin_closed => drop(stdin_closed??),
     }
-    println!("{}", succeeded.into_inner());
+    println!("{}", success_count.into_inner());
     Ok(())
 }

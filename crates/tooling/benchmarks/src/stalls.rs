@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Long enough that sampling does not disturb the benchmark.
+/// The time between two samples. It is long enough that sampling does not disturb the benchmark.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
 /// A gap this long between two samples is a stall, because no ordinary thread can delay the real-time sampler.
 const STALL_THRESHOLD: Duration = Duration::from_millis(4);
@@ -50,18 +50,19 @@ impl StallMonitor {
     }
 }
 
+/// Pins this thread to `cpu` with real-time priority, and records every late wakeup until `stopped` is set.
 fn sample_cpu(cpu: usize, stopped: &AtomicBool) -> Result<Vec<Stall>> {
-    let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
-    run_tool("taskset", &["--cpu-list", "--pid", &cpu.to_string(), &thread])?;
-    run_tool("chrt", &["--fifo", "--pid", "1", &thread])?;
-    let (mut stalls, mut last) = (Vec::new(), Instant::now());
+    let thread_id = rustix::thread::gettid().as_raw_nonzero().to_string();
+    run_tool("taskset", &["--cpu-list", "--pid", &cpu.to_string(), &thread_id])?;
+    run_tool("chrt", &["--fifo", "--pid", "1", &thread_id])?;
+    let (mut stalls, mut previous_sample) = (Vec::new(), Instant::now());
     while !stopped.load(Ordering::Relaxed) {
         std::thread::sleep(SAMPLE_INTERVAL);
         let now = Instant::now();
-        if now - last >= STALL_THRESHOLD {
-            stalls.push((last, now));
+        if now - previous_sample >= STALL_THRESHOLD {
+            stalls.push((previous_sample, now));
         }
-        last = now;
+        previous_sample = now;
     }
     Ok(stalls)
 }

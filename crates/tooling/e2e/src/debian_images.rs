@@ -9,10 +9,11 @@ use std::process::Command;
 use std::time::Duration;
 
 const BUILD_TIMEOUT: Duration = Duration::from_secs(1200);
+/// The template with which `apt-get indextargets` prints a `sources.list` line.
 const SOURCE_FORMAT: &str =
     "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(REPO_URI) $(RELEASE) $(COMPONENT)";
 
-/// A minimal Debian with some packages, as one layer.
+/// A single-layer image with a minimal Debian system and additional packages.
 #[derive(Clone, Copy, Debug)]
 pub struct DebianImage {
     name: &'static str,
@@ -26,27 +27,27 @@ impl DebianImage {
     /// A web server and the PostgreSQL client.
     pub const WEB: Self = Self { name: "web:1", packages: "busybox,postgresql-client", user: "www-data" };
 
-    /// Pushes the image and returns its full name. Its layer is built once and kept in `cache`.
-    pub fn push(self, registry: &Registry, cache: &Path) -> Result<String> {
+    /// Pushes the image and returns its full name. Its layer is built once and kept in `cache_dir`.
+    pub fn push(self, registry: &Registry, cache_dir: &Path) -> Result<String> {
         let config = json!({"User": self.user, "Env": ["PATH=/usr/bin:/bin"], "StopSignal": "SIGINT"});
-        registry.push(self.name, &[&self.layer(cache)?], &config)
+        registry.push(self.name, &[&self.build_layer(cache_dir)?], &config)
     }
 
-    fn layer(self, cache: &Path) -> Result<PathBuf> {
-        let directory = cache.join("debian-layers");
+    fn build_layer(self, cache_dir: &Path) -> Result<PathBuf> {
+        let directory = cache_dir.join("debian-layers");
         fs::create_dir_all(&directory)?;
         let layer = directory.join(format!("{}.tar", self.packages));
         let lock = File::create(layer.with_extension("lock"))?;
         lock.lock()?;
         if !layer.exists() {
-            let release = fs::read_to_string("/etc/os-release")?;
-            let codename = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
-            let partial = layer.with_extension("partial");
+            let os_release = fs::read_to_string("/etc/os-release")?;
+            let codename = os_release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+            let temp_path = layer.with_extension("partial");
             let mut command = Command::new("mmdebstrap");
             command.args(["--variant=minbase", "--format=tar", "--quiet", "--include", self.packages]);
-            command.arg(codename.context("/etc/os-release has no VERSION_CODENAME")?).arg(&partial);
+            command.arg(codename.context("/etc/os-release has no VERSION_CODENAME")?).arg(&temp_path);
             program::run(command.args(debian_sources()?.lines()), b"", BUILD_TIMEOUT)?.ok()?;
-            fs::rename(partial, &layer)?;
+            fs::rename(temp_path, &layer)?;
         }
         Ok(layer)
     }

@@ -82,3 +82,31 @@ impl crate::idunn::Host {
         self.teardown()
     }
 }
+
+#[deprecated(note = "renamed to `WAIT_TIMEOUT`")]
+pub const PATIENCE: Duration = crate::WAIT_TIMEOUT;
+
+#[deprecated(note = "renamed to `InterruptHandler`")]
+pub type Interruption = crate::idunn::InterruptHandler;
+
+impl crate::idunn::InterruptHandler {
+    #[deprecated(note = "renamed to `install`")]
+    pub fn catch() -> Result<Self> {
+        Self::install()
+    }
+
+    #[deprecated(note = "renamed to `watch_host`")]
+    pub fn clears(self, host: &crate::idunn::Host) {
+        self.watch_host(host)
+    }
+}
+
+#[deprecated(note = "renamed to `run_scenario`")]
+pub fn story(host: &crate::idunn::Host) -> Result<()> {
+    crate::idunn::run_scenario(host)
+}
+
+#[deprecated(note = "renamed to `run_systemd_scenario`")]
+pub fn promotion(ledger: &std::path::Path) -> Result<()> {
+    crate::idunn::run_systemd_scenario(ledger)
+}

@@ -1,14 +1,17 @@
 //! End-to-end scenarios for Idunn, with real repositories, nginx, and a client that generates continuous load.
 //!
-//! [`story()`] runs the full scenario in a temporary directory, for both the demo and a test. [`promotion`] is shorter
-//! and needs a dedicated Debian machine.
+//! [`run_scenario`] runs the full scenario in a temporary directory, for both the demo and a test.
+//! [`run_systemd_scenario`] is shorter and needs a dedicated Debian machine.
 
 mod client;
 mod debian;
 mod host;
 mod repository;
-mod story;
+mod scenario;
 
-pub use debian::promotion;
-pub use host::{Host, Interruption, Programs};
-pub use story::story;
+pub use debian::run_systemd_scenario;
+pub use host::{Host, InterruptHandler, Programs};
+pub use scenario::run_scenario;
+
+#[allow(deprecated)]
+pub use crate::deprecated::{Interruption, promotion, story};

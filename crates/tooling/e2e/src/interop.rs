@@ -16,11 +16,11 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn script_command(name: &str, input: &Value) -> Result<Command> {
-    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/interop");
-    ensure!(package.join("node_modules").exists(), "tests/interop/node_modules is missing; run `cargo xtask e2e`");
+    let package_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/interop");
+    ensure!(package_dir.join("node_modules").exists(), "tests/interop/node_modules is missing; run `cargo xtask e2e`");
     let mut command = Command::new("node");
     // The scripts connect only to loopback, which must not go through a proxy.
-    command.current_dir(package).args(["--import", "tsx", name, &input.to_string()]).env("no_proxy", "*");
+    command.current_dir(package_dir).args(["--import", "tsx", name, &input.to_string()]).env("no_proxy", "*");
     Ok(command)
 }
 
@@ -80,7 +80,7 @@ impl ReferenceNetwork {
     fn start_with(handles: &[&str], plc_url: Option<String>) -> Result<Self> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
-        struct Started {
+        struct StartupInfo {
             plc_url: Url,
             pds_url: Url,
             accounts: Vec<ReferenceAccount>,
@@ -90,8 +90,9 @@ impl ReferenceNetwork {
             json!({"directory": directory.path(), "handles": handles, "password": Self::PASSWORD, "plcUrl": plc_url});
         let process = start_script("reference-network.ts", &input)?;
         let output = process.wait_for_output("network ready", SCRIPT_TIMEOUT)?;
-        let started = output.lines().find_map(|line| serde_json::from_str(line).ok());
-        let Started { plc_url, pds_url, accounts } = started.with_context(|| format!("no addresses in: {output}"))?;
+        let startup_info = output.lines().find_map(|line| serde_json::from_str(line).ok());
+        let StartupInfo { plc_url, pds_url, accounts } =
+            startup_info.with_context(|| format!("no addresses in: {output}"))?;
         Ok(Self { plc_url, pds_url, accounts, process, _directory: directory })
     }
 

@@ -38,7 +38,4 @@ pub use test_env::{INSTALLED_PROGRAM_VARIABLE, TestEnv};
 pub use wait::{WAIT_TIMEOUT, until};
 
 #[allow(deprecated)]
-pub use {
-    deprecated::{Said, Stage},
-    wait::PATIENCE,
-};
+pub use deprecated::{PATIENCE, Said, Stage};

@@ -30,13 +30,13 @@ impl Machine {
     /// If that time cannot be represented as an `Instant`.
     pub fn started(&self) -> Result<Instant> {
         let age = SystemTime::now().duration_since(self.created).unwrap_or_default();
-        Instant::now().checked_sub(age).context("the machine is older than the clock")
+        Instant::now().checked_sub(age).context("the VM's creation time is out of range")
     }
 
     /// The QEMU process, or `None` if it has not started yet.
     ///
     /// # Errors
-    /// If the VM's record cannot be read.
+    /// If the VM's `record.json` cannot be read.
     pub fn process(&self) -> Result<Option<ProcessId>> {
         let path = self.directory.join("record.json");
         let record = match fs::read(&path) {
@@ -45,8 +45,10 @@ impl Machine {
             Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
         };
         let record: Value = serde_json::from_slice(&record)?;
-        let number = |field: &str| record["process"][field].as_u64();
-        let (Some(pid), Some(start_ticks)) = (number("pid"), number("start_ticks")) else { return Ok(None) };
+        let process_field = |field: &str| record["process"][field].as_u64();
+        let (Some(pid), Some(start_ticks)) = (process_field("pid"), process_field("start_ticks")) else {
+            return Ok(None);
+        };
         Ok(Some(ProcessId { pid: u32::try_from(pid)?, start_ticks }))
     }
 
@@ -60,15 +62,15 @@ impl Machine {
     }
 
     /// The tail of the console log.
-    pub(crate) fn console(&self) -> String {
+    pub(crate) fn console_tail(&self) -> String {
         let bytes = fs::read(self.directory.join("console.log")).unwrap_or_default();
         String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(2000)..]).into_owned()
     }
 }
 
 /// Lists the VMs in a state directory, oldest first.
-pub(crate) fn list(state: &Path) -> Result<Vec<Machine>> {
-    let directory = state.join("machines");
+pub(crate) fn list(state_dir: &Path) -> Result<Vec<Machine>> {
+    let directory = state_dir.join("machines");
     let entries = match fs::read_dir(&directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -90,15 +92,15 @@ pub(crate) fn list(state: &Path) -> Result<Vec<Machine>> {
 }
 
 /// Kills all VMs and network processes of a state directory. The server must be stopped first.
-pub(crate) fn kill_all(state: &Path) -> Result<()> {
+pub(crate) fn kill_all(state_dir: &Path) -> Result<()> {
     for entry in fs::read_dir("/proc")?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        // Open files also identify a process that has no record yet.
-        let is_qemu =
+        // Match processes by their open files, because a VM that is starting has no PID in its `record.json` yet.
+        let is_vm_process =
             fs::read(entry.path().join("comm")).is_ok_and(|name| name.starts_with(b"sw-") || name.starts_with(b"qemu"));
-        let mut files = fs::read_dir(entry.path().join("fd")).into_iter().flatten().flatten();
-        if is_qemu
-            && files.any(|file| fs::read_link(file.path()).is_ok_and(|path| path.starts_with(state)))
+        let mut open_files = fs::read_dir(entry.path().join("fd")).into_iter().flatten().flatten();
+        if is_vm_process
+            && open_files.any(|file| fs::read_link(file.path()).is_ok_and(|path| path.starts_with(state_dir)))
             && let Some(start_ticks) = start_ticks(pid)?
             && let Some(process) = Process::open(ProcessId { pid, start_ticks })?
         {

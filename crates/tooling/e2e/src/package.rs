@@ -19,7 +19,7 @@ const TOOL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The format of a package.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PackageFormat {
-    /// A `.tar.gz` with one top-level directory that contains `bin` and `share`.
+    /// A `.tar.gz` with one top-level directory that contains `bin_dir` and `share`.
     Tarball,
     /// A `.deb` that installs below `/usr`.
     Deb,
@@ -40,26 +40,30 @@ impl PackageFormat {
     /// # Errors
     /// When a file cannot be read or written, or a tool fails.
     pub fn pack(self, programs: &[PathBuf], gzip_level: u8, directory: &Path) -> Result<PathBuf> {
-        let work = tempfile::tempdir_in(directory)?;
-        let (root, partial) = (work.path().join("root"), work.path().join("package"));
-        let installed_bytes = populate(&root.join(self.prefix()), programs)?;
+        let work_dir = tempfile::tempdir_in(directory)?;
+        let (root, temp_package) = (work_dir.path().join("root"), work_dir.path().join("package"));
+        let installed_bytes = copy_contents(&root.join(self.prefix()), programs)?;
         if self == Self::Deb {
             fs::create_dir(root.join("DEBIAN"))?;
-            fs::write(root.join("DEBIAN/control"), control(installed_bytes)?)?;
+            fs::write(root.join("DEBIAN/control"), debian_control_file(installed_bytes)?)?;
         }
         // Makes the modes independent of the umask.
-        run(Command::new("chmod").args(["-R", "u=rwX,go=rX,a-s"]).arg(&root))?;
+        run_tool(Command::new("chmod").args(["-R", "u=rwX,go=rX,a-s"]).arg(&root))?;
         match self {
-            Self::Tarball => run(Command::new("tar")
-                .args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner"])
-                .args(["-I", &format!("gzip -{gzip_level}"), "-cf"])
-                .args([&partial, Path::new("-C"), &root, &self.prefix()]))?,
-            Self::Deb => run(Command::new("dpkg-deb")
-                .args(["--root-owner-group", "-Zgzip", &format!("-z{gzip_level}"), "--build"])
-                .args([&root, &partial]))?,
+            Self::Tarball => run_tool(
+                Command::new("tar")
+                    .args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner"])
+                    .args(["-I", &format!("gzip -{gzip_level}"), "-cf"])
+                    .args([&temp_package, Path::new("-C"), &root, &self.prefix()]),
+            )?,
+            Self::Deb => run_tool(
+                Command::new("dpkg-deb")
+                    .args(["--root-owner-group", "-Zgzip", &format!("-z{gzip_level}"), "--build"])
+                    .args([&root, &temp_package]),
+            )?,
         };
         let package = directory.join(self.file_name());
-        fs::rename(partial, &package)?;
+        fs::rename(temp_package, &package)?;
         Ok(package)
     }
 
@@ -70,8 +74,8 @@ impl PackageFormat {
     pub fn unpack(self, package: &Path, directory: &Path) -> Result<PathBuf> {
         fs::create_dir_all(directory)?;
         match self {
-            Self::Tarball => run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(directory))?,
-            Self::Deb => run(Command::new("dpkg-deb").arg("--extract").args([package, directory]))?,
+            Self::Tarball => run_tool(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(directory))?,
+            Self::Deb => run_tool(Command::new("dpkg-deb").arg("--extract").args([package, directory]))?,
         };
         Ok(directory.join(self.prefix()).join("bin").join(NAME))
     }
@@ -85,31 +89,31 @@ impl PackageFormat {
 }
 
 /// Copies the programs and documents below `prefix`, and returns the size of the programs.
-fn populate(prefix: &Path, programs: &[PathBuf]) -> Result<u64> {
-    let (bin, doc) = (prefix.join("bin"), prefix.join("share/doc").join(NAME));
-    fs::create_dir_all(&bin)?;
-    fs::create_dir_all(&doc)?;
+fn copy_contents(prefix: &Path, programs: &[PathBuf]) -> Result<u64> {
+    let (bin_dir, doc_dir) = (prefix.join("bin"), prefix.join("share/doc").join(NAME));
+    fs::create_dir_all(&bin_dir)?;
+    fs::create_dir_all(&doc_dir)?;
     for (name, text) in DOCUMENTS {
-        fs::write(doc.join(name), text)?;
+        fs::write(doc_dir.join(name), text)?;
     }
-    let mut bytes = 0;
+    let mut total_bytes = 0;
     for program in programs {
-        let copy = bin.join(program.file_name().context("a program has no file name")?);
+        let destination = bin_dir.join(program.file_name().context("a program has no file name")?);
         if program.ends_with("socialweb-node") {
-            // Already stripped, and guest images are cached by its hash.
-            fs::copy(program, &copy)?;
+            // The agent is already stripped. It must stay identical, because guest images are cached by its hash.
+            fs::copy(program, &destination)?;
         } else {
-            run(Command::new("strip").args(["--strip-debug", "-o"]).args([&copy, program]))?;
+            run_tool(Command::new("strip").args(["--strip-debug", "-o"]).args([&destination, program]))?;
         }
-        fs::set_permissions(&copy, Permissions::from_mode(0o755))?;
-        bytes += fs::metadata(&copy)?.len();
+        fs::set_permissions(&destination, Permissions::from_mode(0o755))?;
+        total_bytes += fs::metadata(&destination)?.len();
     }
-    Ok(bytes)
+    Ok(total_bytes)
 }
 
-fn control(installed_bytes: u64) -> Result<String> {
+fn debian_control_file(installed_bytes: u64) -> Result<String> {
     // The programs link against the glibc of the build host.
-    let glibc = run(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
+    let glibc = run_tool(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
     let glibc = glibc.split_whitespace().nth(1).context("getconf printed no glibc version")?;
     let installed_kib = installed_bytes.div_ceil(1024);
     Ok(format!(
@@ -129,6 +133,6 @@ Description: virtual Kubernetes clusters whose nodes scale to zero
     ))
 }
 
-fn run(command: &mut Command) -> Result<String> {
+fn run_tool(command: &mut Command) -> Result<String> {
     program::run(command, b"", TOOL_TIMEOUT)?.ok()
 }

@@ -15,6 +15,7 @@ pub struct PortForward {
 
 impl PortForward {
     pub(crate) fn start(process: Streaming) -> Result<Self> {
+        // kubectl prints `Forwarding from 127.0.0.1:<local port> -> <remote port>`.
         let output = process.wait_for_output(" -> ", WAIT_TIMEOUT)?;
         let port = output.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next());
         let port = port.and_then(|port| port.parse().ok()).with_context(|| format!("no port in {output:?}"))?;
@@ -39,6 +40,7 @@ impl PortForward {
         // kubectl may reset the connection after the Pod has closed it.
         match socket.read_to_end(&mut response) {
             Err(error) if response.is_empty() => {
+                // The empty pattern returns the output so far without waiting.
                 let output = self.process.wait_for_output("", WAIT_TIMEOUT)?;
                 Err(error).with_context(|| format!("no response; kubectl printed {output:?}"))
             }

@@ -27,9 +27,9 @@ impl CommandOutput {
     /// # Errors
     /// If the command failed. The error includes its output.
     pub fn ok(self) -> Result<String> {
-        let Self { line, status, output, errors } = self;
-        ensure!(status.success(), "`{line}` failed ({status}): {}{}", output.trim(), errors.trim());
-        Ok(output)
+        let Self { line: command_line, status, output: stdout, errors: stderr } = self;
+        ensure!(status.success(), "`{command_line}` failed ({status}): {}{}", stdout.trim(), stderr.trim());
+        Ok(stdout)
     }
 
     /// Checks that the command failed with `expected` in its stderr, and returns stderr.
@@ -37,43 +37,44 @@ impl CommandOutput {
     /// # Errors
     /// If the command succeeded or printed a different error.
     pub fn expect_error(self, expected: &str) -> Result<String> {
-        let Self { line, status, output, errors } = self;
+        let Self { line: command_line, status, output: stdout, errors: stderr } = self;
         ensure!(
-            !status.success() && errors.contains(expected),
-            "`{line}` should have failed with {expected:?}; it exited with {status} and printed: {output}{errors}"
+            !status.success() && stderr.contains(expected),
+            "`{command_line}` should have failed with {expected:?}; it exited with {status} and printed: {stdout}{stderr}"
         );
-        Ok(errors)
+        Ok(stderr)
     }
 }
 
 /// Runs a command with `input` on stdin. Fails if it cannot start or does not exit within `timeout`.
 pub(crate) fn run(command: &mut Command, input: &[u8], timeout: Duration) -> Result<CommandOutput> {
-    let line = line(command);
+    let command_line = format_command(command);
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .with_context(|| format!("`{line}` cannot be started"))?;
+        .with_context(|| format!("`{command_line}` cannot be started"))?;
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     thread::scope(|scope| {
         // Write errors are ignored, because the child may exit without reading.
         scope.spawn(move || stdin.map(|mut pipe| pipe.write_all(input)));
-        let output = scope.spawn(|| read(stdout));
-        let errors = scope.spawn(|| read(stderr));
+        let stdout_reader = scope.spawn(|| read_to_string(stdout));
+        let stderr_reader = scope.spawn(|| read_to_string(stderr));
         let status = wait_or_kill(&mut child, timeout)?;
-        let text = |reader: thread::ScopedJoinHandle<'_, String>| reader.join().unwrap_or_default();
-        let (output, errors) = (text(output), text(errors));
-        let status = status.with_context(|| format!("`{line}` did not exit within {timeout:?}: {output}{errors}"))?;
-        Ok(CommandOutput { line, status, output, errors })
+        let join_reader = |reader: thread::ScopedJoinHandle<'_, String>| reader.join().unwrap_or_default();
+        let (stdout, stderr) = (join_reader(stdout_reader), join_reader(stderr_reader));
+        let status =
+            status.with_context(|| format!("`{command_line}` did not exit within {timeout:?}: {stdout}{stderr}"))?;
+        Ok(CommandOutput { line: command_line, status, output: stdout, errors: stderr })
     })
 }
 
 /// Runs a command without a timeout, and calls `on_line` for each line of its stdout and stderr.
-pub(crate) fn follow(mut command: Command, mut on_line: impl FnMut(&str)) -> Result<ExitStatus> {
+pub(crate) fn run_streaming(mut command: Command, mut on_line: impl FnMut(&str)) -> Result<ExitStatus> {
     let (output, writer) = std::io::pipe()?;
     command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
-    let mut child = command.spawn().with_context(|| format!("`{}` cannot be started", line(&command)))?;
+    let mut child = command.spawn().with_context(|| format!("`{}` cannot be started", format_command(&command)))?;
     // `command` holds the write end of the pipe, which would prevent EOF.
     drop(command);
     for line in BufReader::new(output).lines() {
@@ -90,19 +91,19 @@ pub(crate) fn wait_or_kill(child: &mut Child, timeout: Duration) -> Result<Optio
         Some(start_ticks) => Process::open(ProcessId { pid, start_ticks })?,
         None => None,
     };
-    let in_time = match process {
+    let has_exited = match process {
         Some(process) => process.wait_ended(timeout)?,
         None => true,
     };
-    if !in_time {
+    if !has_exited {
         child.kill()?;
     }
     let status = child.wait()?;
-    Ok(in_time.then_some(status))
+    Ok(has_exited.then_some(status))
 }
 
 /// Formats a command for messages.
-pub(crate) fn line(command: &Command) -> String {
+pub(crate) fn format_command(command: &Command) -> String {
     let mut line = match command.get_program().to_string_lossy() {
         path if path.contains('/') => path.rsplit('/').next().unwrap_or_default().to_owned(),
         name => name.into_owned(),
@@ -113,7 +114,7 @@ pub(crate) fn line(command: &Command) -> String {
     line
 }
 
-fn read(pipe: Option<impl Read>) -> String {
+fn read_to_string(pipe: Option<impl Read>) -> String {
     let mut bytes = Vec::new();
     // After a read error, keep the partial output.
     let _ = pipe.map(|mut pipe| pipe.read_to_end(&mut bytes));

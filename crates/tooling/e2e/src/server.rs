@@ -17,12 +17,12 @@ const LOG_TAIL_LINES: usize = 80;
 
 /// How `serve` is started.
 #[derive(Debug, Default)]
-pub(crate) struct Launch {
-    /// A command that precedes the program.
+pub(crate) struct LaunchOptions {
+    /// A wrapper command, such as `prlimit`, that runs the program. It may be empty.
     pub(crate) launcher: Vec<String>,
     /// Additional flags.
     pub(crate) flags: Vec<String>,
-    /// Whether the program must find its own node agent.
+    /// Whether the program is an installed build, which finds its node agent without `--agent`.
     pub(crate) installed: bool,
 }
 
@@ -34,15 +34,15 @@ pub(crate) struct Server {
 
 impl Server {
     /// Starts the server and waits until it is ready.
-    pub(crate) fn start(artifacts: &Artifacts, directory: &Path, launch: &Launch) -> Result<Self> {
+    pub(crate) fn start(artifacts: &Artifacts, directory: &Path, launch: &LaunchOptions) -> Result<Self> {
         let state = state(directory);
         // The server writes this file when it is ready, so remove the one from an earlier run.
-        let credential = state.join("admin.kubeconfig");
-        let _ = fs::remove_file(&credential);
+        let admin_kubeconfig = state.join("admin.kubeconfig");
+        let _ = fs::remove_file(&admin_kubeconfig);
         let log = File::options().create(true).append(true).open(log_file(directory))?;
-        let mut words = launch.launcher.iter().map(Path::new).chain([artifacts.program.as_path()]);
-        let mut command = Command::new(words.next().context("the command is empty")?);
-        command.args(words).args(["serve", "--state"]).arg(&state);
+        let mut argv = launch.launcher.iter().map(Path::new).chain([artifacts.program.as_path()]);
+        let mut command = Command::new(argv.next().context("the command is empty")?);
+        command.args(argv).args(["serve", "--state"]).arg(&state);
         if launch.installed {
             command.current_dir(directory).env_remove("SOCIALWEB_AGENT");
         } else {
@@ -58,7 +58,7 @@ impl Server {
         let mut server = Self { child };
         until("the control plane", START_TIMEOUT, || {
             ensure!(server.child.try_wait()?.is_none(), "`serve` exited");
-            Ok(credential.exists() && state.join("address").exists())
+            Ok(admin_kubeconfig.exists() && state.join("address").exists())
         })?;
         Ok(server)
     }
@@ -88,7 +88,7 @@ pub(crate) fn state(directory: &Path) -> PathBuf {
 }
 
 /// The tail of the server's log.
-pub(crate) fn log(directory: &Path) -> String {
+pub(crate) fn log_tail(directory: &Path) -> String {
     let log = fs::read_to_string(log_file(directory)).unwrap_or_default();
     let lines: Vec<&str> = log.lines().collect();
     lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")

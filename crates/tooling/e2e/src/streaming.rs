@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 /// A running program. It is killed when this is dropped.
 #[derive(Debug)]
 pub struct Streaming {
-    line: String,
+    command_line: String,
     child: Child,
-    input: Option<ChildStdin>,
+    stdin: Option<ChildStdin>,
     capture: Arc<Capture>,
 }
 
@@ -27,7 +27,7 @@ struct Capture {
 #[derive(Debug, Default)]
 struct CaptureState {
     bytes: Vec<u8>,
-    /// Number of pipes that have reached EOF.
+    /// The number of pipes, out of stdout and stderr, that have reached EOF.
     closed_pipes: usize,
 }
 
@@ -39,12 +39,12 @@ impl Capture {
     fn read_from(&self, mut pipe: impl Read) {
         let mut buffer = [0; 4096];
         loop {
-            let count = pipe.read(&mut buffer).unwrap_or(0);
+            let bytes_read = pipe.read(&mut buffer).unwrap_or(0);
             let mut state = self.lock();
-            state.bytes.extend(&buffer[..count]);
-            state.closed_pipes += usize::from(count == 0);
+            state.bytes.extend(&buffer[..bytes_read]);
+            state.closed_pipes += usize::from(bytes_read == 0);
             self.changed.notify_all();
-            if count == 0 {
+            if bytes_read == 0 {
                 return;
             }
         }
@@ -54,27 +54,27 @@ impl Capture {
 impl Streaming {
     /// Starts a program.
     pub(crate) fn start(command: &mut Command) -> Result<Self> {
-        let line = program::line(command);
+        let command_line = program::format_command(command);
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .with_context(|| format!("`{line}` cannot be started"))?;
+            .with_context(|| format!("`{command_line}` cannot be started"))?;
         let capture = Arc::new(Capture::default());
-        if let (Some(output), Some(errors)) = (child.stdout.take(), child.stderr.take()) {
+        if let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) {
             // The threads exit when the child closes its pipes.
             thread::spawn({
                 let capture = capture.clone();
-                move || capture.read_from(output)
+                move || capture.read_from(stdout)
             });
             thread::spawn({
                 let capture = capture.clone();
-                move || capture.read_from(errors)
+                move || capture.read_from(stderr)
             });
         }
-        let input = child.stdin.take();
-        Ok(Self { line, child, input, capture })
+        let stdin = child.stdin.take();
+        Ok(Self { command_line, child, stdin, capture })
     }
 
     /// Waits until the output contains `expected`, and returns all output so far.
@@ -91,7 +91,11 @@ impl Streaming {
             }
             let remaining = timeout.saturating_sub(started.elapsed());
             if state.closed_pipes == 2 || remaining.is_zero() {
-                bail!("`{}` did not print {expected:?} within {:?}; output: {text}", self.line, started.elapsed());
+                bail!(
+                    "`{}` did not print {expected:?} within {:?}; output: {text}",
+                    self.command_line,
+                    started.elapsed()
+                );
             }
             state = self.capture.changed.wait_timeout(state, remaining).unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -102,13 +106,16 @@ impl Streaming {
     /// # Errors
     /// If stdin is closed.
     pub fn write_stdin(&mut self, text: &str) -> Result<()> {
-        let input = self.input.as_mut().context("stdin is closed")?;
-        input.write_all(text.as_bytes()).and_then(|()| input.flush()).with_context(|| format!("`{}`", self.line))
+        let stdin = self.stdin.as_mut().context("stdin is closed")?;
+        stdin
+            .write_all(text.as_bytes())
+            .and_then(|()| stdin.flush())
+            .with_context(|| format!("`{}`", self.command_line))
     }
 
     /// Closes stdin.
     pub fn close_stdin(&mut self) {
-        self.input = None;
+        self.stdin = None;
     }
 
     /// Closes stdin, waits for the process to exit, and returns its status and output.
@@ -123,7 +130,8 @@ impl Streaming {
             state = self.capture.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         let text = String::from_utf8_lossy(&state.bytes).into_owned();
-        let status = status.with_context(|| format!("`{}` did not exit within {timeout:?}: {text}", self.line))?;
+        let status =
+            status.with_context(|| format!("`{}` did not exit within {timeout:?}: {text}", self.command_line))?;
         Ok((status, text))
     }
 }

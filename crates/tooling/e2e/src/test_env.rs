@@ -5,7 +5,7 @@ use crate::kubectl::Kubectl;
 use crate::machines::{self, Machine};
 use crate::package::PackageFormat;
 use crate::program;
-use crate::server::{self, Launch, Server};
+use crate::server::{self, LaunchOptions, Server};
 use crate::wait::{WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, ensure};
 use std::cell::RefCell;
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 /// The environment variable with the absolute path of the program that [`TestEnv::installed`] runs.
 pub const INSTALLED_PROGRAM_VARIABLE: &str = "E2E_INSTALLED_PROGRAM";
 
-/// Exceeds the program's own timeouts.
+/// The timeout of one command. It is longer than the program's own timeouts.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A server with its VMs and files. If it is dropped without [`TestEnv::teardown`], it prints the server's log and the VMs'
@@ -26,7 +26,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 #[derive(Debug)]
 pub struct TestEnv {
     artifacts: Artifacts,
-    launch: Launch,
+    launch: LaunchOptions,
     server: RefCell<Option<Server>>,
     torn_down: bool,
     /// Declared last, so that it is deleted after the server is dropped.
@@ -48,7 +48,7 @@ impl TestEnv {
     /// When the server does not start.
     pub fn launched_by(artifacts: Artifacts, launcher: &[&str], flags: &[&str]) -> Result<Self> {
         let mut env = Self::without_server(artifacts, flags)?;
-        env.launch.launcher = launcher.iter().map(|word| (*word).to_owned()).collect();
+        env.launch.launcher = launcher.iter().map(|argument| (*argument).to_owned()).collect();
         env.start()?;
         Ok(env)
     }
@@ -72,6 +72,7 @@ impl TestEnv {
     pub fn packaged(artifacts: Artifacts, format: PackageFormat, flags: &[&str]) -> Result<Self> {
         let programs = [artifacts.program.clone(), artifacts.agent.clone()];
         let env = Self::without_server(artifacts, flags)?;
+        // Level 1 is the fastest gzip compression.
         let package = format.pack(&programs, 1, env.directory())?;
         let program = format.unpack(&package, &env.directory().join("installed"))?;
         env.start_installed(program)
@@ -80,7 +81,8 @@ impl TestEnv {
     fn without_server(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("socialweb-computer-").tempdir()?;
         fs::create_dir(server::state(directory.path()))?;
-        let launch = Launch { flags: flags.iter().map(|flag| (*flag).to_owned()).collect(), ..Launch::default() };
+        let launch =
+            LaunchOptions { flags: flags.iter().map(|flag| (*flag).to_owned()).collect(), ..LaunchOptions::default() };
         Ok(Self { artifacts, launch, server: RefCell::default(), torn_down: false, directory })
     }
 
@@ -112,7 +114,7 @@ impl TestEnv {
     /// If a VM still exists, or the server does not shut down cleanly.
     pub fn teardown(mut self) -> Result<()> {
         let remaining: Vec<String> = self.machines()?.iter().map(Machine::id).collect();
-        ensure!(remaining.is_empty(), "machines are left: {remaining:?}");
+        ensure!(remaining.is_empty(), "VMs are still running: {remaining:?}");
         self.server.take().context("the control plane was not started again")?.stop()?;
         self.torn_down = true;
         Ok(())
@@ -179,9 +181,9 @@ impl TestEnv {
     }
 
     fn dump_logs_and_kill(&mut self) -> Result<()> {
-        eprintln!("--- server log:\n{}", server::log(self.directory()));
+        eprintln!("--- server log:\n{}", server::log_tail(self.directory()));
         for machine in self.machines()? {
-            eprintln!("--- console of VM {}:\n{}", machine.id(), machine.console());
+            eprintln!("--- console of VM {}:\n{}", machine.id(), machine.console_tail());
         }
         // Kill the server first, or it would replace the VMs.
         self.crash();

@@ -7,10 +7,6 @@ use std::time::{Duration, Instant};
 /// long.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The former name of [`WAIT_TIMEOUT`].
-#[deprecated(note = "renamed to `WAIT_TIMEOUT`")]
-pub const PATIENCE: Duration = WAIT_TIMEOUT;
-
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Polls `predicate` until it returns `true`.

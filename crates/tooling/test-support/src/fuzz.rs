@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 /// How long a fuzzer runs without `FUZZ_SECONDS`.
 const DEFAULT_DURATION: Duration = Duration::from_secs(2);
-/// Generous enough for any legitimate input in a debug build on a slow machine.
+/// The time after which one input counts as a hang. It allows for a debug build on a slow machine.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Large enough to expose quadratic behaviour.
+/// The maximum size of a mutated input. It is large enough to expose quadratic behaviour.
 const MAX_INPUT_BYTES: usize = 64 << 10;
 /// Separates the entries of a text corpus.
 const SEPARATOR: &str = "\n%%\n";
@@ -28,32 +28,32 @@ pub fn fuzz(corpus: &str, target: fn(&[u8])) {
 /// Like [`fuzz`], for a binary corpus.
 ///
 /// # Panics
-/// As [`fuzz`].
+/// See [`fuzz`].
 pub fn fuzz_bytes(corpus: Vec<Vec<u8>>, target: fn(&[u8])) {
-    let variable = |name| std::env::var(name).ok()?.parse::<u64>().ok();
-    let time = variable("FUZZ_SECONDS").map_or(DEFAULT_DURATION, Duration::from_secs);
-    let seed = variable("FUZZ_SEED").unwrap_or(1);
-    run(corpus, seed, time, INPUT_TIMEOUT, target);
+    let read_env = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let duration = read_env("FUZZ_SECONDS").map_or(DEFAULT_DURATION, Duration::from_secs);
+    let seed = read_env("FUZZ_SEED").unwrap_or(1);
+    run(corpus, seed, duration, INPUT_TIMEOUT, target);
 }
 
-fn run(corpus: Vec<Vec<u8>>, seed: u64, time: Duration, input_timeout: Duration, target: fn(&[u8])) {
-    let current = Arc::new(Mutex::new(Vec::new()));
-    let (done, progress) = mpsc::channel();
+fn run(corpus: Vec<Vec<u8>>, seed: u64, duration: Duration, input_timeout: Duration, target: fn(&[u8])) {
+    let current_input = Arc::new(Mutex::new(Vec::new()));
+    let (progress_sender, progress_receiver) = mpsc::channel();
     // A separate thread lets this one detect a hang. It also has the same stack size as the server's threads.
     let worker = std::thread::spawn({
-        let current = current.clone();
+        let current_input = current_input.clone();
         move || {
-            let end = Instant::now() + time;
+            let deadline = Instant::now() + duration;
             let mut inputs = Inputs::new(corpus, seed);
-            while let Some(input) = inputs.next().filter(|_| Instant::now() < end) {
-                current.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&input);
+            while let Some(input) = inputs.next().filter(|_| Instant::now() < deadline) {
+                current_input.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&input);
                 target(&input);
-                let _ = done.send(());
+                let _ = progress_sender.send(());
             }
         }
     });
     let error = loop {
-        if let Err(error) = progress.recv_timeout(input_timeout) {
+        if let Err(error) = progress_receiver.recv_timeout(input_timeout) {
             break error;
         }
     };
@@ -62,7 +62,7 @@ fn run(corpus: Vec<Vec<u8>>, seed: u64, time: Duration, input_timeout: Duration,
         RecvTimeoutError::Disconnected if worker.join().is_ok() => return,
         RecvTimeoutError::Disconnected => "caused a panic",
     };
-    let input = current.lock().unwrap_or_else(PoisonError::into_inner);
+    let input = current_input.lock().unwrap_or_else(PoisonError::into_inner);
     panic!("seed {seed}: this input of {} bytes {failure}:\n{}", input.len(), input.escape_ascii());
 }
 
@@ -82,12 +82,15 @@ impl Inputs {
             .flat_map(|entry| entry.chunk_by(|a, b| a.is_ascii_alphanumeric() && b.is_ascii_alphanumeric()))
             .map(<[u8]>::to_vec)
             .collect();
-        dictionary.extend(["-1", "9223372036854775808", "1e999", "\u{0}", "\u{e9}", "\u{1f600}"].map(|w| w.into()));
+        dictionary
+            .extend(["-1", "9223372036854775808", "1e999", "\u{0}", "\u{e9}", "\u{1f600}"].map(|token| token.into()));
         dictionary.sort_unstable();
         dictionary.dedup();
         Self { corpus, dictionary, next_entry: 0, random: Random(seed) }
     }
 
+    /// Applies one mutation at a random range of up to 64 bytes: deletes it, truncates the input there, flips a bit,
+    /// inserts a token, repeats the range, or replaces it with the end of a corpus entry.
     fn mutate(&mut self, input: &mut Vec<u8>) {
         let from = self.random.below(input.len() + 1);
         let to = from + self.random.below((input.len() - from).min(64) + 1);
@@ -100,20 +103,20 @@ impl Inputs {
                 }
             }
             3 | 4 => {
-                let word = self.dictionary[self.random.below(self.dictionary.len())].clone();
+                let token = self.dictionary[self.random.below(self.dictionary.len())].clone();
                 let end = if self.random.below(2) == 0 { from } else { to };
-                input.splice(from..end, word);
+                input.splice(from..end, token);
             }
             5 => {
                 // Repetition produces deep nesting and long lists.
-                let times = 1 << self.random.below(14);
-                let repeated = input[from..to].repeat(times.min(MAX_INPUT_BYTES / (to - from).max(1)));
+                let repetitions = 1 << self.random.below(14);
+                let repeated = input[from..to].repeat(repetitions.min(MAX_INPUT_BYTES / (to - from).max(1)));
                 input.splice(from..to, repeated);
             }
             _ => {
-                let other = &self.corpus[self.random.below(self.corpus.len())];
-                let start = self.random.below(other.len() + 1);
-                input.splice(from..to, other[start..].iter().copied());
+                let other_entry = &self.corpus[self.random.below(self.corpus.len())];
+                let start = self.random.below(other_entry.len() + 1);
+                input.splice(from..to, other_entry[start..].iter().copied());
             }
         }
         input.truncate(MAX_INPUT_BYTES);
@@ -136,10 +139,11 @@ impl Iterator for Inputs {
     }
 }
 
-/// SplitMix64.
+/// The SplitMix64 pseudorandom number generator.
 struct Random(u64);
 
 impl Random {
+    /// Returns a number in `0..end`.
     fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -153,16 +157,21 @@ impl Random {
 mod tests {
     use super::*;
 
-    fn message(target: fn(&[u8]), input_timeout: Duration) -> String {
+    /// Fuzzes a target that must fail, and returns the fuzzer's panic message.
+    fn failure_message(target: fn(&[u8]), input_timeout: Duration) -> String {
         let corpus = vec![b"key: [value, 1]".to_vec(), b"other".to_vec()];
-        let run = std::thread::spawn(move || run(corpus, 1, Duration::from_secs(60), input_timeout, target));
-        *run.join().expect_err("the fuzzer finds a failing input").downcast::<String>().expect("a message")
+        let fuzzer = std::thread::spawn(move || run(corpus, 1, Duration::from_secs(60), input_timeout, target));
+        *fuzzer
+            .join()
+            .expect_err("the fuzzer finds a failing input")
+            .downcast::<String>()
+            .expect("the panic payload is a string")
     }
 
     #[test]
     fn finds_panics() {
-        let found = message(|input| assert!(!input.windows(2).any(|pair| pair == b"[[")), INPUT_TIMEOUT);
-        assert!(found.contains("caused a panic") && found.contains("[["), "{found}");
+        let message = failure_message(|input| assert!(!input.windows(2).any(|pair| pair == b"[[")), INPUT_TIMEOUT);
+        assert!(message.contains("caused a panic") && message.contains("[["), "{message}");
     }
 
     #[test]
@@ -172,8 +181,8 @@ mod tests {
                 std::thread::sleep(Duration::from_secs(60))
             }
         };
-        let found = message(target, Duration::from_millis(500));
-        assert!(found.contains("took too long"), "{found}");
+        let message = failure_message(target, Duration::from_millis(500));
+        assert!(message.contains("took too long"), "{message}");
     }
 
     #[test]

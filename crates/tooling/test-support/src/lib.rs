@@ -1,10 +1,13 @@
 //! Shared test helpers: polling with a timeout, child process guards, temporary directories and a fuzzer.
 
+mod deprecated;
 mod fuzz;
 mod json;
 #[cfg(test)]
 mod tests;
 
+#[allow(deprecated)]
+pub use deprecated::PATIENCE;
 pub use fuzz::{fuzz, fuzz_bytes};
 pub use json::{from_value, to_value};
 
@@ -15,10 +18,6 @@ use std::time::{Duration, Instant};
 /// The timeout for conditions that a test expects to become true. It is long, because test machines can be slow and
 /// only a failing test waits this long.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The former name of [`WAIT_TIMEOUT`].
-#[deprecated(note = "renamed to `WAIT_TIMEOUT`")]
-pub const PATIENCE: Duration = WAIT_TIMEOUT;
 
 const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -97,7 +96,7 @@ impl ProcessGuard {
     /// When it cannot be killed.
     pub fn kill(&mut self) {
         self.0.kill().expect("a child of this process can be killed");
-        self.0.wait().expect("a killed child ends");
+        self.0.wait().expect("a killed child can be reaped");
     }
 }
 

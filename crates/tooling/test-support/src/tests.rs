@@ -7,18 +7,18 @@ use std::process::Stdio;
 
 #[tokio::test]
 async fn eventually_polls_until_success() {
-    let count = Cell::new(0);
+    let call_count = Cell::new(0);
     let value = eventually("three calls", || {
-        count.set(count.get() + 1);
-        let now = count.get();
-        async move { if now < 3 { Err(now) } else { Ok(now) } }
+        call_count.set(call_count.get() + 1);
+        let calls = call_count.get();
+        async move { if calls < 3 { Err(calls) } else { Ok(calls) } }
     })
     .await;
     assert_eq!(value, 3);
     assert_eq!(
         eventually_blocking("six calls", || {
-            count.set(count.get() + 1);
-            if count.get() < 6 { Err("not yet") } else { Ok(count.get()) }
+            call_count.set(call_count.get() + 1);
+            if call_count.get() < 6 { Err("not yet") } else { Ok(call_count.get()) }
         }),
         6
     );

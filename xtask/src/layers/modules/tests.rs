@@ -6,7 +6,7 @@ const RULES: &str = r#"
     layers = [["high"], ["middle", "peer"], ["low"]]
     deny = { middle = ["http", "crate::low::Private"] }
 "#;
-const CRATE: [(&str, &str); 6] = [
+const CRATE_FILES: [(&str, &str); 6] = [
     ("lib.rs", "mod high; mod middle; mod peer; mod low; pub use {high::A as Exported, low::B, other::status};"),
     ("high.rs", ""),
     ("middle.rs", "mod child;"),
@@ -15,12 +15,12 @@ const CRATE: [(&str, &str); 6] = [
     ("low.rs", ""),
 ];
 
-/// Checks [`CRATE`] with one file added or replaced. Returns the problems, with paths relative to `src`.
+/// Checks [`CRATE_FILES`] with one file added or replaced. Returns the violations, with paths relative to `src`.
 fn check(rules: &str, file: &str, source: &str) -> Vec<String> {
     let directory = tempfile::tempdir().unwrap();
     let src = directory.path().join("src");
     std::fs::create_dir_all(src.join("middle")).unwrap();
-    for (name, content) in CRATE.into_iter().chain([(file, source)]) {
+    for (name, content) in CRATE_FILES.into_iter().chain([(file, source)]) {
         std::fs::write(src.join(name), content).unwrap();
     }
     let package = json!({"id": "demo", "name": "demo", "manifest_path": directory.path().join("Cargo.toml")});
@@ -28,8 +28,8 @@ fn check(rules: &str, file: &str, source: &str) -> Vec<String> {
     let rules = format!("layers.L0 = ['demo']\nsame-layer = {{}}\n[modules.demo]\n{rules}");
     let Err(error) = crate::layers::check(&metadata, &rules) else { return Vec::new() };
     let report = error.to_string().replace(&format!("{}/", src.display()), "");
-    let (_, problems) = report.split_once('\n').expect(&report);
-    problems.lines().map(|line| line.trim().to_owned()).collect()
+    let (_, violations) = report.split_once('\n').expect(&report);
+    violations.lines().map(|line| line.trim().to_owned()).collect()
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn upward_imports_are_found_in_every_syntax() {
 }
 
 #[test]
-fn downward_imports_text_and_tests_are_allowed() {
+fn downward_imports_and_paths_in_comments_strings_and_tests_are_allowed() {
     for source in [
         "use crate::{low::*, middle::C, B, status::Code}; use super::*; use http_body::Body;",
         "/// See [`crate::high::A`].\nconst S: &str = \"crate::high::A\"; // use crate::high::A;",
@@ -103,16 +103,16 @@ fn mod_rs_files_are_rejected() {
 
 #[test]
 fn the_workspace_rules_reject_an_upward_import_in_a_copy_of_apiserver() {
-    let root = crate::step::root();
+    let root = crate::step::workspace_root();
     let rules = std::fs::read_to_string(root.join("layers.toml")).unwrap();
     let rules = &toml::from_str::<crate::layers::Rules>(&rules).unwrap().modules["apiserver"];
     let directory = tempfile::tempdir().unwrap();
     let (original, src) = (root.join("crates/computer/apiserver/src"), directory.path().join("src"));
     assert!(std::process::Command::new("cp").arg("-r").args([&original, &src]).status().unwrap().success());
-    assert_eq!(rules.problems(&src).unwrap(), [""; 0]);
+    assert_eq!(rules.find_violations(&src).unwrap(), [""; 0]);
 
     let file = src.join("storage/keys.rs");
     std::fs::write(&file, "use crate::registry::Registry;").unwrap();
     let expected = "`storage` uses `crate::registry::Registry`, but `registry` is not in a lower layer";
-    assert_eq!(rules.problems(&src).unwrap(), [format!("{}: {expected}", file.display())]);
+    assert_eq!(rules.find_violations(&src).unwrap(), [format!("{}: {expected}", file.display())]);
 }

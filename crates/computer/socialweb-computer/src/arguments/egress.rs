@@ -10,7 +10,7 @@ pub(crate) struct EgressFlags {
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     node_allow_host_port: Vec<u16>,
     /// Private IPv4 network or address that all clusters' Pods may reach, such as 192.168.1.0/24
-    #[arg(long, value_name = "CIDR", value_parser = network)]
+    #[arg(long, value_name = "CIDR", value_parser = parse_network)]
     node_allow_network: Vec<Ipv4Net>,
 }
 
@@ -23,9 +23,10 @@ impl EgressFlags {
     }
 }
 
-fn network(text: &str) -> Result<Ipv4Net, &'static str> {
+fn parse_network(text: &str) -> Result<Ipv4Net, &'static str> {
     let network = text.parse::<Ipv4Net>().or_else(|_| text.parse::<Ipv4Addr>().map(Ipv4Net::from));
     let network = network.map_err(|_| "expected an IPv4 network such as 192.168.1.0/24, or one address")?.trunc();
+    // 10.0.2.0/24 is QEMU's user network, through which a guest reaches the host's loopback interface.
     if network.addr().is_loopback() || network.addr().octets().starts_with(&[10, 0, 2]) && network.prefix_len() >= 24 {
         return Err("this is the host's loopback interface; open single ports with --node-allow-host-port");
     }

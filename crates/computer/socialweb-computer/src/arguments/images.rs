@@ -45,13 +45,13 @@ pub(crate) struct ImageFlags {
     #[arg(long = "image-cache-size", value_name = "SIZE", default_value = "20Gi", value_parser = mebibytes)]
     pub(crate) image_cache_mib: u32,
     /// Registry, token service or blob store that may have a private address
-    #[arg(long, value_name = "HOST[:PORT]", value_parser = host)]
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_host)]
     pub(crate) allow_registry: Vec<String>,
     /// PEM file with the CA of a registry, which may then have a private address
-    #[arg(long, value_name = "HOST[:PORT]=FILE", value_parser = registry_ca)]
+    #[arg(long, value_name = "HOST[:PORT]=FILE", value_parser = parse_registry_ca)]
     pub(crate) registry_ca: Vec<(String, String)>,
     /// Mirror to try before a registry, such as docker.io=mirror.example:5000
-    #[arg(long, value_name = "REGISTRY=HOST[:PORT]", value_parser = mirror)]
+    #[arg(long, value_name = "REGISTRY=HOST[:PORT]", value_parser = parse_mirror)]
     pub(crate) registry_mirror: Vec<(String, String)>,
     /// HTTP proxy for HTTPS registries [default: $HTTPS_PROXY, for pulls by the host]
     #[arg(long, value_name = "URL", value_parser = images::parse_proxy)]
@@ -61,26 +61,27 @@ pub(crate) struct ImageFlags {
     pub(crate) registry_no_proxy: Vec<String>,
 }
 
-fn host(text: &str) -> Result<String, String> {
-    let valid = Reference::is_registry(text).then(|| text.to_owned());
-    valid.ok_or_else(|| format!("{text:?} is not HOST or HOST:PORT; omit the scheme and the path"))
+fn parse_host(text: &str) -> Result<String, String> {
+    let host = Reference::is_registry(text).then(|| text.to_owned());
+    host.ok_or_else(|| format!("{text:?} is not HOST or HOST:PORT; omit the scheme and the path"))
 }
 
-fn mirror(text: &str) -> Result<(String, String), String> {
+fn parse_mirror(text: &str) -> Result<(String, String), String> {
     let (registry, mirror) = text.split_once('=').ok_or("expected REGISTRY=HOST[:PORT]")?;
-    Ok((host(registry)?, host(mirror)?))
+    Ok((parse_host(registry)?, parse_host(mirror)?))
 }
 
-/// Returns the host and the file's certificates. Nodes receive them, so a private key in the file is left out.
-fn registry_ca(text: &str) -> Result<(String, String), String> {
+/// Parses `HOST=FILE` into the host and the file's PEM certificates. The result is sent to nodes, so any private key in
+/// the file is left out.
+fn parse_registry_ca(text: &str) -> Result<(String, String), String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
     let (registry, file) = text.split_once('=').ok_or("expected HOST[:PORT]=FILE")?;
     let content = std::fs::read_to_string(file).map_err(|error| format!("cannot read {file}: {error}"))?;
-    let bodies = content.split(BEGIN).skip(1).filter_map(|section| section.split_once(END));
-    let pem = bodies.flat_map(|(body, _)| [BEGIN, body, END, "\n"]).collect::<String>();
+    let certificates = content.split(BEGIN).skip(1).filter_map(|section| section.split_once(END));
+    let pem = certificates.flat_map(|(body, _)| [BEGIN, body, END, "\n"]).collect::<String>();
     match parse_authorities(pem.as_bytes()) {
-        Ok(roots) if !roots.is_empty() => Ok((host(registry)?, pem)),
+        Ok(roots) if !roots.is_empty() => Ok((parse_host(registry)?, pem)),
         _ => Err(format!("{file} does not contain valid PEM certificates")),
     }
 }

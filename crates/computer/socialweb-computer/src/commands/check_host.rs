@@ -10,18 +10,18 @@ use serde_json::json;
 use std::process::ExitCode;
 
 /// Runs the command. The exit code is nonzero if a finding prevents nodes from starting.
-pub(crate) async fn run(paths: &Paths, output: Format, machines: MachineOptions) -> Result<ExitCode> {
-    let mut options = serve::host_options(paths, &machines)?;
-    options.egress = machines.egress.options();
+pub(crate) async fn run(paths: &Paths, output: Format, vm_flags: MachineOptions) -> Result<ExitCode> {
+    let mut options = serve::host_options(paths, &vm_flags)?;
+    options.egress = vm_flags.egress.options();
     let findings = microvm::check_host(&options);
-    let value: Vec<_> = findings
+    let findings_json: Vec<_> = findings
         .iter()
         .map(|finding| {
             json!({"name": finding.name, "severity": finding.severity.to_string(),
                    "detail": finding.detail, "fix": finding.fix})
         })
         .collect();
-    output.print(&value, || {
+    output.print(&findings_json, || {
         findings
             .iter()
             .map(|finding| {
@@ -30,6 +30,6 @@ pub(crate) async fn run(paths: &Paths, output: Format, machines: MachineOptions)
             })
             .collect()
     })?;
-    let broken = findings.iter().any(|finding| finding.severity == Severity::Error);
-    Ok(if broken { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    let has_errors = findings.iter().any(|finding| finding.severity == Severity::Error);
+    Ok(if has_errors { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

@@ -13,21 +13,21 @@ use std::process::ExitCode;
 
 /// Runs the command.
 pub(crate) fn run(paths: &Paths, output: Format, command: ImageCommand) -> Result<ExitCode> {
-    let state = paths.state()?;
-    let store = open_store(&state, CacheLimits::default())?;
+    let state_dir = paths.state()?;
+    let store = open_store(&state_dir, CacheLimits::default())?;
     match command {
         ImageCommand::Import { file, name } => {
-            ensure_owner(&state)?;
+            ensure_owner(&state_dir)?;
             let file = if file == Path::new("-") { Path::new("/dev/stdin") } else { &file };
             let images = import(&store, file, name.as_deref())?;
-            print(output, &images)?;
+            print_images(output, &images)?;
             if images.iter().any(|image| image.name.ends_with(":latest")) {
                 eprintln!("note: a Pod uses an imported :latest image only with `imagePullPolicy: IfNotPresent`");
             }
         }
-        ImageCommand::List => print(output, &store.list()?)?,
+        ImageCommand::List => print_images(output, &store.list()?)?,
         ImageCommand::Remove { images } => {
-            ensure_owner(&state)?;
+            ensure_owner(&state_dir)?;
             for image in &images {
                 store.remove(image).with_context(|| format!("cannot remove {image}"))?;
             }
@@ -37,16 +37,23 @@ pub(crate) fn run(paths: &Paths, output: Format, command: ImageCommand) -> Resul
     Ok(ExitCode::SUCCESS)
 }
 
-/// A server that runs as another user could not read the files that this process writes.
-fn ensure_owner(state: &Path) -> Result<()> {
-    if let [Ok(owner), Ok(user)] = [state, Path::new("/proc/self")].map(|path| path.metadata().map(|file| file.uid())) {
-        ensure!(owner == user, "{} belongs to user {owner}; run this command as that user", state.display());
+/// Fails unless the current user owns the state directory. Otherwise, the server could not read the files that this
+/// process writes.
+fn ensure_owner(state_dir: &Path) -> Result<()> {
+    if let [Ok(owner_uid), Ok(current_uid)] =
+        [state_dir, Path::new("/proc/self")].map(|path| path.metadata().map(|file| file.uid()))
+    {
+        ensure!(
+            owner_uid == current_uid,
+            "{} belongs to user {owner_uid}; run this command as that user",
+            state_dir.display()
+        );
     }
     Ok(())
 }
 
-fn print(output: Format, images: &[Listed]) -> Result<()> {
-    let row = |image: &Listed| {
+fn print_images(output: Format, images: &[Listed]) -> Result<()> {
+    let to_row = |image: &Listed| {
         vec![
             image.name.clone(),
             image.id.hex()[..12].to_owned(),
@@ -56,6 +63,6 @@ fn print(output: Format, images: &[Listed]) -> Result<()> {
         ]
     };
     output.print(&images, || {
-        table(&["NAME", "ID", "SIZE", "SOURCE", "IN USE"], &images.iter().map(row).collect::<Vec<_>>())
+        table(&["NAME", "ID", "SIZE", "SOURCE", "IN USE"], &images.iter().map(to_row).collect::<Vec<_>>())
     })
 }

@@ -15,8 +15,9 @@ const BACKUP_REMINDER: &str = "Back up the key file: the store is unreadable wit
 
 /// Runs the command.
 pub(crate) fn run(paths: &Paths, output: Format, command: KeyCommand) -> Result<ExitCode> {
-    let encryption =
-        |flags: EncryptionFlags| paths.state().map(|state| settings(&state, flags.encryption_key_file.as_deref()));
+    let settings_from_flags = |flags: EncryptionFlags| {
+        paths.state().map(|state_dir| settings(&state_dir, flags.encryption_key_file.as_deref()))
+    };
     match command {
         KeyCommand::Generate { file } => {
             let id = vault::generate_key_file(&file)?;
@@ -25,15 +26,15 @@ pub(crate) fn run(paths: &Paths, output: Format, command: KeyCommand) -> Result<
                 format!("Created {file} with key {id}. {BACKUP_REMINDER}")
             })?;
         }
-        KeyCommand::Status(flags) => print_status(&encryption(flags)?, output, "")?,
+        KeyCommand::Status(flags) => print_status(&settings_from_flags(flags)?, output, "")?,
         KeyCommand::Rotate(flags) => {
-            let encryption = encryption(flags)?;
+            let encryption = settings_from_flags(flags)?;
             check_owner(&encryption.directory)?;
             retry_while_locked(|| encryption.rotate()).map_err(with_hint).context("cannot rotate the key")?;
             print_status(&encryption, output, BACKUP_REMINDER)?;
         }
         KeyCommand::Retire { id, flags } => {
-            let encryption = encryption(flags)?;
+            let encryption = settings_from_flags(flags)?;
             encryption.retire(&id.trim().to_ascii_lowercase()).map_err(with_hint).context("cannot retire the key")?;
             print_status(&encryption, output, "")?;
         }
@@ -42,13 +43,13 @@ pub(crate) fn run(paths: &Paths, output: Format, command: KeyCommand) -> Result<
 }
 
 /// Rejects a rotation by another user, typically root: the server could not write to the new data file.
-fn check_owner(store: &Path) -> Result<()> {
+fn check_owner(store_dir: &Path) -> Result<()> {
     // The rotation itself reports a missing store.
-    let Ok(owner) = store.metadata().map(|metadata| metadata.uid()) else { return Ok(()) };
+    let Ok(owner_uid) = store_dir.metadata().map(|metadata| metadata.uid()) else { return Ok(()) };
     ensure!(
-        owner == rustix::process::geteuid().as_raw(),
-        "{} belongs to user ID {owner}; run this command as that user",
-        store.display()
+        owner_uid == rustix::process::geteuid().as_raw(),
+        "{} belongs to user ID {owner_uid}; run this command as that user",
+        store_dir.display()
     );
     Ok(())
 }
@@ -69,10 +70,11 @@ fn print_status(encryption: &Encryption, output: Format, footer: &str) -> Result
     })
 }
 
+/// A key is `active` if it encrypts the store, and `pending` if the server switches to it at its next start.
 fn key_state(status: &KeyStatus, id: &str) -> &'static str {
     if status.store_key.as_deref() == Some(id) {
         "active"
-    } else if status.keys.last().is_some_and(|primary| primary == id) {
+    } else if status.keys.last().is_some_and(|newest| newest == id) {
         "pending"
     } else {
         "unused"

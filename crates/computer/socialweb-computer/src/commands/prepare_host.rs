@@ -10,18 +10,19 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 /// Runs the command. Cached files are reused.
-pub(crate) async fn run(paths: &Paths, output: Format, machines: MachineOptions) -> Result<ExitCode> {
+pub(crate) async fn run(paths: &Paths, output: Format, vm_flags: MachineOptions) -> Result<ExitCode> {
     let started = Instant::now();
-    let options = serve::host_options(paths, &machines)?;
+    let options = serve::host_options(paths, &vm_flags)?;
     let snapshot_error =
         tokio::task::spawn_blocking(move || microvm::prepare(&options, serve::default_node_size())).await??;
     let snapshot_error = snapshot_error.map(|error| runtime::error_chain(&error).to_string());
-    let elapsed = started.elapsed().as_secs_f64();
-    output.print(&json!({"seconds": elapsed, "nodesBootBecause": snapshot_error}), || {
+    let elapsed_secs = started.elapsed().as_secs_f64();
+    // `nodesBootBecause` is the reason that nodes must boot instead of being restored from a snapshot.
+    output.print(&json!({"seconds": elapsed_secs, "nodesBootBecause": snapshot_error}), || {
         let warning = snapshot_error.as_ref().map_or(String::new(), |error| {
             format!("; they start more slowly because there is no VM snapshot: {error}")
         });
-        format!("nodes can start on this host (prepared in {elapsed:.1} s){warning}\n")
+        format!("nodes can start on this host (prepared in {elapsed_secs:.1} s){warning}\n")
     })?;
     Ok(ExitCode::SUCCESS)
 }

@@ -28,14 +28,14 @@ pub(crate) struct KernelFlags {
 
 impl KernelFlags {
     pub(crate) fn source(&self) -> KernelSource {
-        let default = KernelMirror::default();
+        let default_mirror = KernelMirror::default();
         match self.clone() {
             Self { kernel: Some(path), .. } => KernelSource::Local(path),
             Self { kernel_mirror: None, kernel_suite: None, kernel_keyring: None, .. } => KernelSource::Auto,
             flags => KernelSource::Mirror(KernelMirror {
-                url: flags.kernel_mirror.unwrap_or(default.url),
-                suite: flags.kernel_suite.unwrap_or(default.suite),
-                keyring: flags.kernel_keyring.unwrap_or(default.keyring),
+                url: flags.kernel_mirror.unwrap_or(default_mirror.url),
+                suite: flags.kernel_suite.unwrap_or(default_mirror.suite),
+                keyring: flags.kernel_keyring.unwrap_or(default_mirror.keyring),
             }),
         }
     }
@@ -43,14 +43,14 @@ impl KernelFlags {
 
 /// Runs the command.
 pub(crate) fn run(paths: &Paths, output: Format, flags: &KernelFlags) -> Result<ExitCode> {
-    // Only the cache directory is used.
+    // Refreshing needs only the cache directory, so the paths of the state directory and the agent are empty.
     let mut options = HostOptions::new(PathBuf::new(), paths.cache()?, PathBuf::new());
     options.kernel_source = flags.source();
     let microvm::RefreshedKernel { package, version, changed, .. } = microvm::refresh_kernel(&options)?;
     output.print(&json!({"package": package, "version": version, "changed": changed}), || {
-        let state =
+        let outcome =
             if changed { "is now the guest kernel; restart `serve` to use it for new nodes" } else { "is up to date" };
-        format!("{package} {version} {state}\n")
+        format!("{package} {version} {outcome}\n")
     })?;
     Ok(ExitCode::SUCCESS)
 }

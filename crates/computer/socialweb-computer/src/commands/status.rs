@@ -10,42 +10,44 @@ use serde_json::json;
 use std::process::ExitCode;
 
 /// Exit code for a stopped server. It matches `systemctl status`.
-const NOT_RUNNING: u8 = 3;
+const EXIT_NOT_RUNNING: u8 = 3;
 
 /// Runs the command.
 pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
-    let state = paths.state()?;
+    let state_dir = paths.state()?;
     kubeconfig::check_permission(&paths.address()?)?;
     kubeconfig::check_permission(&paths.admin_kubeconfig()?)?;
     let Ok(address) = std::fs::read_to_string(paths.address()?) else {
-        output.print(&json!({"running": false, "state": state}), || {
+        output.print(&json!({"running": false, "state": state_dir}), || {
             format!(
                 "not running: {} contains no server address. Start one with `socialweb-computer serve`",
-                state.display()
+                state_dir.display()
             )
         })?;
-        return Ok(ExitCode::from(NOT_RUNNING));
+        return Ok(ExitCode::from(EXIT_NOT_RUNNING));
     };
     let address = address.trim().to_owned();
     let client = kubeconfig::client(&paths.admin_kubeconfig()?)?;
     if let Err(error) = client.get_text("/readyz").await {
-        output.print(&json!({"running": false, "state": state, "address": address}), || {
+        output.print(&json!({"running": false, "state": state_dir, "address": address}), || {
             format!("not running: {address} is not responding ({error:#}). Start it with `socialweb-computer serve`")
         })?;
-        return Ok(ExitCode::from(NOT_RUNNING));
+        return Ok(ExitCode::from(EXIT_NOT_RUNNING));
     }
     let clusters: Vec<Cluster> = client.list("", &ListOptions::default()).await.context("cannot list clusters")?;
-    let claims: Vec<NodeClaim> = client.list("", &ListOptions::default()).await.context("cannot list NodeClaims")?;
-    let value = json!({
-        "running": true, "state": state, "address": address,
-        "clusters": clusters.len(), "machines": claims.len(),
+    // Each NodeClaim represents one VM.
+    let node_claims: Vec<NodeClaim> =
+        client.list("", &ListOptions::default()).await.context("cannot list NodeClaims")?;
+    let status_json = json!({
+        "running": true, "state": state_dir, "address": address,
+        "clusters": clusters.len(), "machines": node_claims.len(),
     });
-    output.print(&value, || {
+    output.print(&status_json, || {
         format!(
             "running at {address}\nstate:     {}\nclusters:  {}\nmachines:  {}",
-            state.display(),
+            state_dir.display(),
             clusters.len(),
-            claims.len()
+            node_claims.len()
         )
     })?;
     Ok(ExitCode::SUCCESS)

@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// Combines the API server's counts with the size of the volumes in the state directory.
+/// Reads an account's usage. The volume size comes from the state directory, and all other figures from the API server.
 pub(super) struct UsageReader {
     pub(super) registry: Registry,
     pub(super) state_dir: PathBuf,
@@ -22,6 +22,7 @@ pub(super) struct UsageReader {
 
 impl UsageReader {
     pub(super) async fn read(&self, workspace: &Workspace) -> Result<AccountUsage, ApiError> {
+        // The Workspace's logical cluster identifies the account.
         let account = workspace.spec.cluster.as_deref().unwrap_or_default();
         let mut report = self.registry.account_usage(account).await?;
         let clusters = self.registry.account_clusters(account).await?;

@@ -6,20 +6,20 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-/// Written by the build script. Empty if this build embeds no agent.
-static EMBEDDED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/socialweb-node"));
-/// Other releases that share the cache may still need their agents.
+/// The agent's executable, as written by the build script. It is empty if this build embeds no agent.
+static EMBEDDED_AGENT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/socialweb-node"));
+/// The maximum number of agents in the cache. Several are kept, because other releases may share the cache.
 const MAX_CACHED_AGENTS: usize = 4;
 
 /// Returns the path of the agent. A missing agent is only a warning: the API must still be served, even on a full disk.
-pub(super) fn locate(explicit: Option<&Path>, cache: &Path) -> Result<PathBuf> {
-    if let Some(path) = explicit {
+pub(super) fn locate(agent_flag: Option<&Path>, cache_dir: &Path) -> Result<PathBuf> {
+    if let Some(path) = agent_flag {
         return Ok(std::path::absolute(path)?);
     }
-    if !EMBEDDED.is_empty() {
-        // Named by content, so that an upgrade never picks up the agent of another build.
-        let path = cache.join(concat!("agents/socialweb-node-", env!("EMBEDDED_AGENT_ID")));
-        if let Err(error) = extract(EMBEDDED, &path) {
+    if !EMBEDDED_AGENT.is_empty() {
+        // The file name contains a hash of the content, so that an upgrade never uses the agent of another build.
+        let path = cache_dir.join(concat!("agents/socialweb-node-", env!("EMBEDDED_AGENT_ID")));
+        if let Err(error) = extract(EMBEDDED_AGENT, &path) {
             warn(&format!("cannot write the node agent to {}: {error:#}; fix this and restart", path.display()));
         }
         return Ok(path);
@@ -34,7 +34,7 @@ pub(super) fn locate(explicit: Option<&Path>, cache: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Only `serve` has a logger.
+/// Logs a warning, or prints it to stderr if there is no logger. Only `serve` sets one up.
 fn warn(message: &str) {
     if tracing::enabled!(tracing::Level::ERROR) {
         tracing::warn!("{message}");
@@ -43,7 +43,7 @@ fn warn(message: &str) {
     }
 }
 
-/// Writes the agent atomically unless it exists, and evicts the oldest others.
+/// Writes the agent to `path` atomically, unless it is already there. Deletes the oldest agents if the cache is full.
 fn extract(agent: &[u8], path: &Path) -> Result<()> {
     if fs::metadata(path).is_ok_and(|file| file.len() == agent.len() as u64) {
         return Ok(());
@@ -53,15 +53,15 @@ fn extract(agent: &[u8], path: &Path) -> Result<()> {
     // Serializes processes that share the cache.
     let lock = File::open(directory)?;
     lock.lock()?;
-    let mut others: Vec<_> = fs::read_dir(directory)?.flatten().filter(|entry| entry.path() != path).collect();
-    others.sort_by_cached_key(|entry| entry.metadata().and_then(|file| file.modified()).ok());
-    for entry in others.iter().rev().skip(MAX_CACHED_AGENTS - 1) {
+    let mut other_agents: Vec<_> = fs::read_dir(directory)?.flatten().filter(|entry| entry.path() != path).collect();
+    other_agents.sort_by_cached_key(|entry| entry.metadata().and_then(|file| file.modified()).ok());
+    for entry in other_agents.iter().rev().skip(MAX_CACHED_AGENTS - 1) {
         fs::remove_file(entry.path())?;
     }
-    let partial = directory.join("partial");
-    let mut file = File::create(&partial)?;
-    let written = file.write_all(agent).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&partial, path));
-    Ok(written.inspect_err(|_| drop(fs::remove_file(&partial)))?)
+    let temp_path = directory.join("partial");
+    let mut file = File::create(&temp_path)?;
+    let result = file.write_all(agent).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temp_path, path));
+    Ok(result.inspect_err(|_| drop(fs::remove_file(&temp_path)))?)
 }
 
 #[cfg(test)]
@@ -70,8 +70,8 @@ mod tests {
 
     #[test]
     fn extraction_repairs_a_truncated_agent_and_bounds_the_cache() {
-        let cache = tempfile::tempdir().unwrap();
-        let directory = cache.path().join("agents");
+        let cache_dir = tempfile::tempdir().unwrap();
+        let directory = cache_dir.path().join("agents");
         for build in 0..10 {
             let path = directory.join(build.to_string());
             extract(b"agent", &path).unwrap();

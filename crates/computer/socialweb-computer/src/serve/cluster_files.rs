@@ -1,4 +1,5 @@
-//! Deletes a cluster's files (volumes, retained logs and image grants) together with its objects.
+//! Deletes a cluster's files together with its objects: its volumes, its retained logs, and the records of which cached
+//! images it may use.
 
 use async_trait::async_trait;
 use controller_runtime::{ClientCredential, LogicalClusterError, LogicalClusters};
@@ -7,8 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Extends [`LogicalClusters::purge`] to `clusters/<logical cluster>` in the state directory. The `Cluster` keeps its
-/// finalizer until the purge succeeds, so a crash leaves no files behind.
+/// A [`LogicalClusters`] wrapper whose `purge` also deletes `clusters/<logical cluster>` in the state directory. The
+/// `Cluster` keeps its finalizer until the purge succeeds, so a crash leaves no files behind.
 pub(super) struct WithFiles {
     pub inner: Arc<dyn LogicalClusters>,
     pub state_dir: PathBuf,
@@ -18,12 +19,13 @@ pub(super) struct WithFiles {
 impl LogicalClusters for WithFiles {
     async fn purge(&self, cluster: &str) -> Result<(), LogicalClusterError> {
         self.inner.purge(cluster).await?;
+        // Such a name could refer to a directory other than the cluster's own.
         if cluster.is_empty() || cluster.starts_with('.') || cluster.contains('/') {
             return Ok(());
         }
-        let dir = self.state_dir.join("clusters").join(cluster);
-        let removed = runtime::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
-        match removed.map_err(io::Error::other).flatten() {
+        let cluster_dir = self.state_dir.join("clusters").join(cluster);
+        let result = runtime::spawn_blocking(move || std::fs::remove_dir_all(cluster_dir)).await;
+        match result.map_err(io::Error::other).flatten() {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 let reason = format!("cannot delete its files: {error}");
                 Err(LogicalClusterError::Failed { cluster: cluster.to_owned(), reason })

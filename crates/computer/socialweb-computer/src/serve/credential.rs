@@ -16,8 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-const DAY: Duration = Duration::from_secs(86_400);
-const ADMIN_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
+/// How often `admin.kubeconfig` is reissued.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(86_400);
+const ADMIN_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 const DEFAULT_LIFETIME_SECS: u64 = 3600;
 const MAX_LIFETIME_SECS: u64 = 7 * 86_400;
 /// The same minimum as in Kubernetes. A shorter lifetime is probably a mistake.
@@ -35,8 +36,8 @@ impl Admin {
     /// Writes the administrator's kubeconfig, unless the file matches this server and is less than a day old.
     pub(super) async fn refresh(&self, file: &Path) -> Result<()> {
         let age = std::fs::metadata(file).and_then(|file| file.modified()).ok().and_then(|time| time.elapsed().ok());
-        let is_new = age.is_some_and(|age| age < DAY);
-        if is_new
+        let is_fresh = age.is_some_and(|age| age < RENEWAL_INTERVAL);
+        if is_fresh
             && kubeconfig::matches_server(file, &self.workspace_url(), &self.logical_clusters.certificate_authority())
         {
             return Ok(());
@@ -53,7 +54,7 @@ impl Admin {
         let groups = [apimachinery::auth::GROUP_MASTERS.to_owned()];
         let credential = self
             .logical_clusters
-            .issue_credential(workspace, "admin", &groups, ADMIN_LIFETIME)
+            .issue_credential(workspace, "admin", &groups, ADMIN_CERTIFICATE_LIFETIME)
             .await
             .context("cannot issue the administrator's credential")?;
         let ca_pem = self.logical_clusters.certificate_authority();
@@ -69,7 +70,7 @@ pub(super) fn spawn_renewal(tasks: &mut TaskSet, admin: Admin, file: PathBuf) {
         async move {
             loop {
                 admin.refresh(&file).await?;
-                if shutdown.unless_triggered(tokio::time::sleep(DAY)).await.is_none() {
+                if shutdown.unless_triggered(tokio::time::sleep(RENEWAL_INTERVAL)).await.is_none() {
                     return Ok(());
                 }
             }
@@ -89,32 +90,32 @@ impl ConnectHandler for Kubeconfig {
     async fn connect(
         &self,
         _context: &RequestContext,
-        object: Value,
+        cluster: Value,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, ApiError> {
-        let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        let Some(logical) = object["status"]["logicalCluster"].as_str() else {
+        let name = cluster["metadata"]["name"].as_str().unwrap_or_default();
+        let Some(logical_cluster) = cluster["status"]["logicalCluster"].as_str() else {
             return Err(ApiError::unavailable(format!("cluster {name:?} is not Ready yet; try again")));
         };
-        let url = format!("{}/clusters/{logical}", self.url);
+        let url = format!("{}/clusters/{logical_cluster}", self.url);
         let body = read_body(request.into_body()).await?;
-        let seconds = lifetime(&body)?;
+        let lifetime_secs = parse_lifetime_secs(&body)?;
         let groups = [apimachinery::auth::GROUP_MASTERS.to_owned()];
         let credential = self
             .logical_clusters
-            .issue_credential(logical, "admin", &groups, Duration::from_secs(seconds))
+            .issue_credential(logical_cluster, "admin", &groups, Duration::from_secs(lifetime_secs))
             .await
             .map_err(|error| ApiError::internal(error_chain(&error)))?;
         let ca_pem = self.logical_clusters.certificate_authority();
-        let expires = jiff::Timestamp::now() + Duration::from_secs(seconds);
+        let expires_at = jiff::Timestamp::now() + Duration::from_secs(lifetime_secs);
         let response = json!({
             "apiVersion": api::API_VERSION,
             "kind": "Kubeconfig",
             "metadata": {"name": name, "creationTimestamp": null},
-            "spec": {"expirationSeconds": seconds},
+            "spec": {"expirationSeconds": lifetime_secs},
             "status": {
                 "kubeconfig": kubeconfig::render(name, &url, &ca_pem, "admin", &credential),
-                "expirationTimestamp": format!("{expires:.0}"),
+                "expirationTimestamp": format!("{expires_at:.0}"),
             },
         });
         let body = Full::new(Bytes::from(response.to_string())).map_err(|never| match never {}).boxed_unsync();
@@ -140,7 +141,7 @@ async fn read_body(mut body: Body) -> Result<Vec<u8>, ApiError> {
 }
 
 /// Parses the requested certificate lifetime, in seconds.
-fn lifetime(body: &[u8]) -> Result<u64, ApiError> {
+fn parse_lifetime_secs(body: &[u8]) -> Result<u64, ApiError> {
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(DEFAULT_LIFETIME_SECS);
     }

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use store::Store;
 use vault::{Encryption, EncryptionError};
 
-/// The store keys whose values are encrypted. If a prefix is added, the next start encrypts its existing values.
+/// Values are encrypted if their store key has one of these prefixes. If a prefix is added, the next start encrypts its
+/// existing values.
 const ENCRYPTED_PREFIXES: &[&str] = &[
     "r/core/secrets/",
     // The record of a logical cluster contains its CA key.
@@ -20,26 +21,27 @@ const DEFAULT_KEY_FILE: &str = "encryption.key";
 /// How long to retry while the store is locked.
 const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Opens or creates the store in `state`. Without `key_file`, the key is kept in `state` too.
-pub(crate) async fn open_store(state: &Path, key_file: Option<&Path>) -> Result<Arc<dyn Store>> {
-    let encryption = settings(state, key_file);
+/// Opens or creates the store in `state_dir`. Without `key_file`, the key is kept in `state_dir` too.
+pub(crate) async fn open_store(state_dir: &Path, key_file: Option<&Path>) -> Result<Arc<dyn Store>> {
+    let encryption = settings(state_dir, key_file);
     let store = runtime::spawn_blocking(move || retry_while_locked(|| encryption.open()))
         .await?
         .map_err(with_hint)
-        .with_context(|| format!("cannot open the store in {}", state.display()))?;
-    if let (Some(key_file), Ok(default)) = (key_file, state.join(DEFAULT_KEY_FILE).canonicalize())
-        && key_file.canonicalize().is_ok_and(|key_file| key_file != default)
+        .with_context(|| format!("cannot open the store in {}", state_dir.display()))?;
+    if let (Some(key_file), Ok(default_key_file)) = (key_file, state_dir.join(DEFAULT_KEY_FILE).canonicalize())
+        && key_file.canonicalize().is_ok_and(|key_file| key_file != default_key_file)
     {
-        tracing::warn!(file = %default.display(), "an unused key file remains in the state directory; move it out");
+        tracing::warn!(file = %default_key_file.display(), "an unused key file remains in the state directory; move it out");
     }
     Ok(store)
 }
 
-/// Returns the encryption settings of the store in `state`.
-pub(crate) fn settings(state: &Path, key_file: Option<&Path>) -> Encryption {
-    let path = key_file.map_or_else(|| state.join(DEFAULT_KEY_FILE), Path::to_owned);
-    let mut encryption = Encryption::new(state.join("store"), path, ENCRYPTED_PREFIXES);
-    // An explicit path that does not exist may be a typo or an unmounted volume, where a new key could get lost.
+/// Returns the encryption settings of the store in `state_dir`.
+pub(crate) fn settings(state_dir: &Path, key_file: Option<&Path>) -> Encryption {
+    let path = key_file.map_or_else(|| state_dir.join(DEFAULT_KEY_FILE), Path::to_owned);
+    let mut encryption = Encryption::new(state_dir.join("store"), path, ENCRYPTED_PREFIXES);
+    // Generate a key only at the default path. A missing explicit path may be a typo or an unmounted volume, where a
+    // new key could get lost.
     encryption.generate_key = key_file.is_none();
     encryption
 }

@@ -13,11 +13,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Opens the image store of a state directory.
-pub(crate) fn open_store(state: &Path, limits: CacheLimits) -> Result<Store> {
-    Store::open(&state.join("images"), limits).with_context(|| format!("cannot open the images in {}", state.display()))
+pub(crate) fn open_store(state_dir: &Path, limits: CacheLimits) -> Result<Store> {
+    Store::open(&state_dir.join("images"), limits)
+        .with_context(|| format!("cannot open the images in {}", state_dir.display()))
 }
 
-/// Imports an archive. Blocks.
+/// Imports an image archive and returns its images. This function blocks.
 pub(crate) fn import(store: &Store, archive: &Path, name: Option<&str>) -> Result<Vec<Listed>> {
     let images = store.import(archive, name).with_context(|| format!("cannot import {}", archive.display()))?;
     for image in images.iter().filter(|image| image.name == image.id.as_str()) {
@@ -27,16 +28,16 @@ pub(crate) fn import(store: &Store, archive: &Path, name: Option<&str>) -> Resul
 }
 
 /// Opens the store and imports the archives of `--image`.
-pub(super) async fn prepare(state: &Path, options: &ServeOptions) -> Result<Store> {
+pub(super) async fn prepare(state_dir: &Path, options: &ServeOptions) -> Result<Store> {
     let limits =
         CacheLimits { max_bytes: u64::from(options.image_flags.image_cache_mib) << 20, ..CacheLimits::default() };
-    let (store, archives) = (open_store(state, limits)?, options.machines.images.clone());
+    let (store, archives) = (open_store(state_dir, limits)?, options.machines.images.clone());
     runtime::spawn_blocking(move || {
         store.clean().context("cannot clean up the image store")?;
         for archive in archives {
             match import(&store, &archive, None) {
                 Ok(images) => images.iter().for_each(|image| tracing::info!(name = image.name, "image imported")),
-                // The API has to be available to free space.
+                // Start anyway, because the operator may need the API to free space.
                 Err(error) if is_disk_full(&error) => tracing::error!(error = format!("{error:#}"), "the disk is full"),
                 Err(error) => return Err(error),
             }
@@ -46,38 +47,39 @@ pub(super) async fn prepare(state: &Path, options: &ServeOptions) -> Result<Stor
     .await?
 }
 
-/// Creates the service that nodes call.
+/// Creates the service from which nodes request images.
 pub(super) fn service(
     store: Store,
-    state: &Path,
-    disks: Arc<dyn DiskAttacher>,
-    serve: &ServeOptions,
+    state_dir: &Path,
+    disk_attacher: Arc<dyn DiskAttacher>,
+    serve_options: &ServeOptions,
 ) -> Arc<dyn NodeService> {
-    let flags = &serve.image_flags;
+    let flags = &serve_options.image_flags;
     let mut options = images::Options {
         allowed_hosts: flags.allow_registry.clone(),
+        // With `direct`, nodes pull from the registries themselves.
         direct: flags.image_pull == PullMode::Node,
         ..images::Options::default()
     };
-    options.registries.insecure_registries.clone_from(&serve.insecure_registries);
-    options.registries.proxy = proxy(flags);
+    options.registries.insecure_registries.clone_from(&serve_options.insecure_registries);
+    options.registries.proxy = select_proxy(flags);
     for (registry, pem) in &flags.registry_ca {
         options.registries.registry_authorities.entry(registry.clone()).or_default().push_str(pem);
     }
     for (registry, mirror) in &flags.registry_mirror {
         options.registries.mirrors.entry(registry.clone()).or_default().push(mirror.clone());
     }
-    Arc::new(ImageService::new(store, state.join("clusters"), disks, options))
+    Arc::new(ImageService::new(store, state_dir.join("clusters"), disk_attacher, options))
 }
 
-/// The endpoints that nodes need for `--image-pull node`, each with its address as a node sees it. Listing them in
-/// the boot configuration opens them in the node's egress rules.
-pub(super) fn node_endpoints(flags: &ImageFlags, host: Ipv4Addr) -> BTreeMap<String, String> {
+/// Maps each registry, mirror and proxy that nodes need for `--image-pull node` to the address at which a node reaches
+/// it. The node's egress rules allow these addresses.
+pub(super) fn node_endpoints(flags: &ImageFlags, host_ip: Ipv4Addr) -> BTreeMap<String, String> {
     if flags.image_pull == PullMode::Host {
         return BTreeMap::new();
     }
-    let from_node = |endpoint: &str| match endpoint.rsplit_once(':').unwrap_or((endpoint, "443")) {
-        ("localhost" | "127.0.0.1" | "[::1]", port) => format!("{host}:{port}"),
+    let to_node_address = |endpoint: &str| match endpoint.rsplit_once(':').unwrap_or((endpoint, "443")) {
+        ("localhost" | "127.0.0.1" | "[::1]", port) => format!("{host_ip}:{port}"),
         (name, port) => format!("{name}:{port}"),
     };
     flags
@@ -86,12 +88,13 @@ pub(super) fn node_endpoints(flags: &ImageFlags, host: Ipv4Addr) -> BTreeMap<Str
         .chain(flags.registry_ca.iter().map(|(registry, _)| registry))
         .chain(flags.registry_mirror.iter().map(|(_, mirror)| mirror))
         .chain(flags.registry_proxy.iter().map(|proxy| &proxy.address))
-        .map(|endpoint| (endpoint.clone(), from_node(endpoint)))
+        .map(|endpoint| (endpoint.clone(), to_node_address(endpoint)))
         .collect()
 }
 
-/// Tenants can read the settings of their nodes, so nodes get a proxy only if a flag names it.
-fn proxy(flags: &ImageFlags) -> Option<Proxy> {
+/// Returns the proxy for image pulls. `HTTPS_PROXY` applies only when the host pulls: it may contain credentials, and
+/// tenants can read the settings of their nodes.
+fn select_proxy(flags: &ImageFlags) -> Option<Proxy> {
     let mut proxy = match (&flags.registry_proxy, flags.image_pull) {
         (None, PullMode::Host) => proxy_from_environment()?,
         (proxy, _) => proxy.clone()?,
@@ -101,9 +104,9 @@ fn proxy(flags: &ImageFlags) -> Option<Proxy> {
 }
 
 fn proxy_from_environment() -> Option<Proxy> {
-    let variable = |name: &str| std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).ok();
-    let proxy = images::parse_proxy(&variable("HTTPS_PROXY").filter(|url| !url.is_empty())?);
+    let read_env = |name: &str| std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).ok();
+    let proxy = images::parse_proxy(&read_env("HTTPS_PROXY").filter(|url| !url.is_empty())?);
     let proxy = proxy.inspect_err(|error| tracing::warn!(%error, "ignoring HTTPS_PROXY")).ok()?;
-    let bypass = format!("localhost,127.0.0.1,::1,{}", variable("NO_PROXY").unwrap_or_default());
+    let bypass = format!("localhost,127.0.0.1,::1,{}", read_env("NO_PROXY").unwrap_or_default());
     Some(Proxy { bypass: bypass.split(',').map(str::to_owned).collect(), ..proxy })
 }

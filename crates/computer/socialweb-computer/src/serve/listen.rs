@@ -11,12 +11,12 @@ use tokio::net::TcpListener;
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Binds to `listen`, or else to the previous run's address, or else to a free loopback port.
-pub(super) async fn bind(address_file: &Path, listen: Option<SocketAddr>) -> Result<TcpListener> {
-    let last = std::fs::read_to_string(address_file).ok().and_then(|text| parse(&text));
-    let address = listen.or(last).unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-    if let Some(last) = last.filter(|last| *last != address) {
-        tracing::warn!(%last, "the address has changed; running nodes that cannot reach it are killed and replaced");
+/// Binds to `requested_address`, or else to the previous run's address, or else to a free loopback port.
+pub(super) async fn bind(address_file: &Path, requested_address: Option<SocketAddr>) -> Result<TcpListener> {
+    let previous_address = std::fs::read_to_string(address_file).ok().and_then(|text| parse_address_file(&text));
+    let address = requested_address.or(previous_address).unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    if let Some(previous_address) = previous_address.filter(|previous_address| *previous_address != address) {
+        tracing::warn!(last = %previous_address, "the address has changed; running nodes that cannot reach it are killed and replaced");
     }
     let started = Instant::now();
     loop {
@@ -37,7 +37,7 @@ pub(super) async fn bind(address_file: &Path, listen: Option<SocketAddr>) -> Res
     }
 }
 
-fn parse(text: &str) -> Option<SocketAddr> {
+fn parse_address_file(text: &str) -> Option<SocketAddr> {
     text.trim().strip_prefix("https://")?.parse().ok()
 }
 

@@ -9,25 +9,26 @@ use compute_api::{CallingNode, NodeService};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-/// Services by the last segment of their path.
+/// Maps the last segment of a request path to the service that handles it.
 pub(super) type Services = BTreeMap<&'static str, Arc<dyn NodeService>>;
 
-/// The services are clients of the API server, so they are set after the server is built.
+/// Finds the calling node's VM and passes the request to a service. The services are clients of the API server, so they
+/// are set after the server is built.
 #[derive(Default)]
 pub(super) struct Router(OnceLock<(MachineIndex, Services)>);
 
 impl Router {
-    pub(super) fn set(&self, machines: MachineIndex, services: Services) {
-        self.0.get_or_init(|| (machines, services));
+    pub(super) fn set(&self, machine_index: MachineIndex, services: Services) {
+        self.0.get_or_init(|| (machine_index, services));
     }
 }
 
 #[async_trait]
 impl NodeRequestHandler for Router {
     async fn handle(&self, cluster: &str, node: &str, service: &str, body: Bytes) -> Result<Bytes, ApiError> {
-        let (machines, services) = self.0.get().ok_or_else(|| ApiError::unavailable("the server is starting"))?;
+        let (machine_index, services) = self.0.get().ok_or_else(|| ApiError::unavailable("the server is starting"))?;
         let service = services.get(service).ok_or_else(ApiError::no_such_path)?;
-        let machine = machines
+        let machine = machine_index
             .get(cluster, node)
             .ok_or_else(|| ApiError::unavailable(format!("node {node} has no NodeClaim")))?;
         service.call(&CallingNode { cluster: cluster.to_owned(), name: node.to_owned(), machine }, body).await

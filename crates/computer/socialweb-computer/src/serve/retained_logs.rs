@@ -5,6 +5,7 @@ use apiserver::streams::{LogOptions, RetainedLog, RetainedLogs};
 use async_trait::async_trait;
 use clusters::{ArchivedLog, LogArchive};
 
+/// Reads the log archive on a blocking thread.
 pub(super) struct ArchiveReader(pub(super) LogArchive);
 
 #[async_trait]
@@ -18,8 +19,8 @@ impl RetainedLogs for ArchiveReader {
     ) -> Result<Option<RetainedLog>, ApiError> {
         let (archive, options) = (self.0.clone(), options.clone());
         let [cluster, uid, container] = [cluster, pod_uid, container].map(str::to_owned);
-        let read = runtime::spawn_blocking(move || archive.read(&cluster, &uid, &container, &options));
-        let log = read.await.map_err(ApiError::internal)?.map_err(ApiError::internal)?;
+        let read_task = runtime::spawn_blocking(move || archive.read(&cluster, &uid, &container, &options));
+        let log = read_task.await.map_err(ApiError::internal)?.map_err(ApiError::internal)?;
         Ok(log.map(|ArchivedLog { text, truncated }| RetainedLog { text, truncated }))
     }
 }

@@ -1,4 +1,4 @@
-//! Flushes a node's volumes through its tunnel.
+//! Asks a node to write its volumes' cached data to disk. The request uses the node's tunnel to the API server.
 
 use apiserver::streams::TunnelHub;
 use async_trait::async_trait;

@@ -4,11 +4,12 @@ use anyhow::Result;
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 
-/// Identifies an object. A group is a namespace in the API server, and a key prefix in etcd.
+/// Identifies an object. In etcd, the namespace is a key prefix.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ObjectKey<'a> {
-    pub(super) group: &'a str,
-    pub(super) name: usize,
+    pub(super) namespace: &'a str,
+    /// The number in the object's name.
+    pub(super) index: usize,
 }
 
 /// A client of a server under test. Writes are durable when they return.
@@ -20,15 +21,15 @@ pub(super) trait Backend: Send + Sync {
     /// Replaces an existing object.
     async fn update(&self, key: ObjectKey<'_>) -> Result<()>;
 
-    /// Reads an object and returns the size of the response.
+    /// Reads an object and returns the size of the response in bytes.
     async fn get(&self, key: ObjectKey<'_>) -> Result<usize>;
 
-    /// Lists a group and returns the size of the response.
-    async fn list(&self, group: &str) -> Result<usize>;
+    /// Lists a namespace and returns the size of the response in bytes.
+    async fn list(&self, namespace: &str) -> Result<usize>;
 
     /// Opens another connection to the same server.
     async fn connect(&self) -> Result<Box<dyn Backend>>;
 
-    /// Watches a group from the current revision. Each item is the number of events in one response chunk.
-    async fn watch(&self, group: &str) -> Result<BoxStream<'static, Result<usize>>>;
+    /// Watches a namespace from the current revision. Each item is the number of events in one response chunk.
+    async fn watch(&self, namespace: &str) -> Result<BoxStream<'static, Result<usize>>>;
 }

@@ -1,7 +1,7 @@
 //! Runs the benchmark's operations against etcd, with the key layout of kube-apiserver.
 
 use super::backend::{Backend, ObjectKey};
-use super::grpc::{self, Channel, field};
+use super::grpc::{self, Channel, append_field};
 use super::tls::Credentials;
 use anyhow::{Context, Result, bail};
 use async_trait::async_trait;
@@ -17,6 +17,13 @@ use tokio_rustls::TlsConnector;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+// Protobuf field numbers in etcd's request and response messages.
+const KEY_FIELD: u8 = 1;
+const RANGE_END_FIELD: u8 = 2;
+const VALUE_FIELD: u8 = 2;
+const CREATE_WATCH_FIELD: u8 = 1;
+const EVENTS_FIELD: u64 = 11;
+
 /// An etcd process that is killed on drop.
 pub(super) struct Process {
     child: Child,
@@ -26,22 +33,23 @@ pub(super) struct Process {
 
 impl Process {
     /// Starts a single-member etcd with its default durability, which fsyncs every write.
-    pub(super) async fn start(program: &Path, data: &Path) -> Result<Self> {
-        let (address, peers) = (free_address()?, free_address()?);
-        let (client_url, peer_url) = (format!("https://{address}"), format!("http://{peers}"));
-        let credentials = Credentials::create(&data.with_extension("credentials"))?;
+    pub(super) async fn start(program: &Path, data_dir: &Path) -> Result<Self> {
+        let (address, peer_address) = (free_address()?, free_address()?);
+        let (client_url, peer_url) = (format!("https://{address}"), format!("http://{peer_address}"));
+        let credentials = Credentials::create(&data_dir.with_extension("credentials"))?;
         let child = Command::new(program)
+            // An 8 GiB quota, so that etcd does not reject writes during the benchmark.
             .args(["--log-level", "error", "--quota-backend-bytes", "8589934592"])
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
             .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
             .args(["--initial-cluster", &format!("default={peer_url}"), "--client-cert-auth", "--data-dir"])
-            .arg(data)
+            .arg(data_dir)
             .arg("--trusted-ca-file")
-            .arg(&credentials.ca)
+            .arg(&credentials.ca_file)
             .arg("--cert-file")
-            .arg(&credentials.certificate)
+            .arg(&credentials.certificate_file)
             .arg("--key-file")
-            .arg(&credentials.key)
+            .arg(&credentials.key_file)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
@@ -49,8 +57,8 @@ impl Process {
         let mut process = Self { child, address, credentials };
         let started = Instant::now();
         loop {
-            if let Ok(etcd) = process.backend(Bytes::new()).await
-                && etcd.get(ObjectKey { group: "none", name: 0 }).await.is_ok()
+            if let Ok(etcd) = process.connect(Bytes::new()).await
+                && etcd.get(ObjectKey { namespace: "none", index: 0 }).await.is_ok()
             {
                 return Ok(process);
             }
@@ -69,9 +77,9 @@ impl Process {
     }
 
     /// Connects a client that writes `value` in every put.
-    pub(super) async fn backend(&self, value: Bytes) -> Result<Etcd> {
+    pub(super) async fn connect(&self, value: Bytes) -> Result<EtcdClient> {
         let tls = self.credentials.connector.clone();
-        Ok(Etcd { channel: Channel::connect(self.address, &tls).await?, address: self.address, tls, value })
+        Ok(EtcdClient { channel: Channel::connect(self.address, &tls).await?, address: self.address, tls, value })
     }
 }
 
@@ -86,39 +94,44 @@ fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 
-pub(super) struct Etcd {
+/// A gRPC client of etcd.
+pub(super) struct EtcdClient {
     channel: Channel,
     address: SocketAddr,
     tls: TlsConnector,
+    /// The value that every put writes.
     value: Bytes,
 }
 
-fn prefix(group: &str) -> String {
-    format!("/registry/configmaps/{group}/")
+fn namespace_prefix(namespace: &str) -> String {
+    format!("/registry/configmaps/{namespace}/")
 }
 
-/// Encodes the `key` and `range_end` fields that select a group.
-fn encode_range(group: &str) -> Vec<u8> {
-    let (mut message, mut end) = (Vec::new(), prefix(group));
-    field(&mut message, 1, end.as_bytes());
+/// Encodes the `key` and `range_end` fields that select all objects in a namespace.
+fn encode_range(namespace: &str) -> Vec<u8> {
+    let (mut message, prefix) = (Vec::new(), namespace_prefix(namespace));
+    append_field(&mut message, KEY_FIELD, prefix.as_bytes());
     // `0` follows `/` in ASCII, so this is the first key after the prefix.
-    end.pop();
-    end.push('0');
-    field(&mut message, 2, end.as_bytes());
+    let range_end = format!("{}0", prefix.trim_end_matches('/'));
+    append_field(&mut message, RANGE_END_FIELD, range_end.as_bytes());
     message
 }
 
 fn encode_key(key: ObjectKey<'_>) -> Vec<u8> {
     let mut message = Vec::new();
-    field(&mut message, 1, format!("{}object-{:06}", prefix(key.group), key.name).as_bytes());
+    append_field(
+        &mut message,
+        KEY_FIELD,
+        format!("{}object-{:06}", namespace_prefix(key.namespace), key.index).as_bytes(),
+    );
     message
 }
 
 #[async_trait]
-impl Backend for Etcd {
+impl Backend for EtcdClient {
     async fn create(&self, key: ObjectKey<'_>) -> Result<()> {
         let mut message = encode_key(key);
-        field(&mut message, 2, &self.value);
+        append_field(&mut message, VALUE_FIELD, &self.value);
         self.channel.call("etcdserverpb.KV/Put", &message).await?;
         Ok(())
     }
@@ -131,8 +144,8 @@ impl Backend for Etcd {
         self.channel.call("etcdserverpb.KV/Range", &encode_key(key)).await
     }
 
-    async fn list(&self, group: &str) -> Result<usize> {
-        self.channel.call("etcdserverpb.KV/Range", &encode_range(group)).await
+    async fn list(&self, namespace: &str) -> Result<usize> {
+        self.channel.call("etcdserverpb.KV/Range", &encode_range(namespace)).await
     }
 
     async fn connect(&self) -> Result<Box<dyn Backend>> {
@@ -140,13 +153,12 @@ impl Backend for Etcd {
         Ok(Box::new(Self { channel, address: self.address, tls: self.tls.clone(), value: self.value.clone() }))
     }
 
-    async fn watch(&self, group: &str) -> Result<BoxStream<'static, Result<usize>>> {
-        const EVENTS_FIELD: u64 = 11;
+    async fn watch(&self, namespace: &str) -> Result<BoxStream<'static, Result<usize>>> {
         let mut message = Vec::new();
-        field(&mut message, 1, &encode_range(group));
+        append_field(&mut message, CREATE_WATCH_FIELD, &encode_range(namespace));
         let mut responses = self.channel.call_streaming("etcdserverpb.Watch/Watch", &message).await?.boxed();
         // The first response confirms the creation of the watch.
-        responses.try_next().await?.context("etcd ended a watch")?;
-        Ok(responses.map_ok(|response| grpc::count(&response, EVENTS_FIELD)).boxed())
+        responses.try_next().await?.context("etcd closed the watch before confirming it")?;
+        Ok(responses.map_ok(|response| grpc::count_fields(&response, EVENTS_FIELD)).boxed())
     }
 }

@@ -15,12 +15,14 @@ use tokio_rustls::TlsConnector;
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// Size of a message's prefix: the compression flag and the length.
+/// The size of the prefix of a gRPC message: a one-byte compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
+const LENGTH_DELIMITED_WIRE_TYPE: u8 = 2;
 
 /// One HTTP/2 connection over TLS.
 #[derive(Clone)]
 pub(super) struct Channel {
+    /// The server's `host:port`.
     authority: String,
     sender: http2::SendRequest<Body>,
 }
@@ -45,7 +47,7 @@ impl Channel {
 
     /// Makes a unary call and returns the size of the response.
     pub(super) async fn call(&self, method: &str, message: &[u8]) -> Result<usize> {
-        let mut body = self.send(method, Body::new(Full::new(framed(message)))).await?;
+        let mut body = self.send(method, Body::new(Full::new(frame_message(message)))).await?;
         let mut length = 0;
         while let Some(frame) = body.frame().await {
             match frame?.into_data() {
@@ -62,8 +64,9 @@ impl Channel {
         method: &str,
         message: &[u8],
     ) -> Result<impl Stream<Item = Result<Bytes>> + Send + use<>> {
-        let first = stream::once(std::future::ready(Ok(Frame::data(framed(message)))));
-        let body = self.send(method, Body::new(StreamBody::new(first.chain(stream::pending())))).await?;
+        // The request body stays open, so that the server does not end the stream.
+        let first_frame = stream::once(std::future::ready(Ok(Frame::data(frame_message(message)))));
+        let body = self.send(method, Body::new(StreamBody::new(first_frame.chain(stream::pending())))).await?;
         Ok(stream::try_unfold((body, BytesMut::new()), |(mut body, mut buffer)| async move {
             loop {
                 if let Some(message) = take_message(&mut buffer) {
@@ -103,7 +106,8 @@ fn check_status(headers: Option<&http::HeaderMap>) -> Result<()> {
     }
 }
 
-fn framed(message: &[u8]) -> Bytes {
+/// Adds the gRPC prefix to an uncompressed message.
+fn frame_message(message: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + message.len());
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(message.len()).expect("messages of a benchmark are small"));
@@ -111,6 +115,7 @@ fn framed(message: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
+/// Removes the first message from the buffer, or returns `None` if it has not arrived completely.
 fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
     let length: [u8; 4] = buffer.get(1..PREFIX_BYTES)?.try_into().ok()?;
     let end = PREFIX_BYTES + u32::from_be_bytes(length) as usize;
@@ -118,8 +123,9 @@ fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
 }
 
 /// Appends a length-delimited protobuf field.
-pub(super) fn field(message: &mut Vec<u8>, number: u8, value: &[u8]) {
-    message.push(number << 3 | 2);
+pub(super) fn append_field(message: &mut Vec<u8>, field_number: u8, value: &[u8]) {
+    // The tag contains the field number and, in its low three bits, the wire type. The length follows as a varint.
+    message.push(field_number << 3 | LENGTH_DELIMITED_WIRE_TYPE);
     let mut length = value.len();
     while length >= 0x80 {
         message.push((length & 0x7f) as u8 | 0x80);
@@ -129,20 +135,21 @@ pub(super) fn field(message: &mut Vec<u8>, number: u8, value: &[u8]) {
     message.extend_from_slice(value);
 }
 
-/// Counts the occurrences of a length-delimited field in a message.
-pub(super) fn count(mut message: &[u8], number: u64) -> usize {
+/// Counts the occurrences of a length-delimited field. All other fields must be length-delimited or varints.
+pub(super) fn count_fields(mut message: &[u8], field_number: u64) -> usize {
     let mut count = 0;
-    while let Some(tag) = varint(&mut message) {
-        let Some(value) = varint(&mut message) else { break };
-        if tag & 7 == 2 {
-            count += usize::from(tag >> 3 == number);
-            message = message.get(value as usize..).unwrap_or_default();
+    while let Some(tag) = read_varint(&mut message) {
+        let Some(length_or_value) = read_varint(&mut message) else { break };
+        if tag & 7 == u64::from(LENGTH_DELIMITED_WIRE_TYPE) {
+            count += usize::from(tag >> 3 == field_number);
+            message = message.get(length_or_value as usize..).unwrap_or_default();
         }
     }
     count
 }
 
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
+/// Consumes a varint: seven bits per byte, with the high bit set in every byte but the last.
+fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let (&byte, rest) = bytes.split_first()?;
@@ -162,22 +169,22 @@ mod tests {
     #[test]
     fn fields_are_written_and_counted() {
         let mut message = Vec::new();
-        field(&mut message, 1, b"key");
-        field(&mut message, 11, &[7; 300]);
-        field(&mut message, 11, b"");
+        append_field(&mut message, 1, b"key");
+        append_field(&mut message, 11, &[7; 300]);
+        append_field(&mut message, 11, b"");
         assert_eq!(message[..5], [0x0a, 3, b'k', b'e', b'y']);
         assert_eq!(message[5..8], [0x5a, 0xac, 0x02]);
         // A varint field, which must be skipped.
         message.extend([0x18, 0x96, 0x01]);
-        field(&mut message, 11, b"x");
-        assert_eq!((count(&message, 1), count(&message, 11), count(&message, 3)), (1, 3, 0));
+        append_field(&mut message, 11, b"x");
+        assert_eq!((count_fields(&message, 1), count_fields(&message, 11), count_fields(&message, 3)), (1, 3, 0));
     }
 
     #[test]
     fn only_complete_messages_are_taken_from_the_buffer() {
         let mut buffer = BytesMut::new();
-        buffer.extend_from_slice(&framed(b"one"));
-        buffer.extend_from_slice(&framed(b"two")[..6]);
+        buffer.extend_from_slice(&frame_message(b"one"));
+        buffer.extend_from_slice(&frame_message(b"two")[..6]);
         assert_eq!(take_message(&mut buffer).as_deref(), Some(&b"one"[..]));
         assert_eq!(take_message(&mut buffer), None);
         buffer.extend_from_slice(b"wo");

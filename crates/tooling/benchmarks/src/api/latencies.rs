@@ -8,14 +8,15 @@ use std::time::Duration;
 pub(super) struct Latencies {
     /// Sorted in ascending order.
     samples: Vec<Duration>,
-    total: Duration,
+    elapsed: Duration,
 }
 
 impl Latencies {
-    pub(super) fn add(&mut self, samples: impl IntoIterator<Item = Duration>, total: Duration) {
+    /// Adds the latencies of one round, which took `elapsed` from its first request to its last response.
+    pub(super) fn add(&mut self, samples: impl IntoIterator<Item = Duration>, elapsed: Duration) {
         self.samples.extend(samples);
         self.samples.sort_unstable();
-        self.total += total;
+        self.elapsed += elapsed;
     }
 
     /// Returns the given percentile, or zero if there are no samples.
@@ -24,16 +25,15 @@ impl Latencies {
         self.samples.get(index).copied().unwrap_or_default()
     }
 
-    /// Requests per second.
-    pub(super) fn rate(&self) -> f64 {
-        self.samples.len() as f64 / self.total.as_secs_f64()
+    pub(super) fn requests_per_second(&self) -> f64 {
+        self.samples.len() as f64 / self.elapsed.as_secs_f64()
     }
 }
 
 impl fmt::Display for Latencies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let millis = |percent| self.percentile(percent).as_secs_f64() * 1e3;
-        write!(f, "{:>8.2} {:>8.2} {:>8.0}", millis(50), millis(99), self.rate())
+        let percentile_ms = |percent| self.percentile(percent).as_secs_f64() * 1e3;
+        write!(f, "{:>8.2} {:>8.2} {:>8.0}", percentile_ms(50), percentile_ms(99), self.requests_per_second())
     }
 }
 
@@ -50,6 +50,6 @@ mod tests {
         assert_eq!(latencies.percentile(50), Duration::from_millis(50));
         assert_eq!(latencies.percentile(99), Duration::from_millis(99));
         assert_eq!(latencies.percentile(100), Duration::from_millis(99));
-        assert!((latencies.rate() - 50.0).abs() < 1e-9);
+        assert!((latencies.requests_per_second() - 50.0).abs() < 1e-9);
     }
 }

@@ -11,20 +11,20 @@ use tokio_rustls::TlsConnector;
 
 /// The server's PEM files, and a TLS connector for its clients.
 pub(super) struct Credentials {
-    pub(super) ca: PathBuf,
-    pub(super) certificate: PathBuf,
-    pub(super) key: PathBuf,
+    pub(super) ca_file: PathBuf,
+    pub(super) certificate_file: PathBuf,
+    pub(super) key_file: PathBuf,
     pub(super) connector: TlsConnector,
 }
 
 impl Credentials {
     /// Generates a CA and one certificate, which the server and its clients share.
     pub(super) fn create(directory: &Path) -> Result<Self> {
-        let mut ca = CertificateParams::default();
-        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let mut ca_params = CertificateParams::default();
+        ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca_key = KeyPair::generate()?;
-        let ca_certificate = ca.self_signed(&ca_key)?;
-        let issuer = Issuer::new(ca, ca_key);
+        let ca_certificate = ca_params.self_signed(&ca_key)?;
+        let issuer = Issuer::new(ca_params, ca_key);
 
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(vec![Ipv4Addr::LOCALHOST.to_string()])?;
@@ -32,23 +32,23 @@ impl Credentials {
         let certificate = params.signed_by(&key, &issuer)?;
 
         std::fs::create_dir_all(directory)?;
-        let file = |name: &str, text: String| {
+        let write_file = |name: &str, text: String| {
             let path = directory.join(name);
             std::fs::write(&path, text).with_context(|| path.display().to_string())?;
             anyhow::Ok(path)
         };
         let mut roots = RootCertStore::empty();
         roots.add(ca_certificate.der().clone())?;
-        let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
+        let private_key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
         let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
-            .with_client_auth_cert(vec![certificate.der().clone()], private)?;
+            .with_client_auth_cert(vec![certificate.der().clone()], private_key)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self {
-            ca: file("ca.crt", ca_certificate.pem())?,
-            certificate: file("etcd.crt", certificate.pem())?,
-            key: file("etcd.key", key.serialize_pem())?,
+            ca_file: write_file("ca.crt", ca_certificate.pem())?,
+            certificate_file: write_file("etcd.crt", certificate.pem())?,
+            key_file: write_file("etcd.key", key.serialize_pem())?,
             connector: Arc::new(config).into(),
         })
     }

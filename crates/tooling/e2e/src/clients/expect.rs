@@ -11,8 +11,8 @@ const ANY_TEXT: &str = "[..]";
 const ANY_LINES: &str = "...";
 
 /// Patterns for values that vary between runs, and their placeholders.
-static VOLATILE: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
-    let rule = |pattern: &str, name| (Regex::new(pattern).expect("the pattern is a constant"), name);
+static VOLATILE_PATTERNS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
+    let rule = |pattern: &str, placeholder| (Regex::new(pattern).expect("the pattern is a constant"), placeholder);
     vec![
         rule(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z", "[time]"),
         rule(r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b", "[uid]"),
@@ -28,11 +28,11 @@ static CANCELLED_WATCH: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 /// Splits output into normalised lines.
-pub(super) fn lines(text: &str) -> Vec<String> {
+pub(super) fn normalised_lines(text: &str) -> Vec<String> {
     let normalise = |line: &str| {
         let mut line = line.trim_end().to_owned();
-        for (pattern, name) in VOLATILE.iter() {
-            line = pattern.replace_all(&line, *name).into_owned();
+        for (pattern, placeholder) in VOLATILE_PATTERNS.iter() {
+            line = pattern.replace_all(&line, *placeholder).into_owned();
         }
         line
     };
@@ -41,44 +41,45 @@ pub(super) fn lines(text: &str) -> Vec<String> {
 
 /// Returns a diff, or `None` if the output matches.
 pub(super) fn difference(expected: &[String], actual: &[String]) -> Option<String> {
-    if matches(expected, actual) {
+    if all_lines_match(expected, actual) {
         return None;
     }
-    let same = |(expected, actual): &(&String, &String)| *expected != ANY_LINES && line_matches(expected, actual);
-    let before = expected.iter().zip(actual).take_while(same).count();
-    let (expected, actual) = (&expected[before..], &actual[before..]);
-    let after = expected.iter().rev().zip(actual.iter().rev()).take_while(same).count();
+    let is_same_line =
+        |(expected, actual): &(&String, &String)| *expected != ANY_LINES && line_matches(expected, actual);
+    let common_prefix_len = expected.iter().zip(actual).take_while(is_same_line).count();
+    let (expected, actual) = (&expected[common_prefix_len..], &actual[common_prefix_len..]);
+    let common_suffix_len = expected.iter().rev().zip(actual.iter().rev()).take_while(is_same_line).count();
     let mut text = String::new();
-    let mut side = |sign, lines: &[String]| {
-        for line in &lines[..lines.len() - after] {
+    let mut append_lines = |sign, lines: &[String]| {
+        for line in &lines[..lines.len() - common_suffix_len] {
             let _ = writeln!(text, "{sign} {line}");
         }
     };
-    side('-', expected);
-    side('+', actual);
+    append_lines('-', expected);
+    append_lines('+', actual);
     Some(text)
 }
 
-fn matches(expected: &[String], actual: &[String]) -> bool {
+fn all_lines_match(expected: &[String], actual: &[String]) -> bool {
     match expected.split_first() {
         None => actual.is_empty(),
         Some((first, rest)) if first == ANY_LINES => {
-            (0..=actual.len()).any(|skipped| matches(rest, &actual[skipped..]))
+            (0..=actual.len()).any(|skipped| all_lines_match(rest, &actual[skipped..]))
         }
-        Some((first, rest)) => {
-            actual.split_first().is_some_and(|(line, more)| line_matches(first, line) && matches(rest, more))
-        }
+        Some((first, rest)) => actual
+            .split_first()
+            .is_some_and(|(line, actual_rest)| line_matches(first, line) && all_lines_match(rest, actual_rest)),
     }
 }
 
 fn line_matches(expected: &str, actual: &str) -> bool {
     let (expected, actual) = (collapse_columns(expected), collapse_columns(actual));
-    let parts: Vec<&str> = expected.split(ANY_TEXT).collect();
-    let [first, middle @ .., last] = parts.as_slice() else { return expected == actual };
+    let literals: Vec<&str> = expected.split(ANY_TEXT).collect();
+    let [first, middle @ .., last] = literals.as_slice() else { return expected == actual };
     let Some(mut rest) = actual.strip_prefix(first) else { return false };
-    for part in middle {
-        let Some(at) = rest.find(part) else { return false };
-        rest = &rest[at + part.len()..];
+    for literal in middle {
+        let Some(offset) = rest.find(literal) else { return false };
+        rest = &rest[offset + literal.len()..];
     }
     rest.ends_with(last)
 }

@@ -11,16 +11,16 @@ use std::fs;
 use std::path::Path;
 
 /// If this variable is `write`, session files are updated with the actual output.
-const VARIABLE: &str = "E2E_SESSIONS";
+const UPDATE_VARIABLE: &str = "E2E_SESSIONS";
 
 /// A sequence of shell commands and their expected output.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Session {
-    parts: Vec<Part>,
+    entries: Vec<Entry>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Part {
+enum Entry {
     Comment(String),
     Step(Step),
 }
@@ -28,7 +28,7 @@ enum Part {
 #[derive(Debug, PartialEq, Eq)]
 struct Step {
     /// The command's one-based line number.
-    line: usize,
+    line_number: usize,
     command: String,
     expected: Vec<String>,
 }
@@ -37,30 +37,35 @@ impl Session {
     /// Parses a session.
     #[must_use]
     pub fn parse(text: &str) -> Self {
-        let mut parts = Vec::new();
+        let mut entries = Vec::new();
         let mut lines = text.lines().enumerate().peekable();
         while let Some((index, line)) = lines.next() {
             let Some(command) = line.strip_prefix("$ ") else {
-                parts.push(Part::Comment(line.to_owned()));
+                entries.push(Entry::Comment(line.to_owned()));
                 continue;
             };
             let mut command = command.to_owned();
-            while let Some((_, more)) = lines.next_if(|(_, line)| line.starts_with("> ") || *line == ">") {
+            while let Some((_, continuation)) = lines.next_if(|(_, line)| line.starts_with("> ") || *line == ">") {
                 command.push('\n');
-                command.push_str(more.get(2..).unwrap_or_default());
+                command.push_str(continuation.get(2..).unwrap_or_default());
             }
             // Output can also start with `# `, so a comment must follow an empty line.
             let mut expected = String::new();
-            let ends = |line: &str, so_far: &str| {
-                line.starts_with("$ ") || line.starts_with("# ") && (so_far == "\n" || so_far.ends_with("\n\n"))
+            let ends_output = |line: &str, output_so_far: &str| {
+                line.starts_with("$ ")
+                    || line.starts_with("# ") && (output_so_far == "\n" || output_so_far.ends_with("\n\n"))
             };
-            while let Some((_, line)) = lines.next_if(|(_, line)| !ends(line, &expected)) {
+            while let Some((_, line)) = lines.next_if(|(_, line)| !ends_output(line, &expected)) {
                 expected.push_str(line);
                 expected.push('\n');
             }
-            parts.push(Part::Step(Step { line: index + 1, command, expected: expect::lines(&expected) }));
+            entries.push(Entry::Step(Step {
+                line_number: index + 1,
+                command,
+                expected: expect::normalised_lines(&expected),
+            }));
         }
-        Self { parts }
+        Self { entries }
     }
 
     /// Runs all commands of a session file.
@@ -71,24 +76,25 @@ impl Session {
         let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
         let mut session = Self::parse(&text);
         let mut differences = String::new();
-        for part in &mut session.parts {
-            let Part::Step(step) = part else { continue };
+        for entry in &mut session.entries {
+            let Entry::Step(step) = entry else { continue };
             let result = shell.run(&step.command)?;
-            let mut actual = expect::lines(&result.output);
+            let mut actual = expect::normalised_lines(&result.output);
             if !result.status.success() {
                 actual.push(format!("[exit {}]", result.status.code().unwrap_or(-1)));
             }
             if let Some(difference) = expect::difference(&step.expected, &actual) {
-                let _ = write!(differences, "\n{}:{}: $ {}\n{difference}", file.display(), step.line, step.command);
+                let _ =
+                    write!(differences, "\n{}:{}: $ {}\n{difference}", file.display(), step.line_number, step.command);
                 step.expected = actual;
             }
         }
-        if std::env::var_os(VARIABLE).is_some_and(|value| value == "write") {
+        if std::env::var_os(UPDATE_VARIABLE).is_some_and(|value| value == "write") {
             return fs::write(file, session.to_string()).with_context(|| format!("cannot write {}", file.display()));
         }
         ensure!(
             differences.is_empty(),
-            "expected (-) and actual (+) output differ; to accept the changes, run again with {VARIABLE}=write\n{differences}"
+            "expected (-) and actual (+) output differ; to accept the changes, run again with {UPDATE_VARIABLE}=write\n{differences}"
         );
         Ok(())
     }
@@ -96,17 +102,17 @@ impl Session {
 
 impl Display for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, part) in self.parts.iter().enumerate() {
-            match part {
-                Part::Comment(comment) => writeln!(f, "{comment}")?,
-                Part::Step(step) => {
+        for (index, entry) in self.entries.iter().enumerate() {
+            match entry {
+                Entry::Comment(comment) => writeln!(f, "{comment}")?,
+                Entry::Step(step) => {
                     for (index, line) in step.command.split('\n').enumerate() {
                         writeln!(f, "{}", format!("{} {line}", if index == 0 { '$' } else { '>' }).trim_end())?;
                     }
                     for line in &step.expected {
                         writeln!(f, "{line}")?;
                     }
-                    if index + 1 < self.parts.len() {
+                    if index + 1 < self.entries.len() {
                         writeln!(f)?;
                     }
                 }

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const VARIABLE: &str = "E2E_CLIENTS";
+const CLIENTS_VARIABLE: &str = "E2E_CLIENTS";
 
-/// Exceeds every `--timeout` in the sessions.
+/// The timeout of one command. It is longer than every `--timeout` in the sessions.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The directory of the clients that `cargo xtask e2e` downloads. Programs are in `bin`, and libraries are in `python`
@@ -25,15 +25,16 @@ impl Tools {
     /// # Errors
     /// If the variable is unset. `cargo xtask e2e` sets it.
     pub fn from_environment() -> Result<Self> {
-        let directory = env::var_os(VARIABLE)
-            .with_context(|| format!("{VARIABLE} is not set: run these tests with `cargo xtask e2e clients`"))?;
+        let directory = env::var_os(CLIENTS_VARIABLE).with_context(|| {
+            format!("{CLIENTS_VARIABLE} is not set: run these tests with `cargo xtask e2e clients`")
+        })?;
         Ok(Self(directory.into()))
     }
 
     /// The variable that [`Self::from_environment`] reads.
     #[must_use]
     pub fn variable() -> &'static str {
-        VARIABLE
+        CLIENTS_VARIABLE
     }
 }
 
@@ -44,7 +45,7 @@ pub struct Shell {
     home: PathBuf,
     kubeconfig: PathBuf,
     examples: PathBuf,
-    path: OsString,
+    search_path: OsString,
 }
 
 impl Shell {
@@ -57,14 +58,14 @@ impl Shell {
         // A session may change its kubeconfig.
         let private_copy = home.join("kubeconfig");
         fs::copy(kubeconfig, &private_copy)?;
-        let inherited = env::var_os("PATH").unwrap_or_default();
-        let path = env::join_paths([tools.0.join("bin")].into_iter().chain(env::split_paths(&inherited)))?;
+        let inherited_path = env::var_os("PATH").unwrap_or_default();
+        let search_path = env::join_paths([tools.0.join("bin")].into_iter().chain(env::split_paths(&inherited_path)))?;
         Ok(Self {
             tools: tools.0.clone(),
             home: home.to_owned(),
             kubeconfig: private_copy,
             examples: examples.to_owned(),
-            path,
+            search_path,
         })
     }
 
@@ -75,7 +76,7 @@ impl Shell {
     pub fn run(&self, script: &str) -> Result<CommandOutput> {
         let mut command = Command::new("sh");
         command.arg("-c").arg(format!("exec 2>&1\n{script}")).current_dir(&self.home).env_clear();
-        command.env("PATH", &self.path).env("HOME", &self.home).env("KUBECONFIG", &self.kubeconfig);
+        command.env("PATH", &self.search_path).env("HOME", &self.home).env("KUBECONFIG", &self.kubeconfig);
         command.env("EXAMPLES", &self.examples).env("PYTHONPATH", self.tools.join("python"));
         command.env("NODE_PATH", self.tools.join("node_modules"));
         program::run(&mut command, b"", COMMAND_TIMEOUT)

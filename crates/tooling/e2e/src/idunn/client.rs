@@ -1,4 +1,5 @@
-//! A client that continuously writes and reads, and records every acknowledged write.
+//! A client of `ledger`, the example service that appends entries to a journal. The client continuously writes and
+//! reads, and records every acknowledged write.
 
 use crate::wait::{WAIT_TIMEOUT, until};
 use anyhow::{Result, ensure};
@@ -14,11 +15,11 @@ use std::time::{Duration, Instant};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The longest allowed write pause during a deployment. It is generous, to tolerate a busy host.
-const MAX_WRITE_PAUSE: Duration = Duration::from_secs(30);
+/// The longest allowed time between two acknowledged writes during a deployment. It allows for a busy host.
+const MAX_WRITE_GAP: Duration = Duration::from_secs(30);
 
 /// Sends an HTTP request and returns the status and body.
-pub(super) fn http(address: SocketAddr, method: &str, path: &str, body: &str) -> io::Result<(u16, String)> {
+pub(super) fn http_request(address: SocketAddr, method: &str, path: &str, body: &str) -> io::Result<(u16, String)> {
     let mut connection = TcpStream::connect(address)?;
     connection.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     let length = body.len();
@@ -36,14 +37,14 @@ pub(super) fn http(address: SocketAddr, method: &str, path: &str, body: &str) ->
 /// Statistics since the last call of [`Client::take_stats`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stats {
-    /// Writes that were acknowledged.
-    pub(super) written: u32,
-    /// Writes that the service rejected with 503.
-    pub(super) refused: u32,
-    /// Reads that returned the written value.
-    pub(super) read: u32,
+    /// The number of writes that were acknowledged.
+    pub(super) writes: u32,
+    /// The number of writes that the service rejected with 503.
+    pub(super) rejected_writes: u32,
+    /// The number of reads that returned the written value.
+    pub(super) reads: u32,
     /// The longest time between two acknowledged writes.
-    pub(super) pause: Duration,
+    pub(super) longest_write_gap: Duration,
     /// All other responses and errors.
     pub(super) failures: Vec<String>,
 }
@@ -57,7 +58,8 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     stats: Stats,
-    last: Instant,
+    last_write_at: Instant,
+    /// The text of each acknowledged entry, by its one-based line number in the journal.
     acknowledged: BTreeMap<usize, String>,
 }
 
@@ -69,9 +71,9 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Starts a writer and a reader thread. Each sleeps for `pause` between requests.
-    pub(super) fn start(address: SocketAddr, pause: Duration) -> Self {
-        let state = State { stats: Stats::default(), last: Instant::now(), acknowledged: BTreeMap::new() };
+    /// Starts a writer and a reader thread. Each sleeps for `request_interval` between requests.
+    pub(super) fn start(address: SocketAddr, request_interval: Duration) -> Self {
+        let state = State { stats: Stats::default(), last_write_at: Instant::now(), acknowledged: BTreeMap::new() };
         let shared = Arc::new(Shared { stop: AtomicBool::new(false), state: Mutex::new(state) });
         let operations: [fn(&Shared, SocketAddr, usize); 2] = [write_entry, read_entry];
         let threads = operations.map(|operation| {
@@ -82,7 +84,7 @@ impl Client {
                         return;
                     }
                     operation(&shared, address, round);
-                    std::thread::sleep(pause);
+                    std::thread::sleep(request_interval);
                 }
             })
         });
@@ -92,45 +94,45 @@ impl Client {
     /// Returns and resets the statistics.
     pub(super) fn take_stats(&self) -> Stats {
         let mut state = self.shared.state();
-        // Include the current pause.
-        let waited = state.last.elapsed();
+        // Include the time since the last write.
+        let since_last_write = state.last_write_at.elapsed();
         let mut stats = std::mem::take(&mut state.stats);
-        stats.pause = stats.pause.max(waited);
+        stats.longest_write_gap = stats.longest_write_gap.max(since_last_write);
         stats
     }
 
     /// Checks that no write was lost and no request failed since the last reset. Returns a summary.
     pub(super) fn check_no_loss(&self, journal: &Path) -> Result<String> {
         // Wait for one more write, to show that the service still accepts them.
-        let mut all = self.take_stats();
+        let mut total = self.take_stats();
         until("another write", WAIT_TIMEOUT, || {
-            let more = self.take_stats();
-            all.written += more.written;
-            all.refused += more.refused;
-            all.read += more.read;
-            all.pause = all.pause.max(more.pause);
-            all.failures.extend(more.failures);
-            Ok(more.written > 0)
+            let latest = self.take_stats();
+            total.writes += latest.writes;
+            total.rejected_writes += latest.rejected_writes;
+            total.reads += latest.reads;
+            total.longest_write_gap = total.longest_write_gap.max(latest.longest_write_gap);
+            total.failures.extend(latest.failures);
+            Ok(latest.writes > 0)
         })?;
-        let Stats { written, refused, read, pause, failures } = all;
+        let Stats { writes, rejected_writes, reads, longest_write_gap, failures } = total;
         ensure!(failures.is_empty(), "the client saw {} failures, first {}", failures.len(), failures[0]);
-        ensure!(pause < MAX_WRITE_PAUSE, "nothing could be written for {pause:?}");
-        self.verify(journal)?;
+        ensure!(longest_write_gap < MAX_WRITE_GAP, "nothing could be written for {longest_write_gap:?}");
+        self.verify_journal(journal)?;
         Ok(format!(
-            "the client: {written} writes acknowledged and kept, {read} reads, no failure; {refused} writes refused with \
-             \"try again\", the longest wait {:.2} s",
-            pause.as_secs_f32()
+            "client: {writes} writes acknowledged and stored, {reads} reads, no failure; {rejected_writes} \
+             writes rejected with 503, longest gap between writes {:.2} s",
+            longest_write_gap.as_secs_f32()
         ))
     }
 
     /// Checks every acknowledged write against the journal, and returns their number.
-    pub(super) fn verify(&self, journal: &Path) -> Result<usize> {
+    pub(super) fn verify_journal(&self, journal: &Path) -> Result<usize> {
         let acknowledged = self.shared.state().acknowledged.clone();
         let journal = fs::read_to_string(journal)?;
         let lines: Vec<&str> = journal.lines().collect();
         for (number, entry) in &acknowledged {
-            let found = number.checked_sub(1).and_then(|index| lines.get(index));
-            ensure!(found == Some(&entry.as_str()), "entry {number} was acknowledged as {entry:?} and is {found:?}");
+            let stored = number.checked_sub(1).and_then(|index| lines.get(index));
+            ensure!(stored == Some(&entry.as_str()), "entry {number} was acknowledged as {entry:?} and is {stored:?}");
         }
         Ok(acknowledged.len())
     }
@@ -154,31 +156,32 @@ impl Shared {
 
 fn write_entry(shared: &Shared, address: SocketAddr, round: usize) {
     let entry = format!("entry of round {round}");
-    let answer = http(address, "POST", "/entries", &entry);
+    let response = http_request(address, "POST", "/entries", &entry);
     let mut state = shared.state();
-    match answer {
+    match response {
         Ok((201, number)) if number.trim().parse::<usize>().is_ok() => {
-            state.stats.written += 1;
-            state.stats.pause = state.stats.pause.max(state.last.elapsed());
-            state.last = Instant::now();
+            state.stats.writes += 1;
+            state.stats.longest_write_gap = state.stats.longest_write_gap.max(state.last_write_at.elapsed());
+            state.last_write_at = Instant::now();
             state.acknowledged.insert(number.trim().parse().unwrap_or_default(), entry);
         }
-        Ok((503, text)) if !text.contains("nginx") => state.stats.refused += 1,
+        // A 503 from the service asks the client to retry. A 503 from nginx is an outage.
+        Ok((503, text)) if !text.contains("nginx") => state.stats.rejected_writes += 1,
         other => state.stats.failures.push(format!("write: {other:?}")),
     }
 }
 
 fn read_entry(shared: &Shared, address: SocketAddr, round: usize) {
-    let wanted = {
+    let selected = {
         let state = shared.state();
         let index = round % state.acknowledged.len().max(1);
         state.acknowledged.iter().nth(index).map(|(number, entry)| (*number, entry.clone()))
     };
-    let Some((number, entry)) = wanted else { return };
-    let answer = http(address, "GET", &format!("/entries/{number}"), "");
+    let Some((number, entry)) = selected else { return };
+    let response = http_request(address, "GET", &format!("/entries/{number}"), "");
     let mut state = shared.state();
-    match answer {
-        Ok((200, text)) if text.trim_end() == entry => state.stats.read += 1,
+    match response {
+        Ok((200, text)) if text.trim_end() == entry => state.stats.reads += 1,
         other => state.stats.failures.push(format!("read of {number}, which is {entry:?}: {other:?}")),
     }
 }

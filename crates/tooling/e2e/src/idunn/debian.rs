@@ -1,6 +1,6 @@
 //! A deployment scenario on Debian with Idunn's default paths. The daemon, nginx and the service run as systemd units.
 
-use super::client::{Client, http};
+use super::client::{Client, http_request};
 use super::repository::Repository;
 use crate::program;
 use crate::wait::{WAIT_TIMEOUT, until};
@@ -12,6 +12,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+/// The operator's configuration for `ledger`, the example service. `COMMIT` is replaced with the first commit.
 const BINDING: &str = r#"schema = "gamecult.idunn.operator_binding.v2"
 target = "ledger"
 
@@ -37,31 +38,31 @@ drain_seconds = 2
 "#;
 
 /// The line that an operator must add to nginx's configuration.
-const ROUTES: &str = "include /etc/nginx/idunn-routes/http/*.conf;\n";
+const NGINX_INCLUDE: &str = "include /etc/nginx/idunn-routes/http/*.conf;\n";
 
-const SERVICE: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 8080);
-const JOURNAL: &str = "/srv/ledger/state/journal";
+const SERVICE_ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 8080);
+const JOURNAL_PATH: &str = "/srv/ledger/state/journal";
 
 /// A string in the executable, and its replacement in each release. All must have the same length.
-const ORIGINAL: &str = "there is";
-const FIRST: &str = "1st: see";
-const SECOND: &str = "2nd: see";
+const ORIGINAL_GREETING: &str = "there is";
+const FIRST_GREETING: &str = "1st: see";
+const SECOND_GREETING: &str = "2nd: see";
 
 /// systemd's UID range for `DynamicUser`.
-const DYNAMIC: std::ops::RangeInclusive<u32> = 61184..=65519;
+const DYNAMIC_UIDS: std::ops::RangeInclusive<u32> = 61184..=65519;
 
 /// The delay between client requests. It is long because the machine is emulated.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Deploys the example service twice, then kills the daemon and the service. `ledger` is the service's executable. The
+/// Deploys the example service twice, then kills the daemon and the service. `ledger_binary` is the service's executable. The
 /// host must be disposable, with Idunn and its unit installed.
 ///
 /// # Errors
 /// Fails if any step or check fails.
-pub fn promotion(ledger: &Path) -> Result<()> {
-    let result = run_steps(ledger);
+pub fn run_systemd_scenario(ledger_binary: &Path) -> Result<()> {
+    let result = run_steps(ledger_binary);
     if result.is_err() {
         for arguments in [&["logs", "ledger"][..], &["status", "ledger"]] {
             // Print diagnostics on a best-effort basis.
@@ -72,13 +73,13 @@ pub fn promotion(ledger: &Path) -> Result<()> {
     result
 }
 
-fn run_steps(ledger: &Path) -> Result<()> {
+fn run_steps(ledger_binary: &Path) -> Result<()> {
     println!("\nA repository, its binding, and the daemon as a unit");
-    let edition = format!("s/{ORIGINAL}/{FIRST}/");
-    let repository = Repository::prebuilt_ledger("/srv/git/ledger".into(), ledger, &edition)?;
+    let sed_script = format!("s/{ORIGINAL_GREETING}/{FIRST_GREETING}/");
+    let repository = Repository::prebuilt_ledger("/srv/git/ledger".into(), ledger_binary, &sed_script)?;
     fs::create_dir_all("/etc/idunn/bindings")?;
     fs::write("/etc/idunn/bindings/ledger.toml", BINDING.replace("COMMIT", &repository.head()?))?;
-    fs::write("/etc/nginx/conf.d/idunn.conf", ROUTES)?;
+    fs::write("/etc/nginx/conf.d/idunn.conf", NGINX_INCLUDE)?;
     run("idunn-provision", &["target", "ledger", "--yes"])?;
     run("systemctl", &["enable", "--now", "idunn"])?;
     wait_for_daemon()?;
@@ -86,43 +87,49 @@ fn run_steps(ledger: &Path) -> Result<()> {
 
     println!("\nThe first release starts as a unit and gets the route");
     run("idunn", &["up", "ledger"])?;
-    check_response(FIRST)?;
-    let first = Admitted::now()?;
+    check_response(FIRST_GREETING)?;
+    let first = AdmittedInstance::current()?;
     first.check_sandbox()?;
-    let client = Client::start(SERVICE.into(), REQUEST_INTERVAL);
-    until("the client's first writes", WAIT_TIMEOUT, || Ok(client.take_stats().written > 0))?;
+    let client = Client::start(SERVICE_ADDRESS.into(), REQUEST_INTERVAL);
+    until("the client's first writes", WAIT_TIMEOUT, || Ok(client.take_stats().writes > 0))?;
 
     println!("\nThe second release takes over the route and the write lease under load");
-    repository.change("edition", FIRST, SECOND, "Change the greeting")?;
+    repository.replace_and_commit("edition", FIRST_GREETING, SECOND_GREETING, "Change the greeting")?;
     run("idunn", &["up", "ledger"])?;
-    check_response(SECOND)?;
-    let second = Admitted::now()?;
+    check_response(SECOND_GREETING)?;
+    let second = AdmittedInstance::current()?;
     ensure!(second.instance != first.instance, "the first release still serves");
     ensure!(second.epoch > first.epoch, "the write lease did not move: {first:?}, {second:?}");
     println!("lease {} of {} became lease {} of {}", first.epoch, first.unit(), second.epoch, second.unit());
     second.check_sandbox()?;
-    until("the first unit to stop", WAIT_TIMEOUT, || Ok(units()?.trim() == second.unit()))?;
-    println!("{}", client.check_no_loss(Path::new(JOURNAL))?);
+    until("the first unit to stop", WAIT_TIMEOUT, || Ok(list_ledger_units()?.trim() == second.unit()))?;
+    println!("{}", client.check_no_loss(Path::new(JOURNAL_PATH))?);
 
     println!("\nkill -9 of the daemon: systemd restarts it, and it adopts the running service");
-    let daemon = property("idunn", "MainPID")?;
+    let old_daemon_pid = unit_property("idunn", "MainPID")?;
     run("systemctl", &["kill", "--signal=KILL", "idunn"])?;
-    until("the next daemon", WAIT_TIMEOUT, || Ok(!["0", &daemon].contains(&&*property("idunn", "MainPID")?)))?;
+    until("the daemon to restart", WAIT_TIMEOUT, || {
+        Ok(!["0", &old_daemon_pid].contains(&&*unit_property("idunn", "MainPID")?))
+    })?;
     wait_for_daemon()?;
-    ensure!(Admitted::now()? == second, "the service did not outlive the daemon");
-    println!("{}", client.check_no_loss(Path::new(JOURNAL))?);
+    ensure!(AdmittedInstance::current()? == second, "the service did not outlive the daemon");
+    println!("{}", client.check_no_loss(Path::new(JOURNAL_PATH))?);
 
     println!("\nkill -9 of the service: it is started again, from the same release");
-    let killed = Instant::now();
+    let killed_at = Instant::now();
     run("systemctl", &["kill", "--signal=KILL", &second.unit()])?;
-    until("another process that writes", WAIT_TIMEOUT, || {
-        let answer = http(SERVICE.into(), "POST", "/entries", "is anyone there?");
-        // `Admitted::now` fails until the new process is admitted.
-        Ok(matches!(answer, Ok((201, _))) && Admitted::now().is_ok_and(|now| now.instance != second.instance))
+    until("a new process to accept writes", WAIT_TIMEOUT, || {
+        let response = http_request(SERVICE_ADDRESS.into(), "POST", "/entries", "written after the kill");
+        // `AdmittedInstance::current` fails until the new process is admitted.
+        Ok(matches!(response, Ok((201, _)))
+            && AdmittedInstance::current().is_ok_and(|current| current.instance != second.instance))
     })?;
-    println!("it writes again after {:.1} s", killed.elapsed().as_secs_f32());
-    check_response(SECOND)?;
-    println!("all {} writes that were ever acknowledged are in the journal", client.verify(Path::new(JOURNAL))?);
+    println!("the service accepts writes again after {:.1} s", killed_at.elapsed().as_secs_f32());
+    check_response(SECOND_GREETING)?;
+    println!(
+        "all {} writes that were ever acknowledged are in the journal",
+        client.verify_journal(Path::new(JOURNAL_PATH))?
+    );
     drop(client);
     run("idunn", &["status", "ledger"])?;
     let log = output_of("journalctl", &["--no-pager", "--output=cat", "--unit=idunn"])?;
@@ -131,16 +138,16 @@ fn run_steps(ledger: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The admitted instance and the epoch of its write lease.
+/// The instance that Idunn has admitted to serve traffic, and the epoch of its write lease.
 #[derive(Debug, PartialEq, Eq)]
-struct Admitted {
+struct AdmittedInstance {
     instance: String,
     epoch: u64,
 }
 
-impl Admitted {
-    fn now() -> Result<Self> {
-        let mut state = status()?["targets"][0]["state"].take();
+impl AdmittedInstance {
+    fn current() -> Result<Self> {
+        let mut state = idunn_status()?["targets"][0]["state"].take();
         let instance = state["admitted"]["member"]["instance"].take();
         ensure!(
             instance.is_string() && instance == state["lease"]["holder"],
@@ -157,51 +164,51 @@ impl Admitted {
     /// Checks that the unit is unprivileged and isolated.
     fn check_sandbox(&self) -> Result<()> {
         let unit = self.unit();
-        for (name, wanted) in [("DynamicUser", "yes"), ("ProtectSystem", "strict"), ("PrivateTmp", "yes")] {
-            let found = property(&unit, name)?;
-            ensure!(found == wanted, "{unit} has {name}={found}");
+        for (name, expected) in [("DynamicUser", "yes"), ("ProtectSystem", "strict"), ("PrivateTmp", "yes")] {
+            let actual = unit_property(&unit, name)?;
+            ensure!(actual == expected, "{unit} has {name}={actual}");
         }
-        let pid = property(&unit, "MainPID")?;
+        let pid = unit_property(&unit, "MainPID")?;
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let field = |name: &str| {
+        let status_field = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
             line.and_then(|values| values.split_whitespace().next()).unwrap_or_default()
         };
-        let user = field("Uid");
-        ensure!(user.parse().is_ok_and(|user| DYNAMIC.contains(&user)), "{unit} runs as {user}");
+        let uid = status_field("Uid");
+        ensure!(uid.parse().is_ok_and(|uid| DYNAMIC_UIDS.contains(&uid)), "{unit} runs as {uid}");
         for name in ["CapEff", "CapPrm", "CapBnd", "CapInh", "CapAmb"] {
-            ensure!(field(name).trim_matches('0').is_empty(), "{unit} has capabilities: {status}");
+            ensure!(status_field(name).trim_matches('0').is_empty(), "{unit} has capabilities: {status}");
         }
-        ensure!(field("NoNewPrivs") == "1", "{unit} may gain privileges");
-        let mounts = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/mnt"));
-        ensure!(mounts(&pid)? != mounts("self")?, "{unit} sees the host's mounts");
-        println!("{unit} runs as user {user}, without capabilities, in its own mount namespace");
+        ensure!(status_field("NoNewPrivs") == "1", "{unit} may gain privileges");
+        let mount_namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/mnt"));
+        ensure!(mount_namespace(&pid)? != mount_namespace("self")?, "{unit} sees the host's mounts");
+        println!("{unit} runs as user {uid}, without capabilities, in its own mount namespace");
         Ok(())
     }
 }
 
 /// Checks which release responds.
-fn check_response(edition: &str) -> Result<()> {
-    let (_, output) = http(SERVICE.into(), "GET", "/", "")?;
-    ensure!(output.starts_with(edition), "the service is not the one that was deployed: {output}");
+fn check_response(greeting: &str) -> Result<()> {
+    let (_, output) = http_request(SERVICE_ADDRESS.into(), "GET", "/", "")?;
+    ensure!(output.starts_with(greeting), "the service is not the one that was deployed: {output}");
     println!("the service responds with {:?}", output.trim());
     Ok(())
 }
 
-fn status() -> Result<Value> {
+fn idunn_status() -> Result<Value> {
     Ok(serde_json::from_str(&output_of("idunn", &["status", "--output", "json"])?)?)
 }
 
 fn wait_for_daemon() -> Result<()> {
-    until("the daemon", WAIT_TIMEOUT, || Ok(status()?["served"] == true))
+    until("the daemon", WAIT_TIMEOUT, || Ok(idunn_status()?["served"] == true))
 }
 
-fn units() -> Result<String> {
-    let all = output_of("systemctl", &["list-units", "--all", "--plain", "--no-legend", "ledger-*.service"])?;
-    Ok(all.lines().filter_map(|line| line.split_whitespace().next()).collect::<Vec<_>>().join(" "))
+fn list_ledger_units() -> Result<String> {
+    let listing = output_of("systemctl", &["list-units", "--all", "--plain", "--no-legend", "ledger-*.service"])?;
+    Ok(listing.lines().filter_map(|line| line.split_whitespace().next()).collect::<Vec<_>>().join(" "))
 }
 
-fn property(unit: &str, name: &str) -> Result<String> {
+fn unit_property(unit: &str, name: &str) -> Result<String> {
     Ok(output_of("systemctl", &["show", "--value", "--property", name, unit])?.trim().to_owned())
 }
 
@@ -213,8 +220,8 @@ fn output_of(program: &str, arguments: &[&str]) -> Result<String> {
 fn run(program: &str, arguments: &[&str]) -> Result<()> {
     let mut command = Command::new(program);
     command.args(arguments);
-    println!("$ {}", program::line(&command));
-    let status = program::follow(command, |line| println!("    {line}"))?;
+    println!("$ {}", program::format_command(&command));
+    let status = program::run_streaming(command, |line| println!("    {line}"))?;
     ensure!(status.success(), "`{program}` failed ({status})");
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! An Idunn host in a temporary directory, with its own nginx and daemon.
+//! An Idunn host in a temporary directory, with its own nginx and daemon. It deploys two targets: the stateful service
+//! `ledger` and the static site `pages`.
 
 use super::repository::Repository;
 use crate::program;
@@ -21,12 +22,13 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of commands that do not wait for a deployment.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-const PRIVATE_PORTS: u16 = 4;
+/// The number of ports that Idunn may assign to instances of the service.
+const PRIVATE_PORT_COUNT: u16 = 4;
 
 /// The time that the signal thread may need to notice Ctrl-C.
 const INTERRUPT_DELAY: Duration = Duration::from_millis(200);
 
-const VARIABLE: &str = "E2E_IDUNN";
+const PROGRAMS_VARIABLE: &str = "E2E_IDUNN";
 
 /// The directory of the Idunn executables.
 #[derive(Clone, Debug)]
@@ -44,15 +46,16 @@ impl Programs {
     /// # Errors
     /// Fails if the variable is not set, as outside `cargo xtask e2e`.
     pub fn from_environment() -> Result<Self> {
-        let directory = std::env::var_os(VARIABLE);
-        let directory = directory.with_context(|| format!("{VARIABLE} is not set: run `cargo xtask e2e idunn`"))?;
+        let directory = std::env::var_os(PROGRAMS_VARIABLE);
+        let directory =
+            directory.with_context(|| format!("{PROGRAMS_VARIABLE} is not set: run `cargo xtask e2e idunn`"))?;
         Ok(Self(directory.into()))
     }
 
     /// Returns the name and value of the variable that [`Self::from_environment`] reads.
     #[must_use]
     pub fn to_variable(&self) -> (&'static str, &Path) {
-        (VARIABLE, &self.0)
+        (PROGRAMS_VARIABLE, &self.0)
     }
 }
 
@@ -61,8 +64,8 @@ impl Programs {
 pub struct Host {
     programs: Programs,
     daemon: Mutex<Option<Child>>,
-    /// The first of its ports: the service's endpoint, the site's, and then the private ones.
-    port: u16,
+    /// The first of the host's consecutive ports: one for the service, one for the site, and then the private ports.
+    first_port: u16,
     directory: TempDir,
 }
 
@@ -75,7 +78,12 @@ impl Host {
         let directory = tempfile::Builder::new().prefix("idunn-").tempdir()?;
         // Builds and services run as other users.
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755))?;
-        let host = Self { programs, daemon: Mutex::default(), port: free_ports(2 + PRIVATE_PORTS)?, directory };
+        let host = Self {
+            programs,
+            daemon: Mutex::default(),
+            first_port: find_free_ports(2 + PRIVATE_PORT_COUNT)?,
+            directory,
+        };
         host.start_nginx()?;
         Ok(host)
     }
@@ -97,57 +105,58 @@ impl Host {
     }
 
     /// The service's stable endpoint.
-    pub(super) fn service(&self) -> SocketAddr {
-        ([127, 0, 0, 1], self.port).into()
+    pub(super) fn service_address(&self) -> SocketAddr {
+        ([127, 0, 0, 1], self.first_port).into()
     }
 
     /// The address of the static site.
-    pub(super) fn site(&self) -> SocketAddr {
-        ([127, 0, 0, 1], self.port + 1).into()
+    pub(super) fn site_address(&self) -> SocketAddr {
+        ([127, 0, 0, 1], self.first_port + 1).into()
     }
 
     fn start_nginx(&self) -> Result<()> {
         let path = self.path().join("nginx");
         fs::create_dir_all(path.join("routes"))?;
-        let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-        let temporary = temporary.map(|kind| format!("    {kind}_temp_path {}/{kind};\n", path.display())).concat();
-        let user = if is_root() { "user nobody nogroup;\n" } else { "" };
+        let temp_kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
+        let temp_directives =
+            temp_kinds.map(|kind| format!("    {kind}_temp_path {}/{kind};\n", path.display())).concat();
+        let user_directive = if is_root() { "user nobody nogroup;\n" } else { "" };
         let text = format!(
-            "{user}pid {path}/pid;\nerror_log {path}/error.log;\nworker_processes 2;\nevents {{}}\nhttp {{\n    \
-             access_log off;\n{temporary}    include {path}/routes/*.conf;\n    server {{\n        listen {site};\n        \
+            "{user_directive}pid {path}/pid;\nerror_log {path}/error.log;\nworker_processes 2;\nevents {{}}\nhttp {{\n    \
+             access_log off;\n{temp_directives}    include {path}/routes/*.conf;\n    server {{\n        listen {site};\n        \
              root {root}/pages/current/www;\n    }}\n}}\n",
             path = path.display(),
-            site = self.site(),
+            site = self.site_address(),
             root = self.path().display(),
         );
         let configuration = path.join("nginx.conf");
         fs::write(&configuration, text)?;
         program::run(Command::new("/usr/sbin/nginx").arg("-c").arg(configuration), b"", START_TIMEOUT)?.ok()?;
-        until("nginx", START_TIMEOUT, || Ok(TcpStream::connect(self.site()).is_ok()))
+        until("nginx", START_TIMEOUT, || Ok(TcpStream::connect(self.site_address()).is_ok()))
     }
 
     /// Starts the daemon and waits until it serves.
-    pub(super) fn serve(&self) -> Result<()> {
+    pub(super) fn start_daemon(&self) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.path().join("serve.log"))?;
         let mut command = self.command("idunn");
         let child = command.arg("serve").stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        *self.daemon() = Some(child);
+        *self.lock_daemon() = Some(child);
         until("the daemon", START_TIMEOUT, || {
-            let ended = self.daemon().as_mut().map_or(Ok(None), Child::try_wait)?;
-            ensure!(ended.is_none(), "`idunn serve` ended: {}", self.log());
+            let exit_status = self.lock_daemon().as_mut().map_or(Ok(None), Child::try_wait)?;
+            ensure!(exit_status.is_none(), "`idunn serve` exited: {}", self.log_tail());
             Ok(self.status(None)?["served"] == true)
         })
     }
 
     /// Kills the daemon, as a crash would.
-    pub(super) fn crash(&self) -> Result<()> {
-        let mut daemon = self.daemon().take().context("no daemon runs")?;
+    pub(super) fn kill_daemon(&self) -> Result<()> {
+        let mut daemon = self.lock_daemon().take().context("the daemon is not running")?;
         daemon.kill()?;
         daemon.wait()?;
         Ok(())
     }
 
-    fn daemon(&self) -> std::sync::MutexGuard<'_, Option<Child>> {
+    fn lock_daemon(&self) -> std::sync::MutexGuard<'_, Option<Child>> {
         self.daemon.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
@@ -157,7 +166,7 @@ impl Host {
     }
 
     /// Returns the end of the daemon's log.
-    pub(super) fn log(&self) -> String {
+    pub(super) fn log_tail(&self) -> String {
         let log = fs::read_to_string(self.path().join("serve.log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(40)..].join("\n")
@@ -178,7 +187,7 @@ impl Host {
     pub(super) fn run(&self, program: &str, arguments: &[&str], on_line: impl FnMut(&str)) -> Result<ExitStatus> {
         let mut command = self.command(program);
         command.args(arguments);
-        program::follow(command, on_line)
+        program::run_streaming(command, on_line)
     }
 
     /// Returns the JSON output of `idunn status`.
@@ -191,22 +200,22 @@ impl Host {
     }
 
     /// Returns the ID of the service's admitted instance.
-    pub(super) fn instance(&self) -> Result<String> {
+    pub(super) fn admitted_instance(&self) -> Result<String> {
         let status = self.status(Some("ledger"))?;
         let instance = status["state"]["admitted"]["member"]["instance"].as_str();
         instance.map(str::to_owned).with_context(|| format!("no process is admitted: {status}"))
     }
 
     /// The running processes of the service.
-    pub(super) fn processes(&self) -> Result<Vec<Process>> {
+    pub(super) fn service_processes(&self) -> Result<Vec<Process>> {
         let releases = self.path().join("ledger/releases");
         let releases = releases.to_string_lossy();
-        let found = processes()?.into_iter().filter(|(_, arguments)| arguments.starts_with(&*releases));
-        found.filter_map(|(pid, _)| open(pid).transpose()).collect()
+        let matching = list_processes()?.into_iter().filter(|(_, command_line)| command_line.starts_with(&*releases));
+        matching.filter_map(|(pid, _)| open_process(pid).transpose()).collect()
     }
 
     /// Writes the binding of the service.
-    pub(super) fn bind_ledger(&self, repository: &Repository, toolchain: &Path) -> Result<()> {
+    pub(super) fn write_ledger_binding(&self, repository: &Repository, toolchain: &Path) -> Result<()> {
         let group = if is_root() { "state_group = \"nogroup\"\n" } else { "" };
         // The nginx driver tests its configuration in a mount namespace, which needs root.
         let route = match is_root() {
@@ -215,7 +224,7 @@ impl Host {
             }
             false => "driver = \"l4\"".to_owned(),
         };
-        self.bind(
+        self.write_binding(
             "ledger",
             repository,
             &format!(
@@ -249,21 +258,21 @@ drain_seconds = 2
 "#,
                 toolchain = toolchain.display(),
                 path = self.path().display(),
-                service = self.service(),
-                first = self.port + 2,
-                last = self.port + 1 + PRIVATE_PORTS,
+                service = self.service_address(),
+                first = self.first_port + 2,
+                last = self.first_port + 1 + PRIVATE_PORT_COUNT,
             ),
         )
     }
 
     /// Writes the binding of the site.
-    pub(super) fn bind_pages(&self, repository: &Repository) -> Result<()> {
+    pub(super) fn write_pages_binding(&self, repository: &Repository) -> Result<()> {
         let path = self.path().display();
         let paths = format!("release_root = \"{path}/pages/releases\"\ncurrent_link = \"{path}/pages/current\"\n");
-        self.bind("pages", repository, &format!("\n[workload]\ndriver = \"static-release\"\n{paths}"))
+        self.write_binding("pages", repository, &format!("\n[workload]\ndriver = \"static-release\"\n{paths}"))
     }
 
-    fn bind(&self, target: &str, repository: &Repository, extra: &str) -> Result<()> {
+    fn write_binding(&self, target: &str, repository: &Repository, extra: &str) -> Result<()> {
         let text = format!(
             "schema = \"gamecult.idunn.operator_binding.v2\"\ntarget = \"{target}\"\n\n[repository]\norigin = {:?}\n\
              minimum_revision = {:?}\n\n[brakes]\ndeployment_store = \"{path}/stops/{target}-deployment.cc\"\n\
@@ -283,7 +292,7 @@ impl Drop for Host {
         if let Err(error) = clean_up(self.path()) {
             eprintln!("cannot clean up {}: {error:#}", self.path().display());
         }
-        if let Some(mut daemon) = self.daemon().take() {
+        if let Some(mut daemon) = self.lock_daemon().take() {
             // Reap the daemon, which `clean_up` has killed.
             let _ = daemon.wait();
         }
@@ -295,7 +304,7 @@ static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// Call this before reporting a failure. If Ctrl-C caused it by killing a child, this blocks until the signal thread
 /// has cleaned up and exited the process.
-pub(super) fn yield_to_interruption() {
+pub(super) fn block_if_interrupted() {
     let started = Instant::now();
     while INTERRUPTED.load(Ordering::Relaxed) || started.elapsed() < INTERRUPT_DELAY {
         std::thread::sleep(Duration::from_millis(10));
@@ -303,28 +312,29 @@ pub(super) fn yield_to_interruption() {
 }
 
 /// A Ctrl-C handler that cleans up a host before exiting.
-pub struct Interruption(Termination);
+pub struct InterruptHandler(Termination);
 
-impl Interruption {
+impl InterruptHandler {
     /// Blocks Ctrl-C until it can be handled. Must be called before any thread is spawned.
     ///
     /// # Errors
     /// Fails if the signal cannot be blocked.
-    pub fn catch() -> Result<Self> {
+    pub fn install() -> Result<Self> {
         Ok(Self(Termination::catch()?))
     }
 
     /// Starts the thread that cleans up `host` on Ctrl-C.
-    pub fn clears(self, host: &Host) {
+    pub fn watch_host(self, host: &Host) {
         let path = host.path().to_owned();
         std::thread::spawn(move || {
             self.0.wait();
             INTERRUPTED.store(true, Ordering::Relaxed);
             eprintln!("\ninterrupted: cleaning up {}", path.display());
-            let cleared = clean_up(&path).and_then(|()| Ok(fs::remove_dir_all(&path)?));
-            if let Err(error) = cleared {
+            let result = clean_up(&path).and_then(|()| Ok(fs::remove_dir_all(&path)?));
+            if let Err(error) = result {
                 eprintln!("cannot clean up {}: {error:#}", path.display());
             }
+            // The conventional exit code after SIGINT.
             std::process::exit(130);
         });
     }
@@ -332,22 +342,22 @@ impl Interruption {
 
 /// Kills every process whose command line contains `directory`, and makes the directory removable.
 fn clean_up(directory: &Path) -> Result<()> {
-    let name = directory.to_string_lossy().into_owned();
-    until(&format!("the processes of {name} to exit"), STOP_TIMEOUT, || {
-        let mut remaining = false;
-        for (pid, arguments) in processes()? {
-            if pid == std::process::id() || !arguments.contains(&name) {
+    let directory_text = directory.to_string_lossy().into_owned();
+    until(&format!("the processes of {directory_text} to exit"), STOP_TIMEOUT, || {
+        let mut any_running = false;
+        for (pid, command_line) in list_processes()? {
+            if pid == std::process::id() || !command_line.contains(&directory_text) {
                 continue;
             }
-            remaining = true;
-            match open(pid)? {
+            any_running = true;
+            match open_process(pid)? {
                 // SIGKILL would leave nginx's workers running.
-                Some(nginx) if arguments.starts_with("nginx: master process") => nginx.terminate()?,
+                Some(nginx) if command_line.starts_with("nginx: master process") => nginx.terminate()?,
                 Some(other) => other.kill()?,
                 None => {}
             }
         }
-        Ok(!remaining)
+        Ok(!any_running)
     })?;
     if !is_root() {
         // Releases are read-only, even for their owner.
@@ -363,30 +373,33 @@ fn clean_up(directory: &Path) -> Result<()> {
 }
 
 /// Returns the PID and command line of every process.
-fn processes() -> Result<Vec<(u32, String)>> {
-    let mut found = Vec::new();
+fn list_processes() -> Result<Vec<(u32, String)>> {
+    let mut processes = Vec::new();
     for entry in fs::read_dir("/proc")? {
-        let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        let Some(pid) = entry?.file_name().to_str().and_then(|directory_text| directory_text.parse().ok()) else {
+            continue;
+        };
         // The process may have exited since the listing.
-        let Ok(arguments) = fs::read(format!("/proc/{pid}/cmdline")) else { continue };
-        found.push((pid, String::from_utf8_lossy(&arguments).replace('\0', " ")));
+        let Ok(command_line) = fs::read(format!("/proc/{pid}/cmdline")) else { continue };
+        processes.push((pid, String::from_utf8_lossy(&command_line).replace('\0', " ")));
     }
-    Ok(found)
+    Ok(processes)
 }
 
-fn open(pid: u32) -> Result<Option<Process>> {
+fn open_process(pid: u32) -> Result<Option<Process>> {
     let Some(start_ticks) = start_ticks(pid)? else { return Ok(None) };
     Ok(Process::open(ProcessId { pid, start_ticks })?)
 }
 
 /// Returns the first of `count` consecutive free ports below the ephemeral range.
-fn free_ports(count: u16) -> Result<u16> {
-    let begin = 12_000 + u16::try_from(std::process::id() % 1000)? * 16;
-    let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let found = (begin..32_000).find(|first| (*first..first + count).all(free));
+fn find_free_ports(count: u16) -> Result<u16> {
+    // Start at an offset that depends on the PID, so that concurrent tests rarely choose the same ports.
+    let search_start = 12_000 + u16::try_from(std::process::id() % 1000)? * 16;
+    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let found = (search_start..32_000).find(|first| (*first..first + count).all(is_free));
     found.context("no range of free ports was found")
 }
 
 fn is_root() -> bool {
-    fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0)
+    fs::metadata("/proc/self").is_ok_and(|metadata| metadata.uid() == 0)
 }

@@ -1,4 +1,5 @@
-//! Git repositories to deploy, and a Rust toolchain for building them offline.
+//! Creates the Git repositories that the scenarios deploy (the service `ledger` and the static site `pages`), and a
+//! Rust toolchain for building them offline.
 
 use crate::program;
 use anyhow::{Context, Result};
@@ -10,9 +11,9 @@ use std::time::Duration;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The workspace crates that the service depends on.
-const CRATES: [&str; 3] = ["idunn/cultcache", "idunn/idunn-runtime", "common/os-linux"];
+const LEDGER_DEPENDENCIES: [&str; 3] = ["idunn/cultcache", "idunn/idunn-runtime", "common/os-linux"];
 
-const LEDGER: &str = r#"[package]
+const LEDGER_MANIFEST: &str = r#"[package]
 name = "ledger"
 version = "0.1.0"
 edition.workspace = true
@@ -73,7 +74,8 @@ destination = "ledger"
 executable = true
 "#;
 
-const LEDGER_SERVICE: &str = r#"
+/// The part that both recipes share: how the service runs and where it stores its state.
+const LEDGER_SERVICE_SECTIONS: &str = r#"
 [service]
 executable_artifact = "ledger"
 arguments = [{ kind = "binding", name = "state_root" }]
@@ -108,7 +110,7 @@ artifact = "pages"
 "#;
 
 /// Makes Cargo use the vendored crates.
-const VENDORED: &str = r#"[source.crates-io]
+const VENDOR_CONFIG: &str = r#"[source.crates-io]
 replace-with = "vendored-sources"
 
 [source.vendored-sources]
@@ -116,7 +118,7 @@ directory = "vendor"
 "#;
 
 /// The default path of a recipe.
-const RECIPE: &str = "deployment/idunn/recipe.toml";
+const RECIPE_PATH: &str = "deployment/idunn/recipe.toml";
 
 /// A repository on this host.
 #[derive(Debug)]
@@ -126,35 +128,36 @@ impl Repository {
     /// Creates a repository with the source of the stateful example service and all its dependencies.
     pub(super) fn ledger(path: PathBuf) -> Result<Self> {
         let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-        for name in CRATES {
+        for name in LEDGER_DEPENDENCIES {
             let (from, to) = (workspace.join("crates").join(name), path.join("crates").join(name));
-            copy(&from.join("src"), &to.join("src"))?;
-            fs::write(to.join("Cargo.toml"), without_tests(&fs::read_to_string(from.join("Cargo.toml"))?))?;
+            copy_directory(&from.join("src"), &to.join("src"))?;
+            fs::write(to.join("Cargo.toml"), remove_dev_dependencies(&fs::read_to_string(from.join("Cargo.toml"))?))?;
         }
         let examples = workspace.join("crates/idunn/idunn-runtime/examples");
         for name in ["ledger", "http"] {
-            copy(&examples.join(name), &path.join("crates/app/ledger").join(name))?;
+            copy_directory(&examples.join(name), &path.join("crates/app/ledger").join(name))?;
         }
-        fs::write(path.join("crates/app/ledger/Cargo.toml"), LEDGER)?;
+        fs::write(path.join("crates/app/ledger/Cargo.toml"), LEDGER_MANIFEST)?;
         let manifest = fs::read_to_string(workspace.join("Cargo.toml"))?;
-        let shared = manifest.find("[workspace.package]").zip(manifest.find("[profile."));
-        let (begin, end) = shared.context("the workspace's Cargo.toml has another order than expected")?;
+        // Reuse the workspace's package settings, dependencies and lints, which precede its profiles.
+        let shared_range = manifest.find("[workspace.package]").zip(manifest.find("[profile."));
+        let (start, end) = shared_range.context("the workspace's Cargo.toml has no package or profile section")?;
         let members = "[workspace]\nresolver = \"3\"\nmembers = [\"crates/*/*\"]\n\n";
         fs::write(
             path.join("Cargo.toml"),
-            format!("{members}{}[profile.dev]\ndebug = false\n", &manifest[begin..end]),
+            format!("{members}{}[profile.dev]\ndebug = false\n", &manifest[start..end]),
         )?;
         fs::copy(workspace.join("Cargo.lock"), path.join("Cargo.lock"))?;
-        vendor(&path)?;
-        Self::new(path, &[LEDGER_RECIPE, LEDGER_SERVICE].concat())
+        vendor_dependencies(&path)?;
+        Self::new(path, &[LEDGER_RECIPE, LEDGER_SERVICE_SECTIONS].concat())
     }
 
-    /// Creates a repository with the prebuilt service. `edition` is the `sed` script that patches it.
-    pub(super) fn prebuilt_ledger(path: PathBuf, program: &Path, edition: &str) -> Result<Self> {
+    /// Creates a repository with the prebuilt service. `sed_script` is the `sed` script that patches it.
+    pub(super) fn prebuilt_ledger(path: PathBuf, program: &Path, sed_script: &str) -> Result<Self> {
         fs::create_dir_all(&path)?;
         fs::copy(program, path.join("ledger"))?;
-        fs::write(path.join("edition"), edition)?;
-        Self::new(path, &[PREBUILT_RECIPE, LEDGER_SERVICE].concat())
+        fs::write(path.join("edition"), sed_script)?;
+        Self::new(path, &[PREBUILT_RECIPE, LEDGER_SERVICE_SECTIONS].concat())
     }
 
     /// Creates a repository with a one-page site.
@@ -165,14 +168,14 @@ impl Repository {
     }
 
     fn new(path: PathBuf, recipe: &str) -> Result<Self> {
-        let file = path.join(RECIPE);
+        let file = path.join(RECIPE_PATH);
         fs::create_dir_all(file.parent().context("the recipe path has no parent")?)?;
         fs::write(file, recipe)?;
         let repository = Self(path);
         repository.git(&["init", "--quiet", "--initial-branch=main"])?;
         // The repository is read only once, so compression would only cost time.
         repository.git(&["config", "core.compression", "0"])?;
-        repository.commit("Begin")?;
+        repository.commit("Initial commit")?;
         Ok(repository)
     }
 
@@ -181,7 +184,7 @@ impl Repository {
     }
 
     /// Replaces `from`, which must occur in the file, and commits the change.
-    pub(super) fn change(&self, file: &str, from: &str, to: &str, message: &str) -> Result<()> {
+    pub(super) fn replace_and_commit(&self, file: &str, from: &str, to: &str, message: &str) -> Result<()> {
         let path = self.0.join(file);
         let text = fs::read_to_string(&path)?;
         anyhow::ensure!(text.contains(from), "{file} has no {from:?}");
@@ -201,14 +204,14 @@ impl Repository {
 
     fn git(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new("git");
-        command.args(["-c", "user.name=Ada", "-c", "user.email=ada@example.org", "-c", "commit.gpgsign=false"]);
+        command.args(["-c", "user.name=Test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false"]);
         command.args(arguments).current_dir(&self.0).env("GIT_CONFIG_GLOBAL", "/dev/null");
         program::run(&mut command, b"", COMMAND_TIMEOUT)?.ok()
     }
 }
 
 /// Vendors all dependencies into the repository.
-fn vendor(path: &Path) -> Result<()> {
+fn vendor_dependencies(path: &Path) -> Result<()> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(["vendor", "--quiet", "--versioned-dirs", "vendor"]).current_dir(path);
     program::run(&mut command, b"", COMMAND_TIMEOUT)?.ok()?;
@@ -216,17 +219,17 @@ fn vendor(path: &Path) -> Result<()> {
     for entry in fs::read_dir(path.join("vendor"))? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with("windows") {
-            for bulk in ["lib", "src/Windows"] {
-                let _ = fs::remove_dir_all(entry.path().join(bulk));
+            for large_directory in ["lib", "src/Windows"] {
+                let _ = fs::remove_dir_all(entry.path().join(large_directory));
             }
         }
     }
     fs::create_dir_all(path.join(".cargo"))?;
-    Ok(fs::write(path.join(".cargo/config.toml"), VENDORED)?)
+    Ok(fs::write(path.join(".cargo/config.toml"), VENDOR_CONFIG)?)
 }
 
 /// Removes `[dev-dependencies]` from a manifest.
-fn without_tests(manifest: &str) -> String {
+fn remove_dev_dependencies(manifest: &str) -> String {
     let mut keep = true;
     let lines = manifest.lines().filter(|line| {
         if line.starts_with('[') {
@@ -237,13 +240,13 @@ fn without_tests(manifest: &str) -> String {
     lines.flat_map(|line| [line, "\n"]).collect()
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
+fn copy_directory(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from).with_context(|| format!("cannot list {}", from.display()))? {
         let entry = entry?;
         let to = to.join(entry.file_name());
         if entry.file_type()?.is_dir() {
-            copy(&entry.path(), &to)?;
+            copy_directory(&entry.path(), &to)?;
         } else {
             fs::copy(entry.path(), to)?;
         }
@@ -251,19 +254,19 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns a Rust toolchain that every user can run. One outside `/usr`, often in a home directory, is hard-linked into
-/// `destination`.
-pub(super) fn toolchain(destination: PathBuf) -> Result<PathBuf> {
+/// Returns the path of a Rust toolchain that every user can run. A toolchain outside `/usr` may be in a private home
+/// directory, so it is hard-linked into `destination`.
+pub(super) fn share_toolchain(destination: PathBuf) -> Result<PathBuf> {
     let mut command = Command::new("rustc");
-    let root = program::run(command.args(["--print", "sysroot"]), b"", COMMAND_TIMEOUT)?.ok()?;
-    let root = PathBuf::from(root.trim());
-    if root.starts_with("/usr") {
-        return Ok(root);
+    let sysroot = program::run(command.args(["--print", "sysroot"]), b"", COMMAND_TIMEOUT)?.ok()?;
+    let sysroot = PathBuf::from(sysroot.trim());
+    if sysroot.starts_with("/usr") {
+        return Ok(sysroot);
     }
     for name in ["cargo", "rustc"] {
-        link_or_copy(&root.join("bin").join(name), &destination.join("bin").join(name))?;
+        link_or_copy(&sysroot.join("bin").join(name), &destination.join("bin").join(name))?;
     }
-    link_or_copy(&root.join("lib"), &destination.join("lib"))?;
+    link_or_copy(&sysroot.join("lib"), &destination.join("lib"))?;
     Ok(destination)
 }
 

@@ -10,24 +10,28 @@ use std::collections::BTreeMap;
 impl ReferenceAccount {
     /// Approves an OAuth request as this account. Returns the client's callback URL without requesting it.
     pub async fn approve(&self, authorization_url: &Url) -> Result<Url> {
-        let mut page = Page { url: authorization_url.clone(), cookies: BTreeMap::new() };
+        let mut page = SignInPage { url: authorization_url.clone(), cookies: BTreeMap::new() };
         page.send(Request::get(authorization_url.clone()), "navigate").await?;
         let password = ReferenceNetwork::PASSWORD;
-        page.call("sign-in", json!({"locale": "en", "username": self.handle, "password": password, "remember": true}))
-            .await?;
-        let consent = page.call("consent", json!({"sub": self.did})).await?;
+        page.call_api(
+            "sign-in",
+            json!({"locale": "en", "username": self.handle, "password": password, "remember": true}),
+        )
+        .await?;
+        let consent = page.call_api("consent", json!({"sub": self.did})).await?;
         let redirect = page.send(Request::get(serde_json::from_value(consent["url"].clone())?), "navigate").await?;
         Ok(redirect.header("location").context("the PDS did not redirect to the client")?.parse()?)
     }
 }
 
-struct Page {
+/// The state that a browser would keep for the sign-in page.
+struct SignInPage {
     url: Url,
     cookies: BTreeMap<String, String>,
 }
 
-impl Page {
-    async fn call(&mut self, endpoint: &str, input: Value) -> Result<Value> {
+impl SignInPage {
+    async fn call_api(&mut self, endpoint: &str, input: Value) -> Result<Value> {
         let url = self.url.join(&format!("/@atproto/oauth-provider/~api/{endpoint}"))?;
         let csrf_token = self.cookies.get("csrf-token").context("the page set no CSRF cookie")?;
         let request =
@@ -35,6 +39,7 @@ impl Page {
         self.send(request, "same-origin").await?.json().context("the response is not JSON")
     }
 
+    /// Sends a request with the headers and cookies of a browser, and stores the cookies in the response.
     async fn send(&mut self, mut request: Request, fetch_mode: &str) -> Result<Response> {
         let cookies: Vec<_> = self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
         for (name, value) in [

@@ -21,18 +21,19 @@ fn create_account(env: &TestEnv, name: &str) -> Result<Kubectl> {
     Ok(root.with_kubeconfig(path))
 }
 
-fn cluster(name: &str, running: bool) -> String {
+fn cluster_manifest(name: &str, running: bool) -> String {
     json!({"apiVersion": "socialweb.computer/v1alpha1", "kind": "Cluster", "metadata": {"name": name},
         "spec": {"running": running}})
     .to_string()
 }
 
+/// Creates a cluster in an account, and returns a kubectl for the cluster.
 fn create_cluster(account: &Kubectl, name: &str) -> Result<Kubectl> {
-    account.apply(&cluster(name, true))?;
+    account.apply(&cluster_manifest(name, true))?;
     let url = format!("/apis/socialweb.computer/v1alpha1/clusters/{name}/kubeconfig");
-    let issued: Value = serde_json::from_str(&account.run_with(&["create", "--raw", &url, "-f", "-"], "{}")?.ok()?)?;
+    let response: Value = serde_json::from_str(&account.run_with(&["create", "--raw", &url, "-f", "-"], "{}")?.ok()?)?;
     let path = account.kubeconfig().with_extension(name);
-    fs::write(&path, issued["status"]["kubeconfig"].as_str().context("the response has no kubeconfig")?)?;
+    fs::write(&path, response["status"]["kubeconfig"].as_str().context("the response has no kubeconfig")?)?;
     Ok(account.with_kubeconfig(path))
 }
 
@@ -43,52 +44,59 @@ fn wait_for_output(kubectl: &Kubectl, arguments: &[&str], text: &str) -> Result<
 
 #[test]
 fn clusters_share_their_accounts_limits_and_keep_data_while_stopped() -> Result<()> {
+    // The limits are low, so that a third cluster, a second node and a second 64Mi volume each exceed one of them.
     let flags = ["--account-max-clusters=2", "--account-max-nodes=1", "--account-max-volume-size=100Mi"];
     let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
     let root = env.root_kubectl();
-    let annotate = |annotation: &str| root.run_ok(&["annotate", "workspace/first", annotation]);
+    let annotate_account = |annotation: &str| root.run_ok(&["annotate", "workspace/first", annotation]);
     let (account, long_name) = (create_account(&env, "first")?, "x".repeat(63));
-    let (ci, sibling) = (create_cluster(&account, "ci")?, create_cluster(&account, &long_name)?);
-    let unrelated = create_cluster(&create_account(&env, "second")?, "ci")?;
-    account.run_with(&["apply", "-f", "-"], cluster("third", true))?.expect_error("maximum of 2 cluster")?;
+    let (cluster, sibling_cluster) = (create_cluster(&account, "ci")?, create_cluster(&account, &long_name)?);
+    let other_accounts_cluster = create_cluster(&create_account(&env, "second")?, "ci")?;
+    account.run_with(&["apply", "-f", "-"], cluster_manifest("third", true))?.expect_error("maximum of 2 cluster")?;
 
-    let volume = claim("data", "64Mi").to_string();
-    for kubectl in [&ci, &unrelated] {
-        kubectl.apply(&volume)?;
+    // The volume limit covers all clusters of one account, and the operator can raise it.
+    let pvc = claim("data", "64Mi").to_string();
+    for kubectl in [&cluster, &other_accounts_cluster] {
+        kubectl.apply(&pvc)?;
         wait_for_output(kubectl, &["get", "pvc"], "Bound")?;
     }
-    sibling.apply(&volume)?;
-    wait_for_output(&sibling, &["events"], "account's volume limit of 100Mi (64Mi in use")?;
-    annotate("socialweb.computer/max-volume-bytes=128Mi")?;
-    wait_for_output(&sibling, &["get", "pvc"], "Bound")?;
+    sibling_cluster.apply(&pvc)?;
+    wait_for_output(&sibling_cluster, &["events"], "account's volume limit of 100Mi (64Mi in use")?;
+    annotate_account("socialweb.computer/max-volume-bytes=128Mi")?;
+    wait_for_output(&sibling_cluster, &["get", "pvc"], "Bound")?;
 
-    start(&ci, &pod("writer", "data"))?;
-    sibling.apply(&pod("waiting", "data").to_string())?;
-    wait_for_output(&sibling, &["events"], "the account has its maximum of 1 node")?;
+    // The first cluster takes the account's only node.
+    start(&cluster, &pod("writer", "data"))?;
+    sibling_cluster.apply(&pod("waiting", "data").to_string())?;
+    wait_for_output(&sibling_cluster, &["events"], "the account has its maximum of 1 node")?;
     let report = root.output(&["get", "--raw", "/apis/tenancy.kcp.io/v1alpha1/workspaces/first/usage"])?;
     let usage = &serde_json::from_str::<Value>(&report)?["usage"];
-    ensure!(usage["clusters"] == 2 && usage["nodes"] == 1 && usage["volumeBytes"] == 128 << 20, "{report}");
+    ensure!(
+        usage["clusters"] == 2 && usage["nodes"] == 1 && usage["volumeBytes"] == 128 << 20,
+        "wrong usage: {report}"
+    );
 
     // The write is not synced, so it survives only if stopping flushes the volume.
-    shell(&ci, "writer", "echo kept > /data/file")?;
-    account.apply(&cluster("ci", false))?;
+    shell(&cluster, "writer", "echo kept > /data/file")?;
+    account.apply(&cluster_manifest("ci", false))?;
     wait_for_output(&account, &["get", "cluster/ci"], "Stopped")?;
-    ci.run(&["get", "pods"])?.expect_error("the cluster is stopped")?;
-    sibling.wait(&["pod/waiting"], "--for=condition=Ready")?;
+    cluster.run(&["get", "pods"])?.expect_error("the cluster is stopped")?;
+    sibling_cluster.wait(&["pod/waiting"], "--for=condition=Ready")?;
 
-    annotate("socialweb.computer/denied=Operator")?;
+    // Suspending the account revokes access and releases its nodes, also across a restart.
+    annotate_account("socialweb.computer/denied=Operator")?;
     env.crash();
     env.start()?;
-    sibling.run(&["get", "pods"])?.expect_error("access is revoked")?;
+    sibling_cluster.run(&["get", "pods"])?.expect_error("access is revoked")?;
     env.wait_for_no_machines()?;
     wait_for_output(&account, &["get", "cluster", &long_name], "Suspended")?;
-    annotate("socialweb.computer/denied-")?;
-    account.apply(&cluster("ci", true))?;
-    start(&ci, &pod("reader", "data"))?;
-    ensure!(shell(&ci, "reader", "cat /data/file")? == "kept", "the volume lost its data");
+    annotate_account("socialweb.computer/denied-")?;
+    account.apply(&cluster_manifest("ci", true))?;
+    start(&cluster, &pod("reader", "data"))?;
+    ensure!(shell(&cluster, "reader", "cat /data/file")? == "kept", "the volume lost its data");
 
     root.run_ok(&["delete", "workspace/first"])?;
-    wait_for_output(&unrelated, &["get", "pvc"], "Bound")?;
+    wait_for_output(&other_accounts_cluster, &["get", "pvc"], "Bound")?;
     ensure!(fs::read_dir(env.directory().join("state/clusters"))?.count() == 1, "the deleted account left files");
     env.teardown()
 }
@@ -96,14 +104,14 @@ fn clusters_share_their_accounts_limits_and_keep_data_while_stopped() -> Result<
 #[test]
 fn revoking_a_kubeconfig_ends_all_of_its_streams() -> Result<()> {
     // Prints a line every second, both to the log and as an endless HTTP response.
-    const SERVER: &str = r"ticks() { while echo tick; do sleep 1; done; }
+    const SERVER_SCRIPT: &str = r"ticks() { while echo tick; do sleep 1; done; }
         mkfifo /request
         { read line; printf 'HTTP/1.0 200 OK\r\n\r\n'; ticks; } < /request | nc -l -p 8080 > /request & ticks";
     let network = local_network()?;
     let gateway = GatewayEnv::new(&network, &["--allow-anyone"])?;
     let owner = User::create(&network, "owner.test")?.tokens();
     let ((revoked, serial), (other, _)) = (gateway.cluster(&owner, "ci")?, gateway.cluster(&owner, "ci")?);
-    revoked.run_ok(&["run", "web", "--image", IMAGE, "--command", "--", "sh", "-c", SERVER])?;
+    revoked.run_ok(&["run", "web", "--image", IMAGE, "--command", "--", "sh", "-c", SERVER_SCRIPT])?;
     revoked.wait(&["pod/web"], "--for=condition=Ready")?;
 
     let shell_command = ["exec", "-i", "web", "--", "sh", "-c", "echo started; cat"];

@@ -4,41 +4,46 @@ use crate::test_env;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-const SETTINGS: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {key: ours}}";
+const CONFIG_MAP: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {key: ours}}";
 
 #[test]
 fn server_side_apply_tracks_field_ownership() -> Result<()> {
     let env = test_env()?;
     let kubectl = env.cluster("applying", &[])?;
-    let server_side = |object: &str, flags: &[&str]| {
+    let apply_server_side = |object: &str, flags: &[&str]| {
         let arguments = [&["apply", "--server-side", "-f", "-"], flags].concat();
         kubectl.run_with(&arguments, object)
     };
 
     // Server-side apply takes over the fields of a client-side apply without a conflict.
-    kubectl.apply(SETTINGS)?;
-    let changed = SETTINGS.replace("ours", "changed");
-    let result = server_side(&changed, &[])?;
-    ensure!(result.status.success() && result.output.contains("serverside-applied"), "{result:?}");
+    kubectl.apply(CONFIG_MAP)?;
+    let changed_manifest = CONFIG_MAP.replace("ours", "changed");
+    let result = apply_server_side(&changed_manifest, &[])?;
+    ensure!(result.status.success() && result.output.contains("serverside-applied"), "apply failed: {result:?}");
     ensure!(kubectl.get("configmap/settings")?["data"] == json!({"key": "changed"}), "the change was not applied");
 
     // Another manager conflicts on the same field, unless it forces the change.
-    let theirs = SETTINGS.replace("ours", "theirs");
-    server_side(&theirs, &["--field-manager=other"])?.expect_error("conflict with \"kubectl\": .data.key")?;
-    let result = server_side(&theirs, &["--field-manager=other", "--force-conflicts"])?;
-    ensure!(result.status.success(), "{result:?}");
-    server_side(&changed, &[])?.expect_error("conflict with \"other\": .data.key")?;
+    let other_manifest = CONFIG_MAP.replace("ours", "theirs");
+    apply_server_side(&other_manifest, &["--field-manager=other"])?
+        .expect_error("conflict with \"kubectl\": .data.key")?;
+    let result = apply_server_side(&other_manifest, &["--field-manager=other", "--force-conflicts"])?;
+    ensure!(result.status.success(), "the forced apply failed: {result:?}");
+    apply_server_side(&changed_manifest, &[])?.expect_error("conflict with \"other\": .data.key")?;
 
     // A field is removed when its only manager omits it. An unchanged manifest has an empty diff.
-    let result = server_side(&theirs.replace("key: theirs", "other: theirs"), &["--field-manager=other"])?;
-    ensure!(result.status.success(), "{result:?}");
+    let result =
+        apply_server_side(&other_manifest.replace("key: theirs", "other: theirs"), &["--field-manager=other"])?;
+    ensure!(result.status.success(), "apply failed: {result:?}");
     let stored = kubectl.get("configmap/settings")?;
-    ensure!(stored["data"] == json!({"other": "theirs"}), "{stored}");
-    let diff = ["diff", "--server-side", "--field-manager=other", "-f", "-"];
-    let same = kubectl.run_with(&diff, theirs.replace("key: theirs", "other: theirs"))?;
-    ensure!(same.status.success() && same.output.is_empty(), "{same:?}");
-    let differs = kubectl.run_with(&diff, theirs.replace("key: theirs", "other: new"))?;
-    ensure!(differs.status.code() == Some(1) && differs.output.contains("+  other: new"), "{differs:?}");
+    ensure!(stored["data"] == json!({"other": "theirs"}), "the omitted field was not removed: {stored}");
+    let diff_arguments = ["diff", "--server-side", "--field-manager=other", "-f", "-"];
+    let empty_diff = kubectl.run_with(&diff_arguments, other_manifest.replace("key: theirs", "other: theirs"))?;
+    ensure!(empty_diff.status.success() && empty_diff.output.is_empty(), "expected an empty diff: {empty_diff:?}");
+    let nonempty_diff = kubectl.run_with(&diff_arguments, other_manifest.replace("key: theirs", "other: new"))?;
+    ensure!(
+        nonempty_diff.status.code() == Some(1) && nonempty_diff.output.contains("+  other: new"),
+        "the diff does not show the change: {nonempty_diff:?}"
+    );
     env.run(&["cluster", "delete", "applying"])?;
     env.teardown()
 }

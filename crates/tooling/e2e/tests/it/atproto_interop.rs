@@ -1,4 +1,4 @@
-//! Our AT Protocol client and servers against the reference implementation from npm.
+//! Tests this project's AT Protocol client and servers against the reference implementation from npm.
 
 use anyhow::{Result, bail};
 use atproto::event_stream::{Frame, Subscription};
@@ -13,16 +13,19 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 const HANDLE: &str = "account1.test";
-const NOTES: &str = "com.example.note";
+const NOTE_COLLECTION: &str = "com.example.note";
 
-fn write_note(method: &str, did: &Did, number: u32) -> Call {
-    let input = json!({"repo": did, "collection": NOTES, "rkey": number.to_string(), "record": {"number": number}});
+/// Builds a `createRecord` or `deleteRecord` call for the note with this number.
+fn note_call(method: &str, did: &Did, number: u32) -> Call {
+    let input =
+        json!({"repo": did, "collection": NOTE_COLLECTION, "rkey": number.to_string(), "record": {"number": number}});
     Call::procedure(&format!("com.atproto.repo.{method}")).json(&input)
 }
 
 // The tests use a multi-threaded runtime, so that the local network keeps running while they wait for a script.
 #[tokio::test(flavor = "multi_thread")]
 async fn reference_libraries_verify_the_local_network() -> Result<()> {
+    // Registration is open, because the script creates its own account.
     let network = LocalNetwork::in_memory(Options { open_registration: true, ..Options::for_tests() }).await?;
     let [plc, pds, relay] = [network.plc_url(), network.pds_url(), network.relay_url()].map(origin);
     let output = run_script("verify-repository.ts", &json!({"plcUrl": plc, "pdsUrl": pds, "relayUrl": relay}))?;
@@ -56,9 +59,9 @@ async fn the_client_signs_in_on_the_reference_pds() -> Result<()> {
     let params = CallbackParams::from_query(account.approve(&url).await?.query().unwrap_or_default())?;
     let session = client.refresh(&client.callback(pending, &params).await?).await?;
     assert_eq!((&session.did, session.scope.as_str()), (did, scope));
-    client.call::<Value>(did, &write_note("createRecord", did, 1)).await?;
-    let refusal = client.call::<Value>(did, &write_note("deleteRecord", did, 1)).await.unwrap_err();
-    assert!(refusal.to_string().contains("ScopeMissingError"), "{refusal}");
+    client.call::<Value>(did, &note_call("createRecord", did, 1)).await?;
+    let error = client.call::<Value>(did, &note_call("deleteRecord", did, 1)).await.unwrap_err();
+    assert!(error.to_string().contains("ScopeMissingError"), "{error}");
 
     let token = client.service_token(did, "did:web:service.test", "com.example.ping").await?;
     let verifier = Verifier::new(resolver.clone(), VerifierOptions::new(vec!["did:web:service.test".into()]));
@@ -68,7 +71,7 @@ async fn the_client_signs_in_on_the_reference_pds() -> Result<()> {
     client.revoke(did).await?;
     store.save(&session).await.unwrap();
     assert_eq!(
-        client.call::<Value>(did, &write_note("createRecord", did, 2)).await,
+        client.call::<Value>(did, &note_call("createRecord", did, 2)).await,
         Err(oauth::Error::SignInRequired(did.clone()))
     );
 
@@ -84,22 +87,22 @@ async fn the_relay_verifies_the_commits_of_the_reference_pds() -> Result<()> {
     let (did, pds) = (&reference.accounts[0].did, reference.client(&reference.accounts[0]));
     let relay = xrpc::Client::new(reference.resolver().http().clone(), local.relay_url().clone());
     let mut firehose = Subscription::open(&relay, &Call::query("com.atproto.sync.subscribeRepos")).await?;
-    let mut next_kind = async || match tokio::time::timeout(e2e::WAIT_TIMEOUT, firehose.next()).await?? {
+    let mut next_event_kind = async || match tokio::time::timeout(e2e::WAIT_TIMEOUT, firehose.next()).await?? {
         Some(Frame::Message { kind, .. }) => Ok(kind),
         other => bail!("unexpected frame: {other:?}"),
     };
-    let host = json!({"hostname": reference.pds_url.authority()});
-    relay.call::<()>(&Call::procedure("com.atproto.sync.requestCrawl").json(&host)).await?;
+    let crawl_request = json!({"hostname": reference.pds_url.authority()});
+    relay.call::<()>(&Call::procedure("com.atproto.sync.requestCrawl").json(&crawl_request)).await?;
     for kind in ["#identity", "#account", "#commit", "#sync"] {
-        assert_eq!(next_kind().await?, kind);
+        assert_eq!(next_event_kind().await?, kind);
     }
-    let list = Call::query("com.atproto.sync.listReposByCollection").param("collection", NOTES);
-    for (method, listed) in [("createRecord", json!([{"did": did}])), ("deleteRecord", json!([]))] {
+    let list_repos = Call::query("com.atproto.sync.listReposByCollection").param("collection", NOTE_COLLECTION);
+    for (method, expected_repos) in [("createRecord", json!([{"did": did}])), ("deleteRecord", json!([]))] {
         for number in 0..20 {
-            pds.call::<Value>(&write_note(method, did, number)).await?;
-            assert_eq!(next_kind().await?, "#commit", "{method} {number}");
+            pds.call::<Value>(&note_call(method, did, number)).await?;
+            assert_eq!(next_event_kind().await?, "#commit", "{method} {number}");
         }
-        assert_eq!(relay.call::<Value>(&list).await?["repos"], listed);
+        assert_eq!(relay.call::<Value>(&list_repos).await?["repos"], expected_repos);
     }
     Ok(())
 }

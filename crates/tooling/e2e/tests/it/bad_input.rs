@@ -6,47 +6,48 @@ use e2e::Kubectl;
 use serde_json::json;
 use std::fs;
 
-const SETTINGS: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {key: kept}}";
+const CONFIG_MAP: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {key: kept}}";
 
 #[test]
 fn invalid_input_is_rejected_with_upstream_messages() -> Result<()> {
     let env = test_env()?;
     let kubectl = env.cluster("input", &[])?;
-    kubectl.apply(SETTINGS)?;
+    kubectl.apply(CONFIG_MAP)?;
     check_malformed_bodies(&kubectl)?;
     check_unknown_fields(&kubectl)?;
     check_wrong_names_and_paths(&kubectl)?;
     check_size_limits(&kubectl, env.directory())?;
     check_stale_writes(&kubectl)?;
 
-    let kept = kubectl.get("configmap/settings")?;
-    ensure!(kept["data"] == json!({"key": "kept"}), "the stored data changed: {kept}");
+    let stored = kubectl.get("configmap/settings")?;
+    ensure!(stored["data"] == json!({"key": "kept"}), "the stored data changed: {stored}");
     env.run(&["cluster", "delete", "input"])?;
     let error = env.run(&["cluster", "get", "input"]).expect_err("the cluster is deleted");
-    ensure!(error.to_string().contains("there is no cluster"), "{error}");
+    ensure!(error.to_string().contains("there is no cluster"), "unexpected error: {error}");
     env.teardown()
 }
 
 fn check_malformed_bodies(kubectl: &Kubectl) -> Result<()> {
-    let raw = |body| kubectl.run_with(&["create", "--raw", "/api/v1/namespaces/default/configmaps", "-f", "-"], body);
-    raw("{\"kind\": \"ConfigMap\", ")?.expect_error("(BadRequest)")?;
-    raw("[]")?.expect_error("(BadRequest)")?;
-    raw("{\"apiVersion\": \"v1\", \"kind\": \"Secret\", \"metadata\": {\"name\": \"x\"}}")?
+    let post_raw =
+        |body| kubectl.run_with(&["create", "--raw", "/api/v1/namespaces/default/configmaps", "-f", "-"], body);
+    post_raw("{\"kind\": \"ConfigMap\", ")?.expect_error("(BadRequest)")?;
+    post_raw("[]")?.expect_error("(BadRequest)")?;
+    post_raw("{\"apiVersion\": \"v1\", \"kind\": \"Secret\", \"metadata\": {\"name\": \"x\"}}")?
         .expect_error("(BadRequest)")?;
-    raw("{\"apiVersion\": \"v1\", \"kind\": \"ConfigMap\", \"metadata\": {\"name\": 7}}")?
+    post_raw("{\"apiVersion\": \"v1\", \"kind\": \"ConfigMap\", \"metadata\": {\"name\": 7}}")?
         .expect_error("(BadRequest)")?;
     kubectl.run_with(&["apply", "-f", "-"], "a: [")?.expect_error("error converting YAML to JSON")?;
     Ok(())
 }
 
 fn check_unknown_fields(kubectl: &Kubectl) -> Result<()> {
-    let unknown = SETTINGS.replace(", data:", ", nonsense: 1, data:").replace("settings", "unknown");
-    kubectl.run_with(&["create", "-f", "-"], &unknown)?.expect_error("unknown field \"nonsense\"")?;
+    let with_unknown_field = CONFIG_MAP.replace(", data:", ", nonsense: 1, data:").replace("settings", "unknown");
+    kubectl.run_with(&["create", "-f", "-"], &with_unknown_field)?.expect_error("unknown field \"nonsense\"")?;
     kubectl.run(&["get", "configmap", "unknown"])?.expect_error("configmaps \"unknown\" not found")?;
-    let warned = kubectl.run_with(&["create", "--validate=warn", "-f", "-"], &unknown)?;
+    let result = kubectl.run_with(&["create", "--validate=warn", "-f", "-"], &with_unknown_field)?;
     ensure!(
-        warned.status.success() && warned.errors.contains("Warning: unknown field \"nonsense\""),
-        "expected a warning: {warned:?}"
+        result.status.success() && result.errors.contains("Warning: unknown field \"nonsense\""),
+        "expected a warning: {result:?}"
     );
     ensure!(kubectl.get("configmap/unknown")?.get("nonsense").is_none(), "the unknown field was stored");
     Ok(())
@@ -54,13 +55,13 @@ fn check_unknown_fields(kubectl: &Kubectl) -> Result<()> {
 
 fn check_wrong_names_and_paths(kubectl: &Kubectl) -> Result<()> {
     let create = |object: &str| kubectl.run_with(&["create", "-f", "-"], object);
-    create(&SETTINGS.replace("ConfigMap", "ConfigMop"))?
+    create(&CONFIG_MAP.replace("ConfigMap", "ConfigMop"))?
         .expect_error("no matches for kind \"ConfigMop\" in version \"v1\"")?;
-    create(&SETTINGS.replace("name:", "namespace: nowhere, name:"))?
+    create(&CONFIG_MAP.replace("name:", "namespace: nowhere, name:"))?
         .expect_error("namespaces \"nowhere\" not found")?;
-    create(&SETTINGS.replace("settings", "Not_A_Name"))?
+    create(&CONFIG_MAP.replace("settings", "Not_A_Name"))?
         .expect_error("a lowercase RFC 1123 subdomain must consist of")?;
-    create(SETTINGS)?.expect_error("configmaps \"settings\" already exists")?;
+    create(CONFIG_MAP)?.expect_error("configmaps \"settings\" already exists")?;
     let wrong_namespace =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x", "namespace": "kube-system"}});
     kubectl
@@ -76,6 +77,7 @@ fn check_wrong_names_and_paths(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
+/// A ConfigMap may contain 1 MiB, and a request body 3 MiB.
 fn check_size_limits(kubectl: &Kubectl, directory: &std::path::Path) -> Result<()> {
     fs::write(directory.join("large"), "x".repeat(1_100_000))?;
     kubectl
@@ -88,10 +90,10 @@ fn check_size_limits(kubectl: &Kubectl, directory: &std::path::Path) -> Result<(
 
 fn check_stale_writes(kubectl: &Kubectl) -> Result<()> {
     kubectl.run_ok(&["create", "configmap", "stale", "--from-literal=key=first"])?;
-    let first = kubectl.get("configmap/stale")?;
+    let stale_copy = kubectl.get("configmap/stale")?;
     kubectl.run_ok(&["patch", "configmap", "stale", "--type=merge", "-p", r#"{"data":{"key":"second"}}"#])?;
     kubectl
-        .run_with(&["replace", "-f", "-"], first.to_string())?
+        .run_with(&["replace", "-f", "-"], stale_copy.to_string())?
         .expect_error("the object has been modified; please apply your changes to the latest version and try again")?;
     ensure!(kubectl.get("configmap/stale")?["data"]["key"] == "second", "the newer write was lost");
     kubectl

@@ -1,14 +1,15 @@
 //! Replays the recorded client sessions in `examples/clients`, one per test.
 
+use crate::FAST_SCALE_DOWN;
 use anyhow::Result;
 use e2e::{Artifacts, Session, Shell, TestEnv, Tools};
 use std::path::Path;
 
 /// Replays a session in a new cluster.
-fn play(env: &TestEnv, session: &str) -> Result<()> {
+fn replay_session(env: &TestEnv, session: &str) -> Result<()> {
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples/clients").canonicalize()?;
     let cluster = session.replace('/', "-");
-    let kubectl = env.cluster(&cluster, &["--hold", "3"])?;
+    let kubectl = env.cluster(&cluster, FAST_SCALE_DOWN)?;
     let home = env.directory().join(&cluster);
     let shell = Shell::new(&Tools::from_environment()?, &home, kubectl.kubeconfig(), &examples)?;
     Session::play(&examples.join(session).with_extension("session"), &shell)?;
@@ -16,19 +17,20 @@ fn play(env: &TestEnv, session: &str) -> Result<()> {
     env.run(&["cluster", "delete", &cluster]).map(drop)
 }
 
-macro_rules! sessions {
+/// Defines one test for each `test_name: "session path"` pair.
+macro_rules! session_tests {
     ($($name:ident: $session:literal,)*) => {
         $(#[test]
         fn $name() -> Result<()> {
             // These sessions start no node, so they need no guest image.
             let env = TestEnv::new(Artifacts::from_environment()?, &["--no-prepare"])?;
-            play(&env, $session)?;
+            replay_session(&env, $session)?;
             env.teardown()
         })*
     };
 }
 
-sessions! {
+session_tests! {
     helm: "helm/shop",
     javascript: "javascript/shop",
     kubectl_access: "kubectl/access",
@@ -50,8 +52,8 @@ sessions! {
 }
 
 #[test]
-fn running_pod() -> Result<()> {
+fn kubectl_with_a_running_pod() -> Result<()> {
     let env = crate::test_env()?;
-    play(&env, "running")?;
+    replay_session(&env, "running")?;
     env.teardown()
 }

@@ -1,4 +1,4 @@
-//! The host confines a node, whatever its tenant does in the guest.
+//! The host restricts a node's network access and sandboxes its VMM, even if the tenant has root in the guest.
 
 use crate::volumes::{claim, pod, shell, start};
 use anyhow::{Context, Result, ensure};
@@ -29,7 +29,7 @@ fn run_on_host(script: &str) -> Result<Vec<u8>> {
 
 fn prepare_host(artifacts: &Artifacts) -> Result<()> {
     let output = Command::new(&artifacts.program).args(["prepare-host", "--agent"]).arg(&artifacts.agent).output()?;
-    ensure!(output.status.success(), "{output:?}");
+    ensure!(output.status.success(), "prepare-host failed: {output:?}");
     Ok(())
 }
 
@@ -44,14 +44,14 @@ fn a_privileged_pod_without_guest_rules_reaches_only_allowed_destinations() -> R
     within_new(Namespace::Network, || Ok(check_egress(artifacts)))?
 }
 
-/// Runs in a new network namespace, which is the host. A second one is its LAN and the internet.
+/// Runs in a new network namespace that acts as the host. A second namespace simulates the LAN and the internet.
 fn check_egress(artifacts: Artifacts) -> Result<()> {
-    let host = Path::new("/proc").join(fs::read_link("/proc/thread-self")?).join("ns/net");
+    let host_namespace = Path::new("/proc").join(fs::read_link("/proc/thread-self")?).join("ns/net");
     let create_lan = || -> Result<_> {
         run_on_host(&format!(
             "ip link add lan type veth peer name uplink netns {}; ip link set lan up
              for a in 198.51.100.2/24 192.168.77.2 192.168.78.2; do ip address add $a dev lan; done",
-            host.display()
+            host_namespace.display()
         ))?;
         Ok(["198.51.100.2:0", "192.168.77.2:0", "192.168.78.2:0"].map(TcpListener::bind))
     };
@@ -60,24 +60,30 @@ fn check_egress(artifacts: Artifacts) -> Result<()> {
         "ip link set lo up; ip link set uplink up; ip address add 198.51.100.1/24 dev uplink
          ip route add 192.168.0.0/16 via 198.51.100.2",
     )?;
-    let [loopback, allowed_loopback, public] = ["127.0.0.1:0", "127.0.0.1:0", "198.51.100.1:0"].map(TcpListener::bind);
+    let [loopback, allowed_loopback, host_public] =
+        ["127.0.0.1:0", "127.0.0.1:0", "198.51.100.1:0"].map(TcpListener::bind);
     let allowed_loopback = allowed_loopback?;
-    let port = format!("--node-allow-host-port={}", allowed_loopback.local_addr()?.port());
-    let env = TestEnv::new(artifacts.clone(), &[&port, "--node-allow-network=192.168.78.0/24"])?;
+    // Allow one of the two loopback ports and one of the two private networks.
+    let allow_port_flag = format!("--node-allow-host-port={}", allowed_loopback.local_addr()?.port());
+    let env = TestEnv::new(artifacts.clone(), &[&allow_port_flag, "--node-allow-network=192.168.78.0/24"])?;
     let kubectl = env.cluster("egress", &[])?;
     kubectl.apply(&claim("data", "64Mi").to_string())?;
-    let mut privileged = pod("root", "data");
-    privileged["spec"]["hostNetwork"] = true.into();
-    privileged["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
-    start(&kubectl, &privileged)?;
+    let mut privileged_pod = pod("root", "data");
+    privileged_pod["spec"]["hostNetwork"] = true.into();
+    privileged_pod["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
+    start(&kubectl, &privileged_pod)?;
 
-    let nft = run_on_host("tar -ch /usr/sbin/nft $(ldd /usr/sbin/nft | grep -o '/[^ ]*')")?;
-    kubectl.run_with(&["exec", "-i", "root", "--", "tar", "-x", "-C", "/"], nft)?.ok()?;
-    ensure!(shell(&kubectl, "root", "/usr/sbin/nft list tables; /usr/sbin/nft flush ruleset")?.contains("socialweb"));
+    // Copy `nft` into the Pod and delete the guest's firewall rules, so that only the host's rules apply.
+    let nft_archive = run_on_host("tar -ch /usr/sbin/nft $(ldd /usr/sbin/nft | grep -o '/[^ ]*')")?;
+    kubectl.run_with(&["exec", "-i", "root", "--", "tar", "-x", "-C", "/"], nft_archive)?.ok()?;
+    ensure!(
+        shell(&kubectl, "root", "/usr/sbin/nft list tables; /usr/sbin/nft flush ruleset")?.contains("socialweb"),
+        "the guest had no firewall rules to delete"
+    );
     for listener in [internet?, allowed_private?, allowed_loopback] {
         ensure!(is_reachable(&kubectl, &listener)?, "{listener:?} is not reachable");
     }
-    for listener in [loopback?, public?, private?] {
+    for listener in [loopback?, host_public?, private?] {
         ensure!(!is_reachable(&kubectl, &listener)?, "{listener:?} is reachable");
     }
     check_dns(&kubectl)?;
@@ -86,19 +92,26 @@ fn check_egress(artifacts: Artifacts) -> Result<()> {
     let directory = env.directory().join("state/machines").join(env.wait_for_machine()?.id());
     let rules = fs::read_to_string(directory.join("egress.rules"))?;
     let link_local: Vec<_> = rules.lines().filter(|rule| rule.contains("169.254")).collect();
-    ensure!(link_local == ["deny 169.254.0.0/16"], "{rules}");
+    ensure!(link_local == ["deny 169.254.0.0/16"], "link-local addresses are not denied: {rules}");
 
-    let vmm = check_namespaces(&env)?;
-    ensure!(fs::metadata(&vmm)?.uid() >= 0x7000_0000, "the VMM has its own uid");
-    ensure!(finding(&env, &artifacts.agent, "isolation")?["severity"] == "ok");
-    let has_cgroup = fs::read_to_string(vmm.join("cgroup"))?.contains("/socialweb-sw-");
-    ensure!(has_cgroup == (finding(&env, &artifacts.agent, "cgroup limits")?["severity"] == "ok"));
+    let vmm_proc_dir = check_vmm_sandbox(&env)?;
+    ensure!(fs::metadata(&vmm_proc_dir)?.uid() >= 0x7000_0000, "the VMM's UID is not in the range reserved for VMs");
+    ensure!(
+        check_host_finding(&env, &artifacts.agent, "isolation")?["severity"] == "ok",
+        "check-host reports incomplete isolation"
+    );
+    let has_cgroup = fs::read_to_string(vmm_proc_dir.join("cgroup"))?.contains("/socialweb-sw-");
+    ensure!(
+        has_cgroup == (check_host_finding(&env, &artifacts.agent, "cgroup limits")?["severity"] == "ok"),
+        "check-host and the VMM's cgroup disagree"
+    );
     env.run(&["cluster", "delete", "egress"])?;
     env.teardown()
 }
 
 fn is_reachable(kubectl: &Kubectl, listener: &TcpListener) -> Result<bool> {
     let address = listener.local_addr()?;
+    // A guest reaches the host's loopback interface at 10.0.2.2.
     let ip = if address.ip().is_loopback() { Ipv4Addr::new(10, 0, 2, 2).into() } else { address.ip() };
     shell(kubectl, "root", &format!("nc -w 3 {ip} {} -e true || true", address.port()))?;
     listener.set_nonblocking(true)?;
@@ -108,7 +121,8 @@ fn is_reachable(kubectl: &Kubectl, listener: &TcpListener) -> Result<bool> {
     }
 }
 
-/// Takes the address of the host's resolver inside the test's namespace, and expects the guest's query there.
+/// Checks that the guest's DNS queries reach the host's resolver. A socket in the test's namespace acts as the
+/// resolver.
 fn check_dns(kubectl: &Kubectl) -> Result<()> {
     let configuration = fs::read_to_string("/etc/resolv.conf")?;
     let resolver =
@@ -123,22 +137,35 @@ fn check_dns(kubectl: &Kubectl) -> Result<()> {
     let _client = kubectl.stream(&["exec", "root", "--", "nslookup", "probe.test"])?;
     let mut query = [0; 512];
     server.recv(&mut query)?;
-    ensure!(query[12..].starts_with(b"\x05probe\x04test\0"));
+    // The queried name follows the 12-byte DNS header.
+    ensure!(query[12..].starts_with(b"\x05probe\x04test\0"), "unexpected DNS query");
     Ok(())
 }
 
-/// Returns the VMM's directory in `/proc`.
-fn check_namespaces(env: &TestEnv) -> Result<PathBuf> {
-    let vmm = PathBuf::from(format!("/proc/{}", env.wait_for_machine()?.process()?.context("no VMM")?.pid));
+/// Checks the VMM's namespaces, root directory and capabilities. Returns its directory in `/proc`.
+fn check_vmm_sandbox(env: &TestEnv) -> Result<PathBuf> {
+    let vmm_proc_dir = PathBuf::from(format!("/proc/{}", env.wait_for_machine()?.process()?.context("no VMM")?.pid));
     for namespace in ["ns/net", "ns/mnt"] {
-        ensure!(fs::read_link(vmm.join(namespace))? != fs::read_link(Path::new("/proc/thread-self").join(namespace))?);
+        ensure!(
+            fs::read_link(vmm_proc_dir.join(namespace))?
+                != fs::read_link(Path::new("/proc/thread-self").join(namespace))?,
+            "the VMM shares {namespace} with the host"
+        );
     }
-    ensure!(vmm.join("root/kernel").exists() && !vmm.join("root").join(env.directory().strip_prefix("/")?).exists());
-    ensure!(fs::read_to_string(vmm.join("status"))?.contains("CapEff:\t0000000000000000"));
-    Ok(vmm)
+    ensure!(
+        vmm_proc_dir.join("root/kernel").exists()
+            && !vmm_proc_dir.join("root").join(env.directory().strip_prefix("/")?).exists(),
+        "the VMM does not have a private root directory"
+    );
+    ensure!(
+        fs::read_to_string(vmm_proc_dir.join("status"))?.contains("CapEff:\t0000000000000000"),
+        "the VMM has capabilities"
+    );
+    Ok(vmm_proc_dir)
 }
 
-fn finding(env: &TestEnv, agent: &Path, name: &str) -> Result<Value> {
+/// Runs `check-host` and returns the finding with this name.
+fn check_host_finding(env: &TestEnv, agent: &Path, name: &str) -> Result<Value> {
     let agent = format!("--agent={}", agent.display());
     let findings: Vec<Value> = serde_json::from_str(&env.run(&["check-host", "-o=json", &agent])?)?;
     findings.into_iter().find(|finding| finding["name"] == name).context("no such finding")
@@ -157,7 +184,7 @@ fn serve_runs_nodes_and_volumes_without_root() -> Result<()> {
         fs::copy(&*path, &copy)?;
         *path = copy;
     }
-    // Gives the test directory to the user, and runs the program as that user.
+    // The wrapper makes the unprivileged user 65534 the owner of the test's files, and runs the program as that user.
     let wrapper = r#"#!/bin/sh
         home=$(dirname "$0")
         if [ "$1" = serve ]; then
@@ -175,13 +202,23 @@ fn serve_runs_nodes_and_volumes_without_root() -> Result<()> {
     let kubectl = env.cluster("rootless", &[])?;
     kubectl.apply(&claim("data", "64Mi").to_string())?;
     start(&kubectl, &pod("root", "data"))?;
-    ensure!(shell(&kubectl, "root", "echo written > /data/file; sync; cat /data/file")? == "written");
-    ensure!(!is_reachable(&kubectl, &TcpListener::bind("127.0.0.1:0")?)?);
-    let isolation = finding(&env, &artifacts.agent, "isolation")?;
-    ensure!(isolation["severity"] == "warning", "{isolation}");
+    ensure!(
+        shell(&kubectl, "root", "echo written > /data/file; sync; cat /data/file")? == "written",
+        "the volume did not return the written data"
+    );
+    ensure!(
+        !is_reachable(&kubectl, &TcpListener::bind("127.0.0.1:0")?)?,
+        "the Pod reached a loopback port of the host"
+    );
+    let isolation = check_host_finding(&env, &artifacts.agent, "isolation")?;
+    ensure!(isolation["severity"] == "warning", "expected a warning: {isolation}");
+    // The sandbox can be checked only if the host allows unprivileged user namespaces.
     if run_on_host("setpriv --reuid=65534 --regid=65534 --clear-groups unshare -Urmn true").is_ok() {
-        ensure!(isolation.to_string().contains("its own user, mount and network namespaces"), "{isolation}");
-        ensure!(fs::metadata(check_namespaces(&env)?)?.uid() == 65534);
+        ensure!(
+            isolation.to_string().contains("its own user, mount and network namespaces"),
+            "the namespaces are not reported: {isolation}"
+        );
+        ensure!(fs::metadata(check_vmm_sandbox(&env)?)?.uid() == 65534, "the VMM runs as another user");
     }
     env.run(&["cluster", "delete", "rootless"])?;
     env.teardown()

@@ -5,51 +5,57 @@ use anyhow::{Context, Result, ensure};
 use e2e::{Kubectl, WAIT_TIMEOUT, until};
 use serde_json::json;
 
-const SHIRTS: &str = include_str!("manifests/shirts.yaml");
+/// Defines the example kind `Shirt`, with the short name `sh`. Its scale subresource sets `spec.size`.
+const SHIRT_CRD: &str = include_str!("manifests/shirts.yaml");
 
 #[test]
 fn custom_resources_behave_like_built_in_kinds() -> Result<()> {
     let env = test_env()?;
     let kubectl = env.cluster("shirts", &[])?;
-    kubectl.apply(SHIRTS)?;
+    kubectl.apply(SHIRT_CRD)?;
     kubectl.wait(&["crd/shirts.example.com"], "--for=condition=Established")?;
     check_kubectl_commands(&kubectl)?;
     check_garbage_collection(&kubectl)?;
 
-    kubectl.run_ok(&["create", "namespace", "wardrobe"])?;
-    kubectl.run_with(&["apply", "-n", "wardrobe", "-f", "-"], shirt("inside"))?.ok()?;
-    kubectl.run_ok(&["delete", "namespace", "wardrobe", "--timeout=60s"])?;
+    // A namespace that contains a custom resource can be deleted.
+    kubectl.run_ok(&["create", "namespace", "temporary"])?;
+    kubectl.run_with(&["apply", "-n", "temporary", "-f", "-"], shirt_manifest("inside"))?.ok()?;
+    kubectl.run_ok(&["delete", "namespace", "temporary", "--timeout=60s"])?;
 
-    kubectl.apply(&shirt("last"))?;
+    // Deleting the CRD deletes its objects.
+    kubectl.apply(&shirt_manifest("last"))?;
     kubectl.run_ok(&["delete", "crd", "shirts.example.com", "--timeout=60s"])?;
     kubectl.run(&["get", "shirts"])?.expect_error("the server could not find the requested resource")?;
-    kubectl.apply(SHIRTS)?;
+    kubectl.apply(SHIRT_CRD)?;
     ensure!(kubectl.names(&["shirts", "-A"])?.is_empty(), "objects survived the deletion of their CRD");
     env.run(&["cluster", "delete", "shirts"])?;
     env.teardown()
 }
 
-fn shirt(name: &str) -> String {
+fn shirt_manifest(name: &str) -> String {
     format!("{{apiVersion: example.com/v1, kind: Shirt, metadata: {{name: {name}}}, spec: {{size: 2}}}}")
 }
 
 fn check_kubectl_commands(kubectl: &Kubectl) -> Result<()> {
-    kubectl.apply(&shirt("one"))?;
-    let shown = kubectl.output(&["get", "sh", "one"])?;
-    ensure!(shown.contains("NAME   COLOR") && shown.contains("one    red"), "columns: {shown}");
+    kubectl.apply(&shirt_manifest("one"))?;
+    let table = kubectl.output(&["get", "sh", "one"])?;
+    ensure!(table.contains("NAME   COLOR") && table.contains("one    red"), "wrong printer columns: {table}");
     ensure!(kubectl.output(&["get", "all"])?.contains("shirt.example.com/one"), "missing from the category `all`");
-    let explained = kubectl.output(&["explain", "shirt.spec"])?;
-    ensure!(explained.contains("The size of the shirt.") && explained.contains("-required-"), "{explained}");
+    let explanation = kubectl.output(&["explain", "shirt.spec"])?;
+    ensure!(
+        explanation.contains("The size of the shirt.") && explanation.contains("-required-"),
+        "`explain` does not show the schema: {explanation}"
+    );
     kubectl
-        .run_with(&["apply", "-f", "-"], shirt("two").replace("size: 2", "size: 0"))?
+        .run_with(&["apply", "-f", "-"], shirt_manifest("two").replace("size: 2", "size: 0"))?
         .expect_error("spec.size in body should be greater than or equal to 1")?;
     kubectl
-        .run_with(&["apply", "-f", "-"], shirt("two").replace("size: 2", "size: 1, cut: slim"))?
+        .run_with(&["apply", "-f", "-"], shirt_manifest("two").replace("size: 2", "size: 1, cut: slim"))?
         .expect_error("unknown field \"spec.cut\"")?;
     kubectl.run_ok(&["scale", "shirt/one", "--replicas=3"])?;
     ensure!(kubectl.get("shirt/one")?["spec"]["size"] == 3, "the scale subresource did not set the size");
-    let applied = kubectl.run_with(&["apply", "--server-side", "-f", "-"], shirt("three"))?;
-    ensure!(applied.output.contains("serverside-applied"), "{applied:?}");
+    let applied = kubectl.run_with(&["apply", "--server-side", "-f", "-"], shirt_manifest("three"))?;
+    ensure!(applied.output.contains("serverside-applied"), "server-side apply failed: {applied:?}");
     kubectl.run_ok(&["label", "shirt", "one", "worn=yes"])?;
     ensure!(
         kubectl.names(&["shirts", "-l", "worn=yes"])? == ["shirt.example.com/one"],
@@ -62,21 +68,21 @@ fn check_kubectl_commands(kubectl: &Kubectl) -> Result<()> {
 fn check_garbage_collection(kubectl: &Kubectl) -> Result<()> {
     let owner = kubectl.get("shirt/one")?;
     let uid = owner["metadata"]["uid"].as_str().context("the owner has no UID")?;
-    let reference = json!([{"apiVersion": "example.com/v1", "kind": "Shirt", "name": "one", "uid": uid}]);
-    let pocket = json!({
-        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "pocket", "ownerReferences": reference},
+    let owner_references = json!([{"apiVersion": "example.com/v1", "kind": "Shirt", "name": "one", "uid": uid}]);
+    let owned_config_map = json!({
+        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "owned-config-map", "ownerReferences": owner_references},
     });
-    kubectl.apply(&pocket.to_string())?;
-    let button = json!({
+    kubectl.apply(&owned_config_map.to_string())?;
+    let owned_shirt = json!({
         "apiVersion": "example.com/v1", "kind": "Shirt", "spec": {"size": 1},
-        "metadata": {"name": "button", "ownerReferences": reference},
+        "metadata": {"name": "owned-shirt", "ownerReferences": owner_references},
     });
-    kubectl.apply(&button.to_string())?;
+    kubectl.apply(&owned_shirt.to_string())?;
     kubectl.run_ok(&["delete", "shirt", "one"])?;
     until("the deletion of the dependents", WAIT_TIMEOUT, || {
         Ok(!kubectl
             .names(&["shirts,configmaps"])?
             .iter()
-            .any(|name| name.ends_with("/pocket") || name.ends_with("/button")))
+            .any(|name| name.ends_with("/owned-config-map") || name.ends_with("/owned-shirt")))
     })
 }

@@ -1,10 +1,10 @@
 //! Ephemeral containers (`kubectl debug`), namespaces shared within a Pod, and emptyDir size limits.
 
-use crate::test_env;
+use crate::{FAST_SCALE_DOWN, test_env};
 use anyhow::{Result, ensure};
 use e2e::WAIT_TIMEOUT;
 
-const IMAGE: &str = "--image=localhost/busybox:1";
+const IMAGE_FLAG: &str = "--image=localhost/busybox:1";
 /// Echoes one line of input, then prints the visible processes and the IP address.
 const DEBUG_SCRIPT: &str = "read word; echo received $word; ps; hostname -i; exit 3";
 
@@ -24,7 +24,7 @@ spec:
 const OVER_LIMIT_POD: &str = r#"
 apiVersion: v1
 kind: Pod
-metadata: {name: greedy}
+metadata: {name: over-limit}
 spec:
   volumes: [{name: cache, emptyDir: {sizeLimit: 1Mi}}]
   containers:
@@ -37,26 +37,28 @@ spec:
 #[test]
 fn debug_containers_shared_namespaces_and_size_limits_work() -> Result<()> {
     let env = test_env()?;
-    let kubectl = env.cluster("debugged", &["--hold", "3"])?;
-    kubectl.run_ok(&["run", "web", IMAGE, "--command", "--", "sleep", "1234"])?;
+    let kubectl = env.cluster("debugged", FAST_SCALE_DOWN)?;
+    kubectl.run_ok(&["run", "web", IMAGE_FLAG, "--command", "--", "sleep", "1234"])?;
     kubectl.wait(&["pod/web"], "--for=condition=Ready")?;
 
-    kubectl.run_ok(&["debug", "web", IMAGE, "-c", "once", "--", "echo", "seen in its log"])?;
-    let terminated =
-        |number: usize| format!("--for=jsonpath={{.status.ephemeralContainerStatuses[{number}].state.terminated}}");
-    kubectl.wait(&["pod/web"], &terminated(0))?;
+    kubectl.run_ok(&["debug", "web", IMAGE_FLAG, "-c", "once", "--", "echo", "seen in its log"])?;
+    let terminated_condition =
+        |index: usize| format!("--for=jsonpath={{.status.ephemeralContainerStatuses[{index}].state.terminated}}");
+    kubectl.wait(&["pod/web"], &terminated_condition(0))?;
     let log = kubectl.output(&["logs", "web", "-c", "once"])?;
     ensure!(log == "seen in its log\n", "unexpected log: {log}");
 
-    let debug = ["debug", "web", IMAGE, "-c", "shell", "--target=web", "-it", "--", "sh", "-c", DEBUG_SCRIPT];
-    let mut attached = kubectl.stream(&debug)?;
+    // `--target` joins the PID namespace of the main container, so `ps` shows its `sleep 1234`.
+    let debug_arguments =
+        ["debug", "web", IMAGE_FLAG, "-c", "shell", "--target=web", "-it", "--", "sh", "-c", DEBUG_SCRIPT];
+    let mut attached = kubectl.stream(&debug_arguments)?;
     attached.write_stdin("hello\n")?;
     let output = attached.wait_for_output("sleep 1234", WAIT_TIMEOUT)?;
     ensure!(output.contains("received hello"), "stdin was not delivered: {output}");
-    kubectl.wait(&["pod/web"], &terminated(1))?;
+    kubectl.wait(&["pod/web"], &terminated_condition(1))?;
     let web = kubectl.get("pod/web")?;
-    let address = web["status"]["podIP"].as_str().unwrap_or_default();
-    attached.wait_for_output(address, WAIT_TIMEOUT)?;
+    let pod_ip = web["status"]["podIP"].as_str().unwrap_or_default();
+    attached.wait_for_output(pod_ip, WAIT_TIMEOUT)?;
     let status = &web["status"]["ephemeralContainerStatuses"][1];
     ensure!(
         status["state"]["terminated"]["exitCode"] == 3 && status["restartCount"] == 0,
@@ -77,12 +79,12 @@ fn debug_containers_shared_namespaces_and_size_limits_work() -> Result<()> {
         |container| kubectl.output(&["exec", "sharing", "-c", container, "--", "readlink", "/proc/self/ns/ipc"]);
     ensure!(ipc_namespace("first")? == ipc_namespace("second")?, "the IPC namespace is not shared");
 
-    kubectl.wait(&["pod/greedy"], "--for=jsonpath={.status.phase}=Failed")?;
-    let status = kubectl.get("pod/greedy")?["status"].take();
+    kubectl.wait(&["pod/over-limit"], "--for=jsonpath={.status.phase}=Failed")?;
+    let status = kubectl.get("pod/over-limit")?["status"].take();
     let message = "Usage of EmptyDir volume \"cache\" exceeds the limit \"1Mi\". ";
     ensure!(status["reason"] == "Evicted" && status["message"] == message, "expected an eviction: {status}");
 
-    kubectl.run_ok(&["delete", "pod", "web", "sharing", "greedy", "--grace-period=1"])?;
+    kubectl.run_ok(&["delete", "pod", "web", "sharing", "over-limit", "--grace-period=1"])?;
     env.wait_for_no_machines()?;
     env.run(&["cluster", "delete", "debugged"])?;
     env.teardown()

@@ -12,7 +12,7 @@ use std::process::Command;
 const OLD_STATE: &[u8] = include_bytes!("fixtures/state-0.1.0/state.tar.xz");
 const OLD_OBJECTS: &str = include_str!("fixtures/state-0.1.0/objects.jsonl");
 
-/// Secret text that is readable in the store of the fixture.
+/// Secret values that the unencrypted store of the fixture contains.
 const OLD_SECRETS: [&str; 4] = [
     // The value of a Secret, and the start of a ServiceAccount token, in base64.
     "Zml4dHVyZS1vbmx5",
@@ -23,7 +23,7 @@ const OLD_SECRETS: [&str; 4] = [
 ];
 const PASSWORD: &str = "new-password";
 const PASSWORD_BASE64: &str = "bmV3LXBhc3N3b3Jk";
-/// A fixed part of binary PKCS #8 for P-256.
+/// Bytes that occur in every DER-encoded PKCS #8 key for P-256.
 const BINARY_KEY_MARKER: &str = "\x30\x6b\x02\x01\x01\x04\x20";
 
 fn store_files(env: &TestEnv) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
@@ -50,7 +50,7 @@ fn check_no_readable_secrets(env: &TestEnv) -> Result<()> {
     Ok(())
 }
 
-/// `kubectl apply` also copies the raw password into an annotation.
+/// Creates a Secret with `kubectl apply`, which also copies the plain password into an annotation.
 fn apply_secret(env: &TestEnv, cluster: &str) -> Result<()> {
     let manifest = format!("apiVersion: v1\nkind: Secret\nmetadata: {{name: new}}\nstringData: {{value: {PASSWORD}}}");
     env.kubectl(cluster)?.apply(&manifest)
@@ -78,68 +78,82 @@ fn expect_error(env: &TestEnv, arguments: &[&str], expected: &str) -> Result<()>
 
 #[test]
 fn an_old_store_is_encrypted_and_its_key_is_rotated() -> Result<()> {
+    // The fixture's port may be in use, so pick a free one. Debug logging gives secrets more chances to leak.
     let env = TestEnv::new(Artifacts::from_environment()?, &["--listen", "127.0.0.1:0", "--log", "debug"])?;
-    let key = |arguments: &[&str]| -> Result<Value> {
+    let run_key_command = |arguments: &[&str]| -> Result<Value> {
         Ok(serde_json::from_str(&env.run(&[&["key", "-o", "json"], arguments].concat())?)?)
     };
+    // Replace the state directory with the fixture, which has the clusters `custom`, `empty` and `shop`.
     env.crash();
     fs::remove_dir_all(env.directory().join("state"))?;
     fs::write(env.directory().join("state.tar.xz"), OLD_STATE)?;
-    ensure!(Command::new("tar").args(["-xof", "state.tar.xz"]).current_dir(env.directory()).status()?.success());
-    ensure!(readable_secrets(&env)?.starts_with(&OLD_SECRETS));
-    ensure!(key(&["status"])?["encrypted"] == false);
+    ensure!(
+        Command::new("tar").args(["-xof", "state.tar.xz"]).current_dir(env.directory()).status()?.success(),
+        "cannot unpack the fixture"
+    );
+    ensure!(readable_secrets(&env)?.starts_with(&OLD_SECRETS), "the search does not find the unencrypted secrets");
+    ensure!(run_key_command(&["status"])?["encrypted"] == false, "the fixture is reported as encrypted");
 
     env.start()?;
     // This test does not need the node that `shop` would start.
     env.run(&["cluster", "delete", "shop"])?;
     env.wait_for_no_machines()?;
     check_old_secrets(&env)?;
-    let base_object = env.kubectl("empty")?.get("clusterrole/cluster-admin")?;
-    let old_id = key(&["status"])?["keys"][0]["id"].as_str().context("no key was generated")?.to_owned();
+    let built_in_role = env.kubectl("empty")?.get("clusterrole/cluster-admin")?;
+    let old_key_id =
+        run_key_command(&["status"])?["keys"][0]["id"].as_str().context("no key was generated")?.to_owned();
     expect_error(&env, &["key", "rotate"], "Stop the running server")?;
-    expect_error(&env, &["key", "retire", &old_id], "rotate the key first")?;
+    expect_error(&env, &["key", "retire", &old_key_id], "rotate the key first")?;
     apply_secret(&env, "empty")?;
     env.crash();
     check_no_readable_secrets(&env)?;
 
-    let rotated = key(&["rotate"])?;
-    ensure!(rotated["keys"][0]["state"] == "unused" && rotated["keys"][1]["state"] == "active", "{rotated}");
-    ensure!(key(&["retire", &old_id])?["keys"][0] == rotated["keys"][1]);
+    let rotated = run_key_command(&["rotate"])?;
+    ensure!(
+        rotated["keys"][0]["state"] == "unused" && rotated["keys"][1]["state"] == "active",
+        "wrong key states after the rotation: {rotated}"
+    );
+    ensure!(run_key_command(&["retire", &old_key_id])?["keys"][0] == rotated["keys"][1], "the old key was not retired");
     env.start()?;
     check_old_secrets(&env)?;
     let kubectl = env.kubectl("empty")?;
-    ensure!(kubectl.get("secret/new")?["data"]["value"] == PASSWORD_BASE64);
-    ensure!(kubectl.get("clusterrole/cluster-admin")? == base_object);
+    ensure!(kubectl.get("secret/new")?["data"]["value"] == PASSWORD_BASE64, "the rotation changed a Secret");
+    ensure!(kubectl.get("clusterrole/cluster-admin")? == built_in_role, "the rotation changed a built-in object");
     check_no_readable_secrets(&env)?;
     env.teardown()
 }
 
 #[test]
 fn the_server_starts_only_with_its_external_key_file() -> Result<()> {
-    let (artifacts, keys) = (Artifacts::from_environment()?, tempfile::tempdir()?);
-    let [right, wrong] = ["right", "wrong"].map(|name| keys.path().join(name).display().to_string());
-    for file in [&right, &wrong] {
-        ensure!(Command::new(&artifacts.program).args(["key", "generate", file]).output()?.status.success());
+    let (artifacts, key_dir) = (Artifacts::from_environment()?, tempfile::tempdir()?);
+    let [correct_key_file, wrong_key_file] =
+        ["right", "wrong"].map(|name| key_dir.path().join(name).display().to_string());
+    for file in [&correct_key_file, &wrong_key_file] {
+        ensure!(
+            Command::new(&artifacts.program).args(["key", "generate", file]).output()?.status.success(),
+            "cannot generate {file}"
+        );
     }
-    let env = TestEnv::new(artifacts, &["--no-prepare", "--encryption-key-file", &right])?;
+    // No node starts, so `--no-prepare` skips building the guest image.
+    let env = TestEnv::new(artifacts, &["--no-prepare", "--encryption-key-file", &correct_key_file])?;
     let kubectl = env.cluster("demo", &[])?;
     apply_secret(&env, "demo")?;
     env.crash();
     check_no_readable_secrets(&env)?;
 
-    let before = store_files(&env)?;
-    expect_error(&env, &["key", "generate", &right], "already exists")?;
+    let files_before = store_files(&env)?;
+    expect_error(&env, &["key", "generate", &correct_key_file], "already exists")?;
     expect_error(&env, &["serve", "--no-prepare"], "encryption.key does not exist")?;
-    let serve = ["serve", "--no-prepare", "--encryption-key-file", &wrong];
-    expect_error(&env, &serve, "contains only")?;
-    fs::write(&wrong, "not a key")?;
-    expect_error(&env, &serve, "line 1 is not base64")?;
-    fs::set_permissions(&wrong, Permissions::from_mode(0o644))?;
-    expect_error(&env, &serve, "chmod 600")?;
-    ensure!(store_files(&env)? == before, "a rejected start changed the store");
-    ensure!(!env.directory().join("state/encryption.key").exists());
+    let serve_with_wrong_key = ["serve", "--no-prepare", "--encryption-key-file", &wrong_key_file];
+    expect_error(&env, &serve_with_wrong_key, "contains only")?;
+    fs::write(&wrong_key_file, "not a key")?;
+    expect_error(&env, &serve_with_wrong_key, "line 1 is not base64")?;
+    fs::set_permissions(&wrong_key_file, Permissions::from_mode(0o644))?;
+    expect_error(&env, &serve_with_wrong_key, "chmod 600")?;
+    ensure!(store_files(&env)? == files_before, "a rejected start changed the store");
+    ensure!(!env.directory().join("state/encryption.key").exists(), "a default key file was generated");
 
     env.start()?;
-    ensure!(kubectl.get("secret/new")?["data"]["value"] == PASSWORD_BASE64);
+    ensure!(kubectl.get("secret/new")?["data"]["value"] == PASSWORD_BASE64, "the Secret changed across the restart");
     env.teardown()
 }

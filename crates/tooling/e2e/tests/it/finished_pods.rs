@@ -17,8 +17,9 @@ spec:
       containers: [{name: main, image: 'localhost/busybox:1', command: [printf, 'one\n\ntwo words\nend']}]
 "#;
 /// Writes 5 MB, which is more than is retained, and fails.
-const VERBOSE: &str = "yes $(printf %0999d 0) | head -n 5000; echo last; exit 1";
+const VERBOSE_SCRIPT: &str = "yes $(printf %0999d 0) | head -n 5000; echo last; exit 1";
 
+/// Reads the Job's log once with each of several `kubectl logs` flags.
 fn read_logs(kubectl: &Kubectl) -> Result<Vec<String>> {
     let flags = ["-f", "--tail=2", "--limit-bytes=2", "--container=setup", "--since=1h", "--timestamps"];
     flags.iter().map(|flag| kubectl.output(&["logs", "job/report", flag])).collect()
@@ -27,11 +28,15 @@ fn read_logs(kubectl: &Kubectl) -> Result<Vec<String>> {
 #[test]
 fn logs_are_served_at_zero_nodes_and_after_a_restart() -> Result<()> {
     let env = test_env()?;
+    // The long `--hold` keeps the idle node running, so that the first reads come from the node.
     let kubectl = env.cluster("batch", &["--hold", "10m"])?;
     kubectl.apply(JOB)?;
     kubectl.wait(&["job/report"], "--for=condition=Complete")?;
-    let from_node = read_logs(&kubectl)?;
-    ensure!(from_node[..4] == ["one\n\ntwo words\nend\n", "two words\nend\n", "on", "prepared\n"], "{from_node:?}");
+    let logs_from_node = read_logs(&kubectl)?;
+    ensure!(
+        logs_from_node[..4] == ["one\n\ntwo words\nend\n", "two words\nend\n", "on", "prepared\n"],
+        "the node returned wrong logs: {logs_from_node:?}"
+    );
     kubectl.run_ok(&[
         "run",
         "verbose",
@@ -41,27 +46,35 @@ fn logs_are_served_at_zero_nodes_and_after_a_restart() -> Result<()> {
         "--",
         "sh",
         "-c",
-        VERBOSE,
+        VERBOSE_SCRIPT,
     ])?;
+    // With `--hold=0`, the node is released as soon as the Pod finishes.
     let cluster: Value = serde_json::from_str(&env.run(&["cluster", "update", "batch", "--hold=0", "-o=json"])?)?;
     until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
-    ensure!(read_logs(&kubectl)? == from_node, "at zero nodes");
+    ensure!(read_logs(&kubectl)? == logs_from_node, "the logs changed at zero nodes");
 
     env.crash();
     env.start()?;
-    ensure!(read_logs(&kubectl)? == from_node, "after a restart");
-    ensure!(kubectl.output(&["logs", "job/report", "--since=1s"])?.is_empty());
-    let verbose = kubectl.run(&["logs", "verbose"])?;
-    ensure!(verbose.errors.contains("only the end of this log was retained"), "{}", verbose.errors);
-    ensure!(verbose.output.ends_with("0\nlast\n") && (4_000_000..4 << 20).contains(&verbose.output.len()));
+    ensure!(read_logs(&kubectl)? == logs_from_node, "the logs changed after a restart");
+    ensure!(kubectl.output(&["logs", "job/report", "--since=1s"])?.is_empty(), "--since did not filter out old lines");
+    let verbose_log = kubectl.run(&["logs", "verbose"])?;
+    ensure!(
+        verbose_log.errors.contains("only the end of this log was retained"),
+        "no truncation warning: {}",
+        verbose_log.errors
+    );
+    ensure!(
+        verbose_log.output.ends_with("0\nlast\n") && (4_000_000..4 << 20).contains(&verbose_log.output.len()),
+        "expected the last 4 MiB of the log"
+    );
     kubectl.run(&["logs", "verbose", "--previous"])?.expect_error("was not retained")?;
 
-    let logical = cluster["status"]["logicalCluster"].as_str().context("no logical cluster")?;
-    let logs = env.directory().join("state/clusters").join(logical).join("logs");
-    ensure!(logs.read_dir()?.count() == 2);
+    let logical_cluster = cluster["status"]["logicalCluster"].as_str().context("no logical cluster")?;
+    let logs_dir = env.directory().join("state/clusters").join(logical_cluster).join("logs");
+    ensure!(logs_dir.read_dir()?.count() == 2, "expected retained logs for two Pods");
     kubectl.run_ok(&["delete", "job/report", "pod/verbose"])?;
     until("the deletion of the Pods and their logs", WAIT_TIMEOUT, || {
-        Ok(!logs.exists() && kubectl.names(&["pods"])?.is_empty())
+        Ok(!logs_dir.exists() && kubectl.names(&["pods"])?.is_empty())
     })?;
     env.teardown()
 }

@@ -1,11 +1,11 @@
 //! Runs the end-to-end Idunn scenario.
 
 use anyhow::Result;
-use e2e::idunn::{Host, Programs, story};
+use e2e::idunn::{Host, Programs, run_scenario};
 
 #[test]
-fn deployments_crashes_and_brakes_lose_no_write() -> Result<()> {
+fn no_write_is_lost_during_deployments_and_crashes() -> Result<()> {
     let host = Host::new(Programs::from_environment()?)?;
-    story(&host)?;
+    run_scenario(&host)?;
     host.teardown()
 }

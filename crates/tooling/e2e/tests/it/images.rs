@@ -1,37 +1,40 @@
-//! Images from a real registry and from archives, on real nodes.
+//! Tests pulling images from a real registry and importing them from archives, on real nodes.
 
-mod servers;
+mod proxy;
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, IMAGE, Kubectl, Registry, TestEnv, WAIT_TIMEOUT, until};
+use proxy::RegistryProxy;
 use serde_json::{Value, json};
-use servers::Gateway;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::Ordering;
 
-const BUSYBOX: &str = "mkdir bin; cp /bin/busybox bin; for name in sh cat; do ln -s busybox bin/$name; done; touch old";
+/// Creates the files of a minimal image. The file `old` exists so that a later layer can delete it.
+const BUSYBOX_SCRIPT: &str =
+    "mkdir bin; cp /bin/busybox bin; for name in sh cat; do ln -s busybox bin/$name; done; touch old";
 
-fn shell(directory: &Path, script: &str) -> Result<()> {
+fn run_on_host(directory: &Path, script: &str) -> Result<()> {
     let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output()?;
     ensure!(output.status.success(), "{script}: {output:?}");
     Ok(())
 }
 
 /// Creates a layer with the files that a script writes. They belong to user 1000.
-fn layer(env: &TestEnv, name: &str, script: &str) -> Result<PathBuf> {
-    shell(env.directory(), &format!("mkdir {name}; cd {name}; {script}; tar -cf ../{name}.tar --owner=:1000 ."))?;
+fn create_layer(env: &TestEnv, name: &str, script: &str) -> Result<PathBuf> {
+    run_on_host(env.directory(), &format!("mkdir {name}; cd {name}; {script}; tar -cf ../{name}.tar --owner=:1000 ."))?;
     Ok(env.directory().join(format!("{name}.tar")))
 }
 
 /// Pushes an image whose container prints `name`.
-fn push_greeter(env: &TestEnv, registry: &Registry, name: &str) -> Result<String> {
-    let layer = layer(env, name, &format!("{BUSYBOX}; echo {name} > name"))?;
+fn push_echo_image(env: &TestEnv, registry: &Registry, name: &str) -> Result<String> {
+    let layer = create_layer(env, name, &format!("{BUSYBOX_SCRIPT}; echo {name} > name"))?;
     registry.push(&format!("{name}:1"), &[&layer], &json!({"Cmd": ["cat", "/name"]}))
 }
 
-fn cluster(env: &TestEnv, registry: &Registry, name: &str) -> Result<Kubectl> {
+/// Creates a cluster with two pull secrets for the registry: `valid`, and `stale`, which has a wrong password.
+fn create_cluster_with_secrets(env: &TestEnv, registry: &Registry, name: &str) -> Result<Kubectl> {
     let kubectl = env.cluster(name, &[])?;
     registry.create_secret(&kubectl, "valid")?;
     create_secret(&kubectl, "stale", registry.address(), "stale")?;
@@ -43,9 +46,10 @@ fn create_secret(kubectl: &Kubectl, name: &str, server: &str, password: &str) ->
     kubectl.run_ok(&[&["create", "secret", "docker-registry", name], &login[..]].concat())
 }
 
+/// Creates a Pod that lists all pull secrets, the invalid one first. Tests create `extra` for a second registry.
 fn create_pod(kubectl: &Kubectl, name: &str, mut container: Value) -> Result<()> {
     container["name"] = "main".into();
-    let secrets = ["stale", "valid", "gateway"].map(|name| json!({"name": name}));
+    let secrets = ["stale", "valid", "extra"].map(|name| json!({"name": name}));
     let spec = json!({"containers": [container], "restartPolicy": "Never", "imagePullSecrets": secrets});
     kubectl.apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}).to_string())
 }
@@ -67,7 +71,7 @@ fn expect_event(kubectl: &Kubectl, pod: &str, reason: &str, text: &str) -> Resul
     .context(events)
 }
 
-fn finish(env: TestEnv, clusters: &[&str]) -> Result<()> {
+fn clean_up(env: TestEnv, clusters: &[&str]) -> Result<()> {
     for cluster in clusters {
         env.run(&["cluster", "delete", cluster])?;
     }
@@ -76,15 +80,18 @@ fn finish(env: TestEnv, clusters: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn a_private_image_larger_than_the_node_is_downloaded_once() -> Result<()> {
+fn a_private_image_larger_than_node_memory_is_downloaded_once() -> Result<()> {
     let registry = Registry::start()?;
     let env = TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag()])?;
-    let large = layer(&env, "large", &format!("{BUSYBOX}; truncate -s 520M large; printf end >> large"))?;
-    let image = registry.push("large:1", &[&large], &json!({"Cmd": ["busybox", "tail", "-c3", "/large"]}))?;
-    let owner = cluster(&env, &registry, "owner")?;
+    // The layer is larger than a node's 512 MiB of memory.
+    let large_layer =
+        create_layer(&env, "large", &format!("{BUSYBOX_SCRIPT}; truncate -s 520M large; printf end >> large"))?;
+    let image = registry.push("large:1", &[&large_layer], &json!({"Cmd": ["busybox", "tail", "-c3", "/large"]}))?;
+    let owner = create_cluster_with_secrets(&env, &registry, "owner")?;
     create_pod(&owner, "first", json!({"image": image}))?;
     expect_output(&owner, "first", "end")?;
 
+    // Another cluster needs its own credentials, even though the image is cached.
     let other = env.cluster("other", &[])?;
     create_pod(&other, "denied", json!({"image": image}))?;
     expect_event(&other, "denied", "Failed", "pull access denied")?;
@@ -94,7 +101,8 @@ fn a_private_image_larger_than_the_node_is_downloaded_once() -> Result<()> {
     let downloads = (registry.requests("GET", "/manifests/")?, registry.blob_downloads()?);
     ensure!(downloads == (1, 2), "expected one manifest, a configuration and a layer: {downloads:?}");
 
-    // A new server and a new node need no registry.
+    // The cached image works without the registry, on a new node and after a restart. The short `--hold` releases the
+    // idle node, and the long one keeps the next node running.
     env.run(&["cluster", "delete", "other"])?;
     env.run(&["cluster", "update", "owner", "--hold", "1"])?;
     env.wait_for_no_machines()?;
@@ -104,33 +112,42 @@ fn a_private_image_larger_than_the_node_is_downloaded_once() -> Result<()> {
     drop(registry);
     create_pod(&owner, "second", json!({"image": image}))?;
     expect_output(&owner, "second", "end")?;
-    finish(env, &["owner"])
+    clean_up(env, &["owner"])
 }
 
-/// Uses zstd, whiteouts, an image volume, a low port, a proxy, a private CA and a plain HTTP registry.
-fn check_pulls(mode: &str, user_agent: &str) -> Result<()> {
-    let (secure, plain) = (Registry::start()?, Registry::start_insecure()?);
-    let proxy = Gateway::start(secure.address())?;
-    let flags = [mode, &secure.serve_flag(), &plain.serve_flag(), &proxy.proxy_flag()];
+/// Pulls images through a proxy from a registry with a private CA, and from a plain HTTP registry. The first image uses
+/// zstd, a whiteout, a volume and a privileged port. `user_agent` identifies the program that must pull it.
+fn check_pulls(pull_mode_flag: &str, user_agent: &str) -> Result<()> {
+    let (https_registry, http_registry) = (Registry::start()?, Registry::start_insecure()?);
+    let proxy = RegistryProxy::start(https_registry.address())?;
+    let flags = [pull_mode_flag, &https_registry.serve_flag(), &http_registry.serve_flag(), &proxy.proxy_flag()];
     let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
-    let (base, top) =
-        (layer(&env, "base", BUSYBOX)?, layer(&env, "top", "mkdir data; echo seed > data/x; touch .wh.old")?);
+    let (base_layer, top_layer) = (
+        create_layer(&env, "base", BUSYBOX_SCRIPT)?,
+        create_layer(&env, "top", "mkdir data; echo seed > data/x; touch .wh.old")?,
+    );
     let script = "test ! -e /old; ! busybox touch /bin/x 2>/dev/null || exit 1
         busybox httpd -p 80; echo written >> /data/x; cat /data/x; busybox stat -f -c %T /dev/shm";
     let config = json!({"User": "1000", "Volumes": {"/data": {}, "/absent": {}}, "Cmd": ["sh", "-ec", script]});
-    let image = secure.push_compressed("app:1", &[&base, &top], &config, "zstd")?;
-    ensure!(fs::read(secure.top_layer_file(&image)?)?.starts_with(b"\x28\xb5\x2f\xfd"), "the layer is not zstd");
-    let kubectl = cluster(&env, &secure, "pulls")?;
-    plain.create_secret(&kubectl, "gateway")?;
+    let image = https_registry.push_compressed("app:1", &[&base_layer, &top_layer], &config, "zstd")?;
+    ensure!(
+        fs::read(https_registry.top_layer_file(&image)?)?.starts_with(b"\x28\xb5\x2f\xfd"),
+        "the layer is not zstd"
+    );
+    let kubectl = create_cluster_with_secrets(&env, &https_registry, "pulls")?;
+    http_registry.create_secret(&kubectl, "extra")?;
     create_pod(&kubectl, "app", json!({"image": image, "securityContext": {"readOnlyRootFilesystem": true}}))?;
-    create_pod(&kubectl, "plain", json!({"image": push_greeter(&env, &plain, "plain")?}))?;
-    create_pod(&kubectl, "missing", json!({"image": format!("{}/plain:2", plain.address())}))?;
+    create_pod(&kubectl, "plain", json!({"image": push_echo_image(&env, &http_registry, "plain")?}))?;
+    create_pod(&kubectl, "missing", json!({"image": format!("{}/plain:2", http_registry.address())}))?;
     expect_output(&kubectl, "app", "seed\nwritten\ntmpfs")?;
     expect_output(&kubectl, "plain", "plain")?;
     expect_event(&kubectl, "missing", "Failed", "plain:2: not found")?;
-    ensure!(secure.requests("GET", user_agent)? == 4, "{user_agent} did not fetch each part once");
-    ensure!(proxy.tunnels.load(Ordering::SeqCst) > 0, "the proxy was not used");
-    finish(env, &["pulls"])
+    ensure!(
+        https_registry.requests("GET", user_agent)? == 4,
+        "{user_agent} did not fetch the manifest, the configuration and both layers exactly once"
+    );
+    ensure!(proxy.tunnel_count.load(Ordering::SeqCst) > 0, "the proxy was not used");
+    clean_up(env, &["pulls"])
 }
 
 #[test]
@@ -155,47 +172,50 @@ impl Drop for Tmpfs {
 #[test]
 fn pull_failures_are_reported_and_recover() -> Result<()> {
     let registry = Registry::start_insecure()?;
-    let gateway = Gateway::start(registry.address())?;
-    let env = TestEnv::new(
-        Artifacts::from_environment()?,
-        &[&registry.serve_flag(), "--insecure-registry", &gateway.address],
-    )?;
-    let cache = env.directory().join("state/images/v1/cache");
-    fs::create_dir_all(&cache)?;
-    let disk = shell(&cache, "mount -t tmpfs -o size=1g tmpfs \"$PWD\"").map(|()| Tmpfs(cache.clone()));
-    let kubectl = cluster(&env, &registry, "faults")?;
-    create_secret(&kubectl, "gateway", &gateway.address, Registry::PASSWORD)?;
+    let proxy = RegistryProxy::start(registry.address())?;
+    let env =
+        TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag(), "--insecure-registry", &proxy.address])?;
+    // The image cache gets its own file system, so that the test can fill it.
+    let cache_dir = env.directory().join("state/images/v1/cache");
+    fs::create_dir_all(&cache_dir)?;
+    let cache_mount =
+        run_on_host(&cache_dir, "mount -t tmpfs -o size=1g tmpfs \"$PWD\"").map(|()| Tmpfs(cache_dir.clone()));
+    let kubectl = create_cluster_with_secrets(&env, &registry, "faults")?;
+    create_secret(&kubectl, "extra", &proxy.address, Registry::PASSWORD)?;
 
-    let throttled = push_greeter(&env, &registry, "throttled")?.replace(registry.address(), &gateway.address);
-    let corrupt = push_greeter(&env, &registry, "corrupt")?;
-    let blob = registry.top_layer_file(&corrupt)?;
-    let intact = fs::read(&blob)?;
-    fs::write(&blob, [&intact[..1000], &vec![0; intact.len() - 1000]].concat())?;
-    gateway.throttled.store(true, Ordering::SeqCst);
-    create_pod(&kubectl, "throttled", json!({"image": throttled}))?;
-    create_pod(&kubectl, "corrupt", json!({"image": corrupt}))?;
+    let throttled_image = push_echo_image(&env, &registry, "throttled")?.replace(registry.address(), &proxy.address);
+    let corrupt_image = push_echo_image(&env, &registry, "corrupt")?;
+    let blob_file = registry.top_layer_file(&corrupt_image)?;
+    let original_blob = fs::read(&blob_file)?;
+    fs::write(&blob_file, [&original_blob[..1000], &vec![0; original_blob.len() - 1000]].concat())?;
+    proxy.is_throttling.store(true, Ordering::SeqCst);
+    create_pod(&kubectl, "throttled", json!({"image": throttled_image}))?;
+    create_pod(&kubectl, "corrupt", json!({"image": corrupt_image}))?;
     expect_event(&kubectl, "throttled", "PullRetry", "429 Too Many Requests")?;
     expect_event(&kubectl, "throttled", "Failed", "429 Too Many Requests")?;
     expect_event(&kubectl, "corrupt", "Failed", "corrupt content")?;
-    gateway.throttled.store(false, Ordering::SeqCst);
-    fs::write(&blob, intact)?;
+    proxy.is_throttling.store(false, Ordering::SeqCst);
+    fs::write(&blob_file, original_blob)?;
     expect_output(&kubectl, "throttled", "throttled")?;
     expect_output(&kubectl, "corrupt", "corrupt")?;
 
-    match disk {
-        Ok(_disk) => {
-            shell(&cache, "mount -o remount,size=16m \"$PWD\"; mkdir filler; ! cat /dev/zero > filler/zeros")?;
-            create_pod(&kubectl, "full", json!({"image": push_greeter(&env, &registry, "full")?}))?;
-            create_pod(&kubectl, "cached", json!({"image": corrupt, "imagePullPolicy": "Always"}))?;
+    match cache_mount {
+        Ok(_mounted) => {
+            run_on_host(
+                &cache_dir,
+                "mount -o remount,size=16m \"$PWD\"; mkdir filler; ! cat /dev/zero > filler/zeros",
+            )?;
+            create_pod(&kubectl, "full", json!({"image": push_echo_image(&env, &registry, "full")?}))?;
+            create_pod(&kubectl, "cached", json!({"image": corrupt_image, "imagePullPolicy": "Always"}))?;
             expect_event(&kubectl, "full", "Failed", "the host's disk is full")?;
             expect_output(&kubectl, "cached", "corrupt")?;
-            shell(&cache, "mount -o remount,size=1g \"$PWD\"")?;
+            run_on_host(&cache_dir, "mount -o remount,size=1g \"$PWD\"")?;
             expect_output(&kubectl, "full", "full")?;
         }
         Err(error) if std::env::var_os("CI").is_some() => return Err(error),
         Err(error) => eprintln!("skipped the full disk, which needs root: {error}"),
     }
-    finish(env, &["faults"])
+    clean_up(env, &["faults"])
 }
 
 #[test]
@@ -205,37 +225,43 @@ fn archives_are_imported_and_removed_while_the_server_runs() -> Result<()> {
     let path = |name: &str| env.directory().join(name).display().to_string();
     // The second archive replaces the first under the same name.
     for version in ["first", "second"] {
-        registry.save(&push_greeter(&env, &registry, version)?, path("saved").as_ref(), "localhost/app:1")?;
-        shell(env.directory(), "gzip -1f saved")?;
+        registry.save(&push_echo_image(&env, &registry, version)?, path("saved").as_ref(), "localhost/app:1")?;
+        run_on_host(env.directory(), "gzip -1f saved")?;
         env.run(&["image", "import", &path("saved.gz")])?;
         create_pod(&kubectl, version, json!({"image": "localhost/app:1", "imagePullPolicy": "Never"}))?;
         expect_output(&kubectl, version, version)?;
     }
     let list: Value = serde_json::from_str(&env.run(&["image", "list", "-o", "json"])?)?;
-    ensure!(list[0]["name"] == "localhost/app:1" && list[0]["inUse"] == true && list[1]["name"] == IMAGE, "{list}");
+    ensure!(
+        list[0]["name"] == "localhost/app:1" && list[0]["inUse"] == true && list[1]["name"] == IMAGE,
+        "wrong image list: {list}"
+    );
     env.run(&["image", "remove", IMAGE])?;
     create_pod(&kubectl, "removed", json!({"image": IMAGE, "imagePullPolicy": "Never"}))?;
     expect_event(&kubectl, "removed", "ErrImageNeverPull", "not present")?;
 
     env.crash();
-    let refusal = env.run(&["serve", "--image", &path("first/name")]).err().context("serve accepted a text file")?;
-    ensure!(refusal.to_string().contains("name: malformed image: not a complete tar archive"), "{refusal}");
+    let error = env.run(&["serve", "--image", &path("first/name")]).err().context("serve accepted a text file")?;
+    ensure!(
+        error.to_string().contains("name: malformed image: not a complete tar archive"),
+        "unexpected error: {error}"
+    );
     env.start()?;
     ensure!(env.run(&["image", "list"])?.contains(IMAGE), "--image did not restore the removed image");
-    finish(env, &["imports"])
+    clean_up(env, &["imports"])
 }
 
 #[test]
-fn a_registry_inside_the_cluster_is_pulled_by_the_node() -> Result<()> {
-    const ADDRESS: &str = "10.96.0.50:5000";
+fn the_node_pulls_from_a_registry_inside_the_cluster() -> Result<()> {
+    const REGISTRY_ADDRESS: &str = "10.96.0.50:5000";
     // A web server with the files of an image at the paths of the distribution API.
-    const SERVE: &str = r#"mkdir -p /www/v2/app/blobs /www/v2/app/manifests; cd /www/v2/app
+    const REGISTRY_SCRIPT: &str = r#"mkdir -p /www/v2/app/blobs /www/v2/app/manifests; cd /www/v2/app
         add() { digest=sha256:$(sha256sum new | cut -c-64); mv new blobs/$digest; }
         tar -cf new -C / bin; add; layer=$digest
         printf '{"rootfs":{"diff_ids":["%s"]}}' $layer > new; add
         printf '{"config":{"digest":"%s"},"layers":[{"digest":"%s"}]}' $digest $layer > manifests/1
         exec httpd -f -p 5000 -h /www"#;
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--insecure-registry", ADDRESS])?;
+    let env = TestEnv::new(Artifacts::from_environment()?, &["--insecure-registry", REGISTRY_ADDRESS])?;
     let kubectl = env.cluster("inside", &[])?;
     kubectl.run_ok(&[
         "run",
@@ -247,11 +273,11 @@ fn a_registry_inside_the_cluster_is_pulled_by_the_node() -> Result<()> {
         "--",
         "sh",
         "-ec",
-        SERVE,
+        REGISTRY_SCRIPT,
     ])?;
     kubectl.run_ok(&["create", "service", "clusterip", "registry", "--clusterip=10.96.0.50", "--tcp=5000"])?;
     kubectl.wait(&["pod/registry"], "--for=condition=Ready")?;
-    create_pod(&kubectl, "app", json!({"image": format!("{ADDRESS}/app:1"), "command": ["echo", "inside"]}))?;
+    create_pod(&kubectl, "app", json!({"image": format!("{REGISTRY_ADDRESS}/app:1"), "command": ["echo", "inside"]}))?;
     expect_output(&kubectl, "app", "inside")?;
-    finish(env, &["inside"])
+    clean_up(env, &["inside"])
 }

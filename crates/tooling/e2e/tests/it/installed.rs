@@ -10,7 +10,7 @@ pub(crate) fn run_a_pod(env: TestEnv) -> Result<()> {
     let kubectl = env.cluster("one", &[])?;
     kubectl.run_ok(&["run", "pod", "--image", IMAGE, "--", "sleep", "600"])?;
     kubectl.wait(&["pod/pod"], "--for=condition=Ready")?;
-    ensure!(kubectl.output(&["exec", "pod", "--", "hostname"])? == "pod\n");
+    ensure!(kubectl.output(&["exec", "pod", "--", "hostname"])? == "pod\n", "exec returned the wrong host name");
     env.run(&["cluster", "delete", "one"])?;
     env.wait_for_no_machines()?;
     env.teardown()
@@ -28,18 +28,22 @@ fn the_debian_package_runs_a_pod() -> Result<()> {
 
 #[test]
 fn idle_connections_cannot_exhaust_a_low_open_file_limit() -> Result<()> {
+    // The server must raise its soft limit of 64 files to the hard limit of 512. The test then opens 600 connections.
     let env = TestEnv::launched_by(Artifacts::from_environment()?, &["prlimit", "--nofile=64:512"], &["--no-prepare"])?;
     let url = fs::read_to_string(env.directory().join("state/address"))?;
     let address = url.trim().trim_start_matches("https://");
-    let mut idle = Vec::new();
+    let mut idle_connections = Vec::new();
     for batch in 0..6 {
         for _ in 0..100 {
-            idle.push(TcpStream::connect(address)?);
+            idle_connections.push(TcpStream::connect(address)?);
         }
         env.run(&["cluster", "create", &format!("c{batch}")])?;
     }
     let log = fs::read_to_string(env.directory().join("serve.log"))?;
-    ensure!(log.contains("open_files=512") && !log.contains("Too many open files"), "{log}");
-    drop(idle);
+    ensure!(
+        log.contains("open_files=512") && !log.contains("Too many open files"),
+        "the limit was not raised, or was exhausted: {log}"
+    );
+    drop(idle_connections);
     env.teardown()
 }

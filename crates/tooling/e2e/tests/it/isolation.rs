@@ -1,32 +1,32 @@
 //! Two clusters with identically named objects cannot see or reach each other.
 
-use crate::{WEB, test_env};
+use crate::{FAST_SCALE_DOWN, WEB, test_env};
 use anyhow::{Context, Result, ensure};
 use e2e::{Kubectl, TestEnv};
 use std::fs;
 
 /// Creates a cluster with a web server that serves the cluster's name.
-fn cluster(env: &TestEnv, name: &str) -> Result<Kubectl> {
-    let kubectl = env.cluster(name, &["--hold", "3"])?;
-    kubectl.apply(&manifest(name))?;
+fn create_web_cluster(env: &TestEnv, name: &str) -> Result<Kubectl> {
+    let kubectl = env.cluster(name, FAST_SCALE_DOWN)?;
+    kubectl.apply(&web_manifest(name))?;
     Ok(kubectl)
 }
 
-fn manifest(name: &str) -> String {
+fn web_manifest(name: &str) -> String {
     WEB.replace("a page from a ConfigMap", &format!("a page of {name}"))
 }
 
 /// The address of the cluster's API in a kubeconfig.
-fn server(kubectl: &Kubectl) -> Result<String> {
+fn server_url(kubectl: &Kubectl) -> Result<String> {
     let kubeconfig = fs::read_to_string(kubectl.kubeconfig())?;
     let server = kubeconfig.lines().find_map(|line| line.trim().strip_prefix("server:"));
     Ok(server.context("the kubeconfig names no server")?.trim().trim_matches('"').to_owned())
 }
 
 #[test]
-fn clusters_with_the_same_names_share_nothing() -> Result<()> {
+fn clusters_with_identically_named_objects_are_isolated() -> Result<()> {
     let env = test_env()?;
-    let (alpha, beta) = (cluster(&env, "alpha")?, cluster(&env, "beta")?);
+    let (alpha, beta) = (create_web_cluster(&env, "alpha")?, create_web_cluster(&env, "beta")?);
     for kubectl in [&alpha, &beta] {
         kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
     }
@@ -37,7 +37,7 @@ fn clusters_with_the_same_names_share_nothing() -> Result<()> {
     check_token_isolation(&alpha, &beta)?;
 
     for (name, kubectl) in [("alpha", &alpha), ("beta", &beta)] {
-        kubectl.run_with(&["delete", "-f", "-"], manifest(name))?.ok()?;
+        kubectl.run_with(&["delete", "-f", "-"], web_manifest(name))?.ok()?;
         if name == "alpha" {
             beta.wait(&["deployment/web"], "--for=condition=Available")?;
         }
@@ -52,28 +52,31 @@ fn clusters_with_the_same_names_share_nothing() -> Result<()> {
 fn check_object_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
     for kind in ["pods", "nodes", "replicasets", "services", "endpointslices", "secrets", "events"] {
         let uids = |kubectl: &Kubectl| -> Result<Vec<String>> {
-            let found = kubectl.list(&[kind, "-A"])?;
-            Ok(found.iter().map(|object| object["metadata"]["uid"].to_string()).collect())
+            let objects = kubectl.list(&[kind, "-A"])?;
+            Ok(objects.iter().map(|object| object["metadata"]["uid"].to_string()).collect())
         };
-        let (ours, theirs) = (uids(alpha)?, uids(beta)?);
+        let (alpha_uids, beta_uids) = (uids(alpha)?, uids(beta)?);
         // Objects without a UID cannot be compared.
-        let stored = |uids: Vec<String>| uids.into_iter().filter(|uid| uid != "null").collect::<Vec<_>>();
-        let (ours, theirs) = (stored(ours), stored(theirs));
-        let shared: Vec<_> = ours.iter().filter(|uid| theirs.contains(uid)).collect();
-        ensure!(kind == "services" || shared.is_empty(), "{kind} in both: {shared:?}");
+        let without_nulls = |uids: Vec<String>| uids.into_iter().filter(|uid| uid != "null").collect::<Vec<_>>();
+        let (alpha_uids, beta_uids) = (without_nulls(alpha_uids), without_nulls(beta_uids));
+        let shared: Vec<_> = alpha_uids.iter().filter(|uid| beta_uids.contains(uid)).collect();
+        ensure!(kind == "services" || shared.is_empty(), "both clusters list the same {kind}: {shared:?}");
     }
     alpha.run_ok(&["create", "configmap", "only-here"])?;
     beta.run(&["get", "configmap", "only-here"])?.expect_error("configmaps \"only-here\" not found")?;
     Ok(())
 }
 
+/// A cluster's client certificate is rejected by the other cluster. kubectl reports a 401 in one of two ways.
 fn check_certificate_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
-    for (ours, theirs) in [(alpha, beta), (beta, alpha)] {
-        let other_server = format!("--server={}", server(theirs)?);
+    for (own_cluster, other_cluster) in [(alpha, beta), (beta, alpha)] {
+        let other_server_flag = format!("--server={}", server_url(other_cluster)?);
         for command in [["get", "pods"], ["get", "nodes"], ["delete", "deployment/web"]] {
-            let result = ours.run(&[&command[..], &[&other_server, "--insecure-skip-tls-verify"]].concat())?;
+            let result =
+                own_cluster.run(&[&command[..], &[&other_server_flag, "--insecure-skip-tls-verify"]].concat())?;
             result.expect_error("Unauthorized").or_else(|_| {
-                ours.run(&[&command[..], &[&other_server, "--insecure-skip-tls-verify"]].concat())?
+                own_cluster
+                    .run(&[&command[..], &[&other_server_flag, "--insecure-skip-tls-verify"]].concat())?
                     .expect_error("must be logged in")
             })?;
         }
@@ -87,8 +90,8 @@ fn check_network_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
         ensure!(page == format!("a page of {name}\n"), "the name resolved to the wrong Service: {page}");
         // The Pod CIDRs overlap, so a local Pod may respond at this address. The other cluster's Pod must not.
         let pods = if name == "alpha" { beta } else { alpha }.list(&["pods", "-l", "app=web"])?;
-        let address = pods[0]["status"]["podIP"].as_str().context("the Pod has no address")?.to_owned();
-        let url = format!("http://{address}:8080");
+        let pod_ip = pods[0]["status"]["podIP"].as_str().context("the Pod has no address")?.to_owned();
+        let url = format!("http://{pod_ip}:8080");
         let result = kubectl.run(&["exec", "deployment/web", "--", "timeout", "2", "wget", "-qO-", &url])?;
         ensure!(!result.output.contains(&format!("a page of {other}")), "{other}'s Pod answered {name}: {result:?}");
     }
@@ -109,11 +112,11 @@ fn check_token_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
     };
     alpha.run_ok(&["create", "rolebinding", "viewer", "--clusterrole=view", "--serviceaccount=default:default"])?;
     let token = alpha.output(&["create", "token", "default"])?;
-    list_pods(&server(alpha)?, &token)?.ok()?;
-    list_pods(&server(beta)?, &token)?.expect_error("must be logged in")?;
-    let mounted = "/var/run/secrets/kubernetes.io/serviceaccount/token";
-    let token = alpha.output(&["exec", "deployment/web", "--", "cat", mounted])?;
-    list_pods(&server(alpha)?, &token)?.ok()?;
-    list_pods(&server(beta)?, &token)?.expect_error("must be logged in")?;
+    list_pods(&server_url(alpha)?, &token)?.ok()?;
+    list_pods(&server_url(beta)?, &token)?.expect_error("must be logged in")?;
+    let token_path = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+    let token = alpha.output(&["exec", "deployment/web", "--", "cat", token_path])?;
+    list_pods(&server_url(alpha)?, &token)?.ok()?;
+    list_pods(&server_url(beta)?, &token)?.expect_error("must be logged in")?;
     Ok(())
 }

@@ -10,18 +10,18 @@ use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-fn output(command: &mut Command) -> Result<String> {
+fn run_ok(command: &mut Command) -> Result<String> {
     let output = command.output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }
 
-fn shell(directory: &Path, script: &str) -> Result<String> {
-    output(Command::new("sh").args(["-ec", script]).current_dir(directory).env("GNUPGHOME", directory.join("gnupg")))
+fn run_script(directory: &Path, script: &str) -> Result<String> {
+    run_ok(Command::new("sh").args(["-ec", script]).current_dir(directory).env("GNUPGHOME", directory.join("gnupg")))
 }
 
 /// Serves a directory over HTTP until the test process exits, and returns its URL.
-fn serve(root: PathBuf) -> Result<String> {
+fn serve_directory(root: PathBuf) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", listener.local_addr()?);
     let respond = move |mut stream: TcpStream| -> Result<()> {
@@ -36,20 +36,21 @@ fn serve(root: PathBuf) -> Result<String> {
 }
 
 /// The directory and manifest of the cached kernel.
-fn current(root: &Path) -> Result<(PathBuf, Value)> {
+fn cached_kernel(root: &Path) -> Result<(PathBuf, Value)> {
     let directory = root.join("cache/kernels").join(fs::read_to_string(root.join("cache/kernels/current"))?);
     let manifest = serde_json::from_slice(&fs::read(directory.join("kernel.json"))?)?;
     Ok((directory, manifest))
 }
 
-/// Repackages the cached kernel as version 99 in `tree`, and publishes it in `mirror`, signed by `keyring.gpg`.
-fn publish(root: &Path) -> Result<()> {
-    let (_, manifest) = current(root)?;
-    let requested = manifest["requested"].as_object().context("no module sets")?.values();
-    let files =
-        requested.filter_map(Value::as_array).flatten().filter_map(Value::as_str).map(|name| format!("{name}.ko"));
-    let builtin: Vec<_> = files.filter(|file| manifest["modules"][file].is_null()).collect();
-    fs::write(root.join("modules.builtin"), builtin.join("\n"))?;
+/// Repackages the cached kernel as version 99 in `kernel_dir`, and publishes it in `mirror`, signed by `keyring.gpg`.
+fn publish_to_mirror(root: &Path) -> Result<()> {
+    let (_, manifest) = cached_kernel(root)?;
+    // A required module that has no file of its own is built into the kernel.
+    let module_sets = manifest["requested"].as_object().context("no module sets")?.values();
+    let module_files =
+        module_sets.filter_map(Value::as_array).flatten().filter_map(Value::as_str).map(|name| format!("{name}.ko"));
+    let builtin_modules: Vec<_> = module_files.filter(|file| manifest["modules"][file].is_null()).collect();
+    fs::write(root.join("modules.builtin"), builtin_modules.join("\n"))?;
     let script = r#"
         kernel=cache/kernels/$(cat cache/kernels/current) index=main/binary-amd64/Packages.xz
         umask 022
@@ -72,45 +73,55 @@ fn publish(root: &Path) -> Result<()> {
         cd mirror/dists/test
         printf 'Suite: test\nSHA256:\n %s %s %s\n' $(sum $index) $(wc -c < $index) $index | gpg --clearsign > InRelease
     "#;
-    shell(root, script).map(drop)
+    run_script(root, script).map(drop)
 }
 
 #[test]
 fn the_kernel_is_refreshed_verified_and_replaceable() -> Result<()> {
     let (artifacts, directory) = (Artifacts::from_environment()?, tempfile::tempdir()?);
     let root = directory.path();
-    let refresh = || {
+    let refresh_command = || {
         let mut command = Command::new(&artifacts.program);
         command.args(["refresh-kernel", "--cache", "cache"]).current_dir(root);
         command
     };
-    output(&mut refresh())?;
-    let from_apt = current(root)?;
-    publish(root)?;
+    run_ok(&mut refresh_command())?;
+    let apt_kernel = cached_kernel(root)?;
+    publish_to_mirror(root)?;
 
-    // Neither apt nor dpkg is on this PATH.
-    let mut from_mirror = refresh();
-    from_mirror.env_clear().env("PATH", root.join("tools")).args(["--kernel-mirror", &serve(root.join("mirror"))?]);
-    from_mirror.args(["--kernel-suite", "test", "--kernel-keyring", "keyring.gpg"]);
-    for (file, corrupt, expected) in [
+    // Neither apt nor dpkg is on this PATH, so the program must download and unpack the package itself.
+    let mut refresh_from_mirror = refresh_command();
+    refresh_from_mirror
+        .env_clear()
+        .env("PATH", root.join("tools"))
+        .args(["--kernel-mirror", &serve_directory(root.join("mirror"))?]);
+    refresh_from_mirror.args(["--kernel-suite", "test", "--kernel-keyring", "keyring.gpg"]);
+    for (file, corrupt_command, expected) in [
         ("keyring.gpg", "truncate -s0", "signature does not verify"),
         ("mirror/dists/test/InRelease", "sed -i s/amd64/arm64/", "signature does not verify"),
         ("mirror/dists/test/main/binary-amd64/Packages.xz", "truncate -s+4", "Packages.xz has SHA-256"),
         ("mirror/kernel.deb", "truncate -s-1", "kernel.deb has SHA-256"),
     ] {
-        shell(root, &format!("cp {file} intact; {corrupt} {file}"))?;
-        let error = output(&mut from_mirror).err().with_context(|| format!("a corrupt {file} was accepted"))?;
-        ensure!(error.to_string().contains(expected), "{file}: {error}");
-        ensure!(current(root)? == from_apt, "a failed refresh changed the cache");
+        run_script(root, &format!("cp {file} intact; {corrupt_command} {file}"))?;
+        let error = run_ok(&mut refresh_from_mirror).err().with_context(|| format!("a corrupt {file} was accepted"))?;
+        ensure!(error.to_string().contains(expected), "wrong error for {file}: {error}");
+        ensure!(cached_kernel(root)? == apt_kernel, "a failed refresh changed the cache");
         fs::rename(root.join("intact"), root.join(file))?;
     }
-    ensure!(output(&mut from_mirror)?.contains("linux-image-99 99 is now the guest kernel"));
-    ensure!(output(&mut from_mirror)?.contains("is up to date"));
-    ensure!(current(root)?.1["image_sha256"] == from_apt.1["image_sha256"]);
-    ensure!(from_apt.0.exists(), "a running server still needs the previous kernel");
+    ensure!(
+        run_ok(&mut refresh_from_mirror)?.contains("linux-image-99 99 is now the guest kernel"),
+        "the mirror's kernel was not installed"
+    );
+    ensure!(run_ok(&mut refresh_from_mirror)?.contains("is up to date"), "the second refresh was not a no-op");
+    ensure!(
+        cached_kernel(root)?.1["image_sha256"] == apt_kernel.1["image_sha256"],
+        "the repackaged kernel image differs"
+    );
+    ensure!(apt_kernel.0.exists(), "the previous kernel was deleted, but a running server may need it");
 
-    let [cache, tree] = ["own-cache", "tree"].map(|name| root.join(name).display().to_string());
-    run_a_pod(TestEnv::new(artifacts, &["--cache", &cache, "--kernel", &tree])?)?;
+    // With `--kernel` and an empty cache, a node must start without a kernel download.
+    let [empty_cache, kernel_dir] = ["own-cache", "tree"].map(|name| root.join(name).display().to_string());
+    run_a_pod(TestEnv::new(artifacts, &["--cache", &empty_cache, "--kernel", &kernel_dir])?)?;
     ensure!(!root.join("own-cache/kernels/current").exists(), "a kernel was downloaded despite --kernel");
     Ok(())
 }

@@ -1,20 +1,20 @@
 //! Scales a cluster from zero nodes to a running workload and back, and runs the common kubectl commands on the way.
 
-use crate::{WEB, test_env};
+use crate::{FAST_SCALE_DOWN, WEB, test_env};
 use anyhow::{Result, ensure};
 use e2e::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use std::fs;
 
-const ECHO: &str = include_str!("manifests/echo.yaml");
+const ECHO_POD: &str = include_str!("manifests/echo.yaml");
 const OVERSIZED_POD: &str = include_str!("manifests/impossible.yaml");
-const NO_NODES: &str = "no nodes available to schedule pods";
+const NO_NODES_MESSAGE: &str = "no nodes available to schedule pods";
 
 #[test]
 fn a_cluster_scales_from_zero_and_back() -> Result<()> {
     let env = test_env()?;
-    let kubectl = env.cluster("story", &["--hold", "3"])?;
-    ensure!(kubectl.names(&["nodes"])?.is_empty(), "a new cluster has no nodes");
-    ensure!(kubectl.output(&["get", "namespaces"])?.contains("kube-system"), "a new cluster has its namespaces");
+    let kubectl = env.cluster("lifecycle", FAST_SCALE_DOWN)?;
+    ensure!(kubectl.names(&["nodes"])?.is_empty(), "the new cluster has nodes");
+    ensure!(kubectl.output(&["get", "namespaces"])?.contains("kube-system"), "kube-system is missing");
 
     check_pending_pod(&kubectl)?;
     kubectl.apply(WEB)?;
@@ -33,8 +33,11 @@ fn a_cluster_scales_from_zero_and_back() -> Result<()> {
     kubectl.run_ok(&["delete", "pod", "echo"])?;
     until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
     env.wait_for_no_machines()?;
-    ensure!(kubectl.names(&["ns"])?.contains(&"namespace/default".to_owned()), "the API must work at zero nodes");
-    env.run(&["cluster", "delete", "story"])?;
+    ensure!(
+        kubectl.names(&["ns"])?.contains(&"namespace/default".to_owned()),
+        "the API lists no namespaces at zero nodes"
+    );
+    env.run(&["cluster", "delete", "lifecycle"])?;
     env.teardown()
 }
 
@@ -43,16 +46,18 @@ fn a_cluster_scales_from_zero_and_back() -> Result<()> {
 fn check_pending_pod(kubectl: &Kubectl) -> Result<()> {
     kubectl.apply(OVERSIZED_POD)?;
     let pod = "pod/impossible";
-    let unassigned = "pod impossible does not have a host assigned";
-    kubectl.run(&["exec", pod, "--", "true"])?.expect_error(unassigned)?;
+    let unassigned_error = "pod impossible does not have a host assigned";
+    kubectl.run(&["exec", pod, "--", "true"])?.expect_error(unassigned_error)?;
     ensure!(kubectl.output(&["logs", pod])?.is_empty(), "expected an empty log");
     kubectl.run(&["port-forward", pod, ":8080"])?.expect_error("pod is not running. Current status=Pending")?;
     until("a FailedScheduling event", WAIT_TIMEOUT, || {
-        Ok(kubectl.output(&["get", "events", "--field-selector", "reason=FailedScheduling"])?.contains(NO_NODES))
+        Ok(kubectl
+            .output(&["get", "events", "--field-selector", "reason=FailedScheduling"])?
+            .contains(NO_NODES_MESSAGE))
     })?;
     kubectl.until(pod, |pod| {
-        let scheduled = pod["status"]["conditions"].as_array().into_iter().flatten();
-        let mut scheduled = scheduled.filter(|condition| condition["type"] == "PodScheduled");
+        let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+        let mut scheduled = conditions.filter(|condition| condition["type"] == "PodScheduled");
         pod["status"]["phase"] == "Pending"
             && scheduled.any(|condition| condition["status"] == "False" && condition["reason"] == "Unschedulable")
     })?;
@@ -69,8 +74,8 @@ fn check_port_forward_and_logs(kubectl: &Kubectl) -> Result<()> {
         page.starts_with("HTTP/1.1 200 OK") && page.contains("a page from a ConfigMap"),
         "unexpected response: {page}"
     );
-    let missing = forward.exchange(b"GET /followed HTTP/1.0\r\n\r\n")?;
-    ensure!(missing.starts_with(b"HTTP/1.1 404"), "expected 404");
+    let response = forward.exchange(b"GET /followed HTTP/1.0\r\n\r\n")?;
+    ensure!(response.starts_with(b"HTTP/1.1 404"), "expected 404");
     // This line is written after `logs -f` has started.
     logs.wait_for_output("404", WAIT_TIMEOUT)?;
     let tail = kubectl.output(&["logs", "deployment/web", "--tail=1", "--timestamps"])?;
@@ -87,8 +92,8 @@ fn check_exec(kubectl: &Kubectl) -> Result<()> {
     ensure!(page == "a page from a ConfigMap\n", "wrong page from the Service: {page:?}");
 
     let input = "one\ntwo\nthree\n".repeat(10_000);
-    let count = kubectl.run_with(&["exec", "-i", "deployment/web", "--", "wc", "-l"], &input)?.ok()?;
-    ensure!(count.trim() == "30000", "stdin was truncated: {count}");
+    let line_count = kubectl.run_with(&["exec", "-i", "deployment/web", "--", "wc", "-l"], &input)?.ok()?;
+    ensure!(line_count.trim() == "30000", "stdin was truncated: {line_count}");
 
     let result = kubectl.run(&["exec", "deployment/web", "--", "sh", "-c", "echo out; echo err >&2; exit 7"])?;
     ensure!(result.status.code() == Some(7), "wrong exit code: {result:?}");
@@ -114,29 +119,29 @@ fn check_cp(env: &TestEnv, kubectl: &Kubectl) -> Result<()> {
 }
 
 fn check_attach(kubectl: &Kubectl) -> Result<()> {
-    kubectl.apply(ECHO)?;
+    kubectl.apply(ECHO_POD)?;
     kubectl.wait(&["pod/echo"], "--for=condition=Ready")?;
     let mut attached = kubectl.stream(&["attach", "-i", "echo"])?;
-    attached.write_stdin("is anyone there?\n")?;
-    attached.wait_for_output("is anyone there?", WAIT_TIMEOUT)?;
+    attached.write_stdin("attached input\n")?;
+    attached.wait_for_output("attached input", WAIT_TIMEOUT)?;
     attached.close_stdin();
     attached.wait(WAIT_TIMEOUT)?;
     // stdinOnce: the container's stdin closes when the first client detaches.
     kubectl.wait(&["pod/echo"], "--for=jsonpath={.status.phase}=Succeeded")?;
-    ensure!(kubectl.output(&["logs", "echo"])? == "is anyone there?\n", "the attached output is missing from the log");
+    ensure!(kubectl.output(&["logs", "echo"])? == "attached input\n", "the attached output is missing from the log");
     Ok(())
 }
 
 fn check_scale_and_restart(kubectl: &Kubectl) -> Result<()> {
-    let status = ["rollout", "status", "deployment/web", "--timeout=120s"];
+    let rollout_status = ["rollout", "status", "deployment/web", "--timeout=120s"];
     kubectl.run_ok(&["scale", "deployment/web", "--replicas=2"])?;
-    kubectl.run_ok(&status)?;
-    let before = kubectl.names(&["pods", "-l", "app=web"])?;
-    ensure!(before.len() == 2, "expected two replicas: {before:?}");
+    kubectl.run_ok(&rollout_status)?;
+    let old_pods = kubectl.names(&["pods", "-l", "app=web"])?;
+    ensure!(old_pods.len() == 2, "expected two replicas: {old_pods:?}");
     kubectl.run_ok(&["rollout", "restart", "deployment/web"])?;
-    ensure!(kubectl.output(&status)?.contains("successfully rolled out"), "the rollout failed");
+    ensure!(kubectl.output(&rollout_status)?.contains("successfully rolled out"), "the rollout failed");
     until("the deletion of the old Pods", WAIT_TIMEOUT, || {
-        let current = kubectl.names(&["pods", "-l", "app=web"])?;
-        Ok(current.len() == 2 && before.iter().all(|old| !current.contains(old)))
+        let current_pods = kubectl.names(&["pods", "-l", "app=web"])?;
+        Ok(current_pods.len() == 2 && old_pods.iter().all(|old| !current_pods.contains(old)))
     })
 }

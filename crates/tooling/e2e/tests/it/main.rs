@@ -41,6 +41,9 @@ use e2e::{Artifacts, TestEnv};
 /// A web server that serves its ConfigMap, behind a Service.
 const WEB: &str = include_str!("manifests/web.yaml");
 
+/// Flags for `cluster create` that release an idle node after three seconds, so that a test soon reaches zero nodes.
+const FAST_SCALE_DOWN: &[&str] = &["--hold", "3"];
+
 /// Starts a server with default flags for one test.
 fn test_env() -> Result<TestEnv> {
     TestEnv::new(Artifacts::from_environment()?, &[])

@@ -1,6 +1,6 @@
 //! Pod-to-Pod and Service traffic across nodes.
 
-use crate::test_env;
+use crate::{FAST_SCALE_DOWN, test_env};
 use anyhow::{Result, ensure};
 
 /// Two Pods that do not fit on one node, a Service for the first, and a Service without endpoints.
@@ -13,7 +13,7 @@ spec:
   containers:
     - name: server
       image: 'localhost/busybox:1'
-      command: [sh, -c, 'echo hello from afar > /tmp/index.html; exec httpd -f -v -p 8080 -h /tmp']
+      command: [sh, -c, 'echo hello from server > /tmp/index.html; exec httpd -f -v -p 8080 -h /tmp']
       resources: {requests: {cpu: 600m}}
 ---
 apiVersion: v1
@@ -45,7 +45,7 @@ spec:
 #[test]
 fn pods_on_two_nodes_reach_each_other() -> Result<()> {
     let env = test_env()?;
-    let kubectl = env.cluster("wide", &["--hold", "3"])?;
+    let kubectl = env.cluster("network", FAST_SCALE_DOWN)?;
     kubectl.apply(MANIFEST)?;
     kubectl.wait(&["pod", "--all"], "--for=condition=Ready")?;
     let (server, client) = (kubectl.get("pod/server")?, kubectl.get("pod/client")?);
@@ -54,16 +54,16 @@ fn pods_on_two_nodes_reach_each_other() -> Result<()> {
         let node = kubectl.get(&format!("node/{}", pod["spec"]["nodeName"].as_str().unwrap_or_default()))?;
         Ok::<_, anyhow::Error>(node["status"]["nodeInfo"]["bootID"].clone())
     };
-    ensure!(boot_id(&server)? != boot_id(&client)?, "VMs restored from one snapshot must reseed their RNG");
-    let address = |pod: &serde_json::Value| pod["status"]["podIP"].as_str().unwrap_or_default().to_owned();
+    ensure!(boot_id(&server)? != boot_id(&client)?, "the nodes have the same boot ID: their RNGs were not reseeded");
+    let pod_ip = |pod: &serde_json::Value| pod["status"]["podIP"].as_str().unwrap_or_default().to_owned();
     let run_in_client = |command: &str| kubectl.run(&["exec", "client", "--", "sh", "-c", command]);
 
-    for host in [format!("{}:8080", address(&server)), "server".to_owned()] {
+    for host in [format!("{}:8080", pod_ip(&server)), "server".to_owned()] {
         let page = run_in_client(&format!("timeout 10 wget -q -O - http://{host}/"))?.ok()?;
-        ensure!(page == "hello from afar\n", "the page of {host}: {page}");
+        ensure!(page == "hello from server\n", "wrong response from {host}: {page}");
     }
     let log = kubectl.output(&["logs", "server"])?;
-    ensure!(log.matches(&address(&client)).count() >= 2, "the source IP was not preserved: {log}");
+    ensure!(log.matches(&pod_ip(&client)).count() >= 2, "the source IP was not preserved: {log}");
 
     // Connections to a Service without endpoints and to an unallocated ClusterIP are refused.
     for host in ["no-endpoints", "10.96.255.254"] {
@@ -72,6 +72,6 @@ fn pods_on_two_nodes_reach_each_other() -> Result<()> {
 
     kubectl.run_ok(&["delete", "pod", "server", "client"])?;
     env.wait_for_no_machines()?;
-    env.run(&["cluster", "delete", "wide"])?;
+    env.run(&["cluster", "delete", "network"])?;
     env.teardown()
 }

@@ -1,7 +1,7 @@
 //! Tests Idunn under systemd in a Debian VM. Only `cargo xtask e2e systemd` runs it.
 
 use anyhow::{Context, Result, ensure};
-use e2e::idunn::promotion;
+use e2e::idunn::run_systemd_scenario;
 use idunn::workload::Workload;
 use idunn::workload::conformance::{self, Harness};
 use idunn::workload::systemd::{Options, Units};
@@ -14,21 +14,21 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Variables that xtask sets: the Debian root file system, and the directory of the executables.
-const ROOT: &str = "E2E_DEBIAN";
-const PROGRAMS: &str = "E2E_PROGRAMS";
+const ROOT_ARCHIVE_VARIABLE: &str = "E2E_DEBIAN";
+const PROGRAMS_VARIABLE: &str = "E2E_PROGRAMS";
 /// The variable with the cache directory that contains the kernel.
-const CACHE: &str = "E2E_CACHE";
+const CACHE_VARIABLE: &str = "E2E_CACHE";
 
 /// Set when systemd in the VM re-executes this test.
-const INSIDE: &str = "E2E_INSIDE_DEBIAN";
-const TEST: &str = "systemd::debian_vm_passes_the_conformance_suite_and_deploys_a_service";
+const INSIDE_VM_VARIABLE: &str = "E2E_INSIDE_DEBIAN";
+const TEST_NAME: &str = "systemd::debian_vm_passes_the_conformance_suite_and_deploys_a_service";
 
 const MEMORY_MIB: u32 = 1024;
 /// The VM's time limit. Emulation is about ten times slower than the host.
 const VM_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Sandboxes use `pivot_root`, which fails on the initial root file system. This init moves a bind mount over it first.
-const INIT: &str = "#!/bin/sh
+const INIT_SCRIPT: &str = "#!/bin/sh
 mount -t proc proc /proc
 tr -d - < /proc/sys/kernel/random/uuid > /etc/machine-id
 mount --bind / /mnt
@@ -39,38 +39,40 @@ exec chroot . /lib/systemd/systemd --system --unit=e2e.service --show-status=no
 ";
 
 /// The paths of the example service and of this test in the VM.
-const LEDGER: &str = "usr/local/lib/ledger";
+const LEDGER_BINARY: &str = "usr/local/lib/ledger";
 const TEST_BINARY: &str = "usr/local/lib/e2e";
 
-const SUCCESS_MARKER: &str = "everything inside passed";
+const SUCCESS_MARKER: &str = "all tests in the VM passed";
 
 #[test]
 fn debian_vm_passes_the_conformance_suite_and_deploys_a_service() -> Result<()> {
-    if std::env::var_os(INSIDE).is_some() {
-        return inside();
+    if std::env::var_os(INSIDE_VM_VARIABLE).is_some() {
+        return run_inside_vm();
     }
-    let begin = Instant::now();
+    let started_at = Instant::now();
     let path_from_env = |variable| {
         let path = std::env::var_os(variable).map(PathBuf::from);
         path.with_context(|| format!("{variable} is not set: run `cargo xtask e2e systemd`"))
     };
-    let programs = path_from_env(PROGRAMS)?;
-    let mut extras = vec![text("init", 0o755, INIT), text("etc/systemd/system/e2e.service", 0o644, &service())];
-    let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../idunn/idunn/examples/idunn.service");
-    extras.push(text("etc/systemd/system/idunn.service", 0o644, &fs::read_to_string(unit)?));
+    let programs_dir = path_from_env(PROGRAMS_VARIABLE)?;
+    // The files to add to the VM's root file system.
+    let mut extras =
+        vec![text_file("init", 0o755, INIT_SCRIPT), text_file("etc/systemd/system/e2e.service", 0o644, &test_unit())];
+    let idunn_unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../idunn/idunn/examples/idunn.service");
+    extras.push(text_file("etc/systemd/system/idunn.service", 0o644, &fs::read_to_string(idunn_unit)?));
     for (path, program) in [
-        ("usr/local/bin/idunn", programs.join("idunn")),
-        ("usr/local/bin/idunn-keeper", programs.join("idunn-keeper")),
-        ("usr/local/bin/idunn-provision", programs.join("idunn-provision")),
-        (LEDGER, programs.join("examples/ledger")),
+        ("usr/local/bin/idunn", programs_dir.join("idunn")),
+        ("usr/local/bin/idunn-keeper", programs_dir.join("idunn-keeper")),
+        ("usr/local/bin/idunn-provision", programs_dir.join("idunn-provision")),
+        (LEDGER_BINARY, programs_dir.join("examples/ledger")),
         (TEST_BINARY, std::env::current_exe()?),
     ] {
-        extras.push(Extra { path, mode: 0o755, content: stripped(&program, &programs.join("stripped"))? });
+        extras.push(Extra { path, mode: 0o755, content: read_stripped(&program, &programs_dir.join("stripped"))? });
     }
-    let root = path_from_env(ROOT)?;
+    let root = path_from_env(ROOT_ARCHIVE_VARIABLE)?;
     let machine = Standalone { root: &root, extras: &extras, cpus: 2, memory_mib: MEMORY_MIB };
-    let mut machine = machine.boot(&path_from_env(CACHE)?)?;
-    println!("{:7.1} s  the machine starts", begin.elapsed().as_secs_f32());
+    let mut machine = machine.boot(&path_from_env(CACHE_VARIABLE)?)?;
+    println!("{:7.1} s  the machine starts", started_at.elapsed().as_secs_f32());
 
     let id =
         ProcessId { pid: machine.id(), start_ticks: start_ticks(machine.id())?.context("QEMU exited immediately")? };
@@ -84,7 +86,7 @@ fn debian_vm_passes_the_conformance_suite_and_deploys_a_service() -> Result<()> 
     let mut passed = false;
     for line in BufReader::new(machine.stdout.take().context("the VM has no console")?).split(b'\n') {
         let line = String::from_utf8_lossy(&line?).trim_end().to_owned();
-        println!("{:7.1} s  {line}", begin.elapsed().as_secs_f32());
+        println!("{:7.1} s  {line}", started_at.elapsed().as_secs_f32());
         passed |= line == SUCCESS_MARKER;
     }
     let status = machine.wait()?;
@@ -94,7 +96,7 @@ fn debian_vm_passes_the_conformance_suite_and_deploys_a_service() -> Result<()> 
 }
 
 /// Returns an executable without its debug information, which is most of its size. Leaves a copy in `directory`.
-fn stripped(program: &Path, directory: &Path) -> Result<Vec<u8>> {
+fn read_stripped(program: &Path, directory: &Path) -> Result<Vec<u8>> {
     fs::create_dir_all(directory)?;
     let copy = directory.join(program.file_name().context("the path has no file name")?);
     let status = Command::new("strip").args(["--strip-debug", "-o"]).args([copy.as_path(), program]).status();
@@ -102,12 +104,12 @@ fn stripped(program: &Path, directory: &Path) -> Result<Vec<u8>> {
     Ok(fs::read(copy)?)
 }
 
-fn text(path: &'static str, mode: u32, content: &str) -> Extra<'static> {
+fn text_file(path: &'static str, mode: u32, content: &str) -> Extra<'static> {
     Extra { path, mode, content: content.into() }
 }
 
 /// Returns the unit that runs this test and then powers off the VM.
-fn service() -> String {
+fn test_unit() -> String {
     format!(
         "[Unit]
 Wants=nginx.service dbus.socket
@@ -116,23 +118,23 @@ SuccessAction=poweroff-immediate
 FailureAction=poweroff-immediate
 [Service]
 Type=oneshot
-Environment={INSIDE}=1 RUST_BACKTRACE=0
-ExecStart=/{TEST_BINARY} --exact {TEST} --nocapture
+Environment={INSIDE_VM_VARIABLE}=1 RUST_BACKTRACE=0
+ExecStart=/{TEST_BINARY} --exact {TEST_NAME} --nocapture
 StandardOutput=tty
 "
     )
 }
 
-/// The conformance harness inside the VM.
-struct Host {
-    state: PathBuf,
+/// Runs the conformance suite for workload drivers against the systemd driver.
+struct SystemdHarness {
+    state_dir: PathBuf,
     scratch: PathBuf,
 }
 
-impl Harness for Host {
+impl Harness for SystemdHarness {
     fn open(&self) -> Box<dyn Workload> {
         // Allow for slow emulation.
-        let options = Options { start_timeout: Duration::from_secs(60), ..Options::new(&self.state) };
+        let options = Options { start_timeout: Duration::from_secs(60), ..Options::new(&self.state_dir) };
         Box::new(Units::open(options).expect("cannot open the systemd driver"))
     }
 
@@ -141,15 +143,18 @@ impl Harness for Host {
     }
 }
 
-fn inside() -> Result<()> {
+fn run_inside_vm() -> Result<()> {
     let version = Command::new("systemctl").arg("--version").output()?;
     println!("{}", String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or_default());
     // Avoid `/tmp`, which is private in each unit.
-    let host = Host { state: "/var/lib/conformance/state".into(), scratch: "/var/lib/conformance/scratch".into() };
-    fs::create_dir_all(&host.scratch)?;
-    println!("driver warnings: {:?}", host.open().check()?);
-    conformance::run(&host);
-    promotion(&Path::new("/").join(LEDGER))?;
+    let harness = SystemdHarness {
+        state_dir: "/var/lib/conformance/state".into(),
+        scratch: "/var/lib/conformance/scratch".into(),
+    };
+    fs::create_dir_all(&harness.scratch)?;
+    println!("driver warnings: {:?}", harness.open().check()?);
+    conformance::run(&harness);
+    run_systemd_scenario(&Path::new("/").join(LEDGER_BINARY))?;
     println!("{SUCCESS_MARKER}");
     Ok(())
 }

@@ -9,12 +9,13 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+/// Returns the manifest of a PersistentVolumeClaim.
 pub(crate) fn claim(name: &str, size: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}})
 }
 
-/// A Pod that sleeps with a claim at `/data`.
+/// Returns the manifest of a Pod that sleeps, with a PersistentVolumeClaim mounted at `/data`.
 pub(crate) fn pod(name: &str, claim: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
         "terminationGracePeriodSeconds": 1, "restartPolicy": "Never",
@@ -23,30 +24,33 @@ pub(crate) fn pod(name: &str, claim: &str) -> Value {
             "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]}})
 }
 
+/// Applies a Pod and waits until it is Ready.
 pub(crate) fn start(kubectl: &Kubectl, pod: &Value) -> Result<()> {
     kubectl.apply(&pod.to_string())?;
-    let name = pod["metadata"]["name"].as_str().context("a Pod has a name")?;
+    let name = pod["metadata"]["name"].as_str().context("the Pod has no name")?;
     kubectl
         .wait(&["pod", name], "--for=condition=Ready")
         .with_context(|| kubectl.output(&["events"]).unwrap_or_default())
 }
 
+/// Runs a shell script in a Pod and returns its trimmed stdout.
 pub(crate) fn shell(kubectl: &Kubectl, pod: &str, script: &str) -> Result<String> {
     Ok(kubectl.output(&["exec", pod, "--", "sh", "-ec", script])?.trim().to_owned())
 }
 
-fn await_warning(kubectl: &Kubectl, object: &str, text: &str) -> Result<()> {
+fn wait_for_warning(kubectl: &Kubectl, object: &str, text: &str) -> Result<()> {
     until(text, WAIT_TIMEOUT, || Ok(kubectl.output(&["events", "--types=Warning", "--for", object])?.contains(text)))
         .with_context(|| kubectl.output(&["events"]).unwrap_or_default())
 }
 
-fn await_capacity(kubectl: &Kubectl, claim: &str, size: &str) -> Result<()> {
+fn wait_for_capacity(kubectl: &Kubectl, claim: &str, size: &str) -> Result<()> {
     kubectl
         .until(claim, |claim| claim["status"]["capacity"]["storage"] == size && claim["status"]["conditions"].is_null())
         .with_context(|| kubectl.output(&["events"]).unwrap_or_default())
 }
 
-fn image_count(env: &TestEnv) -> Result<usize> {
+/// Counts the volumes' disk image files on the host, across all clusters.
+fn count_volume_files(env: &TestEnv) -> Result<usize> {
     let clusters = fs::read_dir(env.directory().join("state/clusters"))?.flatten();
     Ok(clusters.flat_map(|cluster| fs::read_dir(cluster.path().join("volumes"))).flatten().count())
 }
@@ -54,10 +58,11 @@ fn image_count(env: &TestEnv) -> Result<usize> {
 #[test]
 fn a_volume_outlives_nodes_grows_and_follows_its_reclaim_policy() -> Result<()> {
     let env = test_env()?;
+    // `--hold=0` releases a node as soon as it is idle. The storage limit blocks the expansion to 20Gi below.
     let kubectl = env.cluster("volumes", &["--hold=0", "--storage-limit=1Gi"])?;
     kubectl.apply(&claim("data", "64Mi").to_string())?;
-    await_capacity(&kubectl, "pvc/data", "64Mi")?;
-    ensure!(env.machines()?.is_empty(), "provisioning needs no node");
+    wait_for_capacity(&kubectl, "pvc/data", "64Mi")?;
+    ensure!(env.machines()?.is_empty(), "provisioning started a VM");
 
     // The writer does not sync, and its node is released as soon as it exits.
     let mut writer = pod("writer", "data");
@@ -67,48 +72,53 @@ fn a_volume_outlives_nodes_grows_and_follows_its_reclaim_policy() -> Result<()> 
     kubectl.until("pod/writer", |pod| pod["status"]["phase"] == "Succeeded")?;
     env.wait_for_no_machines()?;
 
+    // Expand the volume while it is detached, then read it as another user through `fsGroup`.
     kubectl.apply(&claim("data", "256Mi").to_string())?;
     let mut reader = pod("reader", "data");
     reader["spec"]["securityContext"] = json!({"runAsUser": 1000, "runAsGroup": 1000, "fsGroup": 2000});
     start(&kubectl, &reader)?;
-    let seen = shell(&kubectl, "reader", "ls -A /data; cat /data/inner/file; stat -c %g /data/inner/file")?;
-    ensure!(seen == "inner\nkept\n2000", "{seen}");
-    await_capacity(&kubectl, "pvc/data", "256Mi")?;
+    let output = shell(&kubectl, "reader", "ls -A /data; cat /data/inner/file; stat -c %g /data/inner/file")?;
+    ensure!(output == "inner\nkept\n2000", "wrong files, content or group: {output}");
+    wait_for_capacity(&kubectl, "pvc/data", "256Mi")?;
 
+    // Expand the volume while it is mounted.
     kubectl.apply(&claim("data", "20Gi").to_string())?;
-    await_warning(&kubectl, "pvc/data", "storage limit of 1Gi")?;
+    wait_for_warning(&kubectl, "pvc/data", "storage limit of 1Gi")?;
     env.run(&["cluster", "update", "volumes", "--storage-limit=20Gi"])?;
-    await_capacity(&kubectl, "pvc/data", "20Gi")?;
+    wait_for_capacity(&kubectl, "pvc/data", "20Gi")?;
     let blocks: u64 = shell(&kubectl, "reader", "stat -fc %b /data")?.parse()?;
-    ensure!(blocks * 4096 > 19 << 30, "the mounted file system has {blocks} blocks");
+    ensure!(blocks * 4096 > 19 << 30, "the file system did not grow to 20Gi: {blocks} blocks of 4 KiB");
 
-    let handle = kubectl.output(&["get", "pvc/data", "-o=jsonpath={.spec.volumeName}"])?;
-    kubectl.run_ok(&["patch", "pv", &handle, "-p", r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#])?;
+    // A retained volume still counts toward the storage limit.
+    let volume_handle = kubectl.output(&["get", "pvc/data", "-o=jsonpath={.spec.volumeName}"])?;
+    kubectl.run_ok(&["patch", "pv", &volume_handle, "-p", r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#])?;
     kubectl.run_ok(&["delete", "pods,pvc,pv", "--all"])?;
     kubectl.apply(&claim("more", "1Gi").to_string())?;
-    await_warning(&kubectl, "pvc/more", &format!("count too: {handle}"))?;
+    wait_for_warning(&kubectl, "pvc/more", &format!("count too: {volume_handle}"))?;
 
-    let other = env.cluster("other", &[])?;
-    let imported = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "imported"}, "spec": {
+    // A new PersistentVolume can import the retained volume, but only in the cluster that owns it.
+    let other_cluster = env.cluster("other", &[])?;
+    let imported_pv = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "imported"}, "spec": {
         "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "20Gi"}, "storageClassName": "standard",
         "persistentVolumeReclaimPolicy": "Delete", "claimRef": {"namespace": "default", "name": "data"},
-        "csi": {"driver": "disk.socialweb.computer", "volumeHandle": handle}}});
-    for cluster in [&other, &kubectl] {
-        [&imported, &claim("data", "20Gi"), &reader]
+        "csi": {"driver": "disk.socialweb.computer", "volumeHandle": volume_handle}}});
+    for cluster in [&other_cluster, &kubectl] {
+        [&imported_pv, &claim("data", "20Gi"), &reader]
             .iter()
             .try_for_each(|object| cluster.apply(&object.to_string()))?;
     }
-    await_warning(&other, "pod/reader", "this cluster has no volume")?;
+    wait_for_warning(&other_cluster, "pod/reader", "this cluster has no volume")?;
     env.run(&["cluster", "delete", "other"])?;
     start(&kubectl, &reader)?;
-    ensure!(shell(&kubectl, "reader", "cat /data/inner/file")? == "kept");
+    ensure!(shell(&kubectl, "reader", "cat /data/inner/file")? == "kept", "the imported volume lost its data");
 
+    // Deleting the volume frees capacity for the pending claim.
     kubectl.run_ok(&["delete", "pod/reader", "pvc/data"])?;
     kubectl.wait(&["pv/imported"], "--for=delete")?;
-    await_capacity(&kubectl, "pvc/more", "1Gi")?;
-    ensure!(image_count(&env)? == 1);
+    wait_for_capacity(&kubectl, "pvc/more", "1Gi")?;
+    ensure!(count_volume_files(&env)? == 1, "the deleted volume's file remains");
     env.run(&["cluster", "delete", "volumes"])?;
-    ensure!(image_count(&env)? == 0, "volumes are deleted with their cluster");
+    ensure!(count_volume_files(&env)? == 0, "the deleted cluster left volume files");
     env.teardown()
 }
 
@@ -116,38 +126,42 @@ fn a_volume_outlives_nodes_grows_and_follows_its_reclaim_policy() -> Result<()> 
 fn a_volume_is_attached_to_one_node_at_a_time() -> Result<()> {
     let env = test_env()?;
     let kubectl = env.cluster("exclusive", &[])?;
+    // Each Pod requests more than half of a node's CPU, so they run on different nodes.
     for name in ["first", "second"] {
         kubectl.apply(&claim(name, "64Mi").to_string())?;
-        let mut large = pod(name, name);
-        large["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
-        start(&kubectl, &large)?;
+        let mut large_pod = pod(name, name);
+        large_pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
+        start(&kubectl, &large_pod)?;
     }
+    // Pods on the same node can share a volume.
     start(&kubectl, &pod("sharer", "first"))?;
     shell(&kubectl, "sharer", "echo one > /data/file")?;
     kubectl.run_ok(&["delete", "pod/sharer"])?;
 
+    // Even after a server restart, a Pod on the other node must wait until the volume is detached.
     env.crash();
     env.start()?;
-    let mut elsewhere = pod("elsewhere", "first");
-    elsewhere["spec"]["nodeName"] = kubectl.get("pod/second")?["spec"]["nodeName"].clone();
-    kubectl.apply(&elsewhere.to_string())?;
-    await_warning(&kubectl, "pod/elsewhere", "Multi-Attach error")?;
+    let mut other_node_pod = pod("elsewhere", "first");
+    other_node_pod["spec"]["nodeName"] = kubectl.get("pod/second")?["spec"]["nodeName"].clone();
+    kubectl.apply(&other_node_pod.to_string())?;
+    wait_for_warning(&kubectl, "pod/elsewhere", "Multi-Attach error")?;
     until("the node's tunnel", WAIT_TIMEOUT, || Ok(shell(&kubectl, "first", "true").is_ok()))?;
     shell(&kubectl, "first", "echo two >> /data/file")?;
     kubectl.run_ok(&["delete", "pod/first"])?;
-    start(&kubectl, &elsewhere)?;
-    ensure!(shell(&kubectl, "elsewhere", "cat /data/file")? == "one\ntwo");
+    start(&kubectl, &other_node_pod)?;
+    ensure!(shell(&kubectl, "elsewhere", "cat /data/file")? == "one\ntwo", "the volume lost data when it moved");
 
-    let mut surge = pod("surge", "first");
-    surge["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
-    kubectl.apply(&surge.to_string())?;
-    until("a suggested fix", WAIT_TIMEOUT, || {
+    // As in a rolling update, this Pod does not fit on the node that has its volume.
+    let mut surge_pod = pod("surge", "first");
+    surge_pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
+    kubectl.apply(&surge_pod.to_string())?;
+    until("an Event that suggests the Recreate strategy", WAIT_TIMEOUT, || {
         Ok(kubectl.output(&["events", "--for=pod/surge"])?.contains("Recreate"))
     })?;
     shell(&kubectl, "elsewhere", "echo unsynced > /data/last")?;
-    kubectl.run_ok(&["delete", "node", elsewhere["spec"]["nodeName"].as_str().context("no node name")?])?;
-    start(&kubectl, &surge)?;
-    ensure!(shell(&kubectl, "surge", "cat /data/last")? == "unsynced", "a deleted node flushes its volumes");
+    kubectl.run_ok(&["delete", "node", other_node_pod["spec"]["nodeName"].as_str().context("no node name")?])?;
+    start(&kubectl, &surge_pod)?;
+    ensure!(shell(&kubectl, "surge", "cat /data/last")? == "unsynced", "the deleted node did not flush its volume");
     env.run(&["cluster", "delete", "exclusive"])?;
     env.teardown()
 }
@@ -164,12 +178,13 @@ fn an_empty_dir_is_on_the_node_disk_unless_it_requests_memory() -> Result<()> {
         json!([{"name": "disk", "mountPath": "/disk"}, {"name": "memory", "mountPath": "/memory"}]);
     container["resources"] = json!({"limits": {"memory": "32Mi"}});
     start(&kubectl, &pod)?;
+    // The file is larger than the container's memory limit.
     let blocks: u64 =
         shell(&kubectl, "scratch", "dd if=/dev/zero of=/disk/f bs=1M count=80; stat -fc %b /disk")?.parse()?;
-    ensure!(blocks * 4096 > 19 << 30, "the disk has {blocks} blocks");
-    let types =
+    ensure!(blocks * 4096 > 19 << 30, "the emptyDir is not on the 20Gi disk: {blocks} blocks of 4 KiB");
+    let fs_types =
         shell(&kubectl, "scratch", "stat -fc %T /memory /dev/shm /var/run/secrets/kubernetes.io/serviceaccount")?;
-    ensure!(types == "tmpfs\ntmpfs\ntmpfs", "{types}");
+    ensure!(fs_types == "tmpfs\ntmpfs\ntmpfs", "expected only tmpfs mounts: {fs_types}");
     env.run(&["cluster", "delete", "scratch"])?;
     env.teardown()
 }
@@ -193,42 +208,49 @@ fn a_full_host_disk_pauses_writers_and_loses_nothing() -> Result<()> {
     let env = test_env()?;
     env.crash();
     disk = SmallDisk(env.directory().join("state"));
-    ensure!(Command::new("mount").args(["-t", "tmpfs", "-o", "size=400m", "small"]).arg(&disk.0).status()?.success());
+    ensure!(
+        Command::new("mount").args(["-t", "tmpfs", "-o", "size=400m", "small"]).arg(&disk.0).status()?.success(),
+        "cannot mount the tmpfs"
+    );
     env.start()?;
     let kubectl = env.cluster("full", &[])?;
     kubectl.apply(&claim("data", "1Gi").to_string())?;
     start(&kubectl, &pod("writer", "data"))?;
     shell(&kubectl, "writer", "echo before > /data/old; sync")?;
-    until("the reserve file", WAIT_TIMEOUT, || Ok(disk.0.join("disk-reserve").exists()))?;
+    until("the server to reserve disk space", WAIT_TIMEOUT, || Ok(disk.0.join("disk-reserve").exists()))?;
 
     let filler = disk.0.join("filler");
     let error = std::io::copy(&mut std::io::repeat(1), &mut fs::File::create(&filler)?).unwrap_err();
-    ensure!(error.kind() == std::io::ErrorKind::StorageFull, "{error}");
-    await_warning(&kubectl, "pod/writer", "The host's disk is full")?;
+    ensure!(error.kind() == std::io::ErrorKind::StorageFull, "cannot fill the disk: {error}");
+    wait_for_warning(&kubectl, "pod/writer", "The host's disk is full")?;
     kubectl.apply(&claim("more", "1Gi").to_string())?;
-    await_warning(&kubectl, "pvc/more", "the host's disk is full")?;
+    wait_for_warning(&kubectl, "pvc/more", "the host's disk is full")?;
 
     let script = "for i in $(seq 24); do cat /bin/busybox; done > /data/new; sync /data/new";
     let writer = kubectl.stream(&["exec", "writer", "--", "sh", "-ec", script])?;
     until("the writer to use up the disk", WAIT_TIMEOUT, || {
         Ok(Command::new("stat").args(["-fc", "%a"]).arg(&disk.0).output()?.stdout == b"0\n")
     })?;
-    let paused = Instant::now();
-    until("a noticeable pause", WAIT_TIMEOUT, || Ok(paused.elapsed() > Duration::from_secs(10)))?;
+    // The VM is now paused. Keep it paused long enough for its clock to fall behind.
+    let paused_at = Instant::now();
+    until("ten seconds to pass", WAIT_TIMEOUT, || Ok(paused_at.elapsed() > Duration::from_secs(10)))?;
     fs::remove_file(filler)?;
     until("the guest's clock to catch up", WAIT_TIMEOUT, || {
-        let host = UNIX_EPOCH.elapsed()?.as_secs();
-        Ok(shell(&kubectl, "writer", "date +%s")?.parse::<u64>()? + 2 >= host)
+        let host_time = UNIX_EPOCH.elapsed()?.as_secs();
+        Ok(shell(&kubectl, "writer", "date +%s")?.parse::<u64>()? + 2 >= host_time)
     })?;
     let (status, output) = writer.wait(WAIT_TIMEOUT)?;
-    ensure!(status.success(), "{output}");
-    await_capacity(&kubectl, "pvc/more", "1Gi")?;
+    ensure!(status.success(), "the writer failed: {output}");
+    wait_for_capacity(&kubectl, "pvc/more", "1Gi")?;
 
     kubectl.run_ok(&["delete", "pod/writer"])?;
     start(&kubectl, &pod("reader", "data"))?;
-    let sums = "for i in $(seq 24); do cat /bin/busybox; done | md5sum; md5sum < /data/new; cat /data/old";
-    let sums = shell(&kubectl, "reader", sums)?;
-    ensure!(matches!(sums.lines().collect::<Vec<_>>()[..], [expected, found, "before"] if expected == found), "{sums}");
+    let checksum_script = "for i in $(seq 24); do cat /bin/busybox; done | md5sum; md5sum < /data/new; cat /data/old";
+    let checksums = shell(&kubectl, "reader", checksum_script)?;
+    ensure!(
+        matches!(checksums.lines().collect::<Vec<_>>()[..], [expected, found, "before"] if expected == found),
+        "the volume's data is corrupt: {checksums}"
+    );
     env.run(&["cluster", "delete", "full"])?;
     env.crash();
     drop(disk);

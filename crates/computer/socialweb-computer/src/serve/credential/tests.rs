@@ -1,6 +1,6 @@
 //! Tests of certificate lifetimes and of the renewal of `admin.kubeconfig`.
 
-use super::{Admin, DAY, lifetime};
+use super::{Admin, RENEWAL_INTERVAL, parse_lifetime_secs};
 use async_trait::async_trait;
 use controller_runtime::{ClientCredential, LogicalClusterError, LogicalClusters};
 use std::sync::Arc;
@@ -8,15 +8,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 #[test]
-fn a_lifetime_is_within_bounds_or_the_default() {
-    assert_eq!(lifetime(b"").unwrap(), 3600);
-    assert_eq!(lifetime(b"{}").unwrap(), 3600);
-    assert_eq!(lifetime(br#"{"spec":{"expirationSeconds":600}}"#).unwrap(), 600);
-    for bad in ["599", "604801", "-1", "\"3600\"", "1.5"] {
-        let body = format!(r#"{{"spec":{{"expirationSeconds":{bad}}}}}"#);
-        assert_eq!(lifetime(body.as_bytes()).unwrap_err().code, 400, "{bad}");
+fn the_lifetime_has_a_default_and_invalid_values_are_rejected() {
+    assert_eq!(parse_lifetime_secs(b"").unwrap(), 3600);
+    assert_eq!(parse_lifetime_secs(b"{}").unwrap(), 3600);
+    assert_eq!(parse_lifetime_secs(br#"{"spec":{"expirationSeconds":600}}"#).unwrap(), 600);
+    for invalid in ["599", "604801", "-1", "\"3600\"", "1.5"] {
+        let body = format!(r#"{{"spec":{{"expirationSeconds":{invalid}}}}}"#);
+        assert_eq!(parse_lifetime_secs(body.as_bytes()).unwrap_err().code, 400, "{invalid}");
     }
-    assert_eq!(lifetime(b"{").unwrap_err().code, 400);
+    assert_eq!(parse_lifetime_secs(b"{").unwrap_err().code, 400);
 }
 
 /// A fake that counts the credentials it issues.
@@ -53,14 +53,14 @@ impl LogicalClusters for CountingIssuer {
 async fn the_kubeconfig_is_renewed_after_a_day_or_a_url_change() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("admin.kubeconfig");
-    let issued = Arc::new(CountingIssuer::default());
-    let admin = |url: &str| Admin { logical_clusters: issued.clone(), url: url.into() };
-    for (url, expected) in [("https://a", 1), ("https://a", 1), ("https://b", 2), ("https://b", 2)] {
+    let issuer = Arc::new(CountingIssuer::default());
+    let admin = |url: &str| Admin { logical_clusters: issuer.clone(), url: url.into() };
+    for (url, issued_count) in [("https://a", 1), ("https://a", 1), ("https://b", 2), ("https://b", 2)] {
         admin(url).refresh(&file).await.unwrap();
-        assert_eq!(issued.0.load(Ordering::SeqCst), expected, "{url}");
+        assert_eq!(issuer.0.load(Ordering::SeqCst), issued_count, "{url}");
     }
-    let yesterday = std::time::SystemTime::now() - DAY;
+    let yesterday = std::time::SystemTime::now() - RENEWAL_INTERVAL;
     std::fs::File::options().append(true).open(&file).unwrap().set_modified(yesterday).unwrap();
     admin("https://b").refresh(&file).await.unwrap();
-    assert_eq!(issued.0.load(Ordering::SeqCst), 3);
+    assert_eq!(issuer.0.load(Ordering::SeqCst), 3);
 }

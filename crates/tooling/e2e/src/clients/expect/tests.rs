@@ -1,7 +1,9 @@
-use super::{difference, lines};
+//! Tests of the comparison of expected and actual output.
+
+use super::{difference, normalised_lines};
 
 fn diff(expected: &str, actual: &str) -> Option<String> {
-    difference(&lines(expected), &lines(actual))
+    difference(&normalised_lines(expected), &normalised_lines(actual))
 }
 
 #[test]
@@ -16,19 +18,22 @@ fn volatile_values_are_ignored() {
         diff("NAME   IP         AGE\nweb    [..]   [age]", "NAME   IP            AGE\nweb    10.96.1.200   1m2s"),
         None
     );
-    assert!(diff("  a: b", "a: b").is_some(), "indentation matters");
+    assert!(diff("  a: b", "a: b").is_some(), "different indentation was accepted");
     assert!(diff("timeout=30s", "timeout=31s").is_some(), "a timeout must not be treated as an age");
 }
 
 #[test]
 fn cancelled_watch_warnings_are_ignored() {
-    let log = |error: &str| {
+    let output_with_warning = |error: &str| {
         format!(
             "I1219 20:06:27.523058   71609 reflector.go:664] \"Warning: watch ended with error\" err=\"{error}\"\ndone"
         )
     };
-    assert_eq!(diff("done", &log("unable to decode an event from the watch stream: context canceled")), None);
-    assert!(diff("done", &log("the server is gone")).is_some());
+    assert_eq!(
+        diff("done", &output_with_warning("unable to decode an event from the watch stream: context canceled")),
+        None
+    );
+    assert!(diff("done", &output_with_warning("the server is gone")).is_some());
 }
 
 #[test]

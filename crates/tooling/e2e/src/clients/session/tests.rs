@@ -1,6 +1,8 @@
-use super::{Part, Session};
+//! Tests of parsing and printing session files.
 
-const TEXT: &str = "\
+use super::{Entry, Session};
+
+const SESSION_TEXT: &str = "\
 # Two commands.
 
 $ kubectl apply -f - <<END
@@ -20,13 +22,13 @@ $ echo '# not a comment'
 
 #[test]
 fn a_session_round_trips() {
-    let session = Session::parse(TEXT);
+    let session = Session::parse(SESSION_TEXT);
     let steps: Vec<_> = session
-        .parts
+        .entries
         .iter()
-        .filter_map(|part| match part {
-            Part::Step(step) => Some((step.line, step.command.as_str(), step.expected.join("|"))),
-            Part::Comment(_) => None,
+        .filter_map(|entry| match entry {
+            Entry::Step(step) => Some((step.line_number, step.command.as_str(), step.expected.join("|"))),
+            Entry::Comment(_) => None,
         })
         .collect();
     let apply = "kubectl apply -f - <<END\nkind: ConfigMap\n\nEND";
@@ -38,5 +40,5 @@ fn a_session_round_trips() {
             (14, "echo '# not a comment'", "# not a comment".to_owned())
         ]
     );
-    assert_eq!(session.to_string(), TEXT);
+    assert_eq!(session.to_string(), SESSION_TEXT);
 }
