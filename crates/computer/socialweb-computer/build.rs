@@ -1,7 +1,7 @@
 //! Embeds the node agent in the program. `cargo install` cannot install the agent separately, because it builds only
 //! one package, with one set of compiler flags.
 //!
-//! `SOCIALWEB_EMBED_AGENT` is `build_agent`, `off`, or the absolute path of a prebuilt agent. The default is `build_agent` for the
+//! `SOCIALWEB_EMBED_AGENT` is `build`, `off`, or the absolute path of a prebuilt agent. The default is `build` for the
 //! release profile and for `cargo install --git`, and `off` otherwise.
 
 use std::hash::{DefaultHasher, Hasher as _};

@@ -1,4 +1,4 @@
-//! `cargo xtask bench measure_wake_time`: the time from creating a Pod at zero nodes until its container runs.
+//! `cargo xtask bench wake`: the time from creating a Pod at zero nodes until its container runs.
 
 use crate::artifacts::{self, BuildMode};
 use crate::host;

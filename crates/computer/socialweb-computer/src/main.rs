@@ -64,11 +64,11 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
 /// a busy cluster delays the requests of other clusters by several milliseconds.
 const EVENT_INTERVAL: u32 = 4;
 
-fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .event_interval(EVENT_INTERVAL)
         .global_queue_interval(EVENT_INTERVAL)
         .build()?
-        .block_on(work)
+        .block_on(future)
 }

@@ -78,22 +78,27 @@ pub(crate) fn private_directory(path: &Path) -> Result<()> {
 
 /// Atomically replaces a file, with mode 0600. An unchanged file is not rewritten, so this also works on a full disk.
 pub(crate) fn write_private(path: &Path, content: &str) -> Result<()> {
-    if is_private(path) && fs::read(path).is_ok_and(|present| present == content.as_bytes()) {
+    if is_private(path) && fs::read(path).is_ok_and(|existing| existing == content.as_bytes()) {
         return Ok(());
     }
-    let fail = || format!("cannot write {}", path.display());
-    let mut name = path.file_name().with_context(fail)?.to_owned();
+    let error_context = || format!("cannot write {}", path.display());
+    let mut name = path.file_name().with_context(error_context)?.to_owned();
     name.push(format!(".{}.new", std::process::id()));
-    let partial = path.with_file_name(name);
-    let mut file =
-        fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial).with_context(fail)?;
-    let written = file.write_all(content.as_bytes()).and_then(|()| file.sync_all());
-    let replaced = written.and_then(|()| fs::rename(&partial, path));
-    if replaced.is_err() {
+    let temp_path = path.with_file_name(name);
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temp_path)
+        .with_context(error_context)?;
+    let write_result = file.write_all(content.as_bytes()).and_then(|()| file.sync_all());
+    let result = write_result.and_then(|()| fs::rename(&temp_path, path));
+    if result.is_err() {
         // Best-effort cleanup; the original error is returned.
-        let _ = fs::remove_file(&partial);
+        let _ = fs::remove_file(&temp_path);
     }
-    replaced.with_context(fail)
+    result.with_context(error_context)
 }
 
 fn is_private(path: &Path) -> bool {
@@ -120,9 +125,9 @@ mod tests {
             assert_eq!(fs::read_to_string(&path).unwrap(), content);
             fs::metadata(&path).unwrap().ino()
         };
-        let first = write("a");
-        assert_eq!(write("a"), first);
-        assert_ne!(write("b"), first);
+        let first_inode = write("a");
+        assert_eq!(write("a"), first_inode);
+        assert_ne!(write("b"), first_inode);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         write("b");
         assert!(is_private(&path), "the file is still world-readable");

@@ -23,38 +23,41 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// How long tasks may take to stop.
-const STOP_GRACE: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until SIGINT or SIGTERM. VMs keep running, and the next start adopts them.
 pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<ExitCode> {
     let started = Instant::now();
     runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
     file_limit::raise();
-    let state = paths.state()?;
-    private_directory(&state)?;
+    let state_dir = paths.state()?;
+    private_directory(&state_dir)?;
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
 
-    let store = encryption::open_store(&state, options.encryption.encryption_key_file.as_deref()).await?;
+    let store = encryption::open_store(&state_dir, options.encryption.encryption_key_file.as_deref()).await?;
     let listener = listen::bind(&paths.address()?, options.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
     let gateway = gateway::BoundGateway::bind(paths, &options, address).await?;
     options.names.extend(gateway.as_ref().map(gateway::BoundGateway::api_host));
-    let machines = host_options(paths, &options.machines)?;
-    let plane = wiring::start(store, listener, gateway, machines, &options, shutdown.clone()).await?;
+    let vm_options = host_options(paths, &options.machines)?;
+    let control_plane = wiring::start(store, listener, gateway, vm_options, &options, shutdown.clone()).await?;
 
     let (kubeconfig, address_file) = (paths.admin_kubeconfig()?, paths.address()?);
-    let written =
-        plane.admin.refresh(&kubeconfig).await.and(write_private(&address_file, &format!("https://{address}\n")));
-    match written {
+    let write_result = control_plane
+        .admin_issuer
+        .refresh(&kubeconfig)
+        .await
+        .and(write_private(&address_file, &format!("https://{address}\n")));
+    match write_result {
         // Keep serving, because the operator may need the API to free space.
         Err(error) if is_disk_full(&error) => tracing::error!(error = format!("{error:#}"), "the disk is full"),
-        written => written?,
+        write_result => write_result?,
     }
-    tracing::info!(address = %address, state = %state.display(), ready_ms = started.elapsed().as_millis(), "serving");
-    let mut tasks = plane.tasks;
-    credential::spawn_renewal(&mut tasks, plane.admin, kubeconfig);
-    tasks.join(STOP_GRACE).await.context("the control plane stopped")?;
+    tracing::info!(address = %address, state = %state_dir.display(), ready_ms = started.elapsed().as_millis(), "serving");
+    let mut tasks = control_plane.tasks;
+    credential::spawn_renewal(&mut tasks, control_plane.admin_issuer, kubeconfig);
+    tasks.join(SHUTDOWN_TIMEOUT).await.context("the control plane stopped")?;
     tracing::info!("stopped; nodes keep running, and the next start adopts them");
     Ok(ExitCode::SUCCESS)
 }
@@ -66,9 +69,9 @@ pub(crate) fn default_node_size() -> Size {
 }
 
 /// Builds the options of the VM provider from the flags.
-pub(crate) fn host_options(paths: &Paths, machines: &MachineOptions) -> Result<HostOptions> {
-    let agent = agent::locate(machines.agent.as_deref(), &paths.cache()?)?;
+pub(crate) fn host_options(paths: &Paths, vm_flags: &MachineOptions) -> Result<HostOptions> {
+    let agent = agent::locate(vm_flags.agent.as_deref(), &paths.cache()?)?;
     let mut options = HostOptions::new(paths.state()?, paths.cache()?, agent);
-    options.kernel_source = machines.kernel.source();
+    options.kernel_source = vm_flags.kernel.source();
     Ok(options)
 }

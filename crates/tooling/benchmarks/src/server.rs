@@ -17,10 +17,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The server's resource usage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
-    /// Resident memory, KiB.
+    /// Resident memory in KiB.
     pub(crate) rss_kib: u64,
     pub(crate) threads: u64,
-    /// Live tokio tasks.
+    /// The number of live tokio tasks.
     pub(crate) tasks: u64,
 }
 
@@ -30,6 +30,7 @@ impl fmt::Display for Usage {
     }
 }
 
+/// A `socialweb-computer serve` process that is killed on drop.
 pub(crate) struct Server {
     process: Child,
     kubeconfig: PathBuf,
@@ -82,14 +83,14 @@ impl Server {
 
     pub(crate) async fn usage(&self) -> Result<Usage> {
         let metrics = self.client.get_text("/metrics").await.context("/metrics")?;
-        let metric = |name: &str| {
+        let read_metric = |name: &str| {
             let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            line.and_then(|metric| metric.parse::<u64>().ok()).with_context(|| format!("/metrics has no {name}"))
+            line.and_then(|value| value.parse::<u64>().ok()).with_context(|| format!("/metrics has no {name}"))
         };
         Ok(Usage {
-            rss_kib: metric("process_resident_memory_bytes")? / 1024,
-            threads: metric("process_threads")?,
-            tasks: metric("tokio_alive_tasks")?,
+            rss_kib: read_metric("process_resident_memory_bytes")? / 1024,
+            threads: read_metric("process_threads")?,
+            tasks: read_metric("tokio_alive_tasks")?,
         })
     }
 
@@ -109,22 +110,22 @@ impl Drop for Server {
 }
 
 /// Returns the peak resident memory of a process, in KiB.
-pub(crate) fn peak_rss_kib(process: u32) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+pub(crate) fn peak_rss_kib(pid: u32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// A client with the credential of a kubeconfig.
+/// Creates a client from the text of a kubeconfig.
 pub(crate) fn client(kubeconfig: &str) -> Result<Client> {
     let config: Value = serde_yaml_ng::from_str(kubeconfig)?;
     let decode = |value: &Value| -> Result<String> {
-        Ok(String::from_utf8(STANDARD.decode(value.as_str().context("kubeconfig")?)?)?)
+        Ok(String::from_utf8(STANDARD.decode(value.as_str().context("invalid kubeconfig")?)?)?)
     };
     let cluster = &config["clusters"][0]["cluster"];
     let user = &config["users"][0]["user"];
-    let url = cluster["server"].as_str().context("kubeconfig")?;
-    let (server, workspace) = url.split_once("/clusters/").context("kubeconfig")?;
+    let url = cluster["server"].as_str().context("invalid kubeconfig")?;
+    let (server, workspace) = url.split_once("/clusters/").context("invalid kubeconfig")?;
     let mut options = HttpOptions::new(server, decode(&cluster["certificate-authority-data"])?);
     options.client_certificate = Some((decode(&user["client-certificate-data"])?, decode(&user["client-key-data"])?));
     Ok(Client::new(Arc::new(HttpTransport::new(options)?), workspace))

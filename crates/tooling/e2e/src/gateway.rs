@@ -85,17 +85,18 @@ impl GatewayEnv {
 
     /// Starts a gateway that uses a PLC directory and a PDS on loopback.
     pub fn with_resolvers(plc_url: &Url, pds_url: &Url, flags: &[&str]) -> Result<Self> {
-        let common = [
+        // The gateway refuses to contact private addresses by default, but the test's atproto servers are on loopback.
+        let default_flags = [
             "--gateway-listen=127.0.0.1:0",
             "--atproto-allow-network=127.0.0.0/8",
             "--atproto-allow-network=::1/128",
             &format!("--plc-url={plc_url}"),
             &format!("--handle-resolver={pds_url}"),
         ];
-        let env = TestEnv::new(Artifacts::from_environment()?, &[&common, flags].concat())?;
+        let env = TestEnv::new(Artifacts::from_environment()?, &[&default_flags, flags].concat())?;
         let url: Url = std::fs::read_to_string(server::state(env.directory()).join("gateway-url"))?.trim().parse()?;
-        let document = output(&send(Request::get(url.join("/.well-known/did.json")?))?)?;
-        Ok(Self { env, url, did: string(&document["id"])?, http: http_options() })
+        let did_document = output(&send(Request::get(url.join("/.well-known/did.json")?))?)?;
+        Ok(Self { env, url, did: string(&did_document["id"])?, http: http_options() })
     }
 
     fn send(&self, request: Request) -> Result<Response> {
@@ -153,14 +154,14 @@ impl GatewayEnv {
     /// Starts a sign-in and approves it at the local PDS. Returns the sign-in cookie and the unvisited callback URL.
     pub fn authorize(&self, handle: &str) -> Result<(Credential, Url)> {
         let response = self.request_sign_in(&json!({"handle": handle}))?;
-        let page = string(&output(&response)?["url"])?.parse()?;
-        Ok((cookie(&response)?, block_on(submit_sign_in_form(&http_client(), &page, handle, PASSWORD))?))
+        let sign_in_url = string(&output(&response)?["url"])?.parse()?;
+        Ok((cookie(&response)?, block_on(submit_sign_in_form(&http_client(), &sign_in_url, handle, PASSWORD))?))
     }
 
     /// Signs in with OAuth at the local PDS, and returns the session cookie.
     pub fn sign_in(&self, handle: &str) -> Result<Credential> {
-        let (browser, callback) = self.authorize(handle)?;
-        cookie(&self.get(&browser, callback.as_str())?)
+        let (sign_in_cookie, callback_url) = self.authorize(handle)?;
+        cookie(&self.get(&sign_in_cookie, callback_url.as_str())?)
     }
 
     /// Runs a device login that `approver` approves, and returns the session token.
@@ -170,7 +171,8 @@ impl GatewayEnv {
         string(&self.call(&Credential::Anonymous, "pollDeviceLogin", &login)?["token"]).map(Credential::Bearer)
     }
 
-    /// Creates a cluster if it is missing. Returns a kubectl with a new kubeconfig, and its serial number.
+    /// Creates a cluster if it is missing. Returns a kubectl with a new kubeconfig, and the certificate's serial
+    /// number.
     pub fn cluster(&self, credential: &Credential, name: &str) -> Result<(Kubectl, String)> {
         let input = json!({"name": name});
         crate::until("a Ready cluster", WAIT_TIMEOUT, || {
@@ -190,10 +192,14 @@ impl GatewayEnv {
 
 /// Finds the NSID and the lexicon of a method by its short name.
 pub fn lexicon(method: &str) -> Result<(String, Value)> {
-    let groups = ["com/publicdomainrelay/temp/cluster", "computer/socialweb/k8s", "computer/socialweb/gateway"];
-    let read = |group| std::fs::read(format!("{}/../../../lexicons/{group}/{method}.json", env!("CARGO_MANIFEST_DIR")));
-    let text =
-        groups.into_iter().find_map(|group| read(group).ok()).with_context(|| format!("{method} has no lexicon"))?;
+    let namespaces = ["com/publicdomainrelay/temp/cluster", "computer/socialweb/k8s", "computer/socialweb/gateway"];
+    let read = |namespace| {
+        std::fs::read(format!("{}/../../../lexicons/{namespace}/{method}.json", env!("CARGO_MANIFEST_DIR")))
+    };
+    let text = namespaces
+        .into_iter()
+        .find_map(|namespace| read(namespace).ok())
+        .with_context(|| format!("{method} has no lexicon"))?;
     let lexicon: Value = serde_json::from_slice(&text)?;
     Ok((string(&lexicon["id"])?, lexicon))
 }
@@ -232,7 +238,7 @@ pub fn cookie(response: &Response) -> Result<Credential> {
     Ok(Credential::Cookie(cookie.to_owned()))
 }
 
-/// Requires a JSON string.
+/// Returns the content of a JSON string, and fails for any other type.
 pub fn string(value: &Value) -> Result<String> {
     value.as_str().map(str::to_owned).with_context(|| format!("expected a string, not {value}"))
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Exceeds every `--timeout` that the tests pass to kubectl.
+/// The timeout of one command. It is longer than every `--timeout` that the tests pass to kubectl.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A kubectl binary and a kubeconfig. Every command fails if it cannot start or exceeds a timeout.
@@ -74,8 +74,8 @@ impl Kubectl {
     }
 
     /// Applies a YAML or JSON manifest.
-    pub fn apply(&self, objects: &str) -> Result<()> {
-        self.run_with(&["apply", "-f", "-"], objects)?.ok().map(drop)
+    pub fn apply(&self, manifest: &str) -> Result<()> {
+        self.run_with(&["apply", "-f", "-"], manifest)?.ok().map(drop)
     }
 
     /// Returns an existing object, such as `pod/web`.
@@ -85,15 +85,15 @@ impl Kubectl {
 
     /// Returns the objects that `kubectl get` lists with these arguments.
     pub fn list(&self, arguments: &[&str]) -> Result<Vec<Value>> {
-        let found = self.output(&[&["get", "-o", "json"], arguments].concat())?;
-        let mut found: Value = serde_json::from_str(&found).context("kubectl printed no JSON")?;
-        Ok(found["items"].as_array_mut().map(std::mem::take).unwrap_or_default())
+        let listing = self.output(&[&["get", "-o", "json"], arguments].concat())?;
+        let mut listing: Value = serde_json::from_str(&listing).context("kubectl printed no JSON")?;
+        Ok(listing["items"].as_array_mut().map(std::mem::take).unwrap_or_default())
     }
 
     /// Like [`Kubectl::list`], but returns `kind/name` strings.
     pub fn names(&self, arguments: &[&str]) -> Result<Vec<String>> {
-        let found = self.output(&[&["get", "-o", "name"], arguments].concat())?;
-        Ok(found.lines().map(str::to_owned).collect())
+        let listing = self.output(&[&["get", "-o", "name"], arguments].concat())?;
+        Ok(listing.lines().map(str::to_owned).collect())
     }
 
     /// Runs `kubectl wait` with [`WAIT_TIMEOUT`].
@@ -107,12 +107,12 @@ impl Kubectl {
     /// # Errors
     /// After [`WAIT_TIMEOUT`]. The error includes the object's last status.
     pub fn until(&self, resource: &str, predicate: impl Fn(&Value) -> bool) -> Result<()> {
-        let mut last = Value::Null;
+        let mut last_seen = Value::Null;
         until(resource, WAIT_TIMEOUT, || {
-            last = self.get(resource)?;
-            Ok(predicate(&last))
+            last_seen = self.get(resource)?;
+            Ok(predicate(&last_seen))
         })
-        .with_context(|| format!("the status of {resource} is {}", last["status"]))
+        .with_context(|| format!("the status of {resource} is {}", last_seen["status"]))
     }
 
     /// Starts a long-running command, such as `logs -f`.

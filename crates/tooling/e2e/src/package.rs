@@ -19,7 +19,7 @@ const TOOL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The format of a package.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PackageFormat {
-    /// A `.tar.gz` with one top-level directory that contains `bin_dir` and `share`.
+    /// A `.tar.gz` with one top-level directory that contains `bin` and `share`.
     Tarball,
     /// A `.deb` that installs below `/usr`.
     Deb,

@@ -59,7 +59,7 @@ pub(crate) struct LimitOverrides {
     pub(crate) reset: Vec<Limit>,
 }
 
-/// A flag of [`LimitOverrides`].
+/// Names one flag of [`LimitOverrides`], for `--reset`.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Limit {
     Clusters,

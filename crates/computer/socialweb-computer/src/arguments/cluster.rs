@@ -125,23 +125,23 @@ pub(crate) struct NodeFlags {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) pods_per_node: Option<i32>,
     /// How long an unneeded node is kept, such as 30s or 5m [default: `serve --hold`]
-    #[arg(long, value_name = "DURATION", value_parser = hold)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_hold)]
     pub(crate) hold: Option<u32>,
     /// Virtual CPUs of a node [default: 1, or more if a Pod needs it]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) cpus: Option<i32>,
     /// Memory of a node, such as 2Gi [default: 512Mi, or more if a Pod needs it]
-    #[arg(long, value_name = "SIZE", value_parser = node_memory)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_node_memory)]
     pub(crate) memory: Option<u32>,
     /// Disk of a node, up to `serve --max-node-disk` [default: 20Gi, or more if a Pod needs it]
-    #[arg(long, value_name = "SIZE", value_parser = node_disk)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_node_disk)]
     pub(crate) disk: Option<u32>,
     /// Maximum total size of the cluster's persistent volumes [default and maximum: the server's limit]
     #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
     pub(crate) storage_limit: Option<u32>,
 }
 
-/// A flag of [`NodeFlags`].
+/// Names one flag of [`NodeFlags`], for `--reset`.
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Setting {
     MaxNodes,
@@ -175,27 +175,27 @@ pub(crate) struct NodeLimits {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=255))]
     pub(crate) max_node_cpus: u32,
     /// Maximum memory of a node in a cluster that does not set --memory
-    #[arg(long, value_name = "SIZE", default_value = "8Gi", value_parser = node_memory)]
+    #[arg(long, value_name = "SIZE", default_value = "8Gi", value_parser = parse_node_memory)]
     pub(crate) max_node_memory: u32,
     /// Maximum disk of a node in any cluster
-    #[arg(long, value_name = "SIZE", default_value = "200Gi", value_parser = node_disk)]
+    #[arg(long, value_name = "SIZE", default_value = "200Gi", value_parser = parse_node_disk)]
     pub(crate) max_node_disk: u32,
 }
 
-fn hold(text: &str) -> Result<u32, String> {
+fn parse_hold(text: &str) -> Result<u32, String> {
     let seconds = units::seconds(text)?;
     i32::try_from(seconds).map(|_| seconds).map_err(|_| format!("the maximum is {} seconds", i32::MAX))
 }
 
-fn node_memory(text: &str) -> Result<u32, String> {
-    size_at_least(text, api::MIN_NODE_MEMORY_MIB)
+fn parse_node_memory(text: &str) -> Result<u32, String> {
+    parse_size_at_least(text, api::MIN_NODE_MEMORY_MIB)
 }
 
-fn node_disk(text: &str) -> Result<u32, String> {
-    size_at_least(text, api::MIN_NODE_DISK_MIB)
+fn parse_node_disk(text: &str) -> Result<u32, String> {
+    parse_size_at_least(text, api::MIN_NODE_DISK_MIB)
 }
 
-fn size_at_least(text: &str, minimum_mib: u32) -> Result<u32, String> {
+fn parse_size_at_least(text: &str, minimum_mib: u32) -> Result<u32, String> {
     match units::mebibytes(text)? {
         mib if mib < minimum_mib => Err(format!("the minimum is {minimum_mib}Mi; a number without a unit is in MiB")),
         mib => Ok(mib),

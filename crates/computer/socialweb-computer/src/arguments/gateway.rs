@@ -1,4 +1,4 @@
-//! The gateway's flags of `serve`.
+//! The `serve` flags that configure the gateway.
 
 use super::{existing_file, units};
 use atproto::{AtIdentifier, Network, Url};
@@ -15,10 +15,10 @@ pub(crate) struct GatewayFlags {
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub(crate) gateway_listen: Option<SocketAddr>,
     /// The URL at which users reach the gateway, such as `https://k8s.example.com`. Required except on loopback
-    #[arg(long, value_name = "URL", value_parser = origin)]
+    #[arg(long, value_name = "URL", value_parser = parse_origin)]
     pub(crate) public_url: Option<Url>,
     /// The URL at which users reach --listen, for kubeconfigs [default: the host of --public-url, the port of --listen]
-    #[arg(long, value_name = "URL", value_parser = https_origin)]
+    #[arg(long, value_name = "URL", value_parser = parse_https_origin)]
     pub(crate) public_api_url: Option<Url>,
     /// The gateway's certificate chain (PEM). It is reloaded every minute
     #[arg(long, value_name = "FILE", value_parser = existing_file, requires_all = ["gateway_tls_key", "public_url"])]
@@ -48,29 +48,29 @@ pub(crate) struct GatewayFlags {
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     pub(crate) max_accounts: usize,
     /// The PLC directory that resolves did:plc
-    #[arg(long, value_name = "URL", default_value = "https://plc.directory", value_parser = origin)]
+    #[arg(long, value_name = "URL", default_value = "https://plc.directory", value_parser = parse_origin)]
     pub(crate) plc_url: Url,
     /// A PDS that resolves handles [default: DNS and HTTPS]
-    #[arg(long, value_name = "URL", value_parser = origin)]
+    #[arg(long, value_name = "URL", value_parser = parse_origin)]
     pub(crate) handle_resolver: Option<Url>,
     /// A private network that atproto servers may be in. Any visitor can then make the gateway send requests into it
     #[arg(long = "atproto-allow-network", value_name = "CIDR")]
     pub(crate) atproto_networks: Vec<Network>,
     /// The pause between checks of all accounts for deleted DIDs; at least 1s
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = sweep_interval)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_sweep_interval)]
     pub(crate) tombstone_sweep_interval: u32,
 }
 
-fn origin(text: &str) -> Result<Url, String> {
+fn parse_origin(text: &str) -> Result<Url, String> {
     let is_origin = |url: &Url| url.as_str().strip_suffix('/') == Some(&atproto::http::origin(url));
     let url = text.parse().ok().filter(|url: &Url| matches!(url.scheme(), "http" | "https") && is_origin(url));
     url.ok_or_else(|| "expected a URL without a path, such as https://k8s.example.com".to_owned())
 }
 
-fn https_origin(text: &str) -> Result<Url, String> {
-    Some(origin(text)?).filter(|url| url.scheme() == "https").ok_or_else(|| "the URL must use https".to_owned())
+fn parse_https_origin(text: &str) -> Result<Url, String> {
+    Some(parse_origin(text)?).filter(|url| url.scheme() == "https").ok_or_else(|| "the URL must use https".to_owned())
 }
 
-fn sweep_interval(text: &str) -> Result<u32, String> {
+fn parse_sweep_interval(text: &str) -> Result<u32, String> {
     Some(units::seconds(text)?).filter(|seconds| *seconds > 0).ok_or_else(|| "the minimum is 1s".to_owned())
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// The Workspace annotation with the time of the last suspension. Changing it invalidates the account's sessions.
 pub(crate) const SUSPENDED_AT_ANNOTATION: &str = "socialweb.computer/suspended-at";
 
-/// Includes the time to release the account's VMs.
+/// How long to wait for a deletion, which includes releasing the account's VMs.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -23,8 +23,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn run(paths: &Paths, output: Format, command: AccountCommand) -> Result<ExitCode> {
     let client = super::cluster::connect(paths).await?;
     match command {
-        AccountCommand::List => list(&client, output).await?,
-        AccountCommand::Get(target) => describe(&client, output, &find(&client, &target.account).await?).await?,
+        AccountCommand::List => print_accounts(&client, output).await?,
+        AccountCommand::Get(target) => {
+            print_account(&client, output, &find_workspace(&client, &target.account).await?).await?
+        }
         AccountCommand::SetLimits { target, limits } => {
             annotate(&client, output, &target.account, limit_annotations(&limits)?).await?;
         }
@@ -37,7 +39,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: AccountCommand) 
             annotate(&client, output, &target.account, json!({DENIED_ANNOTATION: null})).await?
         }
         AccountCommand::Delete { target, no_wait } => {
-            let workspace = find(&client, &target.account).await?;
+            let workspace = find_workspace(&client, &target.account).await?;
             client.delete::<Workspace>("", name_of(&workspace), &DeleteOptions::default()).await?;
             let did = workspace.did().unwrap_or_default();
             if no_wait {
@@ -51,7 +53,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: AccountCommand) 
     Ok(ExitCode::SUCCESS)
 }
 
-async fn find(client: &Client, account: &AtIdentifier) -> Result<Workspace> {
+async fn find_workspace(client: &Client, account: &AtIdentifier) -> Result<Workspace> {
     let found = match account {
         AtIdentifier::Did(did) => client.get("", &workspace_name(did.as_str())).await?,
         AtIdentifier::Handle(handle) => {
@@ -75,8 +77,8 @@ async fn annotate(client: &Client, output: Format, account: &AtIdentifier, annot
         }
     }
     let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
-    let workspace = client.patch("", name_of(&find(client, account).await?), &patch).await?;
-    describe(client, output, &workspace).await
+    let workspace = client.patch("", name_of(&find_workspace(client, account).await?), &patch).await?;
+    print_account(client, output, &workspace).await
 }
 
 fn limit_annotations(flags: &LimitOverrides) -> Result<Value> {
@@ -87,9 +89,9 @@ fn limit_annotations(flags: &LimitOverrides) -> Result<Value> {
         (Limit::VolumeSize, account::MAX_VOLUME_BYTES_ANNOTATION, flags.volume_size, "Mi"),
         (Limit::StoredSize, account::MAX_STORED_BYTES_ANNOTATION, flags.stored_size, "Mi"),
     ] {
-        let reset = flags.reset.contains(&limit);
-        ensure!(!reset || value.is_none(), "cannot both set and reset the same limit");
-        if reset || value.is_some() {
+        let is_reset = flags.reset.contains(&limit);
+        ensure!(!is_reset || value.is_none(), "cannot both set and reset the same limit");
+        if is_reset || value.is_some() {
             annotations.insert(annotation.to_owned(), value.map(|value| format!("{value}{unit}")).into());
         }
     }
@@ -99,8 +101,8 @@ fn limit_annotations(flags: &LimitOverrides) -> Result<Value> {
 
 async fn wait_for_deletion(client: &Client, workspace: &Workspace) -> Result<()> {
     let (started, mut progress) = (Instant::now(), Progress::new());
-    let is_same = |current: Workspace| current.metadata.uid == workspace.metadata.uid;
-    while client.get("", name_of(workspace)).await?.is_some_and(is_same) {
+    let has_same_uid = |current: Workspace| current.metadata.uid == workspace.metadata.uid;
+    while client.get("", name_of(workspace)).await?.is_some_and(has_same_uid) {
         ensure!(
             started.elapsed() < DELETE_TIMEOUT,
             "the account still exists after {DELETE_TIMEOUT:?}; see the server's log"
@@ -115,7 +117,7 @@ fn name_of(workspace: &Workspace) -> &str {
     workspace.metadata.name.as_deref().unwrap_or_default()
 }
 
-fn state(workspace: &Workspace) -> &'static str {
+fn display_state(workspace: &Workspace) -> &'static str {
     match workspace.denial() {
         _ if workspace.metadata.deletion_timestamp.is_some() => "Deleting",
         None => "Active",
@@ -125,53 +127,53 @@ fn state(workspace: &Workspace) -> &'static str {
     }
 }
 
-fn summary(workspace: &Workspace) -> Value {
+fn summary_json(workspace: &Workspace) -> Value {
     json!({
         "did": workspace.did(),
         "handle": workspace.handle(),
-        "state": state(workspace),
+        "state": display_state(workspace),
         "workspace": workspace_path(name_of(workspace)),
         "createdAt": workspace.metadata.creation_timestamp,
     })
 }
 
-async fn list(client: &Client, output: Format) -> Result<()> {
+async fn print_accounts(client: &Client, output: Format) -> Result<()> {
     let mut workspaces: Vec<Workspace> = client.list("", &ListOptions::default()).await?;
     workspaces.sort_by(|a, b| a.handle().cmp(&b.handle()));
-    let accounts: Vec<Value> = workspaces.iter().map(summary).collect();
-    let row = |account: &Value| {
+    let accounts: Vec<Value> = workspaces.iter().map(summary_json).collect();
+    let to_row = |account: &Value| {
         ["handle", "did", "state", "createdAt"].map(|field| account[field].as_str().unwrap_or("-").to_owned()).to_vec()
     };
     output.print(&accounts, || match accounts.as_slice() {
         [] => "no accounts".to_owned(),
-        accounts => table(&["HANDLE", "DID", "STATE", "CREATED"], &accounts.iter().map(row).collect::<Vec<_>>()),
+        accounts => table(&["HANDLE", "DID", "STATE", "CREATED"], &accounts.iter().map(to_row).collect::<Vec<_>>()),
     })
 }
 
-async fn describe(client: &Client, output: Format, workspace: &Workspace) -> Result<()> {
+async fn print_account(client: &Client, output: Format, workspace: &Workspace) -> Result<()> {
     let name = name_of(workspace);
     let AccountUsage { limits, usage } =
         client.get_json(&format!("{}/{name}/usage", ApiKind::of::<Workspace>().path(""))).await?;
     let clusters: Vec<Cluster> = client.cluster(workspace_path(name)).list("", &ListOptions::default()).await?;
     let phases =
         clusters.iter().map(|cluster| (cluster.metadata.name.as_deref().unwrap_or_default(), cluster.display_phase()));
-    let mut details = summary(workspace);
+    let mut details = summary_json(workspace);
     details["limits"] = json!(limits);
     details["usage"] = json!(usage);
     details["clusters"] = phases.clone().map(|(name, phase)| json!({"name": name, "phase": phase})).collect();
     output.print(&details, || {
-        let size = |bytes: u64| match bytes.div_ceil(1 << 20) {
+        let format_size = |bytes: u64| match bytes.div_ceil(1 << 20) {
             mib if mib > 0 && mib % 1024 == 0 => format!("{}Gi", mib / 1024),
             mib => format!("{mib}Mi"),
         };
         let mut lines = vec![
             format!("handle:        {}", workspace.handle().unwrap_or("-")),
             format!("did:           {}", workspace.did().unwrap_or("-")),
-            format!("state:         {}", state(workspace)),
+            format!("state:         {}", display_state(workspace)),
             format!("workspace:     {}", workspace_path(name)),
             format!("nodes:         {} of {}", usage.nodes, limits.nodes),
-            format!("volume size:   {} of {}", size(usage.volume_bytes), size(limits.volume_bytes)),
-            format!("stored size:   {} of {}", size(usage.stored_bytes), size(limits.stored_bytes)),
+            format!("volume size:   {} of {}", format_size(usage.volume_bytes), format_size(limits.volume_bytes)),
+            format!("stored size:   {} of {}", format_size(usage.stored_bytes), format_size(limits.stored_bytes)),
             format!("clusters:      {} of {}", usage.clusters, limits.clusters),
         ];
         lines.extend(phases.map(|(name, phase)| format!("  {name} ({phase})")));

@@ -24,16 +24,16 @@ pub(crate) fn merge_into_file(path: &Path, generated: &str) -> Result<String> {
     private_directory(directory)?;
     // Serializes concurrent merges, on file systems that can lock a directory.
     let _lock = File::open(directory).and_then(|lock| lock.lock().map(|()| lock));
-    let unreadable = || format!("cannot read {}", path.display());
+    let read_error = || format!("cannot read {}", path.display());
     let metadata = match fs::metadata(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
-        other => Some(other.with_context(unreadable)?),
+        other => Some(other.with_context(read_error)?),
     };
     let mut existing = Vec::new();
     if let Some(metadata) = &metadata {
         ensure!(metadata.is_file(), "{} is not a regular file; omit --file to print the kubeconfig", path.display());
         ensure!(metadata.len() <= MAX_FILE_BYTES, "{} is larger than 16 MiB; choose another --file", path.display());
-        existing = fs::read(&path).with_context(unreadable)?;
+        existing = fs::read(&path).with_context(read_error)?;
     }
     let (merged, context) = merge(&existing, generated).with_context(|| {
         format!("{} is not a valid kubeconfig and was not changed; repair it or choose another --file", path.display())
@@ -75,16 +75,16 @@ fn merge(existing: &[u8], generated: &str) -> Result<(String, String)> {
 
 /// Decodes UTF-8, or the UTF-16 that Windows PowerShell writes.
 fn decode(bytes: &[u8]) -> Result<String> {
-    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
+    let (rest, decode_unit): (_, fn([u8; 2]) -> u16) = match bytes {
         [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
         _ => return Ok(str::from_utf8(bytes).context("it is not UTF-8")?.trim_start_matches('\u{feff}').to_owned()),
     };
-    let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
-    Ok(String::from_utf16(&units)?)
+    let code_units: Vec<u16> = rest.as_chunks().0.iter().copied().map(decode_unit).collect();
+    Ok(String::from_utf16(&code_units)?)
 }
 
-fn single_document(text: &str) -> Result<Value> {
+fn parse_single_document(text: &str) -> Result<Value> {
     let mut config = Value::Null;
     for document in serde_yaml_ng::Deserializer::from_str(text) {
         let document = Value::deserialize(document)?;
@@ -99,12 +99,12 @@ fn single_document(text: &str) -> Result<Value> {
 /// Parses a kubeconfig and adds the top-level fields that it omits.
 fn parse(text: &str) -> Result<Value> {
     // The YAML parser rejects the surrogate pairs that JSON encoders write.
-    let mut config = serde_json::from_str(text).or_else(|_| single_document(text))?;
+    let mut config = serde_json::from_str(text).or_else(|_| parse_single_document(text))?;
     ensure!(config.is_null() || config.is_mapping(), "it is not a YAML mapping");
     config.apply_merge()?;
     let is_empty = config.as_mapping().is_none_or(|fields| fields.is_empty());
-    let known = ["apiVersion", "kind", "clusters", "users", "contexts", "current-context", "preferences"];
-    ensure!(is_empty || known.iter().any(|field| config.get(field).is_some()), "it has no kubeconfig fields");
+    let known_fields = ["apiVersion", "kind", "clusters", "users", "contexts", "current-context", "preferences"];
+    ensure!(is_empty || known_fields.iter().any(|field| config.get(field).is_some()), "it has no kubeconfig fields");
     for (field, expected) in [("apiVersion", "v1"), ("kind", "Config")] {
         ensure!(config[field].is_null() || config[field] == expected, "`{field}` is not {expected}");
         config[field] = expected.into();

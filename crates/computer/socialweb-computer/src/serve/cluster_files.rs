@@ -10,13 +10,13 @@ use std::time::Duration;
 
 /// A [`LogicalClusters`] wrapper whose `purge` also deletes `clusters/<logical cluster>` in the state directory. The
 /// `Cluster` keeps its finalizer until the purge succeeds, so a crash leaves no files behind.
-pub(super) struct WithFiles {
+pub(super) struct ClusterFileCleanup {
     pub inner: Arc<dyn LogicalClusters>,
     pub state_dir: PathBuf,
 }
 
 #[async_trait]
-impl LogicalClusters for WithFiles {
+impl LogicalClusters for ClusterFileCleanup {
     async fn purge(&self, cluster: &str) -> Result<(), LogicalClusterError> {
         self.inner.purge(cluster).await?;
         // Such a name could refer to a directory other than the cluster's own.

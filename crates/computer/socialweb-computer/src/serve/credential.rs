@@ -27,12 +27,12 @@ const MAX_BODY_BYTES: usize = 64 * 1024;
 
 /// Issues the administrator's kubeconfig for the workspace `root`.
 #[derive(Clone)]
-pub(super) struct Admin {
+pub(super) struct AdminKubeconfigIssuer {
     pub(super) logical_clusters: Arc<dyn LogicalClusters>,
     pub(super) url: String,
 }
 
-impl Admin {
+impl AdminKubeconfigIssuer {
     /// Writes the administrator's kubeconfig, unless the file matches this server and is less than a day old.
     pub(super) async fn refresh(&self, file: &Path) -> Result<()> {
         let age = std::fs::metadata(file).and_then(|file| file.modified()).ok().and_then(|time| time.elapsed().ok());
@@ -63,7 +63,7 @@ impl Admin {
 }
 
 /// Spawns a task that renews the administrator's kubeconfig daily, long before it expires.
-pub(super) fn spawn_renewal(tasks: &mut TaskSet, admin: Admin, file: PathBuf) {
+pub(super) fn spawn_renewal(tasks: &mut TaskSet, admin: AdminKubeconfigIssuer, file: PathBuf) {
     let shutdown = tasks.shutdown().clone();
     tasks.spawn("administrator's credential", TaskPolicy::Restart(BackoffOptions::default()), move || {
         let (admin, file, shutdown) = (admin.clone(), file.clone(), shutdown.clone());
@@ -79,14 +79,14 @@ pub(super) fn spawn_renewal(tasks: &mut TaskSet, admin: Admin, file: PathBuf) {
 }
 
 /// Handles the `kubeconfig` subresource of a `Cluster`, which issues an administrator's client certificate.
-pub(super) struct Kubeconfig {
+pub(super) struct KubeconfigHandler {
     pub(super) logical_clusters: Arc<dyn LogicalClusters>,
     /// The server's current URL. A Cluster's `status.url` can be stale just after a restart.
     pub(super) url: String,
 }
 
 #[async_trait]
-impl ConnectHandler for Kubeconfig {
+impl ConnectHandler for KubeconfigHandler {
     async fn connect(
         &self,
         _context: &RequestContext,

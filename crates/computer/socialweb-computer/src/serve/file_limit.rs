@@ -2,11 +2,11 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Enough for the default connection limits. Child processes inherit the limit, and some close every possible descriptor
-/// at startup, so it is not raised all the way to the hard limit.
+/// The desired soft limit, which is enough for the default connection limits. It is not simply the hard limit, because
+/// child processes inherit it, and some of them close every possible descriptor at startup.
 const TARGET_OPEN_FILES: u64 = 65_536;
 
-/// Raises the soft limit as far as the hard limit allows. Never lowers it.
+/// Raises the soft limit to [`TARGET_OPEN_FILES`], or to the hard limit if that is lower. Never lowers it.
 pub(super) fn raise() {
     let limit = getrlimit(Resource::Nofile);
     let target = limit.maximum.unwrap_or(u64::MAX).min(TARGET_OPEN_FILES);
@@ -18,13 +18,14 @@ pub(super) fn raise() {
 }
 
 /// The current soft limit.
-pub(super) fn open_files() -> usize {
+pub(super) fn soft_limit() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX)
 }
 
-/// The API server's defaults, reduced so that clients leave descriptors for the store, VMs and outgoing connections.
+/// Returns the API server's default options, with limits that leave file descriptors for the store, VMs and outgoing
+/// connections.
 pub(super) fn server_defaults() -> apiserver::Options {
-    let open_files = open_files();
+    let open_files = soft_limit();
     let defaults = apiserver::Options::default();
     let max_connections = defaults.max_connections.min(open_files / 2);
     if max_connections < defaults.max_connections {
@@ -32,6 +33,7 @@ pub(super) fn server_defaults() -> apiserver::Options {
     }
     apiserver::Options {
         max_connections,
+        // Unauthenticated connections, and requests that wait for a webhook, each get an eighth of the descriptors.
         max_unknown_connections: defaults.max_unknown_connections.min(open_files / 8),
         max_requests_blocked: defaults.max_requests_blocked.min(open_files / 8),
         ..defaults

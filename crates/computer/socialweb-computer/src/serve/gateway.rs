@@ -30,16 +30,20 @@ pub(super) struct BoundGateway {
 }
 
 impl BoundGateway {
-    /// Returns `None` if the gateway is disabled.
-    pub(super) async fn bind(paths: &Paths, serve: &ServeOptions, api_address: SocketAddr) -> Result<Option<Self>> {
-        let (flags, url_file) = (&serve.gateway, paths.gateway_url()?);
+    /// Validates the flags and binds the socket. Returns `None` if the gateway is disabled.
+    pub(super) async fn bind(
+        paths: &Paths,
+        serve_options: &ServeOptions,
+        api_address: SocketAddr,
+    ) -> Result<Option<Self>> {
+        let (flags, url_file) = (&serve_options.gateway, paths.gateway_url()?);
         let Some(address) = flags.gateway_listen else { return Ok(None) };
         // Reject an insecure configuration before opening the port.
-        public_url(flags, address)?;
+        resolve_public_url(flags, address)?;
         let last_port = std::fs::read_to_string(&url_file).ok().and_then(|url| Url::parse(url.trim()).ok()?.port());
-        let listener = listen(address, last_port.filter(|_| flags.public_url.is_none())).await?;
-        let options = options(serve, public_url(flags, listener.local_addr()?)?);
-        let api_url = api_url(flags, api_address)?;
+        let listener = bind_listener(address, last_port.filter(|_| flags.public_url.is_none())).await?;
+        let options = gateway_options(serve_options, resolve_public_url(flags, listener.local_addr()?)?);
+        let api_url = resolve_api_url(flags, api_address)?;
         Ok(Some(Self { listener, options, api_url, url_file, state_dir: paths.state()? }))
     }
 
@@ -67,14 +71,14 @@ impl BoundGateway {
         match write_private(&self.url_file, &format!("{url}\n")) {
             // Keep serving, because the operator may need the API to free space.
             Err(error) if is_disk_full(&error) => tracing::error!(error = format!("{error:#}"), "the disk is full"),
-            written => written?,
+            result => result?,
         }
         Ok(())
     }
 }
 
-/// For port 0, prefers `last_port`, because cookies and saved logins are tied to the URL.
-async fn listen(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListener> {
+/// Binds to `address`. For port 0, tries `last_port` first, because cookies and saved logins are tied to the URL.
+async fn bind_listener(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListener> {
     if let Some(port) = last_port.filter(|_| address.port() == 0)
         && let Ok(listener) = TcpListener::bind((address.ip(), port)).await
     {
@@ -85,7 +89,8 @@ async fn listen(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListen
         .with_context(|| format!("cannot listen on {address}; free the port, or change --gateway-listen"))
 }
 
-fn public_url(flags: &GatewayFlags, address: SocketAddr) -> Result<Url> {
+/// Returns `--public-url`, or the URL of `address`. Plain HTTP is allowed only on loopback.
+fn resolve_public_url(flags: &GatewayFlags, address: SocketAddr) -> Result<Url> {
     let url = flags.public_url.clone().map_or_else(|| format!("http://{address}").parse(), Ok)?;
     if url.scheme() == "https" {
         ensure!(url.domain().is_some(), "--public-url needs a host name, because OAuth does not accept an IP address");
@@ -100,12 +105,13 @@ fn public_url(flags: &GatewayFlags, address: SocketAddr) -> Result<Url> {
     Ok(url)
 }
 
-fn api_url(flags: &GatewayFlags, address: SocketAddr) -> Result<Url> {
+/// Returns the URL at which the gateway's users reach the Kubernetes API.
+fn resolve_api_url(flags: &GatewayFlags, address: SocketAddr) -> Result<Url> {
     if let Some(url) = &flags.public_api_url {
         return Ok(url.clone());
     }
     let Some(host) = flags.public_url.as_ref().and_then(Url::domain) else {
-        return Ok(super::wiring::urls(address).0.parse()?);
+        return Ok(super::wiring::local_url(address).parse()?);
     };
     ensure!(
         !address.ip().is_loopback(),
@@ -115,16 +121,16 @@ fn api_url(flags: &GatewayFlags, address: SocketAddr) -> Result<Url> {
     Ok(format!("https://{host}:{}", address.port()).parse()?)
 }
 
-fn options(serve: &ServeOptions, public_url: Url) -> gateway::Options {
-    let flags = serve.gateway.clone();
+fn gateway_options(serve_options: &ServeOptions, public_url: Url) -> gateway::Options {
+    let flags = serve_options.gateway.clone();
     if !flags.allow_anyone && flags.allowed_accounts.is_empty() && flags.vouchers.is_empty() {
         tracing::warn!("no account can sign in; pass --allow-account, --allow-vouched-by or --allow-anyone");
     }
     if public_url.scheme() == "https" && flags.gateway_tls_cert.is_none() && flags.trusted_proxies.is_empty() {
         tracing::warn!("all clients share the proxy's rate limit; pass its address as --gateway-trusted-proxy");
     }
-    let handles = flags.handle_resolver.map_or(HandleResolution::DnsAndHttps, HandleResolution::Service);
-    let mut options = gateway::Options::new(public_url, ResolverOptions::new(flags.plc_url, handles));
+    let handle_resolution = flags.handle_resolver.map_or(HandleResolution::DnsAndHttps, HandleResolution::Service);
+    let mut options = gateway::Options::new(public_url, ResolverOptions::new(flags.plc_url, handle_resolution));
     options.tls =
         flags.gateway_tls_cert.zip(flags.gateway_tls_key).map(|(certificate, key)| TlsFiles { certificate, key });
     options.trusted_proxies = flags.trusted_proxies;
@@ -134,9 +140,9 @@ fn options(serve: &ServeOptions, public_url: Url) -> gateway::Options {
     options.http.allowed_networks = flags.atproto_networks;
     options.sweep_interval = Duration::from_secs(flags.tombstone_sweep_interval.into());
     options.limits.accounts = flags.max_accounts;
-    options.limits.connections = options.limits.connections.min(super::file_limit::open_files() / 8);
+    options.limits.connections = options.limits.connections.min(super::file_limit::soft_limit() / 8);
     options.limits.requests_per_second = flags.gateway_rate_limit;
-    options.limits.node_cpus = serve.node_limits.max_node_cpus;
-    options.limits.node_memory_mib = serve.node_limits.max_node_memory;
+    options.limits.node_cpus = serve_options.node_limits.max_node_cpus;
+    options.limits.node_memory_mib = serve_options.node_limits.max_node_memory;
     options
 }

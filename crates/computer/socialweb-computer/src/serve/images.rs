@@ -28,7 +28,7 @@ pub(crate) fn import(store: &Store, archive: &Path, name: Option<&str>) -> Resul
 }
 
 /// Opens the store and imports the archives of `--image`.
-pub(super) async fn prepare(state_dir: &Path, options: &ServeOptions) -> Result<Store> {
+pub(super) async fn prepare_store(state_dir: &Path, options: &ServeOptions) -> Result<Store> {
     let limits =
         CacheLimits { max_bytes: u64::from(options.image_flags.image_cache_mib) << 20, ..CacheLimits::default() };
     let (store, archives) = (open_store(state_dir, limits)?, options.machines.images.clone());
@@ -48,7 +48,7 @@ pub(super) async fn prepare(state_dir: &Path, options: &ServeOptions) -> Result<
 }
 
 /// Creates the service from which nodes request images.
-pub(super) fn service(
+pub(super) fn create_service(
     store: Store,
     state_dir: &Path,
     disk_attacher: Arc<dyn DiskAttacher>,

@@ -10,21 +10,21 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 /// Maps the last segment of a request path to the service that handles it.
-pub(super) type Services = BTreeMap<&'static str, Arc<dyn NodeService>>;
+pub(super) type NodeServices = BTreeMap<&'static str, Arc<dyn NodeService>>;
 
 /// Finds the calling node's VM and passes the request to a service. The services are clients of the API server, so they
 /// are set after the server is built.
 #[derive(Default)]
-pub(super) struct Router(OnceLock<(MachineIndex, Services)>);
+pub(super) struct NodeServiceRouter(OnceLock<(MachineIndex, NodeServices)>);
 
-impl Router {
-    pub(super) fn set(&self, machine_index: MachineIndex, services: Services) {
+impl NodeServiceRouter {
+    pub(super) fn set(&self, machine_index: MachineIndex, services: NodeServices) {
         self.0.get_or_init(|| (machine_index, services));
     }
 }
 
 #[async_trait]
-impl NodeRequestHandler for Router {
+impl NodeRequestHandler for NodeServiceRouter {
     async fn handle(&self, cluster: &str, node: &str, service: &str, body: Bytes) -> Result<Bytes, ApiError> {
         let (machine_index, services) = self.0.get().ok_or_else(|| ApiError::unavailable("the server is starting"))?;
         let service = services.get(service).ok_or_else(ApiError::no_such_path)?;

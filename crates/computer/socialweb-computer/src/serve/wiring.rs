@@ -1,10 +1,10 @@
 //! Creates the components of the control plane and connects them.
 
 use super::accounts::UsageReader;
-use super::cluster_files::WithFiles;
-use super::credential::{Admin, Kubeconfig};
+use super::cluster_files::ClusterFileCleanup;
+use super::credential::{AdminKubeconfigIssuer, KubeconfigHandler};
 use super::gateway::BoundGateway;
-use super::node_services::{Router, Services};
+use super::node_services::{NodeServiceRouter, NodeServices};
 use super::retained_logs::ArchiveReader;
 use super::volume_flush::TunnelFlusher;
 use crate::arguments::{AuditOptions, ServeOptions};
@@ -27,18 +27,18 @@ use store::Store;
 use tokio::net::TcpListener;
 
 /// The host's address on QEMU's user network.
-const HOST_FROM_GUEST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
-/// Watches and tunnels never end by themselves, so waiting longer for them gains nothing.
+const HOST_IP_FROM_GUEST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
+/// How long open requests may take to finish at shutdown. It is short, because watches and tunnels never finish.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 /// How often free heap pages are returned to the kernel. With few free pages, this takes less than a millisecond.
 const HEAP_TRIM_INTERVAL: Duration = Duration::from_secs(5);
-const KUBERNETES_SERVICE: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 1);
-const DNS_SERVICE: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
+const KUBERNETES_SERVICE_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 1);
+const DNS_SERVICE_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 
 /// A control plane that has been started.
 pub(super) struct ControlPlane {
     pub(super) tasks: TaskSet,
-    pub(super) admin: Admin,
+    pub(super) admin_issuer: AdminKubeconfigIssuer,
 }
 
 /// Starts the API server, the controllers, the VM provider and the gateway.
@@ -46,62 +46,65 @@ pub(super) async fn start(
     store: Arc<dyn Store>,
     listener: TcpListener,
     gateway: Option<BoundGateway>,
-    mut machines: HostOptions,
+    mut vm_options: HostOptions,
     options: &ServeOptions,
     shutdown: Shutdown,
 ) -> Result<ControlPlane> {
-    let state = machines.state_dir.clone();
-    let images = super::images::prepare(&state, options).await?;
+    let state_dir = vm_options.state_dir.clone();
+    let image_store = super::images::prepare_store(&state_dir, options).await?;
     let address = listener.local_addr()?;
-    let (url, node_url) = urls(address);
-    let router = Arc::new(Router::default());
-    let logs = LogArchive::new(&machines.state_dir);
-    let hub = TunnelHub::new(StreamOptions::default());
+    let (url, node_url) = (local_url(address), format!("https://{}", address_from_guest(address)));
+    let router = Arc::new(NodeServiceRouter::default());
+    let logs = LogArchive::new(&vm_options.state_dir);
+    let tunnel_hub = TunnelHub::new(StreamOptions::default());
     let server =
-        build_server(store.clone(), &state, address, options, router.clone(), logs.clone(), hub.clone()).await?;
-    let mut storage = volumes::Options::new(state.clone());
-    storage.max_cluster_bytes = u64::from(options.max_cluster_storage) << 20;
-    storage.account_limits = options.account_limits.limits();
+        build_server(store.clone(), &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone())
+            .await?;
+    let mut volume_options = volumes::Options::new(state_dir.clone());
+    volume_options.max_cluster_bytes = u64::from(options.max_cluster_storage) << 20;
+    volume_options.account_limits = options.account_limits.limits();
     let logical_clusters: Arc<dyn LogicalClusters> =
-        Arc::new(WithFiles { inner: Arc::new(server.administration()), state_dir: state.clone() });
+        Arc::new(ClusterFileCleanup { inner: Arc::new(server.administration()), state_dir: state_dir.clone() });
 
     let mut tasks = TaskSet::new(shutdown.clone());
-    let (serving, stop) = (server.clone(), shutdown.clone());
+    let (task_server, task_shutdown) = (server.clone(), shutdown.clone());
     let mut listener = Some(listener);
     tasks.spawn("api server", TaskPolicy::Fail, move || {
-        let (serving, stop, listener) = (serving.clone(), stop.clone(), listener.take());
+        let (task_server, task_shutdown, listener) = (task_server.clone(), task_shutdown.clone(), listener.take());
         async move {
             if let Some(listener) = listener {
-                serving.serve(listener, stop).await?;
+                task_server.serve(listener, task_shutdown).await?;
             }
             Ok(())
         }
     });
 
-    let (expiring, stop) = (server.clone(), shutdown.clone());
+    let (task_server, task_shutdown) = (server.clone(), shutdown.clone());
     tasks.spawn("event expiry", TaskPolicy::Restart(BackoffOptions::default()), move || {
-        let (expiring, stop) = (expiring.clone(), stop.clone());
+        let (task_server, task_shutdown) = (task_server.clone(), task_shutdown.clone());
         async move {
-            expiring.expire_events(&stop).await;
+            task_server.expire_events(&task_shutdown).await;
             Ok(())
         }
     });
 
     tasks.spawn("memory", TaskPolicy::Restart(BackoffOptions::default()), {
-        let stop = shutdown.clone();
-        move || trim_heap_periodically(stop.clone())
+        let task_shutdown = shutdown.clone();
+        move || trim_heap_periodically(task_shutdown.clone())
     });
 
-    machines.egress = options.machines.egress.options();
-    machines.insecure_registries.clone_from(&options.insecure_registries);
-    let provider = Arc::new(HostProvider::open(machines).await.context("cannot start the VM provider")?);
+    vm_options.egress = options.machines.egress.options();
+    vm_options.insecure_registries.clone_from(&options.insecure_registries);
+    let provider = Arc::new(HostProvider::open(vm_options).await.context("cannot start the VM provider")?);
     if !options.no_prepare {
-        let (prepare, stop) = (provider.clone(), shutdown.clone());
+        let (task_provider, task_shutdown) = (provider.clone(), shutdown.clone());
         tasks.spawn("guest image", TaskPolicy::Restart(BackoffOptions::default()), move || {
-            let (prepare, stop) = (prepare.clone(), stop.clone());
+            let (task_provider, task_shutdown) = (task_provider.clone(), task_shutdown.clone());
             async move {
-                // Only a warning: a cluster gets the same error when it requests a node.
-                if let Some(Err(error)) = stop.unless_triggered(prepare.prepare(super::default_node_size())).await {
+                // This is only a warning, because a cluster gets the same error when it requests a node.
+                if let Some(Err(error)) =
+                    task_shutdown.unless_triggered(task_provider.prepare(super::default_node_size())).await
+                {
                     tracing::warn!(error = runtime::error_chain(&error), "nodes cannot start on this host yet");
                 }
                 Ok(())
@@ -109,14 +112,20 @@ pub(super) async fn start(
         });
     }
 
+    // This client spans all logical clusters.
     let client = Client::every(Arc::new(server.local(controller_user())));
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
-    let controllers = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
-    controllers::run(&client, &informers, controllers, &mut tasks);
-    let mut services = Services::new();
-    services
-        .insert(node_api::volume::SERVICE, volumes::start(&client, &informers, provider.clone(), storage, &mut tasks));
-    services.insert(oci::protocol::SERVICE, super::images::service(images, &state, provider.clone(), options));
+    let controller_options = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
+    controllers::run(&client, &informers, controller_options, &mut tasks);
+    let mut services = NodeServices::new();
+    services.insert(
+        node_api::volume::SERVICE,
+        volumes::start(&client, &informers, provider.clone(), volume_options, &mut tasks),
+    );
+    services.insert(
+        oci::protocol::SERVICE,
+        super::images::create_service(image_store, &state_dir, provider.clone(), options),
+    );
     router.set(MachineIndex::new(&informers.of()), services);
     let defaults = clusters::Options::default();
     Clusters {
@@ -129,12 +138,12 @@ pub(super) async fn start(
             url: url.clone(),
             node_url,
             logs: Some(logs),
-            volume_flusher: Some(Arc::new(TunnelFlusher(hub))),
+            volume_flusher: Some(Arc::new(TunnelFlusher(tunnel_hub))),
             max_node_cpus: options.node_limits.max_node_cpus,
             max_node_memory_mib: options.node_limits.max_node_memory,
             max_node_disk_mib: options.node_limits.max_node_disk,
             insecure_registries: options.insecure_registries.clone(),
-            registry_mirrors: super::images::node_endpoints(&options.image_flags, HOST_FROM_GUEST),
+            registry_mirrors: super::images::node_endpoints(&options.image_flags, HOST_IP_FROM_GUEST),
             account_limits: options.account_limits.limits(),
             ..defaults
         },
@@ -144,12 +153,12 @@ pub(super) async fn start(
     if let Some(gateway) = gateway {
         gateway.start(&server, store, &mut tasks).await?;
     }
-    Ok(ControlPlane { tasks, admin: Admin { logical_clusters, url } })
+    Ok(ControlPlane { tasks, admin_issuer: AdminKubeconfigIssuer { logical_clusters, url } })
 }
 
 /// Periodically returns free heap pages, such as those of deleted clusters, to the kernel.
-async fn trim_heap_periodically(stop: Shutdown) -> Result<(), runtime::BoxError> {
-    while stop.unless_triggered(tokio::time::sleep(HEAP_TRIM_INTERVAL)).await.is_some() {
+async fn trim_heap_periodically(shutdown: Shutdown) -> Result<(), runtime::BoxError> {
+    while shutdown.unless_triggered(tokio::time::sleep(HEAP_TRIM_INTERVAL)).await.is_some() {
         runtime::spawn_blocking(os_linux::memory::trim).await?;
     }
     Ok(())
@@ -157,22 +166,22 @@ async fn trim_heap_periodically(stop: Shutdown) -> Result<(), runtime::BoxError>
 
 async fn build_server(
     store: Arc<dyn Store>,
-    state: &Path,
+    state_dir: &Path,
     address: SocketAddr,
     options: &ServeOptions,
-    router: Arc<Router>,
+    router: Arc<NodeServiceRouter>,
     logs: LogArchive,
-    hub: Arc<TunnelHub>,
+    tunnel_hub: Arc<TunnelHub>,
 ) -> Result<apiserver::Server> {
     let mut server_options = apiserver::Options {
         shutdown_grace: SHUTDOWN_GRACE,
         event_lifetime: Duration::from_secs(options.event_ttl.into()),
         authentication_config: options.authentication_config.clone(),
-        audit: audit(&options.audit),
+        audit: audit_options(&options.audit),
         ..super::file_limit::server_defaults()
     };
-    server_options.serving_addresses.push(HOST_FROM_GUEST.into());
-    server_options.serving_addresses.push(KUBERNETES_SERVICE.into());
+    server_options.serving_addresses.push(HOST_IP_FROM_GUEST.into());
+    server_options.serving_addresses.push(KUBERNETES_SERVICE_IP.into());
     if !address.ip().is_unspecified() {
         server_options.serving_addresses.push(address.ip());
     }
@@ -184,46 +193,47 @@ async fn build_server(
     }
     let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
     let registry_options = apiserver::registry::Options {
+        // `hosts` is the resource whose objects each own a logical cluster.
         hosts: Some(clusters.clone()),
-        nodes: Some(hub.clone()),
+        nodes: Some(tunnel_hub.clone()),
         webhook_networks: options.webhook_networks.clone(),
         account_limits: options.account_limits.limits(),
         ..apiserver::registry::Options::default()
     };
     let service_network = registry_options.service_network;
-    let base = |ca_pem: &str| {
+    let base_objects = |ca_pem: &str| {
         base::objects(&BaseParams {
             root_ca_pem: ca_pem.to_owned(),
-            kubernetes_ip: KUBERNETES_SERVICE,
-            dns_ip: DNS_SERVICE,
-            api_server: from_guest(address),
+            kubernetes_ip: KUBERNETES_SERVICE_IP,
+            dns_ip: DNS_SERVICE_IP,
+            api_server: address_from_guest(address),
             service_network,
         })
     };
-    let builder = ServerBuilder::open(store, definitions(), base, server_options, registry_options)
+    let builder = ServerBuilder::open(store, definitions(), base_objects, server_options, registry_options)
         .await
         .context("cannot open the API server")?;
     let administration = Arc::new(builder.administration());
     let pods = || GroupResource { group: String::new(), resource: "pods".to_owned() };
     let workspaces = GroupResource { group: api::TENANCY_GROUP.to_owned(), resource: "workspaces".to_owned() };
-    let usage = UsageReader { registry: builder.registry(), state_dir: state.to_owned() };
+    let usage = UsageReader { registry: builder.registry(), state_dir: state_dir.to_owned() };
     Ok(builder
         .connect(workspaces, api::USAGE, Arc::new(usage))
         .connect(
             clusters,
             api::KUBECONFIG,
-            Arc::new(Kubeconfig { logical_clusters: administration, url: urls(address).0 }),
+            Arc::new(KubeconfigHandler { logical_clusters: administration, url: local_url(address) }),
         )
-        .connect(pods(), "log", streams::log_with_retained(&hub, Arc::new(ArchiveReader(logs))))
-        .connect(pods(), "exec", streams::exec(&hub))
-        .connect(pods(), "attach", streams::attach(&hub))
-        .connect(pods(), "portforward", streams::port_forward(&hub))
-        .node_tunnel(Arc::new(hub))
+        .connect(pods(), "log", streams::log_with_retained(&tunnel_hub, Arc::new(ArchiveReader(logs))))
+        .connect(pods(), "exec", streams::exec(&tunnel_hub))
+        .connect(pods(), "attach", streams::attach(&tunnel_hub))
+        .connect(pods(), "portforward", streams::port_forward(&tunnel_hub))
+        .node_tunnel(Arc::new(tunnel_hub))
         .node_requests(router)
         .build())
 }
 
-fn audit(options: &AuditOptions) -> Option<audit::Options> {
+fn audit_options(options: &AuditOptions) -> Option<audit::Options> {
     let (policy, log) = (options.audit_policy_file.clone()?, options.audit_log_path.clone()?);
     Some(audit::Options {
         max_bytes: u64::from(options.audit_log_maxsize) << 20,
@@ -232,7 +242,7 @@ fn audit(options: &AuditOptions) -> Option<audit::Options> {
     })
 }
 
-/// Every kind that is served.
+/// Returns the definitions of all resources that the server serves.
 fn definitions() -> Vec<ResourceDefinition> {
     let mut definitions = apimachinery::builtin::definitions();
     definitions.extend(api::definitions());
@@ -248,16 +258,16 @@ fn controller_user() -> UserInfo {
     }
 }
 
-/// Returns the server's URLs for local clients and for guests.
-pub(super) fn urls(address: SocketAddr) -> (String, String) {
+/// Returns the server's URL for clients on this host.
+pub(super) fn local_url(address: SocketAddr) -> String {
     let ip = address.ip();
     let host = if ip.is_unspecified() { IpAddr::from(Ipv4Addr::LOCALHOST) } else { ip };
-    (format!("https://{}", SocketAddr::new(host, address.port())), format!("https://{}", from_guest(address)))
+    format!("https://{}", SocketAddr::new(host, address.port()))
 }
 
 /// Translates a listen address to the address that nodes and Pods connect to.
-fn from_guest(address: SocketAddr) -> SocketAddr {
+fn address_from_guest(address: SocketAddr) -> SocketAddr {
     let ip = address.ip();
-    let guest = if ip.is_unspecified() || ip.is_loopback() { IpAddr::from(HOST_FROM_GUEST) } else { ip };
-    SocketAddr::new(guest, address.port())
+    let guest_ip = if ip.is_unspecified() || ip.is_loopback() { IpAddr::from(HOST_IP_FROM_GUEST) } else { ip };
+    SocketAddr::new(guest_ip, address.port())
 }

@@ -42,7 +42,7 @@ fn cached_kernel(root: &Path) -> Result<(PathBuf, Value)> {
     Ok((directory, manifest))
 }
 
-/// Repackages the cached kernel as version 99 in `kernel_dir`, and publishes it in `mirror`, signed by `keyring.gpg`.
+/// Repackages the cached kernel as version 99 in `tree`, and publishes it in `mirror`, signed by `keyring.gpg`.
 fn publish_to_mirror(root: &Path) -> Result<()> {
     let (_, manifest) = cached_kernel(root)?;
     // A required module that has no file of its own is built into the kernel.

@@ -25,12 +25,13 @@ fn to_account(did: &Did, workspace: &Workspace) -> Account {
     Account {
         did: did.clone(),
         handle: workspace.handle().and_then(|handle| handle.parse().ok()),
+        // The epoch changes when the account is recreated or suspended, which invalidates its sessions.
         session_epoch: metadata.uid.iter().chain(suspended_at).cloned().collect(),
         deleting: metadata.deletion_timestamp.is_some(),
     }
 }
 
-/// The API server sets this field when it creates the Cluster.
+/// Returns `status.logicalCluster`, which the API server sets when it creates the Cluster.
 fn logical_cluster(cluster: &Cluster) -> &str {
     cluster.status.logical_cluster.as_deref().unwrap_or_default()
 }
@@ -71,8 +72,8 @@ impl ControlPlane for LocalControlPlane {
     }
 
     fn owner_client(&self, account: &Account, cluster: &Cluster) -> Client {
-        let logical = logical_cluster(cluster);
-        Client::new(Arc::new(self.accounts.owner_transport(logical, account.did.as_str())), logical)
+        let logical_name = logical_cluster(cluster);
+        Client::new(Arc::new(self.accounts.owner_transport(logical_name, account.did.as_str())), logical_name)
     }
 
     fn server_url(&self, account: &Account, cluster_name: &str) -> String {
