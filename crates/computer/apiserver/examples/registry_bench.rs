@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use store::embedded;
 
-async fn open(dir: &Path) -> Registry {
+async fn open_registry(dir: &Path) -> Registry {
     let store = store::Embedded::open(dir.join("store"), embedded::Options::default()).unwrap();
     let definitions = apimachinery::builtin::definitions().into_iter().chain(api::definitions()).collect();
     let base = objects(&BaseParams {
@@ -28,11 +28,12 @@ async fn open(dir: &Path) -> Registry {
         api_server: (Ipv4Addr::new(10, 0, 2, 2), 6443).into(),
         service_network: (Ipv4Addr::new(10, 96, 0, 0), 16),
     });
-    let hosts = GroupResource { group: api::GROUP.into(), resource: "clusters".into() };
-    Registry::open(Arc::new(store), definitions, base, Options { hosts: Some(hosts), ..Options::default() }).unwrap()
+    let cluster_resource = GroupResource { group: api::GROUP.into(), resource: "clusters".into() };
+    Registry::open(Arc::new(store), definitions, base, Options { hosts: Some(cluster_resource), ..Options::default() })
+        .unwrap()
 }
 
-fn request(verb: &str, name: Option<&str>) -> RequestContext {
+fn cluster_request(verb: &str, name: Option<&str>) -> RequestContext {
     let resource = ResourceRequest {
         group: api::GROUP.into(),
         version: api::VERSION.into(),
@@ -48,8 +49,8 @@ fn request(verb: &str, name: Option<&str>) -> RequestContext {
         resource: Some(resource),
         query: Vec::new(),
     };
-    let notes = Default::default();
-    RequestContext { info, user: UserInfo::anonymous(), create_refusal: None, signer: None, notes }
+    let audit_annotations = Default::default();
+    RequestContext { info, user: UserInfo::anonymous(), create_refusal: None, signer: None, notes: audit_annotations }
 }
 
 fn resident_kib() -> u64 {
@@ -62,22 +63,22 @@ fn resident_kib() -> u64 {
 async fn main() {
     let mut arguments = std::env::args().skip(1).filter_map(|argument| argument.parse::<usize>().ok());
     let clusters = arguments.next().unwrap_or(10_000);
-    let in_flight = arguments.next().unwrap_or(64);
+    let concurrency = arguments.next().unwrap_or(64);
     let dir = tempfile::tempdir().unwrap();
-    let registry = open(dir.path()).await;
+    let registry = open_registry(dir.path()).await;
     let authority = pki::new_client_authority("root").unwrap();
     registry.create_logical_cluster("root", LogicalClusterKind::Workspace, authority).await.unwrap();
-    registry.serve(&request("list", None), &HeaderMap::new(), "".into()).await.unwrap();
+    registry.serve(&cluster_request("list", None), &HeaderMap::new(), "".into()).await.unwrap();
 
-    let before = resident_kib();
+    let initial_kib = resident_kib();
     let start = Instant::now();
-    let tasks: Vec<_> = (0..in_flight)
+    let tasks: Vec<_> = (0..concurrency)
         .map(|task| {
             let registry = registry.clone();
             tokio::spawn(async move {
-                for n in (task..clusters).step_by(in_flight) {
+                for n in (task..clusters).step_by(concurrency) {
                     let body = json!({"metadata": {"name": format!("c{n}")}, "spec": {}}).to_string();
-                    registry.serve(&request("create", None), &HeaderMap::new(), body.into()).await.unwrap();
+                    registry.serve(&cluster_request("create", None), &HeaderMap::new(), body.into()).await.unwrap();
                 }
             })
         })
@@ -85,17 +86,17 @@ async fn main() {
     for task in tasks {
         task.await.unwrap();
     }
-    let seconds = start.elapsed().as_secs_f64();
-    let growth_kib = resident_kib().saturating_sub(before);
-    println!("created {clusters} clusters in {seconds:.2} s: {:.0}/s", clusters as f64 / seconds);
+    let elapsed_seconds = start.elapsed().as_secs_f64();
+    let growth_kib = resident_kib().saturating_sub(initial_kib);
+    println!("created {clusters} clusters in {elapsed_seconds:.2} s: {:.0}/s", clusters as f64 / elapsed_seconds);
     println!("resident memory grew by {growth_kib} KiB: {:.2} KiB per cluster", growth_kib as f64 / clusters as f64);
 
     drop(registry);
     let start = Instant::now();
-    let registry = open(dir.path()).await;
-    registry.serve(&request("get", Some("c0")), &HeaderMap::new(), "".into()).await.unwrap();
+    let registry = open_registry(dir.path()).await;
+    registry.serve(&cluster_request("get", Some("c0")), &HeaderMap::new(), "".into()).await.unwrap();
     println!("first response {:.3} s after reopening", start.elapsed().as_secs_f64());
     let start = Instant::now();
-    let all = registry.logical_clusters().await.unwrap();
-    println!("read {} records in {:.3} s", all.len(), start.elapsed().as_secs_f64());
+    let records = registry.logical_clusters().await.unwrap();
+    println!("read {} records in {:.3} s", records.len(), start.elapsed().as_secs_f64());
 }

@@ -15,10 +15,10 @@ use tokio::net::TcpListener;
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
-    let path = std::env::args().nth(1).ok_or("usage: serve KUBECONFIG")?;
+    let kubeconfig_path = std::env::args().nth(1).ok_or("usage: serve KUBECONFIG")?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let address = listener.local_addr()?;
-    let base = |root_ca_pem: &str| {
+    let base_objects = |root_ca_pem: &str| {
         base::objects(&base::BaseParams {
             root_ca_pem: root_ca_pem.to_owned(),
             kubernetes_ip: Ipv4Addr::new(10, 96, 0, 1),
@@ -28,9 +28,14 @@ async fn main() -> Result<(), BoxError> {
         })
     };
     let store = Arc::new(store::Memory::default());
-    let builder =
-        ServerBuilder::open(store, builtin::definitions(), base, Options::default(), registry::Options::default())
-            .await?;
+    let builder = ServerBuilder::open(
+        store,
+        builtin::definitions(),
+        base_objects,
+        Options::default(),
+        registry::Options::default(),
+    )
+    .await?;
     let server = builder.build();
     let administration = server.administration();
     let groups = [apimachinery::auth::GROUP_MASTERS.to_owned()];
@@ -47,8 +52,8 @@ async fn main() -> Result<(), BoxError> {
         }}],
         "contexts": [{"name": "serve", "context": {"cluster": "serve", "user": "admin"}}],
     });
-    std::fs::write(&path, serde_json::to_vec_pretty(&config)?)?;
-    println!("serving on https://{address}; kubeconfig: {path}");
+    std::fs::write(&kubeconfig_path, serde_json::to_vec_pretty(&config)?)?;
+    println!("serving on https://{address}; kubeconfig: {kubeconfig_path}");
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals()?;
     server.serve(listener, shutdown).await?;

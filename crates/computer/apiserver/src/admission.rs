@@ -43,7 +43,7 @@ pub(crate) struct AdmissionController {
     reader: Reader,
     dialer: Arc<Dialer>,
     executor: FairExecutor,
-    /// Keyed by `<cluster>@<revision of its admission configuration>`.
+    /// Compiled configurations, keyed by `<cluster>@<revision of its admission configuration>`.
     cache: Arc<IdleCache<Arc<CompiledAdmission>>>,
     /// Maximum number of validating webhooks called concurrently for one write.
     parallel_webhooks: usize,
@@ -60,9 +60,9 @@ impl AdmissionController {
         Self { reader, dialer, executor, cache: Arc::new(IdleCache::new(cache_capacity)), parallel_webhooks }
     }
 
-    /// Evicts compiled configurations that have been unused for `idle`.
-    pub(crate) fn sweep(&self, idle: Duration) {
-        self.cache.sweep(idle);
+    /// Evicts compiled configurations that have been unused for `idle_timeout`.
+    pub(crate) fn sweep(&self, idle_timeout: Duration) {
+        self.cache.sweep(idle_timeout);
     }
 }
 

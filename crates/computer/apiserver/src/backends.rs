@@ -43,8 +43,8 @@ pub(crate) struct Location {
 /// Opens the server's outbound connections.
 #[derive(Debug)]
 pub(crate) struct Dialer {
-    /// Without node tunnels, nothing inside a cluster is reachable.
-    pub(crate) nodes: Option<Arc<TunnelHub>>,
+    /// The tunnels of the connected nodes. If this is `None`, nothing inside a cluster is reachable.
+    pub(crate) tunnels: Option<Arc<TunnelHub>>,
     pub(crate) resolver: webhook::Resolver,
     /// Private networks that webhook URLs may resolve to.
     pub(crate) webhook_networks: Vec<webhook::Network>,
@@ -59,34 +59,34 @@ impl Dialer {
     pub(crate) async fn connect(
         &self,
         reader: &Reader,
-        record: &LogicalClusterRecord,
-        to: &Destination<'_>,
+        cluster_record: &LogicalClusterRecord,
+        destination: &Destination<'_>,
     ) -> Result<Connection, ApiError> {
-        let location = locate(reader, record, to).await?;
-        self.dial(record, &location).await
+        let location = locate(reader, cluster_record, destination).await?;
+        self.dial(cluster_record, &location).await
     }
 
     /// Connects to a resolved destination through its node's tunnel.
     pub(crate) async fn dial(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         location: &Location,
     ) -> Result<Connection, ApiError> {
-        let nodes = self.nodes.as_ref();
-        let nodes = nodes.ok_or_else(|| ApiError::unavailable("node tunnels are not configured on this server"))?;
-        nodes.connect(&record.name, &location.node, location.address).await
+        let tunnels = self.tunnels.as_ref();
+        let tunnels = tunnels.ok_or_else(|| ApiError::unavailable("node tunnels are not configured on this server"))?;
+        tunnels.connect(&cluster_record.name, &location.node, location.address).await
     }
 }
 
 /// Resolves a destination to a node and an address. Fails if it does not exist or is not ready.
 pub(crate) async fn locate(
     reader: &Reader,
-    record: &LogicalClusterRecord,
-    to: &Destination<'_>,
+    cluster_record: &LogicalClusterRecord,
+    destination: &Destination<'_>,
 ) -> Result<Location, ApiError> {
-    let lookup = Lookup { reader, record };
-    match *to {
-        Destination::Service { namespace, name, port } => lookup.service(namespace, name, port).await,
+    let lookup = Lookup { reader, cluster_record };
+    match *destination {
+        Destination::Service { namespace, name, port } => lookup.locate_service(namespace, name, port).await,
         Destination::Pod { namespace, name, port, default_port } => {
             let pod = lookup.get("pods", Some(namespace), name).await?;
             let port = port.or_else(|| resolve::first_port(&pod)).unwrap_or(default_port);
@@ -107,27 +107,28 @@ pub(crate) async fn locate(
 
 struct Lookup<'a> {
     reader: &'a Reader,
-    record: &'a LogicalClusterRecord,
+    cluster_record: &'a LogicalClusterRecord,
 }
 
 impl Lookup<'_> {
     async fn find(&self, resource: &str, namespace: Option<&str>, name: &str) -> Result<Option<Value>, ApiError> {
         let kind = GroupResource { group: String::new(), resource: resource.to_owned() };
-        self.reader.get(&self.record.name, &kind, namespace, name).await
+        self.reader.get(&self.cluster_record.name, &kind, namespace, name).await
     }
 
     async fn get(&self, resource: &str, namespace: Option<&str>, name: &str) -> Result<Value, ApiError> {
         self.find(resource, namespace, name).await?.ok_or_else(|| ApiError::not_found("", resource, name))
     }
 
-    async fn service(&self, namespace: &str, name: &str, port: Port<'_>) -> Result<Location, ApiError> {
+    async fn locate_service(&self, namespace: &str, name: &str, port: Port<'_>) -> Result<Location, ApiError> {
         let service = self.get("services", Some(namespace), name).await?;
         let port = resolve::port_name(&service, name, port)?;
-        let slices = self.reader.endpoint_slices(self.record, namespace, name).await?;
+        let slices = self.reader.endpoint_slices(self.cluster_record, namespace, name).await?;
         let mut endpoints = resolve::endpoints(&slices, port);
         // Start at a random endpoint, to balance the load without keeping state.
-        let random = usize::try_from(uuid::Uuid::new_v4().as_u128() % (endpoints.len().max(1) as u128)).unwrap_or(0);
-        endpoints.rotate_left(random);
+        let start_index =
+            usize::try_from(uuid::Uuid::new_v4().as_u128() % (endpoints.len().max(1) as u128)).unwrap_or(0);
+        endpoints.rotate_left(start_index);
         for endpoint in endpoints {
             // Users can write any address into an EndpointSlice, so check that it belongs to a Pod in this namespace.
             let Some(pod) = self.find("pods", Some(namespace), endpoint.pod).await? else { continue };

@@ -49,10 +49,11 @@ impl<V: Clone> IdleCache<V> {
         entries.remove(key);
     }
 
-    /// Evicts the entries that have been unused for `idle`.
-    pub(crate) fn sweep(&self, idle: Duration) {
+    /// Evicts the entries that have been unused for `idle_timeout`.
+    pub(crate) fn sweep(&self, idle_timeout: Duration) {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.retain(|_, entry| entry.last_used.elapsed() < idle);
+        entries.retain(|_, entry| entry.last_used.elapsed() < idle_timeout);
+        // Release the memory of a large map that is mostly empty.
         if entries.capacity() > 64 && entries.len() * 4 < entries.capacity() {
             entries.shrink_to_fit();
         }

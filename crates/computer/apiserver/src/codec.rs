@@ -16,7 +16,7 @@ pub(crate) enum Representation {
     /// A `Table`.
     Table,
     /// `PartialObjectMetadata`.
-    Partial,
+    PartialMetadata,
 }
 
 /// The serialization format of a response.
@@ -28,12 +28,12 @@ pub(crate) enum Encoding {
 }
 
 impl Encoding {
-    pub(crate) fn named(media_type: &str) -> Option<Self> {
-        let is = |name: &str| media_type.eq_ignore_ascii_case(name);
-        if is("application/json") || is("application/*") || is("*/*") {
+    pub(crate) fn from_media_type(media_type: &str) -> Option<Self> {
+        let is_media_type = |name: &str| media_type.eq_ignore_ascii_case(name);
+        if is_media_type("application/json") || is_media_type("application/*") || is_media_type("*/*") {
             return Some(Self::Json);
         }
-        [Self::Yaml, Self::Protobuf].into_iter().find(|encoding| is(encoding.media_type()))
+        [Self::Yaml, Self::Protobuf].into_iter().find(|encoding| is_media_type(encoding.media_type()))
     }
 
     pub(crate) fn media_type(self) -> &'static str {
@@ -44,7 +44,7 @@ impl Encoding {
         }
     }
 
-    pub(crate) fn write(self, value: &Value) -> Result<Vec<u8>, ApiError> {
+    pub(crate) fn encode(self, value: &Value) -> Result<Vec<u8>, ApiError> {
         match self {
             Self::Json => {
                 let mut bytes = Vec::with_capacity(TYPICAL_OBJECT_BYTES);
@@ -58,7 +58,7 @@ impl Encoding {
 }
 
 /// Converts an object to `PartialObjectMetadata`.
-pub(crate) fn partial(object: &Value) -> Value {
+pub(crate) fn to_partial_metadata(object: &Value) -> Value {
     json!({
         "kind": "PartialObjectMetadata",
         "apiVersion": "meta.k8s.io/v1",

@@ -27,7 +27,7 @@ use crate::registry::{Registry, conventions};
 use crate::request::AuditAnnotations;
 use crate::request::{ROOT_CLUSTER, RequestContext, ResourceRequest, media_type, split_proxy_path};
 use crate::storage::{LogicalClusterKind, LogicalClusterRecord};
-use aggregation::{Aggregator, Remote};
+use aggregation::{Aggregator, ExtensionServer};
 use apimachinery::auth::USER_ANONYMOUS;
 use apimachinery::definition::{GroupResource, ResourceDefinition};
 use apimachinery::status::ApiError;
@@ -57,10 +57,10 @@ pub(crate) struct Endpoints {
     pub(crate) handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
     pub(crate) tunnel: Option<Arc<dyn ConnectHandler>>,
     pub(crate) node_requests: Option<Arc<dyn NodeRequestHandler>>,
-    pub(crate) joins: NodeJoinHandler,
+    pub(crate) join_handler: NodeJoinHandler,
     pub(crate) max_body_bytes: usize,
     /// Serializes the escalation check and the write of roles and bindings, per cluster.
-    pub(crate) grants: KeyedMutex,
+    pub(crate) rbac_write_locks: KeyedMutex,
     /// Makes `/readyz` fail once the server is shutting down.
     pub(crate) stopping: Shutdown,
 }
@@ -68,13 +68,13 @@ pub(crate) struct Endpoints {
 impl Endpoints {
     /// Reads the entire request body, subject to the size limit.
     pub(crate) async fn read_body(&self, request: Request<Body>) -> Result<Bytes, ApiError> {
-        let limit = self.max_body_bytes;
-        let declared =
+        let max_bytes = self.max_body_bytes;
+        let content_length =
             request.headers().get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse::<usize>().ok());
-        if declared.is_some_and(|declared| declared > limit) {
-            return Err(ApiError::too_large(limit));
+        if content_length.is_some_and(|content_length| content_length > max_bytes) {
+            return Err(ApiError::too_large(max_bytes));
         }
-        let body = respond::limited(request.into_body(), limit);
+        let body = respond::limit_body(request.into_body(), max_bytes);
         Ok(wait_on_tenant(body.collect()).await.map_err(respond::body_error)?.to_bytes())
     }
 
@@ -95,48 +95,52 @@ impl Endpoints {
         attributes: &Attributes,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        let record = self.registry.logical_cluster(cluster).await;
+        let cluster_record = self.registry.logical_cluster(cluster).await;
         if attributes.path.is_some() {
-            let store = record.as_ref().map(|_| ()).map_err(Clone::clone);
+            let store = cluster_record.as_ref().map(|_| ()).map_err(Clone::clone);
             let health = Health { store, stopping: self.stopping.is_triggered() };
             if let Some(response) = health.serve(&context.info) {
                 return Ok(response);
             }
         }
-        let record = record?.ok_or_else(ApiError::no_such_path)?;
-        if let Some(remote) = self.aggregated_backend(&context, &record).await? {
+        let cluster_record = cluster_record?.ok_or_else(ApiError::no_such_path)?;
+        if let Some(backend) = self.aggregated_backend(&context, &cluster_record).await? {
             if context.user.name == USER_ANONYMOUS {
                 return Err(forbidden(&context.user, attributes));
             }
-            return wait_on_tenant(self.aggregator.proxy(&record, &remote, &context.user, request).boxed()).await;
+            return wait_on_tenant(self.aggregator.proxy(&cluster_record, &backend, &context.user, request).boxed())
+                .await;
         }
         let Some(resource) = context.info.resource.clone() else {
             if context.info.path == "/metrics" && context.info.verb == "get" && cluster == ROOT_CLUSTER {
-                return Ok(respond::with_content_type(StatusCode::OK, metrics::MEDIA_TYPE, metrics::text()));
+                return Ok(respond::with_content_type(StatusCode::OK, metrics::MEDIA_TYPE, metrics::render()));
             }
-            let prefix = paths::prefix(request.uri());
-            if let Some(response) = openid::describe(&self.keys, cluster, &prefix, &context.info, &request) {
+            let prefix = paths::cluster_prefix(request.uri());
+            if let Some(response) = openid::serve(&self.keys, cluster, &prefix, &context.info, &request) {
                 return Ok(response);
             }
-            let served = self.catalog.served(&self.registry, &record).await?;
+            let documents = self.catalog.documents_for(&self.registry, &cluster_record).await?;
             if context.info.verb != "get" {
-                return paths::serve(&served, &prefix, &context.info, request.headers()).await;
+                return paths::serve(&documents, &prefix, &context.info, request.headers()).await;
             }
-            return self.aggregator.describe(&record, &served, &prefix, &context.info, request.headers()).await;
+            return self
+                .aggregator
+                .serve_discovery(&cluster_record, &documents, &prefix, &context.info, request.headers())
+                .await;
         };
         if resource.subresource.as_deref() == Some(proxy::SUBRESOURCE) {
             let path = split_proxy_path(request.uri().path()).map_or("", |(_, path)| path);
-            self.registry.admission().admit_connect(&context, &record, &resource, path).await?;
-            return proxy::serve(&self.registry, &record, &resource, request).await;
+            self.registry.admission().admit_connect(&context, &cluster_record, &resource, path).await?;
+            return proxy::serve(&self.registry, &cluster_record, &resource, request).await;
         }
         let reads_api_services =
             resource.group == "apiregistration.k8s.io" && matches!(attributes.verb.as_str(), "get" | "list" | "watch");
         if reads_api_services {
-            self.aggregator.probe_all(&record).await?;
+            self.aggregator.probe_all(&cluster_record).await?;
         }
-        let response = self.serve_resource(context, &record, &resource, attributes, request).await?;
+        let response = self.serve_resource(context, &cluster_record, &resource, attributes, request).await?;
         if reads_api_services && attributes.verb == "watch" {
-            let prober = self.aggregator.probe_periodically(record);
+            let prober = self.aggregator.probe_periodically(cluster_record);
             return Ok(response.map(|body| GuardedBody::wrap(body, prober, &self.stopping)));
         }
         Ok(response)
@@ -146,18 +150,18 @@ impl Endpoints {
     async fn aggregated_backend(
         &self,
         context: &RequestContext,
-        record: &LogicalClusterRecord,
-    ) -> Result<Option<Remote>, ApiError> {
-        let workspace = record.kind == LogicalClusterKind::Workspace;
+        cluster_record: &LogicalClusterRecord,
+    ) -> Result<Option<ExtensionServer>, ApiError> {
+        let is_workspace = cluster_record.kind == LogicalClusterKind::Workspace;
         let path = &context.info.path;
-        if !path.contains("/apis/") || self.catalog.built_in(workspace).serves(path) {
+        if !path.contains("/apis/") || self.catalog.built_in(is_workspace).serves(path) {
             return Ok(None);
         }
-        self.aggregator.backend_for(record, path).await
+        self.aggregator.backend_for(cluster_record, path).await
     }
 
     /// Converts a YAML or protobuf request body to JSON.
-    pub(crate) async fn as_json(&self, request: Request<Body>) -> Result<Request<Body>, ApiError> {
+    pub(crate) async fn convert_body_to_json(&self, request: Request<Body>) -> Result<Request<Body>, ApiError> {
         let (mut parts, body) = request.into_parts();
         let body = self.read_body(Request::from_parts(parts.clone(), body)).await?;
         let body = bodies::to_json(&mut parts.headers, body).await?;
@@ -167,17 +171,17 @@ impl Endpoints {
     async fn serve_resource(
         &self,
         context: RequestContext,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         resource: &ResourceRequest,
         attributes: &Attributes,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        let cluster = &record.name;
+        let cluster = &cluster_record.name;
         if bodies::needs_conversion(request.headers()) {
-            request = self.as_json(request).await?;
+            request = self.convert_body_to_json(request).await?;
         }
-        let served = self.catalog.built_in(record.kind == LogicalClusterKind::Workspace);
-        let Some(definition) = served.definition(&resource.group, &resource.version, &resource.resource) else {
+        let documents = self.catalog.built_in(cluster_record.kind == LogicalClusterKind::Workspace);
+        let Some(definition) = documents.definition(&resource.group, &resource.version, &resource.resource) else {
             // A custom resource or an unknown path.
             return self.serve_stored(context, cluster, attributes, request).await;
         };
@@ -198,15 +202,15 @@ impl Endpoints {
             return review_context.serve(definition, &body).await;
         }
         if let Some(subresource) = &resource.subresource
-            && !serves(definition, subresource)
+            && !has_subresource(definition, subresource)
         {
             return Err(ApiError::no_such_path());
         }
         if let Some(subresource) = &resource.subresource
             && let Some(handler) = self.handlers.get(&(resource.group_resource(), subresource.clone()))
         {
-            let mut known = definition.subresources.connect.iter();
-            if !known.any(|connect| connect.name == *subresource && connect.verbs.contains(&attributes.verb)) {
+            let mut subresources = definition.subresources.connect.iter();
+            if !subresources.any(|connect| connect.name == *subresource && connect.verbs.contains(&attributes.verb)) {
                 return Err(ApiError::method_not_supported(&resource.group, &resource.resource, &attributes.verb));
             }
             let name = resource.name.as_deref().unwrap_or_default();
@@ -215,9 +219,9 @@ impl Endpoints {
             let kind = kind.ok_or_else(ApiError::no_such_path)?.internal_resource();
             let object = self.registry.get(cluster, kind, resource.namespace.as_deref(), name).await?;
             let object = object.ok_or_else(|| ApiError::not_found(&resource.group, &resource.resource, name))?;
-            self.registry.admission().admit_connect(&context, record, resource, "").await?;
-            let limit = self.max_body_bytes;
-            request = request.map(|body| respond::limited(body, limit));
+            self.registry.admission().admit_connect(&context, cluster_record, resource, "").await?;
+            let max_bytes = self.max_body_bytes;
+            request = request.map(|body| respond::limit_body(body, max_bytes));
             return handler.connect(&context, object, request).await;
         }
         self.serve_stored(context, cluster, attributes, request).await
@@ -232,8 +236,8 @@ impl Endpoints {
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let headers = request.headers().clone();
-        let writes = !matches!(attributes.verb.as_str(), "get" | "list" | "watch");
-        let body = if writes { self.read_body(request).await? } else { Bytes::new() };
+        let is_write = !matches!(attributes.verb.as_str(), "get" | "list" | "watch");
+        let body = if is_write { self.read_body(request).await? } else { Bytes::new() };
         if let Some(node) = node::node_name(&context.user) {
             node::check_body(node, attributes, &body)?;
         }
@@ -243,13 +247,15 @@ impl Endpoints {
             _ => false,
         };
         if may_create {
-            let creating = Attributes { verb: "create".into(), ..attributes.clone() };
-            context.create_refusal = self.authorizer.check(cluster, &context.user, &creating, None).await.err();
+            let create_attributes = Attributes { verb: "create".into(), ..attributes.clone() };
+            context.create_refusal =
+                self.authorizer.check(cluster, &context.user, &create_attributes, None).await.err();
         }
         context.signer =
-            signers::allowed(&self.authorizer, self.registry.reader(), cluster, &context.user, attributes).await?;
+            signers::authorized_signer(&self.authorizer, self.registry.reader(), cluster, &context.user, attributes)
+                .await?;
         if escalation::applies(&context.user, attributes) {
-            let _guard = wait_on_tenant(self.grants.lock(cluster.as_bytes())).await;
+            let _guard = wait_on_tenant(self.rbac_write_locks.lock(cluster.as_bytes())).await;
             self.check_escalation(&context, cluster, attributes, &headers, &body).await?;
             return self.registry.serve(&context, &headers, body).await;
         }
@@ -279,11 +285,11 @@ impl Endpoints {
 }
 
 /// Whether a kind has the subresource.
-fn serves(definition: &ResourceDefinition, subresource: &str) -> bool {
-    let known = &definition.subresources;
+fn has_subresource(definition: &ResourceDefinition, subresource: &str) -> bool {
+    let subresources = &definition.subresources;
     match subresource {
-        "status" => known.status,
-        "scale" => known.scale.is_some(),
-        other => known.connect.iter().any(|connect| connect.name == other),
+        "status" => subresources.status,
+        "scale" => subresources.scale.is_some(),
+        other => subresources.connect.iter().any(|connect| connect.name == other),
     }
 }

@@ -14,6 +14,6 @@ mod types;
 pub(crate) use compiler::{Activation, COST_BUDGET, Compiler, Expression, Failure, PolicyVariables, Purpose};
 pub(crate) use conditions::Conditions;
 pub(crate) use inputs::Inputs;
-pub(crate) use request::{CONFIGURATION, PATCHES, Scope};
+pub(crate) use request::{APPLY_CONFIGURATION_TYPE, Declarations, JSON_PATCH_LIST_TYPE};
 pub(crate) use rules::{SchemaRules, check_crd_rules};
 pub(crate) use types::type_of;

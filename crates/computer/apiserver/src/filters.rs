@@ -52,12 +52,13 @@ pub(crate) struct FilterChain {
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) auditor: Option<Auditor>,
     pub(crate) options: Options,
-    /// Requests in flight. A watch counts only while it starts.
-    pub(crate) requests: ConcurrencyLimiter,
-    /// Watches and streams.
-    pub(crate) streams: ConcurrencyLimiter,
-    /// Requests that are blocked on their tenant and have given up their seat in `requests`.
-    pub(crate) blocked: ConcurrencyLimiter,
+    /// Limits the requests in flight. A watch counts only while it starts.
+    pub(crate) request_limiter: ConcurrencyLimiter,
+    /// Limits the open watches and streams.
+    pub(crate) stream_limiter: ConcurrencyLimiter,
+    /// Limits the requests that wait for their tenant, for example for a webhook, and have released their seat in
+    /// `request_limiter`.
+    pub(crate) blocked_limiter: ConcurrencyLimiter,
     /// Ends watches and streams when the server shuts down.
     pub(crate) stopping: Shutdown,
 }
@@ -69,27 +70,27 @@ impl FilterChain {
 
     /// Serves a request. Errors become `Status` responses.
     pub(crate) async fn serve(&self, caller: Caller<'_>, request: Request<Body>) -> Response<Body> {
-        let accepts = request.headers().get(header::ACCEPT_ENCODING).cloned();
-        let network = matches!(caller, Caller::Network(_));
-        let head = request.method() == http::Method::HEAD;
+        let accept_encoding = request.headers().get(header::ACCEPT_ENCODING).cloned();
+        let is_network = matches!(caller, Caller::Network(_));
+        let is_head = request.method() == http::Method::HEAD;
         let encoding = respond::accepted_encoding(request.headers());
-        let id = if network || self.auditor.is_some() { audit::id(request.headers()) } else { String::new() };
+        let id = if is_network || self.auditor.is_some() { audit::id(request.headers()) } else { String::new() };
         let response = match self.handle(caller, &id, request).await {
             Ok(response) => response,
             Err(error) => respond::status_error_in(encoding, &error),
         };
-        if !network {
+        if !is_network {
             return response;
         }
         let mut headers = HeaderMap::new();
-        if let Some(accepts) = accepts {
-            headers.insert(header::ACCEPT_ENCODING, accepts);
+        if let Some(accept_encoding) = accept_encoding {
+            headers.insert(header::ACCEPT_ENCODING, accept_encoding);
         }
         let mut response = respond::compress(&headers, response, self.options.gzip_threshold).await;
         if let Ok(id) = HeaderValue::try_from(id) {
             response.headers_mut().insert("audit-id", id);
         }
-        if head { respond::head(response) } else { response }
+        if is_head { respond::without_body(response) } else { response }
     }
 
     async fn handle(&self, caller: Caller<'_>, id: &str, request: Request<Body>) -> Result<Response<Body>, ApiError> {
@@ -100,16 +101,16 @@ impl FilterChain {
                 self.resolve_path(&mut info).await?;
                 (Ok(user.clone()), info)
             }
-            Caller::Owner(identity) => self.confine(Some(identity.clone()), parsed).await,
+            Caller::Owner(identity) => self.resolve_cluster(Some(identity.clone()), parsed).await,
             Caller::Network(peer) => {
                 if let (Some(path), Some(ClusterScope::One(cluster))) = (&parsed.node, &parsed.cluster) {
                     let (path, cluster) = (path.clone(), cluster.clone());
                     return self.serve_node(peer, &cluster, &path, parsed, request).await;
                 }
-                self.identify(peer, parsed, request.headers()).await
+                self.authenticate(peer, parsed, request.headers()).await
             }
         };
-        let record = match &self.auditor {
+        let audit_record = match &self.auditor {
             Some(auditor) => {
                 let unknown_user = UserInfo::default();
                 let audit_request = AuditRequest {
@@ -125,36 +126,39 @@ impl FilterChain {
             None => None,
         };
         let mut audit_details = AuditDetails::default();
-        let Some(mut record) = record else {
+        let Some(mut audit_record) = audit_record else {
             return self.serve_authenticated(caller, user?, info, request, &mut audit_details).await;
         };
-        audit_details.annotations = record.annotations();
+        audit_details.annotations = audit_record.annotations();
         let stopping = is_long_running(&info).then_some(&self.stopping);
         let result = async {
             let user = user?;
-            let request = self.audit_request_body(&mut record, &info, request).await?;
+            let request = self.audit_request_body(&mut audit_record, &info, request).await?;
             self.serve_authenticated(caller, user, info, request, &mut audit_details).await
         };
         let result = result.await;
-        record.complete(audit_details, result, stopping).await
+        audit_record.complete(audit_details, result, stopping).await
     }
 
     /// Copies the request body to the audit event if the audit level includes it.
     async fn audit_request_body(
         &self,
-        record: &mut AuditRecord,
+        audit_record: &mut AuditRecord,
         info: &RequestInfo,
         request: Request<Body>,
     ) -> Result<Request<Body>, ApiError> {
-        let writes = matches!(info.verb.as_str(), "create" | "update" | "patch" | "delete" | "deletecollection");
-        if !writes || is_long_running(info) || !record.wants_request() {
+        let is_write = matches!(info.verb.as_str(), "create" | "update" | "patch" | "delete" | "deletecollection");
+        if !is_write || is_long_running(info) || !audit_record.wants_request() {
             return Ok(request);
         }
-        let request =
-            if bodies::needs_conversion(request.headers()) { self.endpoints.as_json(request).await? } else { request };
+        let request = if bodies::needs_conversion(request.headers()) {
+            self.endpoints.convert_body_to_json(request).await?
+        } else {
+            request
+        };
         let (parts, body) = request.into_parts();
         let body = self.endpoints.read_body(Request::from_parts(parts.clone(), body)).await?;
-        record.record_request(&body);
+        audit_record.record_request(&body);
         Ok(Request::from_parts(parts, respond::full_body(body)))
     }
 
@@ -167,13 +171,13 @@ impl FilterChain {
         request: Request<Body>,
         audit_details: &mut AuditDetails,
     ) -> Result<Response<Body>, ApiError> {
-        let notes = audit_details.annotations.clone();
-        let context = RequestContext { info, user, create_refusal: None, signer: None, notes };
+        let audit_annotations = audit_details.annotations.clone();
+        let context = RequestContext { info, user, create_refusal: None, signer: None, notes: audit_annotations };
         if !matches!(caller, Caller::Local(_)) {
             return self.with_session(caller.peer(), context, request, audit_details).await;
         }
-        let long = is_long_running(&context.info);
+        let long_running = is_long_running(&context.info);
         let work = self.authorize_and_serve(context, request, audit_details);
-        if long { work.await } else { deadline::within(self.options.request_timeout, work).await }
+        if long_running { work.await } else { deadline::with_timeout(self.options.request_timeout, work).await }
     }
 }

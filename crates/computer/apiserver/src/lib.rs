@@ -56,7 +56,9 @@ mod server;
 mod storage;
 
 pub use auth::authentication::oidc::Error as IssuerError;
-pub use backends::webhook::{Network, NotANetwork};
+pub use backends::webhook::{Network, ParseNetworkError};
+#[doc(hidden)]
+pub use deprecated::NotANetwork;
 pub use endpoints::streams;
 pub use filters::audit;
 pub use options::Options;

@@ -38,8 +38,8 @@ pub struct Options {
     pub max_requests_in_flight: usize,
     /// Maximum number of queued network requests. One user gets at most a third.
     pub max_requests_waiting: usize,
-    /// Requests from the network that are blocked on their tenant, for example on a webhook. They do not count toward
-    /// `max_requests_in_flight`. One user gets at most a third.
+    /// Maximum number of network requests that are waiting for their tenant, for example for a webhook. They do not
+    /// count toward `max_requests_in_flight`. One user gets at most a third.
     pub max_requests_blocked: usize,
     /// The lowest concurrency to which a busy cluster is throttled while a less busy cluster is active. In addition,
     /// the requests of a flooding cluster are delayed while other clusters have this many in flight.
@@ -104,7 +104,7 @@ impl Default for Options {
             max_requests_in_flight: 192,
             max_requests_waiting: 3072,
             max_requests_blocked: 768,
-            min_requests_in_flight: std::thread::available_parallelism().map_or(1, |all| all.get().div_ceil(2)),
+            min_requests_in_flight: std::thread::available_parallelism().map_or(1, |cpus| cpus.get().div_ceil(2)),
             max_wait: Duration::from_secs(15),
             max_long_running: 16_384,
             request_timeout: Duration::from_secs(60),

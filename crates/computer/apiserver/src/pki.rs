@@ -5,6 +5,7 @@
 
 mod authority;
 mod certificate;
+mod deprecated;
 mod der;
 mod request;
 mod server_keys;
@@ -12,8 +13,10 @@ mod server_keys;
 mod tests;
 
 pub use authority::{Authority, Leaf};
-pub use certificate::{Alternative, Usage};
-pub use request::{Requested, RequestedKey, requested, requested_key};
+pub use certificate::{SubjectAltName, Usage};
+#[allow(deprecated)]
+pub use deprecated::{Alternative, Requested, RequestedKey, requested, requested_key};
+pub use request::{CsrPublicKey, ParsedCsr, parse_csr, parse_csr_public_key};
 pub use server_keys::ServerKeys;
 pub(crate) use server_keys::SigningKey;
 

@@ -91,7 +91,7 @@ impl Registry {
             options.small_compilation_bytes,
         );
         let dialer = Arc::new(Dialer {
-            nodes: options.nodes.clone(),
+            tunnels: options.nodes.clone(),
             resolver: Resolver::default(),
             webhook_networks: options.webhook_networks.clone(),
             max_webhook_response_bytes: options.max_webhook_answer_bytes,

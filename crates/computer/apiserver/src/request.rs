@@ -5,7 +5,7 @@ mod parse;
 pub(crate) mod query;
 
 pub use annotations::AuditAnnotations;
-pub(crate) use parse::{NodePath, Parsed, is_truthy, parse, percent_decode, split_proxy_path};
+pub(crate) use parse::{NodePath, ParsedRequest, is_truthy, parse, percent_decode, split_proxy_path};
 
 use apimachinery::auth::UserInfo;
 use apimachinery::definition::GroupResource;

@@ -20,7 +20,7 @@ use crate::filters::{Caller, FilterChain};
 use crate::options::Options;
 use crate::pki::ServerKeys;
 use crate::registry::Registry;
-use crate::storage::expire::Expiring;
+use crate::storage::expire::ExpiringKind;
 use apimachinery::auth::UserInfo;
 use apimachinery::builtin::admission::signers;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -145,10 +145,11 @@ impl Server {
         let lifetime = self.filters.options.event_lifetime;
         let events = async {
             if !lifetime.is_zero() {
-                expiry::run(registry, Expiring::Events, lifetime, &SystemClock, shutdown).await;
+                expiry::run(registry, ExpiringKind::Events, lifetime, &SystemClock, shutdown).await;
             }
         };
-        let requests = expiry::run(registry, Expiring::CertificateRequests, signers::RETENTION, &SystemClock, shutdown);
+        let requests =
+            expiry::run(registry, ExpiringKind::CertificateRequests, signers::RETENTION, &SystemClock, shutdown);
         tokio::join!(events, requests);
     }
 
@@ -199,37 +200,39 @@ impl Connection {
         let certificate =
             tls.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(|c| c.clone().into_owned());
         let peer = Arc::new(Peer::new(address.ip(), certificate, slot));
-        let builder = builder(options);
-        let linger = linger::DrainLimits { bytes: options.max_unwanted_bytes, time: options.request_timeout };
+        let builder = http_builder(options);
+        let drain_limits =
+            linger::DrainLimits { max_bytes: options.max_unwanted_bytes, timeout: options.request_timeout };
         let handler = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| {
             let (filters, peer) = (Arc::clone(&filters), Arc::clone(&peer));
             // Boxed, because hyper moves this large future several times before polling it.
             Box::pin(async move {
-                let request = linger::incoming(request, linger);
+                let request = linger::drain_on_drop(request, drain_limits);
                 Ok::<_, Infallible>(filters.serve(Caller::Network(&peer), request).await)
             })
         });
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(tls), handler));
-        let ended = tokio::select! {
-            ended = connection.as_mut() => ended,
+        let result = tokio::select! {
+            result = connection.as_mut() => result,
             () = shutdown.triggered() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(%address, error = error.to_string(), "connection error");
         }
     }
 }
 
-fn builder(options: &Options) -> auto::Builder<TokioExecutor> {
+fn http_builder(options: &Options) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     let header_bytes = usize::try_from(options.max_header_bytes).unwrap_or(usize::MAX);
     builder
         .http1()
         .timer(TokioTimer::new())
         .header_read_timeout(options.header_timeout)
+        // hyper requires a buffer of at least 8192 bytes.
         .max_buf_size(header_bytes.max(8192))
         .http2()
         .timer(TokioTimer::new())

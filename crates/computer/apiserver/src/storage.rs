@@ -79,7 +79,7 @@ struct Inner {
     definitions: Definitions,
     base: Base,
     /// Compiled CRDs, by digest.
-    custom: IdleCache<Arc<CustomKinds>>,
+    compiled_crds: IdleCache<Arc<CustomKinds>>,
     records: IdleCache<Arc<LogicalClusterRecord>>,
     meters: usage::Meters,
     sessions: Sessions,
@@ -99,12 +99,12 @@ impl Storage {
     ) -> Result<Self, OpenError> {
         let definitions = Definitions::new(definitions)?;
         let base = Base::new(base, &definitions)?;
-        let (custom, records) = (IdleCache::new(limits.max_custom_kinds), IdleCache::new(limits.max_records));
+        let (compiled_crds, records) = (IdleCache::new(limits.max_custom_kinds), IdleCache::new(limits.max_records));
         Ok(Self(Arc::new(Inner {
             store,
             definitions,
             base,
-            custom,
+            compiled_crds,
             records,
             meters: usage::Meters::default(),
             sessions: Sessions::default(),
@@ -141,7 +141,7 @@ impl Storage {
 
     /// Evicts idle custom kinds, logical cluster records and usage meters.
     pub(crate) fn sweep(&self) {
-        self.0.custom.sweep(self.limits().custom_kind_idle);
+        self.0.compiled_crds.sweep(self.limits().custom_kind_idle);
         self.0.meters.sweep();
         self.0.records.sweep(logical_clusters::RECORD_IDLE_TIMEOUT);
     }

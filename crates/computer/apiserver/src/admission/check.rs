@@ -1,50 +1,52 @@
 //! Validates the CEL expressions of webhook configurations and admission policies.
 
-use crate::expressions::{CONFIGURATION, Compiler, Expression, PATCHES, Purpose, Scope};
+use crate::expressions::{APPLY_CONFIGURATION_TYPE, Compiler, Declarations, Expression, JSON_PATCH_LIST_TYPE, Purpose};
 use apimachinery::status::{FieldError, FieldErrorKind};
 use cel::Type;
 use serde_json::Value;
 
 /// Returns an error for each expression in `object` that does not compile.
 pub(crate) fn check_expressions(object: &Value) -> Vec<FieldError> {
-    let mut found = CompileErrors::default();
-    for (index, webhook) in list(object, "webhooks").enumerate() {
-        found.conditions(&Compiler::new(&Scope::default()), webhook, &format!("webhooks[{index}]"));
+    let mut errors = CompileErrors::default();
+    for (index, webhook) in array_field(object, "webhooks").enumerate() {
+        errors.check_conditions(&Compiler::new(&Declarations::default()), webhook, &format!("webhooks[{index}]"));
     }
     let spec = &object["spec"];
     let params = spec["paramKind"].is_object().then_some(Type::DYN);
-    let mut compiler = Compiler::new(&Scope { params, ..Scope::default() });
+    let mut compiler = Compiler::new(&Declarations { params, ..Declarations::default() });
     // Match conditions must not use variables, so compile them before any variable is defined.
-    found.conditions(&compiler, spec, "spec");
-    for (index, variable) in list(spec, "variables").enumerate() {
-        let expression = compiler.define(text(variable, "name"), text(variable, "expression"));
-        found.check(expression, format!("spec.variables[{index}].expression"));
+    errors.check_conditions(&compiler, spec, "spec");
+    for (index, variable) in array_field(spec, "variables").enumerate() {
+        let expression = compiler.define(string_field(variable, "name"), string_field(variable, "expression"));
+        errors.check(expression, format!("spec.variables[{index}].expression"));
     }
-    for (index, validation) in list(spec, "validations").enumerate() {
+    for (index, validation) in array_field(spec, "validations").enumerate() {
         let path = format!("spec.validations[{index}]");
-        let expression = compiler.compile(Purpose::Any, text(validation, "expression"), &[Type::BOOL]);
-        found.check(&expression, format!("{path}.expression"));
-        let message = text(validation, "messageExpression");
+        let expression = compiler.compile(Purpose::General, string_field(validation, "expression"), &[Type::BOOL]);
+        errors.check(&expression, format!("{path}.expression"));
+        let message = string_field(validation, "messageExpression");
         if !message.is_empty() {
             let expression = compiler.compile(Purpose::Message, message, &[Type::STRING]);
-            found.check(&expression, format!("{path}.messageExpression"));
+            errors.check(&expression, format!("{path}.messageExpression"));
         }
     }
-    for (index, annotation) in list(spec, "auditAnnotations").enumerate() {
-        let source = text(annotation, "valueExpression");
-        let expression = compiler.compile(Purpose::Any, source, &[Type::STRING, Type::NULL]);
-        found.check(&expression, format!("spec.auditAnnotations[{index}].valueExpression"));
+    for (index, annotation) in array_field(spec, "auditAnnotations").enumerate() {
+        let source = string_field(annotation, "valueExpression");
+        let expression = compiler.compile(Purpose::General, source, &[Type::STRING, Type::NULL]);
+        errors.check(&expression, format!("spec.auditAnnotations[{index}].valueExpression"));
     }
-    for (index, mutation) in list(spec, "mutations").enumerate() {
-        for (field, expected) in [("applyConfiguration", &*CONFIGURATION), ("jsonPatch", &*PATCHES)] {
+    for (index, mutation) in array_field(spec, "mutations").enumerate() {
+        for (field, expected) in
+            [("applyConfiguration", &*APPLY_CONFIGURATION_TYPE), ("jsonPatch", &*JSON_PATCH_LIST_TYPE)]
+        {
             if mutation[field].is_object() {
-                let source = text(&mutation[field], "expression");
+                let source = string_field(&mutation[field], "expression");
                 let expression = compiler.compile(Purpose::Patch, source, std::slice::from_ref(expected));
-                found.check(&expression, format!("spec.mutations[{index}].{field}.expression"));
+                errors.check(&expression, format!("spec.mutations[{index}].{field}.expression"));
             }
         }
     }
-    found.0
+    errors.0
 }
 
 #[derive(Default)]
@@ -52,26 +54,26 @@ struct CompileErrors(Vec<FieldError>);
 
 impl CompileErrors {
     fn check(&mut self, expression: &Expression, field: String) {
-        self.0.extend(expression.compile_error().map(|why| FieldError {
+        self.0.extend(expression.compile_error().map(|message| FieldError {
             kind: FieldErrorKind::Invalid,
             field,
             value: Some(expression.source().into()),
-            detail: why.to_owned(),
+            detail: message.to_owned(),
         }));
     }
 
-    fn conditions(&mut self, compiler: &Compiler, object: &Value, path: &str) {
-        for (index, condition) in list(object, "matchConditions").enumerate() {
-            let expression = compiler.compile(Purpose::Any, text(condition, "expression"), &[Type::BOOL]);
+    fn check_conditions(&mut self, compiler: &Compiler, object: &Value, path: &str) {
+        for (index, condition) in array_field(object, "matchConditions").enumerate() {
+            let expression = compiler.compile(Purpose::General, string_field(condition, "expression"), &[Type::BOOL]);
             self.check(&expression, format!("{path}.matchConditions[{index}].expression"));
         }
     }
 }
 
-fn list<'a>(object: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
+fn array_field<'a>(object: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
     object[field].as_array().into_iter().flatten()
 }
 
-fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+fn string_field<'a>(object: &'a Value, field: &str) -> &'a str {
     object[field].as_str().unwrap_or_default()
 }

@@ -14,7 +14,7 @@ pub(super) const MUTATING_BINDINGS: &str = "mutatingadmissionpolicybindings";
 pub(super) const VALIDATING_WEBHOOKS: &str = "validatingwebhookconfigurations";
 pub(super) const MUTATING_WEBHOOKS: &str = "mutatingwebhookconfigurations";
 
-const ALL: [&str; 6] = [
+const ALL_RESOURCES: [&str; 6] = [
     VALIDATING_BINDINGS,
     VALIDATING_POLICIES,
     MUTATING_BINDINGS,
@@ -28,13 +28,13 @@ const ALL: [&str; 6] = [
 pub(crate) struct Configuration(HashMap<&'static str, Vec<Value>>);
 
 impl Configuration {
-    pub(crate) async fn read(reader: &Reader, record: &LogicalClusterRecord) -> Result<Self, ApiError> {
-        let mut all = HashMap::new();
-        for resource in ALL {
+    pub(crate) async fn read(reader: &Reader, cluster_record: &LogicalClusterRecord) -> Result<Self, ApiError> {
+        let mut by_resource = HashMap::new();
+        for resource in ALL_RESOURCES {
             let kind = GroupResource { group: GROUP.into(), resource: resource.into() };
-            all.insert(resource, reader.list_in(record, &kind, None).await?);
+            by_resource.insert(resource, reader.list_in(cluster_record, &kind, None).await?);
         }
-        Ok(Self(all))
+        Ok(Self(by_resource))
     }
 
     pub(super) fn objects(&self, resource: &str) -> &[Value] {
@@ -42,7 +42,7 @@ impl Configuration {
     }
 
     /// The total size of the objects as JSON.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         self.0.values().flatten().map(|object| object.to_string().len()).sum()
     }
 }

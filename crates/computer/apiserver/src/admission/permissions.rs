@@ -18,7 +18,7 @@ pub(crate) struct Permissions<'a> {
 impl<'a> Permissions<'a> {
     /// Reads the rules of the request's cluster.
     pub(crate) async fn read(reader: &Reader, review: &Review<'a>) -> Result<Self, ApiError> {
-        Ok(Self { user: review.user, rules: read_rules(reader, &review.record.name).await? })
+        Ok(Self { user: review.user, rules: read_rules(reader, &review.cluster_record.name).await? })
     }
 
     /// An empty rule set, for expressions that do not use `authorizer`.
@@ -29,7 +29,7 @@ impl<'a> Permissions<'a> {
 
 impl Authorizer for Permissions<'_> {
     fn authorize(&self, check: &Check) -> Decision {
-        let account = check.service_account.as_ref().map(|(namespace, name)| UserInfo {
+        let service_account = check.service_account.as_ref().map(|(namespace, name)| UserInfo {
             name: format!("system:serviceaccount:{namespace}:{name}"),
             groups: vec![
                 "system:serviceaccounts".into(),
@@ -38,7 +38,7 @@ impl Authorizer for Permissions<'_> {
             ],
             ..UserInfo::default()
         });
-        let user = account.as_ref().unwrap_or(self.user);
+        let user = service_account.as_ref().unwrap_or(self.user);
         let attributes = Attributes {
             verb: check.verb.clone(),
             path: check.path.clone(),
@@ -50,9 +50,9 @@ impl Authorizer for Permissions<'_> {
             name: check.name.clone(),
         };
         // CEL evaluation is synchronous, so node permissions that require a Pod lookup are not granted here.
-        let as_node =
+        let is_allowed_as_node =
             || node::node_name(user).is_some_and(|node| node::decide(node, &attributes, None) == node::Decision::Allow);
-        let allowed = user.in_group(GROUP_MASTERS) || as_node() || self.rules.allow(user, &attributes);
+        let allowed = user.in_group(GROUP_MASTERS) || is_allowed_as_node() || self.rules.allows(user, &attributes);
         Decision { allowed, ..Decision::default() }
     }
 }

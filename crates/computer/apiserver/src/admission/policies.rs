@@ -27,7 +27,7 @@ use apimachinery::status::ApiError;
 use denial::Denial;
 use invocation::{Invocation, PolicyContext};
 use mutation::Mutations;
-use policy::{Binding, Policy, PolicyBody, binds};
+use policy::{Binding, Policy, PolicyBody, is_binding_for};
 use serde_json::Value;
 use std::sync::Arc;
 use validation::{PolicyResult, Validations, Violation};
@@ -42,11 +42,14 @@ pub(crate) struct Policies {
 impl Policies {
     pub(crate) fn compile(configuration: &Configuration) -> Self {
         Self {
-            validating: compile_bound(
+            validating: compile_bound_policies(
                 configuration.objects(VALIDATING_POLICIES),
                 configuration.objects(VALIDATING_BINDINGS),
             ),
-            mutating: compile_bound(configuration.objects(MUTATING_POLICIES), configuration.objects(MUTATING_BINDINGS)),
+            mutating: compile_bound_policies(
+                configuration.objects(MUTATING_POLICIES),
+                configuration.objects(MUTATING_BINDINGS),
+            ),
         }
     }
 
@@ -123,9 +126,9 @@ impl Policies {
 }
 
 /// Compiles the policies that have a binding.
-fn compile_bound<T: PolicyBody>(policies: &[Value], bindings: &[Value]) -> Vec<Policy<T>> {
-    let is_bound = |policy: &&Value| bindings.iter().any(|binding| binds(binding, policy));
-    policies.iter().filter(is_bound).map(|policy| Policy::read(policy, bindings)).collect()
+fn compile_bound_policies<T: PolicyBody>(policies: &[Value], bindings: &[Value]) -> Vec<Policy<T>> {
+    let is_bound = |policy: &&Value| bindings.iter().any(|binding| is_binding_for(binding, policy));
+    policies.iter().filter(is_bound).map(|policy| Policy::compile(policy, bindings)).collect()
 }
 
 /// Applies the mutations of one policy to `object`, and returns their failures.
@@ -137,16 +140,17 @@ async fn apply_mutations(
     reinvocation: &mut Reinvocation,
 ) -> Result<Vec<Denial>, ApiError> {
     let metadata = &invocation.params["metadata"];
-    let plugin =
+    let plugin_id =
         format!("policy/{}/{}/{}/{}", policy.name, invocation.binding.name, metadata["namespace"], metadata["name"]);
-    if !reinvocation.should_run(&plugin) {
+    if !reinvocation.should_run(&plugin_id) {
         return Ok(Vec::new());
     }
-    let deny = |why: &str| policy.deny(Some(invocation.binding), why, Some("Invalid".into()));
-    let (kind, written) = (context.kind(invocation), context.review.gvk(Some(object)));
+    let deny = |error: &str| policy.deny(Some(invocation.binding), error, Some("Invalid".into()));
+    let (kind, body_kind) = (context.kind(invocation), context.review.gvk(Some(object)));
     // A subresource may use another kind, such as Scale. The resource's defaults do not apply to it.
-    let is_subresource_kind = written != context.review.kind.gvk;
-    let Some(schema) = (if is_subresource_kind { component(&written) } else { Some(kind.managed_schema()) }) else {
+    let is_subresource_kind = body_kind != context.review.kind.gvk;
+    let Some(schema) = (if is_subresource_kind { subresource_schema(&body_kind) } else { Some(kind.managed_schema()) })
+    else {
         return Ok(Vec::new());
     };
     let versioned = context.convert(invocation, Some(object)).await?;
@@ -154,18 +158,18 @@ async fn apply_mutations(
     match policy.matches_conditions(inputs) {
         Ok(true) => {}
         Ok(false) => return Ok(Vec::new()),
-        Err(why) => return Ok(vec![deny(&why)]),
+        Err(error) => return Ok(vec![deny(&error)]),
     }
     let (mut current, mut failures) = (versioned.object.clone().into_owned(), Vec::new());
     for mutation in &policy.body.mutations {
         match policy.apply(mutation, Inputs { object: &current, ..inputs }, schema) {
-            Ok(mut changed) => {
+            Ok(mut mutated) => {
                 if !is_subresource_kind {
-                    kind.apply_defaults(&mut changed);
+                    kind.apply_defaults(&mut mutated);
                 }
-                current = changed;
+                current = mutated;
             }
-            Err(why) => failures.push(deny(&why)),
+            Err(error) => failures.push(deny(&error)),
         }
     }
     let changed = current != *versioned.object;
@@ -173,12 +177,12 @@ async fn apply_mutations(
     if changed {
         *object = context.convert_back(invocation, current).await?;
     }
-    reinvocation.record_run(&plugin, changed, policy.body.reinvoke_if_needed);
+    reinvocation.record_run(&plugin_id, changed, policy.body.reinvoke_if_needed);
     Ok(failures)
 }
 
 /// Looks up the schema of a built-in subresource kind.
-fn component(gvk: &GroupVersionKind) -> Option<&'static Arc<Schema>> {
+fn subresource_schema(gvk: &GroupVersionKind) -> Option<&'static Arc<Schema>> {
     let group = gvk.group.split('.').next().filter(|group| !group.is_empty()).unwrap_or("core");
     components().get(&format!("io.k8s.api.{group}.{}.{}", gvk.version, gvk.kind))
 }
@@ -194,7 +198,7 @@ fn apply_actions(
     let (mut denials, mut warnings) = (Vec::new(), Vec::new());
     for violation in outcome.violations {
         if binding.audits {
-            annotations.failure(name, binding, &violation);
+            annotations.record_failure(name, binding, &violation);
         }
         let Violation { message, reason, .. } = violation;
         if binding.warns {
@@ -207,8 +211,8 @@ fn apply_actions(
         }
     }
     for (key, value) in outcome.annotations {
-        annotations.annotation(name, &key, value);
+        annotations.record_annotation(name, &key, value);
     }
-    denials.extend(outcome.errors.iter().map(|why| policy.deny(Some(binding), why, None)));
+    denials.extend(outcome.errors.iter().map(|detail| policy.deny(Some(binding), detail, None)));
     (denials, warnings)
 }

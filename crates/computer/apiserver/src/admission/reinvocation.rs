@@ -7,23 +7,23 @@ use std::collections::HashSet;
 /// plugins after which the object changed.
 #[derive(Debug, Default)]
 pub(crate) struct Reinvocation {
-    second: bool,
+    is_second_round: bool,
     changed: bool,
     /// The `IfNeeded` plugins that have run since the last change.
     candidates: HashSet<String>,
     to_reinvoke: HashSet<String>,
-    after_first_round: Value,
+    object_after_first_round: Value,
 }
 
 impl Reinvocation {
     /// The current round: 0 or 1.
     pub(crate) fn round(&self) -> usize {
-        self.second.into()
+        self.is_second_round.into()
     }
 
     /// Whether `plugin` runs in the current round.
     pub(crate) fn should_run(&self, plugin: &str) -> bool {
-        !self.second || self.to_reinvoke.contains(plugin)
+        !self.is_second_round || self.to_reinvoke.contains(plugin)
     }
 
     /// Records that `plugin` ran, whether it changed the object, and whether its policy is `IfNeeded`.
@@ -38,17 +38,17 @@ impl Reinvocation {
     }
 
     /// Ends the first round. Returns whether a second round is needed.
-    pub(crate) fn end_first(&mut self, object: &Value) -> bool {
+    pub(crate) fn end_first_round(&mut self, object: &Value) -> bool {
         if self.changed {
-            self.after_first_round = object.clone();
+            self.object_after_first_round = object.clone();
         }
         self.changed
     }
 
     /// Starts the second round. Built-in defaulting may have changed `object` between the rounds.
-    pub(crate) fn begin_second(&mut self, object: &Value) {
-        self.second = true;
-        if self.after_first_round != *object {
+    pub(crate) fn begin_second_round(&mut self, object: &Value) {
+        self.is_second_round = true;
+        if self.object_after_first_round != *object {
             self.to_reinvoke.extend(self.candidates.drain());
         }
     }
@@ -61,25 +61,25 @@ mod tests {
     use serde_json::json;
 
     /// Runs the plugins `a`, `b` and `c`, of which `a` and `c` are `IfNeeded`. Returns those that run a second time.
-    fn second(changing: &str, between: &Value) -> Vec<&'static str> {
-        let mut rounds = Reinvocation::default();
+    fn reinvoked_plugins(mutating_plugin: &str, object_between_rounds: &Value) -> Vec<&'static str> {
+        let mut reinvocation = Reinvocation::default();
         for plugin in ["a", "b", "c"] {
-            assert!(rounds.should_run(plugin));
-            rounds.record_run(plugin, plugin == changing, plugin != "b");
+            assert!(reinvocation.should_run(plugin));
+            reinvocation.record_run(plugin, plugin == mutating_plugin, plugin != "b");
         }
-        if !rounds.end_first(&json!(1)) {
+        if !reinvocation.end_first_round(&json!(1)) {
             return Vec::new();
         }
-        rounds.begin_second(between);
-        ["a", "b", "c"].into_iter().filter(|plugin| rounds.should_run(plugin)).collect()
+        reinvocation.begin_second_round(object_between_rounds);
+        ["a", "b", "c"].into_iter().filter(|plugin| reinvocation.should_run(plugin)).collect()
     }
 
     #[test]
     fn if_needed_plugins_run_again_after_later_changes() {
-        assert_eq!(second("", &json!(1)), [""; 0], "nothing changed");
-        assert_eq!(second("a", &json!(1)), [""; 0], "its own change");
-        assert_eq!(second("b", &json!(1)), ["a"]);
-        assert_eq!(second("c", &json!(1)), ["a"]);
-        assert_eq!(second("a", &json!(2)), ["a", "c"], "defaulting changed the object between the rounds");
+        assert_eq!(reinvoked_plugins("", &json!(1)), [""; 0], "nothing changed");
+        assert_eq!(reinvoked_plugins("a", &json!(1)), [""; 0], "its own change");
+        assert_eq!(reinvoked_plugins("b", &json!(1)), ["a"]);
+        assert_eq!(reinvoked_plugins("c", &json!(1)), ["a"]);
+        assert_eq!(reinvoked_plugins("a", &json!(2)), ["a", "c"], "defaulting changed the object between the rounds");
     }
 }

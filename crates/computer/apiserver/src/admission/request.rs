@@ -20,14 +20,14 @@ impl Review<'_> {
             "dryRun": self.dry_run,
             "options": self.options,
         });
-        let optional = [
+        let optional_fields = [
             ("subResource", self.subresource.unwrap_or_default()),
             ("requestSubResource", self.subresource.unwrap_or_default()),
             ("name", self.name),
             ("namespace", self.namespace_name()),
         ];
-        for (field, text) in optional.into_iter().filter(|(_, text)| !text.is_empty()) {
-            request[field] = text.into();
+        for (field, value) in optional_fields.into_iter().filter(|(_, value)| !value.is_empty()) {
+            request[field] = value.into();
         }
         request
     }

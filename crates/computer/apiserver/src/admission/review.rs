@@ -11,11 +11,11 @@ use std::sync::Arc;
 /// The attributes of one request. The new object is passed separately because admission can mutate it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Review<'a> {
-    pub(crate) record: &'a LogicalClusterRecord,
+    pub(crate) cluster_record: &'a LogicalClusterRecord,
     /// The resource in the request path. The body can be of another kind; see [`Review::gvk`].
     pub(crate) kind: &'a Kind,
     /// The other groups and versions that serve the same objects.
-    pub(crate) equivalents: &'a [Arc<Kind>],
+    pub(crate) equivalent_kinds: &'a [Arc<Kind>],
     pub(crate) operation: Operation,
     /// The last part of the path, such as `status` or `exec`.
     pub(crate) subresource: Option<&'a str>,
@@ -36,9 +36,9 @@ pub(crate) struct Review<'a> {
 impl Review<'_> {
     /// The kind of the request body. For example, it is Scale for `deployments/scale`.
     pub(crate) fn gvk(&self, object: Option<&Value>) -> GroupVersionKind {
-        let written = object.or(self.old);
-        let text = |field: &str| written.and_then(|object| object[field].as_str());
-        match (text("apiVersion"), text("kind")) {
+        let body = object.or(self.old);
+        let string_field = |field: &str| body.and_then(|object| object[field].as_str());
+        match (string_field("apiVersion"), string_field("kind")) {
             (Some(api_version), Some(kind)) => {
                 let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
                 GroupVersionKind { group: group.into(), version: version.into(), kind: kind.into() }
@@ -55,11 +55,11 @@ impl Review<'_> {
 
     /// The version of the resource that `criteria` match, or `None` if they do not match the request.
     pub(crate) fn matched_kind(&self, criteria: &Criteria, object: Option<&Value>) -> Option<&Kind> {
-        let equivalents: Vec<&ResourceDefinition> = self.equivalents.iter().map(|kind| &***kind).collect();
+        let equivalent_kinds: Vec<&ResourceDefinition> = self.equivalent_kinds.iter().map(|kind| &***kind).collect();
         let write = Write {
             operation: self.operation,
             kind: self.kind,
-            equivalents: &equivalents,
+            equivalents: &equivalent_kinds,
             subresource: self.subresource.unwrap_or_default(),
             name: self.name,
             namespace: self.namespace,
@@ -67,6 +67,6 @@ impl Review<'_> {
             old: self.old,
         };
         let matched = &criteria.matches(&write)?.gvk;
-        Some(self.equivalents.iter().map(|kind| &**kind).find(|kind| kind.gvk == *matched).unwrap_or(self.kind))
+        Some(self.equivalent_kinds.iter().map(|kind| &**kind).find(|kind| kind.gvk == *matched).unwrap_or(self.kind))
     }
 }

@@ -27,11 +27,11 @@ const SYSTEM_FIELDS: [&str; 7] = [
 pub(crate) struct Reviewer<'a> {
     controller: &'a AdmissionController,
     admission: Arc<CompiledAdmission>,
-    record: &'a LogicalClusterRecord,
+    cluster_record: &'a LogicalClusterRecord,
     kind: &'a Kind,
     operation: Operation,
     subresource: Option<&'a str>,
-    equivalents: Vec<Arc<Kind>>,
+    equivalent_kinds: Vec<Arc<Kind>>,
     namespace: Option<Value>,
     name: String,
     user: &'a UserInfo,
@@ -42,21 +42,21 @@ pub(crate) struct Reviewer<'a> {
 
 impl AdmissionController {
     /// Returns a cluster's compiled webhooks and policies, or `None` if it has none or `kind` is exempt.
-    async fn admission(
+    async fn compiled_admission(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         kind: &GroupResource,
     ) -> Result<Option<Arc<CompiledAdmission>>, ApiError> {
         if super::is_exempt(kind) {
             return Ok(None);
         }
-        let Some(revision) = self.reader.admission_revision(&record.name).await? else {
+        let Some(revision) = self.reader.admission_revision(&cluster_record.name).await? else {
             return Ok(None);
         };
-        let key = format!("{}@{revision}", record.name);
+        let key = format!("{}@{revision}", cluster_record.name);
         let admission = match self.cache.get(&key) {
             Some(cached) => cached,
-            None => self.compile_admission(record, key).await?,
+            None => self.compile_admission(cluster_record, key).await?,
         };
         Ok(Some(admission).filter(|admission| !admission.is_empty()))
     }
@@ -64,11 +64,11 @@ impl AdmissionController {
     /// Compiles a cluster's admission configuration and caches it under `key`.
     async fn compile_admission(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         key: String,
     ) -> Result<Arc<CompiledAdmission>, ApiError> {
-        let configuration = Configuration::read(&self.reader, record).await?;
-        let (cache, bytes) = (Arc::clone(&self.cache), configuration.bytes());
+        let configuration = Configuration::read(&self.reader, cluster_record).await?;
+        let (cache, input_bytes) = (Arc::clone(&self.cache), configuration.size_bytes());
         let compile = move || {
             // Another request may have compiled the same configuration while this one was queued.
             if let Some(cached) = cache.get(&key) {
@@ -78,7 +78,7 @@ impl AdmissionController {
             cache.insert(&key, Arc::clone(&compiled));
             Ok(compiled)
         };
-        self.executor.run(&record.name, bytes, compile).await?
+        self.executor.run(&cluster_record.name, input_bytes, compile).await?
     }
 
     /// Returns the reviewer of a request, or `None` if the cluster has no webhooks or policies for it.
@@ -89,19 +89,19 @@ impl AdmissionController {
         operation: Operation,
         name: &str,
     ) -> Result<Option<Reviewer<'a>>, ApiError> {
-        let RequestScope { record, kind, namespace, info, user, annotations, .. } = scope;
-        let Some(admission) = self.admission(record, kind.resource()).await? else { return Ok(None) };
+        let RequestScope { cluster_record, kind, namespace, info, user, annotations, .. } = scope;
+        let Some(admission) = self.compiled_admission(cluster_record, kind.resource()).await? else { return Ok(None) };
         let subresource = info.resource.as_ref().and_then(|request| request.subresource.as_deref());
         let dry_run = query::dry_run(info)?;
         Ok(Some(Reviewer {
             controller: self,
             admission,
-            record,
+            cluster_record,
             kind,
             operation,
             subresource,
-            equivalents: self.reader.equivalents(record, kind).await?,
-            namespace: self.reader.get_in(record, &core("namespaces"), None, namespace).await?,
+            equivalent_kinds: self.reader.equivalent_kinds(cluster_record, kind).await?,
+            namespace: self.reader.get_in(cluster_record, &core("namespaces"), None, namespace).await?,
             name: name.to_owned(),
             user,
             annotations,
@@ -118,7 +118,7 @@ impl AdmissionController {
     pub(crate) async fn admit_connect(
         &self,
         context: &RequestContext,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         request: &ResourceRequest,
         path: &str,
     ) -> Result<(), ApiError> {
@@ -132,7 +132,8 @@ impl AdmissionController {
             return Ok(());
         };
         let name = request.name.as_deref().unwrap_or_default();
-        match self.reviewer(RequestScope::new(context, record, kind, request), Operation::Connect, name).await? {
+        match self.reviewer(RequestScope::new(context, cluster_record, kind, request), Operation::Connect, name).await?
+        {
             Some(reviewer) => reviewer.admit_connect(stream_options(&context.info, &subresource.kind, path)).await,
             None => Ok(()),
         }
@@ -152,11 +153,11 @@ impl AdmissionController {
             return Ok((object, Vec::new()));
         };
         let kind = self.reader.definitions().find(&request.group, &request.version, &request.resource);
-        let (Some(kind), Some(record)) = (kind, self.reader.logical_cluster(cluster).await?) else {
+        let (Some(kind), Some(cluster_record)) = (kind, self.reader.logical_cluster(cluster).await?) else {
             return Err(ApiError::no_such_path());
         };
         let name = request.name.as_deref().unwrap_or_default();
-        let scope = RequestScope::new(context, &record, kind, request);
+        let scope = RequestScope::new(context, &cluster_record, kind, request);
         let Some(reviewer) = self.reviewer(scope, Operation::Create, name).await? else {
             return Ok((object, Vec::new()));
         };
@@ -174,11 +175,11 @@ impl Reviewer<'_> {
 
     fn review<'a>(&'a self, old: Option<&'a Value>) -> Review<'a> {
         Review {
-            record: self.record,
+            cluster_record: self.cluster_record,
             kind: self.kind,
             operation: self.operation,
             subresource: self.subresource,
-            equivalents: &self.equivalents,
+            equivalent_kinds: &self.equivalent_kinds,
             namespace: self.namespace.as_ref(),
             name: &self.name,
             user: self.user,
@@ -194,10 +195,10 @@ impl Reviewer<'_> {
         &self,
         old: Option<&Value>,
         object: &mut Value,
-        rounds: &mut Reinvocation,
+        reinvocation: &mut Reinvocation,
     ) -> Result<Vec<String>, ApiError> {
         let metadata = object["metadata"].clone();
-        let warnings = self.admission.mutate(self.controller, &self.review(old), object, rounds).await?;
+        let warnings = self.admission.mutate(self.controller, &self.review(old), object, reinvocation).await?;
         if metadata.is_object() {
             restore_metadata(&metadata, object);
         }
@@ -210,11 +211,11 @@ impl Reviewer<'_> {
         old: Option<&Value>,
         object: &mut Value,
     ) -> Result<Vec<String>, ApiError> {
-        let mut rounds = Reinvocation::default();
-        let mut warnings = self.mutate(old, object, &mut rounds).await?;
-        if rounds.end_first(object) {
-            rounds.begin_second(object);
-            warnings.extend(self.mutate(old, object, &mut rounds).await?);
+        let mut reinvocation = Reinvocation::default();
+        let mut warnings = self.mutate(old, object, &mut reinvocation).await?;
+        if reinvocation.end_first_round(object) {
+            reinvocation.begin_second_round(object);
+            warnings.extend(self.mutate(old, object, &mut reinvocation).await?);
         }
         Ok(warnings)
     }
@@ -240,14 +241,14 @@ impl Reviewer<'_> {
 }
 
 /// Restores the system metadata after a mutation. A change to `managedFields` is kept only if it is valid.
-fn restore_metadata(before: &Value, object: &mut Value) {
+fn restore_metadata(original_metadata: &Value, object: &mut Value) {
     let metadata = meta::metadata_mut(object);
     for field in SYSTEM_FIELDS {
-        meta::set(metadata, field, before.get(field).cloned());
+        meta::set(metadata, field, original_metadata.get(field).cloned());
     }
-    let managed = metadata.get("managedFields");
-    if managed != before.get("managedFields") && ManagedFields::decode(managed).is_none() {
-        meta::set(metadata, "managedFields", before.get("managedFields").cloned());
+    let managed_fields = metadata.get("managedFields");
+    if managed_fields != original_metadata.get("managedFields") && ManagedFields::decode(managed_fields).is_none() {
+        meta::set(metadata, "managedFields", original_metadata.get("managedFields").cloned());
     }
 }
 
@@ -257,17 +258,19 @@ fn stream_options(info: &RequestInfo, kind: &GroupVersionKind, path: &str) -> Va
     if !path.is_empty() {
         options["path"] = path.into();
     }
-    let mut lists: [(&str, Vec<Value>); 2] = [("command", Vec::new()), ("ports", Vec::new())];
+    let mut list_options: [(&str, Vec<Value>); 2] = [("command", Vec::new()), ("ports", Vec::new())];
     for (name, value) in &info.query {
         match name.as_str() {
             "stdin" | "stdout" | "stderr" | "tty" if query::flag(info, name) => options[name] = true.into(),
             "container" => options[name] = value.as_str().into(),
-            "command" => lists[0].1.push(value.as_str().into()),
-            "ports" => lists[1].1.extend(value.split(',').filter_map(|port| port.parse::<u16>().ok()).map(Value::from)),
+            "command" => list_options[0].1.push(value.as_str().into()),
+            "ports" => {
+                list_options[1].1.extend(value.split(',').filter_map(|port| port.parse::<u16>().ok()).map(Value::from))
+            }
             _ => {}
         }
     }
-    for (name, values) in lists.into_iter().filter(|(_, values)| !values.is_empty()) {
+    for (name, values) in list_options.into_iter().filter(|(_, values)| !values.is_empty()) {
         options[name] = values.into();
     }
     options
@@ -285,8 +288,8 @@ fn write_options(info: &RequestInfo, operation: Operation, dry_run: bool) -> Val
         options["dryRun"] = json!(["All"]);
     }
     for field in ["fieldManager", "fieldValidation"] {
-        if let Some(given) = query::non_empty(info, field) {
-            options[field] = given.into();
+        if let Some(value) = query::non_empty(info, field) {
+            options[field] = value.into();
         }
     }
     options

@@ -9,27 +9,28 @@ use apimachinery::status::ApiError;
 /// The attributes of a request that admission and the reader act on.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestScope<'a> {
-    pub(crate) record: &'a LogicalClusterRecord,
+    pub(crate) cluster_record: &'a LogicalClusterRecord,
     pub(crate) kind: &'a Kind,
     pub(crate) namespace: Option<&'a str>,
     pub(crate) info: &'a RequestInfo,
     pub(crate) user: &'a UserInfo,
     pub(crate) annotations: &'a AuditAnnotations,
-    /// See [`RequestContext::create_refusal`].
+    /// The error to return if an apply or update would create the object. It is set if the user lacks the `create`
+    /// verb.
     pub(crate) create_refusal: Option<&'a ApiError>,
-    /// See [`RequestContext::signer`].
+    /// The only CSR signer for which the user may approve or sign. `None` allows any signer.
     pub(crate) signer: Option<&'a str>,
 }
 
 impl<'a> RequestScope<'a> {
     pub(crate) fn new(
         context: &'a RequestContext,
-        record: &'a LogicalClusterRecord,
+        cluster_record: &'a LogicalClusterRecord,
         kind: &'a Kind,
         request: &'a ResourceRequest,
     ) -> Self {
         Self {
-            record,
+            cluster_record,
             kind,
             namespace: request.namespace.as_deref(),
             info: &context.info,
@@ -42,6 +43,6 @@ impl<'a> RequestScope<'a> {
 
     /// Identifies the object `name` within this scope.
     pub(crate) fn target(&self, name: &'a str) -> Target<'a> {
-        Target { record: self.record, kind: self.kind, namespace: self.namespace, name }
+        Target { record: self.cluster_record, kind: self.kind, namespace: self.namespace, name }
     }
 }

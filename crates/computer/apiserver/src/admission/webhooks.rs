@@ -26,16 +26,19 @@ pub(crate) struct Webhooks {
 }
 
 impl Webhooks {
-    /// Fails if a selector is invalid, which validation normally prevents.
+    /// Parses all webhooks of a cluster. Fails if a selector is invalid, which validation normally prevents.
     pub(crate) fn compile(configuration: &Configuration) -> Result<Self, ApiError> {
-        let all = |webhook_type: WebhookType| -> Result<Vec<Webhook>, ApiError> {
-            let each = configuration
+        let parse_webhooks = |webhook_type: WebhookType| -> Result<Vec<Webhook>, ApiError> {
+            let per_configuration = configuration
                 .objects(webhook_type.resource())
                 .iter()
-                .map(|configuration| Webhook::all(webhook_type, configuration));
-            Ok(each.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
+                .map(|configuration| Webhook::parse_all(webhook_type, configuration));
+            Ok(per_configuration.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
         };
-        Ok(Self { mutating: all(WebhookType::Mutating)?, validating: all(WebhookType::Validating)? })
+        Ok(Self {
+            mutating: parse_webhooks(WebhookType::Mutating)?,
+            validating: parse_webhooks(WebhookType::Validating)?,
+        })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -58,16 +61,16 @@ impl Webhooks {
             if !reinvocation.should_run(&webhook.id) {
                 continue;
             }
-            let given = Some(&*object).filter(|object| !object.is_null());
-            let Some(matched_kind) = webhook.matched_kind(review, given) else { continue };
+            let current_object = Some(&*object).filter(|object| !object.is_null());
+            let Some(matched_kind) = webhook.matched_kind(review, current_object) else { continue };
             let auditor =
                 WebhookAuditor { annotations: review.annotations, webhook, round: reinvocation.round(), index };
             let call = WebhookCall { controller, review, webhook, matched_kind, auditor };
-            let Some(verdict) = call.call(given).await? else { continue };
-            warnings.extend(verdict.warnings);
-            let (mut changed, patch) = (false, Some(&*verdict.patch).filter(|patch| !is_empty_patch(patch)));
+            let Some(response) = call.call(current_object).await? else { continue };
+            warnings.extend(response.warnings);
+            let (mut changed, patch) = (false, Some(&*response.patch).filter(|patch| !is_empty_patch(patch)));
             if let Some(patch) = patch {
-                let patched = call.patch(given, patch).await?;
+                let patched = call.apply_patch(current_object, patch).await?;
                 changed = patched != *object;
                 *object = patched;
             }
@@ -94,11 +97,11 @@ impl Webhooks {
                 calls.push(WebhookCall { controller, review, webhook, matched_kind, auditor });
             }
         }
-        let responses: Vec<_> = calls.iter().map(|call| call.call(object)).collect();
-        let verdicts: Vec<_> = stream::iter(responses).buffered(controller.parallel_webhooks.max(1)).collect().await;
+        let pending_calls: Vec<_> = calls.iter().map(|call| call.call(object)).collect();
+        let results: Vec<_> = stream::iter(pending_calls).buffered(controller.parallel_webhooks.max(1)).collect().await;
         let mut warnings = Vec::new();
-        for verdict in verdicts {
-            warnings.extend(verdict?.into_iter().flat_map(|verdict| verdict.warnings));
+        for response in results {
+            warnings.extend(response?.into_iter().flat_map(|response| response.warnings));
         }
         Ok(warnings)
     }
@@ -122,33 +125,33 @@ impl WebhookCall<'_> {
         let name = &webhook.name;
         let request = review.request(object, self.matched_kind);
         let (object, old) = (self.convert(object).await?, self.convert(review.old).await?);
-        if !self.conditions_hold(&request, object.as_ref(), old.as_ref()).await? {
+        if !self.matches_conditions(&request, object.as_ref(), old.as_ref()).await? {
             return Ok(None);
         }
         if review.dry_run && !webhook.supports_dry_run {
             return Err(ApiError::bad_request(format!("admission webhook {name:?} does not support dry run")));
         }
-        match self.exchange(request, object, old).await {
-            Ok(verdict) => {
-                self.auditor.record_annotations(&verdict.annotations);
-                verdict.denial.map_or(Ok(()), Err)?;
-                Ok(Some(WebhookResponse { denial: None, ..verdict }))
+        match self.send_review(request, object, old).await {
+            Ok(response) => {
+                self.auditor.record_annotations(&response.annotations);
+                response.denial.map_or(Ok(()), Err)?;
+                Ok(Some(WebhookResponse { denial: None, ..response }))
             }
-            Err(why) if webhook.ignores_failures => {
+            Err(error) if webhook.ignores_failures => {
                 tracing::warn!(
-                    cluster = review.record.name,
+                    cluster = review.cluster_record.name,
                     webhook = name,
-                    why,
+                    error,
                     "ignoring failed admission webhook because of its failurePolicy"
                 );
                 self.auditor.record_failed_open();
                 Ok(None)
             }
-            Err(why) => Err(ApiError::internal(format!("failed calling webhook {name:?}: {why}"))),
+            Err(error) => Err(ApiError::internal(format!("failed calling webhook {name:?}: {error}"))),
         }
     }
 
-    async fn conditions_hold(
+    async fn matches_conditions(
         &self,
         request: &Value,
         object: Option<&Value>,
@@ -174,37 +177,38 @@ impl WebhookCall<'_> {
         };
         match webhook.conditions.matches(&mut Activation::new(inputs, &PolicyVariables::default())) {
             Err(_) if webhook.ignores_failures => Ok(false),
-            Err(why) => {
+            Err(error) => {
                 let GroupResource { group, resource } = review.kind.resource();
-                Err(ApiError::forbidden(group, resource, review.name, &why))
+                Err(ApiError::forbidden(group, resource, review.name, &error))
             }
-            Ok(hold) => Ok(hold),
+            Ok(matches) => Ok(matches),
         }
     }
 
-    async fn exchange(
+    async fn send_review(
         &self,
         request: Value,
         object: Option<Value>,
         old: Option<Value>,
     ) -> Result<WebhookResponse, String> {
         let Self { controller, review, webhook, .. } = *self;
-        let version = webhook.version.ok_or("webhook does not accept known AdmissionReview versions (v1, v1beta1)")?;
+        let version =
+            webhook.review_version.ok_or("webhook does not accept known AdmissionReview versions (v1, v1beta1)")?;
         let uid = uuid::Uuid::new_v4().to_string();
         let review_request = exchange::review_request(version, &uid, request, object, old);
         let body = webhook
             .client
-            .call(&controller.dialer, &controller.reader, review.record, review_request, webhook.timeout)
+            .call(&controller.dialer, &controller.reader, review.cluster_record, review_request, webhook.timeout)
             .await;
-        let body = body.map_err(|why| format!("failed to call webhook: {why}"))?;
-        let verdict = exchange::parse_response(
+        let body = body.map_err(|error| format!("failed to call webhook: {error}"))?;
+        let response = exchange::parse_response(
             &webhook.name,
             version,
             &uid,
             webhook.webhook_type == WebhookType::Mutating,
             &body,
         );
-        verdict.map_err(|why| format!("received invalid webhook response: {why}"))
+        response.map_err(|error| format!("received invalid webhook response: {error}"))
     }
 
     /// Whether `object` has the resource's own kind, rather than that of a subresource such as Scale.
@@ -216,17 +220,19 @@ impl WebhookCall<'_> {
     async fn convert(&self, object: Option<&Value>) -> Result<Option<Value>, ApiError> {
         let Self { controller, review, matched_kind, .. } = *self;
         match object {
-            Some(object) if matched_kind.gvk != review.kind.gvk && self.has_resource_kind(object) => {
-                controller.reader.convert_version(review.record, review.kind, matched_kind, object).await.map(Some)
-            }
+            Some(object) if matched_kind.gvk != review.kind.gvk && self.has_resource_kind(object) => controller
+                .reader
+                .convert_version(review.cluster_record, review.kind, matched_kind, object)
+                .await
+                .map(Some),
             object => Ok(object.cloned()),
         }
     }
 
     /// Applies the webhook's patch, and converts the result back to the request's version.
-    async fn patch(&self, object: Option<&Value>, patch: &[u8]) -> Result<Value, ApiError> {
+    async fn apply_patch(&self, object: Option<&Value>, patch: &[u8]) -> Result<Value, ApiError> {
         let Self { controller, review, webhook, matched_kind, .. } = *self;
-        let Some(before) = object.filter(|_| review.operation != super::Operation::Connect) else {
+        let Some(original) = object.filter(|_| review.operation != super::Operation::Connect) else {
             return Err(ApiError::internal(format!(
                 "admission webhook {:?} attempted to modify the object, which is not supported for this operation",
                 webhook.name
@@ -234,14 +240,14 @@ impl WebhookCall<'_> {
         };
         let converted = self.convert(object).await?.unwrap_or_default();
         let patched = json_patch(&converted, patch).map_err(|error| ApiError::internal(error.message))?;
-        if !self.has_resource_kind(before) {
+        if !self.has_resource_kind(original) {
             return Ok(patched);
         }
         let patched = matched_kind.decode_mutated(patched).map_err(ApiError::internal)?;
         if matched_kind.gvk == review.kind.gvk {
             return Ok(patched);
         }
-        controller.reader.convert_version(review.record, matched_kind, review.kind, &patched).await
+        controller.reader.convert_version(review.cluster_record, matched_kind, review.kind, &patched).await
     }
 }
 

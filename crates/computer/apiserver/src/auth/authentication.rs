@@ -10,7 +10,7 @@ pub(crate) mod tokens;
 use crate::concurrency::connections::ConnectionSlot;
 use crate::concurrency::limiter::FlowKey;
 use crate::concurrency::sessions::ConnectionSessions;
-use crate::http_util::headers::{TOKEN_PROTOCOL, header_values};
+use crate::http_util::headers::{TOKEN_PROTOCOL_PREFIX, header_values};
 use crate::options::Options;
 use crate::pki::ServerKeys;
 use crate::request::GROUP_CONTROLLERS;
@@ -29,11 +29,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokens::{AUDIENCE, Bound, Claims, Reference};
+use tokens::{AUDIENCE, BoundObjects, Claims, Reference};
 use tokio::time::Instant;
 
 /// The key in a user's `extra` that identifies the credential.
-const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
+const CREDENTIAL_ID_KEY: &str = "authentication.kubernetes.io/credential-id";
 
 /// An authenticated user, and the logical cluster in which the credential is valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,12 +83,12 @@ pub(crate) struct Authenticator {
     reader: Reader,
     keys: Arc<ServerKeys>,
     issuers: Issuers,
-    recheck: Duration,
+    certificate_cache_ttl: Duration,
 }
 
 impl Authenticator {
     pub(crate) fn new(reader: Reader, keys: Arc<ServerKeys>, issuers: Issuers, options: &Options) -> Self {
-        Self { reader, keys, issuers, recheck: options.certificate_recheck }
+        Self { reader, keys, issuers, certificate_cache_ttl: options.certificate_recheck }
     }
 
     /// Authenticates a network request. Returns `None` if it has no credentials. `cluster` is the request's target, and
@@ -96,17 +96,17 @@ impl Authenticator {
     ///
     /// # Errors
     /// 401 if the request has credentials and none of them is valid.
-    pub(crate) async fn identify(
+    pub(crate) async fn authenticate(
         &self,
         peer: &Peer,
         headers: &HeaderMap,
         cluster: &str,
     ) -> Result<Option<Identity>, ApiError> {
-        if let Some(identity) = self.certificate(peer).await? {
+        if let Some(identity) = self.authenticate_certificate(peer).await? {
             return Ok(Some(identity));
         }
-        if let Some(token) = bearer(headers) {
-            let identity = self.token(cluster, &token, &[AUDIENCE]).await?.map(|(identity, _)| identity);
+        if let Some(token) = bearer_token(headers) {
+            let identity = self.authenticate_token(cluster, &token, &[AUDIENCE]).await?.map(|(identity, _)| identity);
             let identity = identity.ok_or_else(ApiError::unauthorized)?;
             peer.assign_to(&identity).await?;
             return Ok(Some(identity));
@@ -119,11 +119,11 @@ impl Authenticator {
 
     /// Authenticates the connection's client certificate. The verification result is cached, but the existence of the
     /// cluster is checked on every call.
-    pub(crate) async fn certificate(&self, peer: &Peer) -> Result<Option<Identity>, ApiError> {
+    pub(crate) async fn authenticate_certificate(&self, peer: &Peer) -> Result<Option<Identity>, ApiError> {
         let Some(certificate) = &peer.certificate else { return Ok(None) };
         let mut verified = peer.verified.lock().await;
         let cached = match &*verified {
-            Some((at, cached)) if at.elapsed() < self.recheck => cached.clone(),
+            Some((verified_at, cached)) if verified_at.elapsed() < self.certificate_cache_ttl => cached.clone(),
             _ => {
                 let fresh = self.verify(certificate).await?;
                 *verified = Some((Instant::now(), fresh.clone()));
@@ -132,7 +132,7 @@ impl Authenticator {
         };
         drop(verified);
         match cached {
-            Some(identity) if self.exists(&identity.cluster).await? => {
+            Some(identity) if self.cluster_exists(&identity.cluster).await? => {
                 peer.assign_to(&identity).await?;
                 Ok(Some(identity))
             }
@@ -142,9 +142,9 @@ impl Authenticator {
 
     async fn verify(&self, certificate: &CertificateDer<'_>) -> Result<Option<Identity>, ApiError> {
         let Some(cluster) = certificate::issuing_cluster(certificate) else { return Ok(None) };
-        let Some(record) = self.reader.logical_cluster(&cluster).await? else { return Ok(None) };
+        let Some(cluster_record) = self.reader.logical_cluster(&cluster).await? else { return Ok(None) };
         let now = jiff::Timestamp::now().as_second();
-        let user = certificate::verify(certificate, &record.authority.certificate(), now);
+        let user = certificate::verify(certificate, &cluster_record.authority.certificate(), now);
         Ok(user.map(|mut user| {
             // The controllers group is reserved for in-process clients.
             user.groups.retain(|group| group != GROUP_CONTROLLERS);
@@ -156,26 +156,26 @@ impl Authenticator {
     }
 
     /// Authenticates a token that is presented to `cluster`. Also returns those of `audiences` for which it is valid.
-    pub(crate) async fn token(
+    pub(crate) async fn authenticate_token(
         &self,
         cluster: &str,
         token: &str,
         audiences: &[&str],
     ) -> Result<Option<(Identity, Vec<String>)>, ApiError> {
-        if let Some(found) = self.service_account(token, audiences).await? {
+        if let Some(found) = self.authenticate_service_account(token, audiences).await? {
             return Ok(Some(found));
         }
         // Bootstrap and OIDC tokens are valid only for the API server's own audience.
         let matches_audience = audiences.contains(&AUDIENCE);
-        if !matches_audience || !self.exists(cluster).await? {
+        if !matches_audience || !self.cluster_exists(cluster).await? {
             return Ok(None);
         }
         let now = jiff::Timestamp::now();
         let user = match bootstrap::secret_name(token) {
             Some(name) => {
-                self.bootstrap_secret(cluster, &name).await?.and_then(|secret| bootstrap::user(token, &secret, now))
+                self.bootstrap_secret(cluster, &name).await?.and_then(|secret| bootstrap::verify(token, &secret, now))
             }
-            None => self.issuers.user(cluster, token, now.as_second()).await,
+            None => self.issuers.authenticate(cluster, token, now.as_second()).await,
         };
         Ok(user.map(|user| (Identity { user, cluster: cluster.to_owned() }, vec![AUDIENCE.to_owned()])))
     }
@@ -186,37 +186,38 @@ impl Authenticator {
     }
 
     /// Authenticates a ServiceAccount token. The account and all bound objects must still exist.
-    async fn service_account(
+    async fn authenticate_service_account(
         &self,
         token: &str,
         audiences: &[&str],
     ) -> Result<Option<(Identity, Vec<String>)>, ApiError> {
         let now = jiff::Timestamp::now().as_second();
-        let claims = match tokens::verify(self.keys.signing(), token, now) {
+        let claims = match tokens::verify(self.keys.signing_key(), token, now) {
             Ok(claims) => claims,
             Err(error) => {
                 tracing::debug!(%error, "rejected a bearer token");
                 return Ok(None);
             }
         };
-        let matched: Vec<String> = claims.aud.iter().filter(|aud| audiences.contains(&aud.as_str())).cloned().collect();
+        let matched_audiences: Vec<String> =
+            claims.aud.iter().filter(|aud| audiences.contains(&aud.as_str())).cloned().collect();
         let Some(bound) = &claims.kubernetes else { return Ok(None) };
-        if matched.is_empty()
-            || !self.exists(&claims.cluster).await?
+        if matched_audiences.is_empty()
+            || !self.cluster_exists(&claims.cluster).await?
             || !self.bound_objects_exist(&claims, bound, token).await?
         {
             return Ok(None);
         }
-        Ok(Some((Identity { user: account(&claims, bound), cluster: claims.cluster }, matched)))
+        Ok(Some((Identity { user: service_account_user(&claims, bound), cluster: claims.cluster }, matched_audiences)))
     }
 
     /// Verifies a join token. Does not check whether it has already been used.
-    pub(crate) async fn join_token(&self, token: &str) -> Result<Option<Claims>, ApiError> {
+    pub(crate) async fn verify_join_token(&self, token: &str) -> Result<Option<Claims>, ApiError> {
         let now = jiff::Timestamp::now().as_second();
-        match tokens::verify(self.keys.signing(), token, now) {
+        match tokens::verify(self.keys.signing_key(), token, now) {
             Ok(claims)
                 if claims.aud.iter().any(|aud| aud == tokens::JOIN_AUDIENCE)
-                    && self.exists(&claims.cluster).await? =>
+                    && self.cluster_exists(&claims.cluster).await? =>
             {
                 Ok(Some(claims))
             }
@@ -225,13 +226,13 @@ impl Authenticator {
     }
 
     /// Whether the cluster exists and was not purged.
-    pub(crate) async fn exists(&self, cluster: &str) -> Result<bool, ApiError> {
+    pub(crate) async fn cluster_exists(&self, cluster: &str) -> Result<bool, ApiError> {
         self.reader.has_logical_cluster(cluster).await
     }
 
     /// Whether all objects to which a token is bound still exist. A token without an expiry must also still be in its
     /// Secret, so removing it from the Secret revokes it.
-    async fn bound_objects_exist(&self, claims: &Claims, bound: &Bound, token: &str) -> Result<bool, ApiError> {
+    async fn bound_objects_exist(&self, claims: &Claims, bound: &BoundObjects, token: &str) -> Result<bool, ApiError> {
         let namespace = Some(bound.namespace.as_str());
         let objects = [
             ("serviceaccounts", namespace, Some(&bound.serviceaccount)),
@@ -254,8 +255,8 @@ impl Authenticator {
 }
 
 /// The user of a ServiceAccount token.
-fn account(claims: &Claims, bound: &Bound) -> UserInfo {
-    let mut extra = BTreeMap::from([(CREDENTIAL_ID.to_owned(), vec![format!("JTI={}", claims.jti)])]);
+fn service_account_user(claims: &Claims, bound: &BoundObjects) -> UserInfo {
+    let mut extra = BTreeMap::from([(CREDENTIAL_ID_KEY.to_owned(), vec![format!("JTI={}", claims.jti)])]);
     for (kind, reference) in [("pod", &bound.pod), ("node", &bound.node)] {
         if let Some(reference) = reference {
             extra.insert(format!("authentication.kubernetes.io/{kind}-name"), vec![reference.name.clone()]);
@@ -275,10 +276,10 @@ fn account(claims: &Claims, bound: &Bound) -> UserInfo {
 }
 
 /// The bearer token of a request. Browsers cannot set headers on a WebSocket, so they send it as a subprotocol.
-pub(crate) fn bearer(headers: &HeaderMap) -> Option<Cow<'_, str>> {
+pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<Cow<'_, str>> {
     let Some(value) = headers.get(header::AUTHORIZATION) else {
-        let encoded =
-            header_values(headers, &header::SEC_WEBSOCKET_PROTOCOL).find_map(|one| one.strip_prefix(TOKEN_PROTOCOL))?;
+        let encoded = header_values(headers, &header::SEC_WEBSOCKET_PROTOCOL)
+            .find_map(|protocol| protocol.strip_prefix(TOKEN_PROTOCOL_PREFIX))?;
         return String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok().map(Cow::Owned);
     };
     let (scheme, token) = value.to_str().ok()?.split_once(' ')?;

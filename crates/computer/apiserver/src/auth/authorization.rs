@@ -34,7 +34,7 @@ impl Authorizer {
 
     /// Returns `None` if the request is denied, and otherwise the reason for allowing it, which may be empty.
     /// `node_selector` is the value of `spec.nodeName` in the request's field selector.
-    pub(crate) async fn reason(
+    pub(crate) async fn allow_reason(
         &self,
         cluster: &str,
         user: &UserInfo,
@@ -47,19 +47,19 @@ impl Authorizer {
         if let Some(node) = node::node_name(user) {
             match node::decide(node, attributes, node_selector) {
                 node::Decision::Allow => return Ok(Some(String::new())),
-                node::Decision::IfOwnPod if self.runs_on(cluster, attributes, node).await? => {
+                node::Decision::IfOwnPod if self.is_pod_on_node(cluster, attributes, node).await? => {
                     return Ok(Some(String::new()));
                 }
-                node::Decision::IfReferenced if self.references(cluster, node, attributes).await? => {
+                node::Decision::IfReferenced if self.is_referenced_by_node(cluster, node, attributes).await? => {
                     return Ok(Some(String::new()));
                 }
-                node::Decision::IfClaimed if self.uses_volume(cluster, node, &attributes.name).await? => {
+                node::Decision::IfClaimed if self.is_volume_used_by_node(cluster, node, &attributes.name).await? => {
                     return Ok(Some(String::new()));
                 }
                 _ => {}
             }
         }
-        Ok(self.rules(cluster).await?.reason(user, attributes))
+        Ok(self.rules(cluster).await?.allow_reason(user, attributes))
     }
 
     /// Whether the request is allowed.
@@ -70,10 +70,10 @@ impl Authorizer {
         attributes: &Attributes,
         node_selector: Option<&str>,
     ) -> Result<bool, ApiError> {
-        Ok(self.reason(cluster, user, attributes, node_selector).await?.is_some())
+        Ok(self.allow_reason(cluster, user, attributes, node_selector).await?.is_some())
     }
 
-    /// Like [`Self::reason`], but fails with 403 if the request is denied.
+    /// Like [`Self::allow_reason`], but fails with 403 if the request is denied.
     pub(crate) async fn check(
         &self,
         cluster: &str,
@@ -81,7 +81,7 @@ impl Authorizer {
         attributes: &Attributes,
         node_selector: Option<&str>,
     ) -> Result<String, ApiError> {
-        self.reason(cluster, user, attributes, node_selector).await?.ok_or_else(|| forbidden(user, attributes))
+        self.allow_reason(cluster, user, attributes, node_selector).await?.ok_or_else(|| forbidden(user, attributes))
     }
 
     /// The compiled rules of a cluster.
@@ -102,24 +102,29 @@ impl Authorizer {
     }
 
     /// Whether the requested Pod is bound to `node`.
-    async fn runs_on(&self, cluster: &str, attributes: &Attributes, node: &str) -> Result<bool, ApiError> {
+    async fn is_pod_on_node(&self, cluster: &str, attributes: &Attributes, node: &str) -> Result<bool, ApiError> {
         let pods = GroupResource { group: String::new(), resource: "pods".into() };
         let pod = self.reader.get(cluster, &pods, Some(&attributes.namespace), &attributes.name).await?;
         Ok(pod.is_some_and(|pod| pod["spec"]["nodeName"] == node))
     }
 
     /// Whether a Pod on `node` references the requested object.
-    async fn references(&self, cluster: &str, node: &str, attributes: &Attributes) -> Result<bool, ApiError> {
+    async fn is_referenced_by_node(
+        &self,
+        cluster: &str,
+        node: &str,
+        attributes: &Attributes,
+    ) -> Result<bool, ApiError> {
         let pods = self.reader.pods_on_node(cluster, &attributes.namespace, node).await?;
         Ok(node::is_referenced(&pods, attributes))
     }
 
     /// Whether a Pod on `node` uses the claim that is bound to `volume`.
-    async fn uses_volume(&self, cluster: &str, node: &str, volume: &str) -> Result<bool, ApiError> {
+    async fn is_volume_used_by_node(&self, cluster: &str, node: &str, volume: &str) -> Result<bool, ApiError> {
         let volumes = GroupResource { group: String::new(), resource: "persistentvolumes".into() };
         let volume = self.reader.get(cluster, &volumes, None, volume).await?;
         match volume.as_ref().and_then(node::claim_of) {
-            Some(claim) => self.references(cluster, node, &claim).await,
+            Some(claim) => self.is_referenced_by_node(cluster, node, &claim).await,
             None => Ok(false),
         }
     }
@@ -141,9 +146,9 @@ pub(crate) async fn read_rules(reader: &Reader, cluster: &str) -> Result<Rules, 
 
 /// The 403 error for a denied request.
 pub(crate) fn forbidden(user: &UserInfo, attributes: &Attributes) -> ApiError {
-    let why = attributes.denial_message(&user.name);
+    let message = attributes.denial_message(&user.name);
     if attributes.path.is_some() {
-        return ApiError::new(403, "Forbidden", format!("forbidden: {why}")).with_details(serde_json::json!({}));
+        return ApiError::new(403, "Forbidden", format!("forbidden: {message}")).with_details(serde_json::json!({}));
     }
-    ApiError::forbidden(&attributes.group, &attributes.resource, &attributes.name, &why)
+    ApiError::forbidden(&attributes.group, &attributes.resource, &attributes.name, &message)
 }

@@ -17,30 +17,30 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 const COPY_BUFFER_BYTES: usize = 16 * 1024;
 
 /// The error for an unreachable backend. The message matches kube-apiserver.
-pub(crate) fn unreachable(why: impl std::fmt::Display) -> ApiError {
-    ApiError::unavailable(format!("error trying to reach service: {why}"))
+pub(crate) fn unreachable(message: impl std::fmt::Display) -> ApiError {
+    ApiError::unavailable(format!("error trying to reach service: {message}"))
 }
 
 /// Sends a request and returns the response. After a protocol upgrade, copies data in both directions until the
-/// connection closes or has no traffic for `idle`.
+/// connection closes or has no traffic for `idle_timeout`.
 pub(crate) async fn forward(
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     mut request: Request<Body>,
-    idle: Duration,
+    idle_timeout: Duration,
 ) -> Result<Response<Body>, ApiError> {
     headers::remove_hop_by_hop(request.headers_mut());
-    let client = headers::upgrade(request.headers()).map(|_| hyper::upgrade::on(&mut request));
-    let failed = |error: hyper::Error| unreachable(runtime::error_chain(&error));
-    let (mut sender, connection) = http1::handshake(TokioIo::new(connection)).await.map_err(failed)?;
+    let client = headers::upgrade_protocol(request.headers()).map(|_| hyper::upgrade::on(&mut request));
+    let to_api_error = |error: hyper::Error| unreachable(runtime::error_chain(&error));
+    let (mut sender, connection) = http1::handshake(TokioIo::new(connection)).await.map_err(to_api_error)?;
     // The task exits when the response is complete or dropped.
     runtime::spawn(connection.with_upgrades());
-    let mut response = sender.send_request(request).await.map_err(failed)?;
+    let mut response = sender.send_request(request).await.map_err(to_api_error)?;
     headers::remove_hop_by_hop(response.headers_mut());
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let client = client.ok_or_else(|| unreachable("the backend switched protocols without an upgrade request"))?;
         let backend = hyper::upgrade::on(&mut response);
         runtime::spawn(async move {
-            if let Err(error) = join(client, backend, idle).await {
+            if let Err(error) = relay_upgraded(client, backend, idle_timeout).await {
                 tracing::debug!(error = runtime::error_chain(&*error), "upgraded connection failed");
             }
         });
@@ -50,40 +50,45 @@ pub(crate) async fn forward(
     Ok(response.map(|body| StreamBody::new(BodyStream::new(body.map_err(BoxError::from))).boxed_unsync()))
 }
 
-async fn join(client: OnUpgrade, backend: OnUpgrade, idle: Duration) -> Result<(), BoxError> {
+async fn relay_upgraded(client: OnUpgrade, backend: OnUpgrade, idle_timeout: Duration) -> Result<(), BoxError> {
     let (client, backend) = (TokioIo::new(client.await?), TokioIo::new(backend.await?));
     let (from_client, to_client) = tokio::io::split(client);
     let (from_backend, to_backend) = tokio::io::split(backend);
-    let moved = AtomicU64::new(0);
-    let both = async {
-        tokio::try_join!(copy(from_client, to_backend, &moved), copy(from_backend, to_client, &moved)).map(|_| ())
+    let chunks_copied = AtomicU64::new(0);
+    let copy_both_ways = async {
+        tokio::try_join!(copy(from_client, to_backend, &chunks_copied), copy(from_backend, to_client, &chunks_copied))
+            .map(|_| ())
     };
-    let idle_timeout = async {
-        let mut before = 0;
+    let idle_timer = async {
+        let mut previous_count = 0;
         loop {
-            tokio::time::sleep(idle).await;
-            let now = moved.load(Ordering::Relaxed);
-            if now == before {
+            tokio::time::sleep(idle_timeout).await;
+            let count = chunks_copied.load(Ordering::Relaxed);
+            if count == previous_count {
                 return;
             }
-            before = now;
+            previous_count = count;
         }
     };
     tokio::select! {
-        end = both => Ok(end?),
-        () = idle_timeout => Err("idle for too long".into()),
+        result = copy_both_ways => Ok(result?),
+        () = idle_timer => Err("idle for too long".into()),
     }
 }
 
-async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, moved: &AtomicU64) -> io::Result<()> {
+async fn copy(
+    mut reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+    chunks_copied: &AtomicU64,
+) -> io::Result<()> {
     let mut buffer = vec![0; COPY_BUFFER_BYTES];
     loop {
-        let read = from.read(&mut buffer).await?;
-        if read == 0 {
-            return to.shutdown().await;
+        let length = reader.read(&mut buffer).await?;
+        if length == 0 {
+            return writer.shutdown().await;
         }
-        to.write_all(&buffer[..read]).await?;
-        to.flush().await?;
-        moved.fetch_add(1, Ordering::Relaxed);
+        writer.write_all(&buffer[..length]).await?;
+        writer.flush().await?;
+        chunks_copied.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -25,11 +25,11 @@ pub(crate) struct Endpoint<'a> {
     pub(crate) pod: &'a str,
 }
 
-fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
+fn array_field<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
     value[field].as_array().into_iter().flatten()
 }
 
-fn text<'a>(value: &'a Value, field: &str) -> &'a str {
+fn string_field<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
 }
 
@@ -39,53 +39,56 @@ pub(crate) fn port_name<'a>(service: &'a Value, name: &str, port: Port<'a>) -> R
         Port::Name(name) => return Ok(name),
         Port::Number(number) => number,
     };
-    let declared = list(&service["spec"], "ports").find(|port| port["port"].as_u64() == Some(number.into()));
+    let declared = array_field(&service["spec"], "ports").find(|port| port["port"].as_u64() == Some(number.into()));
     let declared = declared
         .ok_or_else(|| ApiError::unavailable(format!("no service port {number} found for service {name:?}")))?;
-    Ok(text(declared, "name"))
+    Ok(string_field(declared, "name"))
 }
 
 /// The ready Pod endpoints for a named port.
 pub(crate) fn endpoints<'a>(slices: &'a [Value], port: &str) -> Vec<Endpoint<'a>> {
-    let mut found = Vec::new();
+    let mut endpoints = Vec::new();
     for slice in slices {
-        let number =
-            list(slice, "ports").find(|known| text(known, "name") == port).and_then(|known| number(known, "port"));
+        let number = array_field(slice, "ports")
+            .find(|entry| string_field(entry, "name") == port)
+            .and_then(|entry| port_field(entry, "port"));
         let Some(number) = number else { continue };
-        for endpoint in list(slice, "endpoints") {
+        for endpoint in array_field(slice, "endpoints") {
             let target = &endpoint["targetRef"];
             // An unset condition means ready.
-            let ready = endpoint["conditions"]["ready"].as_bool() != Some(false);
+            let is_ready = endpoint["conditions"]["ready"].as_bool() != Some(false);
             let address =
-                list(endpoint, "addresses").next().and_then(|address| address.as_str()?.parse::<IpAddr>().ok());
+                array_field(endpoint, "addresses").next().and_then(|address| address.as_str()?.parse::<IpAddr>().ok());
             if let Some(address) = address
-                && ready
-                && text(target, "kind") == "Pod"
+                && is_ready
+                && string_field(target, "kind") == "Pod"
             {
-                found.push(Endpoint { address: (address, number).into(), pod: text(target, "name") });
+                endpoints.push(Endpoint { address: (address, number).into(), pod: string_field(target, "name") });
             }
         }
     }
-    found
+    endpoints
 }
 
-fn number(value: &Value, field: &str) -> Option<u16> {
+fn port_field(value: &Value, field: &str) -> Option<u16> {
     value[field].as_u64().and_then(|number| u16::try_from(number).ok())
 }
 
 /// The first port that a Pod's containers declare.
 pub(crate) fn first_port(pod: &Value) -> Option<u16> {
-    let mut containers = list(&pod["spec"], "containers");
-    containers.find_map(|container| list(container, "ports").next()).and_then(|port| number(port, "containerPort"))
+    let mut containers = array_field(&pod["spec"], "containers");
+    containers
+        .find_map(|container| array_field(container, "ports").next())
+        .and_then(|port| port_field(port, "containerPort"))
 }
 
 /// The addresses of a Pod.
 pub(crate) fn addresses(pod: &Value) -> impl Iterator<Item = IpAddr> {
     let status = &pod["status"];
-    let all = list(status, "podIPs").map(|known| &known["ip"]);
+    let pod_ips = array_field(status, "podIPs").map(|entry| &entry["ip"]);
     // Fall back to `podIP` if the status has no `podIPs`.
-    let first = status["podIPs"].is_null().then_some(&status["podIP"]);
-    all.chain(first).filter_map(|address| address.as_str()?.parse().ok())
+    let fallback = status["podIPs"].is_null().then_some(&status["podIP"]);
+    pod_ips.chain(fallback).filter_map(|address| address.as_str()?.parse().ok())
 }
 
 /// The node of a Pod.
@@ -95,7 +98,7 @@ pub(crate) fn node(pod: &Value) -> Option<&str> {
 
 /// The `InternalIP` of a node.
 pub(crate) fn node_address(node: &Value) -> Option<IpAddr> {
-    list(&node["status"], "addresses").find(|address| text(address, "type") == "InternalIP")?["address"]
+    array_field(&node["status"], "addresses").find(|address| string_field(address, "type") == "InternalIP")?["address"]
         .as_str()?
         .parse()
         .ok()

@@ -34,12 +34,12 @@ fn only_ready_pods_are_endpoints() {
         json!({"ports": [{"name": "http", "port": 9090}], "endpoints": [endpoint("fd00::1", "e", json!(true))]}),
         json!({"ports": null, "endpoints": null}),
     ];
-    let found = |port: &str| -> Vec<String> {
+    let endpoints_for = |port: &str| -> Vec<String> {
         endpoints(&slices, port).iter().map(|found| format!("{} {}", found.pod, found.address)).collect()
     };
-    assert_eq!(found("http"), ["a 10.1.0.1:8080", "c 10.1.0.3:8080", "e [fd00::1]:9090"]);
-    assert_eq!(found(""), ["a 10.1.0.1:81", "c 10.1.0.3:81"]);
-    assert!(found("https").is_empty());
+    assert_eq!(endpoints_for("http"), ["a 10.1.0.1:8080", "c 10.1.0.3:8080", "e [fd00::1]:9090"]);
+    assert_eq!(endpoints_for(""), ["a 10.1.0.1:81", "c 10.1.0.3:81"]);
+    assert!(endpoints_for("https").is_empty());
 }
 
 #[test]

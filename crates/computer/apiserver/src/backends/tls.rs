@@ -13,7 +13,7 @@ use tokio_rustls::client::TlsStream;
 
 /// How a server certificate is verified.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Trust<'a> {
+pub(crate) enum ServerVerification<'a> {
     /// Skips verification. Used for proxy targets, which have only an IP address, and for `insecureSkipTLSVerify`.
     SkipVerification,
     /// Accepts a certificate that is in this PEM bundle or is signed by one that is.
@@ -21,7 +21,7 @@ pub(crate) enum Trust<'a> {
 }
 
 /// A certificate chain and its key.
-pub(crate) type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+pub(crate) type ClientCertificate = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// A failure to establish a TLS connection.
 #[derive(Debug, thiserror::Error)]
@@ -37,29 +37,32 @@ pub(crate) enum TlsError {
 }
 
 /// Performs the TLS handshake. `name` is the expected server name.
-pub(crate) async fn secure(
+pub(crate) async fn handshake(
     connection: Connection,
     name: ServerName<'static>,
-    trust: Trust<'_>,
-    identity: Option<Identity>,
+    verification: ServerVerification<'_>,
+    client_certificate: Option<ClientCertificate>,
     timeout: Duration,
 ) -> Result<TlsStream<Connection>, TlsError> {
-    let config = config(trust, identity)?;
+    let config = client_config(verification, client_certificate)?;
     let handshake = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, connection);
     Ok(tokio::time::timeout(timeout, handshake).await.map_err(|_| TlsError::Timeout)??)
 }
 
-fn config(trust: Trust<'_>, identity: Option<Identity>) -> Result<ClientConfig, TlsError> {
+fn client_config(
+    verification: ServerVerification<'_>,
+    client_certificate: Option<ClientCertificate>,
+) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let ca_bundle = match trust {
-        Trust::SkipVerification => None,
-        Trust::Bundle(pem) => Some(CaBundle::read(pem, &provider)?),
+    let ca_bundle = match verification {
+        ServerVerification::SkipVerification => None,
+        ServerVerification::Bundle(pem) => Some(CaBundle::read(pem, &provider)?),
     };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Verifier { provider, ca_bundle }));
-    Ok(match identity {
+    Ok(match client_certificate {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
         None => builder.with_no_client_auth(),
     })

@@ -24,10 +24,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Notify;
 
-const NODE_USER: &str = "system:node:";
+const NODE_USER_PREFIX: &str = "system:node:";
 const MAX_STATUS_BYTES: usize = 64 * 1024;
 
-type Key = (String, String);
+type ClusterAndNode = (String, String);
 
 /// A connection through a tunnel.
 pub(crate) type Connection = TokioIo<hyper::upgrade::Upgraded>;
@@ -40,7 +40,7 @@ struct Tunnel {
 /// The tunnels of all nodes, by logical cluster and node.
 pub struct TunnelHub {
     pub(crate) options: StreamOptions,
-    tunnels: Mutex<HashMap<Key, Tunnel>>,
+    tunnels: Mutex<HashMap<ClusterAndNode, Tunnel>>,
     /// Notified when a node connects.
     connected: Notify,
     next_id: AtomicU64,
@@ -59,7 +59,7 @@ impl TunnelHub {
         Arc::new(Self { options, tunnels: Mutex::default(), connected: Notify::new(), next_id: AtomicU64::new(0) })
     }
 
-    fn tunnels(&self) -> std::sync::MutexGuard<'_, HashMap<Key, Tunnel>> {
+    fn tunnels(&self) -> std::sync::MutexGuard<'_, HashMap<ClusterAndNode, Tunnel>> {
         self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -67,7 +67,7 @@ impl TunnelHub {
         self.tunnels().get(&(cluster.to_owned(), node.to_owned())).is_some_and(|tunnel| !tunnel.sender.is_closed())
     }
 
-    async fn sender(&self, key: &Key) -> Option<http2::SendRequest<Body>> {
+    async fn wait_for_sender(&self, key: &ClusterAndNode) -> Option<http2::SendRequest<Body>> {
         let wait = async {
             loop {
                 let connected = self.connected.notified();
@@ -93,24 +93,24 @@ impl TunnelHub {
         request: Request<Body>,
     ) -> Result<Response<Incoming>, ApiError> {
         let key = (cluster.to_owned(), node.to_owned());
-        let failed = |why: &str| ApiError::internal(format!("error dialing backend: node {node:?}: {why}"));
-        let mut sender = self.sender(&key).await.ok_or_else(|| {
+        let dial_error = |message: &str| ApiError::internal(format!("error dialing backend: node {node:?}: {message}"));
+        let mut sender = self.wait_for_sender(&key).await.ok_or_else(|| {
             ApiError::unavailable(format!("error dialing backend: node {node:?} has no connection to its cluster"))
         })?;
         let result = tokio::time::timeout(self.options.answer_timeout, sender.send_request(request)).await;
         let response = match result {
             Ok(Ok(response)) => response,
-            Ok(Err(error)) => return Err(failed(&runtime::error_chain(&error))),
-            Err(_) => return Err(failed("it did not answer in time")),
+            Ok(Err(error)) => return Err(dial_error(&runtime::error_chain(&error))),
+            Err(_) => return Err(dial_error("it did not answer in time")),
         };
         if response.status().is_success() {
             return Ok(response);
         }
         let status = response.status();
         let body = Limited::new(response.into_body(), MAX_STATUS_BYTES).collect().await;
-        let body = body.map_err(|error| failed(&error.to_string()))?.to_bytes();
+        let body = body.map_err(|error| dial_error(&error.to_string()))?.to_bytes();
         let reported = serde_json::from_slice::<Value>(&body).ok().and_then(|value| ApiError::from_status(&value));
-        Err(reported.unwrap_or_else(|| failed(&format!("{status}: {}", String::from_utf8_lossy(&body)))))
+        Err(reported.unwrap_or_else(|| dial_error(&format!("{status}: {}", String::from_utf8_lossy(&body)))))
     }
 
     /// Makes a node write the cached data of its persistent volumes to their disks.
@@ -122,14 +122,14 @@ impl TunnelHub {
         self.send(cluster, node, request).await.map(drop)
     }
 
-    /// Opens a TCP connection from a node to `to`. Fails like [`Self::send`].
-    pub(crate) async fn connect(&self, cluster: &str, node: &str, to: SocketAddr) -> Result<Connection, ApiError> {
-        let request = Request::connect(to.to_string()).body(empty()).map_err(ApiError::internal)?;
+    /// Opens a TCP connection from a node to `address`. Fails like [`Self::send`].
+    pub(crate) async fn connect(&self, cluster: &str, node: &str, address: SocketAddr) -> Result<Connection, ApiError> {
+        let request = Request::connect(address.to_string()).body(empty()).map_err(ApiError::internal)?;
         let response = self.send(cluster, node, request).await?;
         Ok(TokioIo::new(hyper::upgrade::on(response).await.map_err(ApiError::internal)?))
     }
 
-    async fn serve(self: Arc<Self>, key: Key, upgrade: hyper::upgrade::OnUpgrade) -> Result<(), BoxError> {
+    async fn serve(self: Arc<Self>, key: ClusterAndNode, upgrade: hyper::upgrade::OnUpgrade) -> Result<(), BoxError> {
         let connection = upgrade.await?;
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -142,7 +142,7 @@ impl TunnelHub {
         self.tunnels().insert(key.clone(), Tunnel { id, sender });
         self.connected.notify_waiters();
         tracing::debug!(cluster = key.0, node = key.1, "tunnel opened");
-        let end = connection.await;
+        let result = connection.await;
         let mut tunnels = self.tunnels();
         if tunnels.get(&key).is_some_and(|tunnel| tunnel.id == id) {
             tunnels.remove(&key);
@@ -150,7 +150,7 @@ impl TunnelHub {
         }
         drop(tunnels);
         tracing::debug!(cluster = key.0, node = key.1, "tunnel closed");
-        Ok(end?)
+        Ok(result?)
     }
 }
 
@@ -167,7 +167,7 @@ impl ConnectHandler for Arc<TunnelHub> {
             return Err(ApiError::bad_request("a tunnel belongs to one cluster"));
         };
         let node =
-            context.user.name.strip_prefix(NODE_USER).ok_or_else(|| {
+            context.user.name.strip_prefix(NODE_USER_PREFIX).ok_or_else(|| {
                 ApiError::forbidden("", "nodes", &context.user.name, "only a node may open its tunnel")
             })?;
         let protocol = request.headers().get(header::UPGRADE).and_then(|value| value.to_str().ok());
@@ -193,7 +193,7 @@ impl ConnectHandler for Arc<TunnelHub> {
     }
 }
 
-/// `101 Switching Protocols`.
+/// Builds a `101 Switching Protocols` response with the additional `headers`.
 pub(crate) fn switching_protocols(protocol: &str, headers: &[(header::HeaderName, &str)]) -> Response<Body> {
     let mut response = Response::builder()
         .status(StatusCode::SWITCHING_PROTOCOLS)

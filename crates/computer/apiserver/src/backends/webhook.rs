@@ -10,7 +10,7 @@ mod response;
 mod tests;
 mod trust;
 
-pub use address_guard::{Network, ParseNetworkError as NotANetwork};
+pub use address_guard::{Network, ParseNetworkError};
 pub(crate) use resolver::Resolver;
 
 use super::{Destination, Dialer, Port};
@@ -35,7 +35,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 const USER_AGENT: &str = "kube-apiserver-admission";
-const HTTPS: u16 = 443;
+const HTTPS_PORT: u16 = 443;
 
 /// The client of one webhook. Configuration errors are stored, and reported when the webhook is called.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ pub(crate) struct Client {
     authority: String,
     path: String,
     server_name: Result<ServerName<'static>, String>,
-    trust: Result<Arc<ClientConfig>, String>,
+    tls_config: Result<Arc<ClientConfig>, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,32 +57,32 @@ enum Location {
 impl Client {
     /// Parses a `clientConfig` that has passed validation.
     pub(crate) fn new(config: &Value) -> Self {
-        let text = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
+        let string_field = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
         let (location, host, authority, path) = match &config["service"] {
             Value::Null => {
-                let uri: Uri = text(config, "url").parse().unwrap_or_default();
+                let uri: Uri = string_field(config, "url").parse().unwrap_or_default();
                 let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
                 let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
-                let location = Location::Address { host: host.clone(), port: uri.port_u16().unwrap_or(HTTPS) };
+                let location = Location::Address { host: host.clone(), port: uri.port_u16().unwrap_or(HTTPS_PORT) };
                 (location, host, authority, uri.path().to_owned())
             }
             service => {
-                let (namespace, name) = (text(service, "namespace"), text(service, "name"));
-                let port = service["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(HTTPS);
+                let (namespace, name) = (string_field(service, "namespace"), string_field(service, "name"));
+                let port = service["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(HTTPS_PORT);
                 let host = format!("{name}.{namespace}.svc");
                 let authority = format!("{host}:{port}");
-                (Location::Service { namespace, name, port }, host, authority, text(service, "path"))
+                (Location::Service { namespace, name, port }, host, authority, string_field(service, "path"))
             }
         };
         // An undecodable bundle must be an error. Treating it as empty would trust the public CAs.
-        let bundle = decode_bytes(&text(config, "caBundle"))
+        let bundle = decode_bytes(&string_field(config, "caBundle"))
             .ok_or_else(|| "unable to load root certificates: caBundle is not base64 encoded".to_owned());
         Self {
             location,
             authority,
             path: if path.starts_with('/') { path } else { format!("/{path}") },
             server_name: ServerName::try_from(host.clone()).map_err(|_| format!("{host:?} is not a valid server name")),
-            trust: bundle.and_then(|bundle| trust::config(&bundle)).map(Arc::new),
+            tls_config: bundle.and_then(|bundle| trust::config(&bundle)).map(Arc::new),
         }
     }
 
@@ -91,40 +91,40 @@ impl Client {
         &'a self,
         dialer: &'a Dialer,
         reader: &'a Reader,
-        record: &'a LogicalClusterRecord,
+        cluster_record: &'a LogicalClusterRecord,
         document: Value,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Value, String>> {
         // Boxed, so that this large future does not increase the size of every write's future.
-        Box::pin(wait_on_tenant(Box::pin(self.post(dialer, reader, record, document, timeout))))
+        Box::pin(wait_on_tenant(Box::pin(self.post(dialer, reader, cluster_record, document, timeout))))
     }
 
     async fn post(
         &self,
         dialer: &Dialer,
         reader: &Reader,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         document: Value,
         timeout: Duration,
     ) -> Result<Value, String> {
         let document = Bytes::from(document.to_string());
         let path = format!("{}?timeout={}s", self.path, timeout.as_secs());
-        let post_error = |why: String| format!("Post \"https://{}{path}\": {why}", self.authority);
+        let post_error = |message: String| format!("Post \"https://{}{path}\": {message}", self.authority);
         let exchange = async {
             match &self.location {
                 Location::Address { host, port } => {
-                    let allowed = &dialer.webhook_networks;
-                    let addresses = dialer.resolver.resolve(&record.name, host, *port).await;
+                    let allowed_networks = &dialer.webhook_networks;
+                    let addresses = dialer.resolver.resolve(&cluster_record.name, host, *port).await;
                     let addresses =
                         addresses.map_err(|error| post_error(response::unreachable(&self.authority, &error)))?;
-                    let stream = self.dial(addresses, allowed).await.map_err(post_error)?;
+                    let stream = self.dial(addresses, allowed_networks).await.map_err(post_error)?;
                     self.exchange(stream, &path, document, dialer).await
                 }
                 Location::Service { namespace, name, port } => {
-                    let to = Destination::Service { namespace, name, port: Port::Number(*port) };
-                    let stream = dialer.connect(reader, record, &to).await.map_err(|error| {
-                        let missing = error.reason == "NotFound";
-                        post_error(if missing { format!("service {name:?} not found") } else { error.message })
+                    let destination = Destination::Service { namespace, name, port: Port::Number(*port) };
+                    let stream = dialer.connect(reader, cluster_record, &destination).await.map_err(|error| {
+                        let is_missing = error.reason == "NotFound";
+                        post_error(if is_missing { format!("service {name:?} not found") } else { error.message })
                     })?;
                     self.exchange(stream, &path, document, dialer).await
                 }
@@ -137,29 +137,29 @@ impl Client {
     }
 
     /// Connects to the first of `addresses` that is allowed and reachable.
-    async fn dial(&self, addresses: Vec<SocketAddr>, allowed: &[Network]) -> Result<TcpStream, String> {
+    async fn dial(&self, addresses: Vec<SocketAddr>, allowed_networks: &[Network]) -> Result<TcpStream, String> {
         let unreachable = |error: io::Error| response::unreachable(&self.authority, &error);
-        let mut why = response::forbidden(&self.authority);
+        let mut last_error = response::forbidden(&self.authority);
         for address in addresses {
-            if address_guard::is_allowed(address.ip(), allowed) {
+            if address_guard::is_allowed(address.ip(), allowed_networks) {
                 match TcpStream::connect(address).await {
                     Ok(stream) => return Ok(stream),
-                    Err(error) => why = unreachable(error),
+                    Err(error) => last_error = unreachable(error),
                 }
             }
         }
-        Err(why)
+        Err(last_error)
     }
 
     async fn exchange<S>(&self, stream: S, path: &str, document: Bytes, dialer: &Dialer) -> Result<Value, String>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let post_error = |why: &dyn std::fmt::Display| format!("Post \"https://{}{path}\": {why}", self.authority);
-        let trust = Arc::clone(self.trust.as_ref().map_err(Clone::clone)?);
-        let name = self.server_name.clone().map_err(|why| post_error(&why))?;
-        let stream = TlsConnector::from(trust).connect(name, stream).await;
-        let stream = stream.map_err(|error| post_error(&response::untrusted(&self.authority, &error)))?;
+        let post_error = |cause: &dyn std::fmt::Display| format!("Post \"https://{}{path}\": {cause}", self.authority);
+        let tls_config = Arc::clone(self.tls_config.as_ref().map_err(Clone::clone)?);
+        let name = self.server_name.clone().map_err(|cause| post_error(&cause))?;
+        let stream = TlsConnector::from(tls_config).connect(name, stream).await;
+        let stream = stream.map_err(|error| post_error(&response::handshake_failed(&self.authority, &error)))?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| post_error(&response::connection_failed(&error)))?;
@@ -177,14 +177,14 @@ impl Client {
             let body = Limited::new(response.into_body(), dialer.max_webhook_response_bytes);
             let body =
                 body.collect().await.map_err(|error| format!("failed to read the response: {error}"))?.to_bytes();
-            response::read(status, &body)
+            response::parse(status, &body)
         };
         // Drive the connection here instead of in a task, so that it closes with the call.
         tokio::pin!(connection, receive);
         tokio::select! {
             biased;
             response = &mut receive => response,
-            end = &mut connection => match end {
+            result = &mut connection => match result {
                 // The connection has closed, but the response may already be buffered.
                 Ok(()) => receive.await,
                 Err(error) => Err(post_error(&response::connection_failed(&error))),

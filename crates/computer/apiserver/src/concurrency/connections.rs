@@ -21,18 +21,19 @@ pub(crate) struct Connections {
 
 #[derive(Debug)]
 struct UnauthenticatedConnections {
-    max: usize,
+    capacity: usize,
     last_id: u64,
-    /// Keyed by connection ID, so the oldest comes first.
-    all: BTreeMap<u64, (IpAddr, Arc<Notify>)>,
+    /// The source address and the eviction signal of each connection. IDs increase, so the oldest connection comes
+    /// first.
+    by_id: BTreeMap<u64, (IpAddr, Arc<Notify>)>,
 }
 
 impl Connections {
-    pub(crate) fn new(authenticated: usize, unauthenticated: usize) -> Self {
+    pub(crate) fn new(max_authenticated: usize, max_unauthenticated: usize) -> Self {
         let unauthenticated =
-            UnauthenticatedConnections { max: unauthenticated.max(1), last_id: 0, all: BTreeMap::new() };
+            UnauthenticatedConnections { capacity: max_unauthenticated.max(1), last_id: 0, by_id: BTreeMap::new() };
         Self {
-            authenticated: ConcurrencyLimiter::without_queue(authenticated),
+            authenticated: ConcurrencyLimiter::without_queue(max_authenticated),
             unauthenticated: Arc::new(Mutex::new(unauthenticated)),
         }
     }
@@ -57,24 +58,24 @@ impl Connections {
 
 impl UnauthenticatedConnections {
     fn register(&mut self, address: IpAddr, eviction: &Arc<Notify>) -> u64 {
-        if self.all.len() >= self.max
+        if self.by_id.len() >= self.capacity
             && let Some(oldest) = self.eviction_candidate()
-            && let Some((_, victim)) = self.all.remove(&oldest)
+            && let Some((_, victim)) = self.by_id.remove(&oldest)
         {
             victim.notify_one();
         }
         self.last_id += 1;
-        self.all.insert(self.last_id, (address, Arc::clone(eviction)));
+        self.by_id.insert(self.last_id, (address, Arc::clone(eviction)));
         self.last_id
     }
 
     fn eviction_candidate(&self) -> Option<u64> {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
-        for (address, _) in self.all.values() {
+        for (address, _) in self.by_id.values() {
             *counts.entry(*address).or_default() += 1;
         }
-        let max = counts.values().max()?;
-        self.all.iter().find(|(_, (address, _))| counts.get(address) == Some(max)).map(|(id, _)| *id)
+        let highest_count = counts.values().max()?;
+        self.by_id.iter().find(|(_, (address, _))| counts.get(address) == Some(highest_count)).map(|(id, _)| *id)
     }
 }
 
@@ -101,7 +102,7 @@ impl ConnectionSlot {
         let permit = self.connections.authenticated.acquire(flow()).await?;
         // A concurrent request on the same connection may have set it already.
         let _ = self.permit.set(permit);
-        self.connections.unauthenticated().all.remove(&self.id);
+        self.connections.unauthenticated().by_id.remove(&self.id);
         Ok(())
     }
 
@@ -116,7 +117,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.connections.unauthenticated().all.remove(&self.id);
+        self.connections.unauthenticated().by_id.remove(&self.id);
     }
 }
 
@@ -129,24 +130,24 @@ mod tests {
     #[tokio::test]
     async fn unauthenticated_floods_evict_only_their_own_connections() {
         let connections = Connections::new(6, 4);
-        let [flood, quiet] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
+        let [flood_address, quiet_address] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
         let flow = || FlowKey { cluster: "a".to_owned(), user: "u".to_owned() };
-        let authenticated = connections.register(flood);
+        let authenticated = connections.register(flood_address);
         authenticated.assign_to(flow).await.unwrap();
-        let waiting = connections.register(quiet);
-        let flooding: Vec<ConnectionSlot> = (0..9).map(|_| connections.register(flood)).collect();
+        let quiet_connection = connections.register(quiet_address);
+        let flooding: Vec<ConnectionSlot> = (0..9).map(|_| connections.register(flood_address)).collect();
         let evicted = |slot: &ConnectionSlot| slot.evicted().now_or_never().is_some();
         assert_eq!(flooding.iter().map(evicted).collect::<Vec<_>>(), [[true; 6].as_slice(), &[false; 3]].concat());
-        assert!(!evicted(&authenticated) && !evicted(&waiting));
+        assert!(!evicted(&authenticated) && !evicted(&quiet_connection));
 
         // An authenticated user is limited to a share of the capacity.
-        let second = connections.register(flood);
+        let second = connections.register(flood_address);
         second.assign_to(flow).await.unwrap();
-        let third = connections.register(flood);
+        let third = connections.register(flood_address);
         assert_eq!(third.assign_to(flow).await.unwrap_err().code, 429);
         drop(second);
         third.assign_to(flow).await.unwrap();
-        drop((authenticated, waiting, flooding, third));
-        assert!(connections.unauthenticated().all.is_empty());
+        drop((authenticated, quiet_connection, flooding, third));
+        assert!(connections.unauthenticated().by_id.is_empty());
     }
 }

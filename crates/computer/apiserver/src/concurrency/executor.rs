@@ -9,16 +9,16 @@ use std::time::Duration;
 pub(crate) struct FairExecutor {
     limiter: ConcurrencyLimiter,
     /// Jobs up to this input size run inline, because queueing would cost more than the job.
-    inline_bytes: usize,
+    max_inline_bytes: usize,
 }
 
 impl FairExecutor {
     /// Creates an executor that runs at most `seats` jobs concurrently.
-    pub(crate) fn new(seats: usize, queue_slots: usize, queue_timeout: Duration, inline_bytes: usize) -> Self {
-        Self { limiter: ConcurrencyLimiter::new(seats, queue_slots, queue_timeout), inline_bytes }
+    pub(crate) fn new(seats: usize, queue_slots: usize, queue_timeout: Duration, max_inline_bytes: usize) -> Self {
+        Self { limiter: ConcurrencyLimiter::new(seats, queue_slots, queue_timeout), max_inline_bytes }
     }
 
-    /// Runs `work`, whose input size is `bytes`, on behalf of `cluster`.
+    /// Runs `work`, whose input size is `input_bytes`, on behalf of `cluster`.
     ///
     /// A started job finishes even if the caller is cancelled, so it should cache its own result if other requests need
     /// it.
@@ -28,18 +28,18 @@ impl FairExecutor {
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         cluster: &str,
-        bytes: usize,
+        input_bytes: usize,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ApiError> {
-        if bytes <= self.inline_bytes {
+        if input_bytes <= self.max_inline_bytes {
             return Ok(work());
         }
         let permit = self.limiter.acquire(FlowKey::cluster(cluster)).await?;
-        let working = runtime::spawn_blocking(move || {
+        let task = runtime::spawn_blocking(move || {
             let _permit = permit;
             work()
         });
-        working.await.map_err(|_| ApiError::internal("a background job of the request failed"))
+        task.await.map_err(|_| ApiError::internal("a background job of the request failed"))
     }
 }
 
@@ -53,7 +53,7 @@ mod tests {
     async fn a_large_job_blocks_only_its_own_cluster() {
         let executor = FairExecutor::new(2, 8, Duration::from_millis(50), 10);
         let (release, released) = mpsc::channel::<()>();
-        let long = executor.run("a", 11, move || released.recv().is_ok());
+        let long_job = executor.run("a", 11, move || released.recv().is_ok());
         let others = async {
             // These run while the long job is blocked, although the runtime has only one thread.
             assert_eq!(executor.run("a", 10, || 1).await, Ok(1), "small work does not wait");
@@ -61,7 +61,7 @@ mod tests {
             assert_eq!(executor.run("a", 11, || 3).await.unwrap_err().code, 429);
             release.send(()).unwrap();
         };
-        let (done, ()) = tokio::join!(long, others);
+        let (done, ()) = tokio::join!(long_job, others);
         assert_eq!(done, Ok(true));
         assert_eq!(executor.run("a", 11, || 3).await, Ok(3));
     }

@@ -5,15 +5,15 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::OwnedMutexGuard;
 
-/// Clones share the same locks.
+/// A set of mutexes that are addressed by key. Clones share the same locks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyedMutex(Arc<Mutex<HashMap<Vec<u8>, Entry>>>);
 
 #[derive(Debug, Default)]
 struct Entry {
     mutex: Arc<tokio::sync::Mutex<()>>,
-    /// The holder and the waiters.
-    users: usize,
+    /// The number of tasks that hold the mutex or wait for it.
+    ref_count: usize,
 }
 
 /// Unlocks the key on drop.
@@ -29,7 +29,7 @@ impl KeyedMutex {
         let mutex = {
             let mut entries = self.entries();
             let entry = entries.entry(key.to_vec()).or_default();
-            entry.users += 1;
+            entry.ref_count += 1;
             Arc::clone(&entry.mutex)
         };
         // Created before the wait, so that a cancelled waiter is unregistered too.
@@ -47,8 +47,8 @@ impl Drop for KeyedGuard {
     fn drop(&mut self) {
         let mut entries = self.owner.entries();
         let Some(entry) = entries.get_mut(&self.key) else { return };
-        entry.users -= 1;
-        if entry.users == 0 {
+        entry.ref_count -= 1;
+        if entry.ref_count == 0 {
             entries.remove(&self.key);
             entries.shrink_if_sparse();
         }

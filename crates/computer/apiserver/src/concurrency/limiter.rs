@@ -46,12 +46,13 @@ impl FlowKey {
     }
 }
 
-type Waiting = Queue<oneshot::Sender<()>>;
+type WaiterQueue = Queue<oneshot::Sender<()>>;
 
-/// Grants a limited number of seats, and queues further requests fairly. Clones share the same state.
+/// Grants a limited number of seats, and queues further requests fairly. As in Kubernetes API Priority and Fairness, a
+/// seat is the right to run one request. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct ConcurrencyLimiter {
-    queue: Arc<Mutex<Waiting>>,
+    queue: Arc<Mutex<WaiterQueue>>,
     queue_timeout: Duration,
     timer_running: Arc<AtomicBool>,
 }
@@ -68,8 +69,8 @@ impl ConcurrencyLimiter {
         Self { queue, queue_timeout, timer_running: Arc::default() }
     }
 
-    /// Creates a limiter for permits that are held as long as the tenant wants, so that queueing for one is pointless.
-    /// The last quarter is reserved for clusters that hold few.
+    /// Creates a limiter that rejects requests instead of queueing them. It suits permits that a tenant can hold
+    /// indefinitely, such as those of watches. A quarter of the seats is reserved for clusters that hold few permits.
     pub(crate) fn without_queue(seats: usize) -> Self {
         let limiter = Self::new(seats, 0, Duration::ZERO);
         limiter.queue().reserve(seats / 4);
@@ -81,15 +82,16 @@ impl ConcurrencyLimiter {
     /// # Errors
     /// 429 if the queue is full or the wait times out.
     pub(crate) async fn acquire(&self, flow: FlowKey) -> Result<Permit, ApiError> {
-        let busy = || ApiError::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_SECONDS);
+        let too_many_requests =
+            || ApiError::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_SECONDS);
         let (waiter, wakeup) = oneshot::channel();
         let ticket = match self.queue().arrive(&flow, waiter, Instant::now()) {
             Arrival::Seated => None,
             Arrival::Waiting(ticket) => Some(ticket),
-            Arrival::Rejected => return Err(busy()),
+            Arrival::Rejected => return Err(too_many_requests()),
         };
         // Create the permit before waiting, so that cancellation releases the queue slot.
-        let mut permit = Permit { limiter: self.clone(), flow, ticket, since: Instant::now() };
+        let mut permit = Permit { limiter: self.clone(), flow, ticket, acquired_at: Instant::now() };
         if ticket.is_none() {
             return Ok(permit);
         }
@@ -97,10 +99,10 @@ impl ConcurrencyLimiter {
         match tokio::time::timeout(self.queue_timeout, wakeup).await {
             Ok(Ok(())) => {
                 permit.ticket = None;
-                permit.since = Instant::now();
+                permit.acquired_at = Instant::now();
                 Ok(permit)
             }
-            _ => Err(busy()),
+            _ => Err(too_many_requests()),
         }
     }
 
@@ -123,7 +125,7 @@ impl ConcurrencyLimiter {
         });
     }
 
-    fn queue(&self) -> MutexGuard<'_, Waiting> {
+    fn queue(&self) -> MutexGuard<'_, WaiterQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -135,7 +137,7 @@ pub(crate) struct Permit {
     flow: FlowKey,
     /// Set while the request is queued.
     ticket: Option<u64>,
-    since: Instant,
+    acquired_at: Instant,
 }
 
 impl Drop for Permit {
@@ -144,13 +146,13 @@ impl Drop for Permit {
         if self.ticket.is_some_and(|ticket| queue.leave(&self.flow, ticket)) {
             return;
         }
-        queue.finish(&self.flow, self.since.elapsed());
+        queue.finish(&self.flow, self.acquired_at.elapsed());
         dispatch(&mut queue);
     }
 }
 
 /// Wakes all queued requests that can get a seat.
-fn dispatch(queue: &mut Waiting) {
+fn dispatch(queue: &mut WaiterQueue) {
     let now = Instant::now();
     while let Some(wakeup) = queue.next(now) {
         // A cancelled waiter releases the seat when its permit is dropped.

@@ -8,7 +8,7 @@ mod availability;
 mod discovery;
 mod remote;
 
-pub(crate) use remote::Remote;
+pub(crate) use remote::ExtensionServer;
 
 use super::{paths, proxy};
 use crate::backends::forward::{forward, unreachable};
@@ -37,15 +37,15 @@ impl Aggregator {
     /// Finds the extension API server for a path. The caller has checked that no built-in kind serves it.
     pub(crate) async fn backend_for(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         path: &str,
-    ) -> Result<Option<Remote>, ApiError> {
+    ) -> Result<Option<ExtensionServer>, ApiError> {
         let Some((group, version)) = remote::group_version(path) else { return Ok(None) };
-        let service = api_services::get(&self.registry, record, &format!("{version}.{group}")).await?;
-        let Some(remote) = service.as_ref().and_then(Remote::read) else { return Ok(None) };
-        let (kinds, _) = self.registry.storage().custom_kinds(record).await?;
-        let local = kinds.iter().any(|kind| kind.gvk.group == group && kind.gvk.version == version);
-        Ok((!local).then_some(remote))
+        let service = api_services::get(&self.registry, cluster_record, &format!("{version}.{group}")).await?;
+        let Some(backend) = service.as_ref().and_then(ExtensionServer::parse) else { return Ok(None) };
+        let (kinds, _) = self.registry.storage().custom_kinds(cluster_record).await?;
+        let is_served_locally = kinds.iter().any(|kind| kind.gvk.group == group && kind.gvk.version == version);
+        Ok((!is_served_locally).then_some(backend))
     }
 
     /// Proxies a request on behalf of `user`. An unreachable backend yields a 503 response.
@@ -54,26 +54,26 @@ impl Aggregator {
     /// If the request cannot be rewritten for the backend.
     pub(crate) async fn proxy(
         &self,
-        record: &LogicalClusterRecord,
-        remote: &Remote,
+        cluster_record: &LogicalClusterRecord,
+        backend: &ExtensionServer,
         user: &UserInfo,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let uri = request.uri().clone();
-        let path = uri.path().strip_prefix(&paths::prefix(&uri)).unwrap_or_default();
+        let path = uri.path().strip_prefix(&paths::cluster_prefix(&uri)).unwrap_or_default();
         proxy::set_path_and_query(&mut request, path, uri.query())?;
         headers::remove_credentials(request.headers_mut());
         remote::set_identity_headers(request.headers_mut(), user)?;
-        let response = match self.call(record, remote, request).await {
+        let response = match self.call(cluster_record, backend, request).await {
             Ok(response) => response,
             Err(error) => {
-                tracing::debug!(error = error.message, service = remote.host(), "extension API server is unreachable");
+                tracing::debug!(error = error.message, service = backend.host(), "extension API server is unreachable");
                 return Ok(error_response(StatusCode::SERVICE_UNAVAILABLE, "service unavailable"));
             }
         };
         if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
-            let why = "the backend attempted to redirect this request, which is not permitted";
-            return Ok(error_response(StatusCode::BAD_GATEWAY, why));
+            let message = "the backend attempted to redirect this request, which is not permitted";
+            return Ok(error_response(StatusCode::BAD_GATEWAY, message));
         }
         Ok(response)
     }
@@ -81,35 +81,42 @@ impl Aggregator {
     /// Sends a request whose path and identity headers are already set.
     async fn call(
         &self,
-        record: &LogicalClusterRecord,
-        remote: &Remote,
+        cluster_record: &LogicalClusterRecord,
+        backend: &ExtensionServer,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        let limits = self.registry.options().nodes.as_ref().ok_or_else(ApiError::no_such_path)?.options;
-        let host = remote.host();
+        let stream_options = self.registry.options().nodes.as_ref().ok_or_else(ApiError::no_such_path)?.options;
+        let host = backend.host();
         let name = ServerName::try_from(host.clone()).map_err(ApiError::internal)?;
         request.headers_mut().insert(header::HOST, HeaderValue::try_from(host).map_err(ApiError::internal)?);
-        let (namespace, port) = (&remote.namespace, Port::Number(remote.port));
-        let service = Destination::Service { namespace, name: &remote.service, port };
-        let connection = self.registry.dialer().connect(self.registry.reader(), record, &service).await?;
-        let identity = self.keys.front_proxy().map_err(ApiError::internal)?;
-        let secured = tls::secure(connection, name, remote.trust(), Some(identity), limits.answer_timeout).await;
-        forward(secured.map_err(unreachable)?, request, limits.idle_timeout).await
+        let (namespace, port) = (&backend.namespace, Port::Number(backend.port));
+        let service = Destination::Service { namespace, name: &backend.service, port };
+        let connection = self.registry.dialer().connect(self.registry.reader(), cluster_record, &service).await?;
+        let client_certificate = self.keys.issue_front_proxy_certificate().map_err(ApiError::internal)?;
+        let tls_stream = tls::handshake(
+            connection,
+            name,
+            backend.verification(),
+            Some(client_certificate),
+            stream_options.answer_timeout,
+        )
+        .await;
+        forward(tls_stream.map_err(unreachable)?, request, stream_options.idle_timeout).await
     }
 
     /// The cluster's extension API servers with their APIService objects, highest priority first.
-    async fn remotes(&self, record: &LogicalClusterRecord) -> Result<Vec<(Remote, Value)>, ApiError> {
-        let services = api_services::list_stored(&self.registry, record).await?;
-        let mut remotes: Vec<(Remote, Value)> =
-            services.into_iter().filter_map(|service| Some((Remote::read(&service)?, service))).collect();
-        remotes.sort_by_key(|(remote, _)| std::cmp::Reverse(remote.priority));
-        Ok(remotes)
+    async fn backends(&self, cluster_record: &LogicalClusterRecord) -> Result<Vec<(ExtensionServer, Value)>, ApiError> {
+        let services = api_services::list_stored(&self.registry, cluster_record).await?;
+        let mut backends: Vec<(ExtensionServer, Value)> =
+            services.into_iter().filter_map(|service| Some((ExtensionServer::parse(&service)?, service))).collect();
+        backends.sort_by_key(|(backend, _)| std::cmp::Reverse(backend.priority));
+        Ok(backends)
     }
 }
 
 /// A plain-text error response that replaces the backend's response.
-fn error_response(status: StatusCode, why: &str) -> Response<Body> {
-    let mut response = respond::with_content_type(status, "text/plain; charset=utf-8", format!("{why}\n"));
+fn error_response(status: StatusCode, message: &str) -> Response<Body> {
+    let mut response = respond::with_content_type(status, "text/plain; charset=utf-8", format!("{message}\n"));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }

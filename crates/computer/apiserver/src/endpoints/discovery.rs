@@ -48,7 +48,7 @@ impl ApiDocuments {
     }
 
     /// Builds the documents for these kinds plus `custom`.
-    fn with(&self, custom: &[Arc<ResourceDefinition>]) -> Self {
+    fn with_custom_kinds(&self, custom: &[Arc<ResourceDefinition>]) -> Self {
         let definitions: Vec<_> = self.definitions.iter().chain(custom).cloned().collect();
         Self {
             documents: Documents::new(&definitions),
@@ -60,8 +60,8 @@ impl ApiDocuments {
     /// Whether this set contains the group version of an API path or an OpenAPI v3 path.
     pub(crate) fn serves(&self, path: &str) -> bool {
         let path = path.strip_prefix("/openapi/v3").unwrap_or(path);
-        let end = path.match_indices('/').nth(3).map_or(path.len(), |(at, _)| at);
-        path.get(..end).is_some_and(|version| self.documents.at(version).is_some())
+        let end = path.match_indices('/').nth(3).map_or(path.len(), |(offset, _)| offset);
+        path.get(..end).is_some_and(|version| self.documents.get(version).is_some())
     }
 
     pub(crate) fn definition(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<ResourceDefinition>> {
@@ -80,38 +80,47 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     /// Builds the documents for `definitions`, omitting connect subresources that have no handler.
-    pub(crate) fn new(definitions: &[ResourceDefinition], handled: &HashSet<(GroupResource, String)>) -> Self {
-        let visible: Vec<Arc<ResourceDefinition>> =
-            definitions.iter().map(|definition| Arc::new(without_unhandled(definition, handled))).collect();
+    pub(crate) fn new(
+        definitions: &[ResourceDefinition],
+        handled_subresources: &HashSet<(GroupResource, String)>,
+    ) -> Self {
+        let visible: Vec<Arc<ResourceDefinition>> = definitions
+            .iter()
+            .map(|definition| Arc::new(without_unhandled(definition, handled_subresources)))
+            .collect();
         let clusters = visible.iter().filter(|d| d.audience == Audience::Every).cloned().collect();
         let (workspaces, clusters) = (Arc::new(ApiDocuments::new(visible)), Arc::new(ApiDocuments::new(clusters)));
         Self { workspaces, clusters, custom: IdleCache::new(MAX_CUSTOM_SETS) }
     }
 
     /// The documents of a workspace or a cluster without CRDs.
-    pub(crate) fn built_in(&self, workspace: bool) -> &Arc<ApiDocuments> {
-        if workspace { &self.workspaces } else { &self.clusters }
+    pub(crate) fn built_in(&self, is_workspace: bool) -> &Arc<ApiDocuments> {
+        if is_workspace { &self.workspaces } else { &self.clusters }
     }
 
     /// The documents of a logical cluster, including its custom resources.
-    pub(crate) async fn served(
+    pub(crate) async fn documents_for(
         &self,
         registry: &Registry,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
     ) -> Result<Arc<ApiDocuments>, ApiError> {
-        let workspace = record.kind == LogicalClusterKind::Workspace;
-        let (kinds, digest) = registry.storage().custom_kinds(record).await?;
+        let is_workspace = cluster_record.kind == LogicalClusterKind::Workspace;
+        let (kinds, digest) = registry.storage().custom_kinds(cluster_record).await?;
         if kinds.is_empty() {
-            return Ok(Arc::clone(self.built_in(workspace)));
+            return Ok(Arc::clone(self.built_in(is_workspace)));
         }
-        let key = format!("{workspace}{digest}");
+        let key = format!("{is_workspace}{digest}");
         if let Some(cached) = self.custom.get(&key) {
             return Ok(cached);
         }
         let custom: Vec<_> = kinds.iter().map(|kind| Arc::clone(kind.definition())).collect();
-        let (built_in, bytes) = (Arc::clone(self.built_in(workspace)), kinds.iter().map(|kind| kind.bytes()).sum());
-        let documents =
-            registry.storage().executor().run(&record.name, bytes, move || Arc::new(built_in.with(&custom))).await?;
+        let (built_in, input_bytes) =
+            (Arc::clone(self.built_in(is_workspace)), kinds.iter().map(|kind| kind.crd_size_bytes()).sum());
+        let documents = registry
+            .storage()
+            .executor()
+            .run(&cluster_record.name, input_bytes, move || Arc::new(built_in.with_custom_kinds(&custom)))
+            .await?;
         self.custom.insert(&key, Arc::clone(&documents));
         Ok(documents)
     }
@@ -124,14 +133,14 @@ impl Catalog {
 
 fn without_unhandled(
     definition: &ResourceDefinition,
-    handled: &HashSet<(GroupResource, String)>,
+    handled_subresources: &HashSet<(GroupResource, String)>,
 ) -> ResourceDefinition {
     let mut visible = definition.clone();
     let resource = definition.group_resource();
     visible.subresources.connect.retain(|ConnectSubresource { name, .. }| {
         REGISTRY_SUBRESOURCES.contains(&name.as_str())
             || definition.edit(name).is_some()
-            || handled.contains(&(resource.clone(), name.clone()))
+            || handled_subresources.contains(&(resource.clone(), name.clone()))
     });
     visible
 }

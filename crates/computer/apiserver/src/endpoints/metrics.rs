@@ -9,18 +9,22 @@ use std::fs;
 pub(crate) const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Renders the current metrics, omitting any that the kernel does not report.
-pub(crate) fn text() -> String {
+pub(crate) fn render() -> String {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let status = |name: &str| {
+    let status_field = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
         line.split_whitespace().next()?.parse::<usize>().ok()
     };
-    let files = fs::read_dir("/proc/self/fd").ok().map(Iterator::count);
+    let open_fds = fs::read_dir("/proc/self/fd").ok().map(Iterator::count);
     let tasks = tokio::runtime::Handle::try_current().ok().map(|runtime| runtime.metrics().num_alive_tasks());
     let metrics = [
-        ("process_resident_memory_bytes", "Resident memory size in bytes.", status("VmRSS:").map(|kib| kib * 1024)),
-        ("process_open_fds", "Number of open file descriptors.", files),
-        ("process_threads", "Number of threads.", status("Threads:")),
+        (
+            "process_resident_memory_bytes",
+            "Resident memory size in bytes.",
+            status_field("VmRSS:").map(|kib| kib * 1024),
+        ),
+        ("process_open_fds", "Number of open file descriptors.", open_fds),
+        ("process_threads", "Number of threads.", status_field("Threads:")),
         ("tokio_alive_tasks", "Number of asynchronous tasks that have not ended.", tasks),
     ];
     let mut text = String::new();

@@ -1,7 +1,7 @@
 //! The join endpoint, which issues and renews the client certificates of nodes.
 
 use crate::auth::authentication::tokens::Claims;
-use crate::auth::authentication::{Authenticator, Peer, bearer};
+use crate::auth::authentication::{Authenticator, Peer, bearer_token};
 use crate::auth::authorization::node;
 use crate::http_util::respond;
 use crate::pki::{self, Leaf};
@@ -47,16 +47,20 @@ impl JoiningNode {
         headers: &HeaderMap,
     ) -> Result<Self, ApiError> {
         let user = format!("{}{node}", node::USER_PREFIX);
-        let token = match bearer(headers) {
+        let token = match bearer_token(headers) {
             Some(token) => {
-                let claims = authenticator.join_token(&token).await?;
-                Some(claims.filter(|c| c.cluster == cluster && c.sub == user).ok_or_else(ApiError::unauthorized)?)
+                let claims = authenticator.verify_join_token(&token).await?;
+                Some(
+                    claims
+                        .filter(|claims| claims.cluster == cluster && claims.sub == user)
+                        .ok_or_else(ApiError::unauthorized)?,
+                )
             }
             None => {
-                let identity = authenticator.certificate(peer).await?;
-                let own = identity
+                let identity = authenticator.authenticate_certificate(peer).await?;
+                let is_same_node = identity
                     .is_some_and(|i| i.cluster == cluster && i.user.name == user && i.user.in_group(GROUP_NODES));
-                if !own {
+                if !is_same_node {
                     return Err(ApiError::unauthorized());
                 }
                 None
@@ -71,15 +75,15 @@ impl NodeJoinHandler {
     pub(crate) async fn join(
         &self,
         cluster: &str,
-        joiner: JoiningNode,
+        joining_node: JoiningNode,
         body: &[u8],
     ) -> Result<Response<Body>, ApiError> {
-        let JoiningNode { user, token } = joiner;
+        let JoiningNode { user, token } = joining_node;
         let request: JoinRequest =
             serde_json::from_slice(body).map_err(|error| ApiError::bad_request(error.to_string()))?;
-        let key = pki::requested_key(&request.certificate_request)
+        let key = pki::parse_csr_public_key(&request.certificate_request)
             .map_err(|error| ApiError::bad_request(error.to_string()))?;
-        let record = self.registry.logical_cluster(cluster).await?.ok_or_else(ApiError::unauthorized)?;
+        let cluster_record = self.registry.logical_cluster(cluster).await?.ok_or_else(ApiError::unauthorized)?;
         if let Some(claims) = token {
             // Do this last, so that a rejected request does not consume the token.
             self.consume_token(cluster, &claims.jti, claims.exp.unwrap_or(i64::MAX)).await?;
@@ -87,23 +91,23 @@ impl NodeJoinHandler {
         let groups = [GROUP_NODES.to_owned()];
         let leaf =
             Leaf { common_name: &user, organisations: &groups, names: &[], addresses: &[], lifetime: self.lifetime };
-        let certificate = record.authority.sign(&leaf, &key).map_err(ApiError::internal)?;
+        let certificate = cluster_record.authority.sign(&leaf, &key).map_err(ApiError::internal)?;
         let response = JoinResponse { certificate: pki::certificate_pem(&certificate) };
         Ok(respond::json(StatusCode::CREATED, &response))
     }
 
     /// Records that a token has been used, or fails with 401 if it was used before. Also deletes records of expired
     /// tokens.
-    async fn consume_token(&self, cluster: &str, id: &str, expires_at: i64) -> Result<(), ApiError> {
+    async fn consume_token(&self, cluster: &str, token_id: &str, expires_at: i64) -> Result<(), ApiError> {
         let prefix = join_prefix(cluster);
-        let key = Bytes::from(format!("{prefix}{id}"));
+        let key = Bytes::from(format!("{prefix}{token_id}"));
         let store = self.registry.store();
-        let failed = |error: store::Error| {
+        let to_api_error = |error: store::Error| {
             tracing::warn!(error = runtime::error_chain(&error), "failed to record a used join token");
             ApiError::unavailable("failed to record the join")
         };
         let options = RangeOptions { at: None, limit: Some(MAX_CLEANUP_PER_JOIN) };
-        let used_tokens = store.range(&KeyRange::prefix(prefix), options).await.map_err(failed)?;
+        let used_tokens = store.range(&KeyRange::prefix(prefix), options).await.map_err(to_api_error)?;
         let now = jiff::Timestamp::now().as_second();
         let is_expired = |value: &[u8]| {
             std::str::from_utf8(value)
@@ -120,7 +124,7 @@ impl NodeJoinHandler {
         ops.push(Op::Put { key: key.clone(), value: expires_at.to_string().into() });
         let cluster_key = Bytes::from(format!("lc/{cluster}"));
         let conditions = vec![(cluster_key, Condition::Present), (key, Condition::Absent)];
-        match store.commit(Txn { conditions, ops }).await.map_err(failed)? {
+        match store.commit(Txn { conditions, ops }).await.map_err(to_api_error)? {
             Commit::Done { .. } => {
                 tracing::info!(cluster, "a node joined");
                 Ok(())

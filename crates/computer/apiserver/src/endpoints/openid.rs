@@ -12,13 +12,13 @@ use ring::signature::KeyPair as _;
 use serde_json::{Value, json};
 
 /// The path of the provider configuration.
-pub(crate) const CONFIGURATION: &str = "/.well-known/openid-configuration";
+pub(crate) const CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
 /// The path of the JSON Web Key Set.
-pub(crate) const KEYS: &str = "/openid/v1/jwks";
+pub(crate) const JWKS_PATH: &str = "/openid/v1/jwks";
 
 /// Serves the two discovery documents, and returns `None` for any other request. `prefix` is the request's
 /// `/clusters/<name>`, or empty.
-pub(crate) fn describe(
+pub(crate) fn serve(
     keys: &ServerKeys,
     cluster: &str,
     prefix: &str,
@@ -27,8 +27,10 @@ pub(crate) fn describe(
 ) -> Option<Response<Body>> {
     let (media_type, document) = match info.path.as_str() {
         _ if info.verb != "get" => return None,
-        CONFIGURATION => ("application/json", configuration(cluster, &format!("{}{prefix}{KEYS}", server(request)))),
-        KEYS => ("application/jwk-set+json", json!({"keys": [public(keys.signing())]})),
+        CONFIGURATION_PATH => {
+            ("application/json", configuration(cluster, &format!("{}{prefix}{JWKS_PATH}", server_url(request))))
+        }
+        JWKS_PATH => ("application/jwk-set+json", json!({"keys": [public_jwk(keys.signing_key())]})),
         _ => return None,
     };
     let mut response = respond::with_content_type(StatusCode::OK, media_type, document.to_string());
@@ -37,18 +39,18 @@ pub(crate) fn describe(
 }
 
 /// The server URL that the client used.
-fn server(request: &Request<Body>) -> String {
-    let named = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-    match request.uri().authority().map(http::uri::Authority::as_str).or(named) {
+fn server_url(request: &Request<Body>) -> String {
+    let host_header = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+    match request.uri().authority().map(http::uri::Authority::as_str).or(host_header) {
         Some(host) => format!("https://{host}"),
         None => AUDIENCE.to_owned(),
     }
 }
 
-fn configuration(cluster: &str, keys: &str) -> Value {
+fn configuration(cluster: &str, jwks_uri: &str) -> Value {
     json!({
         "issuer": issuer(cluster),
-        "jwks_uri": keys,
+        "jwks_uri": jwks_uri,
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
         "id_token_signing_alg_values_supported": ["ES256"],
@@ -56,10 +58,10 @@ fn configuration(cluster: &str, keys: &str) -> Value {
 }
 
 /// The public key as a JSON Web Key (RFC 7517).
-fn public(key: &SigningKey) -> Value {
+fn public_jwk(key: &SigningKey) -> Value {
     // An uncompressed point is a tag byte followed by x and y.
     let point = key.pair.public_key().as_ref();
     let (x, y) = point.get(1..).unwrap_or_default().split_at(point.len() / 2);
-    let encode = |number: &[u8]| URL_SAFE_NO_PAD.encode(number);
+    let encode = |coordinate: &[u8]| URL_SAFE_NO_PAD.encode(coordinate);
     json!({"use": "sig", "kty": "EC", "kid": key.id, "crv": "P-256", "alg": "ES256", "x": encode(x), "y": encode(y)})
 }

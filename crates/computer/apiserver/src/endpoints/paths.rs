@@ -12,13 +12,14 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// Version of the Kubernetes API that is served.
-const MINOR: &str = "36";
+const MINOR_VERSION: &str = "36";
 const GIT_VERSION: &str = concat!("v1.36.0+socialweb-computer.", env!("CARGO_PKG_VERSION"));
 /// The media type of OpenAPI v2 in protobuf. Clients also send the older spelling, whose `@` is not valid in a media
 /// type.
 const OPENAPI_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 const OPENAPI_PROTOBUF_OLD: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+/// The media type of aggregated discovery.
+const DISCOVERY_V2: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// Whether a path needs no authorization.
 pub(crate) fn is_public(path: &str) -> bool {
@@ -58,11 +59,11 @@ impl Health {
         if !matches!(endpoint, "healthz" | "livez" | "readyz") {
             return None;
         }
-        let excluded = |name: &str| info.query.iter().any(|(key, value)| key == "exclude" && value == name);
+        let is_excluded = |name: &str| info.query.iter().any(|(key, value)| key == "exclude" && value == name);
         let mut checks = self.checks(&info.path);
         match health_check(&info.path) {
-            Some(wanted) => checks.retain(|(name, _)| *name == wanted),
-            None => checks.retain(|(name, _)| !excluded(name)),
+            Some(check_name) => checks.retain(|(name, _)| *name == check_name),
+            None => checks.retain(|(name, _)| !is_excluded(name)),
         }
         if checks.is_empty() {
             return Some(respond::status_error(&ApiError::no_such_path()));
@@ -88,7 +89,7 @@ impl Health {
 
 /// Serves `/version`, discovery and OpenAPI. `prefix` is the request's `/clusters/<name>`, or empty.
 pub(crate) async fn serve(
-    served: &ApiDocuments,
+    api_documents: &ApiDocuments,
     prefix: &str,
     info: &RequestInfo,
     headers: &HeaderMap,
@@ -102,34 +103,34 @@ pub(crate) async fn serve(
     }
     let path = info.path.as_str();
     match path {
-        "/" => return Ok(respond::json(StatusCode::OK, &index(served))),
+        "/" => return Ok(respond::json(StatusCode::OK, &index(api_documents))),
         "/version" => return Ok(respond::json(StatusCode::OK, &version())),
         _ => {}
     }
     if path.starts_with("/openapi/") {
-        return openapi(Arc::clone(&served.openapi), prefix.to_owned(), info, headers).await;
+        return serve_openapi(Arc::clone(&api_documents.openapi), prefix.to_owned(), info, headers).await;
     }
-    let documents = &served.documents;
-    let (found, media_type) = match documents.aggregated(path) {
-        Some(found) if wants_aggregated(headers) => (found, AGGREGATED),
-        _ => (documents.at(path).ok_or_else(ApiError::no_such_path)?, "application/json"),
+    let documents = &api_documents.documents;
+    let (document, media_type) = match documents.aggregated(path) {
+        Some(document) if wants_aggregated(headers) => (document, DISCOVERY_V2),
+        _ => (documents.get(path).ok_or_else(ApiError::no_such_path)?, "application/json"),
     };
-    let mut response = with_etag(headers, &found.etag, media_type, found.json.clone());
+    let mut response = with_etag(headers, &document.etag, media_type, document.json.clone());
     response.headers_mut().append(header::VARY, HeaderValue::from_static("Accept"));
     Ok(response)
 }
 
-async fn openapi(
+async fn serve_openapi(
     openapi: Arc<OpenApi>,
     prefix: String,
     info: &RequestInfo,
     headers: &HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
     let path = info.path.clone();
-    let protobuf = path == "/openapi/v2" && wants_protobuf(headers);
+    let use_protobuf = path == "/openapi/v2" && wants_protobuf(headers);
     // Documents are generated on first use, which is CPU-heavy.
     let generated = runtime::spawn_blocking(move || match path.as_str() {
-        "/openapi/v2" if protobuf => Some((openapi.v2_protobuf(), Some(openapi.v2().hash))),
+        "/openapi/v2" if use_protobuf => Some((openapi.v2_protobuf(), Some(openapi.v2().hash))),
         "/openapi/v2" => Some((openapi.v2().json, Some(openapi.v2().hash))),
         "/openapi/v3" => Some((openapi.v3_index(&prefix), None)),
         other => {
@@ -139,10 +140,10 @@ async fn openapi(
     });
     let generated = generated.await.map_err(|_| ApiError::internal("failed to generate the document"))?;
     let (document, hash) = generated.ok_or_else(ApiError::no_such_path)?;
-    if !protobuf && !accepts_json(headers) {
+    if !use_protobuf && !accepts_json(headers) {
         return Err(ApiError::not_acceptable(&["application/json"]));
     }
-    let media_type = if protobuf { OPENAPI_PROTOBUF } else { "application/json" };
+    let media_type = if use_protobuf { OPENAPI_PROTOBUF } else { "application/json" };
     let bytes = bytes::Bytes::from_owner(document);
     let Some(hash) = hash else { return Ok(respond::with_content_type(StatusCode::OK, media_type, bytes)) };
     let mut response = with_etag(headers, &format!("\"{hash}\""), media_type, bytes);
@@ -159,15 +160,15 @@ pub(crate) fn with_etag(
     headers: &HeaderMap,
     etag: &str,
     media_type: &'static str,
-    json: bytes::Bytes,
+    body: bytes::Bytes,
 ) -> Response<Body> {
-    let known = headers.get_all(header::IF_NONE_MATCH).iter().any(|value| {
+    let etag_matches = headers.get_all(header::IF_NONE_MATCH).iter().any(|value| {
         value.to_str().is_ok_and(|text| text.split(',').any(|tag| tag.trim() == etag || tag.trim() == "*"))
     });
-    let mut response = if known {
+    let mut response = if etag_matches {
         respond::with_content_type(StatusCode::NOT_MODIFIED, media_type, bytes::Bytes::new())
     } else {
-        respond::with_content_type(StatusCode::OK, media_type, json)
+        respond::with_content_type(StatusCode::OK, media_type, body)
     };
     if let Ok(etag) = HeaderValue::from_str(etag) {
         response.headers_mut().insert(header::ETAG, etag);
@@ -177,7 +178,7 @@ pub(crate) fn with_etag(
 
 /// Whether the client prefers aggregated discovery.
 fn wants_aggregated(headers: &HeaderMap) -> bool {
-    for range in accepted(headers) {
+    for range in accepted_media_ranges(headers) {
         let mut parts = range.split(';').map(str::trim);
         if !matches!(parts.next(), Some("application/json" | "application/*" | "*/*")) {
             continue;
@@ -197,16 +198,16 @@ fn wants_aggregated(headers: &HeaderMap) -> bool {
 /// Whether the client prefers OpenAPI v2 in protobuf.
 fn wants_protobuf(headers: &HeaderMap) -> bool {
     let media = |range: &str| range.split(';').next().unwrap_or_default().trim().to_owned();
-    let known = |media: &String| {
+    let is_supported = |media: &String| {
         media == OPENAPI_PROTOBUF
             || media == OPENAPI_PROTOBUF_OLD
             || matches!(media.as_str(), "application/json" | "application/*" | "*/*")
     };
-    accepted(headers).map(media).find(known).is_some_and(|media| media.contains("protobuf"))
+    accepted_media_ranges(headers).map(media).find(is_supported).is_some_and(|media| media.contains("protobuf"))
 }
 
 fn accepts_json(headers: &HeaderMap) -> bool {
-    let mut ranges = accepted(headers).peekable();
+    let mut ranges = accepted_media_ranges(headers).peekable();
     ranges.peek().is_none()
         || ranges.any(|range| {
             let media = range.split(';').next().unwrap_or_default().trim();
@@ -215,7 +216,7 @@ fn accepts_json(headers: &HeaderMap) -> bool {
         })
 }
 
-fn accepted(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+fn accepted_media_ranges(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     headers
         .get_all(header::ACCEPT)
         .iter()
@@ -226,9 +227,9 @@ fn accepted(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 
 fn version() -> serde_json::Value {
     json!({
-        "major": "1", "minor": MINOR,
-        "emulationMajor": "1", "emulationMinor": MINOR,
-        "minCompatibilityMajor": "1", "minCompatibilityMinor": MINOR,
+        "major": "1", "minor": MINOR_VERSION,
+        "emulationMajor": "1", "emulationMinor": MINOR_VERSION,
+        "minCompatibilityMajor": "1", "minCompatibilityMinor": MINOR_VERSION,
         "gitVersion": GIT_VERSION, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "", "compiler": "rustc", "platform": format!("{}/{}", std::env::consts::OS, architecture()),
     })
@@ -243,16 +244,16 @@ fn architecture() -> &'static str {
     }
 }
 
-fn index(served: &ApiDocuments) -> serde_json::Value {
-    let mut paths: Vec<String> = served.documents.paths().map(str::to_owned).collect();
+fn index(api_documents: &ApiDocuments) -> serde_json::Value {
+    let mut paths: Vec<String> = api_documents.documents.paths().map(str::to_owned).collect();
     paths.extend(["/healthz", "/livez", "/openapi/v2", "/openapi/v3", "/readyz", "/version"].map(str::to_owned));
-    paths.extend([openid::CONFIGURATION, openid::KEYS].map(str::to_owned));
+    paths.extend([openid::CONFIGURATION_PATH, openid::JWKS_PATH].map(str::to_owned));
     paths.sort();
     json!({ "paths": paths })
 }
 
 /// The `/clusters/<name>` prefix of a path, or an empty string.
-pub(crate) fn prefix(uri: &http::Uri) -> String {
+pub(crate) fn cluster_prefix(uri: &http::Uri) -> String {
     let mut segments = uri.path().split('/').skip(1);
     match (segments.next(), segments.next()) {
         (Some("clusters"), Some(name)) => format!("/clusters/{name}"),
@@ -267,11 +268,11 @@ mod tests {
 
     #[test]
     fn only_health_and_version_are_public() {
-        for open in ["/healthz", "/livez/ping", "/readyz", "/version"] {
-            assert!(is_public(open), "{open}");
+        for public_path in ["/healthz", "/livez/ping", "/readyz", "/version"] {
+            assert!(is_public(public_path), "{public_path}");
         }
-        for closed in ["/", "/api", "/apis/apps/v1", "/openapi/v3", "/api/v1/pods", "/metrics", "/versions"] {
-            assert!(!is_public(closed), "{closed}");
+        for private_path in ["/", "/api", "/apis/apps/v1", "/openapi/v3", "/api/v1/pods", "/metrics", "/versions"] {
+            assert!(!is_public(private_path), "{private_path}");
         }
     }
 
@@ -282,12 +283,12 @@ mod tests {
             headers.insert(header::ACCEPT, accept.parse().unwrap());
             wants_aggregated(&headers)
         };
-        assert!(wants(AGGREGATED));
+        assert!(wants(DISCOVERY_V2));
         assert!(wants(&format!(
-            "{AGGREGATED},application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json"
+            "{DISCOVERY_V2},application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json"
         )));
         assert!(wants(&format!(
-            "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,{AGGREGATED},application/json"
+            "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,{DISCOVERY_V2},application/json"
         )));
         assert!(!wants("application/json"));
         assert!(!wants("application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json"));

@@ -1,7 +1,7 @@
 //! The `proxy` subresources of Services, Pods and Nodes.
 
 use crate::backends::forward::{forward, unreachable};
-use crate::backends::tls::{self, Trust};
+use crate::backends::tls::{self, ServerVerification};
 use crate::backends::{Destination, Port, locate};
 use crate::http_util::{headers, respond};
 use crate::registry::Registry;
@@ -21,20 +21,20 @@ pub(crate) const RESOURCES: [&str; 3] = ["nodes", "pods", "services"];
 /// Carries the original request path to the backend.
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 /// The path prefix under which a node agent serves the kubelet API.
-const KUBELET: &str = "/kubelet";
+const KUBELET_PATH_PREFIX: &str = "/kubelet";
 
 /// The name segment of a proxy URL: `name`, `name:port` or `scheme:name:port`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ProxyTarget<'a> {
-    secure: bool,
+    use_tls: bool,
     name: &'a str,
     /// May be empty.
     port: &'a str,
 }
 
 impl<'a> ProxyTarget<'a> {
-    fn parse(text: &'a str) -> Option<Self> {
-        let parts: Vec<&str> = text.splitn(4, ':').collect();
+    fn parse(segment: &'a str) -> Option<Self> {
+        let parts: Vec<&str> = segment.splitn(4, ':').collect();
         let (scheme, name, port) = match *parts.as_slice() {
             [name] => ("", name, ""),
             [name, port] => ("", name, port),
@@ -42,10 +42,10 @@ impl<'a> ProxyTarget<'a> {
             _ => return None,
         };
         let valid = matches!(scheme, "" | "http" | "https") && !name.is_empty();
-        valid.then_some(Self { secure: scheme == "https", name, port })
+        valid.then_some(Self { use_tls: scheme == "https", name, port })
     }
 
-    fn number(&self) -> Result<u16, ApiError> {
+    fn port_number(&self) -> Result<u16, ApiError> {
         self.port.parse().map_err(|_| unreachable(format!("dial tcp: lookup tcp/{}: unknown port", self.port)))
     }
 
@@ -55,11 +55,11 @@ impl<'a> ProxyTarget<'a> {
         Ok(match resource.resource.as_str() {
             "services" => Some(Destination::Service { namespace, name, port: Port::parse(self.port) }),
             "pods" => {
-                let port = if self.port.is_empty() { None } else { Some(self.number()?) };
-                Some(Destination::Pod { namespace, name, port, default_port: if self.secure { 443 } else { 80 } })
+                let port = if self.port.is_empty() { None } else { Some(self.port_number()?) };
+                Some(Destination::Pod { namespace, name, port, default_port: if self.use_tls { 443 } else { 80 } })
             }
             _ if self.port.is_empty() => None,
-            _ => Some(Destination::Node { name, port: self.number()? }),
+            _ => Some(Destination::Node { name, port: self.port_number()? }),
         })
     }
 }
@@ -70,58 +70,61 @@ impl<'a> ProxyTarget<'a> {
 /// If the object does not exist or is unreachable.
 pub(crate) async fn serve(
     registry: &Registry,
-    record: &LogicalClusterRecord,
+    cluster_record: &LogicalClusterRecord,
     resource: &ResourceRequest,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let uri = request.uri().clone();
     let (prefix, path) = split_proxy_path(uri.path()).ok_or_else(ApiError::no_such_path)?;
-    let text = resource.name.as_deref().unwrap_or_default();
+    let segment = resource.name.as_deref().unwrap_or_default();
     let kind = resource.resource.trim_end_matches('s');
-    let id =
-        ProxyTarget::parse(text).ok_or_else(|| ApiError::bad_request(format!("invalid {kind} request {text:?}")))?;
-    let destination = id.destination(resource)?;
-    let client = headers::host(&request);
-    prepare(&mut request, &client, &uri)?;
-    let nodes = registry.options().nodes.as_ref().ok_or_else(ApiError::no_such_path)?;
+    let target = ProxyTarget::parse(segment)
+        .ok_or_else(|| ApiError::bad_request(format!("invalid {kind} request {segment:?}")))?;
+    let destination = target.destination(resource)?;
+    let client_host = headers::host(&request);
+    set_forwarding_headers(&mut request, &client_host, &uri)?;
+    let tunnels = registry.options().nodes.as_ref().ok_or_else(ApiError::no_such_path)?;
     let Some(destination) = destination else {
         let nodes_kind = GroupResource { group: String::new(), resource: "nodes".into() };
-        let node = registry.get(&record.name, &nodes_kind, None, id.name).await?;
-        node.ok_or_else(|| ApiError::not_found("", "nodes", id.name))?;
-        set_path_and_query(&mut request, &format!("{KUBELET}{path}"), uri.query())?;
-        let response = nodes.send(&record.name, id.name, request).await?;
+        let node = registry.get(&cluster_record.name, &nodes_kind, None, target.name).await?;
+        node.ok_or_else(|| ApiError::not_found("", "nodes", target.name))?;
+        set_path_and_query(&mut request, &format!("{KUBELET_PATH_PREFIX}{path}"), uri.query())?;
+        let response = tunnels.send(&cluster_record.name, target.name, request).await?;
         return Ok(response.map(|body| body.map_err(BoxError::from).boxed_unsync()));
     };
-    let backend = locate(registry.reader(), record, &destination).await?;
-    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    if path.is_empty() && reads && headers::upgrade(request.headers()).is_none() {
+    let backend = locate(registry.reader(), cluster_record, &destination).await?;
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    if path.is_empty() && is_read && headers::upgrade_protocol(request.headers()).is_none() {
         return redirect(&uri);
     }
     set_path_and_query(&mut request, path, uri.query())?;
-    let connection = registry.dialer().dial(record, &backend).await.map_err(|error| unreachable(error.message))?;
-    let limits = nodes.options;
-    let mut response = if id.secure {
+    let connection =
+        registry.dialer().dial(cluster_record, &backend).await.map_err(|error| unreachable(error.message))?;
+    let stream_options = tunnels.options;
+    let mut response = if target.use_tls {
         let name = backend.address.ip().into();
-        let secured = tls::secure(connection, name, Trust::SkipVerification, None, limits.answer_timeout).await;
-        forward(secured.map_err(unreachable)?, request, limits.idle_timeout).await?
+        let tls_stream =
+            tls::handshake(connection, name, ServerVerification::SkipVerification, None, stream_options.answer_timeout)
+                .await;
+        forward(tls_stream.map_err(unreachable)?, request, stream_options.idle_timeout).await?
     } else {
-        forward(connection, request, limits.idle_timeout).await?
+        forward(connection, request, stream_options.idle_timeout).await?
     };
     headers::remove_cors_headers(response.headers_mut());
     if let Some(location) = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok()) {
-        let location = headers::location(location, prefix, &client, &backend.address.to_string());
-        response.headers_mut().insert(header::LOCATION, value(&location)?);
+        let location = headers::rewrite_location(location, prefix, &client_host, &backend.address.to_string());
+        response.headers_mut().insert(header::LOCATION, header_value(&location)?);
     }
     Ok(response)
 }
 
 /// Passes the original host and path to the backend, and removes the client's credentials.
-fn prepare(request: &mut Request<Body>, host: &str, uri: &Uri) -> Result<(), ApiError> {
-    let host = value(host)?;
+fn set_forwarding_headers(request: &mut Request<Body>, host: &str, uri: &Uri) -> Result<(), ApiError> {
+    let host = header_value(host)?;
     let headers = request.headers_mut();
     headers::remove_credentials(headers);
     headers.insert(header::HOST, host);
-    headers.insert(FORWARDED_URI, value(uri.path())?);
+    headers.insert(FORWARDED_URI, header_value(uri.path())?);
     Ok(())
 }
 
@@ -130,21 +133,21 @@ fn redirect(uri: &Uri) -> Result<Response<Body>, ApiError> {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut response = Response::new(respond::full_body(""));
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-    response.headers_mut().insert(header::LOCATION, value(&format!("{}/{query}", uri.path()))?);
+    response.headers_mut().insert(header::LOCATION, header_value(&format!("{}/{query}", uri.path()))?);
     Ok(response)
 }
 
 /// Rewrites a request as an HTTP/1.1 request for `path` and `query`.
 pub(super) fn set_path_and_query(request: &mut Request<Body>, path: &str, query: Option<&str>) -> Result<(), ApiError> {
     let path = if path.is_empty() { "/" } else { path };
-    let both = query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-    *request.uri_mut() = both.parse::<PathAndQuery>().map_err(ApiError::internal)?.into();
+    let path_and_query = query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+    *request.uri_mut() = path_and_query.parse::<PathAndQuery>().map_err(ApiError::internal)?.into();
     *request.version_mut() = Version::HTTP_11;
     Ok(())
 }
 
-fn value(text: &str) -> Result<HeaderValue, ApiError> {
-    HeaderValue::try_from(text).map_err(ApiError::internal)
+fn header_value(segment: &str) -> Result<HeaderValue, ApiError> {
+    HeaderValue::try_from(segment).map_err(ApiError::internal)
 }
 
 #[cfg(test)]
@@ -154,20 +157,20 @@ mod tests {
 
     #[test]
     fn names_may_have_a_scheme_and_a_port() {
-        let id = |secure, name, port| Some(ProxyTarget { secure, name, port });
-        for (text, expected) in [
-            ("a", id(false, "a", "")),
-            ("a:80", id(false, "a", "80")),
-            ("a:web", id(false, "a", "web")),
-            ("http:a:80", id(false, "a", "80")),
-            ("https:a:", id(true, "a", "")),
-            (":a:80", id(false, "a", "80")),
+        let target = |use_tls, name, port| Some(ProxyTarget { use_tls, name, port });
+        for (segment, expected) in [
+            ("a", target(false, "a", "")),
+            ("a:80", target(false, "a", "80")),
+            ("a:web", target(false, "a", "web")),
+            ("http:a:80", target(false, "a", "80")),
+            ("https:a:", target(true, "a", "")),
+            (":a:80", target(false, "a", "80")),
             ("ftp:a:80", None),
             ("http::80", None),
             ("http:a:80:1", None),
             ("", None),
         ] {
-            assert_eq!(ProxyTarget::parse(text), expected, "{text}");
+            assert_eq!(ProxyTarget::parse(segment), expected, "{segment}");
         }
     }
 }

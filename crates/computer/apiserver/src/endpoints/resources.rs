@@ -21,7 +21,7 @@ use crate::request::{ClusterScope, RequestContext};
 use crate::storage::{Kind, LogicalClusterRecord, Part, no_such_cluster};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
-use call::Call;
+use call::ResourceCall;
 use controller_runtime::Body;
 use http::{HeaderMap, Response};
 use std::sync::Arc;
@@ -51,30 +51,30 @@ impl Registry {
                 verb => Err(ApiError::method_not_supported(api::GROUP, resource, verb)),
             };
         }
-        let record = match &info.cluster {
+        let cluster_record = match &info.cluster {
             ClusterScope::One(cluster) => {
                 Some(self.logical_cluster(cluster).await?.ok_or_else(|| no_such_cluster(cluster))?)
             }
             _ => None,
         };
-        let kind = match &record {
-            Some(record) => self.storage().kind(record, group, version, resource).await?,
+        let kind = match &cluster_record {
+            Some(cluster_record) => self.storage().kind(cluster_record, group, version, resource).await?,
             None => self.definitions().find_in_workspace(group, version, resource).cloned(),
         };
-        let served = |kind: &Arc<Kind>| kind.is_stored() || subresource::is_binding(kind);
-        let kind = kind.filter(served).ok_or_else(ApiError::no_such_path)?;
-        let response = dispatch(self, context, headers, &body, record, &kind).await?;
+        let is_served = |kind: &Arc<Kind>| kind.is_stored() || subresource::is_binding(kind);
+        let kind = kind.filter(is_served).ok_or_else(ApiError::no_such_path)?;
+        let response = dispatch(self, context, headers, &body, cluster_record, &kind).await?;
         Ok(with_warnings(response, kind.deprecation.as_slice()))
     }
 }
 
-/// Calls the handler for the request's verb. `record` is `None` for a request across all clusters.
+/// Calls the handler for the request's verb. `cluster_record` is `None` for a request across all clusters.
 async fn dispatch(
     registry: &Registry,
     context: &RequestContext,
     headers: &HeaderMap,
     body: &Bytes,
-    record: Option<Arc<LogicalClusterRecord>>,
+    cluster_record: Option<Arc<LogicalClusterRecord>>,
     kind: &Arc<Kind>,
 ) -> Result<Response<Body>, ApiError> {
     let info = &context.info;
@@ -86,7 +86,7 @@ async fn dispatch(
     if request.namespace.is_some() && !kind.is_namespaced() {
         return Err(ApiError::no_such_path());
     }
-    let Some(record) = record else {
+    let Some(cluster_record) = cluster_record else {
         return match (info.verb.as_str(), &request.subresource) {
             ("list", None) => list::serve(registry, kind, None, request, info, headers).await,
             ("watch", None) => watch::serve(registry, kind, None, request, info, headers).await,
@@ -96,17 +96,18 @@ async fn dispatch(
     if !matches!(info.verb.as_str(), "get" | "list" | "watch") {
         // Check `Accept` first, so that a write does not succeed and then fail to encode its response.
         accept::Accept::negotiate(headers, kind)?;
-        registry.storage().compile_rules(&record, kind).await?;
+        registry.storage().compile_rules(&cluster_record, kind).await?;
     }
     match (info.verb.as_str(), &request.subresource) {
-        ("list", None) => return list::serve(registry, kind, Some(&record), request, info, headers).await,
-        ("watch", None) => return watch::serve(registry, kind, Some(&record), request, info, headers).await,
+        ("list", None) => return list::serve(registry, kind, Some(&cluster_record), request, info, headers).await,
+        ("watch", None) => return watch::serve(registry, kind, Some(&cluster_record), request, info, headers).await,
         _ => {}
     }
     if kind.is_namespaced() && request.namespace.is_none() {
         return Err(if request.name.is_some() { ApiError::no_such_path() } else { method_error() });
     }
-    let call = Call { registry, scope: RequestScope::new(context, &record, kind, request), headers, body };
+    let call =
+        ResourceCall { registry, scope: RequestScope::new(context, &cluster_record, kind, request), headers, body };
     let target = request.name.as_deref().map(|name| call.target(name));
     match (info.verb.as_str(), request.subresource.as_deref(), target) {
         ("create", None, None) if subresource::is_binding(kind) => subresource::serve_binding(&call).await,

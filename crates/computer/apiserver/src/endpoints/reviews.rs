@@ -15,12 +15,12 @@ use controller_runtime::Body;
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 
-const AUTHENTICATION: &str = "authentication.k8s.io";
-const AUTHORIZATION: &str = "authorization.k8s.io";
+const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
+const AUTHORIZATION_GROUP: &str = "authorization.k8s.io";
 
 /// Whether a kind is a review.
 pub(crate) fn is_review(definition: &ResourceDefinition) -> bool {
-    matches!(definition.gvk.group.as_str(), AUTHENTICATION | AUTHORIZATION)
+    matches!(definition.gvk.group.as_str(), AUTHENTICATION_GROUP | AUTHORIZATION_GROUP)
 }
 
 /// The context of one review request.
@@ -43,14 +43,14 @@ impl ReviewContext<'_> {
         body: &Bytes,
     ) -> Result<Response<Body>, ApiError> {
         let kind = definition.gvk.kind.as_str();
-        let mut review = read(definition, body)?;
+        let mut review = parse_review(definition, body)?;
         let status = match kind {
             "SelfSubjectReview" => json!({"userInfo": user_json(self.user)}),
-            "TokenReview" => self.token(&mut review).await?,
-            "SelfSubjectAccessReview" => self.access(&review, self.user).await?,
-            "SelfSubjectRulesReview" => self.rules(&review).await?,
+            "TokenReview" => self.review_token(&mut review).await?,
+            "SelfSubjectAccessReview" => self.review_access(&review, self.user).await?,
+            "SelfSubjectRulesReview" => self.review_rules(&review).await?,
             _ => {
-                let user = subject(&review["spec"]);
+                let user = subject_user(&review["spec"]);
                 if user.name.is_empty() && user.groups.is_empty() {
                     return Err(ApiError::bad_request(
                         "spec.user: Invalid value: \"\": at least one of user or group must be specified",
@@ -63,31 +63,33 @@ impl ReviewContext<'_> {
                         "spec.resourceAttributes.namespace must match namespace: {namespace}"
                     )));
                 }
-                self.access(&review, &user).await?
+                self.review_access(&review, &user).await?
             }
         };
         review["status"] = status;
         Ok(respond::object(StatusCode::CREATED, self.encoding, &review))
     }
 
-    async fn access(&self, review: &Value, user: &UserInfo) -> Result<Value, ApiError> {
+    async fn review_access(&self, review: &Value, user: &UserInfo) -> Result<Value, ApiError> {
         let spec = &review["spec"];
-        let text = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
+        let string_field = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
         let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
         let attributes = match (resource.is_object(), path.is_object()) {
             (true, false) => Attributes {
-                verb: text(resource, "verb"),
+                verb: string_field(resource, "verb"),
                 path: None,
-                group: text(resource, "group"),
-                version: text(resource, "version"),
-                resource: text(resource, "resource"),
-                subresource: text(resource, "subresource"),
-                namespace: text(resource, "namespace"),
-                name: text(resource, "name"),
+                group: string_field(resource, "group"),
+                version: string_field(resource, "version"),
+                resource: string_field(resource, "resource"),
+                subresource: string_field(resource, "subresource"),
+                namespace: string_field(resource, "namespace"),
+                name: string_field(resource, "name"),
             },
-            (false, true) => {
-                Attributes { verb: text(path, "verb"), path: Some(text(path, "path")), ..Attributes::default() }
-            }
+            (false, true) => Attributes {
+                verb: string_field(path, "verb"),
+                path: Some(string_field(path, "path")),
+                ..Attributes::default()
+            },
             _ => {
                 return Err(ApiError::bad_request(
                     "exactly one of nonResourceAttributes or resourceAttributes must be specified",
@@ -95,7 +97,7 @@ impl ReviewContext<'_> {
             }
         };
         check_selectors(resource)?;
-        let reason = self.authorizer.reason(self.cluster, user, &attributes, None).await?;
+        let reason = self.authorizer.allow_reason(self.cluster, user, &attributes, None).await?;
         let mut status = json!({"allowed": reason.is_some()});
         if let Some(reason) = reason.filter(|reason| !reason.is_empty()) {
             status["reason"] = reason.into();
@@ -103,19 +105,19 @@ impl ReviewContext<'_> {
         Ok(status)
     }
 
-    async fn rules(&self, review: &Value) -> Result<Value, ApiError> {
+    async fn review_rules(&self, review: &Value) -> Result<Value, ApiError> {
         let namespace = review["spec"]["namespace"].as_str().unwrap_or_default();
         if namespace.is_empty() {
             return Err(ApiError::bad_request("no namespace on request"));
         }
-        let any = || vec!["*".to_owned()];
-        let everything = [
-            Rule { verbs: any(), groups: any(), resources: any(), ..Rule::default() },
-            Rule { verbs: any(), urls: any(), ..Rule::default() },
+        let wildcard = || vec!["*".to_owned()];
+        let wildcard_rules = [
+            Rule { verbs: wildcard(), groups: wildcard(), resources: wildcard(), ..Rule::default() },
+            Rule { verbs: wildcard(), urls: wildcard(), ..Rule::default() },
         ];
         let compiled = self.authorizer.rules(self.cluster).await?;
-        let all = self.user.in_group(GROUP_MASTERS).then_some(everything.iter());
-        let held = compiled.rules_of(self.user, Some(namespace)).chain(all.into_iter().flatten());
+        let admin_rules = self.user.in_group(GROUP_MASTERS).then_some(wildcard_rules.iter());
+        let held = compiled.rules_of(self.user, Some(namespace)).chain(admin_rules.into_iter().flatten());
         let (mut resources, mut paths) = (Vec::new(), Vec::new());
         for rule in held {
             let (list, value) = if rule.urls.is_empty() {
@@ -134,14 +136,14 @@ impl ReviewContext<'_> {
         Ok(json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false}))
     }
 
-    async fn token(&self, review: &mut Value) -> Result<Value, ApiError> {
+    async fn review_token(&self, review: &mut Value) -> Result<Value, ApiError> {
         let Some(token) = review["spec"]["token"].as_str().filter(|token| !token.is_empty()) else {
             return Err(ApiError::bad_request("token is required for TokenReview in authentication"));
         };
         let requested: Vec<&str> =
             review["spec"]["audiences"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         let audiences = if requested.is_empty() { vec![AUDIENCE] } else { requested };
-        let found = self.authenticator.token(self.cluster, token, &audiences).await?;
+        let found = self.authenticator.authenticate_token(self.cluster, token, &audiences).await?;
         Ok(match found.filter(|(identity, _)| identity.cluster == self.cluster) {
             Some((identity, matched)) => {
                 json!({"authenticated": true, "user": user_json(&identity.user), "audiences": matched})
@@ -155,27 +157,28 @@ impl ReviewContext<'_> {
 fn check_selectors(resource: &Value) -> Result<(), ApiError> {
     for selector in ["fieldSelector", "labelSelector"] {
         let (raw, requirements) = (&resource[selector]["rawSelector"], &resource[selector]["requirements"]);
-        let both = raw.as_str().is_some_and(|raw| !raw.is_empty())
+        let has_both = raw.as_str().is_some_and(|raw| !raw.is_empty())
             && requirements.as_array().is_some_and(|requirements| !requirements.is_empty());
-        if both {
+        if has_both {
             let error = FieldError {
                 kind: FieldErrorKind::Invalid,
                 field: format!("spec.resourceAttributes.{selector}.rawSelector"),
                 value: Some(raw.clone()),
                 detail: "may not specified at the same time as requirements".into(),
             };
-            return Err(ApiError::invalid(AUTHORIZATION, "", "", &[error]));
+            return Err(ApiError::invalid(AUTHORIZATION_GROUP, "", "", &[error]));
         }
     }
     Ok(())
 }
 
 /// Parses the body and checks its `apiVersion` and `kind`.
-fn read(definition: &ResourceDefinition, body: &Bytes) -> Result<Value, ApiError> {
+fn parse_review(definition: &ResourceDefinition, body: &Bytes) -> Result<Value, ApiError> {
     let (mut review, _) = apimachinery::parse::strict(body).map_err(ApiError::bad_request)?;
     let (kind, version) = (&definition.gvk.kind, definition.gvk.api_version());
-    let same = |value: &Value, expected: &str| value.as_str().is_none_or(|text| text.is_empty() || text == expected);
-    if !review.is_object() || !same(&review["kind"], kind) || !same(&review["apiVersion"], &version) {
+    let is_absent_or =
+        |value: &Value, expected: &str| value.as_str().is_none_or(|text| text.is_empty() || text == expected);
+    if !review.is_object() || !is_absent_or(&review["kind"], kind) || !is_absent_or(&review["apiVersion"], &version) {
         return Err(ApiError::bad_request(format!("the object provided is not a {kind} of {version}")));
     }
     review["kind"] = kind.clone().into();
@@ -189,7 +192,7 @@ fn read(definition: &ResourceDefinition, body: &Bytes) -> Result<Value, ApiError
     Ok(review)
 }
 
-fn subject(spec: &Value) -> UserInfo {
+fn subject_user(spec: &Value) -> UserInfo {
     let strings =
         |value: &Value| value.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect();
     let extra = spec["extra"].as_object().into_iter().flatten().map(|(key, values)| (key.clone(), strings(values)));

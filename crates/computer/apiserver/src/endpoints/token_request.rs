@@ -1,6 +1,6 @@
 //! `serviceaccounts/token`: mints the tokens of ServiceAccounts.
 
-use crate::auth::authentication::tokens::{self, AUDIENCE, Bound, Claims, Reference};
+use crate::auth::authentication::tokens::{self, AUDIENCE, BoundObjects, Claims, Reference};
 use crate::auth::authorization::node;
 use crate::connect::ConnectHandler;
 use crate::http_util::respond::{self, with_warnings};
@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The minimum `expirationSeconds`.
-const MIN_SECONDS: i64 = 600;
+const MIN_EXPIRATION_SECONDS: i64 = 600;
 /// The default `expirationSeconds`.
-const DEFAULT_SECONDS: i64 = 3600;
+const DEFAULT_EXPIRATION_SECONDS: i64 = 3600;
 /// The maximum valid `expirationSeconds`. The granted lifetime is also capped by `max_lifetime`.
-const MAX_SECONDS: i64 = 1 << 32;
+const MAX_EXPIRATION_SECONDS: i64 = 1 << 32;
 
 /// Serves TokenRequests.
 pub(crate) struct TokenRequests {
@@ -36,79 +36,84 @@ impl ConnectHandler for TokenRequests {
     async fn connect(
         &self,
         context: &RequestContext,
-        object: Value,
+        service_account: Value,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, ApiError> {
         let ClusterScope::One(cluster) = &context.info.cluster else { return Err(ApiError::no_such_path()) };
         let encoding = respond::accepted_encoding(request.headers());
         let body = request.into_body().collect().await.map_err(respond::body_error)?.to_bytes();
-        let (mut requested, _) = apimachinery::parse::strict(&body).map_err(ApiError::bad_request)?;
-        let (name, namespace) = (text(&object, "name"), text(&object, "namespace"));
+        let (mut token_request, _) = apimachinery::parse::strict(&body).map_err(ApiError::bad_request)?;
+        let (name, namespace) =
+            (metadata_field(&service_account, "name"), metadata_field(&service_account, "namespace"));
         let now = jiff::Timestamp::now().as_second();
-        let since = jiff::Timestamp::from_second(now).map_err(ApiError::internal)?;
-        let (specified, seconds) = (audiences(&requested)?, lifetime(&requested, &name)?);
-        requested["apiVersion"] = "authentication.k8s.io/v1".into();
-        requested["kind"] = "TokenRequest".into();
-        requested["metadata"] = json!({"name": name, "namespace": namespace, "creationTimestamp": since.to_string()});
-        requested["spec"]["audiences"] =
-            json!(if specified.is_empty() { vec![AUDIENCE.to_owned()] } else { specified });
-        requested["spec"]["expirationSeconds"] = seconds.into();
-        let (mut requested, warnings) = self.registry.admission().admit_unstored(context, requested).await?;
+        let created_at = jiff::Timestamp::from_second(now).map_err(ApiError::internal)?;
+        let (requested_audiences, seconds) =
+            (parse_audiences(&token_request)?, parse_expiration_seconds(&token_request, &name)?);
+        token_request["apiVersion"] = "authentication.k8s.io/v1".into();
+        token_request["kind"] = "TokenRequest".into();
+        token_request["metadata"] =
+            json!({"name": name, "namespace": namespace, "creationTimestamp": created_at.to_string()});
+        token_request["spec"]["audiences"] =
+            json!(if requested_audiences.is_empty() { vec![AUDIENCE.to_owned()] } else { requested_audiences });
+        token_request["spec"]["expirationSeconds"] = seconds.into();
+        let (mut token_request, warnings) = self.registry.admission().admit_unstored(context, token_request).await?;
         // Mutating admission may have changed the spec.
-        let (audiences, seconds) = (audiences(&requested)?, lifetime(&requested, &name)?);
-        let granted = seconds.min(i64::try_from(self.max_lifetime.as_secs()).unwrap_or(i64::MAX));
-        let mut bound = Bound {
+        let (audiences, seconds) = (parse_audiences(&token_request)?, parse_expiration_seconds(&token_request, &name)?);
+        let granted_seconds = seconds.min(i64::try_from(self.max_lifetime.as_secs()).unwrap_or(i64::MAX));
+        let mut bound = BoundObjects {
             namespace: namespace.clone(),
-            serviceaccount: Reference { name: name.clone(), uid: text(&object, "uid") },
-            ..Bound::default()
+            serviceaccount: Reference { name: name.clone(), uid: metadata_field(&service_account, "uid") },
+            ..BoundObjects::default()
         };
-        let reference = requested["spec"]["boundObjectRef"].clone();
+        let reference = token_request["spec"]["boundObjectRef"].clone();
         if !reference.is_null() {
             self.bind(cluster, &mut bound, &reference).await?;
         }
         if let Some(node) = node::node_name(&context.user) {
             let is_own_pod = bound.pod.is_some() && bound.node.as_ref().is_some_and(|bound| bound.name == node);
             if !is_own_pod {
-                let why = "node requested token not bound to a pod that runs on it";
-                return Err(ApiError::forbidden("", "serviceaccounts", &name, why));
+                let message = "node requested token not bound to a pod that runs on it";
+                return Err(ApiError::forbidden("", "serviceaccounts", &name, message));
             }
         }
         let audiences = if audiences.is_empty() { vec![AUDIENCE.to_owned()] } else { audiences };
-        let claims = Claims::for_service_account(cluster, bound, audiences, Some(granted));
-        let token = tokens::sign(self.keys.signing(), &claims).map_err(ApiError::internal)?;
-        let expiration = jiff::Timestamp::from_second(now.saturating_add(granted)).map_err(ApiError::internal)?;
-        requested["spec"]["audiences"] = json!(claims.aud);
-        requested["spec"]["expirationSeconds"] = granted.into();
-        requested["status"] = json!({"token": token, "expirationTimestamp": expiration.to_string()});
-        Ok(with_warnings(respond::object(StatusCode::CREATED, encoding, &requested), &warnings))
+        let claims = Claims::for_service_account(cluster, bound, audiences, Some(granted_seconds));
+        let token = tokens::sign(self.keys.signing_key(), &claims).map_err(ApiError::internal)?;
+        let expiration =
+            jiff::Timestamp::from_second(now.saturating_add(granted_seconds)).map_err(ApiError::internal)?;
+        token_request["spec"]["audiences"] = json!(claims.aud);
+        token_request["spec"]["expirationSeconds"] = granted_seconds.into();
+        token_request["status"] = json!({"token": token, "expirationTimestamp": expiration.to_string()});
+        Ok(with_warnings(respond::object(StatusCode::CREATED, encoding, &token_request), &warnings))
     }
 }
 
 impl TokenRequests {
     /// Resolves `spec.boundObjectRef` and adds it to `bound`.
-    async fn bind(&self, cluster: &str, bound: &mut Bound, requested: &Value) -> Result<(), ApiError> {
+    async fn bind(&self, cluster: &str, bound: &mut BoundObjects, object_ref: &Value) -> Result<(), ApiError> {
         let (kind, version) =
-            (requested["kind"].as_str().unwrap_or_default(), requested["apiVersion"].as_str().unwrap_or_default());
-        let name = requested["name"].as_str().unwrap_or_default();
+            (object_ref["kind"].as_str().unwrap_or_default(), object_ref["apiVersion"].as_str().unwrap_or_default());
+        let name = object_ref["name"].as_str().unwrap_or_default();
         let (resource, namespace) = match (version, kind) {
             ("v1", "Pod") => ("pods", Some(bound.namespace.as_str())),
             ("v1", "Secret") => ("secrets", Some(bound.namespace.as_str())),
             ("v1", "Node") => ("nodes", None),
             _ => {
-                let why = format!("cannot bind token to object of type {version}, Kind={kind}");
-                return Err(ApiError::bad_request(why));
+                let message = format!("cannot bind token to object of type {version}, Kind={kind}");
+                return Err(ApiError::bad_request(message));
             }
         };
         let resource = GroupResource { group: String::new(), resource: resource.into() };
         let object = self.registry.get(cluster, &resource, namespace, name).await?;
         let object = object.ok_or_else(|| ApiError::not_found("", &resource.resource, name))?;
-        let uid = text(&object, "uid");
-        if requested["uid"].as_str().is_some_and(|specified| !specified.is_empty() && specified != uid) {
-            let specified = requested["uid"].as_str().unwrap_or_default();
-            let why = format!(
-                "the UID in the bound object reference ({specified}) does not match the UID in record. The object might have been deleted and then recreated"
+        let uid = metadata_field(&object, "uid");
+        if object_ref["uid"].as_str().is_some_and(|requested_uid| !requested_uid.is_empty() && requested_uid != uid) {
+            let requested_uid = object_ref["uid"].as_str().unwrap_or_default();
+            let message = format!(
+                "the UID in the bound object reference ({requested_uid}) does not match the UID in record. \
+                 The object might have been deleted and then recreated"
             );
-            return Err(ApiError::conflict("", &resource.resource, name, &why));
+            return Err(ApiError::conflict("", &resource.resource, name, &message));
         }
         let reference = Some(Reference { name: name.to_owned(), uid });
         match kind {
@@ -124,7 +129,7 @@ impl TokenRequests {
                 if let Some(node) = object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()) {
                     let nodes = GroupResource { group: String::new(), resource: "nodes".into() };
                     let found = self.registry.get(cluster, &nodes, None, node).await?;
-                    let uid = found.map(|found| text(&found, "uid")).unwrap_or_default();
+                    let uid = found.map(|found| metadata_field(&found, "uid")).unwrap_or_default();
                     bound.node = Some(Reference { name: node.to_owned(), uid });
                 }
             }
@@ -136,21 +141,22 @@ impl TokenRequests {
 }
 
 /// Checks that the body is a TokenRequest, and returns `spec.audiences`.
-fn audiences(requested: &Value) -> Result<Vec<String>, ApiError> {
-    let invalid = |why: &str| Err(ApiError::bad_request(format!("the object provided is not a TokenRequest: {why}")));
-    let is_absent_or = |field: &str, specified: &str| {
-        requested[field].as_str().is_none_or(|text| text.is_empty() || text == specified)
+fn parse_audiences(token_request: &Value) -> Result<Vec<String>, ApiError> {
+    let invalid =
+        |message: &str| Err(ApiError::bad_request(format!("the object provided is not a TokenRequest: {message}")));
+    let is_absent_or = |field: &str, expected: &str| {
+        token_request[field].as_str().is_none_or(|text| text.is_empty() || text == expected)
     };
-    if !requested.is_object()
+    if !token_request.is_object()
         || !is_absent_or("kind", "TokenRequest")
         || !is_absent_or("apiVersion", "authentication.k8s.io/v1")
     {
         return invalid("it is of another kind");
     }
-    if !requested["spec"].is_null() && !requested["spec"].is_object() {
+    if !token_request["spec"].is_null() && !token_request["spec"].is_object() {
         return invalid("spec is not an object");
     }
-    match &requested["spec"]["audiences"] {
+    match &token_request["spec"]["audiences"] {
         Value::Null => Ok(Vec::new()),
         Value::Array(audiences) if audiences.iter().all(Value::is_string) => {
             Ok(audiences.iter().filter_map(Value::as_str).map(str::to_owned).collect())
@@ -160,14 +166,14 @@ fn audiences(requested: &Value) -> Result<Vec<String>, ApiError> {
 }
 
 /// Validates and returns `spec.expirationSeconds`.
-fn lifetime(requested: &Value, name: &str) -> Result<i64, ApiError> {
-    let seconds = match &requested["spec"]["expirationSeconds"] {
-        Value::Null => return Ok(DEFAULT_SECONDS),
+fn parse_expiration_seconds(token_request: &Value, name: &str) -> Result<i64, ApiError> {
+    let seconds = match &token_request["spec"]["expirationSeconds"] {
+        Value::Null => return Ok(DEFAULT_EXPIRATION_SECONDS),
         value => value.as_i64().unwrap_or(0),
     };
-    let detail = if seconds < MIN_SECONDS {
+    let detail = if seconds < MIN_EXPIRATION_SECONDS {
         "may not specify a duration less than 10 minutes"
-    } else if seconds > MAX_SECONDS {
+    } else if seconds > MAX_EXPIRATION_SECONDS {
         "may not specify a duration larger than 2^32 seconds"
     } else {
         return Ok(seconds);
@@ -181,6 +187,6 @@ fn lifetime(requested: &Value, name: &str) -> Result<i64, ApiError> {
     Err(ApiError::invalid("authentication.k8s.io", "TokenRequest", name, &[error]))
 }
 
-fn text(object: &Value, field: &str) -> String {
+fn metadata_field(object: &Value, field: &str) -> String {
     object["metadata"][field].as_str().unwrap_or_default().to_owned()
 }

@@ -15,7 +15,7 @@ impl Conditions {
     pub(crate) fn compile(compiler: &Compiler, conditions: &Value) -> Self {
         let conditions = conditions.as_array().into_iter().flatten();
         let compile = |condition: &Value| {
-            compiler.compile(Purpose::Any, condition["expression"].as_str().unwrap_or_default(), &[Type::BOOL])
+            compiler.compile(Purpose::General, condition["expression"].as_str().unwrap_or_default(), &[Type::BOOL])
         };
         Self(conditions.map(compile).collect())
     }
@@ -36,17 +36,17 @@ impl Conditions {
                 Ok(value) if value.as_bool() == Some(false) => return Ok(false),
                 Ok(_) => {}
                 Err(Failure::Budget) => return Err(Failure::Budget.to_string()),
-                Err(why) => {
-                    let why = why.to_string();
-                    if !errors.contains(&why) {
-                        errors.push(why);
+                Err(error) => {
+                    let error = error.to_string();
+                    if !errors.contains(&error) {
+                        errors.push(error);
                     }
                 }
             }
         }
         match &errors[..] {
             [] => Ok(true),
-            [why] => Err(why.clone()),
+            [error] => Err(error.clone()),
             _ => Err(format!("[{}]", errors.join(", "))),
         }
     }

@@ -28,7 +28,7 @@ impl Costs {
             self.most_expensive.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
             self.most_expensive.truncate(MAX_REPORTED);
         }
-        (cost > MAX_RULE_COST).then(|| exceeds(&format!("estimated {subject} cost"), cost, MAX_RULE_COST))
+        (cost > MAX_RULE_COST).then(|| over_budget_message(&format!("estimated {subject} cost"), cost, MAX_RULE_COST))
     }
 
     /// Returns `(path, message)` pairs if the total exceeds the limit. An empty path means the whole schema.
@@ -36,14 +36,15 @@ impl Costs {
         if self.total <= MAX_SCHEMA_COST {
             return Vec::new();
         }
-        let share = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-        let total = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-        let named = self.most_expensive.into_iter().map(|(_, path)| (path, share.to_owned()));
-        named.chain([(String::new(), exceeds(total, self.total, MAX_SCHEMA_COST))]).collect()
+        let contributor_message =
+            "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
+        let total_subject = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
+        let contributors = self.most_expensive.into_iter().map(|(_, path)| (path, contributor_message.to_owned()));
+        contributors.chain([(String::new(), over_budget_message(total_subject, self.total, MAX_SCHEMA_COST))]).collect()
     }
 }
 
-fn exceeds(subject: &str, cost: u64, max: u64) -> String {
+fn over_budget_message(subject: &str, cost: u64, max: u64) -> String {
     // Show more digits when the cost is close to the limit.
     let factor = cost as f64 / max as f64;
     let factor = match factor {

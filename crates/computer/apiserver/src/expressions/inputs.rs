@@ -27,10 +27,10 @@ impl<'v> Variables<'v> for Inputs<'v> {
             "object" => Cel::from_json(self.object, &Type::DYN),
             "oldObject" => Cel::from_json(self.old, &Type::DYN),
             "params" => Cel::from_json(self.params, &Type::DYN),
-            "request" => Cel::from_json(self.request, &request::REQUEST),
-            "namespaceObject" => Cel::from_json(self.namespace, &request::NAMESPACE),
+            "request" => Cel::from_json(self.request, &request::REQUEST_TYPE),
+            "namespaceObject" => Cel::from_json(self.namespace, &request::NAMESPACE_TYPE),
             "authorizer" => Ok(Cel::authorizer(self.authorizer)),
-            "authorizer.requestResource" => Ok(Cel::resource_check(self.authorizer, self.check())),
+            "authorizer.requestResource" => Ok(Cel::resource_check(self.authorizer, self.request_resource_check())),
             _ => return None,
         })
     }
@@ -38,15 +38,15 @@ impl<'v> Variables<'v> for Inputs<'v> {
 
 impl Inputs<'_> {
     /// An authorization check for the request's resource, with the verb left empty.
-    fn check(&self) -> Check {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    fn request_resource_check(&self) -> Check {
+        let string_or_empty = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (request, resource) = (self.request, &self.request["requestResource"]);
         Check {
-            group: text(&resource["group"]),
-            resource: text(&resource["resource"]),
-            subresource: text(&request["requestSubResource"]),
-            namespace: text(&request["namespace"]),
-            name: text(&request["name"]),
+            group: string_or_empty(&resource["group"]),
+            resource: string_or_empty(&resource["resource"]),
+            subresource: string_or_empty(&request["requestSubResource"]),
+            namespace: string_or_empty(&request["namespace"]),
+            name: string_or_empty(&request["name"]),
             ..Check::default()
         }
     }

@@ -31,7 +31,7 @@ fn string_struct<const N: usize>(name: &'static str, fields: [&'static str; N]) 
 }
 
 /// The type of `request`: an AdmissionRequest without the objects, which are separate variables.
-pub(super) static REQUEST: LazyLock<Type> = LazyLock::new(|| {
+pub(super) static REQUEST_TYPE: LazyLock<Type> = LazyLock::new(|| {
     let kind = string_struct("kubernetes.GroupVersionKind", ["group", "version", "kind"]);
     let resource = string_struct("kubernetes.GroupVersionResource", ["group", "version", "resource"]);
     let user = [
@@ -58,7 +58,7 @@ pub(super) static REQUEST: LazyLock<Type> = LazyLock::new(|| {
 });
 
 /// The type of `namespaceObject`: the subset of a Namespace that policies can read.
-pub(super) static NAMESPACE: LazyLock<Type> = LazyLock::new(|| {
+pub(super) static NAMESPACE_TYPE: LazyLock<Type> = LazyLock::new(|| {
     let metadata = [
         ("name", Type::STRING),
         ("generateName", Type::STRING),
@@ -95,14 +95,14 @@ pub(super) static NAMESPACE: LazyLock<Type> = LazyLock::new(|| {
 pub(super) static NO_VARIABLES: LazyLock<Type> = LazyLock::new(|| struct_type("kubernetes.variables", []));
 
 /// A JSON Patch operation.
-static PATCH: LazyLock<Type> = LazyLock::new(|| {
+static JSON_PATCH_TYPE: LazyLock<Type> = LazyLock::new(|| {
     let fields = [("op", Type::STRING), ("path", Type::STRING), ("from", Type::STRING), ("value", Type::DYN)];
     struct_type("JSONPatch", fields)
 });
 
 /// The declarations that differ between admission environments.
 #[derive(Clone, Debug)]
-pub(crate) struct Scope {
+pub(crate) struct Declarations {
     /// The type of `object` and `oldObject`.
     pub(crate) object: Type,
     /// The type of `params`, if there are any.
@@ -111,20 +111,20 @@ pub(crate) struct Scope {
     pub(crate) authorizer: bool,
 }
 
-impl Default for Scope {
+impl Default for Declarations {
     fn default() -> Self {
         Self { object: Type::DYN, params: None, authorizer: true }
     }
 }
 
-impl Scope {
+impl Declarations {
     /// Builds the CEL environment.
     pub(super) fn environment(&self) -> Environment {
         let mut environment = Environment::new()
             .variable("object", self.object.clone())
             .variable("oldObject", self.object.clone())
-            .variable("request", REQUEST.clone())
-            .variable("namespaceObject", NAMESPACE.clone());
+            .variable("request", REQUEST_TYPE.clone())
+            .variable("namespaceObject", NAMESPACE_TYPE.clone());
         if let Some(params) = &self.params {
             environment = environment.variable("params", params.clone());
         }
@@ -138,12 +138,12 @@ impl Scope {
 }
 
 /// The result type of an `applyConfiguration` expression.
-pub(crate) static CONFIGURATION: LazyLock<Type> = LazyLock::new(|| Type::open_object("Object"));
+pub(crate) static APPLY_CONFIGURATION_TYPE: LazyLock<Type> = LazyLock::new(|| Type::open_object("Object"));
 
 /// The result type of a `jsonPatch` expression.
-pub(crate) static PATCHES: LazyLock<Type> = LazyLock::new(|| Type::list(PATCH.clone()));
+pub(crate) static JSON_PATCH_LIST_TYPE: LazyLock<Type> = LazyLock::new(|| Type::list(JSON_PATCH_TYPE.clone()));
 
 /// Adds the types that mutations construct.
 pub(super) fn with_patches(environment: Environment) -> Environment {
-    environment.object("Object", CONFIGURATION.clone()).object("JSONPatch", PATCH.clone())
+    environment.object("Object", APPLY_CONFIGURATION_TYPE.clone()).object("JSONPatch", JSON_PATCH_TYPE.clone())
 }

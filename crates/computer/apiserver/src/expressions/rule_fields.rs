@@ -16,21 +16,21 @@ pub(super) fn check(rule: &Rule, schema: &Schema, path: &str) -> Vec<FieldError>
         errors.push(FieldError { kind, field: format!("{path}.{field}"), value, detail: detail.to_owned() });
     };
     let is_blank = |text: &str| text.trim().is_empty();
-    let breaks = |text: &str| text.trim().contains(['\n', '\r']);
+    let has_line_break = |text: &str| text.trim().contains(['\n', '\r']);
     let (message, expression) = (&rule.message, &rule.message_expression);
     if is_blank(&rule.rule) {
         reject(FieldErrorKind::Required, "rule", "", "rule is not specified");
     }
-    if message.is_empty() && breaks(&rule.rule) {
+    if message.is_empty() && has_line_break(&rule.rule) {
         reject(FieldErrorKind::Required, "message", "", "message must be specified if rule contains line breaks");
     } else if !message.is_empty() && is_blank(message) {
         reject(FieldErrorKind::Invalid, "message", message, "must be non-empty if specified");
-    } else if breaks(message) {
+    } else if has_line_break(message) {
         reject(FieldErrorKind::Invalid, "message", message, "must not contain line breaks");
     }
     if !expression.is_empty() && is_blank(expression) {
-        let why = "messageExpression must be non-empty if specified";
-        reject(FieldErrorKind::Required, "messageExpression", "", why);
+        let cause = "messageExpression must be non-empty if specified";
+        reject(FieldErrorKind::Required, "messageExpression", "", cause);
     }
     if !rule.reason.is_empty() && !REASONS.contains(&rule.reason.as_str()) {
         let supported = REASONS.map(|reason| format!("{reason:?}")).join(", ");

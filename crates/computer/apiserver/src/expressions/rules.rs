@@ -19,7 +19,7 @@ const MAX_MESSAGE_BYTES: usize = 5 << 10;
 /// The compiled rules of a schema node and its descendants. Subtrees without rules are omitted.
 #[derive(Debug, Default)]
 pub(crate) struct SchemaRules {
-    rules: Vec<Compiled>,
+    rules: Vec<CompiledRule>,
     type_: Option<Type>,
     /// The OpenAPI type. Errors show it instead of the value.
     type_name: String,
@@ -27,11 +27,11 @@ pub(crate) struct SchemaRules {
     values: Option<Box<SchemaRules>>,
     items: Option<Box<SchemaRules>>,
     /// The schema of a list node, used to correlate new items with old ones.
-    list: Option<Arc<Schema>>,
+    list_schema: Option<Arc<Schema>>,
 }
 
 #[derive(Debug)]
-struct Compiled {
+struct CompiledRule {
     rule: Rule,
     program: Program,
     message: Option<Program>,
@@ -62,12 +62,12 @@ struct SchemaLocation {
     /// Maximum number of values that one object can have at this node. `None` if an enclosing list or map is unbounded.
     cardinality: Option<u64>,
     /// The path of the outermost enclosing list without keys, if any. `oldSelf` is not allowed inside it.
-    list: Option<String>,
+    unkeyed_list_path: Option<String>,
 }
 
 impl SchemaLocation {
     fn root(path: String) -> Self {
-        Self { name: "object".into(), path, is_root: true, cardinality: Some(1), list: None }
+        Self { name: "object".into(), path, is_root: true, cardinality: Some(1), unkeyed_list_path: None }
     }
 
     /// A child node that occurs at most `max` times per value of this node.
@@ -77,7 +77,7 @@ impl SchemaLocation {
             path: format!("{}.{path}", self.path),
             is_root: false,
             cardinality: self.cardinality.zip(max).map(|(cardinality, max)| cardinality.saturating_mul(max)),
-            list: self.list.clone(),
+            unkeyed_list_path: self.unkeyed_list_path.clone(),
         }
     }
 }
@@ -89,7 +89,7 @@ impl SchemaRules {
         Self::compile(schema, &SchemaLocation::root(String::new()), &mut Diagnostics::default()).unwrap_or_default()
     }
 
-    fn compile(schema: &Arc<Schema>, location: &SchemaLocation, found: &mut Diagnostics) -> Option<Self> {
+    fn compile(schema: &Arc<Schema>, location: &SchemaLocation, diagnostics: &mut Diagnostics) -> Option<Self> {
         let mut node = Self::default();
         let constraints = schema.constraints.as_deref();
         let rules = constraints.map(|constraints| constraints.rules.as_slice()).unwrap_or_default();
@@ -97,33 +97,39 @@ impl SchemaRules {
             let type_ = if location.is_root { type_of(schema) } else { type_at(schema, &location.name, false) };
             let cardinality = location.cardinality.unwrap_or_else(|| max_cardinality(schema));
             for (index, rule) in rules.iter().enumerate() {
-                let at = format!("{}.x-kubernetes-validations[{index}]", location.path);
-                found.errors.extend(rule_fields::check(rule, schema, &at));
-                node.rules.extend(compile(rule, &type_, cardinality, (&at, location.list.as_deref()), found));
+                let field_path = format!("{}.x-kubernetes-validations[{index}]", location.path);
+                diagnostics.errors.extend(rule_fields::check(rule, schema, &field_path));
+                node.rules.extend(compile(
+                    rule,
+                    &type_,
+                    cardinality,
+                    (&field_path, location.unkeyed_list_path.as_deref()),
+                    diagnostics,
+                ));
             }
             node.type_ = Some(type_);
             node.type_name.clone_from(&schema.type_);
         }
         for (field, child) in &schema.properties {
             let location = location.child(field, &format!("properties[{field}]"), Some(1));
-            node.fields.extend(Self::compile(child, &location, found).map(|child| (field.clone(), child)));
+            node.fields.extend(Self::compile(child, &location, diagnostics).map(|child| (field.clone(), child)));
         }
         if let Some(values) = &schema.additional_properties {
             let max = constraints.and_then(|constraints| constraints.max_properties);
             let location = location.child("@values", "additionalProperties", max);
-            node.values = Self::compile(values, &location, found).map(Box::new);
+            node.values = Self::compile(values, &location, diagnostics).map(Box::new);
         }
         if let Some(items) = &schema.items {
             let max = constraints.and_then(|constraints| constraints.max_items);
             let mut child = location.child("@items", "items", max);
             if schema.list_type != Some(ListType::Map) {
-                child.list.get_or_insert_with(|| location.path.clone());
+                child.unkeyed_list_path.get_or_insert_with(|| location.path.clone());
             }
-            node.items = Self::compile(items, &child, found).map(Box::new);
-            node.list = Some(Arc::clone(schema));
+            node.items = Self::compile(items, &child, diagnostics).map(Box::new);
+            node.list_schema = Some(Arc::clone(schema));
         }
-        let empty = node.rules.is_empty() && node.fields.is_empty() && node.values.is_none() && node.items.is_none();
-        (!empty).then_some(node)
+        let is_empty = node.rules.is_empty() && node.fields.is_empty() && node.values.is_none() && node.items.is_none();
+        (!is_empty).then_some(node)
     }
 
     /// Evaluates the rules on an object that has passed schema validation.
@@ -153,7 +159,7 @@ impl SchemaRules {
                 Err(error) => return errors.push(violation(path, &self.type_name, error.to_string())),
             };
             let old = previous.old.filter(|old| previous.is_correlated && !old.is_null());
-            let before = old.and_then(|old| Cel::from_json(old, type_).ok());
+            let old_value = old.and_then(|old| Cel::from_json(old, type_).ok());
             for compiled in &self.rules {
                 if errors.last().is_some_and(|last| last.detail == BUDGET_EXCEEDED) {
                     return;
@@ -165,29 +171,29 @@ impl SchemaRules {
                 {
                     continue;
                 }
-                errors.extend(compiled.check(&self.type_name, &value, before.as_ref(), path, budget));
+                errors.extend(compiled.check(&self.type_name, &value, old_value.as_ref(), path, budget));
             }
         }
         match new {
             Value::Object(fields) => {
                 for (name, rules) in &self.fields {
                     if let Some(value) = fields.get(name) {
-                        rules.check_node(value, previous.field(name), &join(path, name), budget, errors);
+                        rules.check_node(value, previous.field(name), &join_path(path, name), budget, errors);
                     }
                 }
                 if let Some(rules) = &self.values {
                     for (name, value) in fields {
-                        let at = format!("{path}[{name}]");
-                        rules.check_node(value, previous.field(name), &at, budget, errors);
+                        let field_path = format!("{path}[{name}]");
+                        rules.check_node(value, previous.field(name), &field_path, budget, errors);
                     }
                 }
             }
             Value::Array(items) => {
-                let (Some(rules), Some(list)) = (&self.items, &self.list) else { return };
-                let before = list.old_items(items, previous.old);
+                let (Some(rules), Some(list)) = (&self.items, &self.list_schema) else { return };
+                let old_items = list.old_items(items, previous.old);
                 let is_correlated = previous.is_correlated && list.list_type == Some(ListType::Map);
                 for (index, item) in items.iter().enumerate() {
-                    let previous = OldValue { old: before.of(index, item), is_correlated };
+                    let previous = OldValue { old: old_items.of(index, item), is_correlated };
                     rules.check_node(item, previous, &format!("{path}[{index}]"), budget, errors);
                 }
             }
@@ -202,22 +208,22 @@ impl<'a> OldValue<'a> {
     }
 }
 
-impl Compiled {
+impl CompiledRule {
     fn check(
         &self,
         type_name: &str,
         value: &Cel<'_>,
-        before: Option<&Cel<'_>>,
+        old_value: Option<&Cel<'_>>,
         path: &str,
         budget: &mut Budget,
     ) -> Option<FieldError> {
         let mut variables = vec![("self", value.clone())];
         if self.rule.optional_old_self {
-            variables.push(("oldSelf", Cel::Optional(before.cloned().map(Arc::new))));
-        } else if let Some(before) = before {
-            variables.push(("oldSelf", before.clone()));
+            variables.push(("oldSelf", Cel::Optional(old_value.cloned().map(Arc::new))));
+        } else if let Some(old_value) = old_value {
+            variables.push(("oldSelf", old_value.clone()));
         }
-        let (text, message) = (self.rule.rule.trim(), self.rule.message.trim());
+        let (source, message) = (self.rule.rule.trim(), self.rule.message.trim());
         match self.program.evaluate(&variables, budget) {
             Ok(result) if result.as_bool() == Some(true) => return None,
             Ok(_) => {}
@@ -225,16 +231,19 @@ impl Compiled {
                 return Some(violation(path, type_name, BUDGET_EXCEEDED.into()));
             }
             Err(error) => {
-                let rule = if message.is_empty() { text } else { message };
+                let rule = if message.is_empty() { source } else { message };
                 return Some(violation(path, type_name, format!("{error} evaluating rule: {rule}")));
             }
         }
-        let found = violation(&format!("{path}{}", self.rule.field_path), type_name, self.message(&variables, budget));
+        let field_error =
+            violation(&format!("{path}{}", self.rule.field_path), type_name, self.message(&variables, budget));
         Some(match self.rule.reason.as_str() {
-            "FieldValueRequired" => FieldError { kind: FieldErrorKind::Required, value: None, ..found },
-            "FieldValueForbidden" => FieldError { kind: FieldErrorKind::Forbidden, value: None, ..found },
-            "FieldValueDuplicate" => FieldError { kind: FieldErrorKind::Duplicate, detail: String::new(), ..found },
-            _ => found,
+            "FieldValueRequired" => FieldError { kind: FieldErrorKind::Required, value: None, ..field_error },
+            "FieldValueForbidden" => FieldError { kind: FieldErrorKind::Forbidden, value: None, ..field_error },
+            "FieldValueDuplicate" => {
+                FieldError { kind: FieldErrorKind::Duplicate, detail: String::new(), ..field_error }
+            }
+            _ => field_error,
         })
     }
 
@@ -255,14 +264,14 @@ fn violation(path: &str, type_name: &str, detail: String) -> FieldError {
     FieldError { kind: FieldErrorKind::Invalid, field: field.to_owned(), value: Some(type_name.into()), detail }
 }
 
-/// Compiles the rule at `path`. `cardinality` and `list` have the same meaning as in [`SchemaLocation`].
+/// Compiles the rule at `path`. `cardinality` and `unkeyed_list_path` have the same meaning as in [`SchemaLocation`].
 fn compile(
     rule: &Rule,
     type_: &Type,
     cardinality: u64,
-    (path, list): (&str, Option<&str>),
-    found: &mut Diagnostics,
-) -> Option<Compiled> {
+    (path, unkeyed_list_path): (&str, Option<&str>),
+    diagnostics: &mut Diagnostics,
+) -> Option<CompiledRule> {
     if rule.rule.trim().is_empty() {
         return None;
     }
@@ -272,14 +281,15 @@ fn compile(
         let path = format!("{path}.{field}");
         let mut reject = |kind: FieldErrorKind, detail: String| {
             let value = (kind == FieldErrorKind::Invalid).then(|| source.into());
-            found.errors.push(FieldError { kind, field: path.clone(), value, detail });
+            diagnostics.errors.push(FieldError { kind, field: path.clone(), value, detail });
         };
-        let (subject, before) = if field == "rule" { ("cel expression", "") } else { (field, "messageExpression ") };
+        let (subject, error_prefix) =
+            if field == "rule" { ("cel expression", "") } else { (field, "messageExpression ") };
         let program = match environment.compile(source) {
             Ok(program) => program,
             Err(issues) => {
                 let issues: Vec<String> = issues.iter().map(ToString::to_string).collect();
-                reject(FieldErrorKind::Invalid, format!("{before}compilation failed: {}", issues.join("\n")));
+                reject(FieldErrorKind::Invalid, format!("{error_prefix}compilation failed: {}", issues.join("\n")));
                 return None;
             }
         };
@@ -287,14 +297,14 @@ fn compile(
             reject(FieldErrorKind::Invalid, format!("{subject} must evaluate to a {expected}"));
             return None;
         }
-        if let Some(list) = list.filter(|_| field == "rule" && program.reads("oldSelf")) {
-            let why = "oldSelf cannot be used on the uncorrelatable portion of the schema within";
-            reject(FieldErrorKind::Invalid, format!("{why} {list}"));
+        if let Some(unkeyed_list_path) = unkeyed_list_path.filter(|_| field == "rule" && program.reads("oldSelf")) {
+            let cause = "oldSelf cannot be used on the uncorrelatable portion of the schema within";
+            reject(FieldErrorKind::Invalid, format!("{cause} {unkeyed_list_path}"));
         }
         // An expensive rule is rejected in a new CRD, but is still enforced in a CRD that is already stored.
         let cost = program.estimate().max.saturating_mul(cardinality);
-        if let Some(why) = found.costs.add(field, &path, cost) {
-            reject(FieldErrorKind::Forbidden, why);
+        if let Some(cause) = diagnostics.costs.add(field, &path, cost) {
+            reject(FieldErrorKind::Forbidden, cause);
         }
         Some(program)
     };
@@ -304,28 +314,28 @@ fn compile(
         _ => compile("messageExpression", &rule.message_expression, &Type::STRING, 1),
     };
     if rule.optional_old_self && !program.reads("oldSelf") {
-        found.errors.push(FieldError {
+        diagnostics.errors.push(FieldError {
             kind: FieldErrorKind::Invalid,
             field: format!("{path}.optionalOldSelf"),
             value: Some(true.into()),
             detail: "may not be set if oldSelf is not used in rule".into(),
         });
     }
-    Some(Compiled { rule: rule.clone(), program, message })
+    Some(CompiledRule { rule: rule.clone(), program, message })
 }
 
 /// Validates the rules of a CRD, ignoring errors that the `old` CRD already had.
-pub(crate) fn check_crd_rules(definition: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = rule_errors(definition);
+pub(crate) fn check_crd_rules(crd: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = rule_errors(crd);
     if let Some(old) = old.filter(|_| !errors.is_empty()) {
-        let before = rule_errors(old);
-        errors.retain(|error| !before.contains(error));
+        let old_errors = rule_errors(old);
+        errors.retain(|error| !old_errors.contains(error));
     }
     errors
 }
 
-fn rule_errors(definition: &Value) -> Vec<FieldError> {
-    let versions = definition["spec"]["versions"].as_array().into_iter().flatten();
+fn rule_errors(crd: &Value) -> Vec<FieldError> {
+    let versions = crd["spec"]["versions"].as_array().into_iter().flatten();
     let mut errors = Vec::new();
     for (index, version) in versions.enumerate() {
         let schema = &version["schema"]["openAPIV3Schema"];
@@ -334,12 +344,16 @@ fn rule_errors(definition: &Value) -> Vec<FieldError> {
             continue;
         }
         let path = format!("spec.versions[{index}].schema.openAPIV3Schema");
-        let mut found = Diagnostics::default();
-        SchemaRules::compile(&Arc::new(Schema::from_props(schema)), &SchemaLocation::root(path.clone()), &mut found);
-        errors.extend(found.errors);
-        errors.extend(found.costs.total_errors().into_iter().map(|(at, detail)| FieldError {
+        let mut diagnostics = Diagnostics::default();
+        SchemaRules::compile(
+            &Arc::new(Schema::from_props(schema)),
+            &SchemaLocation::root(path.clone()),
+            &mut diagnostics,
+        );
+        errors.extend(diagnostics.errors);
+        errors.extend(diagnostics.costs.total_errors().into_iter().map(|(field_path, detail)| FieldError {
             kind: FieldErrorKind::Forbidden,
-            field: if at.is_empty() { path.clone() } else { at },
+            field: if field_path.is_empty() { path.clone() } else { field_path },
             value: None,
             detail,
         }));
@@ -347,6 +361,6 @@ fn rule_errors(definition: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn join(path: &str, name: &str) -> String {
+fn join_path(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
 }

@@ -49,8 +49,8 @@ fn errors_are_reported_at_the_path_of_the_rule() {
         ["spec.name: Invalid value: \"string\": failed rule: self.startsWith('a')"]
     );
     let rules = SchemaRules::new(&Arc::new(Schema::from_props(&schema())));
-    let named = rules.check(&json!({"metadata": {"name": "never"}}), None);
-    assert_eq!(named[0].to_string(), "<nil>: Invalid value: \"object\": not that name");
+    let errors = rules.check(&json!({"metadata": {"name": "never"}}), None);
+    assert_eq!(errors[0].to_string(), "<nil>: Invalid value: \"object\": not that name");
 }
 
 #[test]
@@ -72,19 +72,21 @@ fn transition_rules_read_old_self() {
 /// A rule that is added later does not reject values that have not changed.
 #[test]
 fn rules_skip_unchanged_values() {
-    let short = json!({"type": "string", "maxLength": 9, "x-kubernetes-validations": [{"rule": "self.size() < 3"}]});
+    let short_string =
+        json!({"type": "string", "maxLength": 9, "x-kubernetes-validations": [{"rule": "self.size() < 3"}]});
     let list = |type_: Option<&str>| {
-        let mut list = json!({"type": "array", "maxItems": 9, "items": short});
+        let mut list = json!({"type": "array", "maxItems": 9, "items": short_string});
         if let Some(type_) = type_ {
             list["x-kubernetes-list-type"] = type_.into();
         }
         list
     };
     let schema = json!({"type": "object", "properties": {
-        "one": short, "maybe": short, "number": short, "plain": list(None), "whole": list(Some("atomic")),
+        "one": short_string, "maybe": short_string, "number": short_string,
+        "plain": list(None), "whole": list(Some("atomic")),
         "keyed": {
             "type": "array", "maxItems": 9, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"],
-            "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": short}},
+            "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": short_string}},
         },
     }});
     let rules = SchemaRules::new(&Arc::new(Schema::from_props(&schema)));
@@ -110,13 +112,13 @@ fn rules_skip_unchanged_values() {
 
 #[test]
 fn invalid_rules_are_rejected_in_a_crd() {
-    let with = |rule: Value| {
+    let errors_for = |rule: Value| {
         let mut schema = schema();
         schema["properties"]["spec"]["x-kubernetes-validations"] = json!([rule]);
         let definition = json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}});
         check_crd_rules(&definition, None).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
-    assert_eq!(with(json!({"rule": "self.min > 0"})), [""; 0]);
+    assert_eq!(errors_for(json!({"rule": "self.min > 0"})), [""; 0]);
     for (rule, expected) in [
         (json!({"rule": "self.nothing > 0"}), "undefined field 'nothing'"),
         (json!({"rule": "self.min"}), "cel expression must evaluate to a bool"),
@@ -139,9 +141,9 @@ fn invalid_rules_are_rejected_in_a_crd() {
             "optionalOldSelf: Invalid value: true: may not be set if oldSelf is not used in rule",
         ),
     ] {
-        let all = with(rule);
-        let at = "spec.versions[0].schema.openAPIV3Schema.properties[spec].x-kubernetes-validations[0]";
-        assert!(all.len() == 1 && all[0].starts_with(at) && all[0].contains(expected), "{all:?}");
+        let errors = errors_for(rule);
+        let path = "spec.versions[0].schema.openAPIV3Schema.properties[spec].x-kubernetes-validations[0]";
+        assert!(errors.len() == 1 && errors[0].starts_with(path) && errors[0].contains(expected), "{errors:?}");
     }
     let mut large = schema();
     large["properties"]["spec"] = json!({
@@ -149,16 +151,16 @@ fn invalid_rules_are_rejected_in_a_crd() {
         "x-kubernetes-validations": [{"rule": "self.a.all(x, self.a.all(y, x != y || x.contains(y)))"}],
     });
     let definition = json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": large}}]}});
-    let found = check_crd_rules(&definition, None)[0].to_string();
+    let reported = check_crd_rules(&definition, None)[0].to_string();
     assert!(
-        found.contains("x-kubernetes-validations[0].rule: Forbidden: estimated rule cost exceeds budget"),
-        "{found}"
+        reported.contains("x-kubernetes-validations[0].rule: Forbidden: estimated rule cost exceeds budget"),
+        "{reported}"
     );
 }
 
 #[test]
 fn estimated_cost_scales_with_cardinality() {
-    let found = |max: Option<u64>, rules: usize| {
+    let errors_for = |max: Option<u64>, rules: usize| {
         let rule = json!({"rule": "self > 0"});
         let items = json!({"type": "integer", "x-kubernetes-validations": vec![rule; rules]});
         let mut list = json!({"type": "array", "items": items});
@@ -169,42 +171,52 @@ fn estimated_cost_scales_with_cardinality() {
         let definition = json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}});
         check_crd_rules(&definition, None).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
-    assert_eq!(found(Some(1000), 1000), [""; 0], "many cheap rules are allowed");
-    assert_eq!(found(None, 1), [""; 0]);
-    let all = found(None, 100);
+    assert_eq!(errors_for(Some(1000), 1000), [""; 0], "many cheap rules are allowed");
+    assert_eq!(errors_for(None, 1), [""; 0]);
+    let errors = errors_for(None, 100);
     let schema = "spec.versions[0].schema.openAPIV3Schema";
-    let share = "Forbidden: contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-    assert_eq!(all[0], format!("{schema}.properties[a].items.x-kubernetes-validations[0].rule: {share}"));
-    let total =
+    let contributor_message =
+        "Forbidden: contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
+    assert_eq!(
+        errors[0],
+        format!("{schema}.properties[a].items.x-kubernetes-validations[0].rule: {contributor_message}")
+    );
+    let total_message =
         "Forbidden: x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema exceeds budget";
-    assert!(all.len() == 5 && all[4].starts_with(&format!("{schema}: {total} by factor of ")), "{all:?}");
+    assert!(
+        errors.len() == 5 && errors[4].starts_with(&format!("{schema}: {total_message} by factor of ")),
+        "{errors:?}"
+    );
 }
 
 /// Old and new list items can be correlated only if the list has keys.
 #[test]
 fn old_self_is_rejected_in_lists_without_keys() {
-    let found = |of_list: Value| {
+    let errors_for = |list_fields: Value| {
         let rule = json!([{"rule": "self == oldSelf"}]);
         let field = json!({"type": "string", "maxLength": 5, "x-kubernetes-validations": rule});
         let items = json!({"type": "object", "required": ["k"], "properties": {"k": field}});
         let mut list = json!({"type": "array", "maxItems": 5, "items": items});
-        list.as_object_mut().unwrap().extend(of_list.as_object().unwrap().clone());
+        list.as_object_mut().unwrap().extend(list_fields.as_object().unwrap().clone());
         let schema = json!({"type": "object", "properties": {"a": list}});
         let definition = json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}});
         assert_eq!(check_crd_rules(&definition, Some(&definition)), [], "errors that the old CRD had are ignored");
         check_crd_rules(&definition, None).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     let keyed = json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"]});
-    assert_eq!(found(keyed), [""; 0]);
-    let why =
+    assert_eq!(errors_for(keyed), [""; 0]);
+    let message =
         "Invalid value: \"self == oldSelf\": oldSelf cannot be used on the uncorrelatable portion of the schema within";
-    let at = "spec.versions[0].schema.openAPIV3Schema.properties[a]";
-    assert_eq!(found(json!({})), [format!("{at}.items.properties[k].x-kubernetes-validations[0].rule: {why} {at}")]);
+    let path = "spec.versions[0].schema.openAPIV3Schema.properties[a]";
+    assert_eq!(
+        errors_for(json!({})),
+        [format!("{path}.items.properties[k].x-kubernetes-validations[0].rule: {message} {path}")]
+    );
 }
 
 #[test]
 fn error_messages_match_kubernetes() {
-    let found = |rule: Value| {
+    let errors_for = |rule: Value| {
         let fields = json!({"a": {"type": "integer"}});
         let schema = json!({"type": "object", "properties": fields, "x-kubernetes-validations": [rule]});
         let schema = json!({"type": "object", "properties": {"spec": schema}});
@@ -223,7 +235,7 @@ fn error_messages_match_kubernetes() {
         (json!({"rule": "false", "message": "no", "reason": "FieldValueDuplicate"}), "Duplicate value: \"object\""),
         (json!({"rule": "false", "message": "no", "reason": "FieldValueRequired"}), "Required value: no"),
     ] {
-        assert_eq!(found(rule), format!("spec: {expected}"));
+        assert_eq!(errors_for(rule), format!("spec: {expected}"));
     }
 }
 
@@ -233,6 +245,6 @@ fn an_exhausted_budget_is_reported_once() {
     let fields = json!({"s": {"type": "string"}, "l": {"type": "array", "items": {"type": "integer"}}});
     let schema = json!({"type": "object", "properties": fields, "x-kubernetes-validations": [rule, rule, rule]});
     let rules = SchemaRules::new(&Arc::new(Schema::from_props(&schema)));
-    let found = rules.check(&json!({"s": "a".repeat(1 << 20), "l": vec![0; 200]}), None);
-    assert!(found.len() == 1 && found[0].detail.contains("running out of cost budget"), "{found:?}");
+    let reported = rules.check(&json!({"s": "a".repeat(1 << 20), "l": vec![0; 200]}), None);
+    assert!(reported.len() == 1 && reported[0].detail.contains("running out of cost budget"), "{reported:?}");
 }

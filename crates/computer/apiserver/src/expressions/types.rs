@@ -8,22 +8,22 @@ use std::sync::Arc;
 
 /// The CEL type of an object schema. Field types are resolved lazily.
 #[derive(Debug)]
-struct Node {
+struct ObjectType {
     schema: Arc<Schema>,
     /// The path from the root, which serves as the unique type name.
     name: String,
     /// Whether this is the root or an embedded resource, which has `apiVersion`, `kind` and `metadata`.
-    resource: bool,
+    is_resource: bool,
 }
 
-impl Fields for Node {
+impl Fields for ObjectType {
     fn name(&self) -> &str {
         &self.name
     }
 
     fn field(&self, name: &str) -> Option<Type> {
         let path = || format!("{}.{name}", self.name);
-        if self.resource {
+        if self.is_resource {
             match name {
                 "apiVersion" | "kind" => return Some(Type::STRING.at_most(request::MAX_TEXT)),
                 // CRD schemas do not describe metadata, so only its name fields are available.
@@ -35,7 +35,7 @@ impl Fields for Node {
     }
 }
 
-impl Node {
+impl ObjectType {
     fn describes_metadata(&self) -> bool {
         self.schema.properties.get("metadata").is_some_and(|metadata| metadata.properties.contains_key("labels"))
     }
@@ -61,9 +61,9 @@ pub(crate) fn type_of(schema: &Arc<Schema>) -> Type {
 }
 
 /// The CEL type of the schema node at `path`.
-pub(super) fn type_at(schema: &Arc<Schema>, path: &str, root: bool) -> Type {
+pub(super) fn type_at(schema: &Arc<Schema>, path: &str, is_root: bool) -> Type {
     let constraints = schema.constraints.as_deref();
-    let text = |type_: Type| {
+    let with_max_length = |type_: Type| {
         type_.at_most(constraints.and_then(|constraints| constraints.max_length).unwrap_or(request::MAX_TEXT))
     };
     if schema.int_or_string {
@@ -74,7 +74,7 @@ pub(super) fn type_at(schema: &Arc<Schema>, path: &str, root: bool) -> Type {
         "integer" => Type::INT,
         "number" => Type::DOUBLE,
         "string" => match schema.format.as_str() {
-            "byte" => text(Type::BYTES),
+            "byte" => with_max_length(Type::BYTES),
             "date" | "date-time" | "datetime" => Type::TIMESTAMP,
             "duration" => Type::DURATION,
             // UUIDs and enum values have a known maximum length, regardless of `maxLength`.
@@ -83,7 +83,7 @@ pub(super) fn type_at(schema: &Arc<Schema>, path: &str, root: bool) -> Type {
                 let longest = schema.enum_.iter().filter_map(|value| value.as_str().map(str::len)).max();
                 Type::STRING.at_most(longest.unwrap_or_default() as u64)
             }
-            _ => text(Type::STRING),
+            _ => with_max_length(Type::STRING),
         },
         "array" => {
             let Some(items) = &schema.items else { return Type::DYN };
@@ -107,8 +107,8 @@ pub(super) fn type_at(schema: &Arc<Schema>, path: &str, root: bool) -> Type {
                 Type::map_of(Type::STRING.at_most(0), type_at(values, &format!("{path}.@values"), false)).at_most(max)
             }
             _ => {
-                let resource = root || constraints.is_some_and(|constraints| constraints.embedded_resource);
-                Type::object(Arc::new(Node { schema: Arc::clone(schema), name: path.to_owned(), resource }))
+                let is_resource = is_root || constraints.is_some_and(|constraints| constraints.embedded_resource);
+                Type::object(Arc::new(ObjectType { schema: Arc::clone(schema), name: path.to_owned(), is_resource }))
             }
         },
         _ => Type::DYN,
@@ -124,6 +124,7 @@ pub(super) fn max_cardinality(schema: &Schema) -> u64 {
 fn min_json_bytes(schema: &Schema) -> u64 {
     let constraints = schema.constraints.as_deref();
     match schema.type_.as_str() {
+        // The constants count JSON syntax: `true`, a pair of quotes or brackets, and `"":,` for each field.
         "boolean" => 4,
         "string" => 2 + constraints.and_then(|constraints| constraints.min_length).unwrap_or_default(),
         "array" | "object" => {

@@ -70,13 +70,14 @@ pub(crate) struct AuditDetails {
 
 impl Auditor {
     pub(crate) fn open(options: &Options) -> Result<Self, Error> {
-        let file = |path: &PathBuf| {
+        let file_error = |path: &PathBuf| {
             let path = path.clone();
             |source| Error::File { path, source }
         };
-        let text = std::fs::read_to_string(&options.policy).map_err(file(&options.policy))?;
-        let policy = Policy::parse(&text).map_err(|why| Error::Policy { path: options.policy.clone(), why })?;
-        Ok(Self { policy, log: Arc::new(Log::open(options).map_err(file(&options.log))?) })
+        let text = std::fs::read_to_string(&options.policy).map_err(file_error(&options.policy))?;
+        let policy =
+            Policy::parse(&text).map_err(|error| Error::Policy { path: options.policy.clone(), why: error })?;
+        Ok(Self { policy, log: Arc::new(Log::open(options).map_err(file_error(&options.log))?) })
     }
 
     /// Starts auditing a request. Returns `None` if its audit level is `None`.
@@ -92,9 +93,9 @@ impl Auditor {
             ClusterScope::Every => "*",
         };
         event.annotations.insert("kcp.io/cluster".into(), cluster.to_owned());
-        let mut record = AuditRecord { log: Arc::clone(&self.log), event, decision };
-        record.log_stage(Stage::RequestReceived).await;
-        Some(record)
+        let mut audit_record = AuditRecord { log: Arc::clone(&self.log), event, decision };
+        audit_record.log_stage(Stage::RequestReceived).await;
+        Some(audit_record)
     }
 
     /// Waits until all queued events have been written.
@@ -123,7 +124,7 @@ impl AuditRecord {
     }
 
     pub(crate) fn record_request(&mut self, body: &[u8]) {
-        self.event.request_object = self.object(body);
+        self.event.request_object = self.parse_object(body);
     }
 
     /// Records the outcome. For a long-running request, pass `stopping`; its final event is written when the body ends.
@@ -162,62 +163,63 @@ impl AuditRecord {
 
     /// Records the response object if the audit level includes it, and the name of a newly created object.
     async fn record_response(&mut self, response: Response<Body>) -> Result<Response<Body>, ApiError> {
-        let unnamed = self.event.object_ref.as_ref().is_some_and(|object| object.name.is_empty());
-        let created = unnamed && response.status() == http::StatusCode::CREATED;
+        let lacks_name = self.event.object_ref.as_ref().is_some_and(|object| object.name.is_empty());
+        let needs_name = lacks_name && response.status() == http::StatusCode::CREATED;
         let is_finite = response.body().size_hint().exact().is_some()
             || response.extensions().get::<StreamingBodyGuard>().is_some();
         let media_type = response.headers().get(header::CONTENT_TYPE);
-        let json = media_type.is_some_and(|kind| kind == "application/json");
-        let protobuf = media_type.is_some_and(|kind| kind == protobuf::MEDIA_TYPE);
-        if !(is_finite && (json || protobuf) && (created || self.decision.level == Level::RequestResponse)) {
+        let is_json = media_type.is_some_and(|kind| kind == "application/json");
+        let is_protobuf = media_type.is_some_and(|kind| kind == protobuf::MEDIA_TYPE);
+        if !(is_finite && (is_json || is_protobuf) && (needs_name || self.decision.level == Level::RequestResponse)) {
             return Ok(response);
         }
         let (parts, body) = response.into_parts();
         let bytes: Bytes = body.collect().await.map_err(ApiError::internal)?.to_bytes();
-        let json = match protobuf {
+        let json = match is_protobuf {
             true => protobuf::decode(&bytes).map_or_else(|_| Bytes::new(), |object| object.to_string().into()),
             false => bytes.clone(),
         };
-        if let (true, Some(object)) = (created, &mut self.event.object_ref) {
-            object.name = serde_json::from_slice::<Named>(&json).map(|named| named.metadata.name).unwrap_or_default();
+        if let (true, Some(object)) = (needs_name, &mut self.event.object_ref) {
+            object.name =
+                serde_json::from_slice::<NamedObject>(&json).map(|named| named.metadata.name).unwrap_or_default();
         }
         if self.decision.level == Level::RequestResponse {
-            self.event.response_object = self.object(&json);
+            self.event.response_object = self.parse_object(&json);
         }
         Ok(Response::from_parts(parts, respond::full_body(bytes)))
     }
 
-    fn object(&self, json: &[u8]) -> Option<Value> {
+    fn parse_object(&self, json: &[u8]) -> Option<Value> {
         let mut object: Value = serde_json::from_slice(json).ok()?;
         if self.decision.omit_managed_fields {
-            without_managed_fields(&mut object);
+            remove_managed_fields(&mut object);
         }
         Some(object)
     }
 
     async fn log_stage(&mut self, stage: Stage) {
         if !self.decision.omit_stages.contains(&stage) {
-            self.log.write(self.event.line(stage)).await;
+            self.log.write(self.event.serialize_stage(stage)).await;
         }
     }
 }
 
 /// Removes `managedFields` from an object, or from each item of a list.
-fn without_managed_fields(object: &mut Value) {
+fn remove_managed_fields(object: &mut Value) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
     }
-    object.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(without_managed_fields);
+    object.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(remove_managed_fields);
 }
 
 /// Deserializes only the name of an object.
 #[derive(Deserialize)]
-struct Named {
-    metadata: Meta,
+struct NamedObject {
+    metadata: NameMetadata,
 }
 
 #[derive(Deserialize)]
-struct Meta {
+struct NameMetadata {
     #[serde(default)]
     name: String,
 }
@@ -227,10 +229,10 @@ struct CompletionGuard(Option<AuditRecord>);
 
 impl Drop for CompletionGuard {
     fn drop(&mut self) {
-        if let Some(mut record) = self.0.take()
-            && !record.decision.omit_stages.contains(&Stage::ResponseComplete)
+        if let Some(mut audit_record) = self.0.take()
+            && !audit_record.decision.omit_stages.contains(&Stage::ResponseComplete)
         {
-            record.log.try_write(record.event.line(Stage::ResponseComplete));
+            audit_record.log.try_write(audit_record.event.serialize_stage(Stage::ResponseComplete));
         }
     }
 }

@@ -3,34 +3,34 @@
 use super::FilterChain;
 use crate::auth::authentication::{Identity, Peer};
 use crate::auth::authorization::{Attributes, forbidden};
-use crate::request::{ClusterScope, Parsed, ROOT_CLUSTER, RequestInfo};
+use crate::request::{ClusterScope, ParsedRequest, ROOT_CLUSTER, RequestInfo};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::status::ApiError;
 use http::HeaderMap;
 
 impl FilterChain {
     /// Authenticates a network request. If its path names no cluster, it goes to the cluster of its credential.
-    pub(super) async fn identify(
+    pub(super) async fn authenticate(
         &self,
         peer: &Peer,
-        parsed: Parsed,
+        parsed: ParsedRequest,
         headers: &HeaderMap,
     ) -> (Result<UserInfo, ApiError>, RequestInfo) {
         let cluster = match &parsed.cluster {
             Some(ClusterScope::One(cluster)) => cluster.clone(),
             _ => ROOT_CLUSTER.to_owned(),
         };
-        match self.authenticator.identify(peer, headers, &cluster).await {
-            Ok(identity) => self.confine(identity, parsed).await,
+        match self.authenticator.authenticate(peer, headers, &cluster).await {
+            Ok(identity) => self.resolve_cluster(identity, parsed).await,
             Err(error) => (Err(error), parsed.resolve(ROOT_CLUSTER)),
         }
     }
 
     /// Determines the request's logical cluster, and returns the user if `identity` is valid there.
-    pub(super) async fn confine(
+    pub(super) async fn resolve_cluster(
         &self,
         identity: Option<Identity>,
-        parsed: Parsed,
+        parsed: ParsedRequest,
     ) -> (Result<UserInfo, ApiError>, RequestInfo) {
         let mut info = parsed.resolve(identity.as_ref().map_or(ROOT_CLUSTER, |identity| &identity.cluster));
         // Paths can be guessed, so anonymous clients must not learn which of them exist.
@@ -38,8 +38,8 @@ impl FilterChain {
         (resolved.and_then(|()| check_cluster(identity, &info)), info)
     }
 
-    /// Replaces a path such as `root:<workspace>` with its logical cluster. An unknown path stays, and matches no
-    /// cluster and no credential.
+    /// Replaces a workspace path such as `root:<workspace>` with the name of its logical cluster. An unknown path is
+    /// left unchanged, so it matches no cluster and no credential.
     pub(super) async fn resolve_path(&self, info: &mut RequestInfo) -> Result<(), ApiError> {
         if let ClusterScope::One(name) = &mut info.cluster
             && let Some(logical) = self.storage().resolve_path(name).await?

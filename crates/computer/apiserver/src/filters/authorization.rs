@@ -31,12 +31,12 @@ impl FilterChain {
                 authorize_all_clusters(&context.user, &attributes)?;
                 return self.endpoints.serve_all_clusters(&context, &request.into_parts().0.headers).await;
             };
-            let allowed = self.authorize(&cluster, &context, &attributes).await;
-            audit_details.authorization = match &allowed {
+            let decision = self.authorize(&cluster, &context, &attributes).await;
+            audit_details.authorization = match &decision {
                 Ok(reason) => Some((true, reason.clone())),
                 Err(error) => (error.code == 403).then(|| (false, String::new())),
             };
-            allowed?;
+            decision?;
             self.endpoints.serve(&cluster, context, &attributes, request).await
         })
     }
@@ -72,9 +72,12 @@ impl FilterChain {
         if user.name != USER_ANONYMOUS {
             return self.authorizer.check(cluster, user, attributes, node_selector).await;
         }
-        let known = self.reader.has_logical_cluster(cluster).await.unwrap_or_default();
-        let reason =
-            if known { self.authorizer.reason(cluster, user, attributes, None).await.ok().flatten() } else { None };
+        let cluster_exists = self.reader.has_logical_cluster(cluster).await.unwrap_or_default();
+        let reason = if cluster_exists {
+            self.authorizer.allow_reason(cluster, user, attributes, None).await.ok().flatten()
+        } else {
+            None
+        };
         reason.ok_or_else(|| forbidden(user, attributes))
     }
 }

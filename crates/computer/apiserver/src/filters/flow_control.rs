@@ -13,7 +13,7 @@ use controller_runtime::Body;
 use http::{Request, Response};
 
 /// Subresources whose responses last as long as the client wants.
-const STREAMS: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
+const STREAMING_SUBRESOURCES: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
 
 impl FilterChain {
     /// Serves a network request once it has the permits that it needs.
@@ -30,29 +30,30 @@ impl FilterChain {
         let needs_seat = !exempt && (!long_running || context.info.verb == "watch");
         let timeout = deadline::from_request(&context.info, self.options.request_timeout);
         let work = async {
-            let routed = self.authorize_and_serve(context, request, audit_details);
+            let handler = self.authorize_and_serve(context, request, audit_details);
             if !needs_seat {
-                return routed.await;
+                return handler.await;
             }
-            let (response, seat) = limiter::run_seated(&self.requests, &self.blocked, flow.clone(), routed).await?;
+            let (response, seat) =
+                limiter::run_seated(&self.request_limiter, &self.blocked_limiter, flow.clone(), handler).await?;
             if let Some(streaming) = response.extensions().get::<StreamingBodyGuard>() {
                 streaming.hold(seat);
             }
             Ok(response)
         };
         if !long_running {
-            return deadline::within(timeout?, work).await;
+            return deadline::with_timeout(timeout?, work).await;
         }
-        let stream = self.streams.acquire(flow.clone()).await?;
+        let stream_permit = self.stream_limiter.acquire(flow.clone()).await?;
         let response = work.await?;
-        Ok(response.map(|body| GuardedBody::wrap(body, stream, &self.stopping)))
+        Ok(response.map(|body| GuardedBody::wrap(body, stream_permit, &self.stopping)))
     }
 }
 
 /// Health checks and administrators of the root workspace bypass the queue. Administrators of other clusters do not.
 fn is_exempt(info: &RequestInfo, user: &UserInfo) -> bool {
-    let operator = info.cluster == ClusterScope::One(ROOT_CLUSTER.to_owned()) && user.in_group(GROUP_MASTERS);
-    operator || paths::is_health(&info.path)
+    let is_operator = info.cluster == ClusterScope::One(ROOT_CLUSTER.to_owned()) && user.in_group(GROUP_MASTERS);
+    is_operator || paths::is_health(&info.path)
 }
 
 /// Whether a request is a watch or a stream, which has no deadline.
@@ -62,5 +63,5 @@ pub(super) fn is_long_running(info: &RequestInfo) -> bool {
             .resource
             .as_ref()
             .and_then(|resource| resource.subresource.as_deref())
-            .is_some_and(|s| STREAMS.contains(&s))
+            .is_some_and(|s| STREAMING_SUBRESOURCES.contains(&s))
 }

@@ -7,35 +7,35 @@ use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_UNAUTHENTICATED, USER_ANONYM
 use apimachinery::status::ApiError;
 use http::HeaderMap;
 
-const USER: &str = "impersonate-user";
-const GROUP: &str = "impersonate-group";
-const UID: &str = "impersonate-uid";
-const EXTRA: &str = "impersonate-extra-";
+const USER_HEADER: &str = "impersonate-user";
+const GROUP_HEADER: &str = "impersonate-group";
+const UID_HEADER: &str = "impersonate-uid";
+const EXTRA_HEADER_PREFIX: &str = "impersonate-extra-";
 /// The prefix of ServiceAccount user names.
-const ACCOUNT: &str = "system:serviceaccount:";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 /// The user to impersonate, and the permissions that the caller needs for it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Impersonation {
     pub(crate) user: UserInfo,
-    pub(crate) required: Vec<Attributes>,
+    pub(crate) required_permissions: Vec<Attributes>,
 }
 
 /// Parses the impersonation headers. Returns `None` if there are none.
-pub(crate) fn requested(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiError> {
-    let values = |name: &str| -> Result<Vec<String>, ApiError> {
-        let texts = headers.get_all(name).iter().map(|value| value.to_str().map(str::to_owned));
-        texts.collect::<Result<_, _>>().map_err(|_| ApiError::bad_request(format!("{name} is not readable")))
+pub(crate) fn parse_headers(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiError> {
+    let header_values = |name: &str| -> Result<Vec<String>, ApiError> {
+        let values = headers.get_all(name).iter().map(|value| value.to_str().map(str::to_owned));
+        values.collect::<Result<_, _>>().map_err(|_| ApiError::bad_request(format!("{name} is not readable")))
     };
-    let (users, groups, uids) = (values(USER)?, values(GROUP)?, values(UID)?);
-    let extras: Vec<&str> = headers.keys().filter_map(|name| name.as_str().strip_prefix(EXTRA)).collect();
+    let (users, groups, uids) = (header_values(USER_HEADER)?, header_values(GROUP_HEADER)?, header_values(UID_HEADER)?);
+    let extras: Vec<&str> = headers.keys().filter_map(|name| name.as_str().strip_prefix(EXTRA_HEADER_PREFIX)).collect();
     let Some(name) = users.into_iter().next().filter(|name| !name.is_empty()) else {
         if groups.is_empty() && uids.is_empty() && extras.is_empty() {
             return Ok(None);
         }
         return Err(ApiError::bad_request("requested impersonation without impersonating a user"));
     };
-    let account = name.strip_prefix(ACCOUNT).and_then(|rest| rest.split_once(':'));
+    let service_account = name.strip_prefix(SERVICE_ACCOUNT_PREFIX).and_then(|rest| rest.split_once(':'));
     let permission = |group: &str, resource: &str, namespace: &str, name: &str| Attributes {
         verb: "impersonate".into(),
         group: group.into(),
@@ -45,34 +45,34 @@ pub(crate) fn requested(headers: &HeaderMap) -> Result<Option<Impersonation>, Ap
         name: name.into(),
         ..Attributes::default()
     };
-    let mut required = vec![match account {
+    let mut required_permissions = vec![match service_account {
         Some((namespace, name)) => permission("", "serviceaccounts", namespace, name),
         None => permission("", "users", "", &name),
     }];
-    required.extend(groups.iter().map(|group| permission("", "groups", "", group)));
-    required.extend(uids.iter().map(|uid| permission("authentication.k8s.io", "uids", "", uid)));
+    required_permissions.extend(groups.iter().map(|group| permission("", "groups", "", group)));
+    required_permissions.extend(uids.iter().map(|uid| permission("authentication.k8s.io", "uids", "", uid)));
     let mut user = UserInfo { uid: uids.into_iter().next().unwrap_or_default(), ..UserInfo::default() };
     for key in extras {
-        let found = values(&format!("{EXTRA}{key}"))?;
+        let extra_values = header_values(&format!("{EXTRA_HEADER_PREFIX}{key}"))?;
         // Header names are case-insensitive and allow few characters, so keys may be percent-encoded.
         let key = percent_decode(key, false).unwrap_or_else(|| key.to_owned());
-        required.extend(found.iter().map(|value| Attributes {
+        required_permissions.extend(extra_values.iter().map(|value| Attributes {
             subresource: key.clone(),
             ..permission("authentication.k8s.io", "userextras", "", value)
         }));
-        user.extra.insert(key, found);
+        user.extra.insert(key, extra_values);
     }
     user.groups = groups;
-    if let (Some((namespace, _)), true) = (account, user.groups.is_empty()) {
+    if let (Some((namespace, _)), true) = (service_account, user.groups.is_empty()) {
         user.groups = vec!["system:serviceaccounts".into(), format!("system:serviceaccounts:{namespace}")];
     }
-    let everyone = if name == USER_ANONYMOUS { GROUP_UNAUTHENTICATED } else { GROUP_AUTHENTICATED };
-    if !user.in_group(everyone) {
-        user.groups.push(everyone.into());
+    let implicit_group = if name == USER_ANONYMOUS { GROUP_UNAUTHENTICATED } else { GROUP_AUTHENTICATED };
+    if !user.in_group(implicit_group) {
+        user.groups.push(implicit_group.into());
     }
     user.groups.retain(|group| group != GROUP_CONTROLLERS);
     user.name = name;
-    Ok(Some(Impersonation { user, required }))
+    Ok(Some(Impersonation { user, required_permissions }))
 }
 
 impl FilterChain {
@@ -82,10 +82,10 @@ impl FilterChain {
         context: &RequestContext,
         headers: &HeaderMap,
     ) -> Result<Option<UserInfo>, ApiError> {
-        let (Some(impersonation), ClusterScope::One(cluster)) = (requested(headers)?, &context.info.cluster) else {
+        let (Some(impersonation), ClusterScope::One(cluster)) = (parse_headers(headers)?, &context.info.cluster) else {
             return Ok(None);
         };
-        for permission in &impersonation.required {
+        for permission in &impersonation.required_permissions {
             self.authorizer.check(cluster, &context.user, permission, None).await?;
         }
         tracing::debug!(

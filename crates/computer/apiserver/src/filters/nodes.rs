@@ -7,7 +7,7 @@ use crate::auth::authorization::node;
 use crate::concurrency::limiter::{self, FlowKey};
 use crate::endpoints::nodes::JoiningNode;
 use crate::http_util::respond::{self, GuardedBody};
-use crate::request::{NodePath, Parsed, ROOT_CLUSTER, RequestContext, RequestInfo};
+use crate::request::{NodePath, ParsedRequest, ROOT_CLUSTER, RequestContext, RequestInfo};
 use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
 use controller_runtime::Body;
@@ -21,7 +21,7 @@ impl FilterChain {
         peer: &Peer,
         cluster: &str,
         path: &NodePath,
-        parsed: Parsed,
+        parsed: ParsedRequest,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         match path.endpoint.as_str() {
@@ -29,31 +29,42 @@ impl FilterChain {
                 let headers = request.headers().clone();
                 let work = async {
                     // All unauthenticated clients share this seat, so it must not be held while the body arrives.
-                    let seat = self.requests.acquire(FlowKey::anonymous()).await?;
-                    let joiner =
+                    let seat = self.request_limiter.acquire(FlowKey::anonymous()).await?;
+                    let joining_node =
                         JoiningNode::authenticate(&self.authenticator, cluster, &path.node, peer, &headers).await?;
                     self.storage().check_access(cluster, None).await?;
                     drop(seat);
                     let join = Box::pin(async {
-                        self.endpoints.joins.join(cluster, joiner, &self.endpoints.read_body(request).await?).await
+                        self.endpoints
+                            .join_handler
+                            .join(cluster, joining_node, &self.endpoints.read_body(request).await?)
+                            .await
                     });
-                    Ok(limiter::run_seated(&self.requests, &self.blocked, FlowKey::cluster(cluster), join).await?.0)
+                    Ok(limiter::run_seated(
+                        &self.request_limiter,
+                        &self.blocked_limiter,
+                        FlowKey::cluster(cluster),
+                        join,
+                    )
+                    .await?
+                    .0)
                 };
-                deadline::within(self.options.request_timeout, work).await
+                deadline::with_timeout(self.options.request_timeout, work).await
             }
-            "tunnel" => self.tunnel(peer, cluster, &path.node, parsed.resolve(ROOT_CLUSTER), request).await,
+            "tunnel" => self.open_tunnel(peer, cluster, &path.node, parsed.resolve(ROOT_CLUSTER), request).await,
             service if request.method() == http::Method::POST => {
                 let handler = self.endpoints.node_requests.as_ref().ok_or_else(ApiError::no_such_path)?;
                 let user = self.authenticate_node(peer, cluster, &path.node).await?;
                 self.storage().check_access(cluster, None).await?;
                 // These requests may wait for an image registry or a disk, so they count as long-running.
-                let _permit = self.streams.acquire(FlowKey::from_request(&parsed.resolve(ROOT_CLUSTER), &user)).await?;
+                let _permit =
+                    self.stream_limiter.acquire(FlowKey::from_request(&parsed.resolve(ROOT_CLUSTER), &user)).await?;
                 let work = async {
                     let response =
                         handler.handle(cluster, &path.node, service, self.endpoints.read_body(request).await?).await?;
                     Ok(respond::with_content_type(http::StatusCode::OK, "application/json", response))
                 };
-                deadline::within(self.options.request_timeout, work).await
+                deadline::with_timeout(self.options.request_timeout, work).await
             }
             _ => Err(ApiError::no_such_path()),
         }
@@ -61,14 +72,14 @@ impl FilterChain {
 
     /// Verifies that the peer has the client certificate of this node.
     async fn authenticate_node(&self, peer: &Peer, cluster: &str, node: &str) -> Result<UserInfo, ApiError> {
-        let identity = self.authenticator.certificate(peer).await?.ok_or_else(ApiError::unauthorized)?;
+        let identity = self.authenticator.authenticate_certificate(peer).await?.ok_or_else(ApiError::unauthorized)?;
         if identity.cluster != cluster || node::node_name(&identity.user) != Some(node) {
             return Err(ApiError::unauthorized());
         }
         Ok(identity.user)
     }
 
-    async fn tunnel(
+    async fn open_tunnel(
         &self,
         peer: &Peer,
         cluster: &str,
@@ -82,10 +93,10 @@ impl FilterChain {
         if !self.storage().joined_nodes(cluster).await?.names.contains(node) {
             self.storage().check_access(cluster, None).await?;
         }
-        let stream = self.streams.acquire(FlowKey::from_request(&info, &user)).await?;
-        let notes = AuditAnnotations::default();
-        let context = RequestContext { info, user, create_refusal: None, signer: None, notes };
+        let stream_permit = self.stream_limiter.acquire(FlowKey::from_request(&info, &user)).await?;
+        let audit_annotations = AuditAnnotations::default();
+        let context = RequestContext { info, user, create_refusal: None, signer: None, notes: audit_annotations };
         let response = handler.connect(&context, Value::Null, request).await?;
-        Ok(response.map(|body| GuardedBody::wrap(body, stream, &self.stopping)))
+        Ok(response.map(|body| GuardedBody::wrap(body, stream_permit, &self.stopping)))
     }
 }

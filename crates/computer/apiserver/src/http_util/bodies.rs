@@ -22,14 +22,14 @@ fn is_yaml(media_type: &str) -> bool {
 
 /// Converts a body to JSON and updates the headers to match.
 pub(crate) async fn to_json(headers: &mut HeaderMap, body: Bytes) -> Result<Bytes, ApiError> {
-    let yaml = is_yaml(&media_type(headers));
+    let is_yaml_body = is_yaml(&media_type(headers));
     headers.remove(header::CONTENT_LENGTH);
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     if body.is_empty() {
         return Ok(body);
     }
-    if yaml {
-        let undecodable = |why| ApiError::bad_request(format!("error converting YAML to JSON: yaml: {why}"));
+    if is_yaml_body {
+        let undecodable = |message| ApiError::bad_request(format!("error converting YAML to JSON: yaml: {message}"));
         return from_yaml(body).await.map_err(undecodable);
     }
     protobuf::decode(&body).map(|object| object.to_string().into()).map_err(|error| match error {
@@ -43,6 +43,6 @@ pub(crate) async fn from_yaml(body: Bytes) -> Result<Bytes, String> {
     if body.len() <= MAX_INLINE_YAML_BYTES {
         return yaml::to_json(&body).map(Bytes::from);
     }
-    let read = runtime::spawn_blocking(move || yaml::to_json(&body).map(Bytes::from));
-    read.await.map_err(|error| error.to_string())?
+    let conversion = runtime::spawn_blocking(move || yaml::to_json(&body).map(Bytes::from));
+    conversion.await.map_err(|error| error.to_string())?
 }

@@ -15,12 +15,12 @@ const HOP_BY_HOP: [HeaderName; 8] = [
     header::UPGRADE,
 ];
 /// The name prefixes of headers that carry an identity.
-const IDENTITY: [&str; 2] = ["impersonate-", "x-remote-"];
+const IDENTITY_PREFIXES: [&str; 2] = ["impersonate-", "x-remote-"];
 /// The prefix of the WebSocket subprotocol in which browsers send a bearer token.
-pub(crate) const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+pub(crate) const TOKEN_PROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// The protocol to which a request or response upgrades.
-pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
+pub(crate) fn upgrade_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
     let is_upgrade = header_values(headers, &header::CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
     headers.get(header::UPGRADE).filter(|_| is_upgrade).cloned()
 }
@@ -33,16 +33,16 @@ pub(crate) fn header_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> im
 
 /// The host that the client requested. HTTP/2 has it in the URI instead of a header.
 pub(crate) fn host<B>(request: &Request<B>) -> String {
-    let named = request.headers().get(header::HOST).and_then(|value| value.to_str().ok());
-    named.or(request.uri().authority().map(|authority| authority.as_str())).unwrap_or("localhost").to_owned()
+    let host_header = request.headers().get(header::HOST).and_then(|value| value.to_str().ok());
+    host_header.or(request.uri().authority().map(|authority| authority.as_str())).unwrap_or("localhost").to_owned()
 }
 
 /// Removes the hop-by-hop headers, except for those of a protocol upgrade.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let upgrade = upgrade(headers);
-    let named: Vec<HeaderName> =
+    let upgrade = upgrade_protocol(headers);
+    let names: Vec<HeaderName> =
         header_values(headers, &header::CONNECTION).filter_map(|token| HeaderName::try_from(token).ok()).collect();
-    for name in named.iter().chain(&HOP_BY_HOP) {
+    for name in names.iter().chain(&HOP_BY_HOP) {
         headers.remove(name);
     }
     if let Some(protocol) = upgrade {
@@ -54,14 +54,17 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
 /// Removes credentials and identity headers, which must not reach a backend.
 pub(crate) fn remove_credentials(headers: &mut HeaderMap) {
     headers.remove(header::AUTHORIZATION);
-    let identity = |name: &HeaderName| IDENTITY.iter().any(|prefix| name.as_str().starts_with(prefix));
-    let named: Vec<HeaderName> = headers.keys().filter(|name| identity(name)).cloned().collect();
-    for name in named {
+    let is_identity_header =
+        |name: &HeaderName| IDENTITY_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix));
+    let names: Vec<HeaderName> = headers.keys().filter(|name| is_identity_header(name)).cloned().collect();
+    for name in names {
         headers.remove(name);
     }
-    if header_values(headers, &header::SEC_WEBSOCKET_PROTOCOL).any(|protocol| protocol.starts_with(TOKEN_PROTOCOL)) {
+    if header_values(headers, &header::SEC_WEBSOCKET_PROTOCOL)
+        .any(|protocol| protocol.starts_with(TOKEN_PROTOCOL_PREFIX))
+    {
         let remaining: Vec<&str> = header_values(headers, &header::SEC_WEBSOCKET_PROTOCOL)
-            .filter(|protocol| !protocol.starts_with(TOKEN_PROTOCOL))
+            .filter(|protocol| !protocol.starts_with(TOKEN_PROTOCOL_PREFIX))
             .collect();
         let remaining = HeaderValue::try_from(remaining.join(", ")).ok().filter(|remaining| !remaining.is_empty());
         headers.remove(header::SEC_WEBSOCKET_PROTOCOL);
@@ -83,23 +86,23 @@ pub(crate) fn remove_cors_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Rewrites a `Location` header for a proxy that serves the backend's `/` at `prefix`. `client` is the host that the
-/// client requested, and `backend` is the backend's address. URLs of other hosts are unchanged.
-pub(crate) fn location(text: &str, prefix: &str, client: &str, backend: &str) -> String {
-    let scheme = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
-    let from_host = match text.split_once("//") {
+/// Rewrites a `Location` header for a proxy that serves the backend's `/` at `prefix`. `client_host` is the host that
+/// the client requested, and `backend` is the backend's address. URLs of other hosts are unchanged.
+pub(crate) fn rewrite_location(text: &str, prefix: &str, client_host: &str, backend: &str) -> String {
+    let is_scheme = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
+    let host_and_path = match text.split_once("//") {
         Some(("", rest)) => Some(rest),
-        Some((before, rest)) if before.strip_suffix(':').is_some_and(scheme) => Some(rest),
+        Some((before, rest)) if before.strip_suffix(':').is_some_and(is_scheme) => Some(rest),
         _ => None,
     };
-    let (host, path) = match from_host {
+    let (host, path) = match host_and_path {
         Some(rest) => rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len())),
         None => ("", text),
     };
-    if !path.starts_with('/') || !(host.is_empty() || host == client || host == backend) {
+    if !path.starts_with('/') || !(host.is_empty() || host == client_host || host == backend) {
         return text.to_owned();
     }
-    let origin = if host.is_empty() || host != client { "" } else { text.strip_suffix(path).unwrap_or_default() };
+    let origin = if host.is_empty() || host != client_host { "" } else { text.strip_suffix(path).unwrap_or_default() };
     let prefix = if path.starts_with(prefix) { "" } else { prefix };
     format!("{origin}{prefix}{path}")
 }
@@ -109,13 +112,13 @@ mod tests {
 
     use super::*;
 
-    fn map(headers: &[(&'static str, &'static str)]) -> HeaderMap {
+    fn header_map(headers: &[(&'static str, &'static str)]) -> HeaderMap {
         headers.iter().map(|(n, v)| (HeaderName::from_static(n), HeaderValue::from_static(v))).collect()
     }
 
     #[test]
     fn hop_by_hop_headers_are_removed() {
-        let mut headers = map(&[
+        let mut headers = header_map(&[
             ("connection", "close, x-own"),
             ("x-own", "1"),
             ("transfer-encoding", "chunked"),
@@ -123,15 +126,16 @@ mod tests {
             ("accept", "*/*"),
         ]);
         remove_hop_by_hop(&mut headers);
-        assert_eq!(headers, map(&[("accept", "*/*")]));
-        let mut headers = map(&[("connection", "keep-alive, upgrade"), ("upgrade", "websocket"), ("keep-alive", "5")]);
+        assert_eq!(headers, header_map(&[("accept", "*/*")]));
+        let mut headers =
+            header_map(&[("connection", "keep-alive, upgrade"), ("upgrade", "websocket"), ("keep-alive", "5")]);
         remove_hop_by_hop(&mut headers);
-        assert_eq!(headers, map(&[("connection", "Upgrade"), ("upgrade", "websocket")]));
+        assert_eq!(headers, header_map(&[("connection", "Upgrade"), ("upgrade", "websocket")]));
     }
 
     #[test]
     fn credentials_are_removed() {
-        let mut headers = map(&[
+        let mut headers = header_map(&[
             ("authorization", "Bearer t"),
             ("impersonate-user", "a"),
             ("x-remote-group", "system:masters"),
@@ -139,13 +143,13 @@ mod tests {
             ("sec-websocket-protocol", "base64url.bearer.authorization.k8s.io.dA, chat"),
         ]);
         remove_credentials(&mut headers);
-        assert_eq!(headers, map(&[("cookie", "own=1"), ("sec-websocket-protocol", "chat")]));
+        assert_eq!(headers, header_map(&[("cookie", "own=1"), ("sec-websocket-protocol", "chat")]));
     }
 
     #[test]
     fn redirects_are_rewritten_to_the_proxy_path() {
         let prefix = "/api/v1/namespaces/a/services/b/proxy";
-        for (given, expected) in [
+        for (original, expected) in [
             ("/x/?a=b#c", "/api/v1/namespaces/a/services/b/proxy/x/?a=b#c"),
             ("/", "/api/v1/namespaces/a/services/b/proxy/"),
             ("x/y", "x/y"),
@@ -157,7 +161,7 @@ mod tests {
             ("https://client", "https://client"),
             ("/api/v1/namespaces/a/services/b/proxy/x", "/api/v1/namespaces/a/services/b/proxy/x"),
         ] {
-            assert_eq!(location(given, prefix, "client", "10.1.0.1:80"), expected, "{given}");
+            assert_eq!(rewrite_location(original, prefix, "client", "10.1.0.1:80"), expected, "{original}");
         }
     }
 }

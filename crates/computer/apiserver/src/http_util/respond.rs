@@ -32,7 +32,7 @@ pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response<Body>
 
 /// Encodes an object in `encoding`, falling back to JSON if the object does not support it.
 pub(crate) fn object(status: StatusCode, encoding: Encoding, value: &Value) -> Response<Body> {
-    match encoding.write(value) {
+    match encoding.encode(value) {
         Ok(bytes) => with_content_type(status, encoding.media_type(), bytes),
         Err(_) => json(status, value),
     }
@@ -52,7 +52,7 @@ pub(crate) fn with_content_type(
 }
 
 /// Removes the body for a HEAD request. hyper does this automatically for HTTP/1, but not for HTTP/2.
-pub(crate) fn head(response: Response<Body>) -> Response<Body> {
+pub(crate) fn without_body(response: Response<Body>) -> Response<Body> {
     let (mut parts, body) = response.into_parts();
     if let Some(size) = body.size_hint().exact() {
         parts.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| size.into());
@@ -84,30 +84,34 @@ pub(crate) fn body_error(error: BoxError) -> ApiError {
     }
 }
 
-/// Wraps a body so that it fails with an [`ApiError`] after `limit` bytes.
-pub(crate) fn limited<B>(body: B, limit: usize) -> Body
+/// Wraps a body so that it fails with an [`ApiError`] after `max_bytes` bytes.
+pub(crate) fn limit_body<B>(body: B, max_bytes: usize) -> Body
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    Body::new(http_body_util::Limited::new(body, limit).map_err(move |error| {
-        if error.is::<http_body_util::LengthLimitError>() { Box::new(ApiError::too_large(limit)) } else { error }
+    Body::new(http_body_util::Limited::new(body, max_bytes).map_err(move |error| {
+        if error.is::<http_body_util::LengthLimitError>() { Box::new(ApiError::too_large(max_bytes)) } else { error }
     }))
 }
 
-/// Compresses a streamed list, or a body of at least `threshold` bytes, if the client accepts gzip.
-pub(crate) async fn compress(request: &HeaderMap, response: Response<Body>, threshold: usize) -> Response<Body> {
-    let accepted = request.get_all(header::ACCEPT_ENCODING).iter().any(|value| {
+/// Compresses a streamed list, or a body of at least `min_bytes` bytes, if the client accepts gzip.
+pub(crate) async fn compress(
+    request_headers: &HeaderMap,
+    response: Response<Body>,
+    min_bytes: usize,
+) -> Response<Body> {
+    let accepts_gzip = request_headers.get_all(header::ACCEPT_ENCODING).iter().any(|value| {
         value.to_str().is_ok_and(|text| text.split(',').any(|coding| coding.trim().split(';').next() == Some("gzip")))
     });
     let size = response.body().size_hint().exact().unwrap_or(0);
-    let streaming = response.extensions().get::<StreamingBodyGuard>().is_some();
-    let large = streaming || usize::try_from(size).is_ok_and(|size| size >= threshold);
-    if !accepted || !large || response.headers().contains_key(header::CONTENT_ENCODING) {
+    let is_streamed = response.extensions().get::<StreamingBodyGuard>().is_some();
+    let is_large = is_streamed || usize::try_from(size).is_ok_and(|size| size >= min_bytes);
+    if !accepts_gzip || !is_large || response.headers().contains_key(header::CONTENT_ENCODING) {
         return response;
     }
     let (mut parts, body) = response.into_parts();
-    if streaming {
+    if is_streamed {
         set_gzip_headers(&mut parts.headers);
         return Response::from_parts(parts, streaming::gzipped(body));
     }
@@ -126,7 +130,7 @@ pub(crate) async fn compress(request: &HeaderMap, response: Response<Body>, thre
             set_gzip_headers(&mut parts.headers);
             full_body(gzipped)
         }
-        Ok(Err(plain)) => full_body(plain),
+        Ok(Err(uncompressed)) => full_body(uncompressed),
         Err(_) => return status_error(&ApiError::internal("the response could not be compressed")),
     };
     Response::from_parts(parts, body)
@@ -176,7 +180,7 @@ impl<T: Unpin> http_body::Body for GuardedBody<T> {
 pub(crate) fn accepted_encoding(headers: &HeaderMap) -> Encoding {
     let found = media_ranges(headers).find_map(|media_range| {
         let mut parts = media_range.split(';').map(str::trim);
-        let encoding = Encoding::named(parts.next()?)?;
+        let encoding = Encoding::from_media_type(parts.next()?)?;
         parts.all(|part| !part.starts_with("as=")).then_some(encoding)
     });
     found.unwrap_or(Encoding::Json)
@@ -195,8 +199,8 @@ const MAX_WARNINGS: usize = 20;
 pub(crate) fn with_warnings(mut response: Response<Body>, warnings: &[String]) -> Response<Body> {
     for warning in warnings.iter().take(MAX_WARNINGS) {
         let quoted = warning.replace('\\', "\\\\").replace('"', "\\\"");
-        let clean: String = quoted.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-        if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{clean}\"").as_bytes()) {
+        let sanitized: String = quoted.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+        if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{sanitized}\"").as_bytes()) {
             response.headers_mut().append(WARNING, value);
         }
     }

@@ -26,20 +26,20 @@ impl StreamingBodyGuard {
 pub(crate) type Chunk = Result<Bytes, BoxError>;
 
 /// Builds a body from a channel of chunks.
-pub(crate) fn body(parts: mpsc::UnboundedReceiver<Chunk>) -> Body {
-    let parts = stream::unfold(parts, |mut parts| async move { Some((parts.recv().await?, parts)) });
-    Body::new(StreamBody::new(parts.map_ok(Frame::data)))
+pub(crate) fn body(chunks: mpsc::UnboundedReceiver<Chunk>) -> Body {
+    let chunks = stream::unfold(chunks, |mut chunks| async move { Some((chunks.recv().await?, chunks)) });
+    Body::new(StreamBody::new(chunks.map_ok(Frame::data)))
 }
 
 /// Compresses a body chunk by chunk.
 pub(crate) fn gzipped(body: Body) -> Body {
     let encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    let parts = stream::try_unfold(Some((encoder, body)), |state| async move {
+    let chunks = stream::try_unfold(Some((encoder, body)), |state| async move {
         let Some((mut encoder, mut body)) = state else { return Ok::<_, BoxError>(None) };
-        let part = body.frame().await.transpose()?.and_then(|frame| frame.into_data().ok());
-        let compress = move || match part {
-            Some(part) => {
-                encoder.write_all(&part)?;
+        let chunk = body.frame().await.transpose()?.and_then(|frame| frame.into_data().ok());
+        let compress = move || match chunk {
+            Some(chunk) => {
+                encoder.write_all(&chunk)?;
                 Ok::<_, std::io::Error>((std::mem::take(encoder.get_mut()), Some(encoder)))
             }
             None => Ok((encoder.finish()?, None)),
@@ -47,5 +47,5 @@ pub(crate) fn gzipped(body: Body) -> Body {
         let (gzipped, encoder) = runtime::spawn_blocking(compress).await??;
         Ok(Some((Frame::data(Bytes::from(gzipped)), encoder.map(|encoder| (encoder, body)))))
     });
-    Body::new(StreamBody::new(parts))
+    Body::new(StreamBody::new(chunks))
 }

@@ -1,8 +1,8 @@
 //! A certificate authority (CA).
 
 use super::Error;
-use super::certificate::{self, Alternative, BACKDATE, Contents, Usage};
-use super::request::Requested;
+use super::certificate::{self, BACKDATE, CertificateFields, SubjectAltName, Usage};
+use super::request::ParsedCsr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{
@@ -38,7 +38,7 @@ impl std::fmt::Debug for Authority {
 pub struct Leaf<'a> {
     /// Common name: the user, or the server's name.
     pub common_name: &'a str,
-    /// Organisations: the groups.
+    /// The subject's organization names, which Kubernetes treats as the user's groups.
     pub organisations: &'a [String],
     /// Host names; a certificate with names or addresses is a serving certificate, any other a
     /// client certificate.
@@ -84,11 +84,11 @@ impl Authority {
     /// # Errors
     /// If the CA's key is corrupt.
     pub fn sign(&self, leaf: &Leaf<'_>, key: &impl PublicKeyData) -> Result<CertificateDer<'static>, Error> {
-        let names = leaf.names.iter().cloned().map(Alternative::Dns);
+        let names = leaf.names.iter().cloned().map(SubjectAltName::Dns);
         let alternatives: Vec<_> = names.chain(leaf.addresses.iter().copied().map(Into::into)).collect();
         let purpose = if alternatives.is_empty() { Usage::ClientAuth } else { Usage::ServerAuth };
-        self.certify(&Contents {
-            subject: certificate::name(leaf.common_name, leaf.organisations),
+        self.sign_fields(&CertificateFields {
+            subject: certificate::encode_name(leaf.common_name, leaf.organisations),
             alternatives: &alternatives,
             public_key: &key.subject_public_key_info(),
             usages: &[Usage::DigitalSignature, purpose],
@@ -100,27 +100,27 @@ impl Authority {
     ///
     /// # Errors
     /// If the CA's key is corrupt.
-    pub fn grant(
+    pub fn sign_csr(
         &self,
-        requested: &Requested,
+        csr: &ParsedCsr,
         usages: &[Usage],
         lifetime: Duration,
     ) -> Result<CertificateDer<'static>, Error> {
-        self.certify(&Contents {
-            subject: requested.name.clone(),
-            alternatives: &requested.alternatives,
-            public_key: &requested.public_key,
+        self.sign_fields(&CertificateFields {
+            subject: csr.subject_der.clone(),
+            alternatives: &csr.alternatives,
+            public_key: &csr.public_key,
             usages,
             lifetime,
         })
     }
 
-    fn certify(&self, contents: &Contents<'_>) -> Result<CertificateDer<'static>, Error> {
-        let own = KeyPair::from_pkcs8_der_and_sign_algo(
+    fn sign_fields(&self, fields: &CertificateFields<'_>) -> Result<CertificateDer<'static>, Error> {
+        let ca_key = KeyPair::from_pkcs8_der_and_sign_algo(
             &PrivatePkcs8KeyDer::from(self.key.as_slice()),
             &PKCS_ECDSA_P256_SHA256,
         )?;
-        let certificate = certificate::encode(&self.certificate, contents, |body| Ok(own.sign(body)?))?;
+        let certificate = certificate::encode(&self.certificate, fields, |body| Ok(ca_key.sign(body)?))?;
         Ok(certificate.into())
     }
 

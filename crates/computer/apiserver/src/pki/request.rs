@@ -1,7 +1,7 @@
 //! Parses certificate signing requests (PKCS #10).
 
 use super::Error;
-use super::certificate::Alternative;
+use super::certificate::SubjectAltName;
 use apimachinery::builtin::admission::signers::{AltNameCounts, Subject};
 use rcgen::{PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};
 use x509_parser::certification_request::X509CertificationRequest;
@@ -14,11 +14,11 @@ use x509_parser::x509::AttributeTypeAndValue;
 
 /// The P-256 public key of a request whose signature has been verified.
 #[derive(Clone, Debug)]
-pub struct RequestedKey {
+pub struct CsrPublicKey {
     point: Vec<u8>,
 }
 
-impl PublicKeyData for RequestedKey {
+impl PublicKeyData for CsrPublicKey {
     fn der_bytes(&self) -> &[u8] {
         &self.point
     }
@@ -30,26 +30,26 @@ impl PublicKeyData for RequestedKey {
 
 /// A parsed certificate request.
 #[derive(Clone, Debug)]
-pub struct Requested {
+pub struct ParsedCsr {
     /// The subject, in the form that the signers' rules check.
     pub subject: Subject,
     /// Whether `subject` is unambiguous: there is at most one common name, and all names are strings.
     pub is_plain: bool,
     /// The subject alternative names.
-    pub alternatives: Vec<Alternative>,
+    pub alternatives: Vec<SubjectAltName>,
     /// Whether the request's signature is valid. `None` if its algorithm is not supported.
     pub is_signed: Option<bool>,
     /// The DER-encoded subject.
-    pub(super) name: Vec<u8>,
+    pub(super) subject_der: Vec<u8>,
     /// The `SubjectPublicKeyInfo`.
     pub(super) public_key: Vec<u8>,
 }
 
-fn invalid(what: &str) -> Error {
-    Error::Request(what.into())
+fn invalid(message: &str) -> Error {
+    Error::Request(message.into())
 }
 
-fn block(pem: &str) -> Result<Vec<u8>, Error> {
+fn decode_pem(pem: &str) -> Result<Vec<u8>, Error> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| invalid("it is not PEM"))?;
     if pem.label != "CERTIFICATE REQUEST" && pem.label != "NEW CERTIFICATE REQUEST" {
         return Err(invalid("the PEM block is not a CERTIFICATE REQUEST"));
@@ -67,8 +67,8 @@ fn parse(der: &[u8]) -> Result<X509CertificationRequest<'_>, Error> {
 ///
 /// # Errors
 /// [`Error::Request`] when it is malformed, of another key type, or not signed by its own key.
-pub fn requested_key(pem: &str) -> Result<RequestedKey, Error> {
-    let der = block(pem)?;
+pub fn parse_csr_public_key(pem: &str) -> Result<CsrPublicKey, Error> {
+    let der = decode_pem(pem)?;
     let request = parse(&der)?;
     request.verify_signature().map_err(|_| invalid("its signature does not verify"))?;
     let key = &request.certification_request_info.subject_pki;
@@ -76,15 +76,15 @@ pub fn requested_key(pem: &str) -> Result<RequestedKey, Error> {
     if key.algorithm.algorithm != OID_KEY_TYPE_EC_PUBLIC_KEY || curve != Some(OID_EC_P256) {
         return Err(invalid("its key is not an ECDSA P-256 key"));
     }
-    Ok(RequestedKey { point: key.subject_public_key.data.to_vec() })
+    Ok(CsrPublicKey { point: key.subject_public_key.data.to_vec() })
 }
 
 /// Reads a PEM certificate request.
 ///
 /// # Errors
 /// [`Error::Request`] when it is malformed.
-pub fn requested(pem: &str) -> Result<Requested, Error> {
-    let der = block(pem)?;
+pub fn parse_csr(pem: &str) -> Result<ParsedCsr, Error> {
+    let der = decode_pem(pem)?;
     let request = parse(&der)?;
     let is_signed = match request.verify_signature() {
         Ok(()) => Some(true),
@@ -108,34 +108,34 @@ pub fn requested(pem: &str) -> Result<Requested, Error> {
             _ => None,
         })
         .flatten()
-        .filter_map(alternative)
+        .filter_map(to_alt_name)
         .collect();
-    let count = |is: fn(&Alternative) -> bool| alternatives.iter().filter(|name| is(name)).count();
+    let count = |predicate: fn(&SubjectAltName) -> bool| alternatives.iter().filter(|name| predicate(name)).count();
     let counts = AltNameCounts {
-        dns: count(|name| matches!(name, Alternative::Dns(_))),
-        email: count(|name| matches!(name, Alternative::Email(_))),
-        ip: count(|name| matches!(name, Alternative::Ip(_))),
-        uri: count(|name| matches!(name, Alternative::Uri(_))),
+        dns: count(|name| matches!(name, SubjectAltName::Dns(_))),
+        email: count(|name| matches!(name, SubjectAltName::Email(_))),
+        ip: count(|name| matches!(name, SubjectAltName::Ip(_))),
+        uri: count(|name| matches!(name, SubjectAltName::Uri(_))),
     };
     let common_name = names.into_iter().flatten().next().unwrap_or_default();
     let organisations = organisations.into_iter().flatten().collect();
-    Ok(Requested {
+    Ok(ParsedCsr {
         subject: Subject { common_name, organisations, alternatives: counts },
         is_plain,
         alternatives,
         is_signed,
-        name: info.subject.as_raw().to_vec(),
+        subject_der: info.subject.as_raw().to_vec(),
         public_key: info.subject_pki.raw.to_vec(),
     })
 }
 
 /// Converts a subject alternative name. Returns `None` for unsupported types.
-fn alternative(name: &GeneralName<'_>) -> Option<Alternative> {
+fn to_alt_name(name: &GeneralName<'_>) -> Option<SubjectAltName> {
     Some(match name {
-        GeneralName::RFC822Name(text) => Alternative::Email((*text).to_owned()),
-        GeneralName::DNSName(text) => Alternative::Dns((*text).to_owned()),
-        GeneralName::URI(text) => Alternative::Uri((*text).to_owned()),
-        GeneralName::IPAddress(bytes) => Alternative::Ip(bytes.to_vec()),
+        GeneralName::RFC822Name(text) => SubjectAltName::Email((*text).to_owned()),
+        GeneralName::DNSName(text) => SubjectAltName::Dns((*text).to_owned()),
+        GeneralName::URI(text) => SubjectAltName::Uri((*text).to_owned()),
+        GeneralName::IPAddress(bytes) => SubjectAltName::Ip(bytes.to_vec()),
         _ => return None,
     })
 }

@@ -16,23 +16,23 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 use store::{Commit, Condition, Op, Store, Txn};
 
-const AUTHORITY_KEY: &str = "pki/serving-authority";
-const SIGNING_KEY: &str = "pki/token-signing-key";
-const SERVING_KEY: &str = "pki/serving-certificate";
+const CA_STORE_KEY: &str = "pki/serving-authority";
+const SIGNER_STORE_KEY: &str = "pki/token-signing-key";
+const CERTIFICATE_STORE_KEY: &str = "pki/serving-certificate";
 
-/// Twenty years, because the CA is in every kubeconfig and cannot be rotated transparently.
+/// The serving CA is valid for twenty years, because it is in every kubeconfig and cannot be rotated transparently.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(20 * 365 * 86_400);
 
 /// The certificate is used for one connection. An hour allows for clock skew.
 const FRONT_PROXY_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// The standard names of an API server in its cluster.
-const NAMES: [&str; 5] =
+const DEFAULT_DNS_NAMES: [&str; 5] =
     ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local"];
 
 /// The standard addresses: loopback, the host as seen by a user-network guest, and the address of
 /// the `kubernetes` Service.
-const ADDRESSES: [IpAddr; 4] = [
+const DEFAULT_ADDRESSES: [IpAddr; 4] = [
     IpAddr::V4(Ipv4Addr::LOCALHOST),
     IpAddr::V6(Ipv6Addr::LOCALHOST),
     IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2)),
@@ -42,8 +42,8 @@ const ADDRESSES: [IpAddr; 4] = [
 /// The serving CA, the current serving certificate and the token signing key.
 pub struct ServerKeys {
     authority: Authority,
-    signing: SigningKey,
-    serving: RwLock<Serving>,
+    signing_key: SigningKey,
+    serving: RwLock<ServingCertificate>,
     store: Arc<dyn Store>,
     options: Options,
 }
@@ -64,9 +64,9 @@ pub(crate) struct SigningKey {
 /// The stored form of a serving certificate.
 #[derive(Serialize, Deserialize)]
 struct ServingRecord {
-    /// PEM.
+    /// The certificate, as PEM.
     certificate: String,
-    /// PKCS #8 PEM.
+    /// The PKCS #8 private key, as PEM.
     key: String,
     /// The expiry, in Unix seconds.
     not_after: i64,
@@ -74,7 +74,7 @@ struct ServingRecord {
     names: Vec<String>,
 }
 
-struct Serving {
+struct ServingCertificate {
     certified: Arc<rustls::sign::CertifiedKey>,
     not_after: i64,
 }
@@ -85,23 +85,23 @@ impl ServerKeys {
     /// # Errors
     /// If the store fails or stored key material is corrupt.
     pub async fn open(store: Arc<dyn Store>, options: &Options) -> Result<Self, Error> {
-        let authority = read_or_create(&*store, AUTHORITY_KEY, || {
+        let authority = read_or_create(&*store, CA_STORE_KEY, || {
             let authority =
                 Authority::generate("socialweb-computer serving CA", "socialweb-computer", AUTHORITY_LIFETIME)?;
             serde_json::to_vec(&authority).map_err(|e| Error::Certificate(e.to_string()))
         })
         .await?;
         let authority: Authority =
-            serde_json::from_slice(&authority).map_err(|e| Error::Damaged(AUTHORITY_KEY, e.to_string()))?;
-        let signing = read_or_create(&*store, SIGNING_KEY, || {
+            serde_json::from_slice(&authority).map_err(|e| Error::Damaged(CA_STORE_KEY, e.to_string()))?;
+        let signing_key = read_or_create(&*store, SIGNER_STORE_KEY, || {
             EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new())
                 .map(|key| key.as_ref().to_vec())
                 .map_err(|_| Error::Certificate("no randomness".into()))
         })
         .await?;
-        let signing = SigningKey::new(&signing)?;
+        let signing_key = SigningKey::new(&signing_key)?;
         let serving = load_or_issue_serving(&*store, &authority, options).await?;
-        Ok(Self { authority, signing, serving: RwLock::new(serving), store, options: options.clone() })
+        Ok(Self { authority, signing_key, serving: RwLock::new(serving), store, options: options.clone() })
     }
 
     /// The serving CA certificate as PEM, which clients must trust.
@@ -112,7 +112,9 @@ impl ServerKeys {
 
     /// Issues a front-proxy client certificate, with which the server authenticates to extension API servers. Issuing
     /// one per connection is cheaper than caching and renewing it.
-    pub(crate) fn front_proxy(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Error> {
+    pub(crate) fn issue_front_proxy_certificate(
+        &self,
+    ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Error> {
         let leaf = Leaf {
             common_name: FRONT_PROXY,
             organisations: &[],
@@ -124,12 +126,12 @@ impl ServerKeys {
         Ok((vec![certificate], PrivatePkcs8KeyDer::from(key).into()))
     }
 
-    pub(crate) fn signing(&self) -> &SigningKey {
-        &self.signing
+    pub(crate) fn signing_key(&self) -> &SigningKey {
+        &self.signing_key
     }
 
     /// The serving certificate for the next handshake.
-    pub(crate) fn serving(&self) -> Arc<rustls::sign::CertifiedKey> {
+    pub(crate) fn serving_certificate(&self) -> Arc<rustls::sign::CertifiedKey> {
         self.serving.read().unwrap_or_else(std::sync::PoisonError::into_inner).certified.clone()
     }
 
@@ -146,8 +148,8 @@ impl ServerKeys {
     /// If the store fails. The current certificate then stays in use.
     pub async fn renew_if_due(&self) -> Result<(), Error> {
         if now() >= self.renewal_due() {
-            let fresh = load_or_issue_serving(&*self.store, &self.authority, &self.options).await?;
-            *self.serving.write().unwrap_or_else(std::sync::PoisonError::into_inner) = fresh;
+            let renewed = load_or_issue_serving(&*self.store, &self.authority, &self.options).await?;
+            *self.serving.write().unwrap_or_else(std::sync::PoisonError::into_inner) = renewed;
         }
         Ok(())
     }
@@ -157,7 +159,7 @@ impl SigningKey {
     pub(crate) fn new(pkcs8: &[u8]) -> Result<Self, Error> {
         let random = SystemRandom::new();
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8, &random)
-            .map_err(|e| Error::Damaged(SIGNING_KEY, e.to_string()))?;
+            .map_err(|e| Error::Damaged(SIGNER_STORE_KEY, e.to_string()))?;
         let digest = ring::digest::digest(&ring::digest::SHA256, pair.public_key().as_ref());
         Ok(Self { id: URL_SAFE_NO_PAD.encode(digest), pair, random })
     }
@@ -166,12 +168,12 @@ impl SigningKey {
 async fn read_or_create(
     store: &dyn Store,
     key: &'static str,
-    make: impl Fn() -> Result<Vec<u8>, Error>,
+    generate: impl Fn() -> Result<Vec<u8>, Error>,
 ) -> Result<Bytes, Error> {
     if let Some(entry) = store.get(key.as_bytes(), None).await? {
         return Ok(entry.value);
     }
-    let value = Bytes::from(make()?);
+    let value = Bytes::from(generate()?);
     let txn = Txn {
         conditions: vec![(Bytes::from_static(key.as_bytes()), Condition::Absent)],
         ops: vec![Op::Put { key: Bytes::from_static(key.as_bytes()), value: value.clone() }],
@@ -182,39 +184,52 @@ async fn read_or_create(
     }
 }
 
-async fn load_or_issue_serving(store: &dyn Store, authority: &Authority, options: &Options) -> Result<Serving, Error> {
+async fn load_or_issue_serving(
+    store: &dyn Store,
+    authority: &Authority,
+    options: &Options,
+) -> Result<ServingCertificate, Error> {
     let names: Vec<String> =
-        NAMES.iter().map(|n| (*n).to_owned()).chain(options.serving_names.iter().cloned()).collect();
-    let addresses: Vec<IpAddr> = ADDRESSES.into_iter().chain(options.serving_addresses.iter().copied()).collect();
-    let mut all: Vec<String> = names.iter().cloned().chain(addresses.iter().map(ToString::to_string)).collect();
-    all.sort();
-    all.dedup();
-    let stored = match store.get(SERVING_KEY.as_bytes(), None).await? {
+        DEFAULT_DNS_NAMES.iter().map(|n| (*n).to_owned()).chain(options.serving_names.iter().cloned()).collect();
+    let addresses: Vec<IpAddr> =
+        DEFAULT_ADDRESSES.into_iter().chain(options.serving_addresses.iter().copied()).collect();
+    let mut alt_names: Vec<String> = names.iter().cloned().chain(addresses.iter().map(ToString::to_string)).collect();
+    alt_names.sort();
+    alt_names.dedup();
+    let stored = match store.get(CERTIFICATE_STORE_KEY.as_bytes(), None).await? {
         Some(entry) => serde_json::from_slice::<ServingRecord>(&entry.value).ok(),
         None => None,
     };
-    let record = match stored {
-        Some(record) if record.names == all && now() < record.not_after - seconds(options.serving_renewal) => record,
+    let serving_record = match stored {
+        Some(serving_record)
+            if serving_record.names == alt_names
+                && now() < serving_record.not_after - seconds(options.serving_renewal) =>
+        {
+            serving_record
+        }
         _ => {
-            let record = issue_serving(authority, names, addresses, all, options)?;
-            let value = serde_json::to_vec(&record).map_err(|e| Error::Certificate(e.to_string()))?;
-            let put = Op::Put { key: Bytes::from_static(SERVING_KEY.as_bytes()), value: value.into() };
+            let serving_record = issue_serving(authority, names, addresses, alt_names, options)?;
+            let value = serde_json::to_vec(&serving_record).map_err(|e| Error::Certificate(e.to_string()))?;
+            let put = Op::Put { key: Bytes::from_static(CERTIFICATE_STORE_KEY.as_bytes()), value: value.into() };
             store.commit(Txn { conditions: Vec::new(), ops: vec![put] }).await?;
-            record
+            serving_record
         }
     };
-    let damaged = |e: String| Error::Damaged(SERVING_KEY, e);
-    let chain = vec![CertificateDer::from(from_pem(&record.certificate).map_err(damaged)?)];
-    let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(from_pem(&record.key).map_err(damaged)?));
-    let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|e| damaged(e.to_string()))?;
-    Ok(Serving { certified: Arc::new(rustls::sign::CertifiedKey::new(chain, key)), not_after: record.not_after })
+    let corrupt = |e: String| Error::Damaged(CERTIFICATE_STORE_KEY, e);
+    let chain = vec![CertificateDer::from(from_pem(&serving_record.certificate).map_err(corrupt)?)];
+    let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(from_pem(&serving_record.key).map_err(corrupt)?));
+    let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|e| corrupt(e.to_string()))?;
+    Ok(ServingCertificate {
+        certified: Arc::new(rustls::sign::CertifiedKey::new(chain, key)),
+        not_after: serving_record.not_after,
+    })
 }
 
 fn issue_serving(
     authority: &Authority,
     names: Vec<String>,
     addresses: Vec<IpAddr>,
-    all: Vec<String>,
+    alt_names: Vec<String>,
     options: &Options,
 ) -> Result<ServingRecord, Error> {
     let leaf = Leaf {
@@ -229,7 +244,7 @@ fn issue_serving(
         certificate: pem("CERTIFICATE", &certificate),
         key: pem("PRIVATE KEY", &key),
         not_after: now() + seconds(options.serving_lifetime),
-        names: all,
+        names: alt_names,
     })
 }
 

@@ -35,23 +35,23 @@ fn a_certificate_names_every_group() {
 fn a_ca_round_trips_and_debug_omits_its_key() {
     let authority = new_client_authority("a").unwrap();
     let text = serde_json::to_string(&authority).unwrap();
-    let back: Authority = serde_json::from_str(&text).unwrap();
-    assert!(back == authority);
+    let decoded: Authority = serde_json::from_str(&text).unwrap();
+    assert!(decoded == authority);
     assert!(!format!("{authority:?}").contains("key"));
-    assert!(back.issue(&leaf("jane", &[])).is_ok());
+    assert!(decoded.issue(&leaf("jane", &[])).is_ok());
 }
 
 #[test]
 fn a_request_must_be_signed_by_its_own_p256_key() {
     let key = KeyPair::generate().unwrap();
     let request = CertificateParams::default().serialize_request(&key).unwrap();
-    let found = requested_key(&request.pem().unwrap()).unwrap();
+    let found = parse_csr_public_key(&request.pem().unwrap()).unwrap();
     assert_eq!(rcgen::PublicKeyData::der_bytes(&found), key.public_key_raw());
 
     let mut forged = request.der().to_vec();
     let last = forged.len() - 1;
     forged[last] ^= 1;
-    let error = |pem: &str| requested_key(pem).unwrap_err().to_string();
+    let error = |pem: &str| parse_csr_public_key(pem).unwrap_err().to_string();
     assert_eq!(
         error(&authority::pem("CERTIFICATE REQUEST", &forged)),
         "certificate request: its signature does not verify"
@@ -64,22 +64,22 @@ fn a_request_must_be_signed_by_its_own_p256_key() {
 }
 
 #[test]
-fn grant_copies_names_and_key_but_not_ca_constraints() {
+fn signing_a_csr_copies_names_and_key_but_not_ca_constraints() {
     let mut params = CertificateParams::new(vec!["a.example".into()]).unwrap();
     params.distinguished_name.push(rcgen::DnType::CommonName, "jane");
     params.distinguished_name.push(rcgen::DnType::OrganizationName, "dev");
     params.subject_alt_names.push(rcgen::SanType::IpAddress([10, 0, 0, 1].into()));
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
-    let requested = requested(&params.serialize_request(&key).unwrap().pem().unwrap()).unwrap();
-    assert!(requested.is_plain && requested.is_signed == Some(true));
-    let subject = &requested.subject;
+    let csr = parse_csr(&params.serialize_request(&key).unwrap().pem().unwrap()).unwrap();
+    assert!(csr.is_plain && csr.is_signed == Some(true));
+    let subject = &csr.subject;
     assert_eq!((subject.common_name.as_str(), &subject.organisations[..]), ("jane", &["dev".to_owned()][..]));
     assert_eq!((subject.alternatives.dns, subject.alternatives.ip, subject.alternatives.email), (1, 1, 0));
 
     let authority = new_client_authority("a").unwrap();
     let usages = [Usage::DigitalSignature, Usage::KeyEncipherment, Usage::ServerAuth];
-    let der = authority.grant(&requested, &usages, Duration::from_secs(60)).unwrap();
+    let der = authority.sign_csr(&csr, &usages, Duration::from_secs(60)).unwrap();
     let (_, certificate) = X509Certificate::from_der(&der).unwrap();
     let issuer = authority.certificate();
     let (_, issuer) = X509Certificate::from_der(&issuer).unwrap();

@@ -66,7 +66,8 @@ pub(super) async fn admit_one_more(
     }
     let Some(entry) = transaction.read_key(Key::Account { account }.bytes()).await? else { return Ok(false) };
     let Account { annotations, denied, terminating } = decode(&entry)?;
-    let forbidden = |why: &str| ApiError::forbidden(&kind.resource().group, &kind.resource().resource, name, why);
+    let forbidden =
+        |message: &str| ApiError::forbidden(&kind.resource().group, &kind.resource().resource, name, message);
     if denied {
         return Err(account_denied());
     }
@@ -77,15 +78,15 @@ pub(super) async fn admit_one_more(
     transaction.lock_key(ledger.bytes()).await?;
     transaction.txn.ops.push(ledger.put(&())?);
     // A concurrent request may have created the object while this one waited for the lock.
-    if registry.storage().raw_slot(&transaction.target).await?.object.is_some() {
+    if registry.storage().read_raw_state(&transaction.target).await?.object.is_some() {
         return Err(ApiError::already_exists(&kind.resource().group, &kind.resource().resource, name));
     }
     let limit = select_limit(registry.options().account_limits.with_overrides(&annotations));
     if registry.count(kind.storage_resource(), account).await? >= limit {
-        let why = format!(
+        let message = format!(
             "the account has its maximum of {limit} {noun}(s); delete one, or ask the operator to raise the limit"
         );
-        return Err(forbidden(&why));
+        return Err(forbidden(&message));
     }
     Ok(true)
 }

@@ -3,9 +3,9 @@
 //! See "Server-Side Apply" in the Kubernetes documentation, and KEP-555.
 
 use super::accounts::Writer;
-use super::field_manager::Tracking;
+use super::field_manager::FieldTracking;
 use super::input::{self, Input};
-use super::update::{Attempts, UpdateOptions, check_names};
+use super::update::{OnConflict, UpdateOptions, check_names};
 use super::{Registry, WriteResult, scale};
 use crate::admission::{Operation, RequestScope};
 use crate::request::query::FieldValidation;
@@ -17,13 +17,13 @@ use apimachinery::status::ApiError;
 use serde_json::{Value, json};
 
 /// The field manager of `kubectl apply --server-side`, which can take over fields from client-side apply.
-const KUBECTL: &str = "kubectl";
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+const KUBECTL_MANAGER: &str = "kubectl";
+const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Maximum total size of an object's annotations.
 const MAX_ANNOTATION_BYTES: usize = 256 << 10;
 
 /// The body and the options of an apply request.
-pub(crate) struct Configuration<'a> {
+pub(crate) struct ApplyRequest<'a> {
     pub(crate) object: Value,
     pub(crate) part: Part,
     pub(crate) manager: &'a Manager,
@@ -37,27 +37,27 @@ impl Registry {
         &self,
         scope: &RequestScope<'_>,
         target: &Target<'_>,
-        configuration: &Configuration<'_>,
+        configuration: &ApplyRequest<'_>,
         duplicates: &[String],
         dry_run: bool,
     ) -> Result<WriteResult, ApiError> {
-        let Configuration { part, manager, .. } = *configuration;
+        let ApplyRequest { part, manager, .. } = *configuration;
         for _ in 0..self.options().attempts.max(1) {
-            let exists = self.storage().slot(target).await?.value.is_some();
-            let done = if exists {
-                let change = UpdateOptions { part, attempts: Attempts::Many, dry_run, manager };
-                self.replace(scope, target, change, |old| configuration.merge_into(target, old, duplicates)).await
+            let exists = self.storage().read_state(target).await?.value.is_some();
+            let result = if exists {
+                let options = UpdateOptions { part, on_conflict: OnConflict::Retry, dry_run, manager };
+                self.replace(scope, target, options, |old| configuration.merge_into(target, old, duplicates)).await
             } else {
                 self.create_on_apply(scope, target, configuration, duplicates, dry_run).await
             };
-            match done {
+            match result {
                 // The object was created or deleted after the check above. Retry.
                 Err(error) if !exists && error.reason == "AlreadyExists" => {}
                 Err(error) if exists && error.reason == "NotFound" => {}
-                done => return done,
+                result => return result,
             }
         }
-        Err(target.modified())
+        Err(target.stale_version_error())
     }
 
     /// Applies a `Scale`. `configuration` has already been converted to the parent object's kind.
@@ -66,29 +66,29 @@ impl Registry {
         scope: &RequestScope<'_>,
         target: &Target<'_>,
         scale: &Scale,
-        configuration: &Configuration<'_>,
+        configuration: &ApplyRequest<'_>,
         dry_run: bool,
     ) -> Result<Value, ApiError> {
         let reviewer = self.reviewer(scope, Operation::Update, target.name).await?;
         for _ in 0..self.options().attempts.max(1) {
-            let slot = self.storage().slot(target).await?;
-            let old = slot.value.as_ref().ok_or_else(|| target.not_found())?;
+            let current = self.storage().read_state(target).await?;
+            let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
             let mut input = configuration.merge_into(target, old, &[])?;
-            scale::review(reviewer.as_ref(), target, scale, old, &mut input.object).await?;
-            let tracking = Tracking::Applied(input.managed.unwrap_or_default());
+            scale::admit_scale(reviewer.as_ref(), target, scale, old, &mut input.object).await?;
+            let tracking = FieldTracking::Applied(input.managed_fields.unwrap_or_default());
             let new = self.prepare_update(target, old, input.object, &tracking).await?;
-            if let Some(updated) = self.store_update(target, &slot, new, Writer::Client, dry_run).await? {
+            if let Some(updated) = self.store_update(target, &current, new, Writer::Client, dry_run).await? {
                 return Ok(updated);
             }
         }
-        Err(target.modified())
+        Err(target.stale_version_error())
     }
 
     async fn create_on_apply(
         &self,
         scope: &RequestScope<'_>,
         target: &Target<'_>,
-        configuration: &Configuration<'_>,
+        configuration: &ApplyRequest<'_>,
         duplicates: &[String],
         dry_run: bool,
     ) -> Result<WriteResult, ApiError> {
@@ -100,36 +100,41 @@ impl Registry {
         }
         let uid = meta::field(&configuration.object, "uid");
         if !uid.is_empty() {
-            let why =
+            let message =
                 format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
-            return Err(target.conflict(&why));
+            return Err(target.conflict(&message));
         }
         let mut input = configuration.merge_into(target, &json!({}), duplicates)?;
         // A manifest from a backup may carry the resource version of a deleted object.
         meta::metadata_mut(&mut input.object).remove("resourceVersion");
-        let tracking = Tracking::Applied(input.managed.take().unwrap_or_default());
+        let tracking = FieldTracking::Applied(input.managed_fields.take().unwrap_or_default());
         self.create(scope, input, tracking, dry_run).await
     }
 }
 
-impl Configuration<'_> {
+impl ApplyRequest<'_> {
     /// Merges the configuration into `old`.
     fn merge_into(&self, target: &Target<'_>, old: &Value, duplicates: &[String]) -> Result<Input, ApiError> {
         let kind = target.kind;
         let mut live = old.clone();
-        let managed = live.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
-        let managed = ManagedFields::decode(managed.as_ref()).unwrap_or_default();
+        let managed_fields =
+            live.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
+        let managed_fields = ManagedFields::decode(managed_fields.as_ref()).unwrap_or_default();
         let now = meta::rfc3339(meta::now());
-        let write =
-            Write { schema: kind.managed_schema(), manager: self.manager, ignored: kind.ignored(self.part), now: &now };
+        let write = Write {
+            schema: kind.managed_schema(),
+            manager: self.manager,
+            ignored: kind.ignored_fields(self.part),
+            now: &now,
+        };
         let mut desired = self.object.clone();
         kind.normalise_apply_config(&mut desired);
-        let applied = match write.apply(&live, &desired, managed.clone(), self.force) {
-            Err(ApplyError::Conflicts(conflicts)) if self.manager.name == KUBECTL => {
+        let applied = match write.apply(&live, &desired, managed_fields.clone(), self.force) {
+            Err(ApplyError::Conflicts(conflicts)) if self.manager.name == KUBECTL_MANAGER => {
                 // Fields that kubectl set through client-side apply do not conflict.
-                match last_applied(target, &live) {
+                match last_applied_fields(target, &live) {
                     Some(fields) if conflicts.clone().without(&fields).is_empty() => {
-                        write.apply(&live, &desired, managed, true)
+                        write.apply(&live, &desired, managed_fields, true)
                     }
                     _ => Err(ApplyError::Conflicts(conflicts)),
                 }
@@ -138,29 +143,29 @@ impl Configuration<'_> {
         };
         let mut applied = applied.map_err(|error| match error {
             ApplyError::Conflicts(conflicts) => conflicts.into(),
-            ApplyError::Configuration(why) => invalid_configuration(target, &why),
+            ApplyError::Configuration(message) => invalid_configuration(target, &message),
         })?;
-        if self.manager.name == KUBECTL && self.part == Part::Main {
+        if self.manager.name == KUBECTL_MANAGER && self.part == Part::Main {
             update_last_applied(&mut applied.object, &self.object);
         }
         let mut input = input::decode(kind, applied.object, duplicates, self.validation)?;
         check_names(target, &input.object)?;
-        input.managed = Some(applied.managed);
+        input.managed_fields = Some(applied.managed);
         Ok(input)
     }
 }
 
-fn invalid_configuration(target: &Target<'_>, why: &str) -> ApiError {
+fn invalid_configuration(target: &Target<'_>, message: &str) -> ApiError {
     let gvk = &target.kind.gvk;
     let (namespace, name) = (target.namespace.unwrap_or_default(), target.name);
-    let what = format!("{namespace}/{name}; {}/{}, Kind={}", gvk.group, gvk.version, gvk.kind);
+    let object_id = format!("{namespace}/{name}; {}/{}, Kind={}", gvk.group, gvk.version, gvk.kind);
     // kube-apiserver returns 500 without a reason here, although it is a client error.
-    ApiError::new(500, "", format!("failed to create typed patch object ({what}): {why}"))
+    ApiError::new(500, "", format!("failed to create typed patch object ({object_id}): {message}"))
 }
 
 /// The fields in the last-applied annotation whose live values still match it. kubectl no longer owns the others.
-fn last_applied(target: &Target<'_>, live: &Value) -> Option<FieldSet> {
-    let text = live["metadata"]["annotations"].get(LAST_APPLIED)?.as_str()?;
+fn last_applied_fields(target: &Target<'_>, live: &Value) -> Option<FieldSet> {
+    let text = live["metadata"]["annotations"].get(LAST_APPLIED_ANNOTATION)?.as_str()?;
     let (configuration, _) = parse::value(text.as_bytes()).ok()?;
     let schema = target.kind.managed_schema();
     let Comparison { added, removed, modified } = compare(schema, &configuration, live);
@@ -173,21 +178,22 @@ fn update_last_applied(object: &mut Value, configuration: &Value) {
     let Some(annotations) = object.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations")) else {
         return;
     };
-    let Some(annotations) = annotations.as_object_mut().filter(|annotations| annotations.contains_key(LAST_APPLIED))
+    let Some(annotations) =
+        annotations.as_object_mut().filter(|annotations| annotations.contains_key(LAST_APPLIED_ANNOTATION))
     else {
         return;
     };
     let mut configuration = configuration.clone();
     if let Some(annotations) = configuration["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
-        annotations.remove(LAST_APPLIED);
+        annotations.remove(LAST_APPLIED_ANNOTATION);
     }
     let text = format!("{configuration}\n");
-    let others: usize = annotations
+    let other_annotation_bytes: usize = annotations
         .iter()
-        .filter(|(key, _)| *key != LAST_APPLIED)
+        .filter(|(key, _)| *key != LAST_APPLIED_ANNOTATION)
         .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len))
         .sum();
-    if others + LAST_APPLIED.len() + text.len() <= MAX_ANNOTATION_BYTES {
-        annotations.insert(LAST_APPLIED.into(), text.into());
+    if other_annotation_bytes + LAST_APPLIED_ANNOTATION.len() + text.len() <= MAX_ANNOTATION_BYTES {
+        annotations.insert(LAST_APPLIED_ANNOTATION.into(), text.into());
     }
 }

@@ -34,7 +34,7 @@ pub(crate) fn allows_create_on_update(group: &str, resource: &str) -> bool {
 }
 
 /// Whether an update may leave out the resource version.
-pub(crate) fn allows_unconditional(kind: &Kind) -> bool {
+pub(crate) fn allows_unconditional_update(kind: &Kind) -> bool {
     let GroupResource { group, resource } = kind.resource();
     kind.is_built_in()
         && match group.as_str() {
@@ -46,7 +46,7 @@ pub(crate) fn allows_unconditional(kind: &Kind) -> bool {
 }
 
 /// Whether a delete responds with the removed object instead of a `Status`.
-pub(crate) fn returns_object(kind: &Kind) -> bool {
+pub(crate) fn delete_returns_object(kind: &Kind) -> bool {
     kind.resource().group.is_empty()
         && matches!(kind.resource().resource.as_str(), "pods" | "services" | "serviceaccounts")
 }

@@ -1,7 +1,7 @@
 //! The generic create path.
 
 use super::conventions::has_generation;
-use super::field_manager::{Tracking, track};
+use super::field_manager::{FieldTracking, update_managed_fields};
 use super::input::Input;
 use super::transaction::Outcome;
 use super::{Registry, Transaction, WriteContext, WriteResult, validation};
@@ -23,15 +23,15 @@ impl Registry {
         &self,
         scope: &RequestScope<'_>,
         input: Input,
-        tracking: Tracking<'_>,
+        tracking: FieldTracking<'_>,
         dry_run: bool,
     ) -> Result<WriteResult, ApiError> {
         let mut object = input.object;
-        let RequestScope { record, kind, namespace, .. } = *scope;
+        let RequestScope { cluster_record, kind, namespace, .. } = *scope;
         let metadata = meta::metadata_mut(&mut object);
         if let Some(namespace) = namespace {
-            let given = metadata.get("namespace").and_then(Value::as_str).unwrap_or_default();
-            if !given.is_empty() && given != namespace {
+            let body_namespace = metadata.get("namespace").and_then(Value::as_str).unwrap_or_default();
+            if !body_namespace.is_empty() && body_namespace != namespace {
                 return Err(ApiError::bad_request(
                     "the namespace of the provided object does not match the namespace sent on the request",
                 ));
@@ -47,37 +47,39 @@ impl Registry {
         for field in SYSTEM_FIELDS {
             metadata.remove(field);
         }
-        let generate = if meta::field(&object, "name").is_empty() {
-            Some(meta::field(&object, "generateName").to_owned()).filter(|base| !base.is_empty())
+        let name_prefix = if meta::field(&object, "name").is_empty() {
+            Some(meta::field(&object, "generateName").to_owned()).filter(|prefix| !prefix.is_empty())
         } else {
             None
         };
         for _ in 0..self.options().attempts.max(1) {
             let mut object = object.clone();
-            if let Some(base) = &generate {
-                meta::metadata_mut(&mut object).insert("name".into(), meta::generate_name(base).into());
+            if let Some(prefix) = &name_prefix {
+                meta::metadata_mut(&mut object).insert("name".into(), meta::generate_name(prefix).into());
             }
             let name = meta::field(&object, "name").to_owned();
             if !kind.verbs.iter().any(|verb| verb == "create") {
-                let why = "create not allowed while custom resource definition is terminating";
-                return Err(ApiError::forbidden(&kind.resource().group, &kind.resource().resource, &name, why));
+                let message = "create not allowed while custom resource definition is terminating";
+                return Err(ApiError::forbidden(&kind.resource().group, &kind.resource().resource, &name, message));
             }
-            let open = match namespace {
-                Some(namespace) => self.storage().active_namespace(record, namespace, kind, &name).await?,
+            let active_namespace = match namespace {
+                Some(namespace) => self.storage().active_namespace(cluster_record, namespace, kind, &name).await?,
                 None => None,
             };
             let mut context = WriteContext::new(self, scope, Part::Main, dry_run);
-            context.namespace_object = open.as_ref().map(|open| &open.namespace);
+            context.namespace_object = active_namespace.as_ref().map(|active_namespace| &active_namespace.namespace);
             context.warnings.clone_from(&input.warnings);
             initialize(kind, &mut object, &tracking);
-            let given = if generate.is_some() { "" } else { &name };
-            let reviewer = self.reviewer(scope, Operation::Create, given).await?;
+            let requested_name = if name_prefix.is_some() { "" } else { &name };
+            let reviewer = self.reviewer(scope, Operation::Create, requested_name).await?;
             self.mutate_new(&mut context, reviewer.as_ref(), &mut object).await?;
             let name = meta::field(&object, "name").to_owned();
             self.validate_new(&mut context, reviewer.as_ref(), &mut object).await?;
             let warnings = context.warnings;
-            let target = Target { record, kind, namespace, name: &name };
-            if let Some(created) = self.try_create(&target, object, open, dry_run, generate.is_some()).await? {
+            let target = Target { record: cluster_record, kind, namespace, name: &name };
+            if let Some(created) =
+                self.try_create(&target, object, active_namespace, dry_run, name_prefix.is_some()).await?
+            {
                 return Ok(WriteResult { warnings, ..created });
             }
         }
@@ -97,14 +99,14 @@ impl Registry {
             strategy.mutate_create(context, object).await?;
         }
         let Some(reviewer) = reviewer else { return Ok(()) };
-        let mut rounds = Reinvocation::default();
-        context.warnings.extend(reviewer.mutate(None, object, &mut rounds).await?);
-        if rounds.end_first(object) {
+        let mut reinvocation = Reinvocation::default();
+        context.warnings.extend(reviewer.mutate(None, object, &mut reinvocation).await?);
+        if reinvocation.end_first_round(object) {
             for strategy in self.strategies(context.kind) {
                 strategy.mutate_create(context, object).await?;
             }
-            rounds.begin_second(object);
-            context.warnings.extend(reviewer.mutate(None, object, &mut rounds).await?);
+            reinvocation.begin_second_round(object);
+            context.warnings.extend(reviewer.mutate(None, object, &mut reinvocation).await?);
             drop_status(context.kind, object);
         }
         Ok(())
@@ -143,13 +145,13 @@ impl Registry {
         let GroupResource { group, resource } = target.kind.resource();
         let name_conflict =
             || if name_is_generated { Ok(None) } else { Err(ApiError::already_exists(group, resource, target.name)) };
-        let slot = self.storage().slot(target).await?;
-        if slot.value.is_some() {
+        let current = self.storage().read_state(target).await?;
+        if current.value.is_some() {
             return name_conflict();
         }
         let mut transaction = Transaction::new(self, *target, dry_run);
         transaction.txn.conditions.extend(namespace.map(|namespace| namespace.condition));
-        let (object, stored) = match transaction.commit(&slot, Some(&mut object)).await? {
+        let (object, stored) = match transaction.commit(&current, Some(&mut object)).await? {
             Outcome::DryRun => (object, None),
             Outcome::Committed { revision, stored } => {
                 let stored = stored.filter(|stored| target.kind.is_served_as_stored(stored));
@@ -163,7 +165,7 @@ impl Registry {
 }
 
 /// Sets the system metadata, the defaults and the managed fields of a new object.
-fn initialize(kind: &Kind, object: &mut Value, tracking: &Tracking<'_>) {
+fn initialize(kind: &Kind, object: &mut Value, tracking: &FieldTracking<'_>) {
     let metadata = meta::metadata_mut(object);
     metadata.insert("uid".into(), meta::new_uid().into());
     metadata.insert("creationTimestamp".into(), meta::rfc3339(meta::now()).into());
@@ -172,8 +174,8 @@ fn initialize(kind: &Kind, object: &mut Value, tracking: &Tracking<'_>) {
     }
     drop_status(kind, object);
     kind.apply_defaults(object);
-    let given = meta::metadata_mut(object).remove("managedFields");
-    track(kind, tracking, Part::Main, None, object, given.as_ref());
+    let client_managed_fields = meta::metadata_mut(object).remove("managedFields");
+    update_managed_fields(kind, tracking, Part::Main, None, object, client_managed_fields.as_ref());
 }
 
 /// Clears the status of a new custom resource that has a status subresource. Built-in kinds do this in `prepare`.

@@ -8,8 +8,8 @@ use super::watch::{EventStream, WatchError, bookmark_line, error_event};
 use crate::codec::Encoding;
 use crate::storage::custom_kinds::is_custom;
 use crate::storage::encoding::{Object, Stored};
-use crate::storage::keys::OBJECTS;
-use crate::storage::selection::{Continue, ListOptions};
+use crate::storage::keys::OBJECTS_PREFIX;
+use crate::storage::selection::{ContinueToken, ListOptions};
 use crate::storage::store_error;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -25,38 +25,42 @@ pub(crate) const RESOURCE: &str = "customobjects";
 /// Returns one page as a `CustomObjectList`.
 pub(crate) async fn list(registry: &Registry, options: ListOptions) -> Result<Value, ApiError> {
     let limit = options.limit.unwrap_or(usize::MAX);
-    let from = options.from.as_ref().map(|from| Bytes::from(from.start.clone())).unwrap_or_default();
-    let mut at = options.from.and_then(|from| from.revision());
-    let (mut items, mut rest) = (Vec::new(), None);
-    'gaps: for mut range in gaps(registry) {
-        if range.end.as_ref().is_some_and(|end| *end <= from) {
+    let start_key = options.continue_token.as_ref().map(|token| Bytes::from(token.start.clone())).unwrap_or_default();
+    let mut revision = options.continue_token.and_then(|token| token.revision());
+    let (mut items, mut next_token) = (Vec::new(), None);
+    'gaps: for mut range in custom_key_ranges(registry) {
+        if range.end.as_ref().is_some_and(|end| *end <= start_key) {
             continue;
         }
-        range.start = range.start.max(from.clone());
+        range.start = range.start.max(start_key.clone());
         loop {
-            let page = NonZeroUsize::new(registry.options().page_entries);
-            let found = registry.store().range(&range, RangeOptions { at, limit: page }).await.map_err(store_error)?;
-            at = Some(found.revision);
-            for entry in &found.entries {
+            let page_size = NonZeroUsize::new(registry.options().page_entries);
+            let page = registry
+                .store()
+                .range(&range, RangeOptions { at: revision, limit: page_size })
+                .await
+                .map_err(store_error)?;
+            revision = Some(page.revision);
+            for entry in &page.entries {
                 if items.len() == limit {
                     let start = String::from_utf8_lossy(&entry.key).into_owned();
-                    rest = Some(Continue::new(found.revision, start).encode());
+                    next_token = Some(ContinueToken::new(page.revision, start).encode());
                     break 'gaps;
                 }
                 if let Some(object) = Stored::decode(&entry.value)?.object() {
                     items.extend(to_item(&entry.key, &object, entry.modified)?);
                 }
             }
-            match found.entries.last().filter(|_| found.more) {
+            match page.entries.last().filter(|_| page.more) {
                 Some(last) => range.start = [&last.key[..], &[0]].concat().into(),
                 None => break,
             }
         }
     }
-    let version = at.unwrap_or_else(|| registry.store().revision()).to_string();
+    let resource_version = revision.unwrap_or_else(|| registry.store().revision()).to_string();
     let list = json!({
         "kind": "CustomObjectList", "apiVersion": format!("{}/{}", api::GROUP, api::VERSION),
-        "metadata": {"resourceVersion": version, "continue": rest}, "items": items,
+        "metadata": {"resourceVersion": resource_version, "continue": next_token}, "items": items,
     });
     Ok(list)
 }
@@ -64,31 +68,31 @@ pub(crate) async fn list(registry: &Registry, options: ListOptions) -> Result<Va
 /// Streams JSON events for the changes after a revision, which defaults to the current one.
 pub(crate) async fn watch(registry: &Registry, after: Option<Revision>) -> Result<EventStream, WatchError> {
     let after = after.unwrap_or_else(|| registry.store().revision());
-    let changes = registry.store().watch(&KeyRange::prefix(OBJECTS), after).await?;
+    let changes = registry.store().watch(&KeyRange::prefix(OBJECTS_PREFIX), after).await?;
     let registry = registry.clone();
-    Ok(changes.filter_map(move |item| std::future::ready(frame(&registry, item).map(Bytes::from))).boxed())
+    Ok(changes.filter_map(move |item| std::future::ready(encode_events(&registry, item).map(Bytes::from))).boxed())
 }
 
 /// The key ranges between those of the registered kinds. All custom resources lie in them.
-fn gaps(registry: &Registry) -> Vec<KeyRange> {
-    let mut taken: Vec<KeyRange> =
-        registry.definitions().iter().map(|kind| KeyRange::prefix(kind.prefix().to_owned())).collect();
-    taken.sort_by(|a, b| a.start.cmp(&b.start));
-    taken.dedup_by(|a, b| a.start == b.start);
-    let whole = KeyRange::prefix(OBJECTS);
-    let mut gaps = Vec::with_capacity(taken.len() + 1);
-    let mut start = whole.start;
-    for range in taken {
+fn custom_key_ranges(registry: &Registry) -> Vec<KeyRange> {
+    let mut registered: Vec<KeyRange> =
+        registry.definitions().iter().map(|kind| KeyRange::prefix(kind.key_prefix().to_owned())).collect();
+    registered.sort_by(|a, b| a.start.cmp(&b.start));
+    registered.dedup_by(|a, b| a.start == b.start);
+    let all_objects = KeyRange::prefix(OBJECTS_PREFIX);
+    let mut gaps = Vec::with_capacity(registered.len() + 1);
+    let mut start = all_objects.start;
+    for range in registered {
         gaps.push(KeyRange { start, end: Some(range.start) });
         start = range.end.unwrap_or_default();
     }
-    gaps.push(KeyRange { start, end: whole.end });
+    gaps.push(KeyRange { start, end: all_objects.end });
     gaps.retain(|gap| !gap.is_empty());
     gaps
 }
 
 /// Encodes the events for one item of the store's watch. Returns `None` if there are none.
-fn frame(registry: &Registry, item: Result<WatchItem, store::Error>) -> Option<Vec<u8>> {
+fn encode_events(registry: &Registry, item: Result<WatchItem, store::Error>) -> Option<Vec<u8>> {
     match item {
         Ok(WatchItem::Changes { revision, changes }) => {
             let mut out = Vec::new();
@@ -148,7 +152,7 @@ fn to_item(key: &[u8], object: &Object, revision: Revision) -> Result<Option<Val
 
 /// The kind and the cluster that a key belongs to.
 fn key_parts(key: &[u8]) -> Option<(GroupResource, &str)> {
-    let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(OBJECTS)?.splitn(4, '/');
+    let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(OBJECTS_PREFIX)?.splitn(4, '/');
     let (group, resource, cluster) = (parts.next()?, parts.next()?, parts.next()?);
     Some((GroupResource { group: group.to_owned(), resource: resource.to_owned() }, cluster))
 }

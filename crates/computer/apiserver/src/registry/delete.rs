@@ -13,18 +13,18 @@ use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value, json};
 
-const FOREGROUND: &str = "foregroundDeletion";
-const ORPHAN: &str = "orphan";
+const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
+const ORPHAN_FINALIZER: &str = "orphan";
 /// Grace periods are capped at a year, so that the deletion timestamp stays in range.
 const MAX_GRACE_SECONDS: i64 = 365 * 86_400;
 
 /// Parsed `metav1.DeleteOptions`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeleteOptions {
-    grace: Option<i64>,
+    grace_seconds: Option<i64>,
     propagation: Option<Propagation>,
-    uid: String,
-    revision: String,
+    expected_uid: String,
+    expected_version: String,
     dry_run: bool,
 }
 
@@ -53,8 +53,8 @@ impl Propagation {
     fn finalizer(self) -> Option<&'static str> {
         match self {
             Self::Background => None,
-            Self::Foreground => Some(FOREGROUND),
-            Self::Orphan => Some(ORPHAN),
+            Self::Foreground => Some(FOREGROUND_FINALIZER),
+            Self::Orphan => Some(ORPHAN_FINALIZER),
         }
     }
 }
@@ -67,11 +67,11 @@ fn options_error(field: &str, kind: FieldErrorKind, value: Value, detail: &str) 
 impl DeleteOptions {
     pub(crate) fn from_query(info: &RequestInfo) -> Result<Self, ApiError> {
         let mut options = Self { dry_run: query::dry_run(info)?, ..Self::default() };
-        options.grace = query::number(info, "gracePeriodSeconds")?;
+        options.grace_seconds = query::number(info, "gracePeriodSeconds")?;
         if let Some(text) = query::non_empty(info, "propagationPolicy") {
             options.propagation = Some(Propagation::parse(text)?);
         } else if info.query("orphanDependents").is_some() {
-            options.orphan(query::flag(info, "orphanDependents"));
+            options.set_orphan_dependents(query::flag(info, "orphanDependents"));
         }
         Ok(options)
     }
@@ -82,10 +82,15 @@ impl DeleteOptions {
 
     pub(crate) fn clamp_grace_period(self) -> Self {
         // As in kube-apiserver, a negative value means one second, because zero would force the deletion.
-        Self { grace: self.grace.map(|grace| if grace < 0 { 1 } else { grace.min(MAX_GRACE_SECONDS) }), ..self }
+        Self {
+            grace_seconds: self
+                .grace_seconds
+                .map(|grace_seconds| if grace_seconds < 0 { 1 } else { grace_seconds.min(MAX_GRACE_SECONDS) }),
+            ..self
+        }
     }
 
-    fn orphan(&mut self, orphan: bool) {
+    fn set_orphan_dependents(&mut self, orphan: bool) {
         self.propagation = Some(if orphan { Propagation::Orphan } else { Propagation::Background });
     }
 
@@ -94,34 +99,34 @@ impl DeleteOptions {
     }
 
     /// Merges in a `DeleteOptions` object from a request body.
-    pub(crate) fn add(&mut self, body: &Value) -> Result<(), ApiError> {
+    pub(crate) fn merge_body(&mut self, body: &Value) -> Result<(), ApiError> {
         if !body.is_object() {
             return Err(ApiError::bad_request("the body is not a DeleteOptions object"));
         }
-        let kind = meta::text(body, "kind");
+        let kind = meta::string_field(body, "kind");
         if !matches!(kind, "" | "DeleteOptions") {
             return Err(ApiError::bad_request(format!("{kind} cannot be handled as a DeleteOptions")));
         }
         match body.get("gracePeriodSeconds") {
             None | Some(Value::Null) => {}
-            Some(grace) => {
-                let grace = grace.as_i64().ok_or_else(|| {
+            Some(grace_seconds) => {
+                let grace_seconds = grace_seconds.as_i64().ok_or_else(|| {
                     ApiError::bad_request("DeleteOptions.gracePeriodSeconds is not an integer of 64 bits")
                 })?;
-                self.grace = Some(grace);
+                self.grace_seconds = Some(grace_seconds);
             }
         }
         match body.get("propagationPolicy") {
             None | Some(Value::Null) => {
                 if let Some(orphan) = body.get("orphanDependents").and_then(Value::as_bool) {
-                    self.orphan(orphan);
+                    self.set_orphan_dependents(orphan);
                 }
             }
             Some(policy) => self.propagation = Some(Propagation::parse(policy.as_str().unwrap_or_default())?),
         }
         if let Some(preconditions) = body.get("preconditions") {
-            self.uid = meta::text(preconditions, "uid").to_owned();
-            self.revision = meta::text(preconditions, "resourceVersion").to_owned();
+            self.expected_uid = meta::string_field(preconditions, "uid").to_owned();
+            self.expected_version = meta::string_field(preconditions, "resourceVersion").to_owned();
         }
         for value in body.get("dryRun").and_then(Value::as_array).into_iter().flatten() {
             let value = value.as_str().unwrap_or("invalid");
@@ -134,16 +139,15 @@ impl DeleteOptions {
     /// Serializes the options for an AdmissionRequest.
     fn to_value(&self) -> Value {
         let mut options = json!({"kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1"});
-        let fields = options.as_object_mut().into_iter();
-        for fields in fields {
-            meta::set(fields, "gracePeriodSeconds", self.grace.map(Value::from));
+        if let Some(fields) = options.as_object_mut() {
+            meta::set(fields, "gracePeriodSeconds", self.grace_seconds.map(Value::from));
             meta::set(fields, "propagationPolicy", self.propagation.map(|policy| format!("{policy:?}").into()));
             meta::set(fields, "dryRun", self.dry_run.then(|| json!(["All"])));
-            let conditions = [("uid", &self.uid), ("resourceVersion", &self.revision)];
+            let conditions = [("uid", &self.expected_uid), ("resourceVersion", &self.expected_version)];
             let conditions: Map<String, Value> = conditions
                 .into_iter()
-                .filter(|(_, desired)| !desired.is_empty())
-                .map(|(name, desired)| (name.to_owned(), desired.as_str().into()))
+                .filter(|(_, expected)| !expected.is_empty())
+                .map(|(name, expected)| (name.to_owned(), expected.as_str().into()))
                 .collect();
             meta::set(fields, "preconditions", (!conditions.is_empty()).then(|| conditions.into()));
         }
@@ -154,7 +158,7 @@ impl DeleteOptions {
     pub(crate) fn from_eviction(scope: &RequestScope<'_>, eviction: &Value) -> Result<Self, ApiError> {
         let mut options = Self { dry_run: query::dry_run(scope.info)?, ..Self::default() };
         if let Some(body) = eviction.get("deleteOptions").filter(|body| !body.is_null()) {
-            options.add(body)?;
+            options.merge_body(body)?;
         }
         Ok(options.clamp_grace_period())
     }
@@ -186,14 +190,14 @@ impl Registry {
         &self,
         scope: &RequestScope<'_>,
         selection: &Selection,
-        list: &ListOptions,
+        list_options: &ListOptions,
         options: &DeleteOptions,
     ) -> Result<Vec<Value>, ApiError> {
-        let found = self.storage().find(scope.kind, Some(scope.record), selection, list).await?;
+        let page = self.storage().list_page(scope.kind, Some(scope.cluster_record), selection, list_options).await?;
         let reviewer = self.reviewer(scope, Operation::Delete, "").await?;
         let reviewer = reviewer.map(|reviewer| reviewer.with_options(options.to_value(), options.dry_run));
-        let mut items = Vec::with_capacity(found.items.len());
-        for item in &found.items {
+        let mut items = Vec::with_capacity(page.items.len());
+        for item in &page.items {
             let Some(key_parts) = item.key_parts() else { continue };
             match self.delete_object(&scope.target(key_parts.name), options, reviewer.as_ref()).await {
                 Ok(deleted) => items.push(deleted.object),
@@ -212,18 +216,18 @@ impl Registry {
         reviewer: Option<&Reviewer<'_>>,
     ) -> Result<Deleted, ApiError> {
         for _ in 0..self.options().attempts.max(1) {
-            let slot = self.storage().slot(target).await?;
-            let old = slot.value.as_ref().ok_or_else(|| target.not_found())?;
-            target.check_uid(&options.uid, old)?;
-            target.check_revision(&options.revision, &slot)?;
+            let current = self.storage().read_state(target).await?;
+            let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
+            target.check_uid(&options.expected_uid, old)?;
+            target.check_revision(&options.expected_version, &current)?;
             self.strategies(target.kind).try_for_each(|strategy| strategy.validate_delete(target, old))?;
             let warnings = match reviewer {
                 Some(reviewer) => reviewer.admit_delete(old).await?,
                 None => Vec::new(),
             };
-            let marked = mark_terminating(self, target.kind, old, options, meta::now());
-            if !self.is_removable(target.kind, &marked) {
-                match self.store_update(target, &slot, marked, Writer::Server, options.dry_run).await? {
+            let terminating = mark_terminating(self, target.kind, old, options, meta::now());
+            if !self.is_removable(target.kind, &terminating) {
+                match self.store_update(target, &current, terminating, Writer::Server, options.dry_run).await? {
                     Some(object) => return Ok(Deleted { object, removed: false, warnings }),
                     None => continue,
                 }
@@ -232,12 +236,12 @@ impl Registry {
                 return Ok(Deleted { object: old.clone(), removed: true, warnings });
             }
             if let Outcome::Committed { revision, .. } =
-                Transaction::new(self, *target, false).commit(&slot, None).await?
+                Transaction::new(self, *target, false).commit(&current, None).await?
             {
                 return Ok(Deleted { object: with_resource_version(old.clone(), revision), removed: true, warnings });
             }
         }
-        Err(target.modified())
+        Err(target.stale_version_error())
     }
 
     /// Whether an object is terminating and has no finalizers and no grace period left.
@@ -253,24 +257,27 @@ impl Registry {
 fn mark_terminating(registry: &Registry, kind: &Kind, old: &Value, options: &DeleteOptions, now: Timestamp) -> Value {
     let mut new = old.clone();
     // Kinds that the garbage collector ignores get no propagation finalizer, because nothing would remove it.
-    let (collected, mut finalizers) = (kind.is_collected(), meta::finalizers(old));
-    let is_policy = |finalizer: &String| matches!(finalizer.as_str(), FOREGROUND | ORPHAN);
+    let (is_garbage_collected, mut finalizers) = (kind.is_collected(), meta::finalizers(old));
+    let is_policy_finalizer =
+        |finalizer: &String| matches!(finalizer.as_str(), FOREGROUND_FINALIZER | ORPHAN_FINALIZER);
     // The policy of an earlier delete request takes precedence over the default.
-    let default = (orphans_by_default(kind) && !finalizers.iter().any(is_policy)).then_some(Propagation::Orphan);
+    let default =
+        (orphans_by_default(kind) && !finalizers.iter().any(is_policy_finalizer)).then_some(Propagation::Orphan);
     let propagation = options.propagation.or(default);
-    if propagation.is_some() || !collected {
-        finalizers.retain(|finalizer| !is_policy(finalizer));
-        let finalizer = propagation.filter(|_| collected).and_then(Propagation::finalizer);
+    if propagation.is_some() || !is_garbage_collected {
+        finalizers.retain(|finalizer| !is_policy_finalizer(finalizer));
+        let finalizer = propagation.filter(|_| is_garbage_collected).and_then(Propagation::finalizer);
         finalizers.extend(finalizer.map(str::to_owned));
         let finalizers = (!finalizers.is_empty()).then(|| json!(finalizers));
         meta::set(meta::metadata_mut(&mut new), "finalizers", finalizers);
     }
-    let grace = registry.strategies(kind).find_map(|strategy| strategy.grace_period_seconds(old, options.grace));
-    let grace = grace.unwrap_or(0).clamp(0, MAX_GRACE_SECONDS);
+    let grace_seconds =
+        registry.strategies(kind).find_map(|strategy| strategy.grace_period_seconds(old, options.grace_seconds));
+    let grace_seconds = grace_seconds.unwrap_or(0).clamp(0, MAX_GRACE_SECONDS);
     let was_terminating = meta::is_deleting(old);
     if was_terminating {
         let old_grace = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
-        if grace >= old_grace {
+        if grace_seconds >= old_grace {
             return new;
         }
     }
@@ -280,16 +287,16 @@ fn mark_terminating(registry: &Registry, kind: &Kind, old: &Value, options: &Del
         meta::field(old, "deletionTimestamp")
             .parse::<Timestamp>()
             .ok()
-            .and_then(|end| end.checked_sub(SignedDuration::from_secs(old_grace)).ok())
+            .and_then(|deadline| deadline.checked_sub(SignedDuration::from_secs(old_grace)).ok())
             .unwrap_or(now)
     } else {
         now
     };
-    let end = start.checked_add(SignedDuration::from_secs(grace)).unwrap_or(now);
+    let deadline = start.checked_add(SignedDuration::from_secs(grace_seconds)).unwrap_or(now);
     let generation = old["metadata"]["generation"].as_i64();
     let metadata = meta::metadata_mut(&mut new);
-    metadata.insert("deletionTimestamp".into(), meta::rfc3339(end).into());
-    metadata.insert("deletionGracePeriodSeconds".into(), grace.into());
+    metadata.insert("deletionTimestamp".into(), meta::rfc3339(deadline).into());
+    metadata.insert("deletionGracePeriodSeconds".into(), grace_seconds.into());
     if !was_terminating
         && has_generation(kind)
         && let Some(generation) = generation

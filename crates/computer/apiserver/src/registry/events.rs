@@ -1,6 +1,6 @@
 //! Encodes watch events, and shares the encoded bytes between watches that use the same format.
 
-use crate::codec::{Encoding, Representation, partial};
+use crate::codec::{Encoding, Representation, to_partial_metadata};
 use crate::storage::Kind;
 use crate::storage::list::Item;
 use apimachinery::protobuf;
@@ -20,7 +20,7 @@ pub(super) struct EventFormat {
     pub(super) encoding: Encoding,
     pub(super) include: IncludeObject,
     /// Whether a Table includes its column definitions.
-    pub(super) columns: bool,
+    pub(super) include_columns: bool,
     /// Whether objects are annotated with their cluster.
     pub(super) all_clusters: bool,
 }
@@ -34,8 +34,8 @@ pub(super) struct EventCache {
 
 #[derive(Debug, Default)]
 struct Entries {
-    lines: HashMap<EventKey, CachedEvent>,
-    bytes: usize,
+    events: HashMap<EventKey, CachedEvent>,
+    total_bytes: usize,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -44,13 +44,13 @@ struct EventKey {
     key: Bytes,
     event_type: &'static str,
     /// The address of the [`Kind`], which distinguishes the versions of a resource.
-    kind: usize,
+    kind_address: usize,
     format: EventFormat,
 }
 
 #[derive(Debug)]
 struct CachedEvent {
-    text: Bytes,
+    encoded: Bytes,
     /// Keeps the kind alive, so that its address is not reused.
     _kind: Arc<Kind>,
 }
@@ -71,19 +71,20 @@ impl EventCache {
         format: EventFormat,
     ) -> Result<Bytes, ApiError> {
         let address = Arc::as_ptr(kind).addr();
-        let event = EventKey { revision: item.revision, key: key.clone(), event_type, kind: address, format };
-        if let Some(line) = self.entries().lines.get(&event) {
-            return Ok(line.text.clone());
+        let event_key =
+            EventKey { revision: item.revision, key: key.clone(), event_type, kind_address: address, format };
+        if let Some(cached) = self.entries().events.get(&event_key) {
+            return Ok(cached.encoded.clone());
         }
         // Encode outside the lock, because large objects are slow.
-        let text = Bytes::from(write(event_type, kind, item, format)?);
+        let encoded = Bytes::from(encode_event(event_type, kind, item, format)?);
         let mut entries = self.entries();
-        if entries.bytes + text.len() > self.max_bytes {
+        if entries.total_bytes + encoded.len() > self.max_bytes {
             *entries = Entries::default();
         }
-        entries.bytes += text.len();
-        entries.lines.insert(event, CachedEvent { text: text.clone(), _kind: kind.clone() });
-        Ok(text)
+        entries.total_bytes += encoded.len();
+        entries.events.insert(event_key, CachedEvent { encoded: encoded.clone(), _kind: kind.clone() });
+        Ok(encoded)
     }
 
     pub(super) fn clear(&self) {
@@ -107,10 +108,15 @@ pub(super) fn encode_control_event(event_type: &str, object: &Value, encoding: E
 }
 
 /// Encodes an object's event as a JSON line or a protobuf frame.
-pub(super) fn write(event_type: &str, kind: &Kind, item: &Item, format: EventFormat) -> Result<Vec<u8>, ApiError> {
+pub(super) fn encode_event(
+    event_type: &str,
+    kind: &Kind,
+    item: &Item,
+    format: EventFormat,
+) -> Result<Vec<u8>, ApiError> {
     if format.encoding == Encoding::Protobuf {
         let object = item.value(format.all_clusters)?;
-        let partial = (format.representation == Representation::Partial).then(|| partial(&object));
+        let partial = (format.representation == Representation::PartialMetadata).then(|| to_partial_metadata(&object));
         return protobuf::encode_event(event_type, partial.as_ref().unwrap_or(&object)).map_err(ApiError::internal);
     }
     let mut out = Vec::with_capacity(item.object.len() + 256);
@@ -118,14 +124,14 @@ pub(super) fn write(event_type: &str, kind: &Kind, item: &Item, format: EventFor
     let _ = write!(out, "{{\"type\":\"{event_type}\",\"object\":");
     match format.representation {
         Representation::Object => item.write(&mut out, format.all_clusters),
-        Representation::Partial => {
-            let _ = write!(out, "{}", partial(&item.value(format.all_clusters)?));
+        Representation::PartialMetadata => {
+            let _ = write!(out, "{}", to_partial_metadata(&item.value(format.all_clusters)?));
         }
         Representation::Table => {
             let object = item.value(format.all_clusters)?;
             let mut table = apimachinery::table::render(kind, [&object], jiff::Timestamp::now(), format.include);
             table["metadata"]["resourceVersion"] = item.revision.to_string().into();
-            if !format.columns {
+            if !format.include_columns {
                 table["columnDefinitions"] = Value::Null;
             }
             let _ = write!(out, "{table}");
@@ -152,7 +158,7 @@ mod tests {
             representation: Representation::Object,
             encoding: Encoding::Json,
             include: IncludeObject::default(),
-            columns: false,
+            include_columns: false,
             all_clusters: false,
         };
         let cache = EventCache::new(400);
@@ -164,13 +170,13 @@ mod tests {
         let first = get_or_encode(1, format);
         assert_eq!(serde_json::from_slice::<Value>(&first).unwrap()["object"]["metadata"]["resourceVersion"], "1");
         assert_eq!(get_or_encode(1, format).as_ptr(), first.as_ptr());
-        let partial = get_or_encode(1, EventFormat { representation: Representation::Partial, ..format });
+        let partial = get_or_encode(1, EventFormat { representation: Representation::PartialMetadata, ..format });
         assert_ne!(partial, first);
         // Older entries are evicted at the size limit.
         (2..10).for_each(|revision| drop(get_or_encode(revision, format)));
-        assert!(cache.entries().bytes <= 400);
+        assert!(cache.entries().total_bytes <= 400);
         assert_ne!(get_or_encode(1, format).as_ptr(), first.as_ptr());
         cache.clear();
-        assert!(cache.entries().lines.is_empty());
+        assert!(cache.entries().events.is_empty());
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 /// How a write affects the managed fields.
 #[derive(Clone)]
-pub(crate) enum Tracking<'a> {
+pub(crate) enum FieldTracking<'a> {
     /// Attributes the changed fields to this manager.
     Update(&'a Manager),
     /// Uses the managed fields that server-side apply computed.
@@ -15,41 +15,41 @@ pub(crate) enum Tracking<'a> {
     Internal,
 }
 
-/// Updates the managed fields of `new`. `given` is the `managedFields` value that the client sent.
-pub(crate) fn track(
+/// Updates the managed fields of `new`. `from_client` is the `managedFields` value that the client sent.
+pub(crate) fn update_managed_fields(
     kind: &Kind,
-    tracking: &Tracking<'_>,
+    tracking: &FieldTracking<'_>,
     part: Part,
     old: Option<&Value>,
     new: &mut Value,
-    given: Option<&Value>,
+    from_client: Option<&Value>,
 ) {
     let live = old.and_then(|old| old["metadata"].get("managedFields"));
-    let managed = match tracking {
-        Tracking::Internal => return meta::set(meta::metadata_mut(new), "managedFields", live.cloned()),
-        Tracking::Applied(managed) => managed.encode(),
-        Tracking::Update(manager) => {
+    let managed_fields = match tracking {
+        FieldTracking::Internal => return meta::set(meta::metadata_mut(new), "managedFields", live.cloned()),
+        FieldTracking::Applied(managed_fields) => managed_fields.encode(),
+        FieldTracking::Update(manager) => {
             let now = meta::rfc3339(meta::now());
-            let write = Write { schema: kind.managed_schema(), manager, ignored: kind.ignored(part), now: &now };
+            let write = Write { schema: kind.managed_schema(), manager, ignored: kind.ignored_fields(part), now: &now };
             let empty = json!({});
-            let managed = initial_fields(manager, live, given);
-            if old.is_some() && managed.entries().is_empty() {
+            let managed_fields = initial_fields(manager, live, from_client);
+            if old.is_some() && managed_fields.entries().is_empty() {
                 // An existing object without managed fields is not tracked until its next apply.
                 return meta::set(meta::metadata_mut(new), "managedFields", None);
             }
-            write.update(old.unwrap_or(&empty), new, managed).encode()
+            write.update(old.unwrap_or(&empty), new, managed_fields).encode()
         }
     };
-    meta::set(meta::metadata_mut(new), "managedFields", managed);
+    meta::set(meta::metadata_mut(new), "managedFields", managed_fields);
 }
 
 /// The managed fields before the write. A client can override them, but not through a subresource.
-fn initial_fields(manager: &Manager, live: Option<&Value>, given: Option<&Value>) -> ManagedFields {
+fn initial_fields(manager: &Manager, live: Option<&Value>, from_client: Option<&Value>) -> ManagedFields {
     let live = || ManagedFields::decode(live).unwrap_or_default();
-    match given.filter(|_| manager.subresource.is_empty()) {
-        Some(given) if ManagedFields::asks_for_reset(given) => ManagedFields::default(),
-        given => match ManagedFields::decode(given) {
-            Some(managed) if !managed.entries().is_empty() => managed,
+    match from_client.filter(|_| manager.subresource.is_empty()) {
+        Some(from_client) if ManagedFields::asks_for_reset(from_client) => ManagedFields::default(),
+        from_client => match ManagedFields::decode(from_client) {
+            Some(managed_fields) if !managed_fields.entries().is_empty() => managed_fields,
             _ => live(),
         },
     }
@@ -59,11 +59,11 @@ fn initial_fields(manager: &Manager, live: Option<&Value>, given: Option<&Value>
 /// happens when an apply omits a field that defaulting then restores.
 pub(crate) fn differs_only_in_manager_times(new: &Value, old: &Value) -> bool {
     let entries = |object: &Value| object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
-    let (now, before) = (entries(new), entries(old));
+    let (new_entries, old_entries) = (entries(new), entries(old));
     equal_except(new, old, "metadata")
         && equal_except(&new["metadata"], &old["metadata"], "managedFields")
-        && now.len() == before.len()
-        && now.iter().zip(&before).all(|(now, before)| equal_except(now, before, "time"))
+        && new_entries.len() == old_entries.len()
+        && new_entries.iter().zip(&old_entries).all(|(new, old)| equal_except(new, old, "time"))
 }
 
 /// Whether two objects differ at most in the value of one field.
@@ -91,8 +91,8 @@ mod tests {
         assert!(differs_only_in_manager_times(&object("2026-01-02T03:04:06Z", "one", "a")));
         assert!(!differs_only_in_manager_times(&object("2026-01-02T03:04:06Z", "two", "a")));
         assert!(!differs_only_in_manager_times(&object("2026-01-02T03:04:06Z", "one", "b")));
-        let mut more = object("2026-01-02T03:04:06Z", "one", "a");
-        more["metadata"]["labels"] = json!({});
-        assert!(!differs_only_in_manager_times(&more));
+        let mut with_labels = object("2026-01-02T03:04:06Z", "one", "a");
+        with_labels["metadata"]["labels"] = json!({});
+        assert!(!differs_only_in_manager_times(&with_labels));
     }
 }

@@ -14,7 +14,7 @@ pub(crate) struct Input {
     pub(crate) object: Value,
     pub(crate) warnings: Vec<String>,
     /// The managed fields, if server-side apply has already computed them.
-    pub(crate) managed: Option<ManagedFields>,
+    pub(crate) managed_fields: Option<ManagedFields>,
 }
 
 /// Checks the object's `apiVersion`, `kind` and field types, applies `fieldValidation`, and prunes unknown fields.
@@ -33,49 +33,49 @@ pub(crate) fn decode(
         )));
     }
     let api_version = gvk.api_version();
-    let given = meta::text(&object, "apiVersion");
-    if !given.is_empty() && given != api_version {
+    let declared = meta::string_field(&object, "apiVersion");
+    if !declared.is_empty() && declared != api_version {
         return Err(ApiError::bad_request(format!(
-            "the API version in the data ({given}) does not match the expected API version ({api_version})"
+            "the API version in the data ({declared}) does not match the expected API version ({api_version})"
         )));
     }
-    let given = meta::text(&object, "kind");
-    if !given.is_empty() && given != gvk.kind {
+    let declared = meta::string_field(&object, "kind");
+    if !declared.is_empty() && declared != gvk.kind {
         return Err(ApiError::bad_request(format!(
-            "{given} in version {:?} cannot be handled as a {}: the kind in the data ({given}) does not match the \
-             expected kind ({})",
+            "{declared} in version {:?} cannot be handled as a {}: the kind in the data ({declared}) does not \
+             match the expected kind ({})",
             gvk.version, gvk.kind, gvk.kind
         )));
     }
-    if let Some(why) = kind.decode_error(&object) {
-        return Err(ApiError::bad_request(why));
+    if let Some(message) = kind.decode_error(&object) {
+        return Err(ApiError::bad_request(message));
     }
     kind.normalise(&mut object);
     object["apiVersion"] = api_version.into();
     object["kind"] = gvk.kind.as_str().into();
-    strip_cluster(meta::metadata_mut(&mut object));
+    remove_cluster_annotation(meta::metadata_mut(&mut object));
     let mut warnings = Vec::new();
-    let mut prunes = true;
+    let mut needs_pruning = true;
     if validation != FieldValidation::Ignore {
-        let unknown = kind.schema.unknown_fields(&object);
-        prunes = !unknown.is_empty();
+        let unknown_fields = kind.schema.unknown_fields(&object);
+        needs_pruning = !unknown_fields.is_empty();
         if validation == FieldValidation::Warn {
-            warnings = parse::strict_errors(&unknown, duplicates);
-        } else if let Some(why) = parse::strict_decoding_error(&unknown, duplicates) {
+            warnings = parse::strict_errors(&unknown_fields, duplicates);
+        } else if let Some(message) = parse::strict_decoding_error(&unknown_fields, duplicates) {
             return Err(ApiError::bad_request(format!(
-                "{} in version {:?} cannot be handled as a {}: {why}",
+                "{} in version {:?} cannot be handled as a {}: {message}",
                 gvk.kind, gvk.version, gvk.kind
             )));
         }
     }
-    if prunes {
+    if needs_pruning {
         kind.schema.prune(&mut object);
     }
-    Ok(Input { object, warnings, managed: None })
+    Ok(Input { object, warnings, managed_fields: None })
 }
 
 /// Removes the cluster annotation, which controllers receive from all-cluster reads and send back in updates.
-fn strip_cluster(metadata: &mut Map<String, Value>) {
+fn remove_cluster_annotation(metadata: &mut Map<String, Value>) {
     if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut)
         && annotations.remove(CLUSTER_ANNOTATION).is_some()
         && annotations.is_empty()

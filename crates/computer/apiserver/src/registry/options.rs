@@ -95,7 +95,7 @@ impl Default for Options {
             expire_entries: 512,
             max_custom_kinds: 2000,
             custom_kind_idle: Duration::from_secs(300),
-            compilations: std::thread::available_parallelism().map_or(2, |all| (all.get() / 2).max(2)),
+            compilations: std::thread::available_parallelism().map_or(2, |cpus| (cpus.get() / 2).max(2)),
             max_compilations_waiting: 1024,
             max_compilation_wait: Duration::from_secs(30),
             small_compilation_bytes: 16 << 10,

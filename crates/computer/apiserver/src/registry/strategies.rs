@@ -40,7 +40,7 @@ pub(super) fn all(options: &Options) -> Vec<Arc<dyn Strategy>> {
         Arc::new(token_secrets::TokenSecrets { keys: options.keys.clone() }),
         Arc::new(volume_claims::VolumeClaims),
         Arc::new(workspaces::Workspaces),
-        // These span many kinds and must see the results of the strategies above.
+        // The following strategies apply to many kinds, and must see the results of those above.
         Arc::new(pod_security::PodSecurity),
         Arc::new(quotas::Quotas { locks: KeyedMutex::default() }),
     ];

@@ -148,9 +148,9 @@ pub struct WriteContext<'a> {
 
 impl<'a> WriteContext<'a> {
     pub(super) fn new(registry: &'a Registry, scope: &'a RequestScope<'a>, part: Part, dry_run: bool) -> Self {
-        let RequestScope { record, kind, namespace, user, .. } = *scope;
+        let RequestScope { cluster_record, kind, namespace, user, .. } = *scope;
         Self {
-            record,
+            record: cluster_record,
             kind,
             namespace,
             user,

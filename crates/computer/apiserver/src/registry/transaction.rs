@@ -6,7 +6,7 @@ use crate::concurrency::keyed_mutex::KeyedGuard;
 use crate::concurrency::sessions::Revocation;
 use crate::storage::encoding::{Object, Stored};
 use crate::storage::logical_clusters::{check_cluster_name, new_authority};
-use crate::storage::objects::{CommitResult, Slot};
+use crate::storage::objects::{CommitResult, ObjectState};
 use crate::storage::{LogicalClusterKind, LogicalClusterRecord, Reader, Target, meta, store_error};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -100,11 +100,15 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Replaces the content of `slot` with `new`, or removes the object if `new` is `None`.
-    pub(super) async fn commit(mut self, slot: &Slot, mut new: Option<&mut Value>) -> Result<Outcome, ApiError> {
-        let (registry, target, old) = (self.registry, self.target, slot.value.as_ref());
+    /// Replaces the content of `current` with `new`, or removes the object if `new` is `None`.
+    pub(super) async fn commit(
+        mut self,
+        current: &ObjectState,
+        mut new: Option<&mut Value>,
+    ) -> Result<Outcome, ApiError> {
+        let (registry, target, old) = (self.registry, self.target, current.value.as_ref());
         let key = target.key();
-        self.txn.conditions.push((key.clone(), slot.condition));
+        self.txn.conditions.push((key.clone(), current.condition));
         let mut stored = None;
         if let Some(new) = new.as_deref_mut() {
             for strategy in registry.strategies(target.kind) {
@@ -116,7 +120,7 @@ impl<'a> Transaction<'a> {
                 self.txn.ops.push(Op::Put { key, value });
             }
         } else if !self.dry_run {
-            self.txn.ops.push(registry.storage().removal_op(&target, slot));
+            self.txn.ops.push(registry.storage().removal_op(&target, current));
         }
         for strategy in registry.strategies(target.kind) {
             strategy.before_commit(&mut self, old, new.as_deref()).await?;

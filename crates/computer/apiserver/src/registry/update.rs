@@ -1,14 +1,14 @@
 //! The generic update path, which patch and apply also use.
 
 use super::accounts::Writer;
-use super::conventions::{self, allows_unconditional, has_generation};
-use super::field_manager::{Tracking, differs_only_in_manager_times, track};
+use super::conventions::{self, allows_unconditional_update, has_generation};
+use super::field_manager::{FieldTracking, differs_only_in_manager_times, update_managed_fields};
 use super::input::Input;
 use super::transaction::Outcome;
 use super::{Registry, Transaction, WriteContext, WriteResult, validation};
 use crate::admission::{Operation, RequestScope};
 use crate::request::GROUP_CONTROLLERS;
-use crate::storage::objects::{Slot, with_resource_version};
+use crate::storage::objects::{ObjectState, with_resource_version};
 use crate::storage::{Kind, Part, Target, meta};
 use apimachinery::managed::Manager;
 use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
@@ -16,18 +16,18 @@ use serde_json::Value;
 
 /// Whether a write is retried after a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Attempts {
+pub(crate) enum OnConflict {
     /// No retry, because the client specified a resource version.
-    One,
+    Fail,
     /// Retries up to the configured number of attempts.
-    Many,
+    Retry,
 }
 
 /// The options of an update from a client.
 #[derive(Clone, Copy)]
 pub(crate) struct UpdateOptions<'a> {
     pub(crate) part: Part,
-    pub(crate) attempts: Attempts,
+    pub(crate) on_conflict: OnConflict,
     pub(crate) dry_run: bool,
     /// The field manager, unless the input already has its managed fields.
     pub(crate) manager: &'a Manager,
@@ -50,32 +50,32 @@ impl Registry {
     ) -> Result<WriteResult, ApiError> {
         check_names(target, &input.object)?;
         let unconditional = matches!(meta::field(&input.object, "resourceVersion"), "" | "0");
-        let attempts = if unconditional { Attempts::Many } else { Attempts::One };
-        let change = UpdateOptions { part, attempts, dry_run, manager };
+        let on_conflict = if unconditional { OnConflict::Retry } else { OnConflict::Fail };
+        let options = UpdateOptions { part, on_conflict, dry_run, manager };
         let kind = target.kind.resource();
-        let creates = part == Part::Main
+        let may_create = part == Part::Main
             && target.kind.is_built_in()
             && conventions::allows_create_on_update(&kind.group, &kind.resource);
         for _ in 0..self.options().attempts.max(1) {
-            let replaced = self.replace(scope, target, change, |_| {
-                let needs_version = unconditional && !allows_unconditional(target.kind);
+            let replaced = self.replace(scope, target, options, |_| {
+                let needs_version = unconditional && !allows_unconditional_update(target.kind);
                 if needs_version { Err(missing_resource_version(target)) } else { Ok(input.clone()) }
             });
             let replaced = replaced.await;
-            let missing = creates && replaced.as_ref().is_err_and(|error| error.reason == "NotFound");
-            if !missing {
+            let needs_create = may_create && replaced.as_ref().is_err_and(|error| error.reason == "NotFound");
+            if !needs_create {
                 return replaced;
             }
-            if self.storage().slot(target).await?.value.is_some() {
+            if self.storage().read_state(target).await?.value.is_some() {
                 continue;
             }
-            match self.create_on_update(scope, target, input.clone(), change).await {
+            match self.create_on_update(scope, target, input.clone(), options).await {
                 // The object was created concurrently. Retry the update.
                 Err(error) if error.reason == "AlreadyExists" => {}
-                done => return done,
+                result => return result,
             }
         }
-        Err(target.modified())
+        Err(target.stale_version_error())
     }
 
     /// Creates the missing object of an update, ignoring the resource version in the body.
@@ -84,14 +84,14 @@ impl Registry {
         scope: &RequestScope<'_>,
         target: &Target<'_>,
         mut input: Input,
-        change: UpdateOptions<'_>,
+        options: UpdateOptions<'_>,
     ) -> Result<WriteResult, ApiError> {
         if let Some(error) = scope.create_refusal {
             return Err(error.clone());
         }
         target.check_uid(meta::field(&input.object, "uid"), &Value::Null)?;
         meta::metadata_mut(&mut input.object).remove("resourceVersion");
-        self.create(scope, input, Tracking::Update(change.manager), change.dry_run).await
+        self.create(scope, input, FieldTracking::Update(options.manager), options.dry_run).await
     }
 
     /// Runs a read-modify-write loop with admission and validation. `build` computes the new object from the current
@@ -100,34 +100,34 @@ impl Registry {
         &self,
         scope: &RequestScope<'_>,
         target: &Target<'_>,
-        change: UpdateOptions<'_>,
+        options: UpdateOptions<'_>,
         build: impl Fn(&Value) -> Result<Input, ApiError>,
     ) -> Result<WriteResult, ApiError> {
-        let attempts = match change.attempts {
-            Attempts::One => 1,
-            Attempts::Many => self.options().attempts.max(1),
+        let attempts = match options.on_conflict {
+            OnConflict::Fail => 1,
+            OnConflict::Retry => self.options().attempts.max(1),
         };
         let reviewer = self.reviewer(scope, Operation::Update, target.name).await?;
         let is_trusted = reviewer.is_none() && scope.user.in_group(GROUP_CONTROLLERS);
         let writer = if is_trusted { Writer::Controller } else { Writer::Client };
         for _ in 0..attempts {
-            let slot = self.storage().slot(target).await?;
-            let old = slot.value.as_ref().ok_or_else(|| target.not_found())?;
-            let Input { object, mut warnings, managed } = build(old)?;
+            let current = self.storage().read_state(target).await?;
+            let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
+            let Input { object, mut warnings, managed_fields } = build(old)?;
             target.check_uid(meta::field(&object, "uid"), old)?;
-            target.check_revision(meta::field(&object, "resourceVersion"), &slot)?;
-            let tracking = managed.map_or(Tracking::Update(change.manager), Tracking::Applied);
-            let mut new = self.merge_update(target, old, object, change.part, &tracking);
+            target.check_revision(meta::field(&object, "resourceVersion"), &current)?;
+            let tracking = managed_fields.map_or(FieldTracking::Update(options.manager), FieldTracking::Applied);
+            let mut new = self.merge_update(target, old, object, options.part, &tracking);
             for strategy in self.strategies(target.kind) {
-                strategy.mutate_update(change.part, old, &mut new);
+                strategy.mutate_update(options.part, old, &mut new);
             }
             if let Some(reviewer) = &reviewer {
                 warnings.extend(reviewer.mutate_with_reinvocation(Some(old), &mut new).await?);
-                new = self.restore_protected_fields(target, old, new, change.part);
+                new = self.restore_protected_fields(target, old, new, options.part);
             }
-            let mut new = self.finish_update(target, old, new, change.part).await?;
+            let mut new = self.finish_update(target, old, new, options.part).await?;
             warnings.extend(apimachinery::builtin::warnings(target.kind.resource(), &new, Some(old)));
-            let mut context = WriteContext::new(self, scope, change.part, change.dry_run);
+            let mut context = WriteContext::new(self, scope, options.part, options.dry_run);
             for strategy in self.strategies(target.kind) {
                 strategy.admit_update(&mut context, old, &mut new).await?;
             }
@@ -135,11 +135,11 @@ impl Registry {
             if let Some(reviewer) = &reviewer {
                 warnings.extend(reviewer.validate(Some(old), Some(&new)).await?);
             }
-            if let Some(updated) = self.store_update(target, &slot, new, writer, change.dry_run).await? {
+            if let Some(updated) = self.store_update(target, &current, new, writer, options.dry_run).await? {
                 return Ok(WriteResult::updated(updated, warnings));
             }
         }
-        Err(target.modified())
+        Err(target.stale_version_error())
     }
 
     /// Defaults and validates an update that the server computed. Does not run admission.
@@ -148,7 +148,7 @@ impl Registry {
         target: &Target<'_>,
         old: &Value,
         new: Value,
-        tracking: &Tracking<'_>,
+        tracking: &FieldTracking<'_>,
     ) -> Result<Value, ApiError> {
         let new = self.merge_update(target, old, new, Part::Internal, tracking);
         self.finish_update(target, old, new, Part::Internal).await
@@ -161,24 +161,25 @@ impl Registry {
         old: &Value,
         mut new: Value,
         part: Part,
-        tracking: &Tracking<'_>,
+        tracking: &FieldTracking<'_>,
     ) -> Value {
         let kind = target.kind;
-        let given = meta::metadata_mut(&mut new).remove("managedFields");
+        let client_managed_fields = meta::metadata_mut(&mut new).remove("managedFields");
         let mut new = self.restore_protected_fields(target, old, new, part);
         kind.normalise(&mut new);
         kind.apply_defaults(&mut new);
-        track(kind, tracking, part, Some(old), &mut new, given.as_ref());
+        update_managed_fields(kind, tracking, part, Some(old), &mut new, client_managed_fields.as_ref());
         new
     }
 
     /// Copies from `old` all fields that a write of `part` cannot change.
     fn restore_protected_fields(&self, target: &Target<'_>, old: &Value, mut new: Value, part: Part) -> Value {
         let kind = target.kind;
-        let managed = meta::metadata_mut(&mut new).remove("managedFields");
+        let managed_fields = meta::metadata_mut(&mut new).remove("managedFields");
         match part {
-            Part::Main => keep_status(kind, &mut new, old),
-            Part::Status => new = only_status(kind, &new, old),
+            Part::Main => preserve_status(kind, &mut new, old),
+            Part::Status => new = with_status_from(kind, &new, old),
+            // `keep` restores every field that this subresource cannot change.
             Part::Edit(name) => kind.edit(name).into_iter().for_each(|edit| (edit.keep)(&mut new, old)),
             Part::Internal => {}
         }
@@ -194,7 +195,7 @@ impl Registry {
         }
         metadata.remove("selfLink");
         meta::set(metadata, "resourceVersion", old["metadata"].get("resourceVersion").cloned());
-        meta::set(metadata, "managedFields", managed);
+        meta::set(metadata, "managedFields", managed_fields);
         new
     }
 
@@ -226,19 +227,19 @@ impl Registry {
     pub(crate) async fn store_update(
         &self,
         target: &Target<'_>,
-        slot: &Slot,
+        current: &ObjectState,
         mut new: Value,
         writer: Writer,
         dry_run: bool,
     ) -> Result<Option<Value>, ApiError> {
-        let Some(old) = &slot.value else { return Err(target.not_found()) };
+        let Some(old) = &current.value else { return Err(target.not_found()) };
         let removed = self.is_removable(target.kind, &new);
         if !removed && (new == *old || differs_only_in_manager_times(&new, old)) {
             return Ok(Some(old.clone()));
         }
         let mut transaction = Transaction::new(self, *target, dry_run);
         transaction.writer = writer;
-        Ok(match transaction.commit(slot, (!removed).then_some(&mut new)).await? {
+        Ok(match transaction.commit(current, (!removed).then_some(&mut new)).await? {
             Outcome::DryRun => Some(new),
             Outcome::Committed { revision, .. } => Some(with_resource_version(new, revision)),
             Outcome::Conflict(_) => None,
@@ -250,20 +251,20 @@ impl Registry {
         &self,
         target: &Target<'_>,
         dry_run: bool,
-        tracking: &Tracking<'_>,
-        change: impl Fn(&mut Value, &Slot) -> Result<(), ApiError>,
+        tracking: &FieldTracking<'_>,
+        mutate: impl Fn(&mut Value, &ObjectState) -> Result<(), ApiError>,
     ) -> Result<Value, ApiError> {
         for _ in 0..self.options().attempts.max(1) {
-            let slot = self.storage().slot(target).await?;
-            let old = slot.value.as_ref().ok_or_else(|| target.not_found())?;
+            let current = self.storage().read_state(target).await?;
+            let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
             let mut new = old.clone();
-            change(&mut new, &slot)?;
+            mutate(&mut new, &current)?;
             let new = self.prepare_update(target, old, new, tracking).await?;
-            if let Some(updated) = self.store_update(target, &slot, new, Writer::Server, dry_run).await? {
+            if let Some(updated) = self.store_update(target, &current, new, Writer::Server, dry_run).await? {
                 return Ok(updated);
             }
         }
-        Err(target.modified())
+        Err(target.stale_version_error())
     }
 }
 
@@ -298,7 +299,7 @@ fn missing_resource_version(target: &Target<'_>) -> ApiError {
     ApiError::invalid(&target.kind.gvk.group, &target.kind.gvk.kind, target.name, &[error])
 }
 
-fn keep_status(kind: &Kind, new: &mut Value, old: &Value) {
+fn preserve_status(kind: &Kind, new: &mut Value, old: &Value) {
     if kind.subresources.status
         && let Some(fields) = new.as_object_mut()
     {
@@ -307,7 +308,7 @@ fn keep_status(kind: &Kind, new: &mut Value, old: &Value) {
 }
 
 /// Returns `old` with the status of `new`. For a built-in kind, labels and annotations are also copied.
-fn only_status(kind: &Kind, new: &Value, old: &Value) -> Value {
+fn with_status_from(kind: &Kind, new: &Value, old: &Value) -> Value {
     let mut merged = old.clone();
     if let Some(fields) = merged.as_object_mut() {
         meta::set(fields, "status", new.get("status").cloned());
@@ -325,8 +326,8 @@ fn check_new_finalizers(target: &Target<'_>, new: &Value, old: &Value) -> Result
     if !meta::is_deleting(old) {
         return Ok(());
     }
-    let before = meta::finalizers(old);
-    let added: Vec<String> = meta::finalizers(new).into_iter().filter(|new| !before.contains(new)).collect();
+    let old_finalizers = meta::finalizers(old);
+    let added: Vec<String> = meta::finalizers(new).into_iter().filter(|new| !old_finalizers.contains(new)).collect();
     // A second delete request may change the propagation policy.
     if added.iter().all(|added| matches!(added.as_str(), "foregroundDeletion" | "orphan")) {
         return Ok(());
@@ -346,10 +347,10 @@ fn check_new_finalizers(target: &Target<'_>, new: &Value, old: &Value) -> Result
 /// Whether the generation must increase: any field other than metadata and status has changed. The status counts too
 /// for a custom resource without a status subresource.
 fn desired_state_differs(kind: &Kind, new: &Value, old: &Value) -> bool {
-    let any_status = !kind.is_built_in() && !kind.subresources.status;
-    let desired = |object| {
+    let includes_status = !kind.is_built_in() && !kind.subresources.status;
+    let desired_state = |object| {
         let fields = Value::as_object(object).into_iter().flatten();
-        fields.filter(|(key, _)| *key != "metadata" && (any_status || *key != "status"))
+        fields.filter(|(key, _)| *key != "metadata" && (includes_status || *key != "status"))
     };
-    !desired(new).eq(desired(old))
+    !desired_state(new).eq(desired_state(old))
 }

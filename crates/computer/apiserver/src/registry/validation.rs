@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// Validates an object that is about to be stored. Fails with 422 and all field errors.
 pub(super) async fn validate(
     registry: &Registry,
-    record: &LogicalClusterRecord,
+    cluster_record: &LogicalClusterRecord,
     kind: &Kind,
     new: &Value,
     old: Option<&Value>,
@@ -27,11 +27,15 @@ pub(super) async fn validate(
         && let Some(shared_kind) = registry.definitions().find(&kind.gvk.group, &kind.gvk.version, &kind.names.plural)
     {
         let (shared_kind, object, old) = (Arc::clone(shared_kind), new.clone(), old.cloned());
-        let bytes = object.to_string().len();
+        let input_bytes = object.to_string().len();
         let check = move || violations(&shared_kind, &checks, &object, old.as_ref());
-        return invalid(kind, new, &registry.storage().executor().run(&record.name, bytes, check).await?);
+        return reject_if_invalid(
+            kind,
+            new,
+            &registry.storage().executor().run(&cluster_record.name, input_bytes, check).await?,
+        );
     }
-    invalid(kind, new, &violations(kind, &checks, new, old))
+    reject_if_invalid(kind, new, &violations(kind, &checks, new, old))
 }
 
 /// Validates a write through an [`Edit`] subresource, ignoring errors that the old object already had.
@@ -39,11 +43,11 @@ pub(super) fn validate_edit(kind: &Kind, edit: &Edit, new: &Value, old: &Value) 
     let mut errors = (edit.validate)(new, old);
     let old_errors = violations(kind, &[], old, None);
     errors.extend(violations(kind, &[], new, None).into_iter().filter(|error| !old_errors.contains(error)));
-    invalid(kind, new, &errors)
+    reject_if_invalid(kind, new, &errors)
 }
 
 /// Fails with 422 Invalid unless `errors` is empty.
-pub(super) fn invalid(kind: &Kind, object: &Value, errors: &[FieldError]) -> Result<(), ApiError> {
+pub(super) fn reject_if_invalid(kind: &Kind, object: &Value, errors: &[FieldError]) -> Result<(), ApiError> {
     if errors.is_empty() {
         return Ok(());
     }
@@ -60,23 +64,23 @@ fn violations(kind: &Kind, expression_checks: &[ExpressionCheck], new: &Value, o
         errors.extend(apimachinery::definition::new_violations(validate, new, old));
     }
     errors.extend(check_replicas(kind, new, old));
-    let mut more = kind.schema.validate_update(new, old);
-    if errors.is_empty() && more.is_empty() {
-        more = kind.schema_rules().map(|rules| rules.check(new, old)).unwrap_or_default();
-        more.extend(expression_checks.iter().flat_map(|check| check(new, old)));
+    let mut additional_errors = kind.schema.validate_update(new, old);
+    if errors.is_empty() && additional_errors.is_empty() {
+        additional_errors = kind.schema_rules().map(|rules| rules.check(new, old)).unwrap_or_default();
+        additional_errors.extend(expression_checks.iter().flat_map(|check| check(new, old)));
     }
     // For each field, prefer the error from the validation function, whose message matches Kubernetes.
-    more.retain(|error| !errors.iter().any(|existing| existing.field == error.field));
-    errors.extend(more);
+    additional_errors.retain(|error| !errors.iter().any(|existing| existing.field == error.field));
+    errors.extend(additional_errors);
     if let StorageVersion::Other { kind, conversion } = kind.storage_version() {
-        let mut more = violations(
+        let mut additional_errors = violations(
             kind,
             &[],
             &to_storage_kind(conversion, new),
             old.map(|old| to_storage_kind(conversion, old)).as_ref(),
         );
-        more.retain(|error| !errors.iter().any(|existing| existing.field == error.field));
-        errors.extend(more);
+        additional_errors.retain(|error| !errors.iter().any(|existing| existing.field == error.field));
+        errors.extend(additional_errors);
     }
     errors
 }
@@ -85,9 +89,9 @@ fn violations(kind: &Kind, expression_checks: &[ExpressionCheck], new: &Value, o
 fn check_replicas(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let scale = kind.subresources.scale.as_ref().filter(|_| !kind.is_built_in());
     let paths = scale.into_iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]);
-    let wrong = |path: &String| {
-        let read = JsonPath::parse(path).ok()?;
-        let value = read.first(new).filter(|value| old.and_then(|old| read.first(old)) != Some(*value))?;
+    let check_path = |path: &String| {
+        let json_path = JsonPath::parse(path).ok()?;
+        let value = json_path.first(new).filter(|value| old.and_then(|old| json_path.first(old)) != Some(*value))?;
         let detail = match value.as_i64()? {
             ..0 => "should be a non-negative integer".to_owned(),
             number if number > i32::MAX.into() => format!("should be less than or equal to {}", i32::MAX),
@@ -95,5 +99,5 @@ fn check_replicas(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldErr
         };
         Some(FieldError { kind: FieldErrorKind::Invalid, field: path.clone(), value: Some(value.clone()), detail })
     };
-    paths.filter_map(wrong).collect()
+    paths.filter_map(check_path).collect()
 }

@@ -23,7 +23,7 @@ const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 struct Watcher {
     registry: Registry,
     kind: Arc<Kind>,
-    record: Option<LogicalClusterRecord>,
+    cluster_record: Option<LogicalClusterRecord>,
     selection: Selection,
     representation: Representation,
     encoding: Encoding,
@@ -34,12 +34,12 @@ struct Watcher {
     /// When the next bookmark is due.
     next_bookmark: Instant,
     /// The latest revision that has been processed.
-    seen: Revision,
+    last_revision: Revision,
 }
 
 /// The phase of a watch.
 enum Phase {
-    Initial { items: std::vec::IntoIter<Item>, end: bool },
+    Initial { items: std::vec::IntoIter<Item>, send_end_bookmark: bool },
     Following,
     Ended,
 }
@@ -75,11 +75,11 @@ impl From<store::Error> for WatchError {
 }
 
 impl Registry {
-    /// Watches one cluster, or all clusters if `record` is `None`.
+    /// Watches one cluster, or all clusters if `cluster_record` is `None`.
     pub(crate) async fn watch(
         &self,
         kind: &Arc<Kind>,
-        record: Option<&LogicalClusterRecord>,
+        cluster_record: Option<&LogicalClusterRecord>,
         options: WatchOptions,
     ) -> Result<EventStream, WatchError> {
         let WatchOptions {
@@ -91,11 +91,11 @@ impl Registry {
             include,
             bookmarks,
         } = options;
-        let range = range(kind, record, &selection);
+        let range = range(kind, cluster_record, &selection);
         let mut watcher = Watcher {
             registry: self.clone(),
             kind: kind.clone(),
-            record: record.cloned(),
+            cluster_record: cluster_record.cloned(),
             selection,
             representation,
             encoding,
@@ -103,38 +103,41 @@ impl Registry {
             columns_sent: false,
             bookmarks,
             next_bookmark: Instant::now() + self.options().bookmark_interval,
-            seen: Revision(0),
+            last_revision: Revision(0),
         };
         let from_now = requested.is_none_or(|revision| revision.0 == 0);
-        let send_state = send_initial.unwrap_or(from_now);
+        let send_existing = send_initial.unwrap_or(from_now);
         // A watch that starts before the cluster's creation gets ADDED events for the base objects.
-        let created_at = record.map(LogicalClusterRecord::revision);
-        let (after, next) = if let Some(created_at) =
-            created_at.filter(|created_at| !from_now && !send_state && requested < Some(*created_at))
+        let created_at = cluster_record.map(LogicalClusterRecord::revision);
+        let (start_revision, phase) = if let Some(created_at) =
+            created_at.filter(|created_at| !from_now && !send_existing && requested < Some(*created_at))
         {
-            let options = ListOptions { at: Some(created_at), ..ListOptions::default() };
-            match self.storage().find(kind, record, &watcher.selection, &options).await {
-                Ok(found) => (found.revision, Phase::Initial { items: found.items.into_iter(), end: false }),
+            let options = ListOptions { exact_revision: Some(created_at), ..ListOptions::default() };
+            match self.storage().list_page(kind, cluster_record, &watcher.selection, &options).await {
+                Ok(page) => (page.revision, Phase::Initial { items: page.items.into_iter(), send_end_bookmark: false }),
                 Err(error) if error.code == 410 => return Err(WatchError::Expired(error)),
                 Err(error) => return Err(WatchError::Failed(error)),
             }
-        } else if send_state {
-            let options = ListOptions { at_least: requested, ..ListOptions::default() };
-            let found =
-                self.storage().find(kind, record, &watcher.selection, &options).await.map_err(WatchError::Failed)?;
-            let end = send_initial == Some(true);
-            (found.revision, Phase::Initial { items: found.items.into_iter(), end })
+        } else if send_existing {
+            let options = ListOptions { min_revision: requested, ..ListOptions::default() };
+            let page = self
+                .storage()
+                .list_page(kind, cluster_record, &watcher.selection, &options)
+                .await
+                .map_err(WatchError::Failed)?;
+            let send_end_bookmark = send_initial == Some(true);
+            (page.revision, Phase::Initial { items: page.items.into_iter(), send_end_bookmark })
         } else if from_now {
             (self.store().revision(), Phase::Following)
         } else {
             (requested.unwrap_or_default(), Phase::Following)
         };
-        watcher.seen = after;
-        let changes = self.store().watch(&range, after).await?;
+        watcher.last_revision = start_revision;
+        let changes = self.store().watch(&range, start_revision).await?;
         let events =
-            futures_util::stream::unfold((watcher, changes, next), |(mut watcher, mut changes, mut next)| async {
-                let frame = watcher.frame(&mut changes, &mut next).await?;
-                Some((frame, (watcher, changes, next)))
+            futures_util::stream::unfold((watcher, changes, phase), |(mut watcher, mut changes, mut phase)| async {
+                let frame = watcher.next_events(&mut changes, &mut phase).await?;
+                Some((frame, (watcher, changes, phase)))
             });
         Ok(events.boxed())
     }
@@ -152,56 +155,61 @@ pub(crate) fn error_event(error: &ApiError, encoding: Encoding) -> Vec<u8> {
 
 impl Watcher {
     /// The next events; `None` when the watch has ended.
-    async fn frame(&mut self, changes: &mut WatchStream, next: &mut Phase) -> Option<Bytes> {
+    async fn next_events(&mut self, changes: &mut WatchStream, phase: &mut Phase) -> Option<Bytes> {
         loop {
-            match next {
-                Phase::Initial { items, end } => match items.next() {
+            match phase {
+                Phase::Initial { items, send_end_bookmark } => match items.next() {
                     Some(item) => {
                         let format = self.format();
-                        return Some(match events::write("ADDED", &self.kind, &item, format) {
-                            Ok(line) => line.into(),
-                            Err(error) => self.end_with(next, &error),
+                        return Some(match events::encode_event("ADDED", &self.kind, &item, format) {
+                            Ok(event) => event.into(),
+                            Err(error) => self.end_with(phase, &error),
                         });
                     }
                     None => {
-                        let end = *end;
-                        *next = Phase::Following;
-                        if end {
+                        let send_end_bookmark = *send_end_bookmark;
+                        *phase = Phase::Following;
+                        if send_end_bookmark {
                             return Some(self.bookmark(true));
                         }
                     }
                 },
                 Phase::Following => match changes.next().await? {
                     Ok(WatchItem::Changes { revision, changes }) => {
-                        self.seen = revision;
-                        let mut lines = Vec::new();
-                        if let Err(error) = self.changes(&mut lines, revision, &changes).await {
-                            lines.push(self.end_with(next, &error));
+                        self.last_revision = revision;
+                        let mut encoded = Vec::new();
+                        if let Err(error) = self.encode_changes(&mut encoded, revision, &changes).await {
+                            encoded.push(self.end_with(phase, &error));
                         }
-                        match lines.as_slice() {
+                        match encoded.as_slice() {
                             [] => {}
                             // Avoid copying bytes that other watches share.
-                            [line] => return Some(line.clone()),
-                            lines => return Some(lines.concat().into()),
+                            [event] => return Some(event.clone()),
+                            encoded => return Some(encoded.concat().into()),
                         }
                     }
                     Ok(WatchItem::Progress(revision)) => {
-                        let due = self.bookmarks && Instant::now() >= self.next_bookmark;
-                        if due && revision >= self.seen {
-                            self.seen = revision;
+                        let is_bookmark_due = self.bookmarks && Instant::now() >= self.next_bookmark;
+                        if is_bookmark_due && revision >= self.last_revision {
+                            self.last_revision = revision;
                             return Some(self.bookmark(false));
                         }
                     }
                     // End the stream. The client resumes from its last resource version.
                     Err(store::Error::WatchLagged | store::Error::Closed) => return None,
-                    Err(error) => return Some(self.end_with(next, &store_error(error))),
+                    Err(error) => return Some(self.end_with(phase, &store_error(error))),
                 },
                 Phase::Ended => return None,
             }
         }
     }
 
-    async fn changes(&mut self, out: &mut Vec<Bytes>, revision: Revision, changes: &[Change]) -> Result<(), ApiError> {
+    async fn encode_changes(
+        &mut self,
+        out: &mut Vec<Bytes>,
+        revision: Revision,
+        changes: &[Change],
+    ) -> Result<(), ApiError> {
         for change in changes {
             if let Some((event, item)) = self.classify(change, revision).await? {
                 let format = self.format();
@@ -213,14 +221,15 @@ impl Watcher {
 
     /// The format of the next event. Only the first Table includes column definitions.
     fn format(&mut self) -> EventFormat {
-        let columns = self.representation == Representation::Table && !std::mem::replace(&mut self.columns_sent, true);
+        let include_columns =
+            self.representation == Representation::Table && !std::mem::replace(&mut self.columns_sent, true);
         let (representation, encoding, include) = (self.representation, self.encoding, self.include);
-        EventFormat { representation, encoding, include, columns, all_clusters: self.record.is_none() }
+        EventFormat { representation, encoding, include, include_columns, all_clusters: self.cluster_record.is_none() }
     }
 
     /// Maps a change to an event type and an object, or to `None` if the selection is not affected.
     async fn classify(&self, change: &Change, revision: Revision) -> Result<Option<(&'static str, Item)>, ApiError> {
-        let prefix = self.kind.prefix();
+        let prefix = self.kind.key_prefix();
         let Some(key_parts) = KeyParts::parse(change.key(), prefix) else { return Ok(None) };
         let Some(key) = std::str::from_utf8(change.key()).ok().and_then(|key| key.strip_prefix(prefix)) else {
             return Ok(None);
@@ -229,9 +238,9 @@ impl Watcher {
         let before = match change.previous() {
             Some(entry) => self.decode(entry).await?,
             // The change may replace a base object. All-cluster watches do not include those.
-            None => self.record.as_ref().and_then(|record| {
+            None => self.cluster_record.as_ref().and_then(|cluster_record| {
                 let relative = keys::relative(key_parts.namespace, key_parts.name);
-                self.registry.storage().base().get(&self.kind, record, &relative)
+                self.registry.storage().base().get(&self.kind, cluster_record, &relative)
             }),
         };
         let after = match change {
@@ -250,24 +259,27 @@ impl Watcher {
 
     async fn decode(&self, entry: &Entry) -> Result<Option<Object>, ApiError> {
         match Stored::decode(&entry.value)?.object() {
-            Some(object) => {
-                self.registry.storage().convert_from_storage(&self.kind, self.record.as_ref(), object).await.map(Some)
-            }
+            Some(object) => self
+                .registry
+                .storage()
+                .convert_from_storage(&self.kind, self.cluster_record.as_ref(), object)
+                .await
+                .map(Some),
             None => Ok(None),
         }
     }
 
-    fn bookmark(&mut self, initial_end: bool) -> Bytes {
+    fn bookmark(&mut self, ends_initial_events: bool) -> Bytes {
         self.next_bookmark = Instant::now() + self.registry.options().bookmark_interval;
-        let mut metadata = json!({"resourceVersion": self.seen.to_string(), "creationTimestamp": null});
-        if initial_end {
+        let mut metadata = json!({"resourceVersion": self.last_revision.to_string(), "creationTimestamp": null});
+        if ends_initial_events {
             metadata["annotations"] = json!({INITIAL_EVENTS_END: "true"});
         }
         let object = match self.representation {
             Representation::Object => json!({
                 "kind": self.kind.gvk.kind, "apiVersion": self.kind.gvk.api_version(), "metadata": metadata,
             }),
-            Representation::Partial => {
+            Representation::PartialMetadata => {
                 json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata})
             }
             Representation::Table => {
@@ -275,7 +287,7 @@ impl Watcher {
                     json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata});
                 json!({
                     "kind": "Table", "apiVersion": "meta.k8s.io/v1",
-                    "metadata": {"resourceVersion": self.seen.to_string()},
+                    "metadata": {"resourceVersion": self.last_revision.to_string()},
                     "columnDefinitions": null, "rows": [{"cells": [], "object": partial}],
                 })
             }
@@ -284,8 +296,8 @@ impl Watcher {
     }
 
     /// Ends the watch with an ERROR event.
-    fn end_with(&self, next: &mut Phase, error: &ApiError) -> Bytes {
-        *next = Phase::Ended;
+    fn end_with(&self, phase: &mut Phase, error: &ApiError) -> Bytes {
+        *phase = Phase::Ended;
         error_event(error, self.encoding).into()
     }
 }

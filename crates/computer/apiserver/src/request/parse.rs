@@ -6,7 +6,7 @@ use http::{Method, Uri};
 
 /// A parsed request whose logical cluster may still have to come from its credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Parsed {
+pub(crate) struct ParsedRequest {
     /// The scope that the path names.
     pub(crate) cluster: Option<ClusterScope>,
     /// Set for a request to a node endpoint.
@@ -24,7 +24,7 @@ pub(crate) struct NodePath {
     pub(crate) endpoint: String,
 }
 
-impl Parsed {
+impl ParsedRequest {
     /// Completes the request, using `cluster` if the path did not name one.
     pub(crate) fn resolve(self, cluster: &str) -> RequestInfo {
         RequestInfo {
@@ -38,9 +38,9 @@ impl Parsed {
 }
 
 /// Parses a request line.
-pub(crate) fn parse(method: &Method, uri: &Uri) -> Result<Parsed, ApiError> {
-    let path = split_proxy_path(uri.path()).map_or(uri.path(), |(ours, _)| ours);
-    let segments: Vec<String> = segments(path)?;
+pub(crate) fn parse(method: &Method, uri: &Uri) -> Result<ParsedRequest, ApiError> {
+    let path = split_proxy_path(uri.path()).map_or(uri.path(), |(api_path, _)| api_path);
+    let segments: Vec<String> = decode_segments(path)?;
     let query = parse_query(uri.query().unwrap_or_default());
     let (cluster, rest) = match segments.split_first() {
         Some((first, rest)) if first == "clusters" => match rest.split_first() {
@@ -57,11 +57,11 @@ pub(crate) fn parse(method: &Method, uri: &Uri) -> Result<Parsed, ApiError> {
         _ => None,
     };
     let path = format!("/{}", rest.join("/"));
-    let (verb, resource) = match resource(method, rest, &query)? {
+    let (verb, resource) = match parse_resource(method, rest, &query)? {
         Some((verb, resource)) => (verb, Some(resource)),
         None => (method.as_str().to_lowercase(), None),
     };
-    Ok(Parsed { cluster, node, verb, path, resource, query })
+    Ok(ParsedRequest { cluster, node, verb, path, resource, query })
 }
 
 /// Splits the path of a `proxy` subresource after that segment. The remainder is passed to the backend unchanged.
@@ -77,8 +77,8 @@ pub(crate) fn split_proxy_path(path: &str) -> Option<(&str, &str)> {
     path.split_at_checked(length)
 }
 
-/// The decoded segments; a trailing slash adds none.
-fn segments(path: &str) -> Result<Vec<String>, ApiError> {
+/// Splits a path into percent-decoded segments, ignoring a trailing slash.
+fn decode_segments(path: &str) -> Result<Vec<String>, ApiError> {
     let path = path.strip_prefix('/').unwrap_or(path);
     let path = path.strip_suffix('/').unwrap_or(path);
     if path.is_empty() {
@@ -94,7 +94,7 @@ fn segments(path: &str) -> Result<Vec<String>, ApiError> {
         .collect()
 }
 
-fn resource(
+fn parse_resource(
     method: &Method,
     segments: &[String],
     query: &[(String, String)],
@@ -120,7 +120,7 @@ fn resource(
             ));
         }
     };
-    let watch = query.iter().find(|(k, _)| k == "watch").is_some_and(|(_, v)| is_truthy(v));
+    let is_watch = query.iter().find(|(k, _)| k == "watch").is_some_and(|(_, v)| is_truthy(v));
     // The legacy form `/api/v1/watch/pods`, which can also name one object.
     if let [first, after @ ..] = rest
         && first == "watch"
@@ -147,7 +147,7 @@ fn resource(
     };
     if name.is_none() {
         verb = match verb {
-            "get" if watch => "watch",
+            "get" if is_watch => "watch",
             "get" => "list",
             "delete" => "deletecollection",
             other => other,
@@ -183,7 +183,7 @@ fn parse_query(query: &str) -> Vec<(String, String)> {
 }
 
 /// Decodes `%XX`, and `+` as a space in queries; `None` when it is malformed or not UTF-8.
-pub(crate) fn percent_decode(text: &str, plus: bool) -> Option<String> {
+pub(crate) fn percent_decode(text: &str, plus_as_space: bool) -> Option<String> {
     let mut out = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();
     while let Some(byte) = bytes.next() {
@@ -193,7 +193,7 @@ pub(crate) fn percent_decode(text: &str, plus: bool) -> Option<String> {
                 let low = char::from(bytes.next()?).to_digit(16)?;
                 u8::try_from(high * 16 + low).ok()?
             }
-            b'+' if plus => b' ',
+            b'+' if plus_as_space => b' ',
             other => other,
         });
     }

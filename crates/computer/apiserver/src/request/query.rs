@@ -15,12 +15,12 @@ pub(crate) fn include_object(info: &RequestInfo) -> Result<IncludeObject, ApiErr
 
 /// Whether the request is a dry run.
 pub(crate) fn dry_run(info: &RequestInfo) -> Result<bool, ApiError> {
-    let mut dry = false;
+    let mut is_dry_run = false;
     for (_, value) in info.query.iter().filter(|(key, _)| key == "dryRun") {
         check_dry_run(value)?;
-        dry = true;
+        is_dry_run = true;
     }
-    Ok(dry)
+    Ok(is_dry_run)
 }
 
 pub(crate) fn check_dry_run(value: &str) -> Result<(), ApiError> {
@@ -65,10 +65,10 @@ pub(crate) fn non_empty<'a>(info: &'a RequestInfo, name: &str) -> Option<&'a str
 }
 
 /// Parses a resource version.
-pub(crate) fn revision(text: &str) -> Result<Revision, ApiError> {
+pub(crate) fn parse_resource_version(text: &str) -> Result<Revision, ApiError> {
     text.parse().map(Revision).map_err(|error| {
-        let why = not_a_number("ParseUint", text, &error);
-        let detail = format!("resourceVersion: Invalid value: {text:?}: {why}");
+        let message = integer_error_message("ParseUint", text, &error);
+        let detail = format!("resourceVersion: Invalid value: {text:?}: {message}");
         ApiError::bad_request(format!("invalid resource version: {detail}"))
     })
 }
@@ -76,20 +76,21 @@ pub(crate) fn revision(text: &str) -> Result<Revision, ApiError> {
 /// An integer parameter.
 pub(crate) fn number(info: &RequestInfo, name: &str) -> Result<Option<i64>, ApiError> {
     let Some(text) = non_empty(info, name) else { return Ok(None) };
-    text.parse().map(Some).map_err(|error| ApiError::bad_request(not_a_number("ParseInt", text, &error)))
+    text.parse().map(Some).map_err(|error| ApiError::bad_request(integer_error_message("ParseInt", text, &error)))
 }
 
 /// Formats an integer parse error like Go's `strconv`.
-fn not_a_number(function: &str, text: &str, error: &ParseIntError) -> String {
-    let why = match error.kind() {
+fn integer_error_message(function: &str, text: &str, error: &ParseIntError) -> String {
+    let message = match error.kind() {
         IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "value out of range",
         _ => "invalid syntax",
     };
-    format!("strconv.{function}: parsing {text:?}: {why}")
+    format!("strconv.{function}: parsing {text:?}: {message}")
 }
 
-pub(crate) fn forbidden(field: &str, why: &str) -> ApiError {
-    let error = FieldError { kind: FieldErrorKind::Forbidden, field: field.into(), value: None, detail: why.into() };
+pub(crate) fn forbidden_option(field: &str, message: &str) -> ApiError {
+    let error =
+        FieldError { kind: FieldErrorKind::Forbidden, field: field.into(), value: None, detail: message.into() };
     ApiError::invalid("meta.k8s.io", "ListOptions", "", &[error])
 }
 

@@ -32,27 +32,28 @@ impl Administration {
         Self { registry, keys, max_lifetime: options.max_credential_lifetime }
     }
 
-    async fn record(&self, cluster: &str) -> Result<Arc<LogicalClusterRecord>, LogicalClusterError> {
-        let record = self.registry.logical_cluster(cluster).await.map_err(|error| failed(cluster, error))?;
-        record.ok_or_else(|| LogicalClusterError::NotFound(cluster.to_owned()))
+    async fn find_cluster(&self, cluster: &str) -> Result<Arc<LogicalClusterRecord>, LogicalClusterError> {
+        let cluster_record =
+            self.registry.logical_cluster(cluster).await.map_err(|error| cluster_error(cluster, error))?;
+        cluster_record.ok_or_else(|| LogicalClusterError::NotFound(cluster.to_owned()))
     }
 }
 
-fn failed(cluster: &str, error: impl std::fmt::Display) -> LogicalClusterError {
+fn cluster_error(cluster: &str, error: impl std::fmt::Display) -> LogicalClusterError {
     LogicalClusterError::Failed { cluster: cluster.to_owned(), reason: error.to_string() }
 }
 
 #[async_trait]
 impl LogicalClusters for Administration {
     async fn ready(&self, cluster: &str) -> Result<bool, LogicalClusterError> {
-        self.record(cluster).await.map(|_| true)
+        self.find_cluster(cluster).await.map(|_| true)
     }
 
     async fn purge(&self, cluster: &str) -> Result<(), LogicalClusterError> {
-        self.registry.purge_logical_cluster(cluster).await.map_err(|error| failed(cluster, error))?;
+        self.registry.purge_logical_cluster(cluster).await.map_err(|error| cluster_error(cluster, error))?;
         let range = KeyRange::prefix(join_prefix(cluster));
         let txn = Txn { conditions: Vec::new(), ops: vec![Op::DeleteRange { range }] };
-        self.registry.store().commit(txn).await.map_err(|error| failed(cluster, error))?;
+        self.registry.store().commit(txn).await.map_err(|error| cluster_error(cluster, error))?;
         Ok(())
     }
 
@@ -63,7 +64,7 @@ impl LogicalClusters for Administration {
         groups: &[String],
         lifetime: Duration,
     ) -> Result<ClientCredential, LogicalClusterError> {
-        let record = self.record(cluster).await?;
+        let cluster_record = self.find_cluster(cluster).await?;
         let leaf = Leaf {
             common_name: user,
             organisations: groups,
@@ -71,7 +72,8 @@ impl LogicalClusters for Administration {
             addresses: &[],
             lifetime: lifetime.min(self.max_lifetime),
         };
-        let (certificate, key) = record.authority.issue(&leaf).map_err(|error| failed(cluster, error))?;
+        let (certificate, key) =
+            cluster_record.authority.issue(&leaf).map_err(|error| cluster_error(cluster, error))?;
         Ok(ClientCredential { certificate: pki::certificate_pem(&certificate), key: pki::key_pem(&key) })
     }
 
@@ -81,11 +83,11 @@ impl LogicalClusters for Administration {
         node: &str,
         lifetime: Duration,
     ) -> Result<String, LogicalClusterError> {
-        self.record(cluster).await?;
-        let seconds = i64::try_from(lifetime.min(self.max_lifetime).as_secs()).unwrap_or(i64::MAX);
+        self.find_cluster(cluster).await?;
+        let lifetime_seconds = i64::try_from(lifetime.min(self.max_lifetime).as_secs()).unwrap_or(i64::MAX);
         let subject = format!("{}{node}", node::USER_PREFIX);
-        let claims = Claims::new(cluster, subject, vec![JOIN_AUDIENCE.to_owned()], Some(seconds));
-        tokens::sign(self.keys.signing(), &claims).map_err(|error| failed(cluster, error))
+        let claims = Claims::new(cluster, subject, vec![JOIN_AUDIENCE.to_owned()], Some(lifetime_seconds));
+        tokens::sign(self.keys.signing_key(), &claims).map_err(|error| cluster_error(cluster, error))
     }
 
     fn certificate_authority(&self) -> String {

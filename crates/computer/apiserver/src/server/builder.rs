@@ -96,8 +96,8 @@ impl ServerBuilder {
                 .await
                 .map_err(|error| OpenError::Root(error.to_string()))?;
         }
-        let accounts = GroupResource { group: String::new(), resource: "serviceaccounts".into() };
-        let tokens = TokenRequests {
+        let service_accounts = GroupResource { group: String::new(), resource: "serviceaccounts".into() };
+        let token_handler = TokenRequests {
             registry: registry.clone(),
             keys: Arc::clone(&keys),
             max_lifetime: options.max_token_lifetime,
@@ -113,7 +113,7 @@ impl ServerBuilder {
             tunnel: None,
             node_requests: None,
         };
-        Ok(builder.connect(accounts, "token", Arc::new(tokens)))
+        Ok(builder.connect(service_accounts, "token", Arc::new(token_handler)))
     }
 
     /// The registry, for use by in-process handlers.
@@ -154,12 +154,13 @@ impl ServerBuilder {
     pub fn build(self) -> Server {
         let administration = self.administration();
         let Self { registry, keys, definitions, options, issuers, auditor, handlers, tunnel, node_requests } = self;
-        let mut handled: HashSet<_> = handlers.keys().cloned().collect();
+        let mut handled_subresources: HashSet<_> = handlers.keys().cloned().collect();
         if registry.options().nodes.is_some() {
             let core = |resource: &str| GroupResource { group: String::new(), resource: resource.to_owned() };
-            handled.extend(proxy::RESOURCES.map(|resource| (core(resource), proxy::SUBRESOURCE.to_owned())));
+            handled_subresources
+                .extend(proxy::RESOURCES.map(|resource| (core(resource), proxy::SUBRESOURCE.to_owned())));
         }
-        let catalog = Catalog::new(&definitions, &handled);
+        let catalog = Catalog::new(&definitions, &handled_subresources);
         let reader = registry.reader().clone();
         let authenticator = Arc::new(Authenticator::new(reader.clone(), Arc::clone(&keys), issuers, &options));
         let authorizer = Arc::new(Authorizer::new(reader.clone(), &options));
@@ -173,9 +174,9 @@ impl ServerBuilder {
             handlers,
             tunnel,
             node_requests,
-            joins: NodeJoinHandler { registry: registry.clone(), lifetime: options.node_certificate_lifetime },
+            join_handler: NodeJoinHandler { registry: registry.clone(), lifetime: options.node_certificate_lifetime },
             max_body_bytes: options.max_body_bytes,
-            grants: KeyedMutex::default(),
+            rbac_write_locks: KeyedMutex::default(),
             stopping: stopping.clone(),
             registry,
         };
@@ -185,14 +186,14 @@ impl ServerBuilder {
             authenticator,
             authorizer,
             auditor,
-            requests: ConcurrencyLimiter::with_throttling(
+            request_limiter: ConcurrencyLimiter::with_throttling(
                 options.max_requests_in_flight,
                 options.max_requests_waiting,
                 options.max_wait,
                 options.min_requests_in_flight,
             ),
-            streams: ConcurrencyLimiter::without_queue(options.max_long_running),
-            blocked: ConcurrencyLimiter::without_queue(options.max_requests_blocked),
+            stream_limiter: ConcurrencyLimiter::without_queue(options.max_long_running),
+            blocked_limiter: ConcurrencyLimiter::without_queue(options.max_requests_blocked),
             stopping,
             options,
         };

@@ -12,8 +12,8 @@ use std::time::Duration;
 /// Limits on draining one body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DrainLimits {
-    pub(crate) bytes: usize,
-    pub(crate) time: Duration,
+    pub(crate) max_bytes: usize,
+    pub(crate) timeout: Duration,
 }
 
 /// A request body that, if dropped early, is read and discarded in the background.
@@ -54,21 +54,24 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Drop for DrainOnDrop<B> {
     fn drop(&mut self) {
         let Some(mut body) = self.body.take().filter(|body| !body.is_end_stream()) else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let mut left = self.limits.bytes;
-        let reading = tokio::time::timeout(self.limits.time, async move {
+        let mut remaining_bytes = self.limits.max_bytes;
+        let drain = tokio::time::timeout(self.limits.timeout, async move {
             while let Some(Ok(frame)) = body.frame().await {
-                match left.checked_sub(frame.data_ref().map_or(0, Bytes::len)) {
-                    Some(rest) => left = rest,
+                match remaining_bytes.checked_sub(frame.data_ref().map_or(0, Bytes::len)) {
+                    Some(rest) => remaining_bytes = rest,
                     None => return,
                 }
             }
         });
-        runtime.spawn(reading);
+        runtime.spawn(drain);
     }
 }
 
 /// Wraps the body of a network request so that it is drained if the handler does not read it.
-pub(crate) fn incoming(request: http::Request<hyper::body::Incoming>, limits: DrainLimits) -> http::Request<BoxBody> {
+pub(crate) fn drain_on_drop(
+    request: http::Request<hyper::body::Incoming>,
+    limits: DrainLimits,
+) -> http::Request<BoxBody> {
     // A client that waits for `100 Continue` sends no body unless it is read.
     let expects_continue = request.headers().contains_key(header::EXPECT);
     request.map(|body| match body.is_end_stream() || expects_continue {

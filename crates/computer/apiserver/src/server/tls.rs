@@ -38,7 +38,7 @@ impl std::fmt::Debug for CurrentCertResolver {
 
 impl ResolvesServerCert for CurrentCertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.keys.serving())
+        Some(self.keys.serving_certificate())
     }
 }
 

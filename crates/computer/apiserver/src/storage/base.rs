@@ -28,25 +28,25 @@ const RECREATED_OBJECTS: [(&str, &str); 5] = [
 #[derive(Debug, Default)]
 pub(crate) struct Base {
     kinds: HashMap<GroupResource, BTreeMap<String, Value>>,
-    addresses: HashSet<String>,
+    cluster_ips: HashSet<String>,
 }
 
 impl Base {
     pub(crate) fn new(objects: Vec<Value>, definitions: &Definitions) -> Result<Self, OpenError> {
         let mut base = Self::default();
         for mut object in objects {
-            let (api_version, kind) = (meta::text(&object, "apiVersion"), meta::text(&object, "kind"));
+            let (api_version, kind) = (meta::string_field(&object, "apiVersion"), meta::string_field(&object, "kind"));
             let kind = definitions
                 .iter()
                 .find(|known| known.gvk.kind == kind && known.gvk.api_version() == api_version)
                 .ok_or_else(|| OpenError::BaseObject(format!("{api_version} {kind} is not served")))?
                 .clone();
             kind.schema.apply_defaults(&mut object);
-            if let Some(default) = kind.rules.default {
-                default(&mut object);
+            if let Some(apply_defaults) = kind.rules.default {
+                apply_defaults(&mut object);
             }
             let metadata = &object["metadata"];
-            let (namespace, name) = (meta::text(metadata, "namespace"), meta::text(metadata, "name"));
+            let (namespace, name) = (meta::string_field(metadata, "namespace"), meta::string_field(metadata, "name"));
             if name.is_empty() || namespace.is_empty() == kind.is_namespaced() {
                 return Err(OpenError::BaseObject(format!(
                     "{} {namespace}/{name} has no name, or its namespace does not match the kind's scope",
@@ -56,8 +56,8 @@ impl Base {
             let namespace = (!namespace.is_empty()).then_some(namespace);
             let key = keys::relative(namespace, name);
             if kind.resource().group.is_empty() && kind.resource().resource == "services" {
-                let addresses = object["spec"]["clusterIPs"].as_array().into_iter().flatten();
-                base.addresses.extend(addresses.filter_map(Value::as_str).map(str::to_owned));
+                let cluster_ips = object["spec"]["clusterIPs"].as_array().into_iter().flatten();
+                base.cluster_ips.extend(cluster_ips.filter_map(Value::as_str).map(str::to_owned));
             }
             base.kinds.entry(kind.storage_resource().clone()).or_default().insert(key, object);
         }
@@ -66,58 +66,63 @@ impl Base {
 
     /// Whether a base Service has this cluster IP.
     pub(crate) fn has_address(&self, address: &str) -> bool {
-        self.addresses.contains(address)
+        self.cluster_ips.contains(address)
     }
 
-    pub(crate) fn contains(&self, kind: &Kind, relative: &str) -> bool {
-        self.kinds.get(kind.storage_resource()).is_some_and(|objects| objects.contains_key(relative))
+    pub(crate) fn contains(&self, kind: &Kind, relative_key: &str) -> bool {
+        self.kinds.get(kind.storage_resource()).is_some_and(|objects| objects.contains_key(relative_key))
     }
 
     /// Returns a base object as it appears in one cluster.
-    pub(crate) fn get(&self, kind: &Kind, record: &LogicalClusterRecord, relative: &str) -> Option<Object> {
-        let object = self.kinds.get(kind.storage_resource())?.get(relative)?;
-        Some(in_cluster(kind, record, relative, object))
+    pub(crate) fn get(&self, kind: &Kind, cluster_record: &LogicalClusterRecord, relative_key: &str) -> Option<Object> {
+        let object = self.kinds.get(kind.storage_resource())?.get(relative_key)?;
+        Some(instantiate(kind, cluster_record, relative_key, object))
     }
 
     /// Returns a fresh copy of a deleted object if it is one of [`RECREATED_OBJECTS`].
-    pub(crate) fn recreate(&self, kind: &Kind, relative: &str) -> Option<Object> {
-        let (namespace, name) = relative.split_once('/')?;
+    pub(crate) fn recreate(&self, kind: &Kind, relative_key: &str) -> Option<Object> {
+        let (namespace, name) = relative_key.split_once('/')?;
         let is_recreated = PROTECTED_NAMESPACES.contains(&namespace)
             && RECREATED_OBJECTS.contains(&(kind.resource().resource.as_str(), name));
-        let mut object = self.kinds.get(kind.storage_resource()).filter(|_| is_recreated)?.get(relative)?.clone();
+        let mut object = self.kinds.get(kind.storage_resource()).filter(|_| is_recreated)?.get(relative_key)?.clone();
         object["metadata"]["uid"] = json!(meta::new_uid());
         object["metadata"]["creationTimestamp"] = json!(meta::rfc3339(meta::now()));
         Some(kind.encode(&object))
     }
 
-    /// Iterates in key order over the objects whose relative key starts with `prefix` and is at least `from`.
+    /// Iterates in key order over the objects whose relative key starts with `prefix` and is at least `start_key`.
     pub(crate) fn range<'a>(
         &'a self,
         kind: &'a Kind,
         prefix: &'a str,
-        from: &'a str,
+        start_key: &'a str,
     ) -> impl Iterator<Item = (&'a str, &'a Value)> + 'a {
-        let from = from.max(prefix);
+        let start_key = start_key.max(prefix);
         self.kinds
             .get(kind.storage_resource())
             .into_iter()
-            .flat_map(move |objects| objects.range::<str, _>((Bound::Included(from), Bound::Unbounded)))
+            .flat_map(move |objects| objects.range::<str, _>((Bound::Included(start_key), Bound::Unbounded)))
             .map(|(key, object)| (key.as_str(), object))
             .take_while(move |(key, _)| key.starts_with(prefix))
     }
 }
 
 /// Fills in the cluster-specific fields of a base object.
-pub(crate) fn in_cluster(kind: &Kind, record: &LogicalClusterRecord, relative: &str, object: &Value) -> Object {
+pub(crate) fn instantiate(
+    kind: &Kind,
+    cluster_record: &LogicalClusterRecord,
+    relative_key: &str,
+    object: &Value,
+) -> Object {
     let mut object = object.clone();
-    let cluster = Uuid::try_parse(&record.uid).unwrap_or(Uuid::NAMESPACE_OID);
-    let uid = Uuid::new_v5(&cluster, format!("{}{relative}", kind.prefix()).as_bytes());
+    let cluster_uid = Uuid::try_parse(&cluster_record.uid).unwrap_or(Uuid::NAMESPACE_OID);
+    let uid = Uuid::new_v5(&cluster_uid, format!("{}{relative_key}", kind.key_prefix()).as_bytes());
     object["metadata"]["uid"] = json!(uid.to_string());
-    let created = json!(meta::rfc3339(record.created));
+    let created = json!(meta::rfc3339(cluster_record.created));
     // The `extension-apiserver-authentication` ConfigMap holds the cluster's client CA, and the conditions of local
     // APIServices date from the cluster's creation.
     if let Some(authority) = object.pointer_mut("/data/client-ca-file") {
-        *authority = record.authority.certificate_pem().into();
+        *authority = cluster_record.authority.certificate_pem().into();
     }
     if let Some(condition) = object.pointer_mut("/status/conditions/0") {
         condition["lastTransitionTime"] = created.clone();

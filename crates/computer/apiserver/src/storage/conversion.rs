@@ -2,7 +2,7 @@
 //!
 //! Custom resources are also pruned and defaulted on read if their CRD has changed since they were written.
 
-use super::custom_kinds::DIGEST;
+use super::custom_kinds::DIGEST_FIELD;
 use super::encoding::Object;
 use super::kinds::{Kind, StorageVersion};
 use super::logical_clusters::LogicalClusterRecord;
@@ -17,7 +17,7 @@ use serde_json::Value;
 #[derive(Debug)]
 pub(crate) enum Converter {
     /// Only `apiVersion` changes.
-    Rename,
+    ApiVersionOnly,
     Webhook(Box<dyn ConversionWebhook>),
 }
 
@@ -30,7 +30,7 @@ pub(crate) trait ConversionWebhook: std::fmt::Debug + Send + Sync {
     async fn convert(
         &self,
         reader: &Reader,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         api_version: &str,
         objects: &mut [&mut Value],
     ) -> Result<(), ApiError>;
@@ -42,7 +42,7 @@ pub(crate) type ConversionWebhookFactory = Box<dyn Fn(&Value) -> Box<dyn Convers
 impl Converter {
     pub(crate) fn new(conversion: &Conversion, new_webhook: &ConversionWebhookFactory) -> Self {
         match conversion {
-            Conversion::None => Self::Rename,
+            Conversion::None => Self::ApiVersionOnly,
             Conversion::Webhook(webhook) => Self::Webhook(new_webhook(&webhook["clientConfig"])),
         }
     }
@@ -58,21 +58,21 @@ impl Kind {
         match self.storage_version() {
             StorageVersion::Same => true,
             StorageVersion::Other { .. } => false,
-            StorageVersion::Custom { schema_id, .. } => object.field(DIGEST) == Some(schema_id),
+            StorageVersion::Custom { schema_id, .. } => object.field(DIGEST_FIELD) == Some(schema_id),
         }
     }
 }
 
 impl Storage {
-    /// Converts a stored object to `kind`. `record` is required for custom resources.
+    /// Converts a stored object to `kind`. `cluster_record` is required for custom resources.
     pub(crate) async fn convert_from_storage(
         &self,
         kind: &Kind,
-        record: Option<&LogicalClusterRecord>,
+        cluster_record: Option<&LogicalClusterRecord>,
         mut object: Object,
     ) -> Result<Object, ApiError> {
         if !kind.is_served_as_stored(&object) {
-            self.convert_all_from_storage(kind, record, vec![&mut object]).await?;
+            self.convert_all_from_storage(kind, cluster_record, vec![&mut object]).await?;
         }
         Ok(object)
     }
@@ -81,26 +81,29 @@ impl Storage {
     pub(crate) async fn convert_all_from_storage(
         &self,
         kind: &Kind,
-        record: Option<&LogicalClusterRecord>,
+        cluster_record: Option<&LogicalClusterRecord>,
         mut objects: Vec<&mut Object>,
     ) -> Result<(), ApiError> {
         objects.retain(|object| !kind.is_served_as_stored(object));
         let mut objects = objects.into_iter().peekable();
         while objects.peek().is_some() {
-            let (mut part, mut values, mut size) = (Vec::new(), Vec::new(), 0);
+            let (mut batch, mut values, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
             while let Some(object) =
-                objects.next_if(|object| size == 0 || size + object.len() <= self.limits().max_body_bytes)
+                objects.next_if(|object| batch_bytes == 0 || batch_bytes + object.len() <= self.limits().max_body_bytes)
             {
-                size += object.len();
+                batch_bytes += object.len();
                 values.push(object.parse()?);
-                part.push(object);
+                batch.push(object);
             }
             match kind.storage_version() {
                 StorageVersion::Same => {}
+                // `show` converts from the storage version to the served version.
                 StorageVersion::Other { conversion, .. } => values.iter_mut().for_each(conversion.show),
-                StorageVersion::Custom { converter, .. } => self.convert(kind, record, converter, &mut values).await?,
+                StorageVersion::Custom { converter, .. } => {
+                    self.convert(kind, cluster_record, converter, &mut values).await?
+                }
             }
-            for (object, value) in part.into_iter().zip(&values) {
+            for (object, value) in batch.into_iter().zip(&values) {
                 *object = kind.encode(value);
             }
         }
@@ -111,7 +114,7 @@ impl Storage {
     pub(crate) async fn encode_for_storage(
         &self,
         kind: &Kind,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         object: &Value,
     ) -> Result<Bytes, ApiError> {
         let stored = match kind.storage_version() {
@@ -120,12 +123,13 @@ impl Storage {
             }
             StorageVersion::Other { kind, conversion } => {
                 let mut value = object.clone();
-                (conversion.keep)(&mut value);
+                let to_storage_version = conversion.keep;
+                to_storage_version(&mut value);
                 kind.encode(&value)
             }
             StorageVersion::Custom { stored: Some(stored), converter, .. } => {
                 let mut value = [object.clone()];
-                self.convert(stored, Some(record), converter, &mut value).await?;
+                self.convert(stored, Some(cluster_record), converter, &mut value).await?;
                 stored.encode(&value[0])
             }
         };
@@ -136,17 +140,17 @@ impl Storage {
     async fn convert(
         &self,
         kind: &Kind,
-        record: Option<&LogicalClusterRecord>,
+        cluster_record: Option<&LogicalClusterRecord>,
         converter: &Converter,
         objects: &mut [Value],
     ) -> Result<(), ApiError> {
         let target_version = kind.gvk.api_version();
         let mut to_convert: Vec<&mut Value> =
-            objects.iter_mut().filter(|object| meta::text(object, "apiVersion") != target_version).collect();
-        match (converter, record) {
+            objects.iter_mut().filter(|object| meta::string_field(object, "apiVersion") != target_version).collect();
+        match (converter, cluster_record) {
             _ if to_convert.is_empty() => {}
-            (Converter::Webhook(client), Some(record)) => {
-                client.convert(&Reader::new(self.clone()), record, &target_version, &mut to_convert).await?;
+            (Converter::Webhook(client), Some(cluster_record)) => {
+                client.convert(&Reader::new(self.clone()), cluster_record, &target_version, &mut to_convert).await?;
             }
             _ => to_convert.iter_mut().for_each(|object| object["apiVersion"] = target_version.as_str().into()),
         }

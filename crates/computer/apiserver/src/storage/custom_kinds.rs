@@ -17,7 +17,7 @@ use store::{KeyRange, RangeOptions};
 
 /// The name of a field in the stored header. For a CRD, it holds the CRD's [`digest`]. For a custom resource, it
 /// identifies the schema with which the object was written.
-pub(crate) const DIGEST: &str = "digest";
+pub(crate) const DIGEST_FIELD: &str = "digest";
 
 /// A compiled CRD, with one kind per served version.
 #[derive(Debug)]
@@ -34,12 +34,12 @@ pub(crate) fn digest(definition: &Value) -> String {
     let terminating = meta::is_deleting(definition);
     let content = json!([definition["spec"], definition["status"]["acceptedNames"], terminating]).to_string();
     let digest = ring::digest::digest(&ring::digest::SHA256, content.as_bytes());
-    let mut text = String::with_capacity(32);
+    let mut hex = String::with_capacity(32);
     for byte in digest.as_ref().iter().take(16) {
         // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
+        let _ = write!(hex, "{byte:02x}");
     }
-    text
+    hex
 }
 
 impl Storage {
@@ -51,61 +51,61 @@ impl Storage {
     /// Finds a registered or custom kind that a cluster serves.
     pub(crate) async fn kind(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         group: &str,
         version: &str,
         resource: &str,
     ) -> Result<Option<Arc<Kind>>, ApiError> {
-        let registered = match record.kind {
+        let registered = match cluster_record.kind {
             LogicalClusterKind::Workspace => self.definitions().find_in_workspace(group, version, resource),
             LogicalClusterKind::Cluster => self.definitions().find(group, version, resource),
         };
         if let Some(kind) = registered.filter(|kind| kind.gvk.group == group) {
-            return Ok(kind.is_served_in(record.kind).then(|| kind.clone()));
+            return Ok(kind.is_served_in(cluster_record.kind).then(|| kind.clone()));
         }
-        let versions = self.custom_versions(record, group, resource).await?;
+        let versions = self.custom_versions(cluster_record, group, resource).await?;
         Ok(versions.and_then(|crd| crd.kinds.iter().find(|kind| kind.gvk.version == version).cloned()))
     }
 
     /// Loads and compiles the CRD `<resource>.<group>`.
     async fn custom_versions(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         group: &str,
         resource: &str,
     ) -> Result<Option<Arc<CustomKinds>>, ApiError> {
-        let Some(definitions) = self.crd_kind().filter(|_| !group.is_empty()) else { return Ok(None) };
-        let key = keys::object(definitions.storage_resource(), &record.name, None, &format!("{resource}.{group}"));
+        let Some(crd_kind) = self.crd_kind().filter(|_| !group.is_empty()) else { return Ok(None) };
+        let key = keys::object(crd_kind.storage_resource(), &cluster_record.name, None, &format!("{resource}.{group}"));
         let Some(entry) = self.store().get(&key, None).await.map_err(store_error)? else { return Ok(None) };
-        self.compile_crd(record, Stored::decode(&entry.value)?).await
+        self.compile_crd(cluster_record, Stored::decode(&entry.value)?).await
     }
 
     /// Returns the other groups and versions in which a cluster serves the objects of `kind`.
-    pub(crate) async fn equivalents(
+    pub(crate) async fn equivalent_kinds(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         kind: &Kind,
     ) -> Result<Vec<Arc<Kind>>, ApiError> {
         let is_other =
             |other: &&Arc<Kind>| other.storage_resource() == kind.storage_resource() && other.gvk != kind.gvk;
         if self.definitions().resource(kind.internal_resource()).is_some() {
-            return Ok(self.definitions().served_in(record.kind).filter(is_other).cloned().collect());
+            return Ok(self.definitions().served_in(cluster_record.kind).filter(is_other).cloned().collect());
         }
-        let versions = self.custom_versions(record, &kind.gvk.group, &kind.names.plural).await?;
+        let versions = self.custom_versions(cluster_record, &kind.gvk.group, &kind.names.plural).await?;
         Ok(versions.map(|crd| crd.kinds.iter().filter(is_other).cloned().collect()).unwrap_or_default())
     }
 
     /// Returns all custom kinds of a cluster, and the concatenated digests of their CRDs.
     pub(crate) async fn custom_kinds(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
     ) -> Result<(Vec<Arc<Kind>>, String), ApiError> {
-        let Some(definitions) = self.crd_kind() else { return Ok(Default::default()) };
-        let range = KeyRange::prefix(keys::cluster_prefix(definitions.storage_resource(), &record.name, None));
+        let Some(crd_kind) = self.crd_kind() else { return Ok(Default::default()) };
+        let range = KeyRange::prefix(keys::cluster_prefix(crd_kind.storage_resource(), &cluster_record.name, None));
         let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
         let (mut kinds, mut digest) = (Vec::new(), String::new());
         for entry in found.entries {
-            if let Some(crd) = self.compile_crd(record, Stored::decode(&entry.value)?).await? {
+            if let Some(crd) = self.compile_crd(cluster_record, Stored::decode(&entry.value)?).await? {
                 kinds.extend(crd.kinds.iter().cloned());
                 digest.push_str(&crd.digest);
             }
@@ -115,44 +115,48 @@ impl Storage {
 
     async fn compile_crd(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         stored: Stored,
     ) -> Result<Option<Arc<CustomKinds>>, ApiError> {
         let Some(definition) = stored.object() else { return Ok(None) };
-        let Some(digest) = definition.field(DIGEST).filter(|digest| !digest.is_empty()) else { return Ok(None) };
-        if let Some(cached) = self.0.custom.get(digest) {
+        let Some(digest) = definition.field(DIGEST_FIELD).filter(|digest| !digest.is_empty()) else { return Ok(None) };
+        if let Some(cached) = self.0.compiled_crds.get(digest) {
             return Ok(Some(cached));
         }
-        let (storage, digest, bytes) = (self.clone(), digest.to_owned(), definition.len());
+        let (storage, digest, crd_size_bytes) = (self.clone(), digest.to_owned(), definition.len());
         let compile = move || {
             // Another request may have compiled the same CRD while this one was queued.
-            if let Some(cached) = storage.0.custom.get(&digest) {
+            if let Some(cached) = storage.0.compiled_crds.get(&digest) {
                 return Ok(cached);
             }
             let kinds = compile_kinds(&definition, &digest, &storage.0.conversion_webhooks)?;
             let compiled = Arc::new(CustomKinds { kinds, digest: digest.clone() });
-            storage.0.custom.insert(&digest, Arc::clone(&compiled));
+            storage.0.compiled_crds.insert(&digest, Arc::clone(&compiled));
             Ok(compiled)
         };
-        self.executor().run(&record.name, bytes, compile).await?.map(Some)
+        self.executor().run(&cluster_record.name, crd_size_bytes, compile).await?.map(Some)
     }
 
     /// Compiles a custom kind's CEL rules on the executor, so that validation does not compile them inline.
-    pub(crate) async fn compile_rules(&self, record: &LogicalClusterRecord, kind: &Arc<Kind>) -> Result<(), ApiError> {
+    pub(crate) async fn compile_rules(
+        &self,
+        cluster_record: &LogicalClusterRecord,
+        kind: &Arc<Kind>,
+    ) -> Result<(), ApiError> {
         if kind.rules_are_compiled() {
             return Ok(());
         }
-        let (kind, bytes) = (Arc::clone(kind), kind.bytes());
+        let (kind, crd_size_bytes) = (Arc::clone(kind), kind.crd_size_bytes());
         let compile = move || {
             kind.schema_rules();
         };
-        self.executor().run(&record.name, bytes, compile).await
+        self.executor().run(&cluster_record.name, crd_size_bytes, compile).await
     }
 
     /// The key ranges of a cluster's custom resources.
     pub(crate) async fn custom_ranges(&self, cluster: &str) -> Result<Vec<KeyRange>, ApiError> {
-        let Some(definitions) = self.crd_kind() else { return Ok(Vec::new()) };
-        let prefix = keys::cluster_prefix(definitions.storage_resource(), cluster, None);
+        let Some(crd_kind) = self.crd_kind() else { return Ok(Vec::new()) };
+        let prefix = keys::cluster_prefix(crd_kind.storage_resource(), cluster, None);
         let range = KeyRange::prefix(prefix.clone());
         let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
         let range_of = |key: &[u8]| {
@@ -186,19 +190,32 @@ fn compile_kinds(
     new_webhook: &ConversionWebhookFactory,
 ) -> Result<Vec<Arc<Kind>>, ApiError> {
     let crd = crd_versions(&definition.parse()?);
-    let bytes = definition.len();
+    let crd_size_bytes = definition.len();
     let schema_id = |version: &Version| format!("{digest}/{}", version.definition.gvk.version);
     let converter = Arc::new(Converter::new(&crd.conversion, new_webhook));
-    let stored = crd.versions.iter().find(|version| version.kept).map(|version| {
-        Arc::new(Kind::custom(version.definition.clone(), schema_id(version), bytes, Arc::clone(&converter), None))
+    // `kept` marks the version with `storage: true`.
+    let storage_kind = crd.versions.iter().find(|version| version.kept).map(|version| {
+        Arc::new(Kind::custom(
+            version.definition.clone(),
+            schema_id(version),
+            crd_size_bytes,
+            Arc::clone(&converter),
+            None,
+        ))
     });
     let served = crd.versions.into_iter().filter(|version| version.served);
     Ok(served
-        .map(|version| match &stored {
-            Some(stored) if version.kept => Arc::clone(stored),
-            stored => {
+        .map(|version| match &storage_kind {
+            Some(storage_kind) if version.kept => Arc::clone(storage_kind),
+            storage_kind => {
                 let schema_id = schema_id(&version);
-                Arc::new(Kind::custom(version.definition, schema_id, bytes, Arc::clone(&converter), stored.clone()))
+                Arc::new(Kind::custom(
+                    version.definition,
+                    schema_id,
+                    crd_size_bytes,
+                    Arc::clone(&converter),
+                    storage_kind.clone(),
+                ))
             }
         })
         .collect())

@@ -12,8 +12,8 @@ impl Kind {
     /// Applies the schema defaults and the kind's defaulting function.
     pub(crate) fn apply_defaults(&self, object: &mut Value) {
         self.schema.apply_defaults(object);
-        if let Some(default) = self.rules.default {
-            default(object);
+        if let Some(set_defaults) = self.rules.default {
+            set_defaults(object);
         }
         self.with_storage_kind(object, None, &|kind, object, _| kind.apply_defaults(object));
     }
@@ -58,8 +58,8 @@ impl Kind {
         }
         object["apiVersion"] = self.gvk.api_version().into();
         object["kind"] = self.gvk.kind.as_str().into();
-        if let Some(why) = self.decode_error(&object) {
-            return Err(why);
+        if let Some(error) = self.decode_error(&object) {
+            return Err(error);
         }
         self.normalise(&mut object);
         self.schema.prune(&mut object);
@@ -75,9 +75,10 @@ impl Kind {
         apply: &dyn Fn(&Self, &mut Value, Option<&Value>),
     ) {
         if let StorageVersion::Other { kind, conversion } = self.storage_version() {
-            (conversion.keep)(object);
+            let (to_storage_version, from_storage_version) = (conversion.keep, conversion.show);
+            to_storage_version(object);
             apply(kind, object, old.map(|old| to_storage_kind(conversion, old)).as_ref());
-            (conversion.show)(object);
+            from_storage_version(object);
         }
     }
 }
@@ -85,6 +86,7 @@ impl Kind {
 /// Returns a copy of `object` converted to its storage kind.
 pub(crate) fn to_storage_kind(conversion: &StorageConversion, object: &Value) -> Value {
     let mut object = object.clone();
-    (conversion.keep)(&mut object);
+    let to_storage_version = conversion.keep;
+    to_storage_version(&mut object);
     object
 }

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! tombstone   0
-//! object      1, splice: u32, json: u32, labels: pairs, fields: pairs, JSON bytes
+//! object      1, splice_offset: u32, json_offset: u32, labels: pairs, fields: pairs, JSON bytes
 //! pairs       count: u32, then two strings per pair, each as length: u32 and bytes
 //! ```
 //!
-//! `json` is the offset of the JSON. `splice` is the offset after the opening brace of `metadata`, where reads insert
+//! `json_offset` is the start of the JSON. `splice_offset` follows the opening brace of `metadata`, where reads insert
 //! the resource version and the cluster annotation without parsing the JSON.
 
 use crate::codec::TYPICAL_OBJECT_BYTES;
@@ -36,8 +36,8 @@ pub(crate) enum Stored {
 #[derive(Clone, Debug)]
 pub(crate) struct Object {
     bytes: Bytes,
-    splice: usize,
-    json: usize,
+    splice_offset: usize,
+    json_offset: usize,
 }
 
 /// The encoded [`Stored::Tombstone`].
@@ -51,12 +51,12 @@ impl Stored {
         match bytes.first() {
             Some(&TOMBSTONE) => Ok(Self::Tombstone),
             Some(&OBJECT) => {
-                let number = |at| u32_at(bytes, at).ok_or_else(corrupt);
-                let (splice, json) = (number(1)?, number(5)?);
-                if json > splice || splice > bytes.len() {
+                let read_offset = |offset| u32_at(bytes, offset).ok_or_else(corrupt);
+                let (splice_offset, json_offset) = (read_offset(1)?, read_offset(5)?);
+                if json_offset > splice_offset || splice_offset > bytes.len() {
                     return Err(corrupt());
                 }
-                Ok(Self::Object(Object { bytes: bytes.clone(), splice, json }))
+                Ok(Self::Object(Object { bytes: bytes.clone(), splice_offset, json_offset }))
             }
             _ => Err(corrupt()),
         }
@@ -79,18 +79,18 @@ impl Object {
         let labels = object["metadata"]["labels"].as_object();
         let labels: Vec<(&str, &str)> =
             labels.into_iter().flatten().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))).collect();
-        pairs(&mut bytes, &labels);
+        write_pairs(&mut bytes, &labels);
         let fields: Vec<(&str, String)> = fields.into_iter().collect();
-        pairs(&mut bytes, &fields);
-        let json = bytes.len();
-        let splice = write_json(&mut bytes, object);
+        write_pairs(&mut bytes, &fields);
+        let json_offset = bytes.len();
+        let splice_offset = write_json(&mut bytes, object);
         bytes[0] = OBJECT;
-        // A body is bounded far below 4 GiB.
-        bytes[1..5].copy_from_slice(&u32::try_from(splice).unwrap_or(u32::MAX).to_be_bytes());
-        bytes[5..9].copy_from_slice(&u32::try_from(json).unwrap_or(u32::MAX).to_be_bytes());
+        // The offsets fit in 32 bits, because the size limit of request bodies is far below 4 GiB.
+        bytes[1..5].copy_from_slice(&u32::try_from(splice_offset).unwrap_or(u32::MAX).to_be_bytes());
+        bytes[5..9].copy_from_slice(&u32::try_from(json_offset).unwrap_or(u32::MAX).to_be_bytes());
         // Caches may retain the buffer for a long time.
         bytes.shrink_to_fit();
-        Self { bytes: bytes.into(), splice, json }
+        Self { bytes: bytes.into(), splice_offset, json_offset }
     }
 
     /// The complete encoded value.
@@ -100,43 +100,43 @@ impl Object {
 
     /// The size of the JSON.
     pub(crate) fn len(&self) -> usize {
-        self.bytes.len() - self.json
+        self.bytes.len() - self.json_offset
     }
 
-    /// Looks up `key` in the header's fields, or in its labels if `fields` is false.
-    fn pair(&self, fields: bool, key: &str) -> Option<&str> {
-        let mut at = HEADER_BYTES;
-        if fields {
-            at = skip(&self.bytes, at)?;
+    /// Looks up `key` in the header's fields, or in its labels if `in_fields` is false.
+    fn header_value(&self, in_fields: bool, key: &str) -> Option<&str> {
+        let mut offset = HEADER_BYTES;
+        if in_fields {
+            offset = skip_pairs(&self.bytes, offset)?;
         }
-        let count = u32_at(&self.bytes, at)?;
-        at += 4;
+        let count = u32_at(&self.bytes, offset)?;
+        offset += 4;
         for _ in 0..count {
-            let (name, next) = text_at(&self.bytes, at)?;
-            let (value, next) = text_at(&self.bytes, next)?;
+            let (name, next) = string_at(&self.bytes, offset)?;
+            let (value, next) = string_at(&self.bytes, next)?;
             if name == key.as_bytes() {
                 return std::str::from_utf8(value).ok();
             }
-            at = next;
+            offset = next;
         }
         None
     }
 
     /// A cheap substring test. If it returns false, the JSON has no field with this name.
-    pub(crate) fn mentions(&self, field: &str) -> bool {
-        std::str::from_utf8(&self.bytes[self.json..]).map_or(true, |json| json.contains(field))
+    pub(crate) fn may_contain_field(&self, field: &str) -> bool {
+        std::str::from_utf8(&self.bytes[self.json_offset..]).map_or(true, |json| json.contains(field))
     }
 
     /// Looks up a field in the header.
     pub(crate) fn field(&self, path: &str) -> Option<&str> {
-        self.pair(true, path)
+        self.header_value(true, path)
     }
 
     /// Appends the JSON with its resource version. For an all-cluster read, pass `cluster`: the output then has the
     /// cluster annotation and omits `managedFields`, which controllers would cache but never use.
     pub(crate) fn write(&self, out: &mut Vec<u8>, revision: Revision, cluster: Option<&str>) {
         const ANNOTATIONS: &[u8] = b"\"annotations\":{";
-        let (before, after) = (&self.bytes[self.json..self.splice], &self.bytes[self.splice..]);
+        let (before, after) = (&self.bytes[self.json_offset..self.splice_offset], &self.bytes[self.splice_offset..]);
         out.reserve(before.len() + after.len() + 128);
         out.extend_from_slice(before);
         // Writing to a Vec cannot fail.
@@ -161,7 +161,7 @@ impl Object {
 
     /// Parses the JSON, which has no resource version.
     pub(crate) fn parse(&self) -> Result<Value, ApiError> {
-        serde_json::from_slice(&self.bytes[self.json..]).map_err(|_| corrupt())
+        serde_json::from_slice(&self.bytes[self.json_offset..]).map_err(|_| corrupt())
     }
 
     /// Parses the output of [`Self::write`].
@@ -174,7 +174,7 @@ impl Object {
 
 impl Labels for Object {
     fn label(&self, key: &str) -> Option<&str> {
-        self.pair(false, key)
+        self.header_value(false, key)
     }
 }
 
@@ -190,9 +190,9 @@ fn write_json(out: &mut Vec<u8>, object: &Value) -> usize {
         }
     }
     out.extend_from_slice(b"\"metadata\":{");
-    let splice = out.len();
+    let splice_offset = out.len();
     let metadata = fields.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
-    let mut first = true;
+    let mut is_first = true;
     for (key, value) in metadata.iter().filter(|(key, _)| *key != "resourceVersion") {
         let value = match (key.as_str(), value.as_object()) {
             ("annotations", Some(annotations)) if annotations.contains_key(CLUSTER_ANNOTATION) => {
@@ -205,57 +205,61 @@ fn write_json(out: &mut Vec<u8>, object: &Value) -> usize {
             }
             _ => value,
         };
-        member(out, &mut first, key, value);
+        write_member(out, &mut is_first, key, value);
     }
     out.push(b'}');
-    first = false;
+    is_first = false;
     for (key, value) in fields.iter().filter(|(key, _)| !matches!(key.as_str(), "apiVersion" | "kind" | "metadata")) {
-        member(out, &mut first, key, value);
+        write_member(out, &mut is_first, key, value);
     }
     out.push(b'}');
-    splice
+    splice_offset
 }
 
 /// Returns the bytes before and after the `managedFields` member. `json` starts at the first member of `metadata`.
 fn split_at_managed_fields(json: &[u8]) -> (&[u8], &[u8]) {
     const NAME: &[u8] = b"\"managedFields\":";
-    let mut at = 0;
-    while json.get(at) == Some(&b'"') {
-        let end = end_of_member(json, at);
-        let last = json.get(end) != Some(&b',');
-        if json[at..].starts_with(NAME) {
+    let mut offset = 0;
+    while json.get(offset) == Some(&b'"') {
+        let end = end_of_member(json, offset);
+        let is_last = json.get(end) != Some(&b',');
+        if json[offset..].starts_with(NAME) {
             // Also drop one adjacent comma.
-            return if last { (&json[..at.saturating_sub(1)], &json[end..]) } else { (&json[..at], &json[end + 1..]) };
+            return if is_last {
+                (&json[..offset.saturating_sub(1)], &json[end..])
+            } else {
+                (&json[..offset], &json[end + 1..])
+            };
         }
-        if last {
+        if is_last {
             break;
         }
-        at = end + 1;
+        offset = end + 1;
     }
     (json, &[])
 }
 
-/// The end offset of the object member that starts at `at`. The JSON must be compact.
-fn end_of_member(json: &[u8], mut at: usize) -> usize {
-    let (mut depth, mut quoted) = (0, false);
-    while let Some(byte) = json.get(at) {
+/// The end offset of the object member that starts at `offset`. The JSON must be compact.
+fn end_of_member(json: &[u8], mut offset: usize) -> usize {
+    let (mut depth, mut in_string) = (0, false);
+    while let Some(byte) = json.get(offset) {
         match byte {
-            b'\\' if quoted => at += 1,
-            b'"' => quoted = !quoted,
-            _ if quoted => {}
+            b'\\' if in_string => offset += 1,
+            b'"' => in_string = !in_string,
+            _ if in_string => {}
             b',' | b'}' if depth == 0 => break,
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth -= 1,
             _ => {}
         }
-        at += 1;
+        offset += 1;
     }
-    at.min(json.len())
+    offset.min(json.len())
 }
 
-fn member(out: &mut Vec<u8>, first: &mut bool, key: &str, value: &Value) {
-    let leading = std::mem::take(first);
-    if !leading {
+fn write_member(out: &mut Vec<u8>, is_first: &mut bool, key: &str, value: &Value) {
+    let was_first = std::mem::take(is_first);
+    if !was_first {
         out.push(b',');
     }
     // Serializing a JSON value to a Vec cannot fail.
@@ -264,38 +268,38 @@ fn member(out: &mut Vec<u8>, first: &mut bool, key: &str, value: &Value) {
     let _ = serde_json::to_writer(&mut *out, value);
 }
 
-fn pairs(out: &mut Vec<u8>, pairs: &[(impl AsRef<str>, impl AsRef<str>)]) {
-    number(out, pairs.len());
+fn write_pairs(out: &mut Vec<u8>, pairs: &[(impl AsRef<str>, impl AsRef<str>)]) {
+    write_u32(out, pairs.len());
     for (key, value) in pairs {
         for text in [key.as_ref(), value.as_ref()] {
-            number(out, text.len());
+            write_u32(out, text.len());
             out.extend_from_slice(text.as_bytes());
         }
     }
 }
 
-/// Counts and lengths are bounded by the size of a body, far below 4 GiB.
-fn number(out: &mut Vec<u8>, number: usize) {
+/// Appends a count or a length. It fits in 32 bits, because the size limit of request bodies is far below 4 GiB.
+fn write_u32(out: &mut Vec<u8>, number: usize) {
     out.extend_from_slice(&u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes());
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<usize> {
-    let bytes = bytes.get(at..at.checked_add(4)?)?;
+fn u32_at(bytes: &[u8], offset: usize) -> Option<usize> {
+    let bytes = bytes.get(offset..offset.checked_add(4)?)?;
     usize::try_from(u32::from_be_bytes(bytes.try_into().ok()?)).ok()
 }
 
-fn text_at(bytes: &[u8], at: usize) -> Option<(&[u8], usize)> {
-    let length = u32_at(bytes, at)?;
-    let start = at + 4;
+fn string_at(bytes: &[u8], offset: usize) -> Option<(&[u8], usize)> {
+    let length = u32_at(bytes, offset)?;
+    let start = offset + 4;
     let end = start.checked_add(length)?;
     Some((bytes.get(start..end)?, end))
 }
 
-/// The end offset of the pairs that start at `at`.
-fn skip(bytes: &[u8], at: usize) -> Option<usize> {
-    let mut next = at + 4;
-    for _ in 0..u32_at(bytes, at)? {
-        next = text_at(bytes, text_at(bytes, next)?.1)?.1;
+/// The end offset of the pairs that start at `offset`.
+fn skip_pairs(bytes: &[u8], offset: usize) -> Option<usize> {
+    let mut next = offset + 4;
+    for _ in 0..u32_at(bytes, offset)? {
+        next = string_at(bytes, string_at(bytes, next)?.1)?.1;
     }
     Some(next)
 }

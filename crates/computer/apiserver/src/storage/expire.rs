@@ -21,12 +21,12 @@ const WRITE_TIME_FIELD: &str = "written";
 
 /// A kind whose objects expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Expiring {
+pub(crate) enum ExpiringKind {
     Events,
     CertificateRequests,
 }
 
-impl Expiring {
+impl ExpiringKind {
     pub(crate) fn of(kind: &GroupResource) -> Option<Self> {
         match (kind.group.as_str(), kind.resource.as_str()) {
             ("", "events") => Some(Self::Events),
@@ -48,24 +48,24 @@ impl Expiring {
             Self::Events => Duration::ZERO,
             Self::CertificateRequests => signers::extra_retention(object)?,
         };
-        let at = Timestamp::now().checked_add(extra_retention).ok()?;
-        Some((WRITE_TIME_FIELD, at.as_nanosecond().to_string()))
+        let written_at = Timestamp::now().checked_add(extra_retention).ok()?;
+        Some((WRITE_TIME_FIELD, written_at.as_nanosecond().to_string()))
     }
 }
 
 /// The cursor of a sweep.
 #[derive(Debug)]
 pub(crate) struct Sweep {
-    kind: Expiring,
+    kind: ExpiringKind,
     /// The key at which the next step starts. Empty for the first step.
-    from: Bytes,
+    next_key: Bytes,
     /// The earliest write time among the objects that the sweep has retained.
     oldest: Option<Timestamp>,
 }
 
 impl Sweep {
-    pub(crate) fn new(kind: Expiring) -> Self {
-        Self { kind, from: Bytes::new(), oldest: None }
+    pub(crate) fn new(kind: ExpiringKind) -> Self {
+        Self { kind, next_key: Bytes::new(), oldest: None }
     }
 }
 
@@ -75,49 +75,49 @@ pub(crate) struct Step {
     /// The number of deleted objects.
     pub(crate) removed: usize,
     /// Whether the sweep is complete. The next step starts a new sweep.
-    pub(crate) last: bool,
+    pub(crate) is_last: bool,
     /// After the last step, the earliest write time among the remaining objects.
     pub(crate) oldest: Option<Timestamp>,
 }
 
-fn written(object: &Object) -> Option<Timestamp> {
+fn write_time(object: &Object) -> Option<Timestamp> {
     Timestamp::from_nanosecond(object.field(WRITE_TIME_FIELD)?.parse().ok()?).ok()
 }
 
 impl Storage {
-    /// Reads at most `expire_entries` objects, and deletes those last written at or before `until`.
+    /// Reads at most `expire_entries` objects, and deletes those last written at or before `cutoff`.
     ///
     /// # Errors
     /// If the store fails. The step can be retried.
-    pub(crate) async fn expire(&self, sweep: &mut Sweep, until: Timestamp) -> Result<Step, ApiError> {
-        let mut range = KeyRange::prefix(keys::kind(&sweep.kind.resource()));
-        if !sweep.from.is_empty() {
-            range.start = sweep.from.clone();
+    pub(crate) async fn expire(&self, sweep: &mut Sweep, cutoff: Timestamp) -> Result<Step, ApiError> {
+        let mut range = KeyRange::prefix(keys::resource_prefix(&sweep.kind.resource()));
+        if !sweep.next_key.is_empty() {
+            range.start = sweep.next_key.clone();
         }
         let limit = NonZeroUsize::new(self.limits().expire_entries.max(1));
-        let found = self.store().range(&range, RangeOptions { at: None, limit }).await.map_err(store_error)?;
-        let (mut old, mut oldest) = (Vec::new(), sweep.oldest);
-        for entry in &found.entries {
+        let page = self.store().range(&range, RangeOptions { at: None, limit }).await.map_err(store_error)?;
+        let (mut expired, mut oldest) = (Vec::new(), sweep.oldest);
+        for entry in &page.entries {
             // `decode` logs a corrupt object. It must not block the sweep.
             let Ok(Some(object)) = Stored::decode(&entry.value).map(Stored::object) else { continue };
-            match written(&object) {
-                Some(at) if at <= until => old.push(entry),
-                Some(at) => oldest = Some(oldest.map_or(at, |oldest| oldest.min(at))),
+            match write_time(&object) {
+                Some(written_at) if written_at <= cutoff => expired.push(entry),
+                Some(written_at) => oldest = Some(oldest.map_or(written_at, |oldest| oldest.min(written_at))),
                 None => {}
             }
         }
-        let removed = self.remove_unchanged(sweep.kind, old).await?;
-        let last = !found.more;
-        *sweep = match found.entries.last().filter(|_| !last) {
+        let removed = self.remove_unchanged(sweep.kind, expired).await?;
+        let is_last = !page.more;
+        *sweep = match page.entries.last().filter(|_| !is_last) {
             // Appending a zero byte gives the next possible key.
-            Some(entry) => Sweep { from: [&entry.key[..], &[0]].concat().into(), oldest, ..*sweep },
+            Some(entry) => Sweep { next_key: [&entry.key[..], &[0]].concat().into(), oldest, ..*sweep },
             None => Sweep::new(sweep.kind),
         };
-        Ok(Step { removed, last, oldest: oldest.filter(|_| last) })
+        Ok(Step { removed, is_last, oldest: oldest.filter(|_| is_last) })
     }
 
     /// Deletes entries in one transaction, skipping any that changed since they were read. Returns the number deleted.
-    async fn remove_unchanged(&self, kind: Expiring, mut entries: Vec<&Entry>) -> Result<usize, ApiError> {
+    async fn remove_unchanged(&self, kind: ExpiringKind, mut entries: Vec<&Entry>) -> Result<usize, ApiError> {
         while !entries.is_empty() {
             let txn = Txn {
                 conditions: entries.iter().map(|e| (e.key.clone(), Condition::ModifiedAt(e.modified))).collect(),
@@ -125,7 +125,7 @@ impl Storage {
             };
             match self.store().commit(txn).await.map_err(store_error)? {
                 Commit::Done { revision } => {
-                    let prefix = keys::kind(&kind.resource());
+                    let prefix = keys::resource_prefix(&kind.resource());
                     for entry in &entries {
                         if let Some(parts) = keys::KeyParts::parse(&entry.key, &prefix) {
                             self.refund(parts.cluster, usage::size(entry), revision).await;

@@ -5,29 +5,29 @@ use bytes::Bytes;
 use store::KeyRange;
 
 /// The common prefix of all object keys.
-pub(crate) const OBJECTS: &str = "r/";
+pub(crate) const OBJECTS_PREFIX: &str = "r/";
 /// The namespace segment of cluster-scoped objects.
 const NO_NAMESPACE: &str = "_";
 
 /// Concatenates the prefix of a resource and `rest`, with one allocation.
-fn key<const N: usize>(resource: &GroupResource, rest: [&str; N]) -> String {
+fn build_key<const N: usize>(resource: &GroupResource, rest: [&str; N]) -> String {
     let group = if resource.group.is_empty() { "core" } else { &resource.group };
-    let parts = [OBJECTS, group, "/", &resource.resource, "/"];
+    let parts = [OBJECTS_PREFIX, group, "/", &resource.resource, "/"];
     let mut key = String::with_capacity(parts.iter().chain(&rest).map(|part| part.len()).sum());
     parts.iter().chain(&rest).for_each(|part| key.push_str(part));
     key
 }
 
 /// The prefix of a resource in all clusters.
-pub(crate) fn kind(resource: &GroupResource) -> String {
-    key(resource, [])
+pub(crate) fn resource_prefix(resource: &GroupResource) -> String {
+    build_key(resource, [])
 }
 
 /// The prefix of a resource in one cluster, and optionally in one namespace.
 pub(crate) fn cluster_prefix(resource: &GroupResource, cluster: &str, namespace: Option<&str>) -> String {
     match namespace {
-        Some(namespace) => key(resource, [cluster, "/", namespace, "/"]),
-        None => key(resource, [cluster, "/"]),
+        Some(namespace) => build_key(resource, [cluster, "/", namespace, "/"]),
+        None => build_key(resource, [cluster, "/"]),
     }
 }
 
@@ -43,16 +43,16 @@ pub(crate) fn relative(namespace: Option<&str>, name: &str) -> String {
 
 /// Key of an object.
 pub(crate) fn object(resource: &GroupResource, cluster: &str, namespace: Option<&str>, name: &str) -> Bytes {
-    key(resource, [cluster, "/", namespace.unwrap_or(NO_NAMESPACE), "/", name]).into()
+    build_key(resource, [cluster, "/", namespace.unwrap_or(NO_NAMESPACE), "/", name]).into()
 }
 
 /// Key of a logical cluster's record.
 pub(crate) fn logical_cluster(name: &str) -> Bytes {
-    [LOGICAL_CLUSTERS, name].concat().into()
+    [LOGICAL_CLUSTERS_PREFIX, name].concat().into()
 }
 
 /// The prefix of all logical cluster records.
-pub(crate) const LOGICAL_CLUSTERS: &str = "lc/";
+pub(crate) const LOGICAL_CLUSTERS_PREFIX: &str = "lc/";
 
 /// The key that marks a logical cluster as purged, so that its name cannot be reused.
 pub(crate) fn purged(name: &str) -> Bytes {
@@ -60,22 +60,22 @@ pub(crate) fn purged(name: &str) -> Bytes {
 }
 
 /// Key of an allocated Service address.
-pub(crate) fn address(cluster: &str, address: &str) -> Bytes {
+pub(crate) fn cluster_ip(cluster: &str, address: &str) -> Bytes {
     format!("ip/{cluster}/{address}").into()
 }
 
 /// Key of an allocated node port.
-pub(crate) fn port(cluster: &str, port: i64) -> Bytes {
+pub(crate) fn node_port(cluster: &str, port: i64) -> Bytes {
     format!("port/{cluster}/{port}").into()
 }
 
 /// The key that serializes changes to the accepted names of a cluster's CRDs.
-pub(crate) fn names(cluster: &str) -> Bytes {
+pub(crate) fn crd_names(cluster: &str) -> Bytes {
     format!("names/{cluster}/").into()
 }
 
 /// The key that serializes changes to a namespace's quota usage. It exists while the namespace has a ResourceQuota.
-pub(crate) fn ledger(cluster: &str, namespace: &str) -> Bytes {
+pub(crate) fn quota_ledger(cluster: &str, namespace: &str) -> Bytes {
     format!("quota/{cluster}/{namespace}").into()
 }
 
@@ -93,9 +93,9 @@ pub(crate) struct KeyParts<'a> {
 }
 
 impl<'a> KeyParts<'a> {
-    /// Parses a key that starts with the resource prefix `kind`.
-    pub(crate) fn parse(key: &'a [u8], kind: &str) -> Option<Self> {
-        let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(kind)?.splitn(3, '/');
+    /// Parses a key that starts with the resource prefix `prefix`.
+    pub(crate) fn parse(key: &'a [u8], prefix: &str) -> Option<Self> {
+        let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(prefix)?.splitn(3, '/');
         let (cluster, namespace, name) = (parts.next()?, parts.next()?, parts.next()?);
         Some(Self { cluster, namespace: (namespace != NO_NAMESPACE).then_some(namespace), name })
     }

@@ -2,9 +2,9 @@
 
 use super::OpenError;
 use super::conversion::Converter;
-use super::custom_kinds::{self, DIGEST};
+use super::custom_kinds::{self, DIGEST_FIELD};
 use super::encoding::Object;
-use super::expire::Expiring;
+use super::expire::ExpiringKind;
 use super::logical_clusters::LogicalClusterKind;
 use crate::expressions::SchemaRules;
 use apimachinery::definition::{
@@ -31,39 +31,39 @@ pub struct Kind {
     /// The resource under whose keys the objects are stored.
     storage_resource: GroupResource,
     storage_version: StorageVersion,
-    prefix: String,
+    key_prefix: String,
     name_rule: NameRule,
-    expires: Option<Expiring>,
+    expiring_kind: Option<ExpiringKind>,
     is_crd: bool,
     managed_schema: Arc<Schema>,
     /// The fields that field management ignores in writes to the main resource, to `status` and to other subresources.
-    ignored: [FieldSet; 3],
+    ignored_fields: [FieldSet; 3],
     /// The CEL rules of a custom kind, compiled on the first write.
     schema_rules: OnceLock<SchemaRules>,
-    fields: Vec<Selectable>,
+    fields: Vec<SelectableField>,
 }
 
 /// A field that field selectors can use.
 #[derive(Debug)]
-struct Selectable {
+struct SelectableField {
     name: String,
     /// The paths to read. The first non-empty value is used.
     paths: Vec<String>,
     /// The value of an absent field.
-    absent: &'static str,
+    default_value: &'static str,
 }
 
-impl Selectable {
+impl SelectableField {
     fn new(definition: &ResourceDefinition, resource: &GroupResource, name: &str) -> Self {
         let source_paths = apimachinery::builtin::selected_from(resource, name);
         let paths = if source_paths.is_empty() { &[name] } else { source_paths };
-        let absent = paths.first().map_or("", |path| absent(&definition.schema, path));
-        Self { name: name.to_owned(), paths: paths.iter().map(|path| (*path).to_owned()).collect(), absent }
+        let default_value = paths.first().map_or("", |path| zero_value(&definition.schema, path));
+        Self { name: name.to_owned(), paths: paths.iter().map(|path| (*path).to_owned()).collect(), default_value }
     }
 
     fn value(&self, object: &Value) -> String {
-        let mut values = self.paths.iter().filter_map(|path| field(object, path));
-        values.find(|value| !value.is_empty()).unwrap_or_else(|| self.absent.to_owned())
+        let mut values = self.paths.iter().filter_map(|path| string_at_path(object, path));
+        values.find(|value| !value.is_empty()).unwrap_or_else(|| self.default_value.to_owned())
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) enum StorageVersion {
     Custom {
         schema_id: String,
         /// The size of the CRD.
-        bytes: usize,
+        crd_size_bytes: usize,
         converter: Arc<Converter>,
         /// The CRD's storage version, or `None` if it is this one.
         stored: Option<Arc<Kind>>,
@@ -98,17 +98,17 @@ impl Kind {
     pub(crate) fn custom(
         definition: ResourceDefinition,
         schema_id: String,
-        bytes: usize,
+        crd_size_bytes: usize,
         converter: Arc<Converter>,
         stored: Option<Arc<Self>>,
     ) -> Self {
-        Self::new(definition, StorageVersion::Custom { schema_id, bytes, converter, stored })
+        Self::new(definition, StorageVersion::Custom { schema_id, crd_size_bytes, converter, stored })
     }
 
     pub(crate) fn new(definition: ResourceDefinition, storage_version: StorageVersion) -> Self {
         let resource = definition.group_resource();
         let fields = definition.selectable_fields.iter();
-        let fields = fields.map(|name| Selectable::new(&definition, &resource, name)).collect();
+        let fields = fields.map(|name| SelectableField::new(&definition, &resource, name)).collect();
         let name_rule = apimachinery::builtin::name_rule(&resource);
         let mut internal_resource = resource.clone();
         if definition.audience == Audience::Workspaces && resource.group.ends_with(".kcp.io") {
@@ -119,11 +119,11 @@ impl Kind {
             _ => internal_resource.clone(),
         };
         Self {
-            prefix: super::keys::kind(&storage_resource),
+            key_prefix: super::keys::resource_prefix(&storage_resource),
             managed_schema: managed_schema(&definition.schema),
-            ignored: ignored(&definition),
+            ignored_fields: ignored_fields(&definition),
             definition: Arc::new(definition),
-            expires: Expiring::of(&storage_resource),
+            expiring_kind: ExpiringKind::of(&storage_resource),
             is_crd: custom_kinds::is_crd(&resource),
             storage_version,
             storage_resource,
@@ -177,8 +177,8 @@ impl Kind {
         self.definition.verbs.iter().any(|verb| verb == "get")
     }
 
-    pub(crate) fn prefix(&self) -> &str {
-        &self.prefix
+    pub(crate) fn key_prefix(&self) -> &str {
+        &self.key_prefix
     }
 
     pub(crate) fn name_rule(&self) -> NameRule {
@@ -191,8 +191,8 @@ impl Kind {
     }
 
     /// The size of the kind's CRD, or zero for a registered kind.
-    pub(crate) fn bytes(&self) -> usize {
-        if let StorageVersion::Custom { bytes, .. } = self.storage_version { bytes } else { 0 }
+    pub(crate) fn crd_size_bytes(&self) -> usize {
+        if let StorageVersion::Custom { crd_size_bytes, .. } = self.storage_version { crd_size_bytes } else { 0 }
     }
 
     /// Whether [`Self::schema_rules`] returns without compiling.
@@ -202,13 +202,13 @@ impl Kind {
 
     /// The CEL validation rules. Only custom kinds have them.
     pub(crate) fn schema_rules(&self) -> Option<&SchemaRules> {
-        let custom = matches!(self.storage_version, StorageVersion::Custom { .. });
-        custom.then(|| self.schema_rules.get_or_init(|| SchemaRules::new(&self.definition.schema)))
+        let is_custom = matches!(self.storage_version, StorageVersion::Custom { .. });
+        is_custom.then(|| self.schema_rules.get_or_init(|| SchemaRules::new(&self.definition.schema)))
     }
 
     /// The fields that a write of `part` cannot change, which field management ignores.
-    pub(crate) fn ignored(&self, part: Part) -> &FieldSet {
-        let [main, status, none] = &self.ignored;
+    pub(crate) fn ignored_fields(&self, part: Part) -> &FieldSet {
+        let [main, status, none] = &self.ignored_fields;
         match part {
             Part::Status => status,
             Part::Edit(_) => none,
@@ -220,11 +220,11 @@ impl Kind {
     pub(crate) fn encode(&self, object: &Value) -> Object {
         let fields = self.fields.iter().map(|field| (field.name.as_str(), field.value(object)));
         let digest = match &self.storage_version {
-            StorageVersion::Custom { schema_id, .. } => Some((DIGEST, schema_id.clone())),
-            _ => self.is_crd.then(|| (DIGEST, custom_kinds::digest(object))),
+            StorageVersion::Custom { schema_id, .. } => Some((DIGEST_FIELD, schema_id.clone())),
+            _ => self.is_crd.then(|| (DIGEST_FIELD, custom_kinds::digest(object))),
         };
-        let written = self.expires.and_then(|kind| kind.write_time_field(object));
-        Object::encode(object, fields.chain(written).chain(digest))
+        let write_time = self.expiring_kind.and_then(|kind| kind.write_time_field(object));
+        Object::encode(object, fields.chain(write_time).chain(digest))
     }
 }
 
@@ -237,18 +237,19 @@ fn managed_schema(schema: &Arc<Schema>) -> Arc<Schema> {
     Arc::new(schema)
 }
 
-fn ignored(definition: &ResourceDefinition) -> [FieldSet; 3] {
-    let top = |names: &mut dyn Iterator<Item = &str>| names.map(|name| vec![Element::field(name)]).collect();
+fn ignored_fields(definition: &ResourceDefinition) -> [FieldSet; 3] {
+    let top_level_fields =
+        |names: &mut dyn Iterator<Item = &str>| names.map(|name| vec![Element::field(name)]).collect();
     if !definition.subresources.status {
         return Default::default();
     }
     let non_status = definition.schema.properties.keys().map(String::as_str);
     let mut non_status = non_status.filter(|name| !matches!(*name, "apiVersion" | "kind" | "metadata" | "status"));
-    [top(&mut std::iter::once("status")), top(&mut non_status), FieldSet::default()]
+    [top_level_fields(&mut std::iter::once("status")), top_level_fields(&mut non_status), FieldSet::default()]
 }
 
 /// The Go zero value of a field, which field selectors use when the field is absent.
-fn absent(schema: &Schema, path: &str) -> &'static str {
+fn zero_value(schema: &Schema, path: &str) -> &'static str {
     let node = path.split('.').try_fold(schema, |schema, name| schema.field(name));
     match node.map(|node| node.type_.as_str()) {
         Some("boolean") => "false",
@@ -257,7 +258,7 @@ fn absent(schema: &Schema, path: &str) -> &'static str {
     }
 }
 
-fn field(object: &Value, path: &str) -> Option<String> {
+fn string_at_path(object: &Value, path: &str) -> Option<String> {
     match path.split('.').try_fold(object, |value, name| value.get(name))? {
         Value::Null => None,
         Value::String(text) => Some(text.clone()),
@@ -275,6 +276,7 @@ pub struct Definitions {
 
 impl Definitions {
     pub(crate) fn new(definitions: Vec<ResourceDefinition>) -> Result<Self, OpenError> {
+        // `kept_as` is the conversion to the storage version. A definition without one is a storage version.
         let stored: HashMap<GroupVersionKind, Arc<Kind>> = definitions
             .iter()
             .filter(|definition| definition.kept_as.is_none())
@@ -294,11 +296,11 @@ impl Definitions {
             };
             let kind = kind.ok_or_else(|| OpenError::KeptAsNothing(definition.group_resource().to_string()))?;
             let versions = by_resource.entry(kind.internal_resource.clone()).or_default();
-            if versions.iter().any(|at| kinds[*at].gvk.version == kind.gvk.version) {
+            if versions.iter().any(|index| kinds[*index].gvk.version == kind.gvk.version) {
                 return Err(OpenError::DuplicateDefinition(kind.resource.to_string()));
             }
-            let at = if matches!(kind.storage_version, StorageVersion::Same) { 0 } else { versions.len() };
-            versions.insert(at, kinds.len());
+            let index = if matches!(kind.storage_version, StorageVersion::Same) { 0 } else { versions.len() };
+            versions.insert(index, kinds.len());
             kinds.push(kind);
         }
         Ok(Self { kinds, by_resource })
@@ -331,7 +333,7 @@ impl Definitions {
     pub fn find(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
         let resource = GroupResource { group: group.to_owned(), resource: resource.to_owned() };
         let versions = self.by_resource.get(&resource)?;
-        versions.iter().filter_map(|at| self.kinds.get(*at)).find(|kind| kind.gvk.version == version)
+        versions.iter().filter_map(|index| self.kinds.get(*index)).find(|kind| kind.gvk.version == version)
     }
 }
 

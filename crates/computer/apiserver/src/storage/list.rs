@@ -1,11 +1,11 @@
 //! Lists objects at a consistent revision, merging stored objects with the base layer.
 
-use super::base::in_cluster;
+use super::base::instantiate;
 use super::encoding::{Object, Stored};
 use super::keys::{self, KeyParts};
 use super::kinds::Kind;
 use super::logical_clusters::LogicalClusterRecord;
-use super::selection::{Continue, ListOptions, Selection};
+use super::selection::{ContinueToken, ListOptions, Selection};
 use super::{Storage, store_error};
 use apimachinery::status::ApiError;
 use serde_json::Value;
@@ -44,18 +44,18 @@ impl Item {
 pub(crate) struct Page {
     pub(crate) items: Vec<Item>,
     pub(crate) revision: Revision,
-    pub(crate) rest: Option<Continue>,
+    pub(crate) next_page: Option<ContinueToken>,
 }
 
 /// The smallest key range that contains a selection.
-pub(crate) fn range(kind: &Kind, record: Option<&LogicalClusterRecord>, selection: &Selection) -> KeyRange {
-    let Some(record) = record else { return KeyRange::prefix(kind.prefix().to_owned()) };
+pub(crate) fn range(kind: &Kind, cluster_record: Option<&LogicalClusterRecord>, selection: &Selection) -> KeyRange {
+    let Some(cluster_record) = cluster_record else { return KeyRange::prefix(kind.key_prefix().to_owned()) };
     let namespace = selection.namespace.as_deref();
     match selection.exact_name() {
         Some(name) if namespace.is_some() == kind.is_namespaced() => {
-            KeyRange::key(keys::object(kind.storage_resource(), &record.name, namespace, name))
+            KeyRange::key(keys::object(kind.storage_resource(), &cluster_record.name, namespace, name))
         }
-        _ => KeyRange::prefix(keys::cluster_prefix(kind.storage_resource(), &record.name, namespace)),
+        _ => KeyRange::prefix(keys::cluster_prefix(kind.storage_resource(), &cluster_record.name, namespace)),
     }
 }
 
@@ -63,20 +63,20 @@ impl Storage {
     pub(crate) async fn list_values(
         &self,
         kind: &Kind,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         namespace: Option<&str>,
     ) -> Result<Vec<Value>, ApiError> {
-        self.select_values(kind, record, &Selection::everything(namespace)).await
+        self.select_values(kind, cluster_record, &Selection::everything(namespace)).await
     }
 
     pub(crate) async fn select_values(
         &self,
         kind: &Kind,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         selection: &Selection,
     ) -> Result<Vec<Value>, ApiError> {
-        let found = self.find(kind, Some(record), selection, &ListOptions::default()).await?;
-        found.items.iter().map(|item| item.value(false)).collect()
+        let page = self.list_page(kind, Some(cluster_record), selection, &ListOptions::default()).await?;
+        page.items.iter().map(|item| item.value(false)).collect()
     }
 
     /// Fails if the store has not reached the `requested` revision.
@@ -85,110 +85,122 @@ impl Storage {
         if requested > newest { Err(store_error(store::Error::Future { requested, newest })) } else { Ok(()) }
     }
 
-    /// Reads one page in key order. If `record` is `None`, reads all clusters and omits the base layer.
-    pub(crate) async fn find(
+    /// Reads one page in key order. If `cluster_record` is `None`, reads all clusters and omits the base layer.
+    pub(crate) async fn list_page(
         &self,
         kind: &Kind,
-        record: Option<&LogicalClusterRecord>,
+        cluster_record: Option<&LogicalClusterRecord>,
         selection: &Selection,
         options: &ListOptions,
     ) -> Result<Page, ApiError> {
-        if let Some(requested) = options.at_least {
+        if let Some(requested) = options.min_revision {
             self.require_revision(requested)?;
         }
-        let mut range = range(kind, record, selection);
-        let mut at = options.at;
-        if let Some(from) = &options.from {
-            at = from.revision();
-            let start = format!("{}{}", kind.prefix(), from.start);
+        let mut range = range(kind, cluster_record, selection);
+        let mut read_revision = options.exact_revision;
+        if let Some(token) = &options.continue_token {
+            read_revision = token.revision();
+            let start = format!("{}{}", kind.key_prefix(), token.start);
             if !range.contains(start.as_bytes()) {
                 return Err(ApiError::bad_request("continue key is not valid: it belongs to another list"));
             }
             range.start = start.into();
         }
-        let mut base = match record {
-            Some(record) => self.base_items(kind, record, &range),
+        let mut base = match cluster_record {
+            Some(cluster_record) => self.base_items(kind, cluster_record, &range),
             None => VecDeque::new(),
         };
         let limit = options.limit.unwrap_or(usize::MAX);
-        let page = NonZeroUsize::new(self.limits().page_entries.min(limit.saturating_add(1)));
+        let batch_size = NonZeroUsize::new(self.limits().page_entries.min(limit.saturating_add(1)));
         let mut items: Vec<Item> = Vec::new();
         loop {
-            let read = self.store().range(&range, RangeOptions { at, limit: page }).await.map_err(|error| {
-                match (error, &options.from) {
-                    (store::Error::Compacted { .. }, Some(from)) => from.expired(),
-                    (error, _) => store_error(error),
-                }
-            })?;
-            let revision = read.revision;
-            if at.is_none() && record.is_some_and(|record| record.revision() > revision) {
+            let batch =
+                self.store().range(&range, RangeOptions { at: read_revision, limit: batch_size }).await.map_err(
+                    |error| match (error, &options.continue_token) {
+                        (store::Error::Compacted { .. }, Some(token)) => token.expired(),
+                        (error, _) => store_error(error),
+                    },
+                )?;
+            let revision = batch.revision;
+            if read_revision.is_none()
+                && cluster_record.is_some_and(|cluster_record| cluster_record.revision() > revision)
+            {
                 base.clear();
             }
-            at = Some(revision);
-            let more = read.more;
-            let last = read.entries.last().map(|entry| entry.key.clone());
-            let mut found = Self::merge(kind, read.entries, &mut base, !more)?;
-            self.convert_all_from_storage(kind, record, found.iter_mut().map(|item| &mut item.object).collect())
-                .await?;
-            for item in found {
+            read_revision = Some(revision);
+            let has_more = batch.more;
+            let last_key = batch.entries.last().map(|entry| entry.key.clone());
+            let mut candidates = Self::merge(kind, batch.entries, &mut base, !has_more)?;
+            self.convert_all_from_storage(
+                kind,
+                cluster_record,
+                candidates.iter_mut().map(|item| &mut item.object).collect(),
+            )
+            .await?;
+            for item in candidates {
                 if !item.key_parts().is_some_and(|key_parts| selection.matches(key_parts, &item.object)) {
                     continue;
                 }
                 if items.len() == limit {
-                    return Ok(Page { items, revision, rest: Some(Continue::new(revision, item.key)) });
+                    return Ok(Page { items, revision, next_page: Some(ContinueToken::new(revision, item.key)) });
                 }
                 items.push(item);
             }
-            match last {
-                Some(last) if more => {
-                    let mut next = last.to_vec();
+            match last_key {
+                Some(last_key) if has_more => {
+                    let mut next = last_key.to_vec();
                     next.push(0);
                     range.start = next.into();
                 }
-                _ => return Ok(Page { items, revision, rest: None }),
+                _ => return Ok(Page { items, revision, next_page: None }),
             }
         }
     }
 
     /// Estimates the number of objects after a page. A modified base object is counted twice.
-    pub(crate) async fn remaining(
+    pub(crate) async fn count_remaining(
         &self,
         kind: &Kind,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         selection: &Selection,
-        rest: &Continue,
+        next_page: &ContinueToken,
     ) -> Result<usize, ApiError> {
-        let mut range = range(kind, Some(record), selection);
-        range.start = format!("{}{}", kind.prefix(), rest.start).into();
-        let stored = self.store().count(&range, rest.revision()).await.map_err(store_error)?;
-        Ok(stored + self.base_items(kind, record, &range).len())
+        let mut range = range(kind, Some(cluster_record), selection);
+        range.start = format!("{}{}", kind.key_prefix(), next_page.start).into();
+        let stored = self.store().count(&range, next_page.revision()).await.map_err(store_error)?;
+        Ok(stored + self.base_items(kind, cluster_record, &range).len())
     }
 
     /// The base objects in a range, in key order.
-    fn base_items(&self, kind: &Kind, record: &LogicalClusterRecord, range: &KeyRange) -> VecDeque<Item> {
-        let cluster = format!("{}{}/", kind.prefix(), record.name);
+    fn base_items(&self, kind: &Kind, cluster_record: &LogicalClusterRecord, range: &KeyRange) -> VecDeque<Item> {
+        let cluster_prefix = format!("{}{}/", kind.key_prefix(), cluster_record.name);
         let start = std::str::from_utf8(&range.start).unwrap_or_default();
-        let from = start.strip_prefix(&cluster).unwrap_or_default();
+        let from = start.strip_prefix(&cluster_prefix).unwrap_or_default();
         self.base()
             .range(kind, "", from)
-            .filter(|(key, _)| range.contains(format!("{cluster}{key}").as_bytes()))
+            .filter(|(key, _)| range.contains(format!("{cluster_prefix}{key}").as_bytes()))
             .map(|(key, object)| Item {
-                object: in_cluster(kind, record, key, object),
-                revision: record.revision(),
-                key: format!("{}/{key}", record.name),
+                object: instantiate(kind, cluster_record, key, object),
+                revision: cluster_record.revision(),
+                key: format!("{}/{key}", cluster_record.name),
             })
             .collect()
     }
 
-    /// Merges stored entries with the base objects that sort before them, or with all that remain at the `end` of the
+    /// Merges stored entries with the base objects that sort before them, or with all that remain at the end of the
     /// range. A stored entry hides the base object with the same key.
-    fn merge(kind: &Kind, entries: Vec<Entry>, base: &mut VecDeque<Item>, end: bool) -> Result<Vec<Item>, ApiError> {
+    fn merge(
+        kind: &Kind,
+        entries: Vec<Entry>,
+        base: &mut VecDeque<Item>,
+        is_last_batch: bool,
+    ) -> Result<Vec<Item>, ApiError> {
         let mut items = Vec::with_capacity(entries.len());
         for entry in entries {
-            let Some(key) = entry.key.strip_prefix(kind.prefix().as_bytes()) else { continue };
+            let Some(key) = entry.key.strip_prefix(kind.key_prefix().as_bytes()) else { continue };
             let key = String::from_utf8_lossy(key).into_owned();
-            let before = base.iter().take_while(|item| item.key < key).count();
-            items.extend(base.drain(..before));
+            let preceding_count = base.iter().take_while(|item| item.key < key).count();
+            items.extend(base.drain(..preceding_count));
             if base.front().is_some_and(|item| item.key == key) {
                 base.pop_front();
             }
@@ -196,7 +208,7 @@ impl Storage {
                 items.push(Item { object, revision: entry.modified, key });
             }
         }
-        if end {
+        if is_last_batch {
             items.extend(base.drain(..));
         }
         Ok(items)

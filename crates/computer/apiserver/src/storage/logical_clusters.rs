@@ -54,7 +54,7 @@ impl LogicalClusterRecord {
             tracing::error!(%error, "the record of a logical cluster is corrupt");
             ApiError::internal("the record of the logical cluster is corrupt")
         })?;
-        let name = entry.key.strip_prefix(keys::LOGICAL_CLUSTERS.as_bytes()).unwrap_or_default();
+        let name = entry.key.strip_prefix(keys::LOGICAL_CLUSTERS_PREFIX.as_bytes()).unwrap_or_default();
         record.name = String::from_utf8_lossy(name).into_owned();
         record.revision = entry.modified.0;
         Ok(record)
@@ -89,7 +89,7 @@ pub(crate) fn new_authority(name: &str) -> Result<Authority, ApiError> {
 impl Storage {
     /// Returns the record of a logical cluster, or `None` if it does not exist or was purged.
     pub(crate) async fn logical_cluster(&self, name: &str) -> Result<Option<Arc<LogicalClusterRecord>>, ApiError> {
-        if !valid_name(name) {
+        if !is_valid_name(name) {
             return Ok(None);
         }
         let Some(entry) = self.store().get(&keys::logical_cluster(name), None).await.map_err(store_error)? else {
@@ -104,13 +104,13 @@ impl Storage {
     }
 
     pub(crate) async fn has_logical_cluster(&self, name: &str) -> Result<bool, ApiError> {
-        Ok(valid_name(name)
+        Ok(is_valid_name(name)
             && self.store().get(&keys::logical_cluster(name), None).await.map_err(store_error)?.is_some())
     }
 
     /// Lists all logical clusters, sorted by name.
     pub(crate) async fn logical_clusters(&self) -> Result<Vec<Arc<LogicalClusterRecord>>, ApiError> {
-        let range = KeyRange::prefix(keys::LOGICAL_CLUSTERS);
+        let range = KeyRange::prefix(keys::LOGICAL_CLUSTERS_PREFIX);
         let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
         found.entries.iter().map(|entry| LogicalClusterRecord::decode(entry).map(Arc::new)).collect()
     }
@@ -141,16 +141,16 @@ impl Storage {
     /// Deletes a cluster's record, which invalidates its credentials, and then its objects and `other_keys`.
     /// Idempotent.
     pub(crate) async fn purge_logical_cluster(&self, name: &str, other_keys: Vec<KeyRange>) -> Result<(), ApiError> {
-        if !valid_name(name) {
+        if !is_valid_name(name) {
             return Ok(());
         }
-        let (key, purged) = (keys::logical_cluster(name), keys::purged(name));
+        let (key, purged_key) = (keys::logical_cluster(name), keys::purged(name));
         if self.store().get(&key, None).await.map_err(store_error)?.is_some() {
-            let ops = vec![Op::Delete { key: key.clone() }, Op::Put { key: purged, value: Bytes::new() }];
+            let ops = vec![Op::Delete { key: key.clone() }, Op::Put { key: purged_key, value: Bytes::new() }];
             // Every write to the cluster is conditional on the record, so none can commit after this.
             self.store().commit(Txn { conditions: Vec::new(), ops }).await.map_err(store_error)?;
             self.0.records.remove(name);
-        } else if self.store().get(&purged, None).await.map_err(store_error)?.is_none() {
+        } else if self.store().get(&purged_key, None).await.map_err(store_error)?.is_none() {
             return Ok(());
         }
         self.refund(name, u64::MAX, self.store().revision()).await;
@@ -186,8 +186,8 @@ impl Storage {
             let mut end = last.key.to_vec();
             end.push(0);
             let end = Bytes::from(end);
-            let part = KeyRange { start: range.start.clone(), end: Some(end.clone()) };
-            let txn = Txn { conditions: Vec::new(), ops: vec![Op::DeleteRange { range: part }] };
+            let batch = KeyRange { start: range.start.clone(), end: Some(end.clone()) };
+            let txn = Txn { conditions: Vec::new(), ops: vec![Op::DeleteRange { range: batch }] };
             self.store().commit(txn).await.map_err(store_error)?;
             if !found.more {
                 return Ok(());
@@ -198,12 +198,12 @@ impl Storage {
 }
 
 /// Names are used as key segments, so only DNS labels are allowed.
-fn valid_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     apimachinery::validation::dns1123_label(name).is_empty()
 }
 
 pub(crate) fn check_cluster_name(name: &str) -> Result<(), ApiError> {
-    if valid_name(name) {
+    if is_valid_name(name) {
         return Ok(());
     }
     Err(ApiError::bad_request(format!("{name:?} is not a valid logical cluster name")))

@@ -7,7 +7,7 @@ use uuid::Uuid;
 /// The alphabet of generated names. As in Kubernetes, it has no vowels and no easily confused characters.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// `generateName` is truncated to this length before the suffix is added.
-const MAX_GENERATED_BASE: usize = 58;
+const MAX_NAME_PREFIX_BYTES: usize = 58;
 const SUFFIX_LEN: usize = 5;
 
 /// The current time, truncated to seconds like all metadata timestamps.
@@ -31,12 +31,12 @@ pub(crate) fn random() -> u64 {
 }
 
 /// Appends a random suffix to a `generateName` prefix.
-pub(crate) fn generate_name(base: &str) -> String {
-    let mut end = base.len().min(MAX_GENERATED_BASE);
-    while !base.is_char_boundary(end) {
+pub(crate) fn generate_name(prefix: &str) -> String {
+    let mut end = prefix.len().min(MAX_NAME_PREFIX_BYTES);
+    while !prefix.is_char_boundary(end) {
         end -= 1;
     }
-    let mut name = base[..end].to_owned();
+    let mut name = prefix[..end].to_owned();
     for byte in Uuid::new_v4().as_bytes().iter().take(SUFFIX_LEN) {
         name.push(char::from(SUFFIX_ALPHABET[usize::from(*byte) % SUFFIX_ALPHABET.len()]));
     }
@@ -44,13 +44,13 @@ pub(crate) fn generate_name(base: &str) -> String {
 }
 
 /// A string field; empty when absent.
-pub(crate) fn text<'a>(value: &'a Value, key: &str) -> &'a str {
+pub(crate) fn string_field<'a>(value: &'a Value, key: &str) -> &'a str {
     value.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// A field of `metadata`; empty when absent.
 pub(crate) fn field<'a>(object: &'a Value, key: &str) -> &'a str {
-    object.get("metadata").map(|metadata| text(metadata, key)).unwrap_or_default()
+    object.get("metadata").map(|metadata| string_field(metadata, key)).unwrap_or_default()
 }
 
 /// Returns `metadata` for modification. See [`object_mut`].
@@ -86,10 +86,10 @@ pub(crate) fn finalizers(object: &Value) -> Vec<String> {
 
 /// Adds a finalizer, unless the object has it.
 pub(crate) fn add_finalizer(object: &mut Value, finalizer: &str) {
-    let mut all = finalizers(object);
-    if !all.iter().any(|existing| existing == finalizer) {
-        all.push(finalizer.to_owned());
-        metadata_mut(object).insert("finalizers".into(), all.into());
+    let mut names = finalizers(object);
+    if !names.iter().any(|existing| existing == finalizer) {
+        names.push(finalizer.to_owned());
+        metadata_mut(object).insert("finalizers".into(), names.into());
     }
 }
 

@@ -33,7 +33,7 @@ impl Target<'_> {
         keys::object(self.kind.storage_resource(), &self.record.name, self.namespace, self.name)
     }
 
-    fn relative(&self) -> String {
+    fn relative_key(&self) -> String {
         keys::relative(self.namespace, self.name)
     }
 
@@ -42,48 +42,48 @@ impl Target<'_> {
         ApiError::not_found(group, resource, self.name)
     }
 
-    pub(crate) fn conflict(&self, why: &str) -> ApiError {
+    pub(crate) fn conflict(&self, message: &str) -> ApiError {
         let GroupResource { group, resource } = self.kind.resource();
-        ApiError::conflict(group, resource, self.name, why)
+        ApiError::conflict(group, resource, self.name, message)
     }
 
     /// The 409 error for a stale resource version.
-    pub(crate) fn modified(&self) -> ApiError {
+    pub(crate) fn stale_version_error(&self) -> ApiError {
         let GroupResource { group, resource } = self.kind.resource();
         ApiError::modified(group, resource, self.name)
     }
 
     /// Checks a UID precondition. An empty one always holds.
     pub(crate) fn check_uid(&self, expected: &str, object: &Value) -> Result<(), ApiError> {
-        let found = meta::field(object, "uid");
-        if expected.is_empty() || expected == found {
+        let actual = meta::field(object, "uid");
+        if expected.is_empty() || expected == actual {
             return Ok(());
         }
         Err(self
-            .conflict(&format!("Precondition failed: UID in precondition: {expected}, UID in object meta: {found}")))
+            .conflict(&format!("Precondition failed: UID in precondition: {expected}, UID in object meta: {actual}")))
     }
 
     /// Checks a resource version precondition. An empty one or `0` always holds.
-    pub(crate) fn check_revision(&self, expected: &str, slot: &Slot) -> Result<(), ApiError> {
+    pub(crate) fn check_revision(&self, expected: &str, current: &ObjectState) -> Result<(), ApiError> {
         if expected.is_empty() || expected == "0" {
             return Ok(());
         }
         let expected: u64 = expected.parse().map_err(|_| {
             ApiError::bad_request(format!("metadata.resourceVersion: Invalid value: {expected:?}: must be a number"))
         })?;
-        if Revision(expected) == slot.revision { Ok(()) } else { Err(self.modified()) }
+        if Revision(expected) == current.revision { Ok(()) } else { Err(self.stale_version_error()) }
     }
 }
 
-/// Like [`Slot`], but the object's JSON is not parsed.
-pub(crate) struct RawSlot {
+/// Like [`ObjectState`], but the object's JSON is not parsed.
+pub(crate) struct RawObjectState {
     pub(crate) object: Option<(Object, Revision)>,
     condition: Condition,
     in_base: bool,
 }
 
 /// The current state of an object's key.
-pub(crate) struct Slot {
+pub(crate) struct ObjectState {
     /// `None` if the object does not exist.
     pub(crate) value: Option<Value>,
     /// Its resource version.
@@ -118,7 +118,7 @@ impl Namespace {
     }
 
     fn is_deleting(&self) -> Result<bool, ApiError> {
-        Ok(self.object.mentions("deletionTimestamp") && meta::is_deleting(self.value()?))
+        Ok(self.object.may_contain_field("deletionTimestamp") && meta::is_deleting(self.value()?))
     }
 }
 
@@ -131,9 +131,9 @@ pub(crate) enum CommitResult {
 
 impl Storage {
     /// Reads an object without parsing it, falling back to the base layer.
-    pub(crate) async fn raw_slot(&self, target: &Target<'_>) -> Result<RawSlot, ApiError> {
-        let relative = target.relative();
-        let in_base = self.base().contains(target.kind, &relative);
+    pub(crate) async fn read_raw_state(&self, target: &Target<'_>) -> Result<RawObjectState, ApiError> {
+        let relative_key = target.relative_key();
+        let in_base = self.base().contains(target.kind, &relative_key);
         let entry = self.store().get(&target.key(), None).await.map_err(store_error)?;
         let (object, condition) = match entry {
             Some(entry) => {
@@ -147,21 +147,21 @@ impl Storage {
                 (object, Condition::ModifiedAt(entry.modified))
             }
             None => {
-                let object = self.base().get(target.kind, target.record, &relative);
+                let object = self.base().get(target.kind, target.record, &relative_key);
                 (object.map(|object| (object, target.record.revision())), Condition::Absent)
             }
         };
-        Ok(RawSlot { object, condition, in_base })
+        Ok(RawObjectState { object, condition, in_base })
     }
 
     /// Reads and parses an object, falling back to the base layer.
-    pub(crate) async fn slot(&self, target: &Target<'_>) -> Result<Slot, ApiError> {
-        let RawSlot { object, condition, in_base } = self.raw_slot(target).await?;
+    pub(crate) async fn read_state(&self, target: &Target<'_>) -> Result<ObjectState, ApiError> {
+        let RawObjectState { object, condition, in_base } = self.read_raw_state(target).await?;
         let (value, revision) = match object {
             Some((object, revision)) => (Some(object.value(revision, None)?), revision),
             None => (None, Revision(0)),
         };
-        Ok(Slot { value, revision, condition, in_base })
+        Ok(ObjectState { value, revision, condition, in_base })
     }
 
     /// Reads the Namespace for a new object. Returns `None` if Namespaces are not a registered kind.
@@ -170,20 +170,22 @@ impl Storage {
     /// If the Namespace does not exist or is terminating.
     pub(crate) async fn active_namespace(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         namespace: &str,
-        created: &Kind,
+        object_kind: &Kind,
         name: &str,
     ) -> Result<Option<ActiveNamespace>, ApiError> {
         let resource = GroupResource { group: String::new(), resource: "namespaces".into() };
         let Some(kind) = self.definitions().resource(&resource) else { return Ok(None) };
-        let target = Target { record, kind, namespace: None, name: namespace };
-        let slot = self.raw_slot(&target).await?;
-        let (object, revision) = slot.object.ok_or_else(|| target.not_found())?;
+        let target = Target { record: cluster_record, kind, namespace: None, name: namespace };
+        let current = self.read_raw_state(&target).await?;
+        let (object, revision) = current.object.ok_or_else(|| target.not_found())?;
         let found = Namespace { object, revision, value: OnceLock::new() };
         if found.is_deleting()? {
-            let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
-            let mut error = ApiError::forbidden(&created.resource().group, &created.resource().resource, name, &why);
+            let message =
+                format!("unable to create new content in namespace {namespace} because it is being terminated");
+            let mut error =
+                ApiError::forbidden(&object_kind.resource().group, &object_kind.resource().resource, name, &message);
             if let Some(details) = &mut error.details {
                 details["causes"] = json!([{
                     "reason": "NamespaceTerminating",
@@ -193,33 +195,33 @@ impl Storage {
             }
             return Err(error);
         }
-        Ok(Some(ActiveNamespace { namespace: found, condition: (target.key(), slot.condition) }))
+        Ok(Some(ActiveNamespace { namespace: found, condition: (target.key(), current.condition) }))
     }
 
     /// The operation that removes an object. A base object is hidden by a tombstone, or recreated.
-    pub(crate) fn removal_op(&self, target: &Target<'_>, slot: &Slot) -> Op {
+    pub(crate) fn removal_op(&self, target: &Target<'_>, current: &ObjectState) -> Op {
         let key = target.key();
-        if !slot.in_base {
+        if !current.in_base {
             return Op::Delete { key };
         }
-        let recreate = self.base().recreate(target.kind, &target.relative());
-        Op::Put { key, value: recreate.map_or_else(tombstone, |object| object.bytes()) }
+        let recreated = self.base().recreate(target.kind, &target.relative_key());
+        Op::Put { key, value: recreated.map_or_else(tombstone, |object| object.bytes()) }
     }
 
     /// Like [`Self::commit`], but meters the write if it has an `allowance`, and ends the sessions of `revocation`. It
     /// runs in a task of its own, so that a cancelled request cannot skip these steps.
     pub(crate) async fn commit_detached(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         txn: Txn,
         allowance: Option<Allowance>,
         revocation: Option<Revocation>,
     ) -> Result<CommitResult, ApiError> {
-        let (storage, record) = (self.clone(), record.clone());
+        let (storage, cluster_record) = (self.clone(), cluster_record.clone());
         let task = runtime::spawn(async move {
             let result = match allowance {
-                Some(allowance) => storage.commit_metered(&record, txn, allowance).await?,
-                None => storage.commit(&record, txn).await?,
+                Some(allowance) => storage.commit_metered(&cluster_record, txn, allowance).await?,
+                None => storage.commit(&cluster_record, txn).await?,
             };
             if let (CommitResult::Done(_), Some(revocation)) = (&result, revocation) {
                 storage.sessions().end(&revocation);
@@ -230,12 +232,16 @@ impl Storage {
     }
 
     /// Commits a transaction, on the additional condition that the logical cluster still exists.
-    pub(crate) async fn commit(&self, record: &LogicalClusterRecord, mut txn: Txn) -> Result<CommitResult, ApiError> {
-        let cluster = keys::logical_cluster(&record.name);
-        txn.conditions.push((cluster.clone(), Condition::Present));
+    pub(crate) async fn commit(
+        &self,
+        cluster_record: &LogicalClusterRecord,
+        mut txn: Txn,
+    ) -> Result<CommitResult, ApiError> {
+        let cluster_key = keys::logical_cluster(&cluster_record.name);
+        txn.conditions.push((cluster_key.clone(), Condition::Present));
         match self.store().commit(txn).await.map_err(store_error)? {
             Commit::Done { revision } => Ok(CommitResult::Done(revision)),
-            Commit::Conflict { key, .. } if key == cluster => Err(no_such_cluster(&record.name)),
+            Commit::Conflict { key, .. } if key == cluster_key => Err(no_such_cluster(&cluster_record.name)),
             Commit::Conflict { key, .. } => Ok(CommitResult::Conflict(key)),
         }
     }

@@ -58,9 +58,9 @@ impl Reader {
         name: &str,
     ) -> Result<Option<Value>, ApiError> {
         let kind = self.definitions().resource(resource).ok_or_else(ApiError::no_such_path)?.clone();
-        let Some(record) = self.logical_cluster(cluster).await? else { return Ok(None) };
-        let target = Target { record: &record, kind: &kind, namespace, name };
-        Ok(self.0.slot(&target).await?.value)
+        let Some(cluster_record) = self.logical_cluster(cluster).await? else { return Ok(None) };
+        let target = Target { record: &cluster_record, kind: &kind, namespace, name };
+        Ok(self.0.read_state(&target).await?.value)
     }
 
     /// Lists the objects of a kind, in one namespace or in all.
@@ -74,8 +74,8 @@ impl Reader {
         namespace: Option<&str>,
     ) -> Result<Vec<Value>, ApiError> {
         let kind = self.definitions().resource(resource).ok_or_else(ApiError::no_such_path)?.clone();
-        let Some(record) = self.logical_cluster(cluster).await? else { return Ok(Vec::new()) };
-        self.0.list_values(&kind, &record, namespace).await
+        let Some(cluster_record) = self.logical_cluster(cluster).await? else { return Ok(Vec::new()) };
+        self.0.list_values(&kind, &cluster_record, namespace).await
     }
 
     /// Like [`Self::get`], for a cluster whose record is already loaded. Returns `None` if `name` is `None` or the kind
@@ -85,7 +85,7 @@ impl Reader {
     /// If the store fails.
     pub async fn get_in(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         resource: &GroupResource,
         namespace: Option<&str>,
         name: Option<&str>,
@@ -93,7 +93,7 @@ impl Reader {
         let (Some(name), Some(kind)) = (name, self.definitions().resource(resource)) else {
             return Ok(None);
         };
-        Ok(self.0.slot(&Target { record, kind, namespace, name }).await?.value)
+        Ok(self.0.read_state(&Target { record: cluster_record, kind, namespace, name }).await?.value)
     }
 
     /// Like [`Self::list`], for a cluster whose record is already loaded. An unregistered kind has no objects.
@@ -102,12 +102,12 @@ impl Reader {
     /// If the store fails.
     pub async fn list_in(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         resource: &GroupResource,
         namespace: Option<&str>,
     ) -> Result<Vec<Value>, ApiError> {
         match self.definitions().resource(resource) {
-            Some(kind) => self.0.list_values(kind, record, namespace).await,
+            Some(kind) => self.0.list_values(kind, cluster_record, namespace).await,
             None => Ok(Vec::new()),
         }
     }
@@ -121,62 +121,64 @@ impl Reader {
     ) -> Result<Vec<Value>, ApiError> {
         let pods = GroupResource { group: String::new(), resource: "pods".into() };
         let kind = self.definitions().resource(&pods).ok_or_else(ApiError::no_such_path)?.clone();
-        let Some(record) = self.logical_cluster(cluster).await? else { return Ok(Vec::new()) };
-        let selection = Selection::of_field(namespace, "spec.nodeName", node)?;
-        self.0.select_values(&kind, &record, &selection).await
+        let Some(cluster_record) = self.logical_cluster(cluster).await? else { return Ok(Vec::new()) };
+        let selection = Selection::by_field(namespace, "spec.nodeName", node)?;
+        self.0.select_values(&kind, &cluster_record, &selection).await
     }
 
     /// Lists the EndpointSlices of a Service.
     pub(crate) async fn endpoint_slices(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         namespace: &str,
         service: &str,
     ) -> Result<Vec<Value>, ApiError> {
         let slices = GroupResource { group: "discovery.k8s.io".into(), resource: "endpointslices".into() };
         let kind = self.definitions().resource(&slices).ok_or_else(ApiError::no_such_path)?;
-        let selection = Selection::of_label(namespace, "kubernetes.io/service-name", service)?;
-        self.0.select_values(kind, record, &selection).await
+        let selection = Selection::by_label(namespace, "kubernetes.io/service-name", service)?;
+        self.0.select_values(kind, cluster_record, &selection).await
     }
 
     /// Finds a registered or custom kind by its group, version and kind name.
     pub(crate) async fn find_kind(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         group: &str,
         version: &str,
         kind: &str,
     ) -> Result<Option<Arc<Kind>>, ApiError> {
-        let has_gvk = |known: &&Arc<Kind>| {
-            let gvk = &known.gvk;
+        let has_gvk = |candidate: &&Arc<Kind>| {
+            let gvk = &candidate.gvk;
             gvk.kind == kind && gvk.group == group && gvk.version == version
         };
-        if let Some(known) = self.definitions().served_in(record.kind).filter(|known| known.is_stored()).find(has_gvk) {
-            return Ok(Some(Arc::clone(known)));
+        if let Some(candidate) =
+            self.definitions().served_in(cluster_record.kind).filter(|candidate| candidate.is_stored()).find(has_gvk)
+        {
+            return Ok(Some(Arc::clone(candidate)));
         }
-        Ok(self.0.custom_kinds(record).await?.0.iter().find(has_gvk).cloned())
+        Ok(self.0.custom_kinds(cluster_record).await?.0.iter().find(has_gvk).cloned())
     }
 
     /// Reads an object of a registered or custom kind.
     pub(crate) async fn object(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         kind: &Kind,
         namespace: Option<&str>,
         name: &str,
     ) -> Result<Option<Value>, ApiError> {
-        Ok(self.0.slot(&Target { record, kind, namespace, name }).await?.value)
+        Ok(self.0.read_state(&Target { record: cluster_record, kind, namespace, name }).await?.value)
     }
 
     /// Lists the objects that match a label selector.
-    pub(crate) async fn selected(
+    pub(crate) async fn list_by_labels(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         kind: &Kind,
         namespace: Option<&str>,
         labels: &LabelSelector,
     ) -> Result<Vec<Value>, ApiError> {
-        let mut objects = self.0.list_values(kind, record, namespace).await?;
+        let mut objects = self.0.list_values(kind, cluster_record, namespace).await?;
         objects.retain(|object| labels.matches(&object["metadata"]["labels"]));
         Ok(objects)
     }
@@ -184,38 +186,38 @@ impl Reader {
     /// Converts an object between two versions of a resource, by way of the storage version.
     pub(crate) async fn convert_version(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         from: &Kind,
         to: &Kind,
         object: &Value,
     ) -> Result<Value, ApiError> {
-        let stored = Stored::decode(&self.0.encode_for_storage(from, record, object).await?)?.object();
+        let stored = Stored::decode(&self.0.encode_for_storage(from, cluster_record, object).await?)?.object();
         let stored = stored.ok_or_else(|| ApiError::internal("an encoded object decoded as a tombstone"))?;
-        let mut converted = self.0.convert_from_storage(to, Some(record), stored).await?.parse()?;
+        let mut converted = self.0.convert_from_storage(to, Some(cluster_record), stored).await?.parse()?;
         // The storage encoding does not include the resource version.
-        let version = object["metadata"].get("resourceVersion").cloned();
-        meta::set(meta::metadata_mut(&mut converted), "resourceVersion", version);
+        let resource_version = object["metadata"].get("resourceVersion").cloned();
+        meta::set(meta::metadata_mut(&mut converted), "resourceVersion", resource_version);
         Ok(converted)
     }
 
     /// Finds a registered or custom kind by its plural name.
     pub(crate) async fn kind(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         group: &str,
         version: &str,
         resource: &str,
     ) -> Result<Option<Arc<Kind>>, ApiError> {
-        self.0.kind(record, group, version, resource).await
+        self.0.kind(cluster_record, group, version, resource).await
     }
 
     /// Returns the other groups and versions in which a cluster serves the objects of `kind`.
-    pub(crate) async fn equivalents(
+    pub(crate) async fn equivalent_kinds(
         &self,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         kind: &Kind,
     ) -> Result<Vec<Arc<Kind>>, ApiError> {
-        self.0.equivalents(record, kind).await
+        self.0.equivalent_kinds(cluster_record, kind).await
     }
 
     /// The revision at which a cluster's admission webhooks or policies last changed, or `None` if it never had any.

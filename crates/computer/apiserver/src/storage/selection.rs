@@ -30,26 +30,26 @@ impl Selection {
     }
 
     /// Selects the objects in `namespace` whose `field` equals `value`.
-    pub(crate) fn of_field(namespace: &str, field: &str, value: &str) -> Result<Self, ApiError> {
-        Self::everything(Some(namespace)).with(field, value)
+    pub(crate) fn by_field(namespace: &str, field: &str, value: &str) -> Result<Self, ApiError> {
+        Self::everything(Some(namespace)).with_field(field, value)
     }
 
     /// Selects the objects in `namespace` whose `label` equals `value`.
-    pub(crate) fn of_label(namespace: &str, label: &str, value: &str) -> Result<Self, ApiError> {
+    pub(crate) fn by_label(namespace: &str, label: &str, value: &str) -> Result<Self, ApiError> {
         let labels = LabelSelector::parse(&format!("{label}={value}"))?;
         Ok(Self { labels, ..Self::everything(Some(namespace)) })
     }
 
     /// Restricts the selection to one name.
     pub(crate) fn named(self, name: &str) -> Result<Self, ApiError> {
-        self.with("metadata.name", name)
+        self.with_field("metadata.name", name)
     }
 
-    fn with(mut self, field: &str, value: &str) -> Result<Self, ApiError> {
-        let others = self.fields.to_string();
+    fn with_field(mut self, field: &str, value: &str) -> Result<Self, ApiError> {
+        let existing_selector = self.fields.to_string();
         let value = value.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
-        let comma = if others.is_empty() { "" } else { "," };
-        self.fields = FieldSelector::parse(&format!("{field}={value}{comma}{others}"))?;
+        let comma = if existing_selector.is_empty() { "" } else { "," };
+        self.fields = FieldSelector::parse(&format!("{field}={value}{comma}{existing_selector}"))?;
         Ok(self)
     }
 
@@ -77,7 +77,7 @@ impl Selection {
 
 /// The decoded `continue` token of a paginated list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Continue {
+pub(crate) struct ContinueToken {
     /// Version of the token.
     v: String,
     /// The revision of the list. -1 means the latest, and is used after the original revision was compacted.
@@ -86,7 +86,7 @@ pub(crate) struct Continue {
     pub(crate) start: String,
 }
 
-impl Continue {
+impl ContinueToken {
     pub(crate) fn new(revision: Revision, start: String) -> Self {
         Self { v: "meta.k8s.io/v1".into(), rv: i64::try_from(revision.0).unwrap_or(-1), start }
     }
@@ -98,7 +98,7 @@ impl Continue {
 
     /// The 410 error for a compacted revision. It includes a token that continues at the latest revision.
     pub(crate) fn expired(&self) -> ApiError {
-        let rest = Self { rv: -1, ..self.clone() };
+        let at_latest = Self { rv: -1, ..self.clone() };
         let mut error = ApiError::expired(
             "The provided continue parameter is too old to display a consistent list result. You can start a new list \
              without the continue parameter, or use the continue token in this response to retrieve the remainder of \
@@ -106,7 +106,7 @@ impl Continue {
              created, modified, or deleted between the time the first chunk was returned and now may show up in the \
              list.",
         );
-        error.continue_token = Some(rest.encode());
+        error.continue_token = Some(at_latest.encode());
         error
     }
 
@@ -121,8 +121,8 @@ impl Continue {
             .and_then(|json| serde_json::from_slice::<Self>(&json).ok())
             .filter(|token| token.v == "meta.k8s.io/v1")
             .ok_or_else(|| {
-                let why = "continue key is not valid: encoded version is unknown or damaged";
-                ApiError::bad_request(format!("invalid continue token: {why}"))
+                let message = "continue key is not valid: encoded version is unknown or damaged";
+                ApiError::bad_request(format!("invalid continue token: {message}"))
             })
     }
 }
@@ -131,11 +131,11 @@ impl Continue {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListOptions {
     /// The exact revision to read at. `None` means the latest.
-    pub(crate) at: Option<Revision>,
+    pub(crate) exact_revision: Option<Revision>,
     /// The minimum acceptable revision.
-    pub(crate) at_least: Option<Revision>,
+    pub(crate) min_revision: Option<Revision>,
     /// Maximum number of objects.
     pub(crate) limit: Option<usize>,
     /// Continues an earlier page.
-    pub(crate) from: Option<Continue>,
+    pub(crate) continue_token: Option<ContinueToken>,
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use store::Revision;
 
-fn pods() -> super::Kind {
+fn pod_kind() -> super::Kind {
     let definitions = apimachinery::builtin::definitions();
     super::Kind::new(
         definitions.into_iter().find(|definition| definition.names.plural == "pods").unwrap(),
@@ -25,12 +25,12 @@ fn keys_round_trip() {
     let key = keys::object(&deployments, "c", Some("ns"), "x:y");
     assert_eq!(key, "r/apps/deployments/c/ns/x:y");
     let key_parts = KeyParts { cluster: "c", namespace: Some("ns"), name: "x:y" };
-    assert_eq!(KeyParts::parse(&key, &keys::kind(&deployments)), Some(key_parts));
-    assert_eq!(KeyParts::parse(&key, &keys::kind(&nodes)), None);
+    assert_eq!(KeyParts::parse(&key, &keys::resource_prefix(&deployments)), Some(key_parts));
+    assert_eq!(KeyParts::parse(&key, &keys::resource_prefix(&nodes)), None);
     let key = keys::object(&nodes, "c", None, "n1");
     assert_eq!(key, "r/core/nodes/c/_/n1");
     let key_parts = KeyParts { cluster: "c", namespace: None, name: "n1" };
-    assert_eq!(KeyParts::parse(&key, &keys::kind(&nodes)), Some(key_parts));
+    assert_eq!(KeyParts::parse(&key, &keys::resource_prefix(&nodes)), Some(key_parts));
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn objects_round_trip() {
         });
         let mut sent = object.clone();
         sent["metadata"]["resourceVersion"] = "1".into();
-        let bytes = pods().encode(&sent).bytes();
+        let bytes = pod_kind().encode(&sent).bytes();
         let stored = Stored::decode(&bytes).unwrap().object().unwrap();
         let mut expected = object.clone();
         expected["metadata"]["resourceVersion"] = "7".into();
@@ -60,11 +60,11 @@ fn objects_round_trip() {
         expected["metadata"]["annotations"]["kcp.io/cluster"] = "c".into();
         // All-cluster reads omit the managed fields.
         meta::metadata_mut(&mut expected).remove("managedFields");
-        let named = stored.value(Revision(7), Some("c")).unwrap();
-        assert_eq!(named, expected);
+        let with_cluster = stored.value(Revision(7), Some("c")).unwrap();
+        assert_eq!(with_cluster, expected);
         // The annotation is never stored.
-        let again = pods().encode(&named);
-        assert!(again.value(Revision(7), None).unwrap()["metadata"]["annotations"].get("kcp.io/cluster").is_none());
+        let reencoded = pod_kind().encode(&with_cluster);
+        assert!(reencoded.value(Revision(7), None).unwrap()["metadata"]["annotations"].get("kcp.io/cluster").is_none());
         assert_eq!((stored.field("spec.nodeName"), stored.field("status.podIP")), (Some("n1"), Some("")));
         assert_eq!((stored.field("spec.hostNetwork"), stored.field("other")), (Some("false"), None));
         let selected = LabelSelector::parse("app=y").unwrap().matches(&stored);
@@ -75,11 +75,12 @@ fn objects_round_trip() {
 #[test]
 fn corrupt_values_are_errors() {
     assert!(matches!(Stored::decode(&tombstone()).unwrap(), Stored::Tombstone));
-    let good = pods().encode(&json!({"metadata": {"name": "x", "labels": {"a": "b"}}})).bytes();
-    for length in 0..good.len() {
+    let valid = pod_kind().encode(&json!({"metadata": {"name": "x", "labels": {"a": "b"}}})).bytes();
+    for length in 0..valid.len() {
         // A truncated value may fail or decode differently, but must not panic.
-        let cut = Stored::decode(&good.slice(..length)).ok().and_then(Stored::object);
-        let _ = cut.map(|object| (object.value(Revision(1), Some("c")), object.field("spec.nodeName").map(str::len)));
+        let truncated = Stored::decode(&valid.slice(..length)).ok().and_then(Stored::object);
+        let _ =
+            truncated.map(|object| (object.value(Revision(1), Some("c")), object.field("spec.nodeName").map(str::len)));
     }
     for bytes in [&b""[..], &b"\x02"[..], &b"\x01\xff\xff\xff\xff\xff\xff\xff\xff"[..], &b"\x01\0\0\0\0\0\0\0\x05"[..]]
     {

@@ -143,7 +143,7 @@ impl Storage {
                 Op::Delete { key } => (key, 0),
                 Op::DeleteRange { .. } => continue,
             };
-            if key.starts_with(keys::OBJECTS.as_bytes()) {
+            if key.starts_with(keys::OBJECTS_PREFIX.as_bytes()) {
                 before += self.store().get(key, None).await.map_err(store_error)?.as_ref().map_or(0, size);
                 after += new_size as u64;
             }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use std::path::Path;
 
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 const POLICY: &str = "
 apiVersion: audit.k8s.io/v1
@@ -29,7 +29,7 @@ async fn start_with_audit(directory: &Path) -> TestServer {
 }
 
 /// Stops the server, which flushes the audit log, and returns its events.
-async fn events(mut env: TestServer, directory: &Path) -> Vec<Value> {
+async fn stop_and_read_events(mut env: TestServer, directory: &Path) -> Vec<Value> {
     env.shutdown.trigger();
     (&mut env.task).await.unwrap();
     let log = std::fs::read_to_string(directory.join("audit.log")).unwrap();
@@ -42,18 +42,18 @@ async fn events_record_user_verb_and_outcome() {
     let env = start_with_audit(directory.path()).await;
     let admin = env.admin("root").await;
     let headers = [("audit-id", "mine"), ("user-agent", "test"), ("content-type", "application/json")];
-    let map = json!({"metadata": {"generateName": "m-"}, "data": {"k": "v"}});
-    let created = send_with(&admin, "POST", MAPS, &headers, Bytes::from(map.to_string())).await;
+    let config_map = json!({"metadata": {"generateName": "m-"}, "data": {"k": "v"}});
+    let created = send_with(&admin, "POST", CONFIG_MAPS, &headers, Bytes::from(config_map.to_string())).await;
     assert_eq!((created.status, created.headers["audit-id"].to_str().unwrap()), (201, "mine"));
     let secret = json!({"metadata": {"name": "s"}, "stringData": {"password": "hunter2"}});
     assert_eq!(post(&admin, "/api/v1/namespaces/default/secrets", secret).await.status, 201);
     get(&admin, "/version").await;
-    assert_eq!(get(&admin, &format!("{MAPS}/none")).await.status, 404);
+    assert_eq!(get(&admin, &format!("{CONFIG_MAPS}/none")).await.status, 404);
     let user = env.user("root", "eve", &[]).await;
     assert_eq!(get(&user, "/clusters/root/api/v1/pods?limit=1").await.status, 403);
     assert_eq!(get(&env.with_token("invalid"), "/api/v1/pods").await.status, 401);
 
-    let events = events(env, directory.path()).await;
+    let events = stop_and_read_events(env, directory.path()).await;
     let summary: Vec<(&str, &str, &Value)> = events
         .iter()
         .map(|event| {
@@ -72,14 +72,14 @@ async fn events_record_user_verb_and_outcome() {
     ];
     assert_eq!(summary, expected.map(|(level, verb, code)| (level, verb, &*Box::leak(Box::new(json!(code))))));
 
-    let [created, secret, missing, rejected, unknown] = &events[..] else { panic!("{events:?}") };
+    let [created, secret, missing, rejected, unauthenticated] = &events[..] else { panic!("{events:?}") };
     let name = &created["responseObject"]["metadata"]["name"];
     assert!(name.as_str().unwrap().starts_with("m-"));
     let reference = json!({"resource": "configmaps", "namespace": "default", "name": name, "apiVersion": "v1"});
     assert_eq!(created["objectRef"], reference);
     assert_eq!(
         (&created["auditID"], &created["userAgent"], &created["requestURI"]),
-        (&json!("mine"), &json!("test"), &json!(MAPS))
+        (&json!("mine"), &json!("test"), &json!(CONFIG_MAPS))
     );
     assert_eq!((&created["user"]["username"], &created["sourceIPs"]), (&json!("admin"), &json!(["127.0.0.1"])));
     assert_eq!(created["requestObject"]["data"], json!({"k": "v"}));
@@ -89,11 +89,11 @@ async fn events_record_user_verb_and_outcome() {
     assert!(!events.iter().any(|event| event.to_string().contains("hunter2")));
     assert_eq!(missing["responseStatus"]["reason"], "NotFound");
     assert_eq!(rejected["annotations"]["authorization.k8s.io/decision"], "forbid");
-    assert_eq!(unknown["user"]["username"], "");
+    assert_eq!(unauthenticated["user"]["username"], "");
 }
 
 #[tokio::test]
-async fn impersonation_watches_and_reasons() {
+async fn events_record_impersonation_watch_stages_and_rbac_reasons() {
     let directory = tempfile::tempdir().unwrap();
     let env = start_with_audit(directory.path()).await;
     let admin = env.admin("root").await;
@@ -109,7 +109,7 @@ async fn impersonation_watches_and_reasons() {
     let watched = send(&admin, "GET", "/api/v1/pods?watch=true&timeoutSeconds=1", Value::Null).await;
     assert_eq!(watched.status, 200);
 
-    let events = events(env, directory.path()).await;
+    let events = stop_and_read_events(env, directory.path()).await;
     let [_, listed, started, ended] = &events[..] else { panic!("{events:?}") };
     assert_eq!(
         (&listed["user"]["username"], &listed["impersonatedUser"]["username"]),
@@ -150,19 +150,21 @@ async fn events_include_admission_annotations() {
     )
     .await;
     let unreachable_webhook = json!({"url": "https://127.0.0.1:1/"});
-    for (role, name, client) in [("mutating", "m", hook.client()), ("validating", "v", unreachable_webhook)] {
+    for (webhook_type, name, client_config) in
+        [("mutating", "m", hook.client_config()), ("validating", "v", unreachable_webhook)]
+    {
         let webhook = json!({
-            "name": format!("{name}.example.com"), "clientConfig": client, "sideEffects": "None",
+            "name": format!("{name}.example.com"), "clientConfig": client_config, "sideEffects": "None",
             "admissionReviewVersions": ["v1"], "rules": [rule], "failurePolicy": "Ignore",
         });
-        let path = format!("/apis/admissionregistration.k8s.io/v1/{role}webhookconfigurations");
+        let path = format!("/apis/admissionregistration.k8s.io/v1/{webhook_type}webhookconfigurations");
         let created = post(&admin, &path, json!({"metadata": {"name": name}, "webhooks": [webhook]})).await;
         assert_eq!(created.status, 201, "{}", created.text());
     }
-    let map = json!({"metadata": {"name": "x"}, "data": {"k": "v"}});
-    assert_eq!(post(&admin, MAPS, map).await.status, 201);
+    let config_map = json!({"metadata": {"name": "x"}, "data": {"k": "v"}});
+    assert_eq!(post(&admin, CONFIG_MAPS, config_map).await.status, 201);
 
-    let events = events(env, directory.path()).await;
+    let events = stop_and_read_events(env, directory.path()).await;
     let mut annotations = events.last().unwrap()["annotations"].clone();
     annotations.as_object_mut().unwrap().retain(|key, _| !key.starts_with("authorization") && !key.starts_with("kcp"));
     let failure = r#"[{"message":"no labels","policy":"labels","binding":"labels","expressionIndex":1,"validationActions":["Audit"]}]"#;

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
 /// Creates a cluster and an administrator outside `system:masters`, to whom the escalation check applies.
-async fn tenant(env: &TestServer, cluster: &str) -> HttpTransport {
+async fn create_tenant(env: &TestServer, cluster: &str) -> HttpTransport {
     env.create_cluster(cluster).await;
     let binding = json!({
         "metadata": {"name": "owner"},
@@ -38,13 +38,13 @@ async fn create_while_others_are_blocked(prefix: &str, resource: &str) {
     };
     let (mut blocked, mut connections) = (JoinSet::new(), Vec::new());
     for number in 0..4 {
-        let client = tenant(&env, &format!("blocked-{number}")).await;
+        let client = create_tenant(&env, &format!("blocked-{number}")).await;
         let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
         assert_eq!(post(&client, path, configuration.clone()).await.status, 201);
         blocked.spawn(create(client));
         connections.push(tokio::time::timeout(TIMEOUT, webhook.accept()).await.unwrap().unwrap());
     }
-    assert_eq!(create(tenant(&env, "healthy").await).await, 201);
+    assert_eq!(create(create_tenant(&env, "healthy").await).await, 201);
     assert!(blocked.try_join_next().is_none(), "a request waited for another cluster's webhook to time out");
     drop(connections);
     assert_eq!(blocked.join_all().await, [500; 4]);

@@ -6,13 +6,13 @@ use base64::engine::general_purpose::STANDARD;
 use controller_runtime::{ClientCredential, Transport};
 use serde_json::{Value, json};
 
-const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 /// A key and a CSR for `/O=dev/O=ops/O=qa/CN=jane`, generated with OpenSSL.
-const RSA: [&str; 2] = [include_str!("data/rsa.key"), include_str!("data/rsa.csr")];
-const EC: [&str; 2] = [include_str!("data/ec.key"), include_str!("data/ec.csr")];
+const RSA_KEY_AND_CSR: [&str; 2] = [include_str!("data/rsa.key"), include_str!("data/rsa.csr")];
+const EC_KEY_AND_CSR: [&str; 2] = [include_str!("data/ec.key"), include_str!("data/ec.csr")];
 
-fn request(name: &str, signer: &str, pem: &str) -> Value {
+fn csr_object(name: &str, signer: &str, pem: &str) -> Value {
     let spec = json!({
         "request": STANDARD.encode(pem), "signerName": signer, "usages": ["client auth"], "expirationSeconds": 3600,
         "username": "spoofed", "groups": ["system:masters"],
@@ -22,10 +22,10 @@ fn request(name: &str, signer: &str, pem: &str) -> Value {
 
 /// Approves or denies a CSR as `kubectl certificate` does, by updating it with a condition.
 async fn set_approval(client: &impl Transport, name: &str, type_: &str) -> crate::support::TestResponse {
-    let mut request = get(client, &format!("{REQUESTS}/{name}")).await.json();
+    let mut request = get(client, &format!("{CSRS}/{name}")).await.json();
     let condition = json!({"type": type_, "status": "True", "reason": "Kubectl", "message": "set by a test"});
     request["status"]["conditions"] = json!([condition]);
-    send(client, "PUT", &format!("{REQUESTS}/{name}/approval"), request).await
+    send(client, "PUT", &format!("{CSRS}/{name}/approval"), request).await
 }
 
 #[tokio::test]
@@ -33,8 +33,8 @@ async fn approved_csr_is_signed_immediately() {
     let env = start().await;
     env.create_cluster("a").await;
     let admin = env.admin("a").await;
-    for (name, [key, pem]) in [("rsa", RSA), ("ec", EC)] {
-        let created = post(&admin, REQUESTS, request(name, CLIENT, pem)).await;
+    for (name, [key, pem]) in [("rsa", RSA_KEY_AND_CSR), ("ec", EC_KEY_AND_CSR)] {
+        let created = post(&admin, CSRS, csr_object(name, CLIENT_SIGNER, pem)).await;
         assert_eq!(created.status, 201, "{}", created.text());
         assert_eq!(created.json()["spec"]["username"], "admin", "the server sets the requesting user");
         let approved = set_approval(&admin, name, "Approved").await;
@@ -60,7 +60,7 @@ async fn approval_and_signing_require_signer_permissions() {
     let rule = |verbs: &[&str], resource: &str, names: &[&str]| json!({"apiGroups": ["certificates.k8s.io"], "verbs": verbs, "resources": [resource], "resourceNames": names});
     let roles = [
         ("ann", vec![]),
-        ("ben", vec![rule(&["approve"], "signers", &[CLIENT])]),
+        ("ben", vec![rule(&["approve"], "signers", &[CLIENT_SIGNER])]),
         ("cat", vec![rule(&["approve"], "signers", &["kubernetes.io/*"])]),
         ("dan", vec![rule(&["approve", "sign"], "signers", &["example.com/x"])]),
     ];
@@ -78,16 +78,16 @@ async fn approval_and_signing_require_signer_permissions() {
     }
     // (signer, user, `Ok(whether a certificate is issued)` or `Err(signer named in the error)`)
     let table = [
-        (CLIENT, "ann", Err(CLIENT)),
-        (CLIENT, "ben", Ok(true)),
-        (CLIENT, "cat", Ok(true)),
-        (CLIENT, "dan", Err(CLIENT)),
+        (CLIENT_SIGNER, "ann", Err(CLIENT_SIGNER)),
+        (CLIENT_SIGNER, "ben", Ok(true)),
+        (CLIENT_SIGNER, "cat", Ok(true)),
+        (CLIENT_SIGNER, "dan", Err(CLIENT_SIGNER)),
         ("example.com/x", "ben", Err("example.com/x")),
         ("example.com/x", "dan", Ok(false)),
     ];
     for (number, (signer, user, expected)) in table.into_iter().enumerate() {
         let name = format!("r{number}");
-        assert_eq!(post(&admin, REQUESTS, request(&name, signer, EC[1])).await.status, 201);
+        assert_eq!(post(&admin, CSRS, csr_object(&name, signer, EC_KEY_AND_CSR[1])).await.status, 201);
         let client = env.user("root", user, &[]).await;
         let response = set_approval(&client, &name, "Approved").await;
         match expected {
@@ -104,7 +104,7 @@ async fn approval_and_signing_require_signer_permissions() {
     }
     // Only the signer may set the certificate, and the status subresource cannot approve or deny.
     let certificate = json!({"status": {"certificate": STANDARD.encode(env.ca_pem())}});
-    let path = format!("{REQUESTS}/r5/status");
+    let path = format!("{CSRS}/r5/status");
     let (ben, dan) = (env.user("root", "ben", &[]).await, env.user("root", "dan", &[]).await);
     assert_eq!(send(&ben, "PATCH", &path, certificate.clone()).await.status, 403);
     assert_eq!(send(&ben, "PATCH", &path, json!({"metadata": {"labels": {"a": "b"}}})).await.status, 200);
@@ -117,21 +117,22 @@ async fn approval_and_signing_require_signer_permissions() {
 async fn invalid_and_denied_csrs_get_no_certificate() {
     let env = start().await;
     let admin = env.admin("root").await;
-    let mut der = x509_parser::pem::parse_x509_pem(EC[1].as_bytes()).unwrap().1.contents;
+    let mut der = x509_parser::pem::parse_x509_pem(EC_KEY_AND_CSR[1].as_bytes()).unwrap().1.contents;
     *der.last_mut().unwrap() ^= 1;
     let forged =
         format!("-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n", STANDARD.encode(der));
-    let rejected = post(&admin, REQUESTS, request("x", CLIENT, &forged)).await;
+    let rejected = post(&admin, CSRS, csr_object("x", CLIENT_SIGNER, &forged)).await;
     assert_eq!(rejected.status, 422, "{}", rejected.text());
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:masters");
-    let masters = params.serialize_request(&rcgen::KeyPair::generate().unwrap()).unwrap().pem().unwrap();
-    let rejected = post(&admin, REQUESTS, request("x", CLIENT, &masters)).await;
+    let masters_csr = params.serialize_request(&rcgen::KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+    let rejected = post(&admin, CSRS, csr_object("x", CLIENT_SIGNER, &masters_csr)).await;
     assert_eq!(rejected.status, 403, "{}", rejected.text());
     let error_text = "use of kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed";
     assert!(rejected.json()["message"].as_str().unwrap().ends_with(error_text), "{}", rejected.text());
     // The kubelet signer fails a CSR whose subject is not a node.
-    let created = post(&admin, REQUESTS, request("node", "kubernetes.io/kube-apiserver-client-kubelet", EC[1])).await;
+    let created =
+        post(&admin, CSRS, csr_object("node", "kubernetes.io/kube-apiserver-client-kubelet", EC_KEY_AND_CSR[1])).await;
     assert_eq!(created.status, 201, "{}", created.text());
     let failed = set_approval(&admin, "node", "Approved").await.json();
     assert!(failed["status"]["certificate"].is_null());
@@ -139,7 +140,7 @@ async fn invalid_and_denied_csrs_get_no_certificate() {
     assert_eq!((&condition["type"], &condition["reason"]), (&json!("Failed"), &json!("SignerValidationFailure")));
     assert_eq!(condition["message"], "subject organization is not system:nodes");
     // A denied CSR gets no certificate and cannot be approved later.
-    assert_eq!(post(&admin, REQUESTS, request("denied", CLIENT, EC[1])).await.status, 201);
+    assert_eq!(post(&admin, CSRS, csr_object("denied", CLIENT_SIGNER, EC_KEY_AND_CSR[1])).await.status, 201);
     assert!(set_approval(&admin, "denied", "Denied").await.json()["status"]["certificate"].is_null());
     assert_eq!(set_approval(&admin, "denied", "Approved").await.status, 422);
 }

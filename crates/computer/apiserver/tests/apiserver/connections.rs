@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
 
 #[tokio::test]
-async fn http2_and_names_in_the_certificate() {
+async fn serves_http2_with_and_without_a_cluster_prefix() {
     let env = start().await;
     let admin = env.admin("root").await;
     for path in ["/api/v1/namespaces", "/clusters/root/api/v1/namespaces"] {
@@ -35,7 +35,7 @@ async fn http2_and_names_in_the_certificate() {
 }
 
 #[tokio::test]
-async fn http1_with_a_client_certificate() {
+async fn serves_http1_with_a_client_certificate() {
     let env = start().await;
     let credential = env.credential("root", "admin", &[GROUP_MASTERS]).await;
     let mut roots = rustls::RootCertStore::empty();
@@ -75,21 +75,21 @@ async fn client_rejects_an_unknown_ca() {
 }
 
 #[tokio::test]
-async fn bodies_over_the_limit() {
+async fn oversized_bodies_get_413() {
     let env = start_with(support::builder(Options { max_body_bytes: 1000, ..Options::default() }).await).await;
     let admin = env.admin("root").await;
-    let map =
+    let config_map =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": {"k": "x".repeat(2000)}});
-    let response = post(&admin, "/api/v1/namespaces/default/configmaps", map).await;
+    let response = post(&admin, "/api/v1/namespaces/default/configmaps", config_map).await;
     assert_eq!(response.status, 413);
     assert_eq!(response.json()["reason"], "RequestEntityTooLarge");
     assert_eq!(response.json()["message"], "Request entity too large: limit is 1000");
-    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
-    assert_eq!(post(&admin, "/api/v1/namespaces/default/configmaps", map).await.status, 201);
+    let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
+    assert_eq!(post(&admin, "/api/v1/namespaces/default/configmaps", config_map).await.status, 201);
 }
 
 #[tokio::test]
-async fn too_many_requests() {
+async fn watches_over_the_limit_get_429() {
     let options = Options { max_long_running: 0, max_requests_in_flight: 1, ..Options::default() };
     let env = start_with(support::builder(options).await).await;
     let admin = env.admin("root").await;
@@ -104,14 +104,14 @@ async fn large_responses_are_compressed_on_request() {
     let env = start_with(support::builder(Options { gzip_threshold: 2000, ..Options::default() }).await).await;
     let admin = env.admin("root").await;
     let path = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
-    let plain = get(&admin, path).await;
-    assert!(plain.bytes.len() > 2000 && !plain.headers.contains_key("content-encoding"));
+    let uncompressed = get(&admin, path).await;
+    assert!(uncompressed.bytes.len() > 2000 && !uncompressed.headers.contains_key("content-encoding"));
     let compressed = send_with(&admin, "GET", path, &[("accept-encoding", "gzip")], Bytes::new()).await;
     assert_eq!(compressed.headers["content-encoding"], "gzip");
-    assert!(compressed.bytes.len() < plain.bytes.len());
+    assert!(compressed.bytes.len() < uncompressed.bytes.len());
     let mut decompressed = Vec::new();
     flate2::read::GzDecoder::new(&compressed.bytes[..]).read_to_end(&mut decompressed).unwrap();
-    assert_eq!(decompressed, plain.bytes);
+    assert_eq!(decompressed, uncompressed.bytes);
     let small = send_with(&admin, "GET", "/version", &[("accept-encoding", "gzip")], Bytes::new()).await;
     assert!(!small.headers.contains_key("content-encoding"));
 }
@@ -125,11 +125,11 @@ async fn long_list_is_streamed() {
     env.create_cluster("a").await;
     let admin = env.admin("a").await;
     let path = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
-    let whole = get(&admin, &format!("{path}?limit=1000")).await;
-    assert!(whole.json()["items"].as_array().unwrap().len() > 16);
+    let single_page = get(&admin, &format!("{path}?limit=1000")).await;
+    assert!(single_page.json()["items"].as_array().unwrap().len() > 16);
     for _ in 0..3 {
         let paged = get(&admin, path).await;
-        assert_eq!(paged.json(), whole.json());
+        assert_eq!(paged.json(), single_page.json());
         let compressed = send_with(&admin, "GET", path, &[("accept-encoding", "gzip")], Bytes::new()).await;
         assert_eq!(compressed.headers["content-encoding"], "gzip");
         let mut decompressed = Vec::new();
@@ -196,25 +196,25 @@ impl ConnectHandler for Stalled {
 #[tokio::test]
 async fn flooding_cluster_does_not_starve_others() {
     let options = Options { max_requests_in_flight: 3, max_requests_waiting: 3, ..Options::default() };
-    let accounts = GroupResource { group: String::new(), resource: "serviceaccounts".into() };
-    let builder = support::builder(options).await.connect(accounts, "token", Arc::new(Stalled));
+    let service_accounts = GroupResource { group: String::new(), resource: "serviceaccounts".into() };
+    let builder = support::builder(options).await.connect(service_accounts, "token", Arc::new(Stalled));
     let env = start_with(builder).await;
     env.create_cluster("a").await;
     env.create_cluster("b").await;
-    let (flood, quiet) = (env.admin("a").await, env.admin("b").await);
+    let (flooding_client, quiet_client) = (env.admin("a").await, env.admin("b").await);
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token?timeout=3s";
-    let mut responses: FuturesUnordered<_> = (0..8).map(|_| post(&flood, path, json!({}))).collect();
+    let mut responses: FuturesUnordered<_> = (0..8).map(|_| post(&flooding_client, path, json!({}))).collect();
     // One request executes and one is queued. The other six are rejected.
     for _ in 0..6 {
         assert_eq!(responses.next().await.unwrap().status, 429);
     }
-    assert_eq!(get(&quiet, "/api/v1/pods").await.status, 200);
+    assert_eq!(get(&quiet_client, "/api/v1/pods").await.status, 200);
     assert_eq!(get(&env.anonymous(), "/clusters/a/version").await.status, 200);
     while let Some(response) = responses.next().await {
         assert_eq!((response.status, response.json()["reason"].as_str()), (504, Some("Timeout")));
         assert_eq!(response.json()["message"], "Timeout: request did not complete within the allotted timeout");
     }
-    assert_eq!(get(&flood, "/api/v1/pods").await.status, 200);
+    assert_eq!(get(&flooding_client, "/api/v1/pods").await.status, 200);
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/pods";
 
-async fn token(admin: &impl controller_runtime::Transport, cluster: &str, spec: Value) -> String {
+async fn request_token(admin: &impl controller_runtime::Transport, cluster: &str, spec: Value) -> String {
     let path = format!("/clusters/{cluster}/api/v1/namespaces/default/serviceaccounts/default/token");
     let response = post(admin, &path, json!({"spec": spec})).await;
     assert_eq!(response.status, 201, "{}", response.text());
@@ -49,18 +49,18 @@ async fn certificate_cannot_grant_controller_access() {
     assert_eq!(get(&client, &format!("/clusters/*{PODS}")).await.status, 403);
     let local = env.local(&[apiserver::GROUP_CONTROLLERS, GROUP_MASTERS]);
     assert_eq!(get(&local, &format!("/clusters/*{PODS}")).await.status, 200);
-    let plain = env.local(&[GROUP_MASTERS]);
-    assert_eq!(get(&plain, &format!("/clusters/*{PODS}")).await.status, 403);
+    let non_controller = env.local(&[GROUP_MASTERS]);
+    assert_eq!(get(&non_controller, &format!("/clusters/*{PODS}")).await.status, 403);
 }
 
 #[tokio::test]
-async fn anonymous() {
+async fn anonymous_users_can_read_only_health_and_version() {
     let env = start().await;
     let anonymous = env.anonymous();
-    for open in ["/healthz", "/livez", "/readyz?verbose", "/version"] {
-        assert_eq!(get(&anonymous, open).await.status, 200, "{open}");
+    for public_path in ["/healthz", "/livez", "/readyz?verbose", "/version"] {
+        assert_eq!(get(&anonymous, public_path).await.status, 200, "{public_path}");
     }
-    for closed in [
+    for private_path in [
         PODS,
         "/",
         "/api",
@@ -71,8 +71,8 @@ async fn anonymous() {
         "/metrics",
         "/apis/apps/v1/deployments",
     ] {
-        let response = get(&anonymous, closed).await;
-        assert_eq!((response.status, response.json()["kind"].as_str()), (403, Some("Status")), "{closed}");
+        let response = get(&anonymous, private_path).await;
+        assert_eq!((response.status, response.json()["kind"].as_str()), (403, Some("Status")), "{private_path}");
         assert!(response.json()["message"].as_str().unwrap().contains("system:anonymous"), "{}", response.text());
     }
     assert_eq!(get(&anonymous, &format!("/clusters/*{PODS}")).await.status, 401);
@@ -82,12 +82,12 @@ async fn anonymous() {
 /// Anonymous access lets external systems verify a cluster's ServiceAccount tokens.
 #[tokio::test]
 async fn rbac_can_grant_anonymous_access() {
-    const KEYS: &str = "/openid/v1/jwks";
+    const JWKS_PATH: &str = "/openid/v1/jwks";
     let env = start().await;
     env.create_cluster("a").await;
     env.create_cluster("b").await;
     let (anonymous, admin) = (env.anonymous(), env.admin("a").await);
-    assert_eq!(get(&anonymous, &format!("/clusters/a{KEYS}")).await.status, 403);
+    assert_eq!(get(&anonymous, &format!("/clusters/a{JWKS_PATH}")).await.status, 403);
     let binding = json!({
         "metadata": {"name": "issuer-for-everybody"},
         "roleRef": {
@@ -98,13 +98,13 @@ async fn rbac_can_grant_anonymous_access() {
     });
     let bindings = "/clusters/a/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
     assert_eq!(post(&admin, bindings, binding).await.status, 201);
-    for path in [KEYS, "/.well-known/openid-configuration"] {
-        let granted = async {
+    for path in [JWKS_PATH, "/.well-known/openid-configuration"] {
+        let wait_for_access = async {
             while get(&anonymous, &format!("/clusters/a{path}")).await.status != 200 {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(TIMEOUT, granted).await.unwrap();
+        tokio::time::timeout(TIMEOUT, wait_for_access).await.unwrap();
         assert_eq!(get(&anonymous, &format!("/clusters/b{path}")).await.status, 403);
     }
     assert_eq!(get(&anonymous, &format!("/clusters/a{PODS}")).await.status, 403);
@@ -119,23 +119,23 @@ async fn rbac_can_grant_anonymous_access() {
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "system:anonymous"}],
     });
     assert_eq!(post(&admin, bindings, reader_binding).await.status, 201);
-    let seen = async {
+    let wait_for_access = async {
         while get(&anonymous, &format!("/clusters/a{PODS}")).await.status != 200 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(TIMEOUT, seen).await.unwrap();
+    tokio::time::timeout(TIMEOUT, wait_for_access).await.unwrap();
     let exec = "/clusters/a/api/v1/namespaces/default/pods/x/exec?command=sh";
     assert_eq!(get(&anonymous, exec).await.status, 403);
 }
 
 #[tokio::test]
-async fn service_account_tokens() {
+async fn service_account_tokens_are_bound_to_their_cluster_and_audience() {
     let env = start().await;
     env.create_cluster("a").await;
     env.create_cluster("b").await;
     let admin = env.admin("a").await;
-    let bearer = token(&admin, "a", json!({"expirationSeconds": 600})).await;
+    let bearer = request_token(&admin, "a", json!({"expirationSeconds": 600})).await;
     let client = env.with_token(&bearer);
     let review = post(&client, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.json();
     assert_eq!(review["status"]["userInfo"]["username"], "system:serviceaccount:default:default");
@@ -144,23 +144,23 @@ async fn service_account_tokens() {
         assert_eq!(get(&client, &format!("/clusters/{other_cluster}/version")).await.status, 401);
     }
     let path = "/clusters/a/api/v1/namespaces/default/serviceaccounts/default/token";
-    for wrong in [
+    for invalid_request in [
         json!({"kind": "Pod"}),
         json!({"spec": {"audiences": "vault"}}),
         json!({"spec": {"audiences": [1]}}),
         json!({"spec": "x"}),
     ] {
-        assert_eq!(post(&admin, path, wrong.clone()).await.status, 400, "{wrong}");
+        assert_eq!(post(&admin, path, invalid_request.clone()).await.status, 400, "{invalid_request}");
     }
-    let other = token(&admin, "a", json!({"audiences": ["vault"]})).await;
+    let other = request_token(&admin, "a", json!({"audiences": ["vault"]})).await;
     assert_eq!(get(&env.with_token(&other), "/version").await.status, 401, "for another audience");
     let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
     let review = post(&admin, reviews, json!({"spec": {"token": other, "audiences": ["vault", "x"]}})).await.json();
     assert_eq!((&review["status"]["authenticated"], &review["status"]["audiences"]), (&json!(true), &json!(["vault"])));
     let review = post(&env.admin("b").await, reviews, json!({"spec": {"token": bearer}})).await.json();
     assert_eq!(review["status"]["authenticated"], json!(false), "of another cluster");
-    let short = json!({"spec": {"expirationSeconds": 5}});
-    let rejected = post(&admin, "/api/v1/namespaces/default/serviceaccounts/default/token", short).await;
+    let too_short = json!({"spec": {"expirationSeconds": 5}});
+    let rejected = post(&admin, "/api/v1/namespaces/default/serviceaccounts/default/token", too_short).await;
     assert_eq!(rejected.status, 422, "{}", rejected.text());
 }
 
@@ -173,8 +173,8 @@ async fn token_is_invalid_after_its_bound_object_is_deleted() {
     assert_eq!(pod.status, 201, "{}", pod.text());
     let uid = pod.json()["metadata"]["uid"].clone();
     let reference = json!({"kind": "Pod", "apiVersion": "v1", "name": "p", "uid": uid});
-    let bound = env.with_token(&token(&admin, "root", json!({"boundObjectRef": reference})).await);
-    let unbound = env.with_token(&token(&admin, "root", json!({})).await);
+    let bound = env.with_token(&request_token(&admin, "root", json!({"boundObjectRef": reference})).await);
+    let unbound = env.with_token(&request_token(&admin, "root", json!({})).await);
     assert_eq!((get(&bound, "/version").await.status, get(&unbound, "/version").await.status), (200, 200));
     let deleted = send(&admin, "DELETE", "/api/v1/namespaces/default/pods/p?gracePeriodSeconds=0", Value::Null).await;
     assert_eq!(deleted.status, 200, "{}", deleted.text());
@@ -189,7 +189,7 @@ async fn a_purged_clusters_credentials_are_rejected() {
     let env = start().await;
     env.create_cluster("a").await;
     let admin = env.admin("a").await;
-    let bearer = env.with_token(&token(&admin, "a", json!({})).await);
+    let bearer = env.with_token(&request_token(&admin, "a", json!({})).await);
     assert_eq!((get(&admin, PODS).await.status, get(&bearer, "/version").await.status), (200, 200));
     let administration = env.server.administration();
     administration.purge("a").await.unwrap();
@@ -216,7 +216,7 @@ async fn tokens_are_subject_to_admission() {
         }],
     });
     create_policy(&admin, "short", spec, &["Deny"]).await;
-    token(&admin, "root", json!({})).await;
+    request_token(&admin, "root", json!({})).await;
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
     let rejected = post(&admin, path, json!({"spec": {"expirationSeconds": 7200}})).await;
     let error_text = "serviceaccounts \"default\" is forbidden: ValidatingAdmissionPolicy 'short' with binding 'short' denied \
@@ -236,23 +236,29 @@ async fn secret_token_is_valid_while_secret_and_service_account_exist() {
         json!({"metadata": {"name": name, "annotations": {"kubernetes.io/service-account.name": "ci"}},
             "type": "kubernetes.io/service-account-token"})
     };
-    let text = |secret: &Value, key: &str| {
+    let decoded_value = |secret: &Value, key: &str| {
         let bytes = STANDARD.decode(secret["data"][key].as_str().unwrap()).unwrap();
         String::from_utf8(bytes).unwrap()
     };
     let created = post(&admin, secrets, token_secret("one")).await;
     assert_eq!(created.status, 201, "{}", created.text());
-    let (one, two) = (created.json(), post(&admin, secrets, token_secret("two")).await.json());
-    assert_eq!((text(&one, "ca.crt"), text(&one, "namespace")), (env.ca_pem(), "default".to_owned()));
-    assert!(one["metadata"]["annotations"]["kubernetes.io/service-account.uid"].is_string());
-    let (first, second) = (env.with_token(&text(&one, "token")), env.with_token(&text(&two, "token")));
+    let (first_secret, second_secret) = (created.json(), post(&admin, secrets, token_secret("two")).await.json());
+    assert_eq!(
+        (decoded_value(&first_secret, "ca.crt"), decoded_value(&first_secret, "namespace")),
+        (env.ca_pem(), "default".to_owned())
+    );
+    assert!(first_secret["metadata"]["annotations"]["kubernetes.io/service-account.uid"].is_string());
+    let (first, second) = (
+        env.with_token(&decoded_value(&first_secret, "token")),
+        env.with_token(&decoded_value(&second_secret, "token")),
+    );
     let review = post(&first, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.json();
     assert_eq!(review["status"]["userInfo"]["username"], "system:serviceaccount:default:ci");
 
     // Removing the token from its Secret issues a new one and invalidates the old one.
     let path = format!("{secrets}/one");
     let renewed = send(&admin, "PATCH", &path, json!({"data": {"token": null}})).await.json();
-    let renewed = env.with_token(&text(&renewed, "token"));
+    let renewed = env.with_token(&decoded_value(&renewed, "token"));
     assert_eq!((get(&first, "/version").await.status, get(&renewed, "/version").await.status), (401, 200));
     assert_eq!(send(&admin, "DELETE", &path, Value::Null).await.status, 200);
     assert_eq!((get(&renewed, "/version").await.status, get(&second, "/version").await.status), (401, 200));

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
 
 #[tokio::test]
-async fn discovery() {
+async fn discovery_lists_the_served_resources() {
     let env = start().await;
     let admin = env.admin("root").await;
     let core = get(&admin, "/api/v1").await.json();
@@ -29,9 +29,9 @@ async fn discovery() {
         aggregated.headers["content-type"],
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
     );
-    let tag = aggregated.headers["etag"].to_str().unwrap().to_owned();
+    let etag = aggregated.headers["etag"].to_str().unwrap().to_owned();
     let again =
-        send_with(&admin, "GET", "/apis", &[("accept", AGGREGATED), ("if-none-match", &tag)], Bytes::new()).await;
+        send_with(&admin, "GET", "/apis", &[("accept", AGGREGATED), ("if-none-match", &etag)], Bytes::new()).await;
     assert_eq!((again.status, again.bytes.len()), (304, 0));
     let groups = get(&admin, "/apis").await.json();
     assert_eq!(groups["kind"], "APIGroupList");
@@ -46,7 +46,7 @@ async fn discovery() {
 }
 
 #[tokio::test]
-async fn openapi() {
+async fn openapi_v2_and_v3_are_served() {
     let env = start().await;
     let admin = env.admin("root").await;
     let v2 = get(&admin, "/openapi/v2").await.json();
@@ -57,13 +57,13 @@ async fn openapi() {
     let document = get(&admin, url).await;
     assert!(document.headers["cache-control"].to_str().unwrap().contains("immutable"));
     assert!(document.json()["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments"].is_object());
-    let protobuf = [("accept", "application/com.github.proto-openapi.spec.v2@v1.0+protobuf")];
-    let gnostic = send_with(&admin, "GET", "/openapi/v2", &protobuf, Bytes::new()).await;
-    assert_eq!(gnostic.status, 200);
-    assert_eq!(gnostic.headers["content-type"], "application/com.github.proto-openapi.spec.v2.v1.0+protobuf");
-    assert!(gnostic.bytes.len() > 100_000, "{} bytes", gnostic.bytes.len());
-    let other = [("accept", "application/yaml")];
-    assert_eq!(send_with(&admin, "GET", "/openapi/v2", &other, Bytes::new()).await.status, 406);
+    let accept_protobuf = [("accept", "application/com.github.proto-openapi.spec.v2@v1.0+protobuf")];
+    let protobuf_response = send_with(&admin, "GET", "/openapi/v2", &accept_protobuf, Bytes::new()).await;
+    assert_eq!(protobuf_response.status, 200);
+    assert_eq!(protobuf_response.headers["content-type"], "application/com.github.proto-openapi.spec.v2.v1.0+protobuf");
+    assert!(protobuf_response.bytes.len() > 100_000, "{} bytes", protobuf_response.bytes.len());
+    let accept_yaml = [("accept", "application/yaml")];
+    assert_eq!(send_with(&admin, "GET", "/openapi/v2", &accept_yaml, Bytes::new()).await.status, 406);
 }
 
 #[tokio::test]
@@ -81,12 +81,12 @@ async fn openapi_v2_omits_unsupported_keywords() {
     let v2 = get(&admin, "/openapi/v2").await.json();
     let spec = &v2["definitions"]["com.example.v1.Not"]["properties"]["spec"];
     assert_eq!((&spec["properties"]["not"]["type"], spec.get("not")), (&"string".into(), None));
-    let protobuf = [("accept", "application/com.github.proto-openapi.spec.v2@v1.0+protobuf")];
-    assert_eq!(send_with(&admin, "GET", "/openapi/v2", &protobuf, Bytes::new()).await.status, 200);
+    let accept_protobuf = [("accept", "application/com.github.proto-openapi.spec.v2@v1.0+protobuf")];
+    assert_eq!(send_with(&admin, "GET", "/openapi/v2", &accept_protobuf, Bytes::new()).await.status, 200);
 }
 
 #[tokio::test]
-async fn version_and_health() {
+async fn version_and_health_endpoints_respond() {
     let env = start().await;
     let anonymous = env.anonymous();
     let version: Value = get(&anonymous, "/version").await.json();

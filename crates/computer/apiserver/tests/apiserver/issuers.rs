@@ -18,17 +18,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
 
-const REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
-const SELF: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+const TOKEN_REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
+const SELF_REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
-async fn review(env: &TestServer, cluster: &str, token: &str) -> Value {
-    let reply = post(&env.admin(cluster).await, REVIEWS, json!({"spec": {"token": token}})).await;
+async fn review_token(env: &TestServer, cluster: &str, token: &str) -> Value {
+    let reply = post(&env.admin(cluster).await, TOKEN_REVIEWS, json!({"spec": {"token": token}})).await;
     assert_eq!(reply.status, 201, "{}", reply.text());
     reply.json()["status"].clone()
 }
 
 #[tokio::test]
-async fn bootstrap_tokens() {
+async fn bootstrap_token_is_valid_only_in_its_cluster() {
     let env = start().await;
     env.create_cluster("a").await;
     let secret = json!({
@@ -45,16 +45,16 @@ async fn bootstrap_tokens() {
     assert_eq!(created.status, 201, "{}", created.text());
     let token = "07401b.f395accd246ae52d";
     let client = env.with_token(token);
-    let self_review = post(&client, &format!("/clusters/a{SELF}"), json!({})).await.json();
+    let self_review = post(&client, &format!("/clusters/a{SELF_REVIEWS}"), json!({})).await.json();
     assert_eq!(self_review["status"]["userInfo"]["username"], "system:bootstrap:07401b");
     for prefix in ["", "/clusters/root", "/clusters/none"] {
         assert_eq!(get(&client, &format!("{prefix}/version")).await.status, 401, "{prefix}");
     }
-    let status = review(&env, "a", token).await;
+    let status = review_token(&env, "a", token).await;
     let groups = json!(["system:bootstrappers", "system:bootstrappers:workers", "system:authenticated"]);
     assert_eq!((&status["authenticated"], &status["user"]["groups"]), (&json!(true), &groups));
-    assert_eq!(review(&env, "root", token).await["authenticated"], json!(false));
-    assert_eq!(review(&env, "a", "07401b.0000000000000000").await["authenticated"], json!(false));
+    assert_eq!(review_token(&env, "root", token).await["authenticated"], json!(false));
+    assert_eq!(review_token(&env, "a", "07401b.0000000000000000").await["authenticated"], json!(false));
 }
 
 /// A mock OIDC issuer that publishes its key and counts requests.
@@ -71,18 +71,18 @@ impl Issuer {
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref(), &random).unwrap();
         let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
-        let private = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
+        let tls_key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
         let tls = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(vec![certified.cert.der().clone()], private)
+            .with_single_cert(vec![certified.cert.der().clone()], tls_key)
             .unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let point = key.public_key().as_ref();
         let (x, y) = (URL_SAFE_NO_PAD.encode(&point[1..33]), URL_SAFE_NO_PAD.encode(&point[33..]));
-        let set = json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "one", "use": "sig", "x": x, "y": y}]});
+        let key_set = json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "one", "use": "sig", "x": x, "y": y}]});
         let discovery = json!({"issuer": url, "jwks_uri": format!("{url}/keys")});
         let request_count = Arc::new(AtomicUsize::new(0));
         let (acceptor, count) = (tokio_rustls::TlsAcceptor::from(Arc::new(tls)), Arc::clone(&request_count));
@@ -91,7 +91,7 @@ impl Issuer {
                 let Ok(stream) = acceptor.accept(stream).await else { continue };
                 let reply = |request: http::Request<hyper::body::Incoming>| {
                     let document = match request.uri().path() {
-                        "/keys" => &set,
+                        "/keys" => &key_set,
                         "/.well-known/openid-configuration" => &discovery,
                         _ => &Value::Null,
                     };
@@ -107,14 +107,14 @@ impl Issuer {
         Self { url, certificate: certified.cert.pem(), key, request_count }
     }
 
-    fn token(&self, changes: Value) -> String {
+    fn token(&self, overrides: Value) -> String {
         let mut claims =
             json!({"iss": self.url, "aud": "me", "exp": 4_000_000_000_u64, "sub": "ann", "groups": ["dev"]});
-        changes.as_object().unwrap().iter().for_each(|(claim, value)| claims[claim] = value.clone());
-        let part = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
-        let text = format!("{}.{}", part(&json!({"alg": "ES256", "kid": "one"})), part(&claims));
-        let signature = self.key.sign(&SystemRandom::new(), text.as_bytes()).unwrap();
-        format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature))
+        overrides.as_object().unwrap().iter().for_each(|(claim, value)| claims[claim] = value.clone());
+        let encode_part = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
+        let signing_input = format!("{}.{}", encode_part(&json!({"alg": "ES256", "kid": "one"})), encode_part(&claims));
+        let signature = self.key.sign(&SystemRandom::new(), signing_input.as_bytes()).unwrap();
+        format!("{signing_input}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 }
 
@@ -140,13 +140,13 @@ async fn oidc_tokens_are_valid_only_in_configured_clusters() {
     env.create_cluster("a").await;
     let token = issuer.token(json!({}));
     let client = env.with_token(&token);
-    let self_review = post(&client, &format!("/clusters/a{SELF}"), json!({})).await.json();
+    let self_review = post(&client, &format!("/clusters/a{SELF_REVIEWS}"), json!({})).await.json();
     let user = &self_review["status"]["userInfo"];
     assert_eq!((&user["username"], &user["groups"]), (&json!("id:ann"), &json!(["dev", "system:authenticated"])));
     assert_eq!(get(&client, "/clusters/a/api/v1/pods").await.status, 403);
     assert_eq!(get(&client, "/clusters/root/version").await.status, 401);
-    assert_eq!(review(&env, "a", &token).await["user"]["username"], "id:ann");
-    assert_eq!(review(&env, "root", &token).await["authenticated"], json!(false));
+    assert_eq!(review_token(&env, "a", &token).await["user"]["username"], "id:ann");
+    assert_eq!(review_token(&env, "root", &token).await["authenticated"], json!(false));
 
     let other = Issuer::start().await;
     let forged = other.token(json!({"iss": issuer.url}));
@@ -165,7 +165,7 @@ async fn oidc_tokens_are_valid_only_in_configured_clusters() {
 }
 
 #[tokio::test]
-async fn a_wrong_configuration_is_rejected() {
+async fn invalid_authentication_configuration_fails_startup() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("authentication.yaml");
     std::fs::write(&path, "apiVersion: v1\nkind: AuthenticationConfiguration\njwt: []\n").unwrap();
@@ -184,7 +184,8 @@ async fn service_account_tokens_verify_against_the_published_jwks() {
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
     let token = post(&admin, path, json!({})).await.json()["status"]["token"].as_str().unwrap().to_owned();
     let parts: Vec<&str> = token.split('.').collect();
-    let part = |at: usize| -> Value { serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts[at]).unwrap()).unwrap() };
+    let decode_part =
+        |index: usize| -> Value { serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts[index]).unwrap()).unwrap() };
 
     // ServiceAccounts may read the discovery documents, but ordinary users may not.
     let account = env.with_token(&token);
@@ -194,16 +195,16 @@ async fn service_account_tokens_verify_against_the_published_jwks() {
         (200, &"application/json".parse().unwrap())
     );
     let configuration = configuration.json();
-    assert_eq!(configuration["issuer"], part(1)["iss"]);
+    assert_eq!(configuration["issuer"], decode_part(1)["iss"]);
     assert_eq!(configuration["jwks_uri"], format!("https://{}/openid/v1/jwks", env.address));
     assert_eq!(get(&env.user("a", "bob", &[]).await, "/openid/v1/jwks").await.status, 403);
 
     let keys = get(&account, "/clusters/a/openid/v1/jwks").await;
     assert_eq!(keys.headers["content-type"], "application/jwk-set+json");
     let key = &keys.json()["keys"][0];
-    assert_eq!((&key["kid"], &key["alg"]), (&part(0)["kid"], &part(0)["alg"]));
-    let number = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str().unwrap()).unwrap();
-    let point = [vec![4], number("x"), number("y")].concat();
+    assert_eq!((&key["kid"], &key["alg"]), (&decode_part(0)["kid"], &decode_part(0)["alg"]));
+    let coordinate = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str().unwrap()).unwrap();
+    let point = [vec![4], coordinate("x"), coordinate("y")].concat();
     let signed = token.rsplit_once('.').unwrap().0;
     UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point)
         .verify(signed.as_bytes(), &URL_SAFE_NO_PAD.decode(parts[2]).unwrap())

@@ -9,13 +9,14 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 
-const ORACLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../shared/oracle/manifests/objects.jsonl.gz");
+const RECORDED_MANIFESTS_PATH: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../shared/oracle/manifests/objects.jsonl.gz");
 
 #[tokio::test]
 async fn every_recorded_manifest_gets_the_recorded_status() {
-    let Ok(file) = File::open(ORACLE) else {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{ORACLE} is required in CI");
-        eprintln!("skipped: {ORACLE} is absent");
+    let Ok(file) = File::open(RECORDED_MANIFESTS_PATH) else {
+        assert!(std::env::var("CI").as_deref() != Ok("true"), "{RECORDED_MANIFESTS_PATH} is required in CI");
+        eprintln!("skipped: {RECORDED_MANIFESTS_PATH} is absent");
         return;
     };
     let env = start().await;

@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Generates a key and a CSR, both in PEM.
-fn request() -> (String, String) {
+fn generate_csr() -> (String, String) {
     let key = rcgen::KeyPair::generate().unwrap();
-    let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
-    (key.serialize_pem(), request)
+    let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
+    (key.serialize_pem(), csr)
 }
 
-async fn join(client: &impl Transport, cluster: &str, node: &str, request: &str) -> TestResponse {
-    post(client, &node_api::join_path(cluster, node), json!({"certificateRequest": request})).await
+async fn join(client: &impl Transport, cluster: &str, node: &str, csr: &str) -> TestResponse {
+    post(client, &node_api::join_path(cluster, node), json!({"certificateRequest": csr})).await
 }
 
 async fn join_token(env: &TestServer, cluster: &str, node: &str) -> String {
@@ -21,9 +21,9 @@ async fn join_token(env: &TestServer, cluster: &str, node: &str) -> String {
 }
 
 async fn join_node(env: &TestServer, cluster: &str, node: &str) -> impl Transport + use<> {
-    let (key, request) = request();
+    let (key, csr) = generate_csr();
     let token = env.with_token(&join_token(env, cluster, node).await);
-    let response = join(&token, cluster, node, &request).await;
+    let response = join(&token, cluster, node, &csr).await;
     assert_eq!(response.status, 201, "{}", response.text());
     let certificate = response.json()["certificate"].as_str().unwrap().to_owned();
     env.with_certificate(&ClientCredential { certificate, key })
@@ -34,16 +34,16 @@ async fn join_token_is_single_use_and_bound_to_one_node() {
     let env = start().await;
     env.create_cluster("a").await;
     env.create_cluster("b").await;
-    let (_, request) = request();
+    let (_, csr) = generate_csr();
     let token = env.with_token(&join_token(&env, "a", "n1").await);
-    assert_eq!(join(&token, "a", "n2", &request).await.status, 401, "another node");
-    assert_eq!(join(&token, "b", "n1", &request).await.status, 401, "another cluster");
+    assert_eq!(join(&token, "a", "n2", &csr).await.status, 401, "another node");
+    assert_eq!(join(&token, "b", "n1", &csr).await.status, 401, "another cluster");
     assert_eq!(get(&token, "/clusters/a/version").await.status, 401, "no other use");
     assert_eq!(join(&token, "a", "n1", "invalid").await.status, 400, "an invalid CSR keeps the token valid");
-    assert_eq!(join(&token, "a", "n1", &request).await.status, 201);
-    assert_eq!(join(&token, "a", "n1", &request).await.status, 401, "used");
-    assert_eq!(join(&env.anonymous(), "a", "n1", &request).await.status, 401);
-    assert_eq!(join(&env.admin("a").await, "a", "n1", &request).await.status, 401, "not even an administrator");
+    assert_eq!(join(&token, "a", "n1", &csr).await.status, 201);
+    assert_eq!(join(&token, "a", "n1", &csr).await.status, 401, "used");
+    assert_eq!(join(&env.anonymous(), "a", "n1", &csr).await.status, 401);
+    assert_eq!(join(&env.admin("a").await, "a", "n1", &csr).await.status, 401, "not even an administrator");
 }
 
 #[tokio::test]
@@ -51,9 +51,9 @@ async fn a_node_renews_its_own_certificate() {
     let env = start().await;
     env.create_cluster("a").await;
     let node = join_node(&env, "a", "n1").await;
-    let (key, request) = request();
-    assert_eq!(join(&node, "a", "n2", &request).await.status, 401);
-    let renewed = join(&node, "a", "n1", &request).await;
+    let (key, csr) = generate_csr();
+    assert_eq!(join(&node, "a", "n2", &csr).await.status, 401);
+    let renewed = join(&node, "a", "n1", &csr).await;
     assert_eq!(renewed.status, 201, "{}", renewed.text());
     let certificate = renewed.json()["certificate"].as_str().unwrap().to_owned();
     let node = env.with_certificate(&ClientCredential { certificate, key });
@@ -75,8 +75,8 @@ async fn node_accesses_only_its_own_objects() {
     assert_eq!(send(&node, "PATCH", "/api/v1/nodes/n1/status", patch.clone()).await.status, 200);
     assert_eq!(send(&node, "PATCH", "/api/v1/nodes/n2/status", patch).await.status, 403);
     assert_eq!(send(&node, "DELETE", "/api/v1/nodes/n2", Value::Null).await.status, 403);
-    for (name, bound) in [("mine", "n1"), ("other", "n2")] {
-        let spec = json!({"nodeName": bound, "containers": [{"name": "c", "image": "i"}]});
+    for (name, node_name) in [("mine", "n1"), ("other", "n2")] {
+        let spec = json!({"nodeName": node_name, "containers": [{"name": "c", "image": "i"}]});
         let pod = json!({"metadata": {"name": name}, "spec": spec});
         let pod = post(&admin, "/api/v1/namespaces/default/pods", pod).await;
         assert_eq!(pod.status, 201, "{}", pod.text());
@@ -91,18 +91,18 @@ async fn node_accesses_only_its_own_objects() {
         expect(&send(&node, "PATCH", &format!("{path}/status"), status.clone()).await);
     }
     assert_eq!(get(&node, "/api/v1/pods").await.status, 403);
-    let own = get(&node, "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1").await;
-    assert_eq!((own.status, own.json()["items"].as_array().map(Vec::len)), (200, Some(1)));
+    let own_pods = get(&node, "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1").await;
+    assert_eq!((own_pods.status, own_pods.json()["items"].as_array().map(Vec::len)), (200, Some(1)));
     assert_eq!(get(&node, "/api/v1/services").await.status, 200);
 
     // A node may read only the Secrets and ConfigMaps that its Pods reference, and only by name.
-    let core = "/api/v1/namespaces/default";
-    for (pod, secret, bound) in [("reader", "ours", "n1"), ("stranger", "theirs", "n2")] {
+    let namespace_path = "/api/v1/namespaces/default";
+    for (pod, secret, node_name) in [("reader", "ours", "n1"), ("stranger", "theirs", "n2")] {
         let variable = json!({"secretRef": {"name": secret}});
         let container = json!({"name": "c", "image": "i", "envFrom": [variable]});
-        let pod = json!({"metadata": {"name": pod}, "spec": {"nodeName": bound, "containers": [container]}});
-        assert_eq!(post(&admin, &format!("{core}/pods"), pod).await.status, 201);
-        assert_eq!(post(&admin, &format!("{core}/secrets"), body(secret)).await.status, 201);
+        let pod = json!({"metadata": {"name": pod}, "spec": {"nodeName": node_name, "containers": [container]}});
+        assert_eq!(post(&admin, &format!("{namespace_path}/pods"), pod).await.status, 201);
+        assert_eq!(post(&admin, &format!("{namespace_path}/secrets"), body(secret)).await.status, 201);
     }
     for (path, status) in [
         ("secrets/ours", 200),
@@ -116,7 +116,7 @@ async fn node_accesses_only_its_own_objects() {
         ("serviceaccounts/default", 200),
         ("serviceaccounts", 403),
     ] {
-        let response = get(&node, &format!("{core}/{path}")).await;
+        let response = get(&node, &format!("{namespace_path}/{path}")).await;
         assert_eq!(response.status, status, "{path}: {}", response.text());
     }
     assert_eq!(get(&node, "/api/v1/namespaces/kube-system/configmaps/kube-root-ca.crt").await.status, 403);
@@ -135,20 +135,20 @@ async fn node_reads_only_the_claims_and_volumes_of_its_pods() {
     let env = start().await;
     let admin = env.admin("root").await;
     let node = join_node(&env, "root", "n1").await;
-    let core = "/api/v1/namespaces/default";
-    for (claim, bound) in [("ours", "n1"), ("theirs", "n2")] {
+    let namespace_path = "/api/v1/namespaces/default";
+    for (claim, node_name) in [("ours", "n1"), ("theirs", "n2")] {
         let volume = format!("volume-{claim}");
         let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
         let claim_spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
             "volumeName": volume});
         let containers = json!([{"name": "c", "image": "i"}]);
-        let pod = json!({"nodeName": bound, "volumes": volumes, "containers": containers});
+        let pod = json!({"nodeName": node_name, "volumes": volumes, "containers": containers});
         let volume_spec = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/x"},
             "claimRef": {"namespace": "default", "name": claim}});
         for (path, name, spec) in [
-            (format!("{core}/persistentvolumeclaims"), claim, claim_spec),
+            (format!("{namespace_path}/persistentvolumeclaims"), claim, claim_spec),
             ("/api/v1/persistentvolumes".to_owned(), volume.as_str(), volume_spec),
-            (format!("{core}/pods"), claim, pod),
+            (format!("{namespace_path}/pods"), claim, pod),
         ] {
             let response = post(&admin, &path, json!({"metadata": {"name": name}, "spec": spec})).await;
             assert_eq!(response.status, 201, "{path}: {}", response.text());

@@ -35,7 +35,7 @@ async fn role_binding_grants_access_until_deleted() {
         post(&admin, &format!("{RBAC}/namespaces/default/rolebindings"), binding("b", "ClusterRole", "view", "ann"))
             .await;
     assert_eq!(created.status, 201, "{}", created.text());
-    let until = async |status: u16| {
+    let wait_for_status = async |status: u16| {
         tokio::time::timeout(TIMEOUT, async {
             while get(&ann, pods).await.status != status {
                 tokio::task::yield_now().await;
@@ -44,17 +44,17 @@ async fn role_binding_grants_access_until_deleted() {
         .await
         .unwrap();
     };
-    until(200).await;
+    wait_for_status(200).await;
     assert_eq!(get(&ann, "/api/v1/namespaces/kube-system/pods").await.status, 403);
     assert_eq!(get(&ann, "/api/v1/namespaces/default/secrets").await.status, 403);
     assert_eq!(send(&ann, "DELETE", &format!("{pods}/x"), Value::Null).await.status, 403);
     let deleted = send(&admin, "DELETE", &format!("{RBAC}/namespaces/default/rolebindings/b"), Value::Null).await;
     assert_eq!(deleted.status, 200);
-    until(403).await;
+    wait_for_status(403).await;
 }
 
 #[tokio::test]
-async fn reviews() {
+async fn access_reviews_report_the_users_permissions() {
     let env = start().await;
     let admin = env.admin("root").await;
     let ann = env.user("root", "ann", &["team"]).await;
@@ -125,8 +125,8 @@ async fn privilege_escalation_is_prevented() {
     assert_eq!(get(&admin, &format!("{roles}/all")).await.status, 404, "nothing was written");
     let created = post(&ann, &roles, role("pods", &["get"], &["pods"])).await;
     assert_eq!(created.status, 201, "{}", created.text());
-    let wider = json!({"rules": [{"apiGroups": ["*"], "verbs": ["*"], "resources": ["*"]}]});
-    assert_eq!(send(&ann, "PATCH", &format!("{roles}/pods"), wider).await.status, 403);
+    let wildcard_rules = json!({"rules": [{"apiGroups": ["*"], "verbs": ["*"], "resources": ["*"]}]});
+    assert_eq!(send(&ann, "PATCH", &format!("{roles}/pods"), wildcard_rules).await.status, 403);
     let labels = json!({"metadata": {"labels": {"a": "b"}}});
     assert_eq!(send(&ann, "PATCH", &format!("{roles}/pods"), labels).await.status, 200);
     assert_eq!(post(&ann, &bindings, binding("c", "ClusterRole", "cluster-admin", "ann")).await.status, 403);
@@ -154,7 +154,7 @@ async fn privilege_escalation_is_prevented() {
 }
 
 #[tokio::test]
-async fn impersonation() {
+async fn impersonation_requires_permission_and_replaces_the_user() {
     let env = start().await;
     let admin = env.admin("root").await;
     let ann = env.user("root", "ann", &[]).await;

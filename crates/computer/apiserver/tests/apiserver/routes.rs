@@ -19,7 +19,7 @@ fn is_discovery(path: &str) -> bool {
 }
 
 /// Returns every path in discovery and the root index: collections, objects and subresources.
-async fn paths(admin: &impl Transport) -> BTreeSet<String> {
+async fn discover_paths(admin: &impl Transport) -> BTreeSet<String> {
     let index = get(admin, "/").await.json();
     let mut paths: BTreeSet<String> =
         index["paths"].as_array().unwrap().iter().map(|path| path.as_str().unwrap().to_owned()).collect();
@@ -46,17 +46,17 @@ async fn paths(admin: &impl Transport) -> BTreeSet<String> {
 
 /// Returns the requests for which `client` gets neither 401 nor 403.
 async fn allowed_requests(client: &impl Transport, cluster: &str, paths: &BTreeSet<String>) -> Vec<String> {
-    let mut open = Vec::new();
+    let mut allowed = Vec::new();
     for path in paths {
         for method in METHODS {
             let body = if method == "GET" || method == "HEAD" { Value::Null } else { json!({}) };
             let status = send(client, method, &format!("/clusters/{cluster}{path}"), body).await.status;
             if !matches!(status, 401 | 403) {
-                open.push(format!("{method} {path}"));
+                allowed.push(format!("{method} {path}"));
             }
         }
     }
-    open
+    allowed
 }
 
 #[tokio::test]
@@ -64,21 +64,21 @@ async fn only_health_and_version_are_public() {
     let env = start().await;
     env.create_cluster("a").await;
     for (cluster, other) in [("root", "a"), ("a", "root")] {
-        let mut paths = paths(&env.admin(cluster).await).await;
+        let mut paths = discover_paths(&env.admin(cluster).await).await;
         paths.retain(|path| !is_public(path));
         assert!(paths.len() > 250, "discovery names {} paths only", paths.len());
         assert_eq!(allowed_requests(&env.anonymous(), cluster, &paths).await, [""; 0], "anonymous in {cluster}");
         let foreign_admin = env.admin(other).await;
         assert_eq!(allowed_requests(&foreign_admin, cluster, &paths).await, [""; 0], "foreign admin in {cluster}");
         // As in Kubernetes, a user without permissions may still create self-reviews.
-        let mut open = allowed_requests(&env.user(cluster, "eve", &[]).await, cluster, &paths).await;
-        assert!(open.iter().any(|request| request.ends_with("/selfsubjectaccessreviews")), "{open:?}");
-        let reads = |request: &String| {
+        let mut allowed = allowed_requests(&env.user(cluster, "eve", &[]).await, cluster, &paths).await;
+        assert!(allowed.iter().any(|request| request.ends_with("/selfsubjectaccessreviews")), "{allowed:?}");
+        let read_path = |request: &String| {
             ["GET ", "HEAD "].iter().find_map(|method| request.strip_prefix(method).map(str::to_owned))
         };
-        open.retain(|request| !reads(request).is_some_and(|path| is_discovery(&path)));
-        open.retain(|request| !(request.starts_with("POST ") && request.contains("/selfsubject")));
-        assert_eq!(open, [""; 0], "unprivileged user in {cluster}");
+        allowed.retain(|request| !read_path(request).is_some_and(|path| is_discovery(&path)));
+        allowed.retain(|request| !(request.starts_with("POST ") && request.contains("/selfsubject")));
+        assert_eq!(allowed, [""; 0], "unprivileged user in {cluster}");
     }
 }
 

@@ -35,7 +35,7 @@ async fn webhook_can_deny_exec() {
     let hook = MockWebhook::start(|request| json!({"allowed": request["object"]["command"][0] != "sh"})).await;
     let rule = json!({"operations": ["CONNECT"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods/exec"]});
     let webhook = json!({
-        "name": "no.shell.example.com", "clientConfig": hook.client(), "sideEffects": "None",
+        "name": "no.shell.example.com", "clientConfig": hook.client_config(), "sideEffects": "None",
         "admissionReviewVersions": ["v1"], "rules": [rule],
     });
     let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";

@@ -125,8 +125,8 @@ impl TestServer {
     }
 
     pub(crate) fn with_certificate(&self, credential: &ClientCredential) -> HttpTransport {
-        let pair = (credential.certificate.clone(), credential.key.clone());
-        HttpTransport::new(HttpOptions { client_certificate: Some(pair), ..self.options() }).unwrap()
+        let certificate_and_key = (credential.certificate.clone(), credential.key.clone());
+        HttpTransport::new(HttpOptions { client_certificate: Some(certificate_and_key), ..self.options() }).unwrap()
     }
 
     pub(crate) fn with_token(&self, token: &str) -> HttpTransport {
@@ -153,8 +153,8 @@ impl TestServer {
 /// Sends a request and reads the response.
 pub(crate) async fn send(client: &impl Transport, method: &str, path: &str, body: Value) -> TestResponse {
     let body = if body.is_null() { Bytes::new() } else { Bytes::from(body.to_string()) };
-    let kind = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-    send_with(client, method, path, &[("content-type", kind)], body).await
+    let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    send_with(client, method, path, &[("content-type", content_type)], body).await
 }
 
 /// Sends a request with headers and reads the response.
@@ -169,13 +169,13 @@ pub(crate) async fn send_with(
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let work = async {
+    let exchange = async {
         let response = client.send(request.body(body).unwrap()).await.unwrap();
         let (parts, body) = response.into_parts();
         let bytes = body.collect().await.unwrap().to_bytes();
         TestResponse { status: parts.status.as_u16(), headers: parts.headers, bytes }
     };
-    tokio::time::timeout(TIMEOUT, work).await.unwrap()
+    tokio::time::timeout(TIMEOUT, exchange).await.unwrap()
 }
 
 pub(crate) async fn get(client: &impl Transport, path: &str) -> TestResponse {

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use store::Store as _;
 
 #[tokio::test]
-async fn malformed_bodies() {
-    let h = Harness::new().await;
-    let before = h.disk.revision();
+async fn malformed_bodies_are_rejected() {
+    let harness = Harness::new().await;
+    let initial_revision = harness.store.revision();
     let json_type = "application/json";
-    let deep = format!("{{\"metadata\":{}1{}}}", "[".repeat(400), "]".repeat(400));
+    let deeply_nested = format!("{{\"metadata\":{}1{}}}", "[".repeat(400), "]".repeat(400));
     for (media_type, body, code, reason, message) in [
         (json_type, "", 400, "BadRequest", "(must be of type ConfigMap): couldn't get version/kind; json parse error"),
         (json_type, "{", 400, "BadRequest", "unexpected end of JSON input"),
@@ -24,50 +24,51 @@ async fn malformed_bodies() {
         (json_type, "{\"metadata\":{\"labels\":{\"a b\":\"c\"},\"name\":\"x\"}}", 422, "Invalid", "metadata.labels"),
         (json_type, "{}", 422, "Invalid", "name or generateName is required"),
         (json_type, "{\"metadata\":{\"name\":\"A_\"}}", 422, "Invalid", "metadata.name"),
-        (json_type, deep.as_str(), 400, "BadRequest", "exceeded max depth"),
+        (json_type, deeply_nested.as_str(), 400, "BadRequest", "exceeded max depth"),
         ("application/x-www-form-urlencoded", "a=b", 415, "UnsupportedMediaType", "application/json"),
         ("application/vnd.kubernetes.protobuf", "k8s\0", 415, "UnsupportedMediaType", "application/json"),
     ] {
-        let response = h.send("a", &format!("create {MAPS}"), &[("content-type", media_type)], body.to_owned()).await;
+        let response =
+            harness.send("a", &format!("create {CONFIG_MAPS}"), &[("content-type", media_type)], body.to_owned()).await;
         let actual = response.expect_error(code, reason);
         assert!(actual.contains(message), "{body:.40}: {actual}");
     }
     // A body that is not UTF-8.
-    let binary = h.send("a", &format!("create {MAPS}"), &[], vec![0xff_u8, 0xfe, 0x00]).await;
+    let binary = harness.send("a", &format!("create {CONFIG_MAPS}"), &[], vec![0xff_u8, 0xfe, 0x00]).await;
     binary.expect_error(400, "BadRequest");
-    assert_eq!(h.disk.revision(), before);
+    assert_eq!(harness.store.revision(), initial_revision);
 }
 
 #[tokio::test]
-async fn wrong_kinds_and_paths() {
-    let h = Harness::new().await;
+async fn wrong_kinds_and_paths_are_rejected() {
+    let harness = Harness::new().await;
     let mut wrong_namespace = config_map("x");
     wrong_namespace["metadata"]["namespace"] = "kube-system".into();
     let mut with_version = config_map("x");
     with_version["metadata"]["resourceVersion"] = "5".into();
-    for (line, body, code, reason, message) in [
+    for (request_line, body, code, reason, message) in [
         (
-            format!("create {MAPS}"),
+            format!("create {CONFIG_MAPS}"),
             pod("x"),
             400,
             "BadRequest",
             "Pod in version \"v1\" cannot be handled as a ConfigMap",
         ),
         (
-            format!("create {MAPS}"),
+            format!("create {CONFIG_MAPS}"),
             deployment("x"),
             400,
             "BadRequest",
             "the API version in the data (apps/v1) does not match the expected API version (v1)",
         ),
         (
-            format!("create {MAPS}"),
+            format!("create {CONFIG_MAPS}"),
             wrong_namespace,
             400,
             "BadRequest",
             "the namespace of the provided object does not match the namespace sent on the request",
         ),
-        (format!("create {MAPS}"), with_version, 400, "BadRequest", "resourceVersion should not be set"),
+        (format!("create {CONFIG_MAPS}"), with_version, 400, "BadRequest", "resourceVersion should not be set"),
         (
             "create /api/v1/namespaces/none/configmaps".into(),
             config_map("x"),
@@ -87,43 +88,47 @@ async fn wrong_kinds_and_paths() {
             "name must be provided",
         ),
     ] {
-        let actual = h.call("a", &line, body).await.expect_error(code, reason);
-        assert!(actual.contains(message), "{line}: {actual}");
+        let actual = harness.call("a", &request_line, body).await.expect_error(code, reason);
+        assert!(actual.contains(message), "{request_line}: {actual}");
     }
 }
 
 #[tokio::test]
-async fn oversized_bodies() {
+async fn oversized_bodies_are_rejected() {
     let options = apiserver::registry::Options { max_body_bytes: 1000, ..options() };
-    let h = Harness::with(options, store::memory::Options::default()).await;
-    let mut big = config_map("x");
-    big["data"]["k"] = "x".repeat(1000).into();
-    for line in [format!("create {MAPS}"), format!("update {MAPS}/x")] {
+    let harness = Harness::with(options, store::memory::Options::default()).await;
+    let mut oversized = config_map("x");
+    oversized["data"]["k"] = "x".repeat(1000).into();
+    for request_line in [format!("create {CONFIG_MAPS}"), format!("update {CONFIG_MAPS}/x")] {
         assert_eq!(
-            h.call("a", &line, big.clone()).await.expect_error(413, "RequestEntityTooLarge"),
+            harness.call("a", &request_line, oversized.clone()).await.expect_error(413, "RequestEntityTooLarge"),
             "Request entity too large: limit is 1000"
         );
     }
-    h.patch("a", &format!("{MAPS}/kube-root-ca.crt"), "merge", big).await.expect_error(413, "RequestEntityTooLarge");
+    harness
+        .patch("a", &format!("{CONFIG_MAPS}/kube-root-ca.crt"), "merge", oversized)
+        .await
+        .expect_error(413, "RequestEntityTooLarge");
 }
 
 /// The store's size limit is reported as HTTP 413.
 #[tokio::test]
-async fn objects_over_the_limit_of_the_store() {
-    let memory = store::memory::Options { max_entry_bytes: 2000, ..store::memory::Options::default() };
-    let h = Harness::with(options(), memory).await;
-    let mut big = config_map("x");
-    big["data"]["k"] = "x".repeat(2000).into();
-    let actual = h.call("a", &format!("create {MAPS}"), big).await.expect_error(413, "RequestEntityTooLarge");
+async fn objects_over_the_store_size_limit_are_rejected() {
+    let store_options = store::memory::Options { max_entry_bytes: 2000, ..store::memory::Options::default() };
+    let harness = Harness::with(options(), store_options).await;
+    let mut oversized = config_map("x");
+    oversized["data"]["k"] = "x".repeat(2000).into();
+    let actual =
+        harness.call("a", &format!("create {CONFIG_MAPS}"), oversized).await.expect_error(413, "RequestEntityTooLarge");
     assert_eq!(actual, "Request entity too large: limit is 2000");
 }
 
 #[tokio::test]
 async fn missing_template_reports_only_labels_and_containers() {
-    let h = Harness::new().await;
-    let mut bare = deployment("bare");
-    bare["spec"].as_object_mut().unwrap().remove("template");
-    let response = h.call("a", &format!("create {DEPLOYMENTS}"), bare).await;
+    let harness = Harness::new().await;
+    let mut without_template = deployment("bare");
+    without_template["spec"].as_object_mut().unwrap().remove("template");
+    let response = harness.call("a", &format!("create {DEPLOYMENTS}"), without_template).await;
     let causes: Vec<&str> = response.body["details"]["causes"]
         .as_array()
         .unwrap()
@@ -135,8 +140,8 @@ async fn missing_template_reports_only_labels_and_containers() {
 }
 
 #[tokio::test]
-async fn bad_ingresses_and_policies() {
-    let h = Harness::new().await;
+async fn ingresses_and_network_policies_are_validated() {
+    let harness = Harness::new().await;
     let networking = "/apis/networking.k8s.io/v1";
     let path = |kind: &str, path: &str, backend: Value| json!({"http": {"paths": [{"path": path, "pathType": kind, "backend": backend}]}});
     let web = json!({"service": {"name": "web", "port": {"number": 80}}});
@@ -187,27 +192,27 @@ async fn bad_ingresses_and_policies() {
             "may not be specified when `port` is not specified",
         ),
     ] {
-        let response = h.call("a", &format!("create {networking}/namespaces/default/{resource}"), object).await;
+        let response = harness.call("a", &format!("create {networking}/namespaces/default/{resource}"), object).await;
         let error_text = response.expect_error(422, "Invalid");
         assert!(error_text.contains(expected), "{error_text}");
     }
     let class = json!({"metadata": {"name": "c"}, "spec": {"controller": "nginx"}});
     let error_text =
-        h.call("a", &format!("create {networking}/ingressclasses"), class).await.expect_error(422, "Invalid");
+        harness.call("a", &format!("create {networking}/ingressclasses"), class).await.expect_error(422, "Invalid");
     assert!(error_text.contains("must be a domain-prefixed path"), "{error_text}");
     let egress = policy(json!({"podSelector": {}, "egress": [{"ports": [{"port": 53}]}]}));
     let created =
-        h.call("a", &format!("create {networking}/namespaces/default/networkpolicies"), egress).await.expect(201);
+        harness.call("a", &format!("create {networking}/namespaces/default/networkpolicies"), egress).await.expect(201);
     assert_eq!(created["spec"]["policyTypes"], json!(["Ingress", "Egress"]));
     assert_eq!(created["spec"]["egress"][0]["ports"][0]["protocol"], "TCP");
     assert_eq!(created["metadata"]["generation"], 1);
 }
 
 #[tokio::test]
-async fn bad_patches() {
-    let h = Harness::new().await;
-    h.call("a", &format!("create {MAPS}"), config_map("x")).await.expect(201);
-    let before = h.disk.revision();
+async fn invalid_patches_are_rejected() {
+    let harness = Harness::new().await;
+    harness.call("a", &format!("create {CONFIG_MAPS}"), config_map("x")).await.expect(201);
+    let initial_revision = harness.store.revision();
     for (media_type, body, code, reason) in [
         ("application/apply-patch+cbor", "{}", 415, "UnsupportedMediaType"),
         ("application/apply-patch+yaml", "{}", 422, "Invalid"),
@@ -220,8 +225,8 @@ async fn bad_patches() {
         ("application/json-patch+json", "[{\"op\":\"test\",\"path\":\"/data/k\",\"value\":\"no\"}]", 422, "Invalid"),
         ("application/strategic-merge-patch+json", "[]", 400, "BadRequest"),
     ] {
-        let line = format!("patch {MAPS}/x");
-        let response = h.send("a", &line, &[("content-type", media_type)], body).await;
+        let request_line = format!("patch {CONFIG_MAPS}/x");
+        let response = harness.send("a", &request_line, &[("content-type", media_type)], body).await;
         assert_eq!(
             (response.code, response.body["reason"].as_str()),
             (code, Some(reason)),
@@ -230,34 +235,36 @@ async fn bad_patches() {
         );
     }
     let custom = "/apis/socialweb.computer/v1alpha1/clusters";
-    h.call("root", &format!("create {custom}"), json!({"metadata": {"name": "x"}, "spec": {}})).await.expect(201);
-    let strategic = h.patch("root", &format!("{custom}/x"), "strategic", json!({})).await;
+    harness.call("root", &format!("create {custom}"), json!({"metadata": {"name": "x"}, "spec": {}})).await.expect(201);
+    let strategic = harness.patch("root", &format!("{custom}/x"), "strategic", json!({})).await;
     strategic.expect_error(415, "UnsupportedMediaType");
-    let line = format!("patch {MAPS}/x?fieldValidation=Strict");
-    let strict = h.send("a", &line, &[("content-type", "application/merge-patch+json")], "{\"nonsense\":1}").await;
+    let request_line = format!("patch {CONFIG_MAPS}/x?fieldValidation=Strict");
+    let strict =
+        harness.send("a", &request_line, &[("content-type", "application/merge-patch+json")], "{\"nonsense\":1}").await;
     strict.expect_error(422, "Invalid");
-    let read = h.call("a", &format!("get {MAPS}/x"), Value::Null).await.expect(200);
-    assert_eq!(read["data"], json!({"k": "v"}));
-    assert!(version(&read).parse::<u64>().unwrap() <= before.0);
+    let fetched = harness.call("a", &format!("get {CONFIG_MAPS}/x"), Value::Null).await.expect(200);
+    assert_eq!(fetched["data"], json!({"k": "v"}));
+    assert!(resource_version(&fetched).parse::<u64>().unwrap() <= initial_revision.0);
 }
 
 #[tokio::test]
 async fn a_full_disk_loses_nothing() {
-    let h = Harness::new().await;
-    let created = h.call("a", &format!("create {MAPS}"), config_map("x")).await.expect(201);
-    let mut watch = h.watch("a", &format!("{MAPS}?fieldSelector=metadata.name=x")).await;
-    assert_eq!(watch.line().await, "ADDED x");
-    h.disk.set_full(true);
-    h.call("a", &format!("create {MAPS}"), config_map("y")).await.expect_error(507, "InsufficientStorage");
-    h.patch("a", &format!("{MAPS}/x"), "merge", json!({"data": {"k": "2"}}))
+    let harness = Harness::new().await;
+    let created = harness.call("a", &format!("create {CONFIG_MAPS}"), config_map("x")).await.expect(201);
+    let mut watch = harness.watch("a", &format!("{CONFIG_MAPS}?fieldSelector=metadata.name=x")).await;
+    assert_eq!(watch.next_summary().await, "ADDED x");
+    harness.store.set_full(true);
+    harness.call("a", &format!("create {CONFIG_MAPS}"), config_map("y")).await.expect_error(507, "InsufficientStorage");
+    harness
+        .patch("a", &format!("{CONFIG_MAPS}/x"), "merge", json!({"data": {"k": "2"}}))
         .await
         .expect_error(507, "InsufficientStorage");
-    h.call("a", &format!("delete {MAPS}/x"), Value::Null).await.expect_error(507, "InsufficientStorage");
+    harness.call("a", &format!("delete {CONFIG_MAPS}/x"), Value::Null).await.expect_error(507, "InsufficientStorage");
     let cluster = json!({"metadata": {"name": "demo"}, "spec": {}});
-    let cluster = h.call("root", "create /apis/socialweb.computer/v1alpha1/clusters", cluster).await;
+    let cluster = harness.call("root", "create /apis/socialweb.computer/v1alpha1/clusters", cluster).await;
     cluster.expect_error(507, "InsufficientStorage");
-    assert_eq!(h.call("a", &format!("get {MAPS}/x"), Value::Null).await.expect(200), created);
-    h.disk.set_full(false);
-    h.patch("a", &format!("{MAPS}/x"), "merge", json!({"data": {"k": "2"}})).await.expect(200);
-    assert_eq!(watch.line().await, "MODIFIED x");
+    assert_eq!(harness.call("a", &format!("get {CONFIG_MAPS}/x"), Value::Null).await.expect(200), created);
+    harness.store.set_full(false);
+    harness.patch("a", &format!("{CONFIG_MAPS}/x"), "merge", json!({"data": {"k": "2"}})).await.expect(200);
+    assert_eq!(watch.next_summary().await, "MODIFIED x");
 }

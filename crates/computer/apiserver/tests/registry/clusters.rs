@@ -8,93 +8,96 @@ use store::{KeyRange, RangeOptions, Store as _};
 
 const CLUSTERS: &str = "/apis/socialweb.computer/v1alpha1/clusters";
 
-async fn create(h: &Harness, name: &str) -> Value {
+async fn create(harness: &Harness, name: &str) -> Value {
     let cluster = json!({"metadata": {"name": name}, "spec": {}, "status": {"logicalCluster": "chosen"}});
-    h.call("root", &format!("create {CLUSTERS}"), cluster).await.expect(201)
+    harness.call("root", &format!("create {CLUSTERS}"), cluster).await.expect(201)
 }
 
 #[tokio::test]
 async fn cluster_object_creates_its_logical_cluster() {
-    let h = Harness::new().await;
-    let before = h.disk.revision().0;
-    let created = create(&h, "demo").await;
-    assert_eq!(h.disk.revision().0, before + 1, "one transaction");
+    let harness = Harness::new().await;
+    let initial_revision = harness.store.revision().0;
+    let created = create(&harness, "demo").await;
+    assert_eq!(harness.store.revision().0, initial_revision + 1, "one transaction");
     assert_eq!(created["metadata"]["finalizers"], json!([api::CLUSTER_FINALIZER]));
-    let logical = created["status"]["logicalCluster"].as_str().unwrap().to_owned();
-    let suffix = logical.strip_prefix("demo-").unwrap();
-    assert!(suffix.len() == 8 && suffix.chars().all(|c| c.is_ascii_hexdigit()), "{logical}");
-    let record = h.registry.logical_cluster(&logical).await.unwrap().unwrap();
-    assert_eq!((record.name.as_str(), record.kind), (logical.as_str(), LogicalClusterKind::Cluster));
-    let namespaces = h.call(&logical, "list /api/v1/namespaces", Value::Null).await.expect(200);
+    let logical_name = created["status"]["logicalCluster"].as_str().unwrap().to_owned();
+    let suffix = logical_name.strip_prefix("demo-").unwrap();
+    assert!(suffix.len() == 8 && suffix.chars().all(|c| c.is_ascii_hexdigit()), "{logical_name}");
+    let record = harness.registry.logical_cluster(&logical_name).await.unwrap().unwrap();
+    assert_eq!((record.name.as_str(), record.kind), (logical_name.as_str(), LogicalClusterKind::Cluster));
+    let namespaces = harness.call(&logical_name, "list /api/v1/namespaces", Value::Null).await.expect(200);
     assert_eq!(namespaces["items"].as_array().unwrap().len(), 4);
     // `status.logicalCluster` is immutable.
     let status = json!({"status": {"phase": "Ready", "logicalCluster": "other"}});
-    let updated = h.patch("root", &format!("{CLUSTERS}/demo/status"), "merge", status).await.expect(200);
+    let updated = harness.patch("root", &format!("{CLUSTERS}/demo/status"), "merge", status).await.expect(200);
     assert_eq!(
         (updated["status"]["logicalCluster"].as_str(), updated["status"]["phase"].as_str()),
-        (Some(logical.as_str()), Some("Ready"))
+        (Some(logical_name.as_str()), Some("Ready"))
     );
-    let before = h.disk.revision();
+    let initial_revision = harness.store.revision();
     let cluster = json!({"metadata": {"name": "dry"}, "spec": {}});
-    h.call("root", &format!("create {CLUSTERS}?dryRun=All"), cluster.clone()).await.expect(201);
-    assert_eq!(h.disk.revision(), before);
-    let mut bad = cluster;
-    bad["metadata"]["name"] = "a.b".into();
-    h.call("root", &format!("create {CLUSTERS}"), bad).await.expect_error(422, "Invalid");
+    harness.call("root", &format!("create {CLUSTERS}?dryRun=All"), cluster.clone()).await.expect(201);
+    assert_eq!(harness.store.revision(), initial_revision);
+    let mut invalid = cluster;
+    invalid["metadata"]["name"] = "a.b".into();
+    harness.call("root", &format!("create {CLUSTERS}"), invalid).await.expect_error(422, "Invalid");
 }
 
 #[tokio::test]
 async fn purge_removes_all_data_and_prevents_name_reuse() {
-    let h = Harness::with(
+    let harness = Harness::with(
         apiserver::registry::Options { purge_entries: 3, ..options() },
         store::memory::Options::default(),
     )
     .await;
-    let logical = create(&h, "demo").await["status"]["logicalCluster"].as_str().unwrap().to_owned();
-    let other = create(&h, "other").await["status"]["logicalCluster"].as_str().unwrap().to_owned();
-    for cluster in [&logical, &other] {
+    let logical_name = create(&harness, "demo").await["status"]["logicalCluster"].as_str().unwrap().to_owned();
+    let other = create(&harness, "other").await["status"]["logicalCluster"].as_str().unwrap().to_owned();
+    for cluster in [&logical_name, &other] {
         for n in 0..10 {
-            h.call(cluster, &format!("create {MAPS}"), config_map(&format!("x{n}"))).await.expect(201);
+            harness.call(cluster, &format!("create {CONFIG_MAPS}"), config_map(&format!("x{n}"))).await.expect(201);
         }
         let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
-        h.call(cluster, "create /api/v1/namespaces/default/services", service).await.expect(201);
+        harness.call(cluster, "create /api/v1/namespaces/default/services", service).await.expect(201);
     }
-    let mut watch = h.watch(&logical, &format!("{MAPS}?fieldSelector=metadata.name=x0")).await;
-    assert_eq!(watch.line().await, "ADDED x0");
+    let mut watch = harness.watch(&logical_name, &format!("{CONFIG_MAPS}?fieldSelector=metadata.name=x0")).await;
+    assert_eq!(watch.next_summary().await, "ADDED x0");
     for _ in 0..2 {
-        h.registry.purge_logical_cluster(&logical).await.unwrap();
-        assert!(h.registry.logical_cluster(&logical).await.unwrap().is_none());
-        assert!(!h.registry.has_logical_cluster(&logical).await.unwrap());
+        harness.registry.purge_logical_cluster(&logical_name).await.unwrap();
+        assert!(harness.registry.logical_cluster(&logical_name).await.unwrap().is_none());
+        assert!(!harness.registry.has_logical_cluster(&logical_name).await.unwrap());
     }
-    assert_eq!(watch.line().await, "DELETED x0");
-    h.call(&logical, &format!("get {MAPS}/x1"), Value::Null).await.expect_error(404, "NotFound");
-    h.call(&logical, &format!("create {MAPS}"), config_map("y")).await.expect_error(404, "NotFound");
-    let everything = h.disk.range(&KeyRange::prefix(""), RangeOptions::default()).await.unwrap();
-    let left: Vec<String> = everything
+    assert_eq!(watch.next_summary().await, "DELETED x0");
+    harness.call(&logical_name, &format!("get {CONFIG_MAPS}/x1"), Value::Null).await.expect_error(404, "NotFound");
+    harness.call(&logical_name, &format!("create {CONFIG_MAPS}"), config_map("y")).await.expect_error(404, "NotFound");
+    let everything = harness.store.range(&KeyRange::prefix(""), RangeOptions::default()).await.unwrap();
+    let remaining_keys: Vec<String> = everything
         .entries
         .iter()
         .map(|entry| String::from_utf8_lossy(&entry.key).into_owned())
-        .filter(|key| key.contains(&logical))
+        .filter(|key| key.contains(&logical_name))
         .collect();
-    assert_eq!(left, [format!("deny/{logical}")]);
-    let kept = h.call(&other, &format!("list {MAPS}"), Value::Null).await.expect(200);
-    assert_eq!(kept["items"].as_array().unwrap().len(), 11);
-    let ca = pki::new_client_authority(&logical).unwrap();
-    let again = h.registry.create_logical_cluster(&logical, LogicalClusterKind::Cluster, ca).await;
+    assert_eq!(remaining_keys, [format!("deny/{logical_name}")]);
+    let other_objects = harness.call(&other, &format!("list {CONFIG_MAPS}"), Value::Null).await.expect(200);
+    assert_eq!(other_objects["items"].as_array().unwrap().len(), 11);
+    let ca = pki::new_client_authority(&logical_name).unwrap();
+    let again = harness.registry.create_logical_cluster(&logical_name, LogicalClusterKind::Cluster, ca).await;
     assert_eq!(again.unwrap_err().code, 409);
     // Purging a cluster that never existed succeeds.
-    h.registry.purge_logical_cluster("never").await.unwrap();
+    harness.registry.purge_logical_cluster("never").await.unwrap();
 }
 
 #[tokio::test]
 async fn logical_cluster_creation_is_idempotent() {
-    let h = Harness::new().await;
+    let harness = Harness::new().await;
     let ca = pki::new_client_authority("a").unwrap();
-    let before = h.registry.logical_cluster("a").await.unwrap().unwrap();
-    let again = h.registry.create_logical_cluster("a", LogicalClusterKind::Workspace, ca).await.unwrap();
-    assert_eq!(again, before);
-    let all = h.registry.logical_clusters().await.unwrap();
-    assert_eq!(all.iter().map(|record| record.name.as_str()).collect::<Vec<_>>(), ["a", "b", "root"]);
+    let initial = harness.registry.logical_cluster("a").await.unwrap().unwrap();
+    let again = harness.registry.create_logical_cluster("a", LogicalClusterKind::Workspace, ca).await.unwrap();
+    assert_eq!(again, initial);
+    let records = harness.registry.logical_clusters().await.unwrap();
+    assert_eq!(records.iter().map(|record| record.name.as_str()).collect::<Vec<_>>(), ["a", "b", "root"]);
     let ca = pki::new_client_authority("x").unwrap();
-    assert_eq!(h.registry.create_logical_cluster("x/y", LogicalClusterKind::Cluster, ca).await.unwrap_err().code, 400);
+    assert_eq!(
+        harness.registry.create_logical_cluster("x/y", LogicalClusterKind::Cluster, ca).await.unwrap_err().code,
+        400
+    );
 }

@@ -21,7 +21,7 @@ type Handler = dyn Fn(&Value) -> Value + Send + Sync;
 /// A running webhook.
 pub(crate) struct MockWebhook {
     url: String,
-    bundle: String,
+    ca_bundle: String,
     requests: Arc<Mutex<Vec<Value>>>,
     server: JoinHandle<()>,
 }
@@ -49,12 +49,12 @@ impl MockWebhook {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let handler: Arc<Handler> = Arc::new(handler);
         let server = tokio::spawn(serve(listener, TlsAcceptor::from(Arc::new(tls)), handler, Arc::clone(&requests)));
-        Self { url, bundle: STANDARD.encode(certified.cert.pem()), requests, server }
+        Self { url, ca_bundle: STANDARD.encode(certified.cert.pem()), requests, server }
     }
 
     /// Returns the webhook's `clientConfig`.
-    pub(crate) fn client(&self) -> Value {
-        json!({"url": self.url, "caBundle": self.bundle})
+    pub(crate) fn client_config(&self) -> Value {
+        json!({"url": self.url, "caBundle": self.ca_bundle})
     }
 
     /// Returns and clears the recorded requests.

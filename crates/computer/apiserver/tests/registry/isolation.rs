@@ -4,22 +4,22 @@ use crate::support::*;
 use serde_json::{Value, json};
 
 #[tokio::test]
-async fn same_names_in_two_clusters() {
-    let h = Harness::new().await;
-    let mut watch = h.watch("a", &format!("{MAPS}?labelSelector=app")).await;
-    let a = h.call("a", &format!("create {MAPS}"), labelled("x", "a")).await.expect(201);
-    let b = h.call("b", &format!("create {MAPS}"), labelled("x", "b")).await.expect(201);
+async fn objects_with_the_same_name_in_two_clusters_are_independent() {
+    let harness = Harness::new().await;
+    let mut watch = harness.watch("a", &format!("{CONFIG_MAPS}?labelSelector=app")).await;
+    let a = harness.call("a", &format!("create {CONFIG_MAPS}"), labelled_config_map("x", "a")).await.expect(201);
+    let b = harness.call("b", &format!("create {CONFIG_MAPS}"), labelled_config_map("x", "b")).await.expect(201);
     assert_ne!(a["metadata"]["uid"], b["metadata"]["uid"]);
-    let read = h.call("b", &format!("get {MAPS}/x"), Value::Null).await.expect(200);
-    assert_eq!(read["metadata"]["labels"]["app"], "b");
-    h.call("b", &format!("delete {MAPS}/x"), Value::Null).await.expect(200);
-    h.call("a", &format!("get {MAPS}/x"), Value::Null).await.expect(200);
-    h.call("b", &format!("deletecollection {MAPS}"), Value::Null).await.expect(200);
-    let list = h.call("a", &format!("list {MAPS}?labelSelector=app"), Value::Null).await.expect(200);
+    let fetched = harness.call("b", &format!("get {CONFIG_MAPS}/x"), Value::Null).await.expect(200);
+    assert_eq!(fetched["metadata"]["labels"]["app"], "b");
+    harness.call("b", &format!("delete {CONFIG_MAPS}/x"), Value::Null).await.expect(200);
+    harness.call("a", &format!("get {CONFIG_MAPS}/x"), Value::Null).await.expect(200);
+    harness.call("b", &format!("deletecollection {CONFIG_MAPS}"), Value::Null).await.expect(200);
+    let list = harness.call("a", &format!("list {CONFIG_MAPS}?labelSelector=app"), Value::Null).await.expect(200);
     assert_eq!(names(&list), ["x"]);
-    h.call("a", &format!("delete {MAPS}/x"), Value::Null).await.expect(200);
+    harness.call("a", &format!("delete {CONFIG_MAPS}/x"), Value::Null).await.expect(200);
     // The watch of one cluster saw nothing of the other.
-    assert_eq!(watch.line().await, "ADDED x");
+    assert_eq!(watch.next_summary().await, "ADDED x");
     let event = watch.next().await.unwrap();
     assert_eq!(
         (event["type"].as_str(), event["object"]["metadata"]["labels"]["app"].as_str()),
@@ -28,14 +28,14 @@ async fn same_names_in_two_clusters() {
 }
 
 #[tokio::test]
-async fn wildcard_list_and_watch() {
-    let h = Harness::new().await;
-    let mut watch = h.watch("*", "/api/v1/configmaps").await;
-    let mut annotated = labelled("y", "b");
+async fn wildcard_list_and_watch_span_all_clusters() {
+    let harness = Harness::new().await;
+    let mut watch = harness.watch("*", "/api/v1/configmaps").await;
+    let mut annotated = labelled_config_map("y", "b");
     annotated["metadata"]["annotations"] = json!({"x": "y"});
-    h.call("a", &format!("create {MAPS}"), labelled("x", "a")).await.expect(201);
-    h.call("b", &format!("create {MAPS}"), annotated).await.expect(201);
-    let list = h.call("*", "list /api/v1/configmaps", Value::Null).await.expect(200);
+    harness.call("a", &format!("create {CONFIG_MAPS}"), labelled_config_map("x", "a")).await.expect(201);
+    harness.call("b", &format!("create {CONFIG_MAPS}"), annotated).await.expect(201);
+    let list = harness.call("*", "list /api/v1/configmaps", Value::Null).await.expect(200);
     // Wildcard lists contain only stored objects, not the base layer.
     assert_eq!(names(&list), ["x", "y"]);
     let annotations = |object: &Value| object["metadata"]["annotations"].clone();
@@ -48,35 +48,41 @@ async fn wildcard_list_and_watch() {
     // The annotation is dropped when a controller writes the object back.
     let mut update = list["items"][0].clone();
     update["data"]["k"] = "2".into();
-    let stored = h.call("a", &format!("update {MAPS}/x"), update).await.expect(200);
+    let stored = harness.call("a", &format!("update {CONFIG_MAPS}/x"), update).await.expect(200);
     assert!(annotations(&stored).get("kcp.io/cluster").is_none(), "{stored}");
-    let read = h.call("a", &format!("get {MAPS}/x"), Value::Null).await.expect(200);
-    assert!(read["metadata"].get("annotations").is_none());
-    let page = h.call("*", "list /api/v1/configmaps?limit=1", Value::Null).await.expect(200);
+    let fetched = harness.call("a", &format!("get {CONFIG_MAPS}/x"), Value::Null).await.expect(200);
+    assert!(fetched["metadata"].get("annotations").is_none());
+    let page = harness.call("*", "list /api/v1/configmaps?limit=1", Value::Null).await.expect(200);
     let token = page["metadata"]["continue"].as_str().unwrap();
-    let rest = h.call("*", &format!("list /api/v1/configmaps?limit=1&continue={token}"), Value::Null).await.expect(200);
-    assert_eq!(names(&rest), ["y"]);
-    let filtered = h.call("*", "list /api/v1/configmaps?labelSelector=app=b", Value::Null).await.expect(200);
+    let next_page =
+        harness.call("*", &format!("list /api/v1/configmaps?limit=1&continue={token}"), Value::Null).await.expect(200);
+    assert_eq!(names(&next_page), ["y"]);
+    let filtered = harness.call("*", "list /api/v1/configmaps?labelSelector=app=b", Value::Null).await.expect(200);
     assert_eq!(names(&filtered), ["y"]);
-    for line in [format!("create {MAPS}"), format!("get {MAPS}/x"), format!("delete {MAPS}/x")] {
-        h.call("*", &line, config_map("x")).await.expect_error(405, "MethodNotAllowed");
+    for request_line in
+        [format!("create {CONFIG_MAPS}"), format!("get {CONFIG_MAPS}/x"), format!("delete {CONFIG_MAPS}/x")]
+    {
+        harness.call("*", &request_line, config_map("x")).await.expect_error(405, "MethodNotAllowed");
     }
 }
 
 #[tokio::test]
 async fn cluster_kind_is_served_only_in_workspaces() {
-    let h = Harness::new().await;
-    h.call("root", "list /apis/socialweb.computer/v1alpha1/clusters", Value::Null).await.expect(200);
-    h.call("a", "list /apis/socialweb.computer/v1alpha1/clusters", Value::Null).await.expect_error(404, "NotFound");
-    h.call("nowhere", &format!("list {MAPS}"), Value::Null).await.expect_error(404, "NotFound");
-    h.call("no/where", &format!("list {MAPS}"), Value::Null).await.expect_error(404, "NotFound");
+    let harness = Harness::new().await;
+    harness.call("root", "list /apis/socialweb.computer/v1alpha1/clusters", Value::Null).await.expect(200);
+    harness
+        .call("a", "list /apis/socialweb.computer/v1alpha1/clusters", Value::Null)
+        .await
+        .expect_error(404, "NotFound");
+    harness.call("nowhere", &format!("list {CONFIG_MAPS}"), Value::Null).await.expect_error(404, "NotFound");
+    harness.call("no/where", &format!("list {CONFIG_MAPS}"), Value::Null).await.expect_error(404, "NotFound");
 }
 
 /// Controllers trust objects of these resources in every cluster, so tenants must not be able to redefine them.
 #[tokio::test]
 async fn reserved_groups_and_resources_cannot_be_redefined() {
     const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let h = Harness::new().await;
+    let harness = Harness::new().await;
     let crd = |plural: &str, group: &str| {
         json!({
             "metadata": {
@@ -98,8 +104,8 @@ async fn reserved_groups_and_resources_cannot_be_redefined() {
             ("things", "apis.socialweb.computer"),
             ("ingresses", "networking.k8s.io"),
         ] {
-            let call = h.call(cluster, &format!("create {CRDS}"), crd(plural, group)).await;
-            call.expect_error(422, "Invalid");
+            let response = harness.call(cluster, &format!("create {CRDS}"), crd(plural, group)).await;
+            response.expect_error(422, "Invalid");
         }
         let service = json!({
             "metadata": {"name": "v9.socialweb.computer"},
@@ -108,11 +114,12 @@ async fn reserved_groups_and_resources_cannot_be_redefined() {
                 "service": {"name": "s", "namespace": "default"}, "insecureSkipTLSVerify": true,
             },
         });
-        h.call(cluster, "create /apis/apiregistration.k8s.io/v1/apiservices", service)
+        harness
+            .call(cluster, "create /apis/apiregistration.k8s.io/v1/apiservices", service)
             .await
             .expect_error(422, "Invalid");
     }
     for (plural, group) in [("things", "networking.k8s.io"), ("nodeclaims", "notsocialweb.computer")] {
-        h.call("a", &format!("create {CRDS}"), crd(plural, group)).await.expect(201);
+        harness.call("a", &format!("create {CRDS}"), crd(plural, group)).await.expect(201);
     }
 }

@@ -6,40 +6,41 @@ use serde_json::{Value, json};
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
-async fn class_of_new_claim(h: &Harness, name: &str) -> Value {
+async fn class_of_new_claim(harness: &Harness, name: &str) -> Value {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     let claim = json!({"metadata": {"name": name}, "spec": spec});
-    h.call("a", &format!("create {CLAIMS}"), claim).await.expect(201)["spec"]["storageClassName"].take()
+    harness.call("a", &format!("create {CLAIMS}"), claim).await.expect(201)["spec"]["storageClassName"].take()
 }
 
 #[tokio::test]
 async fn claims_default_to_the_built_in_class_and_can_grow() {
-    let h = Harness::new().await;
-    assert_eq!(class_of_new_claim(&h, "c").await, "standard");
-    h.patch("a", &format!("{CLAIMS}/c/status"), "merge", json!({"status": {"phase": "Bound"}})).await.expect(200);
+    let harness = Harness::new().await;
+    assert_eq!(class_of_new_claim(&harness, "c").await, "standard");
+    harness.patch("a", &format!("{CLAIMS}/c/status"), "merge", json!({"status": {"phase": "Bound"}})).await.expect(200);
     let larger = json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}});
-    h.patch("a", &format!("{CLAIMS}/c"), "merge", larger).await.expect(200);
-    h.call("a", &format!("delete {CLASSES}/standard"), Value::Null).await.expect(200);
-    assert_eq!(class_of_new_claim(&h, "d").await, Value::Null);
+    harness.patch("a", &format!("{CLAIMS}/c"), "merge", larger).await.expect(200);
+    harness.call("a", &format!("delete {CLASSES}/standard"), Value::Null).await.expect(200);
+    assert_eq!(class_of_new_claim(&harness, "d").await, Value::Null);
 }
 
 #[tokio::test]
-async fn a_default_class_of_the_tenant_wins() {
-    let h = Harness::new().await;
-    // Created in the same second as the cluster, it would lose the tie by name.
+async fn user_defined_default_class_takes_precedence() {
+    let harness = Harness::new().await;
+    // This class may be created in the same second as the built-in one. Its name sorts later, so a tie-break by name
+    // would not select it.
     let class = json!({
         "metadata": {"name": "zonal", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
         "provisioner": "example.com/disk",
     });
-    h.call("a", &format!("create {CLASSES}"), class).await.expect(201);
-    assert_eq!(class_of_new_claim(&h, "c").await, "zonal");
+    harness.call("a", &format!("create {CLASSES}"), class).await.expect(201);
+    assert_eq!(class_of_new_claim(&harness, "c").await, "zonal");
 }
 
 #[tokio::test]
 async fn volumes_on_a_node_get_a_warning() {
-    let h = Harness::new().await;
+    let harness = Harness::new().await;
     let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]});
-    for (source, fields, warnings) in [
+    for (source, fields, warning_count) in [
         ("hostPath", json!({"path": "/data"}), 1),
         ("local", json!({"path": "/data"}), 1),
         ("nfs", json!({"path": "/data", "server": "nfs.example.com"}), 0),
@@ -48,8 +49,8 @@ async fn volumes_on_a_node_get_a_warning() {
             "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], source: fields,
             "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
         }});
-        let created = h.call("a", "create /api/v1/persistentvolumes", volume).await;
-        assert_eq!((created.code, created.warnings.len()), (201, warnings), "{source}: {}", created.body);
+        let created = harness.call("a", "create /api/v1/persistentvolumes", volume).await;
+        assert_eq!((created.code, created.warnings.len()), (201, warning_count), "{source}: {}", created.body);
         assert!(created.warnings.iter().all(|warning| warning.contains("lost when its node is released")));
     }
 }

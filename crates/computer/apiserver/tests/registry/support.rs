@@ -26,19 +26,19 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// An in-memory store that counts reads and can simulate a full or slow disk.
 pub(crate) struct TestStore {
     inner: Memory,
-    full: AtomicBool,
-    slow: AtomicBool,
+    is_full: AtomicBool,
+    is_slow: AtomicBool,
     reads: AtomicUsize,
 }
 
 impl TestStore {
-    pub(crate) fn set_full(&self, full: bool) {
-        self.full.store(full, Ordering::SeqCst);
+    pub(crate) fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::SeqCst);
     }
 
     /// Adds latency to every commit.
-    pub(crate) fn set_slow(&self, slow: bool) {
-        self.slow.store(slow, Ordering::SeqCst);
+    pub(crate) fn set_slow(&self, is_slow: bool) {
+        self.is_slow.store(is_slow, Ordering::SeqCst);
     }
 
     /// Returns the number of point and range reads so far.
@@ -49,19 +49,19 @@ impl TestStore {
 
 #[async_trait]
 impl Store for TestStore {
-    async fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, store::Error> {
+    async fn get(&self, key: &[u8], line_end: Option<Revision>) -> Result<Option<Entry>, store::Error> {
         self.reads.fetch_add(1, Ordering::SeqCst);
-        self.inner.get(key, at).await
+        self.inner.get(key, line_end).await
     }
     async fn range(&self, range: &KeyRange, options: RangeOptions) -> Result<RangeResult, store::Error> {
         self.reads.fetch_add(1, Ordering::SeqCst);
         self.inner.range(range, options).await
     }
     async fn commit(&self, txn: Txn) -> Result<Commit, store::Error> {
-        if self.full.load(Ordering::SeqCst) {
+        if self.is_full.load(Ordering::SeqCst) {
             return Err(store::Error::OutOfSpace);
         }
-        if self.slow.load(Ordering::SeqCst) {
+        if self.is_slow.load(Ordering::SeqCst) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         self.inner.commit(txn).await
@@ -107,14 +107,14 @@ impl TestResponse {
 
 pub(crate) struct Harness {
     pub(crate) registry: Registry,
-    pub(crate) disk: Arc<TestStore>,
+    pub(crate) store: Arc<TestStore>,
 }
 
 pub(crate) fn options() -> Options {
-    let hosts = GroupResource { group: api::GROUP.into(), resource: "clusters".into() };
+    let cluster_resource = GroupResource { group: api::GROUP.into(), resource: "clusters".into() };
     // Test webhooks listen on loopback.
     let webhook_networks = vec!["127.0.0.0/8".parse().unwrap()];
-    Options { hosts: Some(hosts), webhook_networks, ..Options::default() }
+    Options { hosts: Some(cluster_resource), webhook_networks, ..Options::default() }
 }
 
 impl Harness {
@@ -123,11 +123,11 @@ impl Harness {
         Self::with(options(), store::memory::Options::default()).await
     }
 
-    pub(crate) async fn with(options: Options, memory: store::memory::Options) -> Self {
-        let disk = Arc::new(TestStore {
-            inner: Memory::new(memory),
-            full: AtomicBool::default(),
-            slow: AtomicBool::default(),
+    pub(crate) async fn with(options: Options, store_options: store::memory::Options) -> Self {
+        let store = Arc::new(TestStore {
+            inner: Memory::new(store_options),
+            is_full: AtomicBool::default(),
+            is_slow: AtomicBool::default(),
             reads: AtomicUsize::new(0),
         });
         let definitions = apimachinery::builtin::definitions().into_iter().chain(api::definitions()).collect();
@@ -138,7 +138,7 @@ impl Harness {
             api_server: (Ipv4Addr::new(10, 0, 2, 2), 6443).into(),
             service_network: (Ipv4Addr::new(10, 96, 0, 0), 16),
         });
-        let registry = Registry::open(disk.clone(), definitions, base, options).unwrap();
+        let registry = Registry::open(store.clone(), definitions, base, options).unwrap();
         for (name, kind) in [
             ("root", LogicalClusterKind::Workspace),
             ("a", LogicalClusterKind::Cluster),
@@ -147,39 +147,39 @@ impl Harness {
             let ca = pki::new_client_authority(name).unwrap();
             registry.create_logical_cluster(name, kind, ca).await.unwrap();
         }
-        Self { registry, disk }
+        Self { registry, store }
     }
 
     /// Sends `verb /path?query` to a cluster, or to all clusters if `cluster` is `*`.
-    pub(crate) async fn raw(
+    pub(crate) async fn send_raw(
         &self,
         cluster: &str,
-        line: &str,
+        request_line: &str,
         headers: &[(&'static str, &str)],
         body: impl Into<Bytes>,
     ) -> Result<Response<Body>, ApiError> {
         let context = RequestContext {
-            info: parse(cluster, line),
+            info: parse_request_line(cluster, request_line),
             user: UserInfo::anonymous(),
             create_refusal: None,
             signer: None,
             notes: Default::default(),
         };
-        let mut map = HeaderMap::new();
+        let mut header_map = HeaderMap::new();
         for (name, value) in headers {
-            map.append(*name, HeaderValue::from_str(value).unwrap());
+            header_map.append(*name, HeaderValue::from_str(value).unwrap());
         }
-        self.registry.serve(&context, &map, body.into()).await
+        self.registry.serve(&context, &header_map, body.into()).await
     }
 
     pub(crate) async fn send(
         &self,
         cluster: &str,
-        line: &str,
+        request_line: &str,
         headers: &[(&'static str, &str)],
         body: impl Into<Bytes>,
     ) -> TestResponse {
-        match self.raw(cluster, line, headers, body).await {
+        match self.send_raw(cluster, request_line, headers, body).await {
             Ok(response) => {
                 let code = response.status().as_u16();
                 let warnings = response.headers().get_all("warning").iter();
@@ -201,14 +201,14 @@ impl Harness {
     }
 
     /// Sends a request with a JSON body, or with none for null.
-    pub(crate) async fn call(&self, cluster: &str, line: &str, body: Value) -> TestResponse {
+    pub(crate) async fn call(&self, cluster: &str, request_line: &str, body: Value) -> TestResponse {
         let body = if body.is_null() { Vec::new() } else { serde_json::to_vec(&body).unwrap() };
-        self.send(cluster, line, &[("content-type", "application/json")], body).await
+        self.send(cluster, request_line, &[("content-type", "application/json")], body).await
     }
 
     /// Sends a patch; its type is `json`, `merge` or `strategic`.
-    pub(crate) async fn patch(&self, cluster: &str, path: &str, kind: &str, body: Value) -> TestResponse {
-        let media_type = match kind {
+    pub(crate) async fn patch(&self, cluster: &str, path: &str, patch_type: &str, body: Value) -> TestResponse {
+        let media_type = match patch_type {
             "json" => "application/json-patch+json",
             "merge" => "application/merge-patch+json",
             "strategic" => "application/strategic-merge-patch+json",
@@ -218,8 +218,8 @@ impl Harness {
     }
 
     /// Returns the store's current revision.
-    pub(crate) fn disk_revision(&self) -> u64 {
-        self.disk.revision().0
+    pub(crate) fn store_revision(&self) -> u64 {
+        self.store.revision().0
     }
 
     /// Starts a watch.
@@ -228,9 +228,10 @@ impl Harness {
     }
 
     pub(crate) async fn watch_as(&self, cluster: &str, path: &str, accept: &str) -> Watch {
-        let response = self.raw(cluster, &format!("watch {path}"), &[("accept", accept)], Bytes::new()).await.unwrap();
-        let protobuf = response.headers()["content-type"] == "application/vnd.kubernetes.protobuf;stream=watch";
-        Watch { body: response.into_body(), buffer: Vec::new(), protobuf }
+        let response =
+            self.send_raw(cluster, &format!("watch {path}"), &[("accept", accept)], Bytes::new()).await.unwrap();
+        let is_protobuf = response.headers()["content-type"] == "application/vnd.kubernetes.protobuf;stream=watch";
+        Watch { body: response.into_body(), buffer: Vec::new(), is_protobuf }
     }
 }
 
@@ -238,28 +239,28 @@ impl Harness {
 pub(crate) struct Watch {
     body: Body,
     buffer: Vec<u8>,
-    protobuf: bool,
+    is_protobuf: bool,
 }
 
 impl Watch {
     /// The next event; `None` when the watch has ended.
     pub(crate) async fn next(&mut self) -> Option<Value> {
         loop {
-            if self.protobuf
+            if self.is_protobuf
                 && let Some((length, rest)) = self.buffer.split_first_chunk()
                 && let Some(event) = rest.get(..u32::from_be_bytes(*length) as usize)
             {
                 // The event contains its type, followed by the object in its own envelope.
                 let event_type = std::str::from_utf8(&event[2..][..usize::from(event[1])]).unwrap();
-                let object = event.windows(4).position(|bytes| bytes == b"k8s\0").unwrap();
-                let read = json!({"type": event_type, "object": protobuf::decode(&event[object..]).unwrap()});
+                let object_offset = event.windows(4).position(|bytes| bytes == b"k8s\0").unwrap();
+                let decoded = json!({"type": event_type, "object": protobuf::decode(&event[object_offset..]).unwrap()});
                 self.buffer.drain(..length.len() + event.len());
-                return Some(read);
+                return Some(decoded);
             }
-            let line = self.buffer.iter().position(|byte| *byte == b'\n').filter(|_| !self.protobuf);
-            if let Some(at) = line {
-                let line: Vec<u8> = self.buffer.drain(..=at).collect();
-                return Some(serde_json::from_slice(&line).unwrap());
+            let newline = self.buffer.iter().position(|byte| *byte == b'\n').filter(|_| !self.is_protobuf);
+            if let Some(line_end) = newline {
+                let event_line: Vec<u8> = self.buffer.drain(..=line_end).collect();
+                return Some(serde_json::from_slice(&event_line).unwrap());
             }
             let frame = tokio::time::timeout(TIMEOUT, self.body.frame()).await.expect("an event in time")?;
             self.buffer.extend_from_slice(&frame.unwrap().into_data().unwrap());
@@ -267,15 +268,15 @@ impl Watch {
     }
 
     /// The next event as `TYPE name`.
-    pub(crate) async fn line(&mut self) -> String {
+    pub(crate) async fn next_summary(&mut self) -> String {
         let event = self.next().await.expect("an event");
         let name = event["object"]["metadata"]["name"].as_str().unwrap_or_default();
         format!("{} {name}", event["type"].as_str().unwrap())
     }
 }
 
-fn parse(cluster: &str, line: &str) -> RequestInfo {
-    let (verb, rest) = line.split_once(' ').unwrap();
+fn parse_request_line(cluster: &str, request_line: &str) -> RequestInfo {
+    let (verb, rest) = request_line.split_once(' ').unwrap();
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let mut parts = path.trim_start_matches('/').split('/').collect::<Vec<_>>();
     let (group, version) = match parts.remove(0) {
@@ -306,7 +307,7 @@ fn parse(cluster: &str, line: &str) -> RequestInfo {
     }
 }
 
-pub(crate) const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub(crate) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 pub(crate) const PODS: &str = "/api/v1/namespaces/default/pods";
 pub(crate) const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
@@ -314,10 +315,10 @@ pub(crate) fn config_map(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": "v"}})
 }
 
-pub(crate) fn labelled(name: &str, app: &str) -> Value {
-    let mut map = config_map(name);
-    map["metadata"]["labels"] = json!({"app": app});
-    map
+pub(crate) fn labelled_config_map(name: &str, app: &str) -> Value {
+    let mut object = config_map(name);
+    object["metadata"]["labels"] = json!({"app": app});
+    object
 }
 
 pub(crate) fn pod(name: &str) -> Value {
@@ -346,6 +347,6 @@ pub(crate) fn names(list: &Value) -> Vec<String> {
     items.map(|item| item["metadata"]["name"].as_str().unwrap().to_owned()).collect()
 }
 
-pub(crate) fn version(object: &Value) -> String {
+pub(crate) fn resource_version(object: &Value) -> String {
     object["metadata"]["resourceVersion"].as_str().unwrap().to_owned()
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
+const VALIDATION_FAILURE_KEY: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// Collects the annotations of all policies for one request.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ struct Failure {
 
 impl PolicyAnnotations {
     /// Records a violation for a binding with the `Audit` action.
-    pub(super) fn failure(&mut self, policy: &str, binding: &Binding, violation: &Violation) {
+    pub(super) fn record_failure(&mut self, policy: &str, binding: &Binding, violation: &Violation) {
         self.failures.push(Failure {
             message: violation.message.clone(),
             policy: policy.to_owned(),
@@ -41,10 +41,10 @@ impl PolicyAnnotations {
     }
 
     /// Records the value of one of a policy's `auditAnnotations`.
-    pub(super) fn annotation(&mut self, policy: &str, key: &str, text: String) {
-        let known = self.annotations.entry(format!("{policy}/{key}")).or_default();
-        if !known.contains(&text) {
-            known.push(text);
+    pub(super) fn record_annotation(&mut self, policy: &str, key: &str, value: String) {
+        let values = self.annotations.entry(format!("{policy}/{key}")).or_default();
+        if !values.contains(&value) {
+            values.push(value);
         }
     }
 
@@ -52,10 +52,10 @@ impl PolicyAnnotations {
     pub(super) fn add_to(self, annotations: &AuditAnnotations) {
         if !self.failures.is_empty() {
             // Serializing strings and numbers cannot fail.
-            annotations.add(FAILURES, || serde_json::to_string(&self.failures).unwrap_or_default());
+            annotations.add(VALIDATION_FAILURE_KEY, || serde_json::to_string(&self.failures).unwrap_or_default());
         }
-        for (key, texts) in self.annotations {
-            annotations.add(&key, || texts.join(", "));
+        for (key, values) in self.annotations {
+            annotations.add(&key, || values.join(", "));
         }
     }
 }

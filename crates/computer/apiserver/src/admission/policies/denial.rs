@@ -41,14 +41,14 @@ pub(super) fn check_mutations(review: &Review<'_>, object: &Value, denials: &[De
     Err(error)
 }
 
-fn forbidden(review: &Review<'_>, object: Option<&Value>, why: &str, causes: &[Denial]) -> ApiError {
+fn forbidden(review: &Review<'_>, object: Option<&Value>, message: &str, causes: &[Denial]) -> ApiError {
     let metadata = object.map(|object| &object["metadata"]);
     let field = |field: &str| metadata.and_then(|metadata| metadata[field].as_str()).filter(|name| !name.is_empty());
     let name = Some(review.name).filter(|name| !name.is_empty());
     // The request has no name if it uses `generateName`.
     let name = name.or_else(|| field("generateName")).or_else(|| field("name")).unwrap_or("Unknown");
     let resource = review.kind.resource();
-    let mut error = ApiError::forbidden(&resource.group, &resource.resource, name, why);
+    let mut error = ApiError::forbidden(&resource.group, &resource.resource, name, message);
     let causes: Vec<Value> = causes.iter().map(|cause| json!({"message": cause.message})).collect();
     if let Some(details) = &mut error.details {
         details["causes"] = causes.into();

@@ -19,7 +19,7 @@ pub(super) struct PolicyContext<'a> {
     reader: &'a Reader,
     pub(super) review: &'a Review<'a>,
     /// The other versions to which the object can be converted.
-    equivalents: &'a [Arc<Kind>],
+    equivalent_kinds: &'a [Arc<Kind>],
     /// Loaded when a policy first uses `authorizer`.
     permissions: OnceLock<Permissions<'a>>,
     no_permissions: Permissions<'a>,
@@ -45,27 +45,27 @@ pub(super) struct VersionedRequest<'v> {
 impl<'a> PolicyContext<'a> {
     pub(super) fn new(reader: &'a Reader, review: &'a Review<'a>) -> Self {
         // Subresources are never converted.
-        let equivalents = if review.subresource.is_none() { review.equivalents } else { &[] };
+        let equivalent_kinds = if review.subresource.is_none() { review.equivalent_kinds } else { &[] };
         let no_permissions = Permissions::none(review);
-        Self { reader, review, equivalents, permissions: OnceLock::new(), no_permissions }
+        Self { reader, review, equivalent_kinds, permissions: OnceLock::new(), no_permissions }
     }
 
     /// Returns `None` if `criteria` do not match, `Some(None)` if they match the request's own version, and otherwise
     /// the equivalent version that they match.
     fn match_version(&self, criteria: &Criteria, object: Option<&Value>) -> Option<Option<Arc<Kind>>> {
         let review = self.review;
-        let equivalents: Vec<&ResourceDefinition> = self.equivalents.iter().map(|kind| &***kind).collect();
-        let found = criteria.matches(&Write {
+        let equivalent_kinds: Vec<&ResourceDefinition> = self.equivalent_kinds.iter().map(|kind| &***kind).collect();
+        let matched_kind = criteria.matches(&Write {
             operation: review.operation,
             kind: review.kind,
-            equivalents: &equivalents,
+            equivalents: &equivalent_kinds,
             subresource: review.subresource.unwrap_or_default(),
             name: review.name,
             namespace: review.namespace,
             object,
             old: review.old,
         })?;
-        Some(self.equivalents.iter().find(|equivalent| equivalent.gvk == found.gvk).cloned())
+        Some(self.equivalent_kinds.iter().find(|equivalent| equivalent.gvk == matched_kind.gvk).cloned())
     }
 
     /// Lists the evaluations of `policy` for this request. A misconfigured policy or binding yields a denial instead.
@@ -79,13 +79,13 @@ impl<'a> PolicyContext<'a> {
                 Some(equivalent) => equivalent,
                 None => return Ok(Vec::new()),
             },
-            Err(why) => return Ok(vec![Err(policy.misconfigured(None, why))]),
+            Err(error) => return Ok(vec![Err(policy.misconfigured(None, error))]),
         };
         let param_kind = match &policy.param_kind {
             None => None,
-            Some(matched) => match matched.find(self.reader, self.review.record).await? {
+            Some(param_kind) => match param_kind.find(self.reader, self.review.cluster_record).await? {
                 Some(kind) => Some(kind),
-                None => return Ok(vec![Err(policy.misconfigured(None, &matched.not_found()))]),
+                None => return Ok(vec![Err(policy.misconfigured(None, &param_kind.not_found_message()))]),
             },
         };
         let mut invocations = Vec::new();
@@ -96,14 +96,14 @@ impl<'a> PolicyContext<'a> {
                 (Ok(true), Some(kind), Some(reference)) => reference.find(self.reader, self.review, kind).await?,
                 // Without both `paramKind` and `paramRef`, `params` is null.
                 (Ok(true), ..) => Ok(vec![Value::Null]),
-                (Err(why), ..) => Err(why.clone()),
+                (Err(error), ..) => Err(error.clone()),
             };
             match params {
                 Ok(params) => {
                     let invocation = |params| Ok(Invocation { binding, equivalent: equivalent.clone(), params });
                     invocations.extend(params.into_iter().map(invocation));
                 }
-                Err(why) => invocations.push(Err(policy.misconfigured(Some(binding), &why))),
+                Err(error) => invocations.push(Err(policy.misconfigured(Some(binding), &error))),
             }
         }
         Ok(invocations)
@@ -130,7 +130,7 @@ impl<'a> PolicyContext<'a> {
         match (object, &invocation.equivalent) {
             (Some(object), Some(equivalent)) => self
                 .reader
-                .convert_version(self.review.record, self.review.kind, equivalent, object)
+                .convert_version(self.review.cluster_record, self.review.kind, equivalent, object)
                 .await
                 .map(Cow::Owned),
             _ => Ok(Cow::Borrowed(object.unwrap_or(NULL))),
@@ -146,7 +146,7 @@ impl<'a> PolicyContext<'a> {
     pub(super) async fn convert_back(&self, invocation: &Invocation<'_>, object: Value) -> Result<Value, ApiError> {
         match &invocation.equivalent {
             Some(equivalent) => {
-                self.reader.convert_version(self.review.record, equivalent, self.review.kind, &object).await
+                self.reader.convert_version(self.review.cluster_record, equivalent, self.review.kind, &object).await
             }
             None => Ok(object),
         }
@@ -160,9 +160,9 @@ impl<'a> PolicyContext<'a> {
         versioned: &'v VersionedRequest<'_>,
     ) -> Result<Inputs<'v>, ApiError> {
         if policy.uses_authorizer && self.permissions.get().is_none() {
-            let read = Permissions::read(self.reader, self.review).await?;
+            let permissions = Permissions::read(self.reader, self.review).await?;
             // Policies run sequentially, so the cell is still empty.
-            let _ = self.permissions.set(read);
+            let _ = self.permissions.set(permissions);
         }
         Ok(Inputs {
             object: &versioned.object,

@@ -1,7 +1,9 @@
 //! Evaluates the mutations of a MutatingAdmissionPolicy.
 
-use super::policy::{Policy, PolicyBody, text};
-use crate::expressions::{Activation, CONFIGURATION, COST_BUDGET, Compiler, Expression, Inputs, PATCHES, Purpose};
+use super::policy::{Policy, PolicyBody, string_or_empty};
+use crate::expressions::{
+    APPLY_CONFIGURATION_TYPE, Activation, COST_BUDGET, Compiler, Expression, Inputs, JSON_PATCH_LIST_TYPE, Purpose,
+};
 use apimachinery::managed::{atomics, merge};
 use apimachinery::patch::apply_operations;
 use apimachinery::schema::Schema;
@@ -25,19 +27,19 @@ pub(super) struct Mutation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PatchType {
     /// The expression returns an apply configuration to merge into the object.
-    Configuration,
+    ApplyConfiguration,
     /// The expression returns JSON Patch operations.
-    Patch,
+    JsonPatch,
 }
 
 impl PolicyBody for Mutations {
     fn compile(compiler: &Compiler, spec: &Value) -> Self {
         let compile = |mutation: &Value| {
             let (patch_type, field, expected) = match mutation["patchType"].as_str() {
-                Some("JSONPatch") => (PatchType::Patch, "jsonPatch", PATCHES.clone()),
-                _ => (PatchType::Configuration, "applyConfiguration", CONFIGURATION.clone()),
+                Some("JSONPatch") => (PatchType::JsonPatch, "jsonPatch", JSON_PATCH_LIST_TYPE.clone()),
+                _ => (PatchType::ApplyConfiguration, "applyConfiguration", APPLY_CONFIGURATION_TYPE.clone()),
             };
-            let source = text(&mutation[field]["expression"]);
+            let source = string_or_empty(&mutation[field]["expression"]);
             Mutation { patch_type, expression: compiler.compile(Purpose::Patch, &source, &[expected]) }
         };
         Self {
@@ -63,16 +65,17 @@ impl Policy<Mutations> {
     pub(super) fn apply(&self, mutation: &Mutation, inputs: Inputs<'_>, schema: &Schema) -> Result<Value, String> {
         let mut budget = Budget::new(COST_BUDGET);
         let result = Activation::new(inputs, &self.variables).evaluate(&mutation.expression, &mut budget);
-        let result = result.map_err(|why| why.to_string())?.to_json(&mut budget).map_err(|why| why.to_string())?;
+        let result =
+            result.map_err(|error| error.to_string())?.to_json(&mut budget).map_err(|error| error.to_string())?;
         match mutation.patch_type {
-            PatchType::Configuration => {
-                merge_configuration(schema, inputs.object, result).map_err(|why| format!("error applying patch: {why}"))
-            }
-            PatchType::Patch => match apply_operations(inputs.object, result.as_array().map_or(&[], Vec::as_slice)) {
+            PatchType::ApplyConfiguration => merge_configuration(schema, inputs.object, result)
+                .map_err(|error| format!("error applying patch: {error}")),
+            PatchType::JsonPatch => match apply_operations(inputs.object, result.as_array().map_or(&[], Vec::as_slice))
+            {
                 // A failed `test` operation means that the patch does not apply to this object.
-                Err(failed) if failed.is_test => Ok(inputs.object.clone()),
-                Err(failed) => Err(format!("JSON Patch: {}", failed.why)),
-                Ok(patched) if patched.is_object() => Ok(with_kind(patched, inputs.object)),
+                Err(patch_error) if patch_error.is_test => Ok(inputs.object.clone()),
+                Err(patch_error) => Err(format!("JSON Patch: {}", patch_error.why)),
+                Ok(patched) if patched.is_object() => Ok(with_type_meta(patched, inputs.object)),
                 Ok(_) => Err("JSON Patch: the result is not an object".into()),
             },
         }
@@ -81,7 +84,7 @@ impl Policy<Mutations> {
 
 /// Merges an apply configuration into an object.
 fn merge_configuration(schema: &Schema, object: &Value, configuration: Value) -> Result<Value, String> {
-    let configuration = with_kind(configuration, object);
+    let configuration = with_type_meta(configuration, object);
     if let Some(unknown) = schema.unknown_fields(&configuration).first() {
         return Err(format!(
             "failed to convert patch object to typed object: .{unknown}: field not declared in schema"
@@ -95,13 +98,13 @@ fn merge_configuration(schema: &Schema, object: &Value, configuration: Value) ->
             "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {atomic_paths}"
         ));
     }
-    merge(schema, object, &configuration).map_err(|why| format!("failed to merge patch: {why}"))
+    merge(schema, object, &configuration).map_err(|error| format!("failed to merge patch: {error}"))
 }
 
-/// Copies `apiVersion` and `kind` from `other` to `object`.
-fn with_kind(mut object: Value, other: &Value) -> Value {
+/// Copies `apiVersion` and `kind` from `source` to `object`.
+fn with_type_meta(mut object: Value, source: &Value) -> Value {
     for field in ["apiVersion", "kind"] {
-        object[field] = other[field].clone();
+        object[field] = source[field].clone();
     }
     object
 }

@@ -1,6 +1,6 @@
 //! Resolves the `paramKind` of a policy and the `paramRef` of a binding.
 
-use super::policy::text;
+use super::policy::string_or_empty;
 use crate::admission::Review;
 use crate::storage::{Kind, LogicalClusterRecord, Reader};
 use apimachinery::selector::LabelSelector;
@@ -21,40 +21,40 @@ pub(super) struct ParamKind {
 /// Selects the parameter objects of a binding.
 #[derive(Debug)]
 pub(super) struct ParamRef {
-    /// Empty for the namespace of the request.
+    /// The namespace of the parameter objects. If it is empty, the request's namespace is used.
     namespace: String,
     selector: ParamSelector,
     /// Whether `parameterNotFoundAction` is `Deny`.
-    required: bool,
+    deny_if_missing: bool,
 }
 
 #[derive(Debug)]
 enum ParamSelector {
-    Named(String),
-    Selected(Result<LabelSelector, String>),
+    Name(String),
+    Labels(Result<LabelSelector, String>),
 }
 
 impl ParamKind {
-    pub(super) fn read(kind: &Value) -> Self {
-        let version = text(&kind["apiVersion"]);
+    pub(super) fn parse(kind: &Value) -> Self {
+        let version = string_or_empty(&kind["apiVersion"]);
         let (group, version) = version.split_once('/').unwrap_or(("", &version));
         let (group, version) = (group.to_owned(), version.to_owned());
-        Self { group, version, kind: text(&kind["kind"]), plural: OnceLock::new() }
+        Self { group, version, kind: string_or_empty(&kind["kind"]), plural: OnceLock::new() }
     }
 
     /// Looks up the kind in a cluster.
     pub(super) async fn find(
         &self,
         reader: &Reader,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
     ) -> Result<Option<Arc<Kind>>, ApiError> {
         if let Some(plural) = self.plural.get() {
-            let known = reader.kind(record, &self.group, &self.version, plural).await?;
-            if let Some(kind) = known.filter(|known| known.gvk.kind == self.kind) {
+            let candidate = reader.kind(cluster_record, &self.group, &self.version, plural).await?;
+            if let Some(kind) = candidate.filter(|candidate| candidate.gvk.kind == self.kind) {
                 return Ok(Some(kind));
             }
         }
-        let found = reader.find_kind(record, &self.group, &self.version, &self.kind).await?;
+        let found = reader.find_kind(cluster_record, &self.group, &self.version, &self.kind).await?;
         if let Some(found) = &found {
             // A concurrent request may have cached the name already.
             let _ = self.plural.set(found.names.plural.clone());
@@ -62,20 +62,22 @@ impl ParamKind {
         Ok(found)
     }
 
-    pub(super) fn not_found(&self) -> String {
+    pub(super) fn not_found_message(&self) -> String {
         let Self { group, version, kind, .. } = self;
         format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={kind}'")
     }
 }
 
 impl ParamRef {
-    pub(super) fn read(reference: &Value) -> Self {
+    pub(super) fn parse(reference: &Value) -> Self {
         let selector = match reference["name"].as_str() {
-            Some(name) if !name.is_empty() => ParamSelector::Named(name.to_owned()),
-            _ => ParamSelector::Selected(LabelSelector::from_object(&reference["selector"]).map_err(|why| why.message)),
+            Some(name) if !name.is_empty() => ParamSelector::Name(name.to_owned()),
+            _ => {
+                ParamSelector::Labels(LabelSelector::from_object(&reference["selector"]).map_err(|error| error.message))
+            }
         };
-        let required = reference["parameterNotFoundAction"] == "Deny";
-        Self { namespace: text(&reference["namespace"]), selector, required }
+        let deny_if_missing = reference["parameterNotFoundAction"] == "Deny";
+        Self { namespace: string_or_empty(&reference["namespace"]), selector, deny_if_missing }
     }
 
     /// Reads the parameter objects. The inner error describes a misconfigured binding.
@@ -87,16 +89,18 @@ impl ParamRef {
     ) -> Result<Result<Vec<Value>, String>, ApiError> {
         let namespace = match self.lookup_namespace(kind.is_namespaced(), review.namespace_name()) {
             Ok(namespace) => namespace,
-            Err(why) => return Ok(Err(why.into())),
+            Err(error) => return Ok(Err(error.into())),
         };
         let found = match &self.selector {
-            ParamSelector::Named(name) => {
-                reader.object(review.record, kind, namespace, name).await?.into_iter().collect()
+            ParamSelector::Name(name) => {
+                reader.object(review.cluster_record, kind, namespace, name).await?.into_iter().collect()
             }
-            ParamSelector::Selected(Ok(labels)) => reader.selected(review.record, kind, namespace, labels).await?,
-            ParamSelector::Selected(Err(why)) => return Ok(Err(why.clone())),
+            ParamSelector::Labels(Ok(labels)) => {
+                reader.list_by_labels(review.cluster_record, kind, namespace, labels).await?
+            }
+            ParamSelector::Labels(Err(error)) => return Ok(Err(error.clone())),
         };
-        if found.is_empty() && self.required {
+        if found.is_empty() && self.deny_if_missing {
             return Ok(Err("no params found for policy binding with `Deny` parameterNotFoundAction".into()));
         }
         Ok(Ok(found))

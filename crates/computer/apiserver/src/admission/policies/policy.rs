@@ -2,7 +2,7 @@
 
 use super::denial::Denial;
 use super::params::{ParamKind, ParamRef};
-use crate::expressions::{Activation, Compiler, Conditions, Expression, Inputs, PolicyVariables, Scope};
+use crate::expressions::{Activation, Compiler, Conditions, Declarations, Expression, Inputs, PolicyVariables};
 use apimachinery::admission_rules::Criteria;
 use cel::Type;
 use serde_json::Value;
@@ -42,7 +42,8 @@ pub(super) struct Binding {
 
 /// The part of a policy that is specific to validation or mutation.
 pub(super) trait PolicyBody: Sized {
-    /// Compiles it from the policy's `spec`. The policy's variables are already defined in `compiler`.
+    /// Compiles the validations or mutations in the policy's `spec`. The policy's variables are already defined in
+    /// `compiler`.
     fn compile(compiler: &Compiler, spec: &Value) -> Self;
     fn expressions(&self) -> Vec<&Expression>;
     /// Names a policy and its binding in a denial message.
@@ -51,29 +52,29 @@ pub(super) trait PolicyBody: Sized {
 
 impl<T: PolicyBody> Policy<T> {
     /// Compiles a policy together with those of `bindings` that refer to it.
-    pub(super) fn read(policy: &Value, bindings: &[Value]) -> Self {
-        let (name, spec) = (text(&policy["metadata"]["name"]), &policy["spec"]);
-        let param_kind = spec["paramKind"].is_object().then(|| ParamKind::read(&spec["paramKind"]));
+    pub(super) fn compile(policy: &Value, bindings: &[Value]) -> Self {
+        let (name, spec) = (string_or_empty(&policy["metadata"]["name"]), &policy["spec"]);
+        let param_kind = spec["paramKind"].is_object().then(|| ParamKind::parse(&spec["paramKind"]));
         let params = param_kind.is_some().then_some(Type::DYN);
-        let mut compiler = Compiler::new(&Scope { params, ..Scope::default() });
+        let mut compiler = Compiler::new(&Declarations { params, ..Declarations::default() });
         for variable in spec["variables"].as_array().into_iter().flatten() {
-            compiler.define(&text(&variable["name"]), &text(&variable["expression"]));
+            compiler.define(&string_or_empty(&variable["name"]), &string_or_empty(&variable["expression"]));
         }
         let conditions = Conditions::compile(&compiler, &spec["matchConditions"]);
         let body = T::compile(&compiler, spec);
         let variables = compiler.finish();
         let uses_authorizer = {
-            let mut all = variables.expressions().chain(conditions.expressions()).chain(body.expressions());
-            all.any(Expression::uses_authorizer)
+            let mut expressions = variables.expressions().chain(conditions.expressions()).chain(body.expressions());
+            expressions.any(Expression::uses_authorizer)
         };
         Self {
-            criteria: criteria(&spec["matchConstraints"]),
+            criteria: parse_criteria(&spec["matchConstraints"]),
             param_kind,
             fails_closed: spec["failurePolicy"] != "Ignore",
             uses_authorizer,
             conditions,
             variables,
-            bindings: bindings.iter().filter(|binding| binds(binding, policy)).map(Binding::read).collect(),
+            bindings: bindings.iter().filter(|binding| is_binding_for(binding, policy)).map(Binding::parse).collect(),
             body,
             name,
         }
@@ -83,53 +84,53 @@ impl<T: PolicyBody> Policy<T> {
     pub(super) fn matches_conditions(&self, inputs: Inputs<'_>) -> Result<bool, String> {
         match self.conditions.matches(&mut Activation::new(inputs, &self.variables)) {
             Err(_) if !self.fails_closed => Ok(false),
-            held => held,
+            result => result,
         }
     }
 }
 
 impl<T: PolicyBody> Policy<T> {
     /// Builds a denial attributed to `binding`, or to the policy itself.
-    pub(super) fn deny(&self, binding: Option<&Binding>, why: &str, reason: Option<String>) -> Denial {
-        let describe = T::describe(&self.name, binding.map(|binding| binding.name.as_str()));
-        Denial { message: format!("{describe} denied request: {why}"), reason }
+    pub(super) fn deny(&self, binding: Option<&Binding>, detail: &str, reason: Option<String>) -> Denial {
+        let subject = T::describe(&self.name, binding.map(|binding| binding.name.as_str()));
+        Denial { message: format!("{subject} denied request: {detail}"), reason }
     }
 
     /// Builds the denial for a policy or binding that cannot be evaluated.
-    pub(super) fn misconfigured(&self, binding: Option<&Binding>, why: &str) -> Denial {
-        let what = if binding.is_some() { "binding" } else { "policy" };
-        self.deny(binding, &format!("failed to configure {what}: {why}"), None)
+    pub(super) fn misconfigured(&self, binding: Option<&Binding>, message: &str) -> Denial {
+        let subject = if binding.is_some() { "binding" } else { "policy" };
+        self.deny(binding, &format!("failed to configure {subject}: {message}"), None)
     }
 }
 
 impl Binding {
-    fn read(binding: &Value) -> Self {
+    fn parse(binding: &Value) -> Self {
         let spec = &binding["spec"];
-        let has = |action: &str| {
+        let has_action = |action: &str| {
             let mut actions = spec["validationActions"].as_array().into_iter().flatten();
-            actions.any(|given| given == action)
+            actions.any(|listed| listed == action)
         };
         Self {
-            name: text(&binding["metadata"]["name"]),
-            criteria: criteria(&spec["matchResources"]),
-            params: spec["paramRef"].is_object().then(|| ParamRef::read(&spec["paramRef"])),
-            denies: has("Deny"),
-            warns: has("Warn"),
-            audits: has("Audit"),
+            name: string_or_empty(&binding["metadata"]["name"]),
+            criteria: parse_criteria(&spec["matchResources"]),
+            params: spec["paramRef"].is_object().then(|| ParamRef::parse(&spec["paramRef"])),
+            denies: has_action("Deny"),
+            warns: has_action("Warn"),
+            audits: has_action("Audit"),
             actions: spec["validationActions"].clone(),
         }
     }
 }
 
 /// Whether `binding` refers to `policy`.
-pub(super) fn binds(binding: &Value, policy: &Value) -> bool {
+pub(super) fn is_binding_for(binding: &Value, policy: &Value) -> bool {
     binding["spec"]["policyName"] == policy["metadata"]["name"]
 }
 
-fn criteria(resources: &Value) -> Result<Criteria, String> {
-    Criteria::of_policy(resources).map_err(|why| why.message)
+fn parse_criteria(resources: &Value) -> Result<Criteria, String> {
+    Criteria::of_policy(resources).map_err(|error| error.message)
 }
 
-pub(super) fn text(value: &Value) -> String {
+pub(super) fn string_or_empty(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }

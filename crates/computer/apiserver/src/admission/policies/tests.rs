@@ -41,15 +41,15 @@ fn with_inputs<T>(params: &Value, run: impl FnOnce(Inputs<'_>) -> T) -> T {
 
 fn policy<T: PolicyBody>(spec: Value) -> Policy<T> {
     let binding = json!({"metadata": {"name": "b"}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
-    Policy::read(&json!({"metadata": {"name": "p"}, "spec": spec}), &[binding])
+    Policy::compile(&json!({"metadata": {"name": "p"}, "spec": spec}), &[binding])
 }
 
-fn outcome(spec: Value) -> PolicyResult {
+fn evaluate_policy(spec: Value) -> PolicyResult {
     with_inputs(&json!({"data": {"most": "1"}}), |inputs| policy::<Validations>(spec).evaluate(inputs))
 }
 
-fn messages(spec: Value) -> Vec<String> {
-    outcome(spec).violations.into_iter().map(|violation| violation.message).collect()
+fn violation_messages(spec: Value) -> Vec<String> {
+    evaluate_policy(spec).violations.into_iter().map(|violation| violation.message).collect()
 }
 
 #[test]
@@ -66,41 +66,42 @@ fn expressions_can_read_all_admission_variables() {
         "authorizer.serviceAccount('n', 'bot').path('/x').check('get').allowed()",
     ] {
         let spec = json!({"paramKind": {}, "validations": [{"expression": expression}]});
-        assert_eq!(messages(spec), [""; 0], "{expression}");
+        assert_eq!(violation_messages(spec), [""; 0], "{expression}");
     }
 }
 
 #[test]
 fn violations_use_the_policy_message_and_reason() {
-    let one = |mut validation: Value| {
+    let message_for = |mut validation: Value| {
         validation["expression"] = "object.metadata.name != 'web'".into();
-        messages(json!({"validations": [validation]})).concat()
+        violation_messages(json!({"validations": [validation]})).concat()
     };
-    assert_eq!(one(json!({})), "failed expression: object.metadata.name != 'web'");
-    assert_eq!(one(json!({"message": " no web "})), "no web");
+    assert_eq!(message_for(json!({})), "failed expression: object.metadata.name != 'web'");
+    assert_eq!(message_for(json!({"message": " no web "})), "no web");
     let result = json!({"messageExpression": "'not ' + object.metadata.name", "message": "no web"});
-    assert_eq!(one(result), "not web");
+    assert_eq!(message_for(result), "not web");
     for unusable in ["' '", "'a\\nb'", "object.metadata.nothing"] {
-        assert_eq!(one(json!({"messageExpression": unusable, "message": "no web"})), "no web", "{unusable}");
+        assert_eq!(message_for(json!({"messageExpression": unusable, "message": "no web"})), "no web", "{unusable}");
     }
     let spec = json!({"validations": [{"expression": "true"}, {"expression": "false", "reason": "Forbidden"}]});
-    let outcome = outcome(spec);
+    let outcome = evaluate_policy(spec);
     let violation = &outcome.violations[0];
     assert_eq!((violation.index, violation.reason.as_deref()), (1, Some("Forbidden")));
 }
 
 #[test]
 fn variables_can_read_earlier_variables() {
-    let chain = |length: usize| {
-        let mut variables = vec![json!({"name": "v0", "expression": "1"})];
-        variables.extend(
-            (1..length).map(|at| json!({"name": format!("v{at}"), "expression": format!("variables.v{} + 1", at - 1)})),
-        );
-        variables
-    };
-    let last = json!([{"expression": "variables.v4999 == 5000"}]);
+    let variable_chain =
+        |length: usize| {
+            let mut variables = vec![json!({"name": "v0", "expression": "1"})];
+            variables.extend((1..length).map(
+                |index| json!({"name": format!("v{index}"), "expression": format!("variables.v{} + 1", index - 1)}),
+            ));
+            variables
+        };
+    let validations = json!([{"expression": "variables.v4999 == 5000"}]);
     assert_eq!(
-        messages(json!({"variables": chain(5000), "validations": last})),
+        violation_messages(json!({"variables": variable_chain(5000), "validations": validations})),
         [""; 0],
         "a long chain must not overflow the stack"
     );
@@ -111,39 +112,48 @@ fn variables_can_read_earlier_variables() {
         {"name": "same", "expression": "variables.same + 1"},
     ]);
     let evaluate = |expression: &str| {
-        messages(json!({"variables": variables, "validations": [{"expression": expression}]})).concat()
+        violation_messages(json!({"variables": variables, "validations": [{"expression": expression}]})).concat()
     };
     assert_eq!(evaluate("variables.same == 2"), "");
     assert_eq!(evaluate("true || variables.broken == 1"), "", "the failing variable does not affect the result");
-    let why = "composited variable \"broken\" fails to evaluate: no such key: nothing";
+    let message = "composited variable \"broken\" fails to evaluate: no such key: nothing";
     assert_eq!(
         evaluate("variables.broken == 1"),
-        format!("expression 'variables.broken == 1' resulted in error: {why}")
+        format!("expression 'variables.broken == 1' resulted in error: {message}")
     );
 }
 
 #[test]
 fn evaluation_errors_follow_the_failure_policy() {
-    let spec = |failure: &str, expression: &str| json!({"failurePolicy": failure, "validations": [{"expression": expression}, {"expression": "false"}]});
+    let spec = |failure_policy: &str, expression: &str| {
+        let validations = json!([{"expression": expression}, {"expression": "false"}]);
+        json!({"failurePolicy": failure_policy, "validations": validations})
+    };
     let failing = "object.spec.nothing == 1";
-    let why = format!("expression '{failing}' resulted in error: no such key: nothing");
-    assert_eq!(messages(spec("Fail", failing)), [why.as_str(), "failed expression: false"]);
-    assert_eq!(messages(spec("Ignore", failing)), ["failed expression: false"]);
-    assert!(messages(spec("Fail", "1 +"))[0].starts_with("compilation error: compilation failed: ERROR: <input>:1:"));
+    let message = format!("expression '{failing}' resulted in error: no such key: nothing");
+    assert_eq!(violation_messages(spec("Fail", failing)), [message.as_str(), "failed expression: false"]);
+    assert_eq!(violation_messages(spec("Ignore", failing)), ["failed expression: false"]);
+    assert!(
+        violation_messages(spec("Fail", "1 +"))[0]
+            .starts_with("compilation error: compilation failed: ERROR: <input>:1:")
+    );
 
     let expensive = "[1, 2, 3].all(x, authorizer.requestResource.check('get').allowed())";
     let validations: Vec<Value> = (0..20).map(|_| json!({"expression": expensive})).collect();
-    let messages = messages(json!({"validations": validations}));
-    let end = "validation failed due to running out of cost budget, no further validation rules will be run";
-    assert_eq!(messages, [end]);
+    let messages = violation_messages(json!({"validations": validations}));
+    let budget_error = "validation failed due to running out of cost budget, no further validation rules will be run";
+    assert_eq!(messages, [budget_error]);
 }
 
 #[test]
 fn match_conditions_decide_whether_a_policy_runs() {
-    let evaluate = |failure: &str, conditions: &[&str]| {
+    let evaluate = |failure_policy: &str, conditions: &[&str]| {
         let conditions: Vec<Value> = conditions.iter().map(|expression| json!({"expression": expression})).collect();
         let validations = json!([{"expression": "false", "message": "evaluated"}]);
-        messages(json!({"failurePolicy": failure, "matchConditions": conditions, "validations": validations})).concat()
+        violation_messages(
+            json!({"failurePolicy": failure_policy, "matchConditions": conditions, "validations": validations}),
+        )
+        .concat()
     };
     let failing = "object.nothing == 1";
     assert_eq!(evaluate("Fail", &["true", "request.name == 'web'"]), "evaluated");
@@ -155,24 +165,24 @@ fn match_conditions_decide_whether_a_policy_runs() {
 
 #[test]
 fn audit_annotations_are_evaluated() {
-    let annotate = |failure: &str, expression: &str| {
-        outcome(json!({
-            "failurePolicy": failure,
+    let annotate = |failure_policy: &str, expression: &str| {
+        evaluate_policy(json!({
+            "failurePolicy": failure_policy,
             "auditAnnotations": [{"key": "k", "valueExpression": expression}],
         }))
     };
     assert_eq!(annotate("Fail", "' of ' + object.metadata.name").annotations, [("k".into(), "of web".into())]);
-    for nothing in ["null", "' '"] {
-        assert_eq!(annotate("Fail", nothing), PolicyResult::default(), "{nothing}");
+    for empty_value in ["null", "' '"] {
+        assert_eq!(annotate("Fail", empty_value), PolicyResult::default(), "{empty_value}");
     }
     assert_eq!(annotate("Ignore", "string(object.nothing)"), PolicyResult::default());
     assert_eq!(annotate("Fail", "string(object.nothing)").errors.len(), 1);
 }
 
 /// Applies a single mutation to [`pod`].
-fn mutated(type_: &str, expression: &str) -> Result<Value, String> {
-    let field = if type_ == "JSONPatch" { "jsonPatch" } else { "applyConfiguration" };
-    let mut mutation = json!({"patchType": type_});
+fn mutate_pod(patch_type: &str, expression: &str) -> Result<Value, String> {
+    let field = if patch_type == "JSONPatch" { "jsonPatch" } else { "applyConfiguration" };
+    let mut mutation = json!({"patchType": patch_type});
     mutation[field] = json!({"expression": expression});
     let policy = policy::<Mutations>(json!({"mutations": [mutation]}));
     let kind = builtin::all().iter().find(|kind| kind.names.plural == "pods").unwrap();
@@ -181,7 +191,7 @@ fn mutated(type_: &str, expression: &str) -> Result<Value, String> {
 
 #[test]
 fn apply_configurations_are_merged_into_the_object() {
-    let configure = |expression: &str| mutated("ApplyConfiguration", expression);
+    let configure = |expression: &str| mutate_pod("ApplyConfiguration", expression);
     let object = configure(
         "Object{metadata: Object.metadata{labels: {'env': 'test'}}, spec: Object.spec{containers: \
          [Object.spec.containers{name: 'a', image: 'b:1'}, Object.spec.containers{name: 'side'}]}}",
@@ -190,18 +200,19 @@ fn apply_configurations_are_merged_into_the_object() {
     assert_eq!(object["metadata"], json!({"name": "web", "labels": {"app": "web", "env": "test"}}));
     let containers = json!([{"name": "a", "image": "b:1", "args": ["x"]}, {"name": "side"}]);
     assert_eq!(object["spec"]["containers"], containers);
-    let whole = configure("Object{spec: Object.spec{containers: [Object.spec.containers{name: 'a', args: ['y']}]}}");
-    let why = "error applying patch: invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: \
+    let atomic_list_result =
+        configure("Object{spec: Object.spec{containers: [Object.spec.containers{name: 'a', args: ['y']}]}}");
+    let message = "error applying patch: invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: \
                .spec.containers[0].args";
-    assert_eq!(whole, Err(why.into()));
-    let why = "error applying patch: failed to convert patch object to typed object: .spec.nothing: field not \
+    assert_eq!(atomic_list_result, Err(message.into()));
+    let message = "error applying patch: failed to convert patch object to typed object: .spec.nothing: field not \
                declared in schema";
-    assert_eq!(configure("Object{spec: Object.spec{nothing: 1}}"), Err(why.into()));
+    assert_eq!(configure("Object{spec: Object.spec{nothing: 1}}"), Err(message.into()));
 }
 
 #[test]
 fn json_patch_operations_are_applied_in_order() {
-    let patch = |expression: &str| mutated("JSONPatch", expression);
+    let patch = |expression: &str| mutate_pod("JSONPatch", expression);
     let object = patch(
         "[JSONPatch{op: 'test', path: '/metadata/name', value: 'web'}, JSONPatch{op: 'add', path: '/metadata/labels/' + \
          jsonpatch.escapeKey('example.com/env'), value: 'test'}, JSONPatch{op: 'add', path: '/spec/containers/-', \
@@ -210,8 +221,9 @@ fn json_patch_operations_are_applied_in_order() {
     .unwrap();
     assert_eq!(object["metadata"]["labels"], json!({"app": "web", "example.com/env": "test"}));
     assert_eq!(object["spec"]["containers"][1], json!({"name": "side"}));
-    let tested = "[JSONPatch{op: 'test', path: '/metadata/name', value: 'db'}, JSONPatch{op: 'remove', path: '/spec'}]";
-    assert_eq!(patch(tested), Ok(pod()), "a failed test operation leaves the object unchanged");
+    let failing_test =
+        "[JSONPatch{op: 'test', path: '/metadata/name', value: 'db'}, JSONPatch{op: 'remove', path: '/spec'}]";
+    assert_eq!(patch(failing_test), Ok(pod()), "a failed test operation leaves the object unchanged");
     assert!(
         patch("[JSONPatch{op: 'remove', path: '/status'}]").unwrap_err().starts_with("JSON Patch: remove operation")
     );

@@ -1,7 +1,7 @@
 //! Type-checks the expressions of a ValidatingAdmissionPolicy against the schemas of the kinds that it matches.
 
 use crate::concurrency::executor::FairExecutor;
-use crate::expressions::{Compiler, Purpose, Scope, type_of};
+use crate::expressions::{Compiler, Declarations, Purpose, type_of};
 use crate::storage::{Kind, LogicalClusterRecord, Reader};
 use apimachinery::status::ApiError;
 use cel::Type;
@@ -17,31 +17,35 @@ const MAX_RESOURCES: usize = 100;
 pub(crate) async fn type_check_policy(
     reader: &Reader,
     executor: &FairExecutor,
-    record: &LogicalClusterRecord,
+    cluster_record: &LogicalClusterRecord,
     policy: &mut Value,
 ) -> Result<(), ApiError> {
-    let kinds = named_kinds(reader, record, &policy["spec"]).await?;
-    let params = param_kind(reader, record, &policy["spec"]).await?;
-    let (spec, bytes) = (policy["spec"].clone(), policy["spec"].to_string().len());
+    let kinds = named_kinds(reader, cluster_record, &policy["spec"]).await?;
+    let params = param_kind(reader, cluster_record, &policy["spec"]).await?;
+    let (spec, input_bytes) = (policy["spec"].clone(), policy["spec"].to_string().len());
     // Each expression is compiled once per kind.
-    let bytes = bytes.saturating_mul(kinds.len());
-    let check = move || warnings(&spec, &kinds, params.as_deref());
-    let warnings = executor.run(&record.name, bytes, check).await?;
-    let checked = if warnings.is_empty() { json!({}) } else { json!({ "expressionWarnings": warnings }) };
+    let input_bytes = input_bytes.saturating_mul(kinds.len());
+    let check = move || type_warnings(&spec, &kinds, params.as_deref());
+    let warnings = executor.run(&cluster_record.name, input_bytes, check).await?;
+    let type_checking = if warnings.is_empty() { json!({}) } else { json!({ "expressionWarnings": warnings }) };
     policy["status"]["observedGeneration"] = policy["metadata"]["generation"].clone();
-    policy["status"]["typeChecking"] = checked;
+    policy["status"]["typeChecking"] = type_checking;
     Ok(())
 }
 
 /// The kinds that the policy's resource rules name, sorted by group, version and kind.
-async fn named_kinds(reader: &Reader, record: &LogicalClusterRecord, spec: &Value) -> Result<Vec<Arc<Kind>>, ApiError> {
+async fn named_kinds(
+    reader: &Reader,
+    cluster_record: &LogicalClusterRecord,
+    spec: &Value,
+) -> Result<Vec<Arc<Kind>>, ApiError> {
     let mut kinds: Vec<Arc<Kind>> = Vec::new();
     for (group, version, resource) in named_resources(spec) {
         if kinds.len() == MAX_KINDS {
             break;
         }
-        let found = reader.kind(record, group, version, resource).await?;
-        kinds.extend(found.filter(|found| kinds.iter().all(|known| known.gvk != found.gvk)));
+        let found = reader.kind(cluster_record, group, version, resource).await?;
+        kinds.extend(found.filter(|found| kinds.iter().all(|existing| existing.gvk != found.gvk)));
     }
     kinds.sort_by(|a, b| a.gvk.cmp(&b.gvk));
     Ok(kinds)
@@ -51,17 +55,19 @@ async fn named_kinds(reader: &Reader, record: &LogicalClusterRecord, spec: &Valu
 fn named_resources(spec: &Value) -> Vec<(&str, &str, &str)> {
     let mut named_resources = Vec::new();
     for rule in spec["matchConstraints"]["resourceRules"].as_array().into_iter().flatten() {
-        let texts = |field: &str| -> Vec<&str> {
+        let string_list = |field: &str| -> Vec<&str> {
             rule[field].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
         };
-        let (groups, versions, resources) = (texts("apiGroups"), texts("apiVersions"), texts("resources"));
+        let (groups, versions, resources) =
+            (string_list("apiGroups"), string_list("apiVersions"), string_list("resources"));
         if groups.contains(&"*") || versions.contains(&"*") {
             continue;
         }
-        let named = |resource: &&&str| !resource.contains(['*', '/']);
+        let is_concrete = |resource: &&&str| !resource.contains(['*', '/']);
         for group in &groups {
             for version in &versions {
-                named_resources.extend(resources.iter().filter(named).map(|resource| (*group, *version, *resource)));
+                named_resources
+                    .extend(resources.iter().filter(is_concrete).map(|resource| (*group, *version, *resource)));
                 if named_resources.len() >= MAX_RESOURCES {
                     return named_resources;
                 }
@@ -73,38 +79,38 @@ fn named_resources(spec: &Value) -> Vec<(&str, &str, &str)> {
 
 async fn param_kind(
     reader: &Reader,
-    record: &LogicalClusterRecord,
+    cluster_record: &LogicalClusterRecord,
     spec: &Value,
 ) -> Result<Option<Arc<Kind>>, ApiError> {
     let kind = &spec["paramKind"];
     let (Some(api_version), Some(kind)) = (kind["apiVersion"].as_str(), kind["kind"].as_str()) else { return Ok(None) };
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    reader.find_kind(record, group, version, kind).await
+    reader.find_kind(cluster_record, group, version, kind).await
 }
 
-fn warnings(spec: &Value, kinds: &[Arc<Kind>], params: Option<&Kind>) -> Vec<Value> {
-    let each = |field: &str| spec[field].as_array().into_iter().flatten();
-    let text = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
+fn type_warnings(spec: &Value, kinds: &[Arc<Kind>], params: Option<&Kind>) -> Vec<Value> {
+    let spec_items = |field: &str| spec[field].as_array().into_iter().flatten();
+    let string_field = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
     let compilers: Vec<(&Kind, Compiler)> = kinds
         .iter()
         .map(|kind| {
             let params = params.map(type_of_kind);
-            let mut compiler = Compiler::new(&Scope { object: type_of_kind(kind), params, authorizer: true });
-            for variable in each("variables") {
-                compiler.define(&text(variable, "name"), &text(variable, "expression"));
+            let mut compiler = Compiler::new(&Declarations { object: type_of_kind(kind), params, authorizer: true });
+            for variable in spec_items("variables") {
+                compiler.define(&string_field(variable, "name"), &string_field(variable, "expression"));
             }
             (&**kind, compiler)
         })
         .collect();
     let mut warnings = Vec::new();
-    for (index, validation) in each("validations").enumerate() {
+    for (index, validation) in spec_items("validations").enumerate() {
         for field in ["expression", "messageExpression"] {
-            let source = text(validation, field);
+            let source = string_field(validation, field);
             let messages = compilers.iter().filter(|_| !source.is_empty()).filter_map(|(kind, compiler)| {
-                let expression = compiler.compile(Purpose::Any, &source, &[]);
-                let why = expression.compile_error()?.trim_start_matches("compilation failed: ").to_owned();
+                let expression = compiler.compile(Purpose::General, &source, &[]);
+                let message = expression.compile_error()?.trim_start_matches("compilation failed: ").to_owned();
                 let gvk = &kind.gvk;
-                Some(format!("{}/{}, Kind={}: {why}\n", gvk.group, gvk.version, gvk.kind))
+                Some(format!("{}/{}, Kind={}: {message}\n", gvk.group, gvk.version, gvk.kind))
             });
             let messages: Vec<String> = messages.collect();
             if !messages.is_empty() {

@@ -1,6 +1,6 @@
 //! Evaluates the validations and audit annotations of a ValidatingAdmissionPolicy.
 
-use super::policy::{Policy, PolicyBody, text};
+use super::policy::{Policy, PolicyBody, string_or_empty};
 use crate::expressions::{Activation, COST_BUDGET, Compiler, Expression, Failure, Inputs, Purpose};
 use cel::{Budget, Type, Value as Cel};
 use serde_json::Value;
@@ -49,29 +49,34 @@ pub(super) struct Violation {
 
 impl PolicyBody for Validations {
     fn compile(compiler: &Compiler, spec: &Value) -> Self {
-        let each = |field: &str| spec[field].as_array().into_iter().flatten();
+        let spec_items = |field: &str| spec[field].as_array().into_iter().flatten();
         let validation = |validation: &Value| {
             let message = validation["messageExpression"].as_str().filter(|source| !source.is_empty());
             Validation {
-                expression: compiler.compile(Purpose::Any, &text(&validation["expression"]), &[Type::BOOL]),
-                message: text(&validation["message"]).trim().to_owned(),
+                expression: compiler.compile(
+                    Purpose::General,
+                    &string_or_empty(&validation["expression"]),
+                    &[Type::BOOL],
+                ),
+                message: string_or_empty(&validation["message"]).trim().to_owned(),
                 message_expression: message.map(|source| compiler.compile(Purpose::Message, source, &[Type::STRING])),
                 reason: validation["reason"].as_str().map(str::to_owned),
             }
         };
         let annotation = |annotation: &Value| {
-            let (key, source) = (text(&annotation["key"]), text(&annotation["valueExpression"]));
-            (key, compiler.compile(Purpose::Any, &source, &[Type::STRING, Type::NULL]))
+            let (key, source) = (string_or_empty(&annotation["key"]), string_or_empty(&annotation["valueExpression"]));
+            (key, compiler.compile(Purpose::General, &source, &[Type::STRING, Type::NULL]))
         };
         Self {
-            validations: each("validations").map(validation).collect(),
-            annotations: each("auditAnnotations").map(annotation).collect(),
+            validations: spec_items("validations").map(validation).collect(),
+            annotations: spec_items("auditAnnotations").map(annotation).collect(),
         }
     }
 
     fn expressions(&self) -> Vec<&Expression> {
         let validations = self.validations.iter();
-        let validations = validations.flat_map(|one| std::iter::once(&one.expression).chain(&one.message_expression));
+        let validations = validations
+            .flat_map(|validation| std::iter::once(&validation.expression).chain(&validation.message_expression));
         validations.chain(self.annotations.iter().map(|(_, expression)| expression)).collect()
     }
 
@@ -87,23 +92,23 @@ impl Policy<Validations> {
         match self.matches_conditions(inputs) {
             Ok(true) => {}
             Ok(false) => return PolicyResult::default(),
-            Err(why) => return self.failed(why),
+            Err(cause) => return self.error_result(cause),
         }
         let mut activation = Activation::new(inputs, &self.variables);
         let mut outcome = PolicyResult::default();
         let mut budget = Budget::new(COST_BUDGET);
-        let mut failed = Vec::new();
+        let mut failures = Vec::new();
         for (index, validation) in self.body.validations.iter().enumerate() {
             match activation.evaluate(&validation.expression, &mut budget) {
                 Ok(value) if value.as_bool() == Some(true) => {}
-                Ok(_) => failed.push((index, None)),
-                Err(Failure::Budget) => return self.failed(Failure::Budget.to_string()),
+                Ok(_) => failures.push((index, None)),
+                Err(Failure::Budget) => return self.error_result(Failure::Budget.to_string()),
                 Err(_) if !self.fails_closed => {}
-                Err(why) => failed.push((index, Some(why.to_string()))),
+                Err(cause) => failures.push((index, Some(cause.to_string()))),
             }
         }
         // Message expressions use the cost budget that remains after all validations.
-        for (index, error) in failed {
+        for (index, error) in failures {
             let validation = &self.body.validations[index];
             outcome.violations.push(match error {
                 Some(message) => Violation { index, message, reason: None },
@@ -127,13 +132,13 @@ impl Policy<Validations> {
                     outcome.annotations.extend(text.map(|text| (key.clone(), truncate(text).to_owned())));
                 }
                 Err(_) if !self.fails_closed => {}
-                Err(why) => outcome.errors.push(why.to_string()),
+                Err(error) => outcome.errors.push(error.to_string()),
             }
         }
     }
 
     /// The result when the policy cannot be evaluated, which depends on `failurePolicy`.
-    fn failed(&self, message: String) -> PolicyResult {
+    fn error_result(&self, message: String) -> PolicyResult {
         let violation = self.fails_closed.then_some(Violation { index: 0, message, reason: None });
         PolicyResult { violations: violation.into_iter().collect(), ..PolicyResult::default() }
     }
@@ -155,6 +160,6 @@ impl Validation {
 
 /// Truncates an annotation value at a character boundary.
 fn truncate(text: &str) -> &str {
-    let end = (0..=text.len().min(MAX_ANNOTATION_BYTES)).rev().find(|at| text.is_char_boundary(*at));
+    let end = (0..=text.len().min(MAX_ANNOTATION_BYTES)).rev().find(|offset| text.is_char_boundary(*offset));
     &text[..end.unwrap_or_default()]
 }

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 pub(super) struct WebhookAuditor<'a> {
     pub(super) annotations: &'a AuditAnnotations,
     pub(super) webhook: &'a Webhook,
-    /// 0, or 1 for a reinvocation.
+    /// The mutation round: 0 for the first call, and 1 for a reinvocation.
     pub(super) round: usize,
     /// The index among all mutating or all validating webhooks.
     pub(super) index: usize,
@@ -20,7 +20,7 @@ pub(super) struct WebhookAuditor<'a> {
 /// The value of a `mutation` or `patch` annotation. The field order matches kube-apiserver.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Change<'a> {
+struct MutationAnnotation<'a> {
     configuration: &'a str,
     webhook: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,7 +51,7 @@ impl WebhookAuditor<'_> {
 
     /// Records whether the webhook changed the object, and its patch if it returned one.
     pub(super) fn record_mutation(&self, mutated: bool, patch: Option<&[u8]>) {
-        let change = Change {
+        let annotation = MutationAnnotation {
             configuration: &self.webhook.configuration,
             webhook: &self.webhook.name,
             mutated: None,
@@ -59,13 +59,14 @@ impl WebhookAuditor<'_> {
             patch_type: None,
         };
         // Serializing strings and raw JSON cannot fail.
-        let json = |change: Change<'_>| serde_json::to_string(&change).unwrap_or_default();
+        let to_json = |annotation: MutationAnnotation<'_>| serde_json::to_string(&annotation).unwrap_or_default();
         if let Some(patch) = patch.and_then(|patch| serde_json::from_slice::<&RawValue>(patch).ok()) {
             let patch_type = Some("JSONPatch");
-            let with_patch = Change { patch: Some(patch), patch_type, ..change };
-            self.annotations.add_object_data(&self.key("patch"), || json(with_patch));
+            let with_patch = MutationAnnotation { patch: Some(patch), patch_type, ..annotation };
+            self.annotations.add_object_data(&self.key("patch"), || to_json(with_patch));
         }
-        self.annotations.add(&self.key("mutation"), || json(Change { mutated: Some(mutated), ..change }));
+        self.annotations
+            .add(&self.key("mutation"), || to_json(MutationAnnotation { mutated: Some(mutated), ..annotation }));
     }
 
     fn key(&self, prefix: &str) -> String {

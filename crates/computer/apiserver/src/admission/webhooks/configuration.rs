@@ -4,7 +4,7 @@ use super::exchange;
 use crate::admission::Review;
 use crate::admission::configuration::{MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS};
 use crate::backends::webhook::Client;
-use crate::expressions::{Compiler, Conditions, Scope};
+use crate::expressions::{Compiler, Conditions, Declarations};
 use crate::storage::Kind;
 use apimachinery::admission_rules::Criteria;
 use apimachinery::status::ApiError;
@@ -35,14 +35,14 @@ pub(super) struct Webhook {
     pub(super) name: String,
     /// The name of the configuration object.
     pub(super) configuration: String,
-    /// Unique in the cluster.
+    /// Identifies the webhook within its cluster, for tracking reinvocation.
     pub(super) id: String,
     pub(super) webhook_type: WebhookType,
     criteria: Criteria,
     pub(super) conditions: Conditions,
     pub(super) client: Client,
     /// The `AdmissionReview` version to send. `None` if the webhook accepts no supported version.
-    pub(super) version: Option<&'static str>,
+    pub(super) review_version: Option<&'static str>,
     pub(super) timeout: Duration,
     /// Whether `failurePolicy` is `Ignore`.
     pub(super) ignores_failures: bool,
@@ -54,13 +54,13 @@ pub(super) struct Webhook {
 
 impl Webhook {
     /// Parses all webhooks of a configuration. Fails if a selector is invalid.
-    pub(super) fn all(webhook_type: WebhookType, configuration: &Value) -> Result<Vec<Self>, ApiError> {
+    pub(super) fn parse_all(webhook_type: WebhookType, configuration: &Value) -> Result<Vec<Self>, ApiError> {
         let configuration_name = configuration["metadata"]["name"].as_str().unwrap_or_default();
         let webhooks = configuration["webhooks"].as_array().into_iter().flatten();
         let id = |index| format!("{webhook_type:?}/{configuration_name}/{index}");
         webhooks
             .enumerate()
-            .map(|(index, webhook)| Self::read(webhook_type, configuration_name, id(index), webhook))
+            .map(|(index, webhook)| Self::parse(webhook_type, configuration_name, id(index), webhook))
             .collect()
     }
 
@@ -69,7 +69,7 @@ impl Webhook {
         review.matched_kind(&self.criteria, object)
     }
 
-    fn read(
+    fn parse(
         webhook_type: WebhookType,
         configuration_name: &str,
         id: String,
@@ -82,9 +82,9 @@ impl Webhook {
             id,
             webhook_type,
             criteria: Criteria::of_webhook(webhook)?,
-            conditions: conditions(&webhook["matchConditions"]),
+            conditions: compile_conditions(&webhook["matchConditions"]),
             client: Client::new(&webhook["clientConfig"]),
-            version: exchange::version(&webhook["admissionReviewVersions"]),
+            review_version: exchange::negotiate_version(&webhook["admissionReviewVersions"]),
             timeout: Duration::from_secs(webhook["timeoutSeconds"].as_u64().unwrap_or(DEFAULT_TIMEOUT_SECONDS)),
             ignores_failures,
             reinvoke_if_needed: webhook["reinvocationPolicy"] == "IfNeeded",
@@ -93,9 +93,11 @@ impl Webhook {
     }
 }
 
-fn conditions(given: &Value) -> Conditions {
-    match given.as_array() {
-        Some(some) if !some.is_empty() => Conditions::compile(&Compiler::new(&Scope::default()), given),
+fn compile_conditions(match_conditions: &Value) -> Conditions {
+    match match_conditions.as_array() {
+        Some(items) if !items.is_empty() => {
+            Conditions::compile(&Compiler::new(&Declarations::default()), match_conditions)
+        }
         _ => Conditions::default(),
     }
 }

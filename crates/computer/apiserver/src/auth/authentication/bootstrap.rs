@@ -10,26 +10,29 @@ use serde_json::Value;
 
 /// Namespace of the Secrets.
 pub(crate) const NAMESPACE: &str = "kube-system";
-const TYPE: &str = "bootstrap.kubernetes.io/token";
+const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 const GROUP: &str = "system:bootstrappers";
 /// Maximum length of a group name after the prefix `system:bootstrappers:`.
 const MAX_GROUP_LEN: usize = 256;
 
 /// The name of a token's Secret. `None` unless the token has the form `<6 characters>.<16 characters>`.
 pub(crate) fn secret_name(token: &str) -> Option<String> {
-    let (id, _) = parts(token)?;
+    let (id, _) = split_token(token)?;
     Some(format!("bootstrap-token-{id}"))
 }
 
-fn parts(token: &str) -> Option<(&str, &str)> {
-    let plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-    token.split_once('.').filter(|(id, secret)| id.len() == 6 && secret.len() == 16 && plain(id) && plain(secret))
+fn split_token(token: &str) -> Option<(&str, &str)> {
+    let is_lower_alphanumeric =
+        |text: &str| text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+    token.split_once('.').filter(|(id, secret)| {
+        id.len() == 6 && secret.len() == 16 && is_lower_alphanumeric(id) && is_lower_alphanumeric(secret)
+    })
 }
 
 /// Verifies a token against its Secret and returns its user.
-pub(crate) fn user(token: &str, secret: &Value, now: Timestamp) -> Option<UserInfo> {
-    let (id, password) = parts(token)?;
-    if secret["type"] != TYPE || !secret["metadata"]["deletionTimestamp"].is_null() {
+pub(crate) fn verify(token: &str, secret: &Value, now: Timestamp) -> Option<UserInfo> {
+    let (id, token_secret) = split_token(token)?;
+    if secret["type"] != SECRET_TYPE || !secret["metadata"]["deletionTimestamp"].is_null() {
         return None;
     }
     let data = |key: &str| {
@@ -37,11 +40,12 @@ pub(crate) fn user(token: &str, secret: &Value, now: Timestamp) -> Option<UserIn
         String::from_utf8(bytes).unwrap_or_default()
     };
     // Compare digests, so that the timing does not reveal the secret.
-    let same = |a: &str, b: &str| digest(&SHA256, a.as_bytes()).as_ref() == digest(&SHA256, b.as_bytes()).as_ref();
+    let digests_equal =
+        |a: &str, b: &str| digest(&SHA256, a.as_bytes()).as_ref() == digest(&SHA256, b.as_bytes()).as_ref();
     let expiration = data("expiration");
-    let expired = !expiration.is_empty() && timestamp(&expiration).is_none_or(|end| end <= now);
+    let expired = !expiration.is_empty() && timestamp(&expiration).is_none_or(|expires_at| expires_at <= now);
     if data("token-id") != id
-        || !same(&data("token-secret"), password)
+        || !digests_equal(&data("token-secret"), token_secret)
         || expired
         || data("usage-bootstrap-authentication") != "true"
     {
@@ -50,7 +54,7 @@ pub(crate) fn user(token: &str, secret: &Value, now: Timestamp) -> Option<UserIn
     let extra_groups = data("auth-extra-groups");
     let extra_groups: Vec<String> =
         extra_groups.split(',').filter(|group| !group.is_empty()).map(str::to_owned).collect();
-    if !extra_groups.iter().all(|group| is_group(group)) {
+    if !extra_groups.iter().all(|group| is_valid_extra_group(group)) {
         return None;
     }
     let mut groups = vec![GROUP.to_owned()];
@@ -60,11 +64,13 @@ pub(crate) fn user(token: &str, secret: &Value, now: Timestamp) -> Option<UserIn
 }
 
 /// Whether a group is allowed in `auth-extra-groups`. It must start with `system:bootstrappers:`.
-fn is_group(name: &str) -> bool {
+fn is_valid_extra_group(name: &str) -> bool {
     let Some(rest) = name.strip_prefix(GROUP).and_then(|rest| rest.strip_prefix(':')) else { return false };
-    let known = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b':' | b'-');
+    let is_allowed_byte = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b':' | b'-');
     let last = rest.bytes().last();
-    rest.len() <= MAX_GROUP_LEN && rest.bytes().all(known) && last.is_some_and(|byte| byte.is_ascii_alphanumeric())
+    rest.len() <= MAX_GROUP_LEN
+        && rest.bytes().all(is_allowed_byte)
+        && last.is_some_and(|byte| byte.is_ascii_alphanumeric())
 }
 
 #[cfg(test)]

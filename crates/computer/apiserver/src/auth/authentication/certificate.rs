@@ -1,6 +1,6 @@
 //! Verifies X.509 client certificates.
 
-use super::CREDENTIAL_ID;
+use super::CREDENTIAL_ID_KEY;
 use crate::pki::CLIENT_AUTHORITY_ORGANISATION;
 use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_MASTERS, UserInfo};
 use jiff::Timestamp;
@@ -17,25 +17,25 @@ const OWNER_SERIAL: &str = "socialweb.computer/serial";
 pub(crate) fn issuing_cluster(der: &[u8]) -> Option<String> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let issuer = certificate.issuer();
-    let organisation = one(organisations(issuer))?;
+    let organisation = exactly_one(organisations(issuer))?;
     (organisation == CLIENT_AUTHORITY_ORGANISATION).then(|| common_name(issuer))?
 }
 
 /// Verifies a client certificate against a CA certificate, both DER, and returns its user. `now` is in Unix seconds.
 pub(crate) fn verify(der: &[u8], authority: &[u8], now: i64) -> Option<UserInfo> {
-    let (rest, certificate) = X509Certificate::from_der(der).ok()?;
+    let (trailing_bytes, certificate) = X509Certificate::from_der(der).ok()?;
     let (_, authority) = X509Certificate::from_der(authority).ok()?;
-    let at = ASN1Time::from_timestamp(now).ok()?;
-    let client = certificate.extended_key_usage().ok()??.value.client_auth;
+    let current_time = ASN1Time::from_timestamp(now).ok()?;
+    let allows_client_auth = certificate.extended_key_usage().ok()??.value.client_auth;
     let is_ca = certificate.basic_constraints().ok()?.is_some_and(|constraints| constraints.value.ca);
-    let valid = rest.is_empty()
+    let is_valid = trailing_bytes.is_empty()
         && certificate.issuer().as_raw() == authority.subject().as_raw()
-        && certificate.validity().is_valid_at(at)
-        && authority.validity().is_valid_at(at)
-        && client
+        && certificate.validity().is_valid_at(current_time)
+        && authority.validity().is_valid_at(current_time)
+        && allows_client_auth
         && !is_ca
         && certificate.verify_signature(Some(authority.public_key())).is_ok();
-    if !valid {
+    if !is_valid {
         return None;
     }
     let name = common_name(certificate.subject()).filter(|name| !name.is_empty())?;
@@ -43,12 +43,12 @@ pub(crate) fn verify(der: &[u8], authority: &[u8], now: i64) -> Option<UserInfo>
     groups.push(GROUP_AUTHENTICATED.to_owned());
     groups.dedup();
     let digest = ring::digest::digest(&ring::digest::SHA256, der);
-    let id = digest.as_ref().iter().fold("X509SHA256=".to_owned(), |mut id, byte| {
+    let credential_id = digest.as_ref().iter().fold("X509SHA256=".to_owned(), |mut credential_id, byte| {
         // Writing to a String cannot fail.
-        let _ = write!(id, "{byte:02x}");
-        id
+        let _ = write!(credential_id, "{byte:02x}");
+        credential_id
     });
-    let extra = [(CREDENTIAL_ID.to_owned(), vec![id])].into();
+    let extra = [(CREDENTIAL_ID_KEY.to_owned(), vec![credential_id])].into();
     Some(UserInfo { name, groups, extra, ..UserInfo::default() })
 }
 
@@ -76,14 +76,14 @@ pub(crate) fn serial_and_expiry(der: &[u8]) -> Option<(String, Timestamp)> {
 }
 
 fn common_name(name: &X509Name<'_>) -> Option<String> {
-    one(name.iter_common_name().filter_map(|value| value.as_str().ok().map(str::to_owned)).collect())
+    exactly_one(name.iter_common_name().filter_map(|value| value.as_str().ok().map(str::to_owned)).collect())
 }
 
 fn organisations(name: &X509Name<'_>) -> Vec<String> {
     name.iter_organization().filter_map(|value| value.as_str().ok().map(str::to_owned)).collect()
 }
 
-fn one(mut values: Vec<String>) -> Option<String> {
+fn exactly_one(mut values: Vec<String>) -> Option<String> {
     let value = values.pop()?;
     values.is_empty().then_some(value)
 }
@@ -108,33 +108,33 @@ mod tests {
     #[test]
     fn verifies_issuer_and_validity_and_extracts_the_user() {
         let now = jiff::Timestamp::now().as_second();
-        let (a, b) = (new_client_authority("a").unwrap(), new_client_authority("b").unwrap());
+        let (ca, other_ca) = (new_client_authority("a").unwrap(), new_client_authority("b").unwrap());
         let groups = ["g1".to_owned(), "g2".to_owned()];
-        let (certificate, _) = a.issue(&leaf(&groups)).unwrap();
+        let (certificate, _) = ca.issue(&leaf(&groups)).unwrap();
         assert_eq!(issuing_cluster(&certificate).as_deref(), Some("a"));
-        let user = verify(&certificate, &a.certificate(), now).unwrap();
+        let user = verify(&certificate, &ca.certificate(), now).unwrap();
         assert_eq!(
             (user.name.as_str(), user.groups.as_slice()),
             ("ann", &["g1".to_owned(), "g2".to_owned(), GROUP_AUTHENTICATED.to_owned()][..])
         );
-        assert_eq!(verify(&certificate, &b.certificate(), now), None);
+        assert_eq!(verify(&certificate, &other_ca.certificate(), now), None);
         assert_eq!(
             verify(&certificate, &new_client_authority("a").unwrap().certificate(), now),
             None,
             "same name, other key"
         );
-        assert_eq!(verify(&certificate, &a.certificate(), now + 7200), None, "expired");
-        assert_eq!(verify(&certificate, &a.certificate(), now - 7200), None, "not yet valid");
+        assert_eq!(verify(&certificate, &ca.certificate(), now + 7200), None, "expired");
+        assert_eq!(verify(&certificate, &ca.certificate(), now - 7200), None, "not yet valid");
     }
 
     #[test]
     fn rejects_serving_and_ca_certificates() {
         let now = jiff::Timestamp::now().as_second();
-        let a = new_client_authority("a").unwrap();
+        let ca = new_client_authority("a").unwrap();
         let names = ["localhost".to_owned()];
-        let (serving, _) = a.issue(&Leaf { names: &names, ..leaf(&[]) }).unwrap();
-        assert_eq!(verify(&serving, &a.certificate(), now), None);
-        assert_eq!(verify(&a.certificate(), &a.certificate(), now), None, "the CA certificate");
+        let (serving, _) = ca.issue(&Leaf { names: &names, ..leaf(&[]) }).unwrap();
+        assert_eq!(verify(&serving, &ca.certificate(), now), None);
+        assert_eq!(verify(&ca.certificate(), &ca.certificate(), now), None, "the CA certificate");
         assert_eq!(issuing_cluster(b"rubbish"), None);
     }
 }

@@ -8,9 +8,9 @@ mod rules;
 use crate::options::Options;
 use crate::request::ROOT_CLUSTER;
 use apimachinery::auth::UserInfo;
-use jws::Unverified;
-use keys::{FetchLimits, Keys};
-use rules::Rules;
+use jws::UnverifiedToken;
+use keys::{FetchLimits, KeyCache};
+use rules::ClaimMapper;
 use serde_json::Value;
 use std::path::PathBuf;
 
@@ -47,8 +47,8 @@ struct Issuer {
     url: String,
     audiences: Vec<String>,
     clusters: Vec<String>,
-    rules: Rules,
-    keys: Keys,
+    claim_mapper: ClaimMapper,
+    keys: KeyCache,
 }
 
 impl Issuers {
@@ -62,40 +62,40 @@ impl Issuers {
             timeout: options.issuer_keys_timeout,
             max_bytes: options.max_issuer_document_bytes,
         };
-        Self::parse(&text, limits).map_err(|why| Error::Configuration { path: path.clone(), why })
+        Self::parse(&text, limits).map_err(|error| Error::Configuration { path: path.clone(), why: error })
     }
 
     fn parse(text: &str, limits: FetchLimits) -> Result<Self, String> {
         let issuers = config::parse(text)?.into_iter().enumerate().map(|(index, jwt)| {
-            let rules = Rules::compile(&jwt).map_err(|why| format!("jwt[{index}].{why}"))?;
+            let claim_mapper = ClaimMapper::compile(&jwt).map_err(|error| format!("jwt[{index}].{error}"))?;
             let clusters = if jwt.clusters.is_empty() { vec![ROOT_CLUSTER.to_owned()] } else { jwt.clusters };
             Ok(Issuer {
                 url: jwt.issuer.url.clone(),
                 audiences: jwt.issuer.audiences.clone(),
                 clusters,
-                rules,
-                keys: Keys::new(jwt.issuer, limits),
+                claim_mapper,
+                keys: KeyCache::new(jwt.issuer, limits),
             })
         });
         issuers.collect::<Result<_, String>>().map(Self)
     }
 
     /// Authenticates a token that is presented to `cluster`. `now` is in Unix seconds.
-    pub(crate) async fn user(&self, cluster: &str, token: &str, now: i64) -> Option<UserInfo> {
+    pub(crate) async fn authenticate(&self, cluster: &str, token: &str, now: i64) -> Option<UserInfo> {
         if self.0.is_empty() {
             return None;
         }
-        let token = Unverified::parse(token)?;
+        let token = UnverifiedToken::parse(token)?;
         let issuer = self.0.iter().find(|issuer| issuer.url == token.issuer())?;
         if !issuer.clusters.iter().any(|name| name == "*" || name == cluster) {
             return None;
         }
         let keys = issuer.keys.for_token(&token).await;
-        let accepted = token.verify(&keys).ok_or_else(|| "the token is not signed by its issuer".to_owned());
-        match accepted.and_then(|claims| issuer.accept(&claims, now)) {
+        let verified_claims = token.verify(&keys).ok_or_else(|| "the token is not signed by its issuer".to_owned());
+        match verified_claims.and_then(|claims| issuer.validate_claims(&claims, now)) {
             Ok(user) => Some(user),
-            Err(why) => {
-                tracing::debug!(issuer = issuer.url, why, "rejected a bearer token");
+            Err(error) => {
+                tracing::debug!(issuer = issuer.url, error, "rejected a bearer token");
                 None
             }
         }
@@ -104,17 +104,20 @@ impl Issuers {
 
 impl Issuer {
     /// Checks the validity period and audience of signed claims, and maps them to a user.
-    fn accept(&self, claims: &Value, now: i64) -> Result<UserInfo, String> {
-        let time = |claim: &str| claims[claim].as_f64().map(|seconds| seconds as i64);
-        if time("exp").is_none_or(|end| end <= now) || time("nbf").is_some_and(|start| start > now + CLOCK_SKEW_SECONDS)
+    fn validate_claims(&self, claims: &Value, now: i64) -> Result<UserInfo, String> {
+        let time_claim = |claim: &str| claims[claim].as_f64().map(|seconds| seconds as i64);
+        if time_claim("exp").is_none_or(|expires_at| expires_at <= now)
+            || time_claim("nbf").is_some_and(|not_before| not_before > now + CLOCK_SKEW_SECONDS)
         {
             return Err("the token is not valid at this time".to_owned());
         }
-        let matches_audience = |audience: &Value| self.audiences.iter().any(|known| *audience == **known);
+        let matches_audience = |audience: &Value| self.audiences.iter().any(|configured| *audience == **configured);
         let audience = &claims["aud"];
-        if !matches_audience(audience) && !audience.as_array().is_some_and(|all| all.iter().any(matches_audience)) {
+        if !matches_audience(audience)
+            && !audience.as_array().is_some_and(|audiences| audiences.iter().any(matches_audience))
+        {
             return Err("the token is for another audience".to_owned());
         }
-        self.rules.user(claims)
+        self.claim_mapper.map_to_user(claims)
     }
 }

@@ -43,16 +43,16 @@ pub(crate) struct Claims {
     pub(crate) cluster: String,
     /// Set in ServiceAccount tokens.
     #[serde(rename = "kubernetes.io", default, skip_serializing_if = "Option::is_none")]
-    pub(crate) kubernetes: Option<Bound>,
+    pub(crate) kubernetes: Option<BoundObjects>,
 }
 
 impl Claims {
-    /// Creates claims that are valid from now for `seconds`, or without expiry if that is `None`.
-    pub(crate) fn new(cluster: &str, sub: String, aud: Vec<String>, seconds: Option<i64>) -> Self {
+    /// Creates claims that are valid from now for `lifetime_seconds`, or without expiry if that is `None`.
+    pub(crate) fn new(cluster: &str, sub: String, aud: Vec<String>, lifetime_seconds: Option<i64>) -> Self {
         let now = jiff::Timestamp::now().as_second();
         Self {
             aud,
-            exp: seconds.map(|seconds| now.saturating_add(seconds)),
+            exp: lifetime_seconds.map(|lifetime_seconds| now.saturating_add(lifetime_seconds)),
             iat: now,
             nbf: now,
             iss: issuer(cluster),
@@ -64,15 +64,20 @@ impl Claims {
     }
 
     /// Creates the claims of a ServiceAccount token.
-    pub(crate) fn for_service_account(cluster: &str, bound: Bound, aud: Vec<String>, seconds: Option<i64>) -> Self {
+    pub(crate) fn for_service_account(
+        cluster: &str,
+        bound: BoundObjects,
+        aud: Vec<String>,
+        lifetime_seconds: Option<i64>,
+    ) -> Self {
         let sub = format!("system:serviceaccount:{}:{}", bound.namespace, bound.serviceaccount.name);
-        Self { kubernetes: Some(bound), ..Self::new(cluster, sub, aud, seconds) }
+        Self { kubernetes: Some(bound), ..Self::new(cluster, sub, aud, lifetime_seconds) }
     }
 }
 
 /// The objects to which a ServiceAccount token is bound. Deleting one of them invalidates the token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Bound {
+pub(crate) struct BoundObjects {
     /// Namespace of the account.
     pub(crate) namespace: String,
     /// The account.
@@ -118,12 +123,13 @@ pub(crate) enum TokenError {
 /// Signs a token.
 pub(crate) fn sign(key: &SigningKey, claims: &Claims) -> Result<String, TokenError> {
     let header = Header { alg: "ES256".into(), kid: key.id.clone() };
-    let part = |json: Result<Vec<u8>, serde_json::Error>| {
+    let encode_part = |json: Result<Vec<u8>, serde_json::Error>| {
         json.map(|bytes| URL_SAFE_NO_PAD.encode(bytes)).map_err(|_| TokenError::Malformed)
     };
-    let text = format!("{}.{}", part(serde_json::to_vec(&header))?, part(serde_json::to_vec(claims))?);
-    let signature = key.pair.sign(&key.random, text.as_bytes()).map_err(|_| TokenError::Signature)?;
-    Ok(format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature)))
+    let signing_input =
+        format!("{}.{}", encode_part(serde_json::to_vec(&header))?, encode_part(serde_json::to_vec(claims))?);
+    let signature = key.pair.sign(&key.random, signing_input.as_bytes()).map_err(|_| TokenError::Signature)?;
+    Ok(format!("{signing_input}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }
 
 /// Verifies a token's signature, issuer and validity at `now` (Unix seconds). The caller must check the audience.
@@ -132,20 +138,20 @@ pub(crate) fn verify(key: &SigningKey, token: &str, now: i64) -> Result<Claims, 
         return Err(TokenError::Malformed);
     }
     let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| TokenError::Malformed);
-    let (text, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
-    let (header, claims) = text.split_once('.').ok_or(TokenError::Malformed)?;
+    let (signing_input, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
+    let (header, claims) = signing_input.split_once('.').ok_or(TokenError::Malformed)?;
     let header: Header = serde_json::from_slice(&decode(header)?).map_err(|_| TokenError::Malformed)?;
     if header.alg != "ES256" || header.kid != key.id {
         return Err(TokenError::Signature);
     }
     UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key.pair.public_key().as_ref())
-        .verify(text.as_bytes(), &decode(signature)?)
+        .verify(signing_input.as_bytes(), &decode(signature)?)
         .map_err(|_| TokenError::Signature)?;
     let claims: Claims = serde_json::from_slice(&decode(claims)?).map_err(|_| TokenError::Malformed)?;
     if claims.iss != issuer(&claims.cluster) {
         return Err(TokenError::Issuer);
     }
-    if now < claims.nbf || claims.exp.is_some_and(|end| now >= end) {
+    if now < claims.nbf || claims.exp.is_some_and(|expires_at| now >= expires_at) {
         return Err(TokenError::Time);
     }
     Ok(claims)
@@ -156,7 +162,7 @@ pub(crate) const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
 
 /// Whether `secret` is a token Secret that contains `token`.
 pub(crate) fn is_in_secret(secret: &Value, token: &str) -> bool {
-    secret["type"] == SECRET_TYPE && meta::text(&secret["data"], "token") == STANDARD.encode(token)
+    secret["type"] == SECRET_TYPE && meta::string_field(&secret["data"], "token") == STANDARD.encode(token)
 }
 
 #[cfg(test)]
@@ -181,7 +187,7 @@ mod tests {
             jti: "id".into(),
             sub: "system:serviceaccount:a:b".into(),
             cluster: "c".into(),
-            kubernetes: Some(Bound { namespace: "a".into(), ..Bound::default() }),
+            kubernetes: Some(BoundObjects { namespace: "a".into(), ..BoundObjects::default() }),
         }
     }
 
@@ -198,18 +204,18 @@ mod tests {
     fn rejects_forged_and_malformed_tokens() {
         let key = key();
         let token = sign(&key, &claims()).unwrap();
-        let other = sign(&super::tests::key(), &claims()).unwrap();
-        assert_eq!(verify(&key, &other, 150), Err(TokenError::Signature));
+        let wrong_key_token = sign(&super::tests::key(), &claims()).unwrap();
+        assert_eq!(verify(&key, &wrong_key_token, 150), Err(TokenError::Signature));
         let parts: Vec<&str> = token.split('.').collect();
-        let none = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"none","kid":"{}"}}"#, key.id));
-        assert_eq!(verify(&key, &format!("{none}.{}.", parts[1]), 150), Err(TokenError::Signature));
-        let mut wider = claims();
-        wider.cluster = "d".into();
-        let wider = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&wider).unwrap());
-        assert_eq!(verify(&key, &format!("{}.{wider}.{}", parts[0], parts[2]), 150), Err(TokenError::Signature));
-        let mut foreign = claims();
-        foreign.iss = "https://elsewhere".into();
-        assert_eq!(verify(&key, &sign(&key, &foreign).unwrap(), 150), Err(TokenError::Issuer));
+        let unsigned_header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"none","kid":"{}"}}"#, key.id));
+        assert_eq!(verify(&key, &format!("{unsigned_header}.{}.", parts[1]), 150), Err(TokenError::Signature));
+        let mut tampered = claims();
+        tampered.cluster = "d".into();
+        let tampered = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&tampered).unwrap());
+        assert_eq!(verify(&key, &format!("{}.{tampered}.{}", parts[0], parts[2]), 150), Err(TokenError::Signature));
+        let mut wrong_issuer = claims();
+        wrong_issuer.iss = "https://elsewhere".into();
+        assert_eq!(verify(&key, &sign(&key, &wrong_issuer).unwrap(), 150), Err(TokenError::Issuer));
         for malformed in ["", "a", "a.b", "a.b.c", "....", &"x".repeat(20_000)] {
             assert_eq!(verify(&key, malformed, 150), Err(TokenError::Malformed), "{malformed:.20}");
         }

@@ -51,7 +51,7 @@ impl Attributes {
         }
     }
 
-    /// `pods` or `pods/log`.
+    /// The resource including its subresource, such as `pods` or `pods/log`.
     pub(crate) fn full_resource(&self) -> String {
         if self.subresource.is_empty() {
             self.resource.clone()
@@ -82,7 +82,7 @@ impl Attributes {
 /// The value that the request's field selector requires for `field`.
 pub(crate) fn field_selector(info: &RequestInfo, field: &str) -> Option<String> {
     info.query("fieldSelector")?.split(',').find_map(|requirement| {
-        let (left, right) = requirement.split_once('=')?;
-        (left == field).then(|| right.strip_prefix('=').unwrap_or(right).to_owned())
+        let (key, value) = requirement.split_once('=')?;
+        (key == field).then(|| value.strip_prefix('=').unwrap_or(value).to_owned())
     })
 }

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 pub(super) struct Cache {
     state: Mutex<State>,
     watch: tokio::sync::Mutex<Option<WatchStream>>,
-    max: usize,
-    idle: Duration,
+    capacity: usize,
+    idle_timeout: Duration,
 }
 
 #[derive(Default)]
@@ -29,8 +29,8 @@ struct State {
 }
 
 impl Cache {
-    pub(super) fn new(max: usize, idle: Duration) -> Self {
-        Self { state: Mutex::default(), watch: tokio::sync::Mutex::new(None), max, idle }
+    pub(super) fn new(capacity: usize, idle_timeout: Duration) -> Self {
+        Self { state: Mutex::default(), watch: tokio::sync::Mutex::new(None), capacity, idle_timeout }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -84,8 +84,8 @@ impl Cache {
 
     pub(super) fn get(&self, cluster: &str) -> Option<Arc<Rules>> {
         let mut state = self.state();
-        let (rules, used) = state.entries.get_mut(cluster)?;
-        *used = Instant::now();
+        let (rules, last_used) = state.entries.get_mut(cluster)?;
+        *last_used = Instant::now();
         Some(Arc::clone(rules))
     }
 
@@ -95,8 +95,9 @@ impl Cache {
         if state.epoch != epoch || !state.is_watching {
             return;
         }
-        if state.entries.len() >= self.max && !state.entries.contains_key(cluster) {
-            let oldest = state.entries.iter().min_by_key(|(_, (_, used))| *used).map(|(name, _)| name.clone());
+        if state.entries.len() >= self.capacity && !state.entries.contains_key(cluster) {
+            let oldest =
+                state.entries.iter().min_by_key(|(_, (_, last_used))| *last_used).map(|(name, _)| name.clone());
             if let Some(oldest) = oldest {
                 state.entries.remove(&oldest);
             }
@@ -107,8 +108,8 @@ impl Cache {
     /// Applies pending invalidations and evicts idle entries.
     pub(super) async fn sweep(&self) {
         self.drain(&mut *self.watch.lock().await);
-        let idle = self.idle;
-        self.state().entries.retain(|_, (_, used)| used.elapsed() < idle);
+        let idle_timeout = self.idle_timeout;
+        self.state().entries.retain(|_, (_, last_used)| last_used.elapsed() < idle_timeout);
     }
 }
 

@@ -42,7 +42,7 @@ pub(crate) async fn check(
         name: role_name.into(),
         ..Attributes::default()
     };
-    if rules.allow(user, &override_permission) {
+    if rules.allows(user, &override_permission) {
         return Ok(());
     }
     let resource = GroupResource { group: RBAC_GROUP.into(), resource: kind.into() };
@@ -51,9 +51,9 @@ pub(crate) async fn check(
     let mut granted = if verb == "bind" {
         // Without the `bind` verb, the role must exist so that its rules can be checked.
         let role = stored.ok_or_else(|| ApiError::not_found(RBAC_GROUP, kind, role_name))?;
-        let all =
+        let cluster_roles =
             if role["aggregationRule"].is_object() { reader.list(cluster, &resource, None).await? } else { vec![] };
-        rbac::effective_rules(&role, &all)
+        rbac::effective_rules(&role, &cluster_roles)
     } else {
         // A label change is checked too, because aggregated roles select roles by label.
         if stored.is_some_and(|stored| changes_only_gc_fields(object, &stored)) {
@@ -67,19 +67,19 @@ pub(crate) async fn check(
     if missing.is_empty() {
         return Ok(());
     }
-    let listed: Vec<String> = missing.iter().map(format_rule).collect();
-    let why = format!(
+    let descriptions: Vec<String> = missing.iter().map(format_rule).collect();
+    let message = format!(
         "user {:?} (groups={:?}) is attempting to grant RBAC permissions not currently held:\n{}",
         user.name,
         user.groups,
-        listed.join("\n")
+        descriptions.join("\n")
     );
-    Err(ApiError::forbidden(RBAC_GROUP, &attributes.resource, name, &why))
+    Err(ApiError::forbidden(RBAC_GROUP, &attributes.resource, name, &message))
 }
 
 /// Whether a write changes only the fields that garbage collection uses.
 fn changes_only_gc_fields(new: &Value, old: &Value) -> bool {
-    let rest = |role: &Value| {
+    let without_gc_fields = |role: &Value| {
         let mut role = role.clone();
         if let Some(metadata) = role["metadata"].as_object_mut() {
             for field in ["finalizers", "managedFields", "ownerReferences", "resourceVersion"] {
@@ -88,16 +88,16 @@ fn changes_only_gc_fields(new: &Value, old: &Value) -> bool {
         }
         role
     };
-    rest(new) == rest(old)
+    without_gc_fields(new) == without_gc_fields(old)
 }
 
 /// The rules that a role grants. An aggregated role could acquire any rule, so it counts as granting everything.
 fn rules_of_role(role: &Value) -> Vec<Rule> {
-    let mut granted = rbac::rules(role);
+    let mut granted = rbac::parse_rules(role);
     if role["aggregationRule"].is_object() {
-        let any = || vec!["*".to_owned()];
-        granted.push(Rule { verbs: any(), groups: any(), resources: any(), ..Rule::default() });
-        granted.push(Rule { verbs: any(), urls: any(), ..Rule::default() });
+        let wildcard = || vec!["*".to_owned()];
+        granted.push(Rule { verbs: wildcard(), groups: wildcard(), resources: wildcard(), ..Rule::default() });
+        granted.push(Rule { verbs: wildcard(), urls: wildcard(), ..Rule::default() });
     }
     granted
 }

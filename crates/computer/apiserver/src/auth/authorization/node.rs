@@ -12,7 +12,7 @@ use serde_json::Value;
 /// The prefix of node user names.
 pub(crate) const USER_PREFIX: &str = "system:node:";
 /// Namespace of the nodes' leases.
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The node's name, if `user` is a node.
 pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
@@ -30,7 +30,7 @@ pub(crate) enum Decision {
     IfReferenced,
     /// Allowed if a Pod that is bound to the node uses the named volume's claim.
     IfClaimed,
-    /// RBAC decides.
+    /// The node authorizer does not allow the request, but RBAC still may.
     NoOpinion,
 }
 
@@ -39,23 +39,23 @@ pub(crate) fn decide(node: &str, attributes: &Attributes, node_selector: Option<
     if attributes.path.is_some() {
         return Decision::NoOpinion;
     }
-    let read = matches!(attributes.verb.as_str(), "get" | "list" | "watch");
-    let write = matches!(attributes.verb.as_str(), "update" | "patch");
-    let full = attributes.full_resource();
-    match (attributes.group.as_str(), full.as_str(), attributes.verb.as_str()) {
-        ("", "services" | "endpoints" | "namespaces", _) if read => Decision::Allow,
-        ("", "configmaps" | "secrets" | "serviceaccounts", _) if read && !attributes.name.is_empty() => {
+    let is_read = matches!(attributes.verb.as_str(), "get" | "list" | "watch");
+    let is_write = matches!(attributes.verb.as_str(), "update" | "patch");
+    let full_resource = attributes.full_resource();
+    match (attributes.group.as_str(), full_resource.as_str(), attributes.verb.as_str()) {
+        ("", "services" | "endpoints" | "namespaces", _) if is_read => Decision::Allow,
+        ("", "configmaps" | "secrets" | "serviceaccounts", _) if is_read && !attributes.name.is_empty() => {
             Decision::IfReferenced
         }
         ("", "persistentvolumeclaims", "get") => Decision::IfReferenced,
         ("", "persistentvolumes", "get") => Decision::IfClaimed,
-        ("discovery.k8s.io", "endpointslices", _) if read => Decision::Allow,
+        ("discovery.k8s.io", "endpointslices", _) if is_read => Decision::Allow,
         // `check_body` verifies the name once the body has been read.
         ("", "nodes", "create") => Decision::Allow,
-        ("", "nodes" | "nodes/status", _) if attributes.name == node && (read || write) => Decision::Allow,
-        ("coordination.k8s.io", "leases", "create") if attributes.namespace == LEASES => Decision::Allow,
+        ("", "nodes" | "nodes/status", _) if attributes.name == node && (is_read || is_write) => Decision::Allow,
+        ("coordination.k8s.io", "leases", "create") if attributes.namespace == LEASE_NAMESPACE => Decision::Allow,
         ("coordination.k8s.io", "leases", "get" | "update" | "patch" | "delete")
-            if attributes.namespace == LEASES && attributes.name == node =>
+            if attributes.namespace == LEASE_NAMESPACE && attributes.name == node =>
         {
             Decision::Allow
         }
@@ -88,8 +88,9 @@ pub(crate) fn claim_of(volume: &Value) -> Option<Attributes> {
 
 /// Rejects a node's attempt to create a Node or a Lease with another name than its own.
 pub(crate) fn check_body(node: &str, attributes: &Attributes, body: &[u8]) -> Result<(), ApiError> {
-    let own_only = attributes.verb == "create" && matches!(attributes.full_resource().as_str(), "nodes" | "leases");
-    if !own_only {
+    let requires_own_name =
+        attributes.verb == "create" && matches!(attributes.full_resource().as_str(), "nodes" | "leases");
+    if !requires_own_name {
         return Ok(());
     }
     let object: Value = serde_json::from_slice(body).unwrap_or_default();
@@ -97,8 +98,9 @@ pub(crate) fn check_body(node: &str, attributes: &Attributes, body: &[u8]) -> Re
     if name == node {
         return Ok(());
     }
-    let why = format!("node {node:?} is not allowed to modify {} {name:?}", attributes.resource.trim_end_matches('s'));
-    Err(ApiError::forbidden(&attributes.group, &attributes.resource, name, &why))
+    let message =
+        format!("node {node:?} is not allowed to modify {} {name:?}", attributes.resource.trim_end_matches('s'));
+    Err(ApiError::forbidden(&attributes.group, &attributes.resource, name, &message))
 }
 
 #[cfg(test)]
@@ -122,7 +124,7 @@ mod tests {
     #[test]
     fn allows_only_the_granted_requests() {
         use Decision::{Allow, IfClaimed, IfOwnPod, IfReferenced, NoOpinion};
-        let lease = "coordination.k8s.io";
+        let lease_group = "coordination.k8s.io";
         let table = [
             (attributes("patch", "", "nodes/status", "", "n1"), None, Allow),
             (attributes("patch", "", "nodes/status", "", "n2"), None, NoOpinion),
@@ -152,14 +154,14 @@ mod tests {
             (attributes("create", "", "pods", "a", ""), None, NoOpinion),
             (attributes("create", "", "pods/exec", "a", "p"), None, NoOpinion),
             (attributes("create", "", "serviceaccounts/token", "a", "default"), None, Allow),
-            (attributes("update", lease, "leases", "kube-node-lease", "n1"), None, Allow),
-            (attributes("update", lease, "leases", "kube-node-lease", "n2"), None, NoOpinion),
-            (attributes("update", lease, "leases", "default", "n1"), None, NoOpinion),
+            (attributes("update", lease_group, "leases", "kube-node-lease", "n1"), None, Allow),
+            (attributes("update", lease_group, "leases", "kube-node-lease", "n2"), None, NoOpinion),
+            (attributes("update", lease_group, "leases", "default", "n1"), None, NoOpinion),
             (attributes("create", "", "events", "a", ""), None, Allow),
             (attributes("create", "rbac.authorization.k8s.io", "clusterroles", "", ""), None, NoOpinion),
         ];
-        for (attributes, selector, verdict) in table {
-            assert_eq!(decide("n1", &attributes, selector), verdict, "{attributes:?}");
+        for (attributes, selector, expected) in table {
+            assert_eq!(decide("n1", &attributes, selector), expected, "{attributes:?}");
         }
     }
 

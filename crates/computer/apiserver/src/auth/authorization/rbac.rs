@@ -64,11 +64,11 @@ pub(crate) struct Objects {
 impl Rules {
     /// Compiles the objects. A binding to a role that does not exist grants nothing.
     pub(crate) fn compile(objects: &Objects) -> Self {
-        let cluster_roles = cluster_roles(&objects.cluster_roles);
+        let cluster_roles = compile_cluster_roles(&objects.cluster_roles);
         let roles: HashMap<(&str, &str), Arc<[Rule]>> = objects
             .roles
             .iter()
-            .map(|role| ((meta(role, "namespace"), meta(role, "name")), rules(role).into()))
+            .map(|role| ((metadata_field(role, "namespace"), metadata_field(role, "name")), parse_rules(role).into()))
             .collect();
         let mut compiled = Self::default();
         for binding in &objects.cluster_role_bindings {
@@ -76,11 +76,11 @@ impl Rules {
             if role["kind"] == "ClusterRole"
                 && let Some(rules) = cluster_roles.get(role["name"].as_str().unwrap_or_default())
             {
-                compiled.grant(binding, None, rules);
+                compiled.add_binding(binding, None, rules);
             }
         }
         for binding in &objects.role_bindings {
-            let namespace = meta(binding, "namespace");
+            let namespace = metadata_field(binding, "namespace");
             let role = &binding["roleRef"];
             let name = role["name"].as_str().unwrap_or_default();
             let rules = match role["kind"].as_str() {
@@ -89,14 +89,14 @@ impl Rules {
                 _ => None,
             };
             if let Some(rules) = rules {
-                compiled.grant(binding, Some(namespace), rules);
+                compiled.add_binding(binding, Some(namespace), rules);
             }
         }
         compiled
     }
 
-    fn grant(&mut self, binding: &Value, namespace: Option<&str>, rules: &Arc<[Rule]>) {
-        let (name, role) = (meta(binding, "name"), &binding["roleRef"]);
+    fn add_binding(&mut self, binding: &Value, namespace: Option<&str>, rules: &Arc<[Rule]>) {
+        let (name, role) = (metadata_field(binding, "name"), &binding["roleRef"]);
         let (kind, role) = (role["kind"].as_str().unwrap_or_default(), role["name"].as_str().unwrap_or_default());
         let source: Arc<str> = match namespace {
             Some(namespace) => format!("RoleBinding \"{name}/{namespace}\" of {kind} {role:?}"),
@@ -109,8 +109,8 @@ impl Rules {
                 Some("User") => Subject::User(name.to_owned()),
                 Some("Group") => Subject::Group(name.to_owned()),
                 Some("ServiceAccount") => {
-                    let own = subject["namespace"].as_str().or(namespace).unwrap_or_default();
-                    Subject::User(format!("system:serviceaccount:{own}:{name}"))
+                    let account_namespace = subject["namespace"].as_str().or(namespace).unwrap_or_default();
+                    Subject::User(format!("system:serviceaccount:{account_namespace}:{name}"))
                 }
                 _ => continue,
             };
@@ -123,12 +123,12 @@ impl Rules {
     }
 
     /// Whether any rule allows the request.
-    pub(crate) fn allow(&self, user: &UserInfo, attributes: &Attributes) -> bool {
-        self.reason(user, attributes).is_some()
+    pub(crate) fn allows(&self, user: &UserInfo, attributes: &Attributes) -> bool {
+        self.allow_reason(user, attributes).is_some()
     }
 
     /// Describes the binding that allows the request, if there is one.
-    pub(crate) fn reason(&self, user: &UserInfo, attributes: &Attributes) -> Option<String> {
+    pub(crate) fn allow_reason(&self, user: &UserInfo, attributes: &Attributes) -> Option<String> {
         self.grants_of(user, Some(&attributes.namespace))
             .find(|(_, grant)| grant.rules.iter().any(|rule| rule.allows(attributes)))
             .map(|(subject, grant)| format!("RBAC: allowed by {} to {subject}", grant.source))
@@ -162,7 +162,7 @@ impl Rules {
 impl Rule {
     /// Whether the rule allows a request. The caller checks the namespace.
     pub(crate) fn allows(&self, attributes: &Attributes) -> bool {
-        if !has(&self.verbs, &attributes.verb) {
+        if !contains_or_wildcard(&self.verbs, &attributes.verb) {
             return false;
         }
         if let Some(path) = &attributes.path {
@@ -171,7 +171,7 @@ impl Rule {
                 None => url == path,
             });
         }
-        has(&self.groups, &attributes.group)
+        contains_or_wildcard(&self.groups, &attributes.group)
             && self.covers_resource(&attributes.resource, &attributes.subresource)
             && (self.names.is_empty() || self.names.contains(&attributes.name))
     }
@@ -191,15 +191,16 @@ impl Rule {
     /// Whether the rule covers one verb, group, resource and name of another rule. `any_name` means that the other rule
     /// has no `resourceNames`.
     fn covers(&self, other: &Attributes, any_name: bool) -> bool {
-        let verb = has(&self.verbs, &other.verb);
+        let covers_verb = contains_or_wildcard(&self.verbs, &other.verb);
         if let Some(path) = &other.path {
-            return verb
+            return covers_verb
                 && self.urls.iter().any(|url| match url.strip_suffix('*') {
                     Some(prefix) => path.starts_with(prefix),
                     None => url == path,
                 });
         }
-        verb && has(&self.groups, &other.group)
+        covers_verb
+            && contains_or_wildcard(&self.groups, &other.group)
             && (self.resources.iter().any(|r| r == "*")
                 || self.resources.contains(&other.full_resource())
                 || (!other.subresource.is_empty() && self.covers_resource(&other.resource, &other.subresource)))
@@ -207,14 +208,14 @@ impl Rule {
     }
 }
 
-/// Whether the `held` rules together allow everything that `wanted` allows. Used by the escalation check.
+/// Whether the `held` rules together allow everything that `granted` allows. Used by the escalation check.
 pub(crate) fn covers(held: &[&Rule], granted: &Rule) -> bool {
-    let held_by = |attributes: &Attributes, any_name: bool| held.iter().any(|rule| rule.covers(attributes, any_name));
+    let is_held = |attributes: &Attributes, any_name: bool| held.iter().any(|rule| rule.covers(attributes, any_name));
     granted.verbs.iter().all(|verb| {
-        let urls = granted.urls.iter().all(|url| {
-            held_by(&Attributes { verb: verb.clone(), path: Some(url.clone()), ..Attributes::default() }, true)
+        let covers_urls = granted.urls.iter().all(|url| {
+            is_held(&Attributes { verb: verb.clone(), path: Some(url.clone()), ..Attributes::default() }, true)
         });
-        let resources = granted.groups.iter().all(|group| {
+        let covers_resources = granted.groups.iter().all(|group| {
             granted.resources.iter().all(|resource| {
                 let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
                 let mut attributes = Attributes {
@@ -225,20 +226,20 @@ pub(crate) fn covers(held: &[&Rule], granted: &Rule) -> bool {
                     ..Attributes::default()
                 };
                 if granted.names.is_empty() {
-                    return held_by(&attributes, true);
+                    return is_held(&attributes, true);
                 }
                 granted.names.iter().all(|name| {
                     attributes.name.clone_from(name);
-                    held_by(&attributes, false)
+                    is_held(&attributes, false)
                 })
             })
         });
-        urls && resources
+        covers_urls && covers_resources
     })
 }
 
 /// The rules of a role object.
-pub(crate) fn rules(role: &Value) -> Vec<Rule> {
+pub(crate) fn parse_rules(role: &Value) -> Vec<Rule> {
     let strings = |rule: &Value, field: &str| -> Vec<String> {
         rule[field].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
     };
@@ -257,27 +258,29 @@ pub(crate) fn rules(role: &Value) -> Vec<Rule> {
 }
 
 /// The effective rules of each ClusterRole, by name.
-fn cluster_roles(objects: &[Value]) -> BTreeMap<&str, Arc<[Rule]>> {
-    objects.iter().map(|role| (meta(role, "name"), effective_rules(role, objects).into())).collect()
+fn compile_cluster_roles(objects: &[Value]) -> BTreeMap<&str, Arc<[Rule]>> {
+    objects.iter().map(|role| (metadata_field(role, "name"), effective_rules(role, objects).into())).collect()
 }
 
 /// The effective rules of a ClusterRole. An aggregated role gets the rules of the roles that it selects, transitively.
 /// Its own `rules` field is ignored, because a controller fills it and it may be stale.
-pub(crate) fn effective_rules(role: &Value, all: &[Value]) -> Vec<Rule> {
-    let mut parts = vec![role];
-    let mut next = 0;
-    while let Some(part) = parts.get(next) {
-        next += 1;
-        for selector in part["aggregationRule"]["clusterRoleSelectors"].as_array().into_iter().flatten() {
-            for other in all.iter().filter(|other| selects(selector, other)) {
-                if !parts.iter().any(|known| meta(known, "name") == meta(other, "name")) {
-                    parts.push(other);
+pub(crate) fn effective_rules(role: &Value, cluster_roles: &[Value]) -> Vec<Rule> {
+    let mut selected_roles = vec![role];
+    let mut next_index = 0;
+    while let Some(selected) = selected_roles.get(next_index) {
+        next_index += 1;
+        for selector in selected["aggregationRule"]["clusterRoleSelectors"].as_array().into_iter().flatten() {
+            for other in cluster_roles.iter().filter(|other| selects(selector, other)) {
+                if !selected_roles.iter().any(|known| metadata_field(known, "name") == metadata_field(other, "name")) {
+                    selected_roles.push(other);
                 }
             }
         }
     }
     let mut effective_rules: Vec<Rule> = Vec::new();
-    for rule in parts.into_iter().filter(|part| !part["aggregationRule"].is_object()).flat_map(rules) {
+    for rule in
+        selected_roles.into_iter().filter(|selected| !selected["aggregationRule"].is_object()).flat_map(parse_rules)
+    {
         if !effective_rules.contains(&rule) {
             effective_rules.push(rule);
         }
@@ -288,29 +291,30 @@ pub(crate) fn effective_rules(role: &Value, all: &[Value]) -> Vec<Rule> {
 /// Whether a label selector selects an object.
 fn selects(selector: &Value, object: &Value) -> bool {
     let labels = &object["metadata"]["labels"];
-    let equal =
+    let labels_match =
         selector["matchLabels"].as_object().into_iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
     let expressions = selector["matchExpressions"].as_array();
-    let matched = expressions.into_iter().flatten().all(|expression| {
+    let expressions_match = expressions.into_iter().flatten().all(|expression| {
         let label = expression["key"].as_str().and_then(|key| labels.get(key));
-        let listed = || expression["values"].as_array().is_some_and(|values| label.is_some_and(|l| values.contains(l)));
+        let is_listed =
+            || expression["values"].as_array().is_some_and(|values| label.is_some_and(|l| values.contains(l)));
         match expression["operator"].as_str() {
-            Some("In") => listed(),
-            Some("NotIn") => !listed(),
+            Some("In") => is_listed(),
+            Some("NotIn") => !is_listed(),
             Some("Exists") => label.is_some(),
             Some("DoesNotExist") => label.is_none(),
             _ => false,
         }
     });
-    equal && matched
+    labels_match && expressions_match
 }
 
-fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
+fn metadata_field<'a>(object: &'a Value, field: &str) -> &'a str {
     object["metadata"][field].as_str().unwrap_or_default()
 }
 
-fn has(list: &[String], word: &str) -> bool {
-    list.iter().any(|item| item == "*" || item == word)
+fn contains_or_wildcard(list: &[String], value: &str) -> bool {
+    list.iter().any(|item| item == "*" || item == value)
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use apimachinery::status::ApiError;
 /// The additional verb on `signers` that a request requires.
 fn required_verb(user: &UserInfo, attributes: &Attributes) -> Option<&'static str> {
     let kind = GroupResource { group: attributes.group.clone(), resource: attributes.resource.clone() };
-    let writes = matches!(attributes.verb.as_str(), "patch" | "update");
-    if !is_request(&kind) || !writes || user.in_group(GROUP_MASTERS) {
+    let is_write = matches!(attributes.verb.as_str(), "patch" | "update");
+    if !is_request(&kind) || !is_write || user.in_group(GROUP_MASTERS) {
         return None;
     }
     match attributes.subresource.as_str() {
@@ -26,7 +26,7 @@ fn required_verb(user: &UserInfo, attributes: &Attributes) -> Option<&'static st
 
 /// Computes [`crate::request::RequestContext::signer`]: the CSR's signer if the user is authorized for it, an empty
 /// string if not, and `None` if no check is needed.
-pub(crate) async fn allowed(
+pub(crate) async fn authorized_signer(
     authorizer: &Authorizer,
     reader: &Reader,
     cluster: &str,
@@ -35,11 +35,11 @@ pub(crate) async fn allowed(
 ) -> Result<Option<String>, ApiError> {
     let Some(verb) = required_verb(user, attributes) else { return Ok(None) };
     let kind = GroupResource { group: attributes.group.clone(), resource: attributes.resource.clone() };
-    let request = reader.get(cluster, &kind, None, &attributes.name).await?;
-    let signer = request.map(|request| request["spec"]["signerName"].as_str().unwrap_or_default().to_owned());
+    let csr = reader.get(cluster, &kind, None, &attributes.name).await?;
+    let signer = csr.map(|csr| csr["spec"]["signerName"].as_str().unwrap_or_default().to_owned());
     let signer = signer.unwrap_or_default();
-    let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
-    for name in domain.into_iter().chain([signer.clone()]) {
+    let domain_wildcard = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
+    for name in domain_wildcard.into_iter().chain([signer.clone()]) {
         let attributes = Attributes {
             verb: verb.into(),
             group: GROUP.into(),

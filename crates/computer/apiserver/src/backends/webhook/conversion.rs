@@ -29,41 +29,45 @@ impl ConversionWebhook for ConversionClient {
     async fn convert(
         &self,
         reader: &Reader,
-        record: &LogicalClusterRecord,
+        cluster_record: &LogicalClusterRecord,
         target_version: &str,
         objects: &mut [&mut Value],
     ) -> Result<(), ApiError> {
         let Some(first) = objects.first() else { return Ok(()) };
-        let failed = format!("conversion webhook for {}, Kind={}", text(first, "apiVersion"), text(first, "kind"));
+        let error_prefix = format!(
+            "conversion webhook for {}, Kind={}",
+            string_field(first, "apiVersion"),
+            string_field(first, "kind")
+        );
         let uid = uuid::Uuid::new_v4().to_string();
         let request = json!({"uid": uid, "desiredAPIVersion": target_version, "objects": objects});
         let review = json!({"kind": "ConversionReview", "apiVersion": "apiextensions.k8s.io/v1", "request": request});
-        let response = self.client.call(&self.dialer, reader, record, review, TIMEOUT).await;
+        let response = self.client.call(&self.dialer, reader, cluster_record, review, TIMEOUT).await;
         let result = response
             .and_then(|review| parse_response(&uid, review))
-            .map_err(|why| format!("failed: {why}"))
+            .map_err(|error| format!("failed: {error}"))
             .and_then(|converted| replace_objects(target_version, objects, converted));
         // kube-apiserver reports conversion failures as 500 with an empty reason.
-        result.map_err(|why| ApiError::new(500, "", format!("{failed} {why}")))
+        result.map_err(|error| ApiError::new(500, "", format!("{error_prefix} {error}")))
     }
 }
 
 /// Validates a `ConversionReview` response and returns its `convertedObjects`.
 fn parse_response(uid: &str, mut review: Value) -> Result<Vec<Value>, String> {
-    let (api_version, kind) = (text(&review, "apiVersion"), text(&review, "kind"));
+    let (api_version, kind) = (string_field(&review, "apiVersion"), string_field(&review, "kind"));
     if (api_version, kind) != ("apiextensions.k8s.io/v1", "ConversionReview") {
-        let target_version = "apiextensions.k8s.io/v1, Kind=ConversionReview";
-        return Err(format!("expected webhook response of {target_version}, got {api_version}, Kind={kind}"));
+        let expected_type = "apiextensions.k8s.io/v1, Kind=ConversionReview";
+        return Err(format!("expected webhook response of {expected_type}, got {api_version}, Kind={kind}"));
     }
     let response = &mut review["response"];
     if !response.is_object() {
         return Err("no response provided".into());
     }
-    let got = text(response, "uid");
-    if got != uid {
-        return Err(format!("expected response.uid={uid:?}, got {got:?}"));
+    let response_uid = string_field(response, "uid");
+    if response_uid != uid {
+        return Err(format!("expected response.uid={uid:?}, got {response_uid:?}"));
     }
-    let (status, message) = (text(&response["result"], "status"), text(&response["result"], "message"));
+    let (status, message) = (string_field(&response["result"], "status"), string_field(&response["result"], "message"));
     match (status, message) {
         ("Success", _) => {}
         (status, "") => return Err(format!("response.result.status was '{status}', not 'Success'")),
@@ -81,8 +85,8 @@ fn replace_objects(target_version: &str, objects: &mut [&mut Value], converted: 
         return Err(format!("returned {} objects, expected {}", converted.len(), objects.len()));
     }
     for (index, (object, mut converted)) in objects.iter_mut().zip(converted).enumerate() {
-        let invalid = |why: String| format!("returned invalid converted object at index {index}: {why}");
-        let version = text(&converted, "apiVersion");
+        let invalid = |message: String| format!("returned invalid converted object at index {index}: {message}");
+        let version = string_field(&converted, "apiVersion");
         if version != target_version {
             return Err(invalid(format!("invalid groupVersion (expected {target_version}, received {version})")));
         }
@@ -93,18 +97,22 @@ fn replace_objects(target_version: &str, objects: &mut [&mut Value], converted: 
 }
 
 /// Restores all metadata except labels and annotations, which a conversion may change.
-fn restore_metadata(before: &Value, converted: &mut Value) -> Result<(), String> {
-    let same = |what: &str, before: &str, converted: &str| {
-        if before == converted { Ok(()) } else { Err(format!("must have the same {what}: {before} != {converted}")) }
+fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), String> {
+    let require_same = |field_name: &str, original: &str, converted: &str| {
+        if original == converted {
+            Ok(())
+        } else {
+            Err(format!("must have the same {field_name}: {original} != {converted}"))
+        }
     };
-    same("kind", text(before, "kind"), text(converted, "kind"))?;
+    require_same("kind", string_field(original, "kind"), string_field(converted, "kind"))?;
     if !converted["metadata"].is_object() {
         return Err("metadata must be an object".into());
     }
     for (field, label) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
-        same(label, text(&before["metadata"], field), text(&converted["metadata"], field))?;
+        require_same(label, string_field(&original["metadata"], field), string_field(&converted["metadata"], field))?;
     }
-    let mut metadata = before["metadata"].clone();
+    let mut metadata = original["metadata"].clone();
     if let Some(fields) = metadata.as_object_mut() {
         for field in ["labels", "annotations"] {
             match converted["metadata"].get(field).filter(|value| !value.is_null()) {
@@ -122,7 +130,7 @@ fn is_string_map(value: &Value) -> bool {
     value.as_object().is_some_and(|map| map.values().all(Value::is_string))
 }
 
-fn text<'a>(value: &'a Value, field: &str) -> &'a str {
+fn string_field<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
 }
 
@@ -139,7 +147,7 @@ mod tests {
     fn responses_are_validated() {
         let review = |response: Value| json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": response});
         let success = json!({"status": "Success"});
-        for (given, expected) in [
+        for (response_review, expected) in [
             (review(json!({"uid": "u", "result": success, "convertedObjects": [1]})), Ok(vec![json!(1)])),
             (review(json!({"uid": "v", "result": success})), Err("expected response.uid=\"u\", got \"v\"")),
             (review(json!({"uid": "u", "result": {"status": "Failure", "message": "oh"}})), Err("oh")),
@@ -150,27 +158,28 @@ mod tests {
                 Err("expected webhook response of apiextensions.k8s.io/v1, Kind=ConversionReview, got , Kind="),
             ),
         ] {
-            assert_eq!(parse_response("u", given), expected.map_err(str::to_owned));
+            assert_eq!(parse_response("u", response_review), expected.map_err(str::to_owned));
         }
     }
 
     #[test]
     fn only_labels_and_annotations_can_change() {
         let mut first = object("e/v1", json!({"name": "a", "uid": "1", "labels": {"a": "b"}, "generation": 3}));
-        let before = first.clone();
-        let mut with = |converted: Vec<Value>| replace_objects("e/v2", &mut [&mut first], converted);
-        assert_eq!(with(Vec::new()).unwrap_err(), "returned 0 objects, expected 1");
+        let original = first.clone();
+        let mut replace_with = |converted: Vec<Value>| replace_objects("e/v2", &mut [&mut first], converted);
+        assert_eq!(replace_with(Vec::new()).unwrap_err(), "returned 0 objects, expected 1");
         let invalid = "returned invalid converted object at index 0: ";
-        for (version, metadata, why) in [
+        for (version, metadata, message) in [
             ("e/v1", json!({"name": "a", "uid": "1"}), "invalid groupVersion (expected e/v2, received e/v1)"),
             ("e/v2", json!({"name": "b", "uid": "1"}), "must have the same name: a != b"),
             ("e/v2", json!({"name": "a"}), "must have the same UID: 1 != "),
             ("e/v2", json!({"name": "a", "uid": "1", "labels": {"a": 1}}), "metadata.labels must map text to text"),
         ] {
-            assert_eq!(with(vec![object(version, metadata)]).unwrap_err(), format!("{invalid}{why}"));
+            assert_eq!(replace_with(vec![object(version, metadata)]).unwrap_err(), format!("{invalid}{message}"));
         }
-        with(vec![object("e/v2", json!({"name": "a", "uid": "1", "labels": {"c": "d"}, "generation": 9}))]).unwrap();
-        assert_ne!(before, first);
+        replace_with(vec![object("e/v2", json!({"name": "a", "uid": "1", "labels": {"c": "d"}, "generation": 9}))])
+            .unwrap();
+        assert_ne!(original, first);
         assert_eq!(first, object("e/v2", json!({"name": "a", "uid": "1", "labels": {"c": "d"}, "generation": 3})));
     }
 }

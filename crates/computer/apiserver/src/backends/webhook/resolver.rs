@@ -8,10 +8,10 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
-/// Half of tokio's default blocking pool.
+/// Maximum number of concurrent lookups. This is half the size of tokio's default blocking pool.
 const MAX_LOOKUPS: usize = 256;
 const MAX_QUEUED_LOOKUPS: usize = 16_384;
-/// The longest timeout of a webhook.
+/// Maximum time that a lookup is queued. It equals the longest timeout that a webhook can have.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 const MAX_QUOTED_CHARS: usize = 1024;
 
 /// Parses the JSON body of a successful response.
-pub(super) fn read(status: StatusCode, body: &[u8]) -> Result<Value, String> {
+pub(super) fn parse(status: StatusCode, body: &[u8]) -> Result<Value, String> {
     if !status.is_success() {
         return Err(status_message(status, body));
     }
@@ -59,13 +59,13 @@ pub(super) fn forbidden(authority: &str) -> String {
 }
 
 /// The message for a failed TLS handshake.
-pub(super) fn untrusted(authority: &str, error: &io::Error) -> String {
+pub(super) fn handshake_failed(authority: &str, error: &io::Error) -> String {
     use rustls::CertificateError as CertError;
     let tls = error.get_ref().and_then(|source| source.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(cause)) = tls else {
         return if error.kind() == ErrorKind::UnexpectedEof { "EOF".into() } else { format!("tls: {error}") };
     };
-    let why = match cause {
+    let message = match cause {
         CertError::UnknownIssuer => "certificate signed by unknown authority".into(),
         CertError::Expired
         | CertError::ExpiredContext { .. }
@@ -77,7 +77,7 @@ pub(super) fn untrusted(authority: &str, error: &io::Error) -> String {
         }
         other => other.to_string(),
     };
-    format!("tls: failed to verify certificate: x509: {why}")
+    format!("tls: failed to verify certificate: x509: {message}")
 }
 
 /// The message for a connection that failed during the request.

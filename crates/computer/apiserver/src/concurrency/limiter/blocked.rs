@@ -1,6 +1,8 @@
-//! Frees the seat of a request while it is blocked on its tenant: on a webhook, an aggregated API or its own body.
+//! Releases a request's concurrency seat while the request waits for something that its tenant controls: a webhook, an
+//! aggregated API server or the upload of its own body.
 //!
-//! Seats exist to share the CPUs. Without this, a dozen clusters with unresponsive webhooks would hold all of them.
+//! The purpose of seats is to share CPU time. If waiting requests kept theirs, a dozen clusters with unresponsive
+//! webhooks would hold all seats.
 
 use super::{ConcurrencyLimiter, FlowKey, Permit};
 use apimachinery::status::ApiError;
@@ -10,11 +12,11 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-/// A shorter wait keeps its seat.
+/// A request counts as blocked once it has waited this long. During a shorter wait, it keeps its seat.
 const BLOCKED_AFTER: Duration = Duration::from_millis(50);
 
 tokio::task_local! {
-    /// Each blocked wait of the current request holds a clone.
+    /// Counts the blocked waits of the current request: each one holds a clone of this `Arc`.
     static BLOCKED_WAITS: Arc<()>;
 }
 
@@ -25,29 +27,30 @@ pub(crate) async fn wait_on_tenant<T>(wait: impl Future<Output = T>) -> T {
         return output;
     }
     // In-process requests have no seat.
-    let Ok(blocked) = BLOCKED_WAITS.try_with(Arc::clone) else { return wait.await };
+    let Ok(wait_guard) = BLOCKED_WAITS.try_with(Arc::clone) else { return wait.await };
     let output = wait.await;
-    drop(blocked);
-    // Lets `run_seated` take a seat again before the request continues.
+    drop(wait_guard);
+    // Yield, so that `run_seated` can reacquire a seat before the request continues.
     tokio::task::yield_now().await;
     output
 }
 
-/// Runs a request with a permit of `seats`, which is exchanged for one of `blocked` during [`wait_on_tenant`].
+/// Runs a request with a permit of `seat_limiter`, which is exchanged for one of `blocked_limiter` during
+/// [`wait_on_tenant`].
 ///
 /// # Errors
 /// Those of the request, or 429 if no permit is available. The request is then cancelled, so a webhook with
 /// `failurePolicy: Ignore` cannot be bypassed by exhausting the permits.
 pub(crate) async fn run_seated<T>(
-    seats: &ConcurrencyLimiter,
-    blocked: &ConcurrencyLimiter,
+    seat_limiter: &ConcurrencyLimiter,
+    blocked_limiter: &ConcurrencyLimiter,
     flow: FlowKey,
     request: impl Future<Output = Result<T, ApiError>>,
 ) -> Result<(T, Permit), ApiError> {
-    let mut permit = seats.acquire(flow.clone()).await?;
-    let waits = Arc::new(());
-    let observer = Arc::downgrade(&waits);
-    let mut request = pin!(BLOCKED_WAITS.scope(waits, request));
+    let mut permit = seat_limiter.acquire(flow.clone()).await?;
+    let wait_counter = Arc::new(());
+    let observer = Arc::downgrade(&wait_counter);
+    let mut request = pin!(BLOCKED_WAITS.scope(wait_counter, request));
     let mut is_blocked = false;
     loop {
         let finished = poll_fn(|context| match request.as_mut().poll(context) {
@@ -59,9 +62,10 @@ pub(crate) async fn run_seated<T>(
         }
         is_blocked = !is_blocked;
         if is_blocked {
-            permit = blocked.acquire(flow.clone()).await?;
-        } else if let Ok(seat) = seats.acquire(flow.clone()).await {
-            // Otherwise the request finishes with the permit it has: it may have committed already.
+            permit = blocked_limiter.acquire(flow.clone()).await?;
+        } else if let Ok(seat) = seat_limiter.acquire(flow.clone()).await {
+            // If no seat is available, the request continues with its current permit. It must not be cancelled, because
+            // it may have committed already.
             permit = seat;
         }
     }
@@ -76,14 +80,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_blocked_request_frees_its_seat_and_takes_one_again() {
-        let (seats, blocked) = (ConcurrencyLimiter::without_queue(1), ConcurrencyLimiter::without_queue(1));
+        let (seat_limiter, blocked_limiter) =
+            (ConcurrencyLimiter::without_queue(1), ConcurrencyLimiter::without_queue(1));
         let run = async |cluster: &str, delay: Duration, wait: Duration| {
             sleep(delay).await;
             let request = async {
                 wait_on_tenant(sleep(wait)).await;
-                Ok(seats.queue().is_idle())
+                Ok(seat_limiter.queue().is_idle())
             };
-            let result = run_seated(&seats, &blocked, FlowKey::cluster(cluster), request).await;
+            let result = run_seated(&seat_limiter, &blocked_limiter, FlowKey::cluster(cluster), request).await;
             result.map(|(idle, _)| assert!(!idle, "{cluster} runs without a seat")).map_err(|error| error.code)
         };
         let results = tokio::join!(
@@ -92,6 +97,6 @@ mod tests {
             run("over-limit", 2 * SECOND, SECOND),
         );
         assert_eq!(results, (Ok(()), Ok(()), Err(429)));
-        assert!(seats.queue().is_idle() && blocked.queue().is_idle());
+        assert!(seat_limiter.queue().is_idle() && blocked_limiter.queue().is_idle());
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// such as a webhook or a slow disk, rather than using a CPU.
 pub(super) const STALL_THRESHOLD: Duration = Duration::from_millis(5);
 
-/// It takes at least this many clusters to exhaust the reserved seats, if there are that many seats.
+/// The number of equal shares into which the reserved seats are divided. A cluster can take at most one share.
 const RESERVE_SHARES: usize = 64;
 
 /// The cluster and user by which requests are queued.
@@ -30,38 +30,38 @@ pub(crate) struct FlowKey {
 /// Tracks running and queued requests. Idle flows have no state. `W` is the handle that wakes a queued request.
 #[derive(Debug)]
 pub(crate) struct Queue<W> {
-    seats: usize,
-    queue_slots: usize,
+    free_seats: usize,
+    free_queue_slots: usize,
     clusters: HashMap<String, Cluster<W>>,
     /// The highest seat time of a cluster at dispatch. A new cluster starts here, so it has neither credit nor debt.
     virtual_time: Duration,
-    tickets: u64,
+    last_ticket: u64,
     demand: DemandTracker,
     /// Throttling never limits a cluster to fewer seats than this.
     min_seats: usize,
-    /// See [`Queue::reserve`].
-    reserved: usize,
+    /// The number of reserved seats. See [`Queue::reserve`].
+    reserved_seats: usize,
 }
 
 #[derive(Debug)]
 struct Cluster<W> {
     load: Load,
-    /// When it last got a seat.
-    seated: Instant,
+    /// When the cluster last got a seat.
+    last_seated_at: Instant,
     /// The estimated number of its requests that are waiting for I/O.
-    stalled: usize,
+    stalled_requests: usize,
     users: HashMap<String, User<W>>,
     virtual_time: Duration,
 }
 
 impl<W> Cluster<W> {
     fn has_stalled(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.seated) >= STALL_THRESHOLD
+        now.saturating_duration_since(self.last_seated_at) >= STALL_THRESHOLD
     }
 
     /// The estimated number of its requests that are using a CPU.
-    fn busy(&self, now: Instant) -> usize {
-        if self.has_stalled(now) { 0 } else { self.load.seats.saturating_sub(self.stalled) }
+    fn busy_requests(&self, now: Instant) -> usize {
+        if self.has_stalled(now) { 0 } else { self.load.seats.saturating_sub(self.stalled_requests) }
     }
 }
 
@@ -76,12 +76,12 @@ struct User<W> {
 struct Load {
     seats: usize,
     queue_slots: usize,
-    used: Duration,
+    seat_time: Duration,
 }
 
 impl Load {
     fn starting_at(virtual_time: Duration) -> Self {
-        Self { used: virtual_time, ..Self::default() }
+        Self { seat_time: virtual_time, ..Self::default() }
     }
 
     fn is_idle(self) -> bool {
@@ -104,20 +104,21 @@ impl<W> Queue<W> {
     pub(crate) fn new(seats: usize, queue_slots: usize, min_seats: usize) -> Self {
         let demand = DemandTracker::new();
         Self {
-            seats,
-            queue_slots,
+            free_seats: seats,
+            free_queue_slots: queue_slots,
             clusters: HashMap::new(),
             virtual_time: Duration::ZERO,
-            tickets: 0,
+            last_ticket: 0,
             demand,
             min_seats,
-            reserved: 0,
+            reserved_seats: 0,
         }
     }
 
-    /// Reserves the last `seats` for arrivals of clusters that hold less than one of [`RESERVE_SHARES`] shares of them.
+    /// Sets the number of reserved seats. Once only those are free, a new request is seated only if its cluster holds
+    /// less than one share of them (see [`RESERVE_SHARES`]).
     pub(crate) fn reserve(&mut self, seats: usize) {
-        self.reserved = seats;
+        self.reserved_seats = seats;
     }
 
     /// Seats, queues or rejects a request. If it is queued, [`Self::next`] returns `waiter` once it has a seat.
@@ -129,22 +130,26 @@ impl<W> Queue<W> {
         let throttled = self
             .clusters
             .get(&flow.cluster)
-            .is_some_and(|known| self.is_throttled(&flow.cluster, known, now, &OnceCell::new()));
-        let over_share = self.seats <= self.reserved && cluster.seats >= (self.reserved / RESERVE_SHARES).max(1);
-        let arrival =
-            if user.queue_slots == 0 && !throttled && !over_share && fits(self.seats, cluster.seats, user.seats) {
-                Arrival::Seated
-            } else if fits(self.queue_slots, cluster.queue_slots, user.queue_slots) {
-                self.tickets += 1;
-                Arrival::Waiting(self.tickets)
-            } else {
-                return Arrival::Rejected;
-            };
+            .is_some_and(|state| self.is_throttled(&flow.cluster, state, now, &OnceCell::new()));
+        let over_share =
+            self.free_seats <= self.reserved_seats && cluster.seats >= (self.reserved_seats / RESERVE_SHARES).max(1);
+        let arrival = if user.queue_slots == 0
+            && !throttled
+            && !over_share
+            && is_within_fair_share(self.free_seats, cluster.seats, user.seats)
+        {
+            Arrival::Seated
+        } else if is_within_fair_share(self.free_queue_slots, cluster.queue_slots, user.queue_slots) {
+            self.last_ticket += 1;
+            Arrival::Waiting(self.last_ticket)
+        } else {
+            return Arrival::Rejected;
+        };
         let virtual_time = self.virtual_time;
         let cluster = self.clusters.entry(flow.cluster.clone()).or_insert_with(|| Cluster {
             load: Load::starting_at(virtual_time),
-            seated: now,
-            stalled: 0,
+            last_seated_at: now,
+            stalled_requests: 0,
             users: HashMap::new(),
             virtual_time: Duration::ZERO,
         });
@@ -157,7 +162,7 @@ impl<W> Queue<W> {
             user.waiting.push_back((ticket, waiter));
             user.load.queue_slots += 1;
             cluster.load.queue_slots += 1;
-            self.queue_slots -= 1;
+            self.free_queue_slots -= 1;
         } else {
             self.take_seat(flow, now);
         }
@@ -167,20 +172,21 @@ impl<W> Queue<W> {
     /// Seats the next queued request, if possible, and returns its waiter.
     pub(crate) fn next(&mut self, now: Instant) -> Option<W> {
         self.demand.advance(now);
-        let (free, busy) = (self.seats, OnceCell::new());
+        let (free, total_busy) = (self.free_seats, OnceCell::new());
         let (_, cluster, user) = self
             .clusters
             .iter()
             .filter(|(_, cluster)| cluster.load.queue_slots > 0)
-            .filter(|(name, cluster)| !self.is_throttled(name, cluster, now, &busy) || cluster.has_stalled(now))
+            .filter(|(name, cluster)| !self.is_throttled(name, cluster, now, &total_busy) || cluster.has_stalled(now))
             .filter_map(|(name, cluster)| {
-                let is_eligible =
-                    |user: &User<W>| user.load.queue_slots > 0 && fits(free, cluster.load.seats, user.load.seats);
+                let is_eligible = |user: &User<W>| {
+                    user.load.queue_slots > 0 && is_within_fair_share(free, cluster.load.seats, user.load.seats)
+                };
                 let (user, _) =
-                    cluster.users.iter().filter(|(_, user)| is_eligible(user)).min_by_key(|(_, u)| u.load.used)?;
-                Some((cluster.load.used, name, user))
+                    cluster.users.iter().filter(|(_, user)| is_eligible(user)).min_by_key(|(_, u)| u.load.seat_time)?;
+                Some((cluster.load.seat_time, name, user))
             })
-            .min_by_key(|(used, ..)| *used)?;
+            .min_by_key(|(seat_time, ..)| *seat_time)?;
         let flow = FlowKey { cluster: cluster.clone(), user: user.clone() };
         let waiting = &mut self.clusters.get_mut(&flow.cluster)?.users.get_mut(&flow.user)?.waiting;
         let (_, waiter) = waiting.pop_front()?;
@@ -199,18 +205,18 @@ impl<W> Queue<W> {
         true
     }
 
-    /// Releases a seat and charges the flow for the time that it was `held`.
-    pub(crate) fn finish(&mut self, flow: &FlowKey, held: Duration) {
-        if held >= STALL_THRESHOLD
+    /// Releases a seat and charges the flow for the time that it held the seat.
+    pub(crate) fn finish(&mut self, flow: &FlowKey, held_for: Duration) {
+        if held_for >= STALL_THRESHOLD
             && let Some(cluster) = self.clusters.get_mut(&flow.cluster)
         {
-            cluster.stalled = cluster.stalled.saturating_sub(1);
+            cluster.stalled_requests = cluster.stalled_requests.saturating_sub(1);
         }
-        self.change(flow, |load| {
+        self.update_load(flow, |load| {
             load.seats -= 1;
-            load.used += held;
+            load.seat_time += held_for;
         });
-        self.seats += 1;
+        self.free_seats += 1;
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
@@ -229,16 +235,16 @@ impl<W> Queue<W> {
     }
 
     /// Whether a cluster has reached the limit that the demand of other clusters imposes. A flooding cluster is also
-    /// throttled while the others keep the CPUs busy, until [`STALL_THRESHOLD`] has passed. `busy` caches the total for all
-    /// clusters.
-    fn is_throttled(&self, name: &str, cluster: &Cluster<W>, now: Instant, busy: &OnceCell<usize>) -> bool {
+    /// throttled while the others keep the CPUs busy, until [`STALL_THRESHOLD`] has passed. `total_busy` caches the
+    /// total for all clusters.
+    fn is_throttled(&self, name: &str, cluster: &Cluster<W>, now: Instant, total_busy: &OnceCell<usize>) -> bool {
         let Some(seat_limit) = self.seat_limit(name, cluster) else { return false };
-        if cluster.load.seats >= seat_limit.saturating_add(cluster.stalled) {
+        if cluster.load.seats >= seat_limit.saturating_add(cluster.stalled_requests) {
             return true;
         }
-        let all = || self.clusters.values().map(|cluster| cluster.busy(now)).sum();
+        let count_busy = || self.clusters.values().map(|cluster| cluster.busy_requests(now)).sum();
         self.demand.is_flood(name, cluster.load.seats + cluster.load.queue_slots)
-            && busy.get_or_init(all) - cluster.busy(now) >= self.min_seats
+            && total_busy.get_or_init(count_busy) - cluster.busy_requests(now) >= self.min_seats
     }
 
     fn seat_limit(&self, name: &str, cluster: &Cluster<W>) -> Option<usize> {
@@ -246,27 +252,27 @@ impl<W> Queue<W> {
     }
 
     fn take_seat(&mut self, flow: &FlowKey, now: Instant) {
-        let seat_limit = self.clusters.get(&flow.cluster).and_then(|known| self.seat_limit(&flow.cluster, known));
+        let seat_limit = self.clusters.get(&flow.cluster).and_then(|state| self.seat_limit(&flow.cluster, state));
         let Some(cluster) = self.clusters.get_mut(&flow.cluster) else { return };
-        cluster.seated = now;
+        cluster.last_seated_at = now;
         // A cluster exceeds its limit only when its earlier requests have stalled.
-        let beyond = seat_limit.map_or(0, |seat_limit| (cluster.load.seats + 1).saturating_sub(seat_limit));
-        cluster.stalled = cluster.stalled.max(beyond);
-        self.virtual_time = self.virtual_time.max(cluster.load.used);
+        let excess_seats = seat_limit.map_or(0, |seat_limit| (cluster.load.seats + 1).saturating_sub(seat_limit));
+        cluster.stalled_requests = cluster.stalled_requests.max(excess_seats);
+        self.virtual_time = self.virtual_time.max(cluster.load.seat_time);
         if let Some(user) = cluster.users.get(&flow.user) {
-            cluster.virtual_time = cluster.virtual_time.max(user.load.used);
+            cluster.virtual_time = cluster.virtual_time.max(user.load.seat_time);
         }
-        self.change(flow, |load| load.seats += 1);
-        self.seats -= 1;
+        self.update_load(flow, |load| load.seats += 1);
+        self.free_seats -= 1;
     }
 
     fn release_queue_slot(&mut self, flow: &FlowKey) {
-        self.change(flow, |load| load.queue_slots -= 1);
-        self.queue_slots += 1;
+        self.update_load(flow, |load| load.queue_slots -= 1);
+        self.free_queue_slots += 1;
     }
 
     /// Updates the load of a user and its cluster, and removes their entries when they become idle.
-    fn change(&mut self, flow: &FlowKey, change: impl Fn(&mut Load)) {
+    fn update_load(&mut self, flow: &FlowKey, change: impl Fn(&mut Load)) {
         let Some(cluster) = self.clusters.get_mut(&flow.cluster) else { return };
         change(&mut cluster.load);
         if let Some(user) = cluster.users.get_mut(&flow.user) {
@@ -283,8 +289,8 @@ impl<W> Queue<W> {
 }
 
 /// Whether a flow may take one of the `free` seats or slots, given how many its cluster and its user hold.
-fn fits(free: usize, cluster: usize, user: usize) -> bool {
-    user < free.saturating_sub(cluster)
+fn is_within_fair_share(free: usize, held_by_cluster: usize, held_by_user: usize) -> bool {
+    held_by_user < free.saturating_sub(held_by_cluster)
 }
 
 #[cfg(test)]

@@ -27,10 +27,10 @@ async fn a_queued_request_runs_when_a_seat_is_released() {
 async fn rejects_on_queue_timeout_and_when_the_queue_is_full() {
     let limiter = ConcurrencyLimiter::new(1, 1, QUEUE_TIMEOUT);
     let held = limiter.acquire(flow("a")).await.unwrap();
-    let begin = Instant::now();
-    let (late, full) = tokio::join!(limiter.acquire(flow("b")), limiter.acquire(flow("c")));
-    assert_eq!(begin.elapsed(), QUEUE_TIMEOUT);
-    for rejected in [late, full] {
+    let start = Instant::now();
+    let (timed_out, queue_full) = tokio::join!(limiter.acquire(flow("b")), limiter.acquire(flow("c")));
+    assert_eq!(start.elapsed(), QUEUE_TIMEOUT);
+    for rejected in [timed_out, queue_full] {
         let rejected = rejected.unwrap_err();
         assert_eq!((rejected.code, rejected.message.as_str()), (429, "Too many requests, please try again later."));
     }
@@ -65,14 +65,16 @@ async fn stalled_requests_do_not_starve_a_throttled_cluster() {
     };
     let flood = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let begin = Instant::now();
+        let start = Instant::now();
         let permits = futures_util::future::join_all((0..10).map(|_| limiter.acquire(flow("flood")))).await;
         assert!(permits.iter().all(Result::is_ok));
-        begin.elapsed()
+        start.elapsed()
     };
     tokio::select! {
         () = light => {}
-        took = flood => assert!((queue::STALL_THRESHOLD * 5..queue::STALL_THRESHOLD * 20).contains(&took), "{took:?}"),
+        elapsed = flood => {
+            assert!((queue::STALL_THRESHOLD * 5..queue::STALL_THRESHOLD * 20).contains(&elapsed), "{elapsed:?}");
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Maintains the `Available` condition of APIServices. Backends are probed only while a client reads APIServices.
 
-use super::{Aggregator, Remote};
+use super::{Aggregator, ExtensionServer};
 use crate::backends::resolve::{Port, endpoints, port_name};
 use crate::registry::strategies::api_services;
 use crate::storage::LogicalClusterRecord;
@@ -28,10 +28,12 @@ const PASSED: &str = "Passed";
 
 impl Aggregator {
     /// Probes all extension API servers of a cluster and updates their conditions.
-    pub(crate) async fn probe_all(&self, record: &LogicalClusterRecord) -> Result<(), ApiError> {
-        let remotes = self.remotes(record).await?;
-        let probes: Vec<_> =
-            remotes.into_iter().map(|(remote, object)| self.probe_and_update(record, remote, object)).collect();
+    pub(crate) async fn probe_all(&self, cluster_record: &LogicalClusterRecord) -> Result<(), ApiError> {
+        let backends = self.backends(cluster_record).await?;
+        let probes: Vec<_> = backends
+            .into_iter()
+            .map(|(backend, object)| self.probe_and_update(cluster_record, backend, object))
+            .collect();
         let results: Vec<Result<(), ApiError>> =
             stream::iter(probes).buffer_unordered(MAX_CONCURRENT_REQUESTS).collect().await;
         results.into_iter().collect()
@@ -39,14 +41,14 @@ impl Aggregator {
 
     async fn probe_and_update(
         &self,
-        record: &LogicalClusterRecord,
-        remote: Remote,
+        cluster_record: &LogicalClusterRecord,
+        backend: ExtensionServer,
         object: Value,
     ) -> Result<(), ApiError> {
-        let result = self.probe(record, &remote).await?;
-        let Some(condition) = condition(&object, &result, Timestamp::now()) else { return Ok(()) };
+        let result = self.probe(cluster_record, &backend).await?;
+        let Some(condition) = updated_condition(&object, &result, Timestamp::now()) else { return Ok(()) };
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        match api_services::set_available(&self.registry, record, name, &condition).await {
+        match api_services::set_available(&self.registry, cluster_record, name, &condition).await {
             // The APIService was deleted or modified concurrently. The next probe will catch up.
             Err(error) if matches!(error.code, 404 | 409) => Ok(()),
             other => other,
@@ -54,13 +56,13 @@ impl Aggregator {
     }
 
     /// Probes periodically until the returned set is dropped, so that a watch sees changes in availability.
-    pub(crate) fn probe_periodically(&self, record: Arc<LogicalClusterRecord>) -> JoinSet<()> {
+    pub(crate) fn probe_periodically(&self, cluster_record: Arc<LogicalClusterRecord>) -> JoinSet<()> {
         let this = self.clone();
         let mut prober = JoinSet::new();
         prober.spawn(async move {
             loop {
                 tokio::time::sleep(PROBE_INTERVAL).await;
-                if let Err(error) = this.probe_all(&record).await {
+                if let Err(error) = this.probe_all(&cluster_record).await {
                     tracing::debug!(error = error.message, "failed to probe extension API servers");
                 }
             }
@@ -68,18 +70,22 @@ impl Aggregator {
         prober
     }
 
-    async fn probe(&self, record: &LogicalClusterRecord, remote: &Remote) -> Result<ProbeResult, ApiError> {
+    async fn probe(
+        &self,
+        cluster_record: &LogicalClusterRecord,
+        backend: &ExtensionServer,
+    ) -> Result<ProbeResult, ApiError> {
         let result = |reason, message| Ok(ProbeResult { reason, message });
-        let (namespace, name) = (remote.namespace.as_str(), remote.service.as_str());
+        let (namespace, name) = (backend.namespace.as_str(), backend.service.as_str());
         let services = GroupResource { group: String::new(), resource: "services".into() };
-        let Some(service) = self.registry.get(&record.name, &services, Some(namespace), name).await? else {
+        let Some(service) = self.registry.get(&cluster_record.name, &services, Some(namespace), name).await? else {
             return result("ServiceNotFound", format!("service/{name} in {namespace:?} is not present"));
         };
-        let Ok(port) = port_name(&service, name, Port::Number(remote.port)) else {
-            let message = format!("service/{name} in {namespace:?} is not listening on port {}", remote.port);
+        let Ok(port) = port_name(&service, name, Port::Number(backend.port)) else {
+            let message = format!("service/{name} in {namespace:?} is not listening on port {}", backend.port);
             return result("ServicePortError", message);
         };
-        let slices = self.registry.reader().endpoint_slices(record, namespace, name).await?;
+        let slices = self.registry.reader().endpoint_slices(cluster_record, namespace, name).await?;
         if slices.is_empty() {
             let message = format!("cannot find endpointslices for service/{name} in {namespace:?}");
             return result("EndpointsNotFound", message);
@@ -88,32 +94,35 @@ impl Aggregator {
             let subject = format!("endpointslices for service/{name} in {namespace:?}");
             return result("MissingEndpoints", format!("{subject} have no addresses with port name {port:?}"));
         }
-        match self.document(record, remote, &remote.path()).await {
+        match self.fetch_document(cluster_record, backend, &backend.path()).await {
             Ok(_) => result(PASSED, "all checks passed".to_owned()),
-            Err(why) => {
-                let from = format!("https://{}:{}{}", remote.host(), remote.port, remote.path());
-                result("FailedDiscoveryCheck", format!("failing or missing response from {from}: {why}"))
+            Err(error) => {
+                let url = format!("https://{}:{}{}", backend.host(), backend.port, backend.path());
+                result("FailedDiscoveryCheck", format!("failing or missing response from {url}: {error}"))
             }
         }
     }
 }
 
 /// The new `Available` condition, or `None` if it is unchanged.
-fn condition(object: &Value, result: &ProbeResult, now: Timestamp) -> Option<Value> {
+fn updated_condition(object: &Value, result: &ProbeResult, now: Timestamp) -> Option<Value> {
     let status = if result.reason == PASSED { "True" } else { "False" };
     let mut existing = object["status"]["conditions"].as_array().into_iter().flatten();
     let existing = existing.find(|condition| condition["type"] == "Available");
-    let same = |field: &str, value: &str| existing.is_some_and(|existing| existing[field] == value);
-    if same("status", status) && same("reason", result.reason) && same("message", &result.message) {
+    let is_unchanged = |field: &str, value: &str| existing.is_some_and(|existing| existing[field] == value);
+    if is_unchanged("status", status)
+        && is_unchanged("reason", result.reason)
+        && is_unchanged("message", &result.message)
+    {
         return None;
     }
-    let since = match existing {
-        Some(existing) if same("status", status) => existing["lastTransitionTime"].clone(),
+    let transition_time = match existing {
+        Some(existing) if is_unchanged("status", status) => existing["lastTransitionTime"].clone(),
         _ => json!(now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()),
     };
     Some(json!({
         "type": "Available", "status": status, "reason": result.reason, "message": result.message,
-        "lastTransitionTime": since,
+        "lastTransitionTime": transition_time,
     }))
 }
 
@@ -124,21 +133,21 @@ mod tests {
 
     #[test]
     fn the_condition_is_updated_only_when_it_changes() {
-        let at = |second: i64| Timestamp::from_second(second).unwrap();
+        let timestamp = |second: i64| Timestamp::from_second(second).unwrap();
         let result = |reason, message: &str| ProbeResult { reason, message: message.into() };
         let mut object = json!({"status": {}});
         let passed = result(PASSED, "all checks passed");
-        let first = condition(&object, &passed, at(0)).unwrap();
+        let first = updated_condition(&object, &passed, timestamp(0)).unwrap();
         assert_eq!((&first["status"], &first["lastTransitionTime"]), (&"True".into(), &"1970-01-01T00:00:00Z".into()));
         object["status"]["conditions"] = json!([first]);
-        assert_eq!(condition(&object, &passed, at(1)), None);
-        let failed = condition(&object, &result("ServiceNotFound", "a"), at(2)).unwrap();
+        assert_eq!(updated_condition(&object, &passed, timestamp(1)), None);
+        let failed = updated_condition(&object, &result("ServiceNotFound", "a"), timestamp(2)).unwrap();
         assert_eq!(
             (&failed["status"], &failed["lastTransitionTime"]),
             (&"False".into(), &"1970-01-01T00:00:02Z".into())
         );
         object["status"]["conditions"] = json!([failed]);
-        let other = condition(&object, &result("MissingEndpoints", "b"), at(3)).unwrap();
+        let other = updated_condition(&object, &result("MissingEndpoints", "b"), timestamp(3)).unwrap();
         assert_eq!(
             (&other["reason"], &other["lastTransitionTime"]),
             (&"MissingEndpoints".into(), &"1970-01-01T00:00:02Z".into())

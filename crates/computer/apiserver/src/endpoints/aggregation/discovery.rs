@@ -1,6 +1,6 @@
 //! Merges the APIs of extension API servers into discovery and the OpenAPI index.
 
-use super::{Aggregator, Remote};
+use super::{Aggregator, ExtensionServer};
 use crate::concurrency::limiter::wait_on_tenant;
 use crate::endpoints::discovery::{ApiDocuments, Document};
 use crate::endpoints::paths;
@@ -20,35 +20,37 @@ const MAX_CONCURRENT_REQUESTS: usize = 8;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 
-const OPENAPI: &str = "/openapi/v3";
+const OPENAPI_V3_PATH: &str = "/openapi/v3";
 
 impl Aggregator {
     /// Serves a discovery or OpenAPI document, including the cluster's aggregated APIs.
     ///
     /// # Errors
     /// If the store fails or the document does not exist.
-    pub(crate) async fn describe(
+    pub(crate) async fn serve_discovery(
         &self,
-        record: &LogicalClusterRecord,
-        served: &ApiDocuments,
+        cluster_record: &LogicalClusterRecord,
+        local_documents: &ApiDocuments,
         prefix: &str,
         info: &RequestInfo,
         headers: &HeaderMap,
     ) -> Result<Response<Body>, ApiError> {
         let path = info.path.as_str();
         let group = path.strip_prefix("/apis/").filter(|group| !group.contains('/'));
-        if path != "/apis" && path != OPENAPI && group.is_none() {
-            return paths::serve(served, prefix, info, headers).await;
+        if path != "/apis" && path != OPENAPI_V3_PATH && group.is_none() {
+            return paths::serve(local_documents, prefix, info, headers).await;
         }
-        let mut remotes: Vec<Remote> = self.remotes(record).await?.into_iter().map(|(remote, _)| remote).collect();
-        remotes.retain(|remote| group.is_none_or(|group| remote.group == group));
-        if remotes.is_empty() {
-            return paths::serve(served, prefix, info, headers).await;
+        let mut backends: Vec<ExtensionServer> =
+            self.backends(cluster_record).await?.into_iter().map(|(backend, _)| backend).collect();
+        backends.retain(|backend| group.is_none_or(|group| backend.group == group));
+        if backends.is_empty() {
+            return paths::serve(local_documents, prefix, info, headers).await;
         }
         // Merging changes the ETag, so `If-None-Match` is evaluated afterwards.
-        let mut fresh = headers.clone();
-        fresh.remove(header::IF_NONE_MATCH);
-        let (mut document, media_type) = match paths::serve(served, prefix, info, &fresh).await {
+        let mut unconditional_headers = headers.clone();
+        unconditional_headers.remove(header::IF_NONE_MATCH);
+        let (mut document, media_type) = match paths::serve(local_documents, prefix, info, &unconditional_headers).await
+        {
             Ok(response) if response.status() == StatusCode::OK => {
                 let media_type = response.headers().get(header::CONTENT_TYPE).cloned();
                 let bytes = response.into_body().collect().await.map_err(ApiError::internal)?.to_bytes();
@@ -59,18 +61,19 @@ impl Aggregator {
             other => return other,
         };
         match (path, document["kind"].as_str()) {
-            (OPENAPI, _) => {
-                for (remote, found) in self.fetch_all(record, remotes, |_| OPENAPI.to_owned()).await {
-                    add_document(&mut document, &remote, found.as_ref(), prefix);
+            (OPENAPI_V3_PATH, _) => {
+                for (backend, fetched) in self.fetch_all(cluster_record, backends, |_| OPENAPI_V3_PATH.to_owned()).await
+                {
+                    add_document(&mut document, &backend, fetched.as_ref(), prefix);
                 }
             }
             (_, Some("APIGroupDiscoveryList")) => {
-                for (remote, found) in self.fetch_all(record, remotes, Remote::path).await {
-                    add_resources(&mut document, &remote, found.as_ref());
+                for (backend, fetched) in self.fetch_all(cluster_record, backends, ExtensionServer::path).await {
+                    add_resources(&mut document, &backend, fetched.as_ref());
                 }
             }
-            (_, Some("APIGroupList")) => remotes.iter().for_each(|remote| add_group(&mut document, remote)),
-            _ => remotes.iter().for_each(|remote| add_version(&mut document, remote)),
+            (_, Some("APIGroupList")) => backends.iter().for_each(|backend| add_group(&mut document, backend)),
+            _ => backends.iter().for_each(|backend| add_version(&mut document, backend)),
         }
         let generated = Document::new(&document);
         let mut response = paths::with_etag(headers, &generated.etag, "application/json", generated.json);
@@ -84,34 +87,37 @@ impl Aggregator {
     /// Fetches a document from each server, preserving their order. A failed fetch yields `None`.
     async fn fetch_all(
         &self,
-        record: &LogicalClusterRecord,
-        remotes: Vec<Remote>,
-        path: impl Fn(&Remote) -> String,
-    ) -> Vec<(Remote, Option<Value>)> {
-        let paths: Vec<String> = remotes.iter().map(path).collect();
-        let fetches: Vec<_> =
-            remotes.into_iter().zip(paths).map(|(remote, path)| self.fetch_or_log(record, remote, path)).collect();
+        cluster_record: &LogicalClusterRecord,
+        backends: Vec<ExtensionServer>,
+        path: impl Fn(&ExtensionServer) -> String,
+    ) -> Vec<(ExtensionServer, Option<Value>)> {
+        let paths: Vec<String> = backends.iter().map(path).collect();
+        let fetches: Vec<_> = backends
+            .into_iter()
+            .zip(paths)
+            .map(|(backend, path)| self.fetch_or_log(cluster_record, backend, path))
+            .collect();
         stream::iter(fetches).buffered(MAX_CONCURRENT_REQUESTS).collect().await
     }
 
     async fn fetch_or_log(
         &self,
-        record: &LogicalClusterRecord,
-        remote: Remote,
+        cluster_record: &LogicalClusterRecord,
+        backend: ExtensionServer,
         path: String,
-    ) -> (Remote, Option<Value>) {
-        let found = self.document(record, &remote, &path).await;
-        if let Err(why) = &found {
-            tracing::debug!(why, service = remote.host(), "failed to fetch a document from an extension API server");
+    ) -> (ExtensionServer, Option<Value>) {
+        let fetched = self.fetch_document(cluster_record, &backend, &path).await;
+        if let Err(error) = &fetched {
+            tracing::debug!(error, service = backend.host(), "failed to fetch a document from an extension API server");
         }
-        (remote, found.ok())
+        (backend, fetched.ok())
     }
 
     /// Fetches a JSON document from an extension API server.
-    pub(super) async fn document(
+    pub(super) async fn fetch_document(
         &self,
-        record: &LogicalClusterRecord,
-        remote: &Remote,
+        cluster_record: &LogicalClusterRecord,
+        backend: &ExtensionServer,
         path: &str,
     ) -> Result<Value, String> {
         let request = Request::get(path).header(header::ACCEPT, "application/json").body(respond::full_body(""));
@@ -120,30 +126,34 @@ impl Aggregator {
             groups: vec![GROUP_MASTERS.into()],
             ..UserInfo::default()
         };
-        let work = async {
+        let fetch = async {
             let mut request = request.map_err(|error| error.to_string())?;
             super::remote::set_identity_headers(request.headers_mut(), &user).map_err(|error| error.message)?;
-            let response = self.call(record, remote, request).await.map_err(|error| error.message)?;
+            let response = self.call(cluster_record, backend, request).await.map_err(|error| error.message)?;
             if !response.status().is_success() {
-                return Err(format!("bad status from https://{}{path}: {}", remote.host(), response.status().as_u16()));
+                return Err(format!(
+                    "bad status from https://{}{path}: {}",
+                    backend.host(),
+                    response.status().as_u16()
+                ));
             }
-            let body = respond::limited(response.into_body(), MAX_DOCUMENT_BYTES).collect().await;
+            let body = respond::limit_body(response.into_body(), MAX_DOCUMENT_BYTES).collect().await;
             let body = body.map_err(|error| error.to_string())?.to_bytes();
             serde_json::from_slice(&body).map_err(|error| error.to_string())
         };
         let timed_out = || "context deadline exceeded (Client.Timeout exceeded while awaiting headers)".to_owned();
-        tokio::time::timeout(FETCH_TIMEOUT, wait_on_tenant(Box::pin(work))).await.unwrap_or_else(|_| Err(timed_out()))
+        tokio::time::timeout(FETCH_TIMEOUT, wait_on_tenant(Box::pin(fetch))).await.unwrap_or_else(|_| Err(timed_out()))
     }
 }
 
-fn items<'a>(document: &'a mut Value, field: &str) -> Option<&'a mut Vec<Value>> {
+fn array_mut<'a>(document: &'a mut Value, field: &str) -> Option<&'a mut Vec<Value>> {
     document.get_mut(field)?.as_array_mut()
 }
 
 /// Appends a version to an `APIGroup`.
-fn add_version(group: &mut Value, remote: &Remote) {
-    let version = json!({"groupVersion": remote.group_version(), "version": remote.version});
-    let Some(versions) = items(group, "versions") else { return };
+fn add_version(group: &mut Value, backend: &ExtensionServer) {
+    let version = json!({"groupVersion": backend.group_version(), "version": backend.version});
+    let Some(versions) = array_mut(group, "versions") else { return };
     if !versions.contains(&version) {
         versions.push(version.clone());
     }
@@ -153,49 +163,51 @@ fn add_version(group: &mut Value, remote: &Remote) {
 }
 
 /// Adds a version to an `APIGroupList`.
-fn add_group(list: &mut Value, remote: &Remote) {
-    let Some(groups) = items(list, "groups") else { return };
-    if !groups.iter().any(|group| group["name"] == *remote.group) {
-        groups.push(json!({"name": remote.group, "versions": []}));
+fn add_group(list: &mut Value, backend: &ExtensionServer) {
+    let Some(groups) = array_mut(list, "groups") else { return };
+    if !groups.iter().any(|group| group["name"] == *backend.group) {
+        groups.push(json!({"name": backend.group, "versions": []}));
     }
-    groups.iter_mut().filter(|group| group["name"] == *remote.group).for_each(|group| add_version(group, remote));
+    groups.iter_mut().filter(|group| group["name"] == *backend.group).for_each(|group| add_version(group, backend));
 }
 
 /// Adds a version with its resources to an `APIGroupDiscoveryList`.
-fn add_resources(list: &mut Value, remote: &Remote, resources: Option<&Value>) {
-    let Some(groups) = items(list, "items") else { return };
-    if !groups.iter().any(|group| group["metadata"]["name"] == *remote.group) {
-        groups.push(json!({"metadata": {"name": remote.group}, "versions": []}));
+fn add_resources(list: &mut Value, backend: &ExtensionServer, resources: Option<&Value>) {
+    let Some(groups) = array_mut(list, "items") else { return };
+    if !groups.iter().any(|group| group["metadata"]["name"] == *backend.group) {
+        groups.push(json!({"metadata": {"name": backend.group}, "versions": []}));
     }
-    let Some(group) = groups.iter_mut().find(|group| group["metadata"]["name"] == *remote.group) else { return };
-    let Some(versions) = items(group, "versions") else { return };
-    if versions.iter().all(|version| version["version"] != *remote.version) {
+    let Some(group) = groups.iter_mut().find(|group| group["metadata"]["name"] == *backend.group) else { return };
+    let Some(versions) = array_mut(group, "versions") else { return };
+    if versions.iter().all(|version| version["version"] != *backend.version) {
         versions.push(match resources {
             Some(list) => {
-                json!({"version": remote.version, "freshness": "Current", "resources": aggregated(remote, list)})
+                let resources = to_aggregated_resources(backend, list);
+                json!({"version": backend.version, "freshness": "Current", "resources": resources})
             }
-            None => json!({"version": remote.version, "freshness": "Stale"}),
+            None => json!({"version": backend.version, "freshness": "Stale"}),
         });
     }
 }
 
 /// Converts an `APIResourceList` to the format of aggregated discovery.
-fn aggregated(remote: &Remote, list: &Value) -> Vec<Value> {
-    let mut found: Vec<Value> = Vec::new();
+fn to_aggregated_resources(backend: &ExtensionServer, list: &Value) -> Vec<Value> {
+    let mut entries: Vec<Value> = Vec::new();
     for resource in list["resources"].as_array().into_iter().flatten() {
-        let or = |field: &str, otherwise: &str| match resource[field].as_str() {
+        let field_or = |field: &str, default: &str| match resource[field].as_str() {
             Some(text) if !text.is_empty() => text.to_owned(),
-            _ => otherwise.to_owned(),
+            _ => default.to_owned(),
         };
         let kind = json!({
-            "group": or("group", &remote.group), "version": or("version", &remote.version), "kind": resource["kind"],
+            "group": field_or("group", &backend.group), "version": field_or("version", &backend.version),
+            "kind": resource["kind"],
         });
         let name = resource["name"].as_str().unwrap_or_default();
         if let Some((parent, name)) = name.split_once('/') {
             let subresource = json!({"subresource": name, "responseKind": kind, "verbs": resource["verbs"]});
-            let Some(parent) = found.iter_mut().find(|known| known["resource"] == parent) else { continue };
-            match items(parent, "subresources") {
-                Some(known) => known.push(subresource),
+            let Some(parent) = entries.iter_mut().find(|existing| existing["resource"] == parent) else { continue };
+            match array_mut(parent, "subresources") {
+                Some(existing) => existing.push(subresource),
                 None => parent["subresources"] = json!([subresource]),
             }
             continue;
@@ -210,15 +222,15 @@ fn aggregated(remote: &Remote, list: &Value) -> Vec<Value> {
                 entry[optional] = value.clone();
             }
         }
-        found.push(entry);
+        entries.push(entry);
     }
-    found
+    entries
 }
 
 /// Adds a group version to the OpenAPI v3 index, if its server has a document for it.
-fn add_document(index: &mut Value, remote: &Remote, remote_index: Option<&Value>, prefix: &str) {
-    let key = format!("apis/{}", remote.group_version());
-    let url = remote_index.and_then(|remote_index| remote_index["paths"][&key]["serverRelativeURL"].as_str());
+fn add_document(index: &mut Value, backend: &ExtensionServer, backend_index: Option<&Value>, prefix: &str) {
+    let key = format!("apis/{}", backend.group_version());
+    let url = backend_index.and_then(|backend_index| backend_index["paths"][&key]["serverRelativeURL"].as_str());
     if let (Some(url), Some(paths)) = (url, index["paths"].as_object_mut()) {
         paths.entry(key).or_insert_with(|| json!({"serverRelativeURL": format!("{prefix}{url}")}));
     }
@@ -229,22 +241,23 @@ mod tests {
 
     use super::*;
 
-    fn remote(group: &str, version: &str) -> Remote {
+    fn test_backend(group: &str, version: &str) -> ExtensionServer {
         let service = json!({"namespace": "a", "name": "b"});
-        Remote::read(&json!({"spec": {"group": group, "version": version, "service": service}})).unwrap()
+        ExtensionServer::parse(&json!({"spec": {"group": group, "version": version, "service": service}})).unwrap()
     }
 
     #[test]
     fn aggregated_groups_follow_local_groups() {
-        let own = json!({"groupVersion": "g/v1", "version": "v1"});
-        let mut list = json!({"groups": [{"name": "g", "versions": [own], "preferredVersion": own}]});
-        for version in [remote("g", "v2"), remote("h", "v1"), remote("h", "v1")] {
+        let local_version = json!({"groupVersion": "g/v1", "version": "v1"});
+        let mut list =
+            json!({"groups": [{"name": "g", "versions": [local_version], "preferredVersion": local_version}]});
+        for version in [test_backend("g", "v2"), test_backend("h", "v1"), test_backend("h", "v1")] {
             add_group(&mut list, &version);
         }
         let (second, third) =
             (json!({"groupVersion": "g/v2", "version": "v2"}), json!({"groupVersion": "h/v1", "version": "v1"}));
         let expected = json!([
-            {"name": "g", "versions": [own, second], "preferredVersion": own},
+            {"name": "g", "versions": [local_version, second], "preferredVersion": local_version},
             {"name": "h", "versions": [third], "preferredVersion": third},
         ]);
         assert_eq!(list["groups"], expected);
@@ -259,8 +272,8 @@ mod tests {
              "kind": "Scale", "verbs": ["get", "update"]},
         ]});
         let mut list = json!({"items": []});
-        add_resources(&mut list, &remote("g", "v1"), Some(&resources));
-        add_resources(&mut list, &remote("g", "v2"), None);
+        add_resources(&mut list, &test_backend("g", "v1"), Some(&resources));
+        add_resources(&mut list, &test_backend("g", "v2"), None);
         let thing = json!({
             "resource": "things", "singularResource": "thing", "scope": "Namespaced", "verbs": ["get"],
             "shortNames": ["th"], "responseKind": {"group": "g", "version": "v1", "kind": "Thing"},
@@ -279,9 +292,9 @@ mod tests {
     #[test]
     fn openapi_urls_get_the_cluster_prefix() {
         let mut index = json!({"paths": {}});
-        let remote_index = json!({"paths": {"apis/g/v1": {"serverRelativeURL": "/openapi/v3/apis/g/v1?hash=1"}}});
-        add_document(&mut index, &remote("g", "v1"), Some(&remote_index), "/clusters/c");
-        add_document(&mut index, &remote("g", "v2"), Some(&remote_index), "/clusters/c");
+        let backend_index = json!({"paths": {"apis/g/v1": {"serverRelativeURL": "/openapi/v3/apis/g/v1?hash=1"}}});
+        add_document(&mut index, &test_backend("g", "v1"), Some(&backend_index), "/clusters/c");
+        add_document(&mut index, &test_backend("g", "v2"), Some(&backend_index), "/clusters/c");
         let url = "/clusters/c/openapi/v3/apis/g/v1?hash=1";
         assert_eq!(index, json!({"paths": {"apis/g/v1": {"serverRelativeURL": url}}}));
     }

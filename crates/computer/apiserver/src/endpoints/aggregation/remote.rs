@@ -1,6 +1,6 @@
 //! Parses APIServices, and builds the identity headers for their backends.
 
-use crate::backends::tls::Trust;
+use crate::backends::tls::ServerVerification;
 use apimachinery::auth::UserInfo;
 use apimachinery::schema::decode_bytes;
 use apimachinery::status::ApiError;
@@ -10,45 +10,45 @@ use serde_json::Value;
 const REMOTE_USER: HeaderName = HeaderName::from_static("x-remote-user");
 const REMOTE_UID: HeaderName = HeaderName::from_static("x-remote-uid");
 const REMOTE_GROUP: HeaderName = HeaderName::from_static("x-remote-group");
-const REMOTE_EXTRA: &str = "x-remote-extra-";
+const REMOTE_EXTRA_PREFIX: &str = "x-remote-extra-";
 const DEFAULT_PORT: u16 = 443;
 
 /// The backend of an APIService.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Remote {
+pub(crate) struct ExtensionServer {
     pub(super) group: String,
     pub(super) version: String,
     pub(super) namespace: String,
     pub(super) service: String,
     pub(super) port: u16,
     /// The CA bundle as PEM, or `None` with `insecureSkipTLSVerify`.
-    bundle: Option<Vec<u8>>,
+    ca_bundle: Option<Vec<u8>>,
     /// The group priority and the version priority. Higher values come first.
     pub(super) priority: (i64, i64),
 }
 
-impl Remote {
+impl ExtensionServer {
     /// Parses an APIService. Returns `None` for a local one, which has no `spec.service`.
-    pub(super) fn read(object: &Value) -> Option<Self> {
+    pub(super) fn parse(object: &Value) -> Option<Self> {
         let spec = &object["spec"];
         let service = spec.get("service").filter(|service| !service.is_null())?;
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let bundle = spec["caBundle"].as_str().and_then(decode_bytes);
+        let string_or_empty = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let ca_bundle = spec["caBundle"].as_str().and_then(decode_bytes);
         let insecure = spec["insecureSkipTLSVerify"] == true;
         let priority = |field: &str| spec[field].as_i64().unwrap_or_default();
         Some(Self {
-            group: text(&spec["group"]),
-            version: text(&spec["version"]),
-            namespace: text(&service["namespace"]),
-            service: text(&service["name"]),
+            group: string_or_empty(&spec["group"]),
+            version: string_or_empty(&spec["version"]),
+            namespace: string_or_empty(&service["namespace"]),
+            service: string_or_empty(&service["name"]),
             port: service["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(DEFAULT_PORT),
-            bundle: if insecure { None } else { Some(bundle.unwrap_or_default()) },
+            ca_bundle: if insecure { None } else { Some(ca_bundle.unwrap_or_default()) },
             priority: (priority("groupPriorityMinimum"), priority("versionPriority")),
         })
     }
 
-    pub(super) fn trust(&self) -> Trust<'_> {
-        self.bundle.as_deref().map_or(Trust::SkipVerification, Trust::Bundle)
+    pub(super) fn verification(&self) -> ServerVerification<'_> {
+        self.ca_bundle.as_deref().map_or(ServerVerification::SkipVerification, ServerVerification::Bundle)
     }
 
     /// The DNS name that the backend's certificate must have.
@@ -56,7 +56,7 @@ impl Remote {
         format!("{}.{}.svc", self.service, self.namespace)
     }
 
-    /// `<group>/<version>`
+    /// The API version in the form `<group>/<version>`.
     pub(super) fn group_version(&self) -> String {
         format!("{}/{}", self.group, self.version)
     }
@@ -76,18 +76,18 @@ pub(super) fn group_version(path: &str) -> Option<(&str, &str)> {
 
 /// Sets the `X-Remote-*` headers that identify the user to an extension API server.
 pub(super) fn set_identity_headers(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), ApiError> {
-    let value = |text: &str| HeaderValue::from_bytes(text.as_bytes()).map_err(ApiError::internal);
-    headers.insert(REMOTE_USER, value(&user.name)?);
+    let header_value = |text: &str| HeaderValue::from_bytes(text.as_bytes()).map_err(ApiError::internal);
+    headers.insert(REMOTE_USER, header_value(&user.name)?);
     if !user.uid.is_empty() {
-        headers.insert(REMOTE_UID, value(&user.uid)?);
+        headers.insert(REMOTE_UID, header_value(&user.uid)?);
     }
     for group in &user.groups {
-        headers.append(REMOTE_GROUP, value(group)?);
+        headers.append(REMOTE_GROUP, header_value(group)?);
     }
     for (key, values) in &user.extra {
-        let name = HeaderName::try_from(format!("{REMOTE_EXTRA}{}", escape(key))).map_err(ApiError::internal)?;
-        for one in values {
-            headers.append(&name, value(one)?);
+        let name = HeaderName::try_from(format!("{REMOTE_EXTRA_PREFIX}{}", escape(key))).map_err(ApiError::internal)?;
+        for extra_value in values {
+            headers.append(&name, header_value(extra_value)?);
         }
     }
     Ok(())
@@ -117,16 +117,22 @@ mod tests {
     #[test]
     fn parses_local_and_remote_api_services() {
         let spec = json!({"group": "g", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 10});
-        assert_eq!(Remote::read(&json!({"spec": spec})), None);
-        let mut remote = json!({"spec": spec});
-        remote["spec"]["service"] = json!({"namespace": "a", "name": "b"});
-        let read = Remote::read(&remote).unwrap();
-        assert_eq!((read.host(), read.port, read.path()), ("b.a.svc".into(), 443, "/apis/g/v1".into()));
-        assert!(matches!(read.trust(), Trust::Bundle(b"")), "an empty bundle trusts no certificate");
-        remote["spec"]["caBundle"] = "YWJj\n".into();
-        assert!(matches!(Remote::read(&remote).unwrap().trust(), Trust::Bundle(b"abc")));
-        remote["spec"]["insecureSkipTLSVerify"] = true.into();
-        assert!(matches!(Remote::read(&remote).unwrap().trust(), Trust::SkipVerification));
+        assert_eq!(ExtensionServer::parse(&json!({"spec": spec})), None);
+        let mut backend = json!({"spec": spec});
+        backend["spec"]["service"] = json!({"namespace": "a", "name": "b"});
+        let parsed = ExtensionServer::parse(&backend).unwrap();
+        assert_eq!((parsed.host(), parsed.port, parsed.path()), ("b.a.svc".into(), 443, "/apis/g/v1".into()));
+        assert!(
+            matches!(parsed.verification(), ServerVerification::Bundle(b"")),
+            "an empty bundle trusts no certificate"
+        );
+        backend["spec"]["caBundle"] = "YWJj\n".into();
+        assert!(matches!(ExtensionServer::parse(&backend).unwrap().verification(), ServerVerification::Bundle(b"abc")));
+        backend["spec"]["insecureSkipTLSVerify"] = true.into();
+        assert!(matches!(
+            ExtensionServer::parse(&backend).unwrap().verification(),
+            ServerVerification::SkipVerification
+        ));
     }
 
     #[test]
@@ -151,14 +157,17 @@ mod tests {
         let user = UserInfo { name: "zoë".into(), uid: "u".into(), groups, extra };
         let mut headers = HeaderMap::new();
         set_identity_headers(&mut headers, &user).unwrap();
-        let all = |name: &str| headers.get_all(name).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>();
-        assert_eq!(all("x-remote-user"), ["zoë".as_bytes()]);
-        assert_eq!(all("x-remote-uid"), [b"u"]);
-        assert_eq!(all("x-remote-group"), [b"x", b"y"]);
-        assert_eq!(all("x-remote-extra-example.com%2fa%20b"), [b"1", b"2"]);
-        let broken = UserInfo { name: "a\nb".into(), ..UserInfo::default() };
+        let values_of = |name: &str| headers.get_all(name).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>();
+        assert_eq!(values_of("x-remote-user"), ["zoë".as_bytes()]);
+        assert_eq!(values_of("x-remote-uid"), [b"u"]);
+        assert_eq!(values_of("x-remote-group"), [b"x", b"y"]);
+        assert_eq!(values_of("x-remote-extra-example.com%2fa%20b"), [b"1", b"2"]);
+        let invalid_user = UserInfo { name: "a\nb".into(), ..UserInfo::default() };
         assert!(
-            set_identity_headers(&mut headers, &broken).unwrap_err().message.contains("failed to parse header value")
+            set_identity_headers(&mut headers, &invalid_user)
+                .unwrap_err()
+                .message
+                .contains("failed to parse header value")
         );
     }
 }

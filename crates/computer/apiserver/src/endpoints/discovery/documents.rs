@@ -38,14 +38,14 @@ struct Group<'a> {
 
 impl Documents {
     pub(super) fn new(definitions: &[Arc<ResourceDefinition>]) -> Self {
-        let groups = groups(definitions);
+        let groups = group_definitions(definitions);
         let mut by_path = BTreeMap::new();
         let core: Vec<&str> =
             groups.iter().filter(|g| g.name.is_empty()).flat_map(|g| g.versions.iter().map(|(v, _)| *v)).collect();
         let versions = json!({"kind": "APIVersions", "versions": core, "serverAddressByClientCIDRs": []});
         by_path.insert("/api".to_owned(), Document::new(&versions));
-        let named: Vec<&Group<'_>> = groups.iter().filter(|g| !g.name.is_empty()).collect();
-        let list: Vec<Value> = named.iter().map(|group| group_json(group)).collect();
+        let named_groups: Vec<&Group<'_>> = groups.iter().filter(|g| !g.name.is_empty()).collect();
+        let list: Vec<Value> = named_groups.iter().map(|group| group_json(group)).collect();
         let list = json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": list});
         by_path.insert("/apis".to_owned(), Document::new(&list));
         for group in &groups {
@@ -64,8 +64,9 @@ impl Documents {
                 by_path.insert(path, Document::new(&resource_list(group.name, version, definitions)));
             }
         }
-        let aggregate = |core: bool| {
-            let items: Vec<Value> = groups.iter().filter(|g| g.name.is_empty() == core).map(aggregated_group).collect();
+        let aggregate = |is_core: bool| {
+            let items: Vec<Value> =
+                groups.iter().filter(|g| g.name.is_empty() == is_core).map(aggregated_group).collect();
             Document::new(&json!({
                 "kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {},
                 "items": items,
@@ -81,7 +82,7 @@ impl Documents {
     }
 
     /// The document at a path.
-    pub(crate) fn at(&self, path: &str) -> Option<&Document> {
+    pub(crate) fn get(&self, path: &str) -> Option<&Document> {
         self.by_path.get(path)
     }
 
@@ -91,17 +92,17 @@ impl Documents {
     }
 }
 
-fn groups(definitions: &[Arc<ResourceDefinition>]) -> Vec<Group<'_>> {
+fn group_definitions(definitions: &[Arc<ResourceDefinition>]) -> Vec<Group<'_>> {
     let mut groups: Vec<Group<'_>> = Vec::new();
     for definition in definitions {
         let gvk = &definition.gvk;
-        let at = groups.iter().position(|g| g.name == gvk.group).unwrap_or_else(|| {
+        let index = groups.iter().position(|g| g.name == gvk.group).unwrap_or_else(|| {
             groups.push(Group { name: &gvk.group, versions: Vec::new() });
             groups.len() - 1
         });
-        let Some(group) = groups.get_mut(at) else { continue };
+        let Some(group) = groups.get_mut(index) else { continue };
         match group.versions.iter_mut().find(|(version, _)| *version == gvk.version) {
-            Some((_, found)) => found.push(definition),
+            Some((_, entries)) => entries.push(definition),
             None => group.versions.push((&gvk.version, vec![definition])),
         }
     }
@@ -134,9 +135,9 @@ struct Subresource<'a> {
 }
 
 fn subresources(definition: &ResourceDefinition) -> Vec<Subresource<'_>> {
-    const EDIT: [&str; 3] = ["get", "patch", "update"];
+    const READ_WRITE_VERBS: [&str; 3] = ["get", "patch", "update"];
     let gvk = &definition.gvk;
-    let mut found: Vec<Subresource<'_>> = definition
+    let mut entries: Vec<Subresource<'_>> = definition
         .subresources
         .connect
         .iter()
@@ -150,19 +151,19 @@ fn subresources(definition: &ResourceDefinition) -> Vec<Subresource<'_>> {
         .collect();
     if definition.subresources.status {
         let (group, version, kind) = (&gvk.group, &gvk.version, &gvk.kind);
-        found.push(Subresource { name: "status", group, version, kind, verbs: EDIT.to_vec() });
+        entries.push(Subresource { name: "status", group, version, kind, verbs: READ_WRITE_VERBS.to_vec() });
     }
     if definition.subresources.scale.is_some() {
-        found.push(Subresource {
+        entries.push(Subresource {
             name: "scale",
             group: "autoscaling",
             version: "v1",
             kind: "Scale",
-            verbs: EDIT.to_vec(),
+            verbs: READ_WRITE_VERBS.to_vec(),
         });
     }
-    found.sort_by(|a, b| a.name.cmp(b.name));
-    found
+    entries.sort_by(|a, b| a.name.cmp(b.name));
+    entries
 }
 
 fn resource_list(group: &str, version: &str, definitions: &[&ResourceDefinition]) -> Value {
@@ -186,17 +187,19 @@ fn resource_list(group: &str, version: &str, definitions: &[&ResourceDefinition]
             resource["storageVersionHash"] = storage_version_hash(definition).into();
         }
         resources.push(resource);
-        for sub in subresources(definition) {
+        for subresource in subresources(definition) {
             let mut resource = json!({
-                "name": format!("{}/{}", definition.names.plural, sub.name),
+                "name": format!("{}/{}", definition.names.plural, subresource.name),
                 "singularName": "",
                 "namespaced": namespaced,
-                "kind": sub.kind,
-                "verbs": sub.verbs,
+                "kind": subresource.kind,
+                "verbs": subresource.verbs,
             });
-            if (sub.group, sub.version) != (definition.gvk.group.as_str(), definition.gvk.version.as_str()) {
-                resource["group"] = sub.group.into();
-                resource["version"] = sub.version.into();
+            if (subresource.group, subresource.version)
+                != (definition.gvk.group.as_str(), definition.gvk.version.as_str())
+            {
+                resource["group"] = subresource.group.into();
+                resource["version"] = subresource.version.into();
             }
             resources.push(resource);
         }
@@ -235,11 +238,11 @@ fn aggregated_resource(definition: &ResourceDefinition) -> Value {
     }
     let subresources: Vec<Value> = subresources(definition)
         .iter()
-        .map(|sub| {
+        .map(|subresource| {
             json!({
-                "subresource": sub.name,
-                "responseKind": {"group": sub.group, "version": sub.version, "kind": sub.kind},
-                "verbs": sub.verbs,
+                "subresource": subresource.name,
+                "responseKind": {"group": subresource.group, "version": subresource.version, "kind": subresource.kind},
+                "verbs": subresource.verbs,
             })
         })
         .collect();

@@ -8,19 +8,19 @@ fn catalog() -> Catalog {
     Catalog::new(apimachinery::builtin::all(), &HashSet::from([(pods, "log".to_owned())]))
 }
 
-fn at(catalog: &Catalog, path: &str) -> Value {
-    serde_json::from_slice(&catalog.built_in(true).documents.at(path).unwrap().json).unwrap()
+fn document_at(catalog: &Catalog, path: &str) -> Value {
+    serde_json::from_slice(&catalog.built_in(true).documents.get(path).unwrap().json).unwrap()
 }
 
-fn names(list: &Value) -> Vec<&str> {
+fn resource_names(list: &Value) -> Vec<&str> {
     list["resources"].as_array().unwrap().iter().filter_map(|r| r["name"].as_str()).collect()
 }
 
 #[test]
 fn omits_subresources_without_a_handler() {
     let catalog = catalog();
-    let core = at(&catalog, "/api/v1");
-    let names = names(&core);
+    let core = document_at(&catalog, "/api/v1");
+    let names = resource_names(&core);
     for present in ["pods", "pods/log", "pods/binding", "pods/eviction", "pods/status", "namespaces/finalize"] {
         assert!(names.contains(&present), "{present}");
     }
@@ -33,20 +33,20 @@ fn omits_subresources_without_a_handler() {
 #[test]
 fn legacy_and_aggregated_discovery_agree() {
     let catalog = catalog();
-    let groups = at(&catalog, "/apis");
+    let groups = document_at(&catalog, "/apis");
     let aggregated: Value =
         serde_json::from_slice(&catalog.built_in(true).documents.aggregated("/apis").unwrap().json).unwrap();
-    let plain: Vec<&Value> = groups["groups"].as_array().unwrap().iter().map(|g| &g["name"]).collect();
-    let combined: Vec<&Value> =
+    let legacy_names: Vec<&Value> = groups["groups"].as_array().unwrap().iter().map(|g| &g["name"]).collect();
+    let aggregated_names: Vec<&Value> =
         aggregated["items"].as_array().unwrap().iter().map(|g| &g["metadata"]["name"]).collect();
-    assert_eq!(plain, combined);
-    let apps = at(&catalog, "/apis/apps/v1");
+    assert_eq!(legacy_names, aggregated_names);
+    let apps = document_at(&catalog, "/apis/apps/v1");
     let scale = apps["resources"].as_array().unwrap().iter().find(|r| r["name"] == "deployments/scale").unwrap();
     assert_eq!(
         (&scale["group"], &scale["version"], &scale["kind"]),
         (&"autoscaling".into(), &"v1".into(), &"Scale".into())
     );
-    assert_eq!(at(&catalog, "/apis/apps")["preferredVersion"]["groupVersion"], "apps/v1");
+    assert_eq!(document_at(&catalog, "/apis/apps")["preferredVersion"]["groupVersion"], "apps/v1");
     assert!(catalog.built_in(true).definition("apps", "v1", "deployments").is_some());
     assert!(catalog.built_in(true).definition("apps", "v2", "deployments").is_none());
 }

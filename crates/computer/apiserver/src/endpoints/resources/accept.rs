@@ -14,7 +14,7 @@ pub(super) struct Accept {
     pub(super) encoding: Encoding,
 }
 
-const ACCEPTED: &[&str] = &["application/json", "application/yaml", protobuf::MEDIA_TYPE];
+const SUPPORTED_MEDIA_TYPES: &[&str] = &["application/json", "application/yaml", protobuf::MEDIA_TYPE];
 
 impl Accept {
     /// Whether the response is the full object as JSON, so that the stored bytes can be sent without decoding.
@@ -24,28 +24,28 @@ impl Accept {
 
     /// Selects the first media range that `kind` supports.
     pub(super) fn negotiate(headers: &HeaderMap, kind: &Kind) -> Result<Self, ApiError> {
-        let mut any = false;
+        let mut has_media_range = false;
         for media_range in respond::media_ranges(headers) {
-            any = true;
-            if let Some(accept) = Self::media_range(media_range).filter(|accept| accept.is_supported(kind)) {
+            has_media_range = true;
+            if let Some(accept) = Self::parse_media_range(media_range).filter(|accept| accept.is_supported(kind)) {
                 return Ok(accept);
             }
         }
-        if any {
-            return Err(ApiError::not_acceptable(ACCEPTED));
+        if has_media_range {
+            return Err(ApiError::not_acceptable(SUPPORTED_MEDIA_TYPES));
         }
         Ok(Self { representation: Representation::Object, encoding: Encoding::Json })
     }
 
-    fn media_range(media_range: &str) -> Option<Self> {
+    fn parse_media_range(media_range: &str) -> Option<Self> {
         let mut parts = media_range.split(';').map(str::trim);
-        let encoding = Encoding::named(parts.next()?)?;
+        let encoding = Encoding::from_media_type(parts.next()?)?;
         let (mut representation, mut group, mut version) = (Representation::Object, None, None);
         for (key, value) in parts.filter_map(|part| part.split_once('=')) {
             match (key, value) {
                 ("as", "Table") => representation = Representation::Table,
                 ("as", "PartialObjectMetadata" | "PartialObjectMetadataList") => {
-                    representation = Representation::Partial
+                    representation = Representation::PartialMetadata
                 }
                 ("as", _) => return None,
                 ("g", value) => group = Some(value),
@@ -61,7 +61,7 @@ impl Accept {
     /// Protobuf cannot encode Tables, and can encode only the metadata of custom resources.
     fn is_supported(self, kind: &Kind) -> bool {
         match (self.encoding, self.representation) {
-            (Encoding::Json | Encoding::Yaml, _) | (_, Representation::Partial) => true,
+            (Encoding::Json | Encoding::Yaml, _) | (_, Representation::PartialMetadata) => true,
             (_, Representation::Table) => false,
             _ => kind.is_built_in() && protobuf::is_known(&kind.gvk.api_version(), &kind.gvk.kind),
         }

@@ -17,17 +17,17 @@ use serde_json::Value;
 const MAX_MANAGER_BYTES: usize = 128;
 
 /// The number of body bytes that an error message quotes.
-const SUMMARY_BYTES: usize = 30;
+const EXCERPT_BYTES: usize = 30;
 
 /// An HTTP request for one kind in one logical cluster. Dereferences to its [`RequestScope`].
-pub(super) struct Call<'a> {
+pub(super) struct ResourceCall<'a> {
     pub(super) registry: &'a Registry,
     pub(super) scope: RequestScope<'a>,
     pub(super) headers: &'a HeaderMap,
     pub(super) body: &'a Bytes,
 }
 
-impl<'a> std::ops::Deref for Call<'a> {
+impl<'a> std::ops::Deref for ResourceCall<'a> {
     type Target = RequestScope<'a>;
 
     fn deref(&self) -> &Self::Target {
@@ -35,7 +35,7 @@ impl<'a> std::ops::Deref for Call<'a> {
     }
 }
 
-impl Call<'_> {
+impl ResourceCall<'_> {
     /// Decodes the body as an object of the request's kind.
     pub(super) fn read_object(&self) -> Result<Input, ApiError> {
         let validation = FieldValidation::parse(self.info)?;
@@ -46,10 +46,10 @@ impl Call<'_> {
     /// Parses the body, which has already been converted to JSON. Also returns the paths of duplicate fields.
     pub(super) fn parse_body(&self, kind: &str) -> Result<(Value, Vec<String>), ApiError> {
         self.check_size()?;
-        let unrecognized = |why: String| {
+        let unrecognized = |message: String| {
             ApiError::bad_request(format!(
-                "the object provided is unrecognized (must be of type {kind}): {why} ({})",
-                summary(self.body)
+                "the object provided is unrecognized (must be of type {kind}): {message} ({})",
+                body_excerpt(self.body)
             ))
         };
         match media_type(self.headers).as_str() {
@@ -60,8 +60,8 @@ impl Call<'_> {
 
     /// Rejects a body that exceeds the size limit.
     pub(super) fn check_size(&self) -> Result<(), ApiError> {
-        let limit = self.registry.options().max_body_bytes;
-        if self.body.len() > limit { Err(ApiError::too_large(limit)) } else { Ok(()) }
+        let max_bytes = self.registry.options().max_body_bytes;
+        if self.body.len() > max_bytes { Err(ApiError::too_large(max_bytes)) } else { Ok(()) }
     }
 
     /// The field manager of a write other than an apply: `fieldManager`, or else the product name in `User-Agent`.
@@ -73,12 +73,13 @@ impl Call<'_> {
                 "may not be specified for non-apply patch",
             ));
         }
-        let name = match self.given_manager()? {
+        let name = match self.requested_manager()? {
             Some(name) => name.to_owned(),
             None => {
-                let agent = self.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-                let program = agent.split('/').next().unwrap_or_default();
-                program.chars().take(MAX_MANAGER_BYTES).collect()
+                let user_agent =
+                    self.headers.get(USER_AGENT).and_then(|user_agent| user_agent.to_str().ok()).unwrap_or_default();
+                let product = user_agent.split('/').next().unwrap_or_default();
+                product.chars().take(MAX_MANAGER_BYTES).collect()
             }
         };
         Ok(self.manager(name, Operation::Update))
@@ -86,7 +87,7 @@ impl Call<'_> {
 
     /// The field manager of a server-side apply, for which `fieldManager` is required.
     pub(super) fn apply_manager(&self) -> Result<Manager, ApiError> {
-        match self.given_manager()? {
+        match self.requested_manager()? {
             Some(name) => Ok(self.manager(name.to_owned(), Operation::Apply)),
             None => Err(self.option_error("fieldManager", FieldErrorKind::Required, "is required for apply patch")),
         }
@@ -98,7 +99,7 @@ impl Call<'_> {
         Manager { name, operation, api_version, subresource: subresource.unwrap_or_default() }
     }
 
-    fn given_manager(&self) -> Result<Option<&str>, ApiError> {
+    fn requested_manager(&self) -> Result<Option<&str>, ApiError> {
         let Some(name) = query::non_empty(self.info, "fieldManager") else { return Ok(None) };
         if name.len() > MAX_MANAGER_BYTES {
             let detail = format!("may not be more than {MAX_MANAGER_BYTES} bytes");
@@ -131,11 +132,11 @@ impl Call<'_> {
 }
 
 /// Returns the start of a body for use in an error message.
-pub(super) fn summary(body: &[u8]) -> String {
-    let text = String::from_utf8_lossy(&body[..body.len().min(SUMMARY_BYTES)]).into_owned();
+pub(super) fn body_excerpt(body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&body[..body.len().min(EXCERPT_BYTES)]).into_owned();
     match body.len() {
         0 => "empty".into(),
-        length if length > SUMMARY_BYTES => format!("{text} ..."),
+        length if length > EXCERPT_BYTES => format!("{text} ..."),
         _ => text,
     }
 }

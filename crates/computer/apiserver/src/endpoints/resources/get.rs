@@ -1,7 +1,7 @@
 //! The `get` verb.
 
 use super::accept::Accept;
-use super::call::Call;
+use super::call::ResourceCall;
 use super::render;
 use crate::request::query;
 use crate::storage::Target;
@@ -9,13 +9,13 @@ use apimachinery::status::ApiError;
 use controller_runtime::Body;
 use http::{Response, StatusCode};
 
-pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
+pub(super) async fn serve(call: &ResourceCall<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
     if let Some(requested) = query::non_empty(call.info, "resourceVersion") {
-        call.registry.storage().require_revision(query::revision(requested)?)?;
+        call.registry.storage().require_revision(query::parse_resource_version(requested)?)?;
     }
     let accept = Accept::negotiate(call.headers, call.kind)?;
-    let slot = call.registry.storage().raw_slot(target).await?;
-    let Some((object, revision)) = slot.object else { return Err(target.not_found()) };
+    let current = call.registry.storage().read_raw_state(target).await?;
+    let Some((object, revision)) = current.object else { return Err(target.not_found()) };
     if accept.is_plain_json() {
         let mut bytes = Vec::new();
         object.write(&mut bytes, revision, None);

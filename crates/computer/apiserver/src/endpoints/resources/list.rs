@@ -2,12 +2,12 @@
 
 use super::accept::Accept;
 use super::{options, render};
-use crate::codec::{Encoding, Representation, partial};
+use crate::codec::{Encoding, Representation, to_partial_metadata};
 use crate::http_util::streaming::{self, Chunk, StreamingBodyGuard};
 use crate::registry::{Registry, custom_objects};
 use crate::request::{RequestInfo, ResourceRequest, query};
 use crate::storage::list::Item;
-use crate::storage::selection::{Continue, ListOptions, Selection};
+use crate::storage::selection::{ContinueToken, ListOptions, Selection};
 use crate::storage::{Kind, LogicalClusterRecord};
 use apimachinery::protobuf;
 use apimachinery::status::ApiError;
@@ -26,18 +26,18 @@ const ITEM_OVERHEAD_BYTES: usize = 48;
 const MAX_INLINE_BYTES: usize = 128 << 10;
 
 /// The part of a streamed list that has not been read yet.
-pub(super) struct Rest {
+pub(super) struct RemainingPages {
     pub(super) kind: Arc<Kind>,
     /// `None` for a list across all clusters.
-    pub(super) record: Option<Arc<LogicalClusterRecord>>,
+    pub(super) cluster_record: Option<Arc<LogicalClusterRecord>>,
     pub(super) selection: Selection,
-    pub(super) from: Continue,
+    pub(super) continue_token: ContinueToken,
 }
 
 pub(super) async fn serve(
     registry: &Registry,
     kind: &Arc<Kind>,
-    record: Option<&Arc<LogicalClusterRecord>>,
+    cluster_record: Option<&Arc<LogicalClusterRecord>>,
     request: &ResourceRequest,
     info: &RequestInfo,
     headers: &HeaderMap,
@@ -45,41 +45,47 @@ pub(super) async fn serve(
     let accept = Accept::negotiate(headers, kind)?;
     let selection = options::selection(kind, request, info)?;
     let mut options = options::list_options(info)?;
-    let stored = accept.is_plain_json();
+    let use_stored_bytes = accept.is_plain_json();
     // Stream an unpaginated list. The background task keeps the request's seat, so it must not wait for a conversion
     // webhook.
-    let is_streamed = stored && options.limit.is_none() && !kind.has_conversion_webhook();
+    let is_streamed = use_stored_bytes && options.limit.is_none() && !kind.has_conversion_webhook();
     if is_streamed {
         options.limit = Some(page_size(registry));
     }
-    let cluster = record.map(Arc::as_ref);
-    let mut found = registry.storage().find(kind, cluster, &selection, &options).await?;
-    let from = if is_streamed { found.rest.take() } else { None };
-    let all_clusters = record.is_none();
-    let mut metadata = json!({"resourceVersion": found.revision.to_string()});
-    if let Some(rest) = &found.rest {
-        metadata["continue"] = rest.encode().into();
+    let cluster = cluster_record.map(Arc::as_ref);
+    let mut page = registry.storage().list_page(kind, cluster, &selection, &options).await?;
+    let continue_token = if is_streamed { page.next_page.take() } else { None };
+    let all_clusters = cluster_record.is_none();
+    let mut metadata = json!({"resourceVersion": page.revision.to_string()});
+    if let Some(token) = &page.next_page {
+        metadata["continue"] = token.encode().into();
         // Skip the count for all-cluster lists, because controllers do not use it.
-        if let Some(record) = cluster.filter(|_| selection.is_everything()) {
-            metadata["remainingItemCount"] = registry.storage().remaining(kind, record, &selection, rest).await?.into();
+        if let Some(cluster_record) = cluster.filter(|_| selection.is_everything()) {
+            metadata["remainingItemCount"] =
+                registry.storage().count_remaining(kind, cluster_record, &selection, token).await?.into();
         }
     }
-    if stored {
-        let rest = from.map(|from| Rest { kind: kind.clone(), record: record.cloned(), selection, from });
-        return Ok(json_list(registry, kind, &metadata, &found.items, all_clusters, rest));
+    if use_stored_bytes {
+        let remaining = continue_token.map(|continue_token| RemainingPages {
+            kind: kind.clone(),
+            cluster_record: cluster_record.cloned(),
+            selection,
+            continue_token,
+        });
+        return Ok(json_list(registry, kind, &metadata, &page.items, all_clusters, remaining));
     }
     if accept.encoding == Encoding::Protobuf {
-        return protobuf_list(kind, accept.representation, metadata, found.items, all_clusters).await;
+        return protobuf_list(kind, accept.representation, metadata, page.items, all_clusters).await;
     }
-    let items: Vec<Value> = found.items.iter().map(|item| item.value(all_clusters)).collect::<Result<_, _>>()?;
+    let items: Vec<Value> = page.items.iter().map(|item| item.value(all_clusters)).collect::<Result<_, _>>()?;
     let list = match accept.representation {
         Representation::Object => json!({
             "kind": format!("{}List", kind.gvk.kind), "apiVersion": kind.gvk.api_version(),
             "metadata": metadata, "items": items,
         }),
-        Representation::Partial => json!({
+        Representation::PartialMetadata => json!({
             "kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1",
-            "metadata": metadata, "items": items.iter().map(partial).collect::<Vec<_>>(),
+            "metadata": metadata, "items": items.iter().map(to_partial_metadata).collect::<Vec<_>>(),
         }),
         Representation::Table => {
             let include = query::include_object(info)?;
@@ -88,13 +94,13 @@ pub(super) async fn serve(
             table
         }
     };
-    render::plain(StatusCode::OK, accept.encoding, &list)
+    render::unconverted(StatusCode::OK, accept.encoding, &list)
 }
 
 /// Lists the custom resources of all clusters.
 pub(super) async fn serve_custom_objects(registry: &Registry, info: &RequestInfo) -> Result<Response<Body>, ApiError> {
     let list = custom_objects::list(registry, options::list_options(info)?).await?;
-    render::plain(StatusCode::OK, Encoding::Json, &list)
+    render::unconverted(StatusCode::OK, Encoding::Json, &list)
 }
 
 /// The number of objects per page of a streamed list. Storage reads one extra entry to detect whether more follow.
@@ -102,14 +108,14 @@ fn page_size(registry: &Registry) -> usize {
     registry.options().page_entries.saturating_sub(1).max(1)
 }
 
-/// Responds with `items`, followed by `rest` as it is read.
+/// Responds with `items`, followed by `remaining` as it is read.
 fn json_list(
     registry: &Registry,
     kind: &Kind,
     metadata: &Value,
     items: &[Item],
     all_clusters: bool,
-    rest: Option<Rest>,
+    remaining: Option<RemainingPages>,
 ) -> Response<Body> {
     let mut out = list_buffer(items);
     // Writing to a Vec cannot fail.
@@ -125,47 +131,57 @@ fn json_list(
         }
         item.write(&mut out, all_clusters);
     }
-    let Some(rest) = rest else {
+    let Some(remaining) = remaining else {
         out.extend_from_slice(b"]}");
         return render::json_bytes(StatusCode::OK, out);
     };
-    // The channel holds at most the whole list. With backpressure from a slow client, the list's revision could be
-    // compacted.
-    let (parts, body) = mpsc::unbounded_channel();
-    let _ = parts.send(Ok(out.into()));
-    let (registry, streaming) = (registry.clone(), StreamingBodyGuard::default());
+    // The channel is unbounded, but it never holds more than one list. If a slow client could delay the reads, the
+    // list's revision might be compacted before the last page is read.
+    let (chunks, body) = mpsc::unbounded_channel();
+    let _ = chunks.send(Ok(out.into()));
+    let (registry, body_guard) = (registry.clone(), StreamingBodyGuard::default());
     let mut response = render::json_bytes(StatusCode::OK, Vec::new()).map(|_| streaming::body(body));
-    response.extensions_mut().insert(streaming.clone());
+    response.extensions_mut().insert(body_guard.clone());
     runtime::spawn(async move {
-        send_rest(&registry, rest, &parts).await;
-        drop(streaming);
+        send_remaining_pages(&registry, remaining, &chunks).await;
+        drop(body_guard);
     });
     response
 }
 
 /// Sends the remaining pages. Stops early if the client disconnects.
-async fn send_rest(registry: &Registry, mut rest: Rest, parts: &mpsc::UnboundedSender<Chunk>) {
-    let record = rest.record.as_deref();
+async fn send_remaining_pages(
+    registry: &Registry,
+    mut remaining: RemainingPages,
+    chunks: &mpsc::UnboundedSender<Chunk>,
+) {
+    let cluster_record = remaining.cluster_record.as_deref();
     loop {
-        let options = ListOptions { limit: Some(page_size(registry)), from: Some(rest.from), ..ListOptions::default() };
-        let found = match registry.storage().find(&rest.kind, record, &rest.selection, &options).await {
-            Ok(found) => found,
-            Err(error) => {
-                tracing::warn!(kind = rest.kind.gvk.kind, %error, "failed to read the next page of a streamed list");
-                let _ = parts.send(Err(error.into()));
-                return;
-            }
+        let options = ListOptions {
+            limit: Some(page_size(registry)),
+            continue_token: Some(remaining.continue_token),
+            ..ListOptions::default()
         };
-        let mut out = list_buffer(&found.items);
-        for item in &found.items {
+        let page =
+            match registry.storage().list_page(&remaining.kind, cluster_record, &remaining.selection, &options).await {
+                Ok(page) => page,
+                Err(error) => {
+                    let kind = &remaining.kind.gvk.kind;
+                    tracing::warn!(kind, %error, "failed to read the next page of a streamed list");
+                    let _ = chunks.send(Err(error.into()));
+                    return;
+                }
+            };
+        let mut out = list_buffer(&page.items);
+        for item in &page.items {
             out.push(b',');
-            item.write(&mut out, record.is_none());
+            item.write(&mut out, cluster_record.is_none());
         }
-        if found.rest.is_none() {
+        if page.next_page.is_none() {
             out.extend_from_slice(b"]}");
         }
-        match (parts.send(Ok(Bytes::from(out))), found.rest) {
-            (Ok(()), Some(next)) => rest.from = next,
+        match (chunks.send(Ok(Bytes::from(out))), page.next_page) {
+            (Ok(()), Some(next)) => remaining.continue_token = next,
             _ => return,
         }
     }
@@ -180,18 +196,19 @@ pub(super) async fn protobuf_list(
     all_clusters: bool,
 ) -> Result<Response<Body>, ApiError> {
     let (api_version, kind) = match representation {
-        Representation::Partial => ("meta.k8s.io/v1".to_owned(), "PartialObjectMetadataList".to_owned()),
+        Representation::PartialMetadata => ("meta.k8s.io/v1".to_owned(), "PartialObjectMetadataList".to_owned()),
         _ => (kind.gvk.api_version(), format!("{}List", kind.gvk.kind)),
     };
-    let small = items.iter().map(|item| item.object.len()).sum::<usize>() <= MAX_INLINE_BYTES;
-    let write = move || {
+    let is_small = items.iter().map(|item| item.object.len()).sum::<usize>() <= MAX_INLINE_BYTES;
+    let encode = move || {
         let mut list = protobuf::List::new(&api_version, &kind, &metadata).map_err(ApiError::internal)?;
         for item in items {
             list.push(&item.value(all_clusters)?).map_err(ApiError::internal)?;
         }
         Ok::<_, ApiError>(list.finish())
     };
-    let bytes = if small { write()? } else { runtime::spawn_blocking(write).await.map_err(ApiError::internal)?? };
+    let bytes =
+        if is_small { encode()? } else { runtime::spawn_blocking(encode).await.map_err(ApiError::internal)?? };
     Ok(render::encoded(StatusCode::OK, Encoding::Protobuf, bytes))
 }
 

@@ -1,9 +1,9 @@
 //! Parses the selectors and pagination parameters of list, watch and deletecollection requests.
 
-use crate::request::query::{forbidden, non_empty, number, option_error, revision};
+use crate::request::query::{forbidden_option, non_empty, number, option_error, parse_resource_version};
 use crate::request::{RequestInfo, ResourceRequest};
 use crate::storage::Kind;
-use crate::storage::selection::Continue;
+use crate::storage::selection::ContinueToken;
 use crate::storage::selection::{ListOptions, Selection};
 use apimachinery::selector::{FieldSelector, LabelSelector};
 use apimachinery::status::{ApiError, FieldErrorKind};
@@ -20,32 +20,34 @@ pub(super) fn list_options(info: &RequestInfo) -> Result<ListOptions, ApiError> 
     let limit = number(info, "limit")?.and_then(|limit| usize::try_from(limit).ok()).filter(|limit| *limit > 0);
     // Lists ignore this parameter, but it must still be valid.
     number(info, "timeoutSeconds")?;
-    let requested = non_empty(info, "resourceVersion");
-    let matching = non_empty(info, "resourceVersionMatch");
-    let from = non_empty(info, "continue").map(Continue::decode).transpose()?;
+    let resource_version = non_empty(info, "resourceVersion");
+    let version_match = non_empty(info, "resourceVersionMatch");
+    let continue_token = non_empty(info, "continue").map(ContinueToken::decode).transpose()?;
     if non_empty(info, "sendInitialEvents").is_some() {
-        return Err(forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));
+        return Err(forbidden_option("sendInitialEvents", "sendInitialEvents is forbidden for list"));
     }
-    if from.is_some() {
-        if requested.is_some_and(|version| version != "0") {
+    if continue_token.is_some() {
+        if resource_version.is_some_and(|version| version != "0") {
             return Err(ApiError::bad_request("specifying resource version is not allowed when using continue"));
         }
-        if matching.is_some() {
+        if version_match.is_some() {
             return Err(match_error("resourceVersionMatch is forbidden when continue is provided"));
         }
-        return Ok(ListOptions { limit, from, ..ListOptions::default() });
+        return Ok(ListOptions { limit, continue_token, ..ListOptions::default() });
     }
-    let revision = requested.map(revision).transpose()?;
-    let options = match (matching, revision) {
+    let revision = resource_version.map(parse_resource_version).transpose()?;
+    let options = match (version_match, revision) {
         (Some(_), None) => {
             return Err(match_error("resourceVersionMatch is forbidden unless resourceVersion is provided"));
         }
         (Some("Exact"), Some(Revision(0))) => {
             return Err(match_error("resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\""));
         }
-        (Some("Exact"), Some(revision)) => ListOptions { at: Some(revision), limit, ..ListOptions::default() },
+        (Some("Exact"), Some(revision)) => {
+            ListOptions { exact_revision: Some(revision), limit, ..ListOptions::default() }
+        }
         (Some("NotOlderThan"), Some(revision)) => {
-            ListOptions { at_least: Some(revision), limit, ..ListOptions::default() }
+            ListOptions { min_revision: Some(revision), limit, ..ListOptions::default() }
         }
         (Some(other), Some(_)) => {
             let supported = "supported values: \"Exact\", \"NotOlderThan\"";
@@ -59,13 +61,13 @@ pub(super) fn list_options(info: &RequestInfo) -> Result<ListOptions, ApiError> 
         }
         // Legacy semantics: with a limit and no resourceVersionMatch, the version is exact.
         (None, Some(revision)) if limit.is_some() && revision.0 > 0 => {
-            ListOptions { at: Some(revision), limit, ..ListOptions::default() }
+            ListOptions { exact_revision: Some(revision), limit, ..ListOptions::default() }
         }
-        (None, revision) => ListOptions { at_least: revision, limit, ..ListOptions::default() },
+        (None, revision) => ListOptions { min_revision: revision, limit, ..ListOptions::default() },
     };
     Ok(options)
 }
 
-fn match_error(why: &str) -> ApiError {
-    forbidden("resourceVersionMatch", why)
+fn match_error(message: &str) -> ApiError {
+    forbidden_option("resourceVersionMatch", message)
 }

@@ -1,11 +1,11 @@
 //! The `patch` verb: JSON Patch, merge patch, strategic merge patch and server-side apply.
 
-use super::call::{Call, summary};
+use super::call::{ResourceCall, body_excerpt};
 use super::{APPLY_MEDIA_TYPE, render};
 use crate::http_util::bodies;
-use crate::registry::apply::Configuration;
+use crate::registry::apply::ApplyRequest;
 use crate::registry::input;
-use crate::registry::update::{Attempts, UpdateOptions, check_names};
+use crate::registry::update::{OnConflict, UpdateOptions, check_names};
 use crate::request::media_type;
 use crate::request::query::{self, FieldValidation};
 use crate::storage::{Kind, Part, Target, meta};
@@ -24,21 +24,22 @@ pub(super) enum Patch<'a> {
 }
 
 impl<'a> Patch<'a> {
-    /// Parses the body according to its `Content-Type`. `strategic` is whether the kind supports strategic merge patch.
-    pub(super) fn read(call: &Call<'a>, strategic: bool) -> Result<Self, ApiError> {
+    /// Parses the body according to its `Content-Type`. `allows_strategic` is whether the kind supports strategic merge
+    /// patch.
+    pub(super) fn parse(call: &ResourceCall<'a>, allows_strategic: bool) -> Result<Self, ApiError> {
         call.check_size()?;
         match media_type(call.headers).as_str() {
             "application/json-patch+json" => Ok(Self::Json(call.body)),
             "application/merge-patch+json" => Ok(Self::Merge(parse_json(call)?)),
-            "application/strategic-merge-patch+json" if strategic => Ok(Self::Strategic(parse_json(call)?)),
+            "application/strategic-merge-patch+json" if allows_strategic => Ok(Self::Strategic(parse_json(call)?)),
             _ => {
-                let all = [
+                let media_types = [
                     "application/json-patch+json",
                     "application/merge-patch+json",
                     APPLY_MEDIA_TYPE,
                     "application/strategic-merge-patch+json",
                 ];
-                Err(ApiError::unsupported_media_type(if strategic { &all } else { &all[..3] }))
+                Err(ApiError::unsupported_media_type(if allows_strategic { &media_types } else { &media_types[..3] }))
             }
         }
     }
@@ -53,60 +54,67 @@ impl<'a> Patch<'a> {
     }
 }
 
-fn parse_json(call: &Call<'_>) -> Result<Value, ApiError> {
+fn parse_json(call: &ResourceCall<'_>) -> Result<Value, ApiError> {
     parse::value(call.body)
         .map(|(value, _)| value)
-        .map_err(|why| ApiError::bad_request(format!("error decoding patch: {why}")))
+        .map_err(|error| ApiError::bad_request(format!("error decoding patch: {error}")))
 }
 
 /// Reports an undecodable patch result as 422 Invalid, like kube-apiserver, so that `kubectl edit` reopens the editor.
-fn invalid_patch(call: &Call<'_>, why: &ApiError) -> ApiError {
-    let detail = why.message.split_once(" cannot be handled as a ").and_then(|(_, why)| why.split_once(": "));
+fn invalid_patch(call: &ResourceCall<'_>, cause: &ApiError) -> ApiError {
+    let detail = cause.message.split_once(" cannot be handled as a ").and_then(|(_, cause)| cause.split_once(": "));
     let error = FieldError {
         kind: FieldErrorKind::Invalid,
         field: "patch".into(),
-        value: Some(summary(call.body).into()),
-        detail: detail.map_or(why.message.as_str(), |(_, why)| why).to_owned(),
+        value: Some(body_excerpt(call.body).into()),
+        detail: detail.map_or(cause.message.as_str(), |(_, cause)| cause).to_owned(),
     };
     ApiError::invalid("", "", "", &[error])
 }
 
-pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>, part: Part) -> Result<Response<Body>, ApiError> {
+pub(super) async fn serve(
+    call: &ResourceCall<'_>,
+    target: &Target<'_>,
+    part: Part,
+) -> Result<Response<Body>, ApiError> {
     if media_type(call.headers) == APPLY_MEDIA_TYPE {
         return serve_apply(call, target, part).await;
     }
     let dry_run = query::dry_run(call.info)?;
     let manager = call.update_manager()?;
     let validation = FieldValidation::parse(call.info)?;
-    let patch = Patch::read(call, call.kind.is_built_in())?;
-    let change = UpdateOptions { part, attempts: Attempts::Many, dry_run, manager: &manager };
-    let replaced = call.registry.replace(call, target, change, |old| {
+    let patch = Patch::parse(call, call.kind.is_built_in())?;
+    let options = UpdateOptions { part, on_conflict: OnConflict::Retry, dry_run, manager: &manager };
+    let replaced = call.registry.replace(call, target, options, |old| {
         let patched = patch.apply(old, call.kind)?;
-        let input = input::decode(call.kind, patched, &[], validation).map_err(|why| invalid_patch(call, &why))?;
+        let input = input::decode(call.kind, patched, &[], validation).map_err(|error| invalid_patch(call, &error))?;
         check_names(target, &input.object)?;
         Ok(input)
     });
     render::write_result(call, replaced.await?)
 }
 
-async fn serve_apply(call: &Call<'_>, target: &Target<'_>, part: Part) -> Result<Response<Body>, ApiError> {
+async fn serve_apply(call: &ResourceCall<'_>, target: &Target<'_>, part: Part) -> Result<Response<Body>, ApiError> {
     let dry_run = query::dry_run(call.info)?;
     let validation = FieldValidation::parse(call.info)?;
     let manager = call.apply_manager()?;
     let (object, duplicates) = read_apply_body(call, &call.kind.gvk.api_version()).await?;
     let configuration =
-        Configuration { object, part, manager: &manager, force: query::flag(call.info, "force"), validation };
+        ApplyRequest { object, part, manager: &manager, force: query::flag(call.info, "force"), validation };
     render::write_result(call, call.registry.apply(call, target, &configuration, &duplicates, dry_run).await?)
 }
 
 /// Parses an apply configuration. Also returns the paths of duplicate fields.
-pub(super) async fn read_apply_body(call: &Call<'_>, expected: &str) -> Result<(Value, Vec<String>), ApiError> {
+pub(super) async fn read_apply_body(
+    call: &ResourceCall<'_>,
+    expected_version: &str,
+) -> Result<(Value, Vec<String>), ApiError> {
     call.check_size()?;
     // Try JSON first: it is a subset of YAML and faster to parse.
     let (object, duplicates) = match parse::strict(call.body) {
-        Ok(read) => read,
+        Ok(parsed) => parsed,
         Err(_) => {
-            let undecodable = |why| ApiError::bad_request(format!("error decoding YAML: {why}"));
+            let undecodable = |message| ApiError::bad_request(format!("error decoding YAML: {message}"));
             let json = bodies::from_yaml(call.body.clone()).await.map_err(undecodable)?;
             parse::strict(&json).map_err(undecodable)?
         }
@@ -114,10 +122,11 @@ pub(super) async fn read_apply_body(call: &Call<'_>, expected: &str) -> Result<(
     if !object.is_object() {
         return Err(ApiError::bad_request("error decoding YAML: the configuration is not an object"));
     }
-    let given = meta::text(&object, "apiVersion");
-    if given != expected {
+    let api_version = meta::string_field(&object, "apiVersion");
+    if api_version != expected_version {
         return Err(ApiError::bad_request(format!(
-            "Incorrect version specified in apply patch. Specified patch version: {given}, expected: {expected}"
+            "Incorrect version specified in apply patch. Specified patch version: {api_version}, \
+             expected: {expected_version}"
         )));
     }
     if object["metadata"].get("managedFields").is_some_and(|managed| !managed.is_null()) {

@@ -1,8 +1,8 @@
 //! Builds resource responses in the negotiated representation and encoding.
 
 use super::accept::Accept;
-use super::call::Call;
-use crate::codec::{Encoding, Representation, partial};
+use super::call::ResourceCall;
+use crate::codec::{Encoding, Representation, to_partial_metadata};
 use crate::http_util::respond::{self, with_warnings};
 use crate::registry::WriteResult;
 use crate::request::RequestInfo;
@@ -28,8 +28,8 @@ pub(super) fn encoded(code: StatusCode, encoding: Encoding, bytes: Vec<u8>) -> R
 }
 
 /// Encodes `value` without converting it to a Table or to metadata.
-pub(super) fn plain(code: StatusCode, encoding: Encoding, value: &Value) -> Result<Response<Body>, ApiError> {
-    Ok(encoded(code, encoding, encoding.write(value)?))
+pub(super) fn unconverted(code: StatusCode, encoding: Encoding, value: &Value) -> Result<Response<Body>, ApiError> {
+    Ok(encoded(code, encoding, encoding.encode(value)?))
 }
 
 /// Responds with one object in the representation that the `Accept` header selects.
@@ -44,18 +44,18 @@ pub(super) fn object(
     let accept = Accept::negotiate(headers, kind)?;
     let rendered = match accept.representation {
         Representation::Object => None,
-        Representation::Partial => Some(partial(object)),
+        Representation::PartialMetadata => Some(to_partial_metadata(object)),
         Representation::Table => {
             let mut table = apimachinery::table::render(kind, [object], jiff::Timestamp::now(), include_object(info)?);
             table["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
             Some(table)
         }
     };
-    Ok(with_warnings(plain(code, accept.encoding, rendered.as_ref().unwrap_or(object))?, warnings))
+    Ok(with_warnings(unconverted(code, accept.encoding, rendered.as_ref().unwrap_or(object))?, warnings))
 }
 
 /// A `Status` with `status: Success`.
-pub(super) fn success(details: Option<Value>) -> Value {
+pub(super) fn success_status(details: Option<Value>) -> Value {
     let mut status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"});
     if let Some(details) = details {
         status["details"] = details;
@@ -64,7 +64,7 @@ pub(super) fn success(details: Option<Value>) -> Value {
 }
 
 /// Responds with the result of a create, update or patch.
-pub(super) fn write_result(call: &Call<'_>, result: WriteResult) -> Result<Response<Body>, ApiError> {
+pub(super) fn write_result(call: &ResourceCall<'_>, result: WriteResult) -> Result<Response<Body>, ApiError> {
     let code = if result.created { StatusCode::CREATED } else { StatusCode::OK };
     if let Some((stored, revision)) = result.stored
         && Accept::negotiate(call.headers, call.kind).is_ok_and(Accept::is_plain_json)

@@ -1,12 +1,12 @@
 //! The HTTP handler of the `scale` subresource.
 
 use super::accept::Accept;
-use super::call::Call;
+use super::call::ResourceCall;
 use super::patch::{Patch, read_apply_body};
 use super::{APPLY_MEDIA_TYPE, render};
 use crate::codec::Representation;
-use crate::registry::apply::Configuration;
-use crate::registry::scale::{API_VERSION, as_object, check_kind, to_scale};
+use crate::registry::apply::ApplyRequest;
+use crate::registry::scale::{API_VERSION, check_kind, to_parent_configuration, to_scale};
 use crate::request::media_type;
 use crate::request::query::{self, FieldValidation};
 use crate::storage::{Part, Target};
@@ -35,10 +35,14 @@ static COLUMNS: LazyLock<[PrinterColumn; 3]> = LazyLock::new(|| {
     ]
 });
 
-pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>, scale: &Scale) -> Result<Response<Body>, ApiError> {
+pub(super) async fn serve(
+    call: &ResourceCall<'_>,
+    target: &Target<'_>,
+    scale: &Scale,
+) -> Result<Response<Body>, ApiError> {
     let rendered = match call.info.verb.as_str() {
         "get" => {
-            let object = call.registry.storage().slot(target).await?.value.ok_or_else(|| target.not_found())?;
+            let object = call.registry.storage().read_state(target).await?.value.ok_or_else(|| target.not_found())?;
             to_scale(&object, scale)
         }
         "update" => {
@@ -49,8 +53,8 @@ pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>, scale: &Scale) -
         _ if media_type(call.headers) == APPLY_MEDIA_TYPE => {
             let dry_run = query::dry_run(call.info)?;
             let manager = call.apply_manager()?;
-            let configuration = Configuration {
-                object: as_object(target, scale, &read_apply_body(call, API_VERSION).await?.0)?,
+            let configuration = ApplyRequest {
+                object: to_parent_configuration(target, scale, &read_apply_body(call, API_VERSION).await?.0)?,
                 part: Part::Internal,
                 manager: &manager,
                 force: query::flag(call.info, "force"),
@@ -60,7 +64,7 @@ pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>, scale: &Scale) -
             to_scale(&object, scale)
         }
         _ => {
-            let patch = Patch::read(call, true)?;
+            let patch = Patch::parse(call, true)?;
             update(call, target, scale, |object| match &patch {
                 // A Scale has no lists, so a strategic merge patch is equivalent to a merge patch.
                 Patch::Strategic(patch) => apimachinery::patch::merge_patch(&to_scale(object, scale), patch),
@@ -76,11 +80,11 @@ pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>, scale: &Scale) -
         }
         _ => rendered,
     };
-    render::plain(StatusCode::OK, accept.encoding, &rendered)
+    render::unconverted(StatusCode::OK, accept.encoding, &rendered)
 }
 
 async fn update(
-    call: &Call<'_>,
+    call: &ResourceCall<'_>,
     target: &Target<'_>,
     scale: &Scale,
     desired: impl Fn(&Value) -> Result<Value, ApiError>,

@@ -2,7 +2,7 @@
 //! those that a definition declares as an `Edit`.
 
 use super::accept::Accept;
-use super::call::Call;
+use super::call::ResourceCall;
 use super::{get, patch, render, scale, write};
 use crate::http_util::respond::with_warnings;
 use crate::registry::strategies::{namespaces, pod_actions};
@@ -14,8 +14,12 @@ use apimachinery::status::ApiError;
 use controller_runtime::Body;
 use http::{Response, StatusCode};
 
-pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>, subresource: &str) -> Result<Response<Body>, ApiError> {
-    let known = &call.kind.subresources;
+pub(super) async fn serve(
+    call: &ResourceCall<'_>,
+    target: &Target<'_>,
+    subresource: &str,
+) -> Result<Response<Body>, ApiError> {
+    let subresources = &call.kind.subresources;
     let resource = call.kind.resource();
     let is_pod = resource.group.is_empty() && resource.resource == "pods";
     if let Some(edit) = call.kind.edit(subresource) {
@@ -30,16 +34,18 @@ pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>, subresource: &st
         };
     }
     match (call.info.verb.as_str(), subresource) {
-        ("update", "status") if known.status => write::update(call, target, Part::Status).await,
-        ("patch", "status") if known.status => patch::serve(call, target, Part::Status).await,
-        ("get" | "update" | "patch", "scale") => match &known.scale {
+        ("update", "status") if subresources.status => write::update(call, target, Part::Status).await,
+        ("patch", "status") if subresources.status => patch::serve(call, target, Part::Status).await,
+        ("get" | "update" | "patch", "scale") => match &subresources.scale {
             Some(scale) => scale::serve(call, target, scale).await,
             None => Err(ApiError::no_such_path()),
         },
         ("create", "binding") if is_pod => bind(call, target).await,
         ("create", "eviction") if is_pod => evict(call, target).await,
         ("update", "finalize") if is_core(resource, "namespaces") => finalize(call, target).await,
-        _ if known.connect.iter().any(|known| known.name == subresource) || subresource == "status" && known.status => {
+        _ if subresources.connect.iter().any(|connect| connect.name == subresource)
+            || subresource == "status" && subresources.status =>
+        {
             let path = format!("{}/{subresource}", resource.resource);
             Err(ApiError::method_not_supported(&resource.group, &path, &call.info.verb))
         }
@@ -48,7 +54,7 @@ pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>, subresource: &st
 }
 
 /// Serves the top-level `bindings` resource, where `metadata.name` identifies the Pod.
-pub(super) async fn serve_binding(call: &Call<'_>) -> Result<Response<Body>, ApiError> {
+pub(super) async fn serve_binding(call: &ResourceCall<'_>) -> Result<Response<Body>, ApiError> {
     let pods = GroupResource { group: String::new(), resource: "pods".into() };
     let kind = call.registry.definitions().resource(&pods).ok_or_else(ApiError::no_such_path)?;
     let binding = call.parse_body("Binding")?.0;
@@ -59,26 +65,26 @@ pub(super) async fn serve_binding(call: &Call<'_>) -> Result<Response<Body>, Api
     bind(call, &Target { kind, ..call.target(name) }).await
 }
 
-async fn bind(call: &Call<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
+async fn bind(call: &ResourceCall<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
     let dry_run = query::dry_run(call.info)?;
     let (binding, _) = call.parse_body("Binding")?;
     respond_created(call, &pod_actions::bind(call.registry, call, target, binding, dry_run).await?)
 }
 
-async fn evict(call: &Call<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
+async fn evict(call: &ResourceCall<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
     let (eviction, _) = call.parse_body("Eviction")?;
     respond_created(call, &pod_actions::evict(call.registry, call, target, eviction).await?)
 }
 
-async fn finalize(call: &Call<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
+async fn finalize(call: &ResourceCall<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
     let dry_run = query::dry_run(call.info)?;
     let input = call.read_object()?;
     render::write_result(call, namespaces::finalize(call.registry, call, target, input, dry_run).await?)
 }
 
-fn respond_created(call: &Call<'_>, warnings: &[String]) -> Result<Response<Body>, ApiError> {
+fn respond_created(call: &ResourceCall<'_>, warnings: &[String]) -> Result<Response<Body>, ApiError> {
     let encoding = Accept::negotiate(call.headers, call.kind)?.encoding;
-    Ok(with_warnings(render::plain(StatusCode::CREATED, encoding, &render::success(None))?, warnings))
+    Ok(with_warnings(render::unconverted(StatusCode::CREATED, encoding, &render::success_status(None))?, warnings))
 }
 
 /// Whether `kind` is the create-only `bindings` resource.

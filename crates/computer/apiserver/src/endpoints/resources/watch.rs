@@ -22,12 +22,13 @@ use std::time::Duration;
 const MAX_TIMEOUT_SECONDS: u64 = 86_400;
 
 /// The media types of a watch. YAML is not supported.
-const STREAMS: &[&str] = &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
+const WATCH_MEDIA_TYPES: &[&str] =
+    &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
 
 pub(super) async fn serve(
     registry: &Registry,
     kind: &Arc<Kind>,
-    record: Option<&LogicalClusterRecord>,
+    cluster_record: Option<&LogicalClusterRecord>,
     request: &ResourceRequest,
     info: &RequestInfo,
     headers: &HeaderMap,
@@ -35,14 +36,14 @@ pub(super) async fn serve(
     let accept = Accept::negotiate(headers, kind)?;
     let encoding = accept.encoding;
     if encoding == Encoding::Yaml {
-        return Err(ApiError::not_acceptable(STREAMS));
+        return Err(ApiError::not_acceptable(WATCH_MEDIA_TYPES));
     }
     let mut selection = options::selection(kind, request, info)?;
     if let Some(name) = &request.name {
         selection = selection.named(name)?;
     }
-    let requested = query::non_empty(info, "resourceVersion").map(query::revision).transpose()?;
-    let send_initial = initial_events(info)?;
+    let requested = query::non_empty(info, "resourceVersion").map(query::parse_resource_version).transpose()?;
+    let send_initial = parse_send_initial_events(info)?;
     let options = WatchOptions {
         selection,
         resource_version: requested,
@@ -52,13 +53,13 @@ pub(super) async fn serve(
         include: query::include_object(info)?,
         bookmarks: query::flag(info, "allowWatchBookmarks"),
     };
-    respond_with_events(registry, info, encoding, registry.watch(kind, record, options).await)
+    respond_with_events(registry, info, encoding, registry.watch(kind, cluster_record, options).await)
 }
 
 /// Watches the custom resources of all clusters.
 pub(super) async fn serve_custom_objects(registry: &Registry, info: &RequestInfo) -> Result<Response<Body>, ApiError> {
-    let after = query::non_empty(info, "resourceVersion").map(query::revision).transpose()?;
-    respond_with_events(registry, info, Encoding::Json, custom_objects::watch(registry, after).await)
+    let start_revision = query::non_empty(info, "resourceVersion").map(query::parse_resource_version).transpose()?;
+    respond_with_events(registry, info, Encoding::Json, custom_objects::watch(registry, start_revision).await)
 }
 
 fn respond_with_events(
@@ -69,7 +70,7 @@ fn respond_with_events(
 ) -> Result<Response<Body>, ApiError> {
     let body = match started {
         Ok(events) => {
-            let timeout = tokio::time::sleep(lifetime(info, registry.options().watch_lifetime)?);
+            let timeout = tokio::time::sleep(watch_timeout(info, registry.options().watch_lifetime)?);
             let frames = events.map(|bytes| Ok::<_, BoxError>(Frame::data(bytes))).take_until(timeout);
             StreamBody::new(frames).boxed_unsync()
         }
@@ -91,26 +92,26 @@ fn stream_response(body: Body, encoding: Encoding) -> Response<Body> {
 }
 
 /// Parses `sendInitialEvents`, which must be used together with `resourceVersionMatch=NotOlderThan`.
-fn initial_events(info: &RequestInfo) -> Result<Option<bool>, ApiError> {
+fn parse_send_initial_events(info: &RequestInfo) -> Result<Option<bool>, ApiError> {
     if query::non_empty(info, "sendInitialEvents").is_none() {
         if query::non_empty(info, "resourceVersionMatch").is_some() {
-            let why = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
-            return Err(query::forbidden("resourceVersionMatch", why));
+            let message = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
+            return Err(query::forbidden_option("resourceVersionMatch", message));
         }
         return Ok(None);
     }
     if query::non_empty(info, "resourceVersionMatch") != Some("NotOlderThan") {
-        let why = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
-        return Err(query::forbidden("resourceVersionMatch", why));
+        let message = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
+        return Err(query::forbidden_option("resourceVersionMatch", message));
     }
     Ok(Some(query::flag(info, "sendInitialEvents")))
 }
 
-fn lifetime(info: &RequestInfo, default: Duration) -> Result<Duration, ApiError> {
+fn watch_timeout(info: &RequestInfo, default: Duration) -> Result<Duration, ApiError> {
     let requested = query::number(info, "timeoutSeconds")?.and_then(|seconds| u64::try_from(seconds).ok());
     if let Some(seconds) = requested.filter(|seconds| *seconds > 0) {
         return Ok(Duration::from_secs(seconds.min(MAX_TIMEOUT_SECONDS)));
     }
-    let spread = meta::random() % 1000;
-    Ok(default + default.mul_f64(f64::from(u32::try_from(spread).unwrap_or(0)) / 1000.0))
+    let jitter_permille = meta::random() % 1000;
+    Ok(default + default.mul_f64(f64::from(u32::try_from(jitter_permille).unwrap_or(0)) / 1000.0))
 }

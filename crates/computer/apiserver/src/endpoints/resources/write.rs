@@ -1,12 +1,12 @@
 //! The `create`, `update`, `delete` and `deletecollection` verbs.
 
 use super::accept::Accept;
-use super::call::Call;
+use super::call::ResourceCall;
 use super::{options, render};
 use crate::http_util::respond::with_warnings;
-use crate::registry::conventions::{self, returns_object};
+use crate::registry::conventions::{self, delete_returns_object};
 use crate::registry::delete::DeleteOptions;
-use crate::registry::field_manager::Tracking;
+use crate::registry::field_manager::FieldTracking;
 use crate::request::{ResourceRequest, query};
 use crate::storage::{Part, Target, meta};
 use apimachinery::status::ApiError;
@@ -14,25 +14,29 @@ use controller_runtime::Body;
 use http::{Response, StatusCode};
 use serde_json::json;
 
-pub(super) async fn create(call: &Call<'_>) -> Result<Response<Body>, ApiError> {
+pub(super) async fn create(call: &ResourceCall<'_>) -> Result<Response<Body>, ApiError> {
     let dry_run = query::dry_run(call.info)?;
     let manager = call.update_manager()?;
     let input = call.read_object()?;
-    render::write_result(call, call.registry.create(call, input, Tracking::Update(&manager), dry_run).await?)
+    render::write_result(call, call.registry.create(call, input, FieldTracking::Update(&manager), dry_run).await?)
 }
 
-pub(super) async fn update(call: &Call<'_>, target: &Target<'_>, part: Part) -> Result<Response<Body>, ApiError> {
+pub(super) async fn update(
+    call: &ResourceCall<'_>,
+    target: &Target<'_>,
+    part: Part,
+) -> Result<Response<Body>, ApiError> {
     let dry_run = query::dry_run(call.info)?;
     let manager = call.update_manager()?;
     let input = call.read_object()?;
     render::write_result(call, call.registry.update(call, target, part, input, &manager, dry_run).await?)
 }
 
-pub(super) async fn delete(call: &Call<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
+pub(super) async fn delete(call: &ResourceCall<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
     let (options, mut warnings) = delete_options(call)?;
     let deleted = call.registry.delete(call, target, &options).await?;
     warnings.extend(deleted.warnings);
-    if !deleted.removed || returns_object(call.kind) {
+    if !deleted.removed || delete_returns_object(call.kind) {
         return render::object(StatusCode::OK, call.kind, call.info, call.headers, &deleted.object, &warnings);
     }
     let resource = call.kind.resource();
@@ -43,11 +47,14 @@ pub(super) async fn delete(call: &Call<'_>, target: &Target<'_>) -> Result<Respo
         details["group"] = resource.group.as_str().into();
     }
     let encoding = Accept::negotiate(call.headers, call.kind)?.encoding;
-    let response = render::plain(StatusCode::OK, encoding, &render::success(Some(details)))?;
+    let response = render::unconverted(StatusCode::OK, encoding, &render::success_status(Some(details)))?;
     Ok(with_warnings(response, &warnings))
 }
 
-pub(super) async fn delete_collection(call: &Call<'_>, request: &ResourceRequest) -> Result<Response<Body>, ApiError> {
+pub(super) async fn delete_collection(
+    call: &ResourceCall<'_>,
+    request: &ResourceRequest,
+) -> Result<Response<Body>, ApiError> {
     let (options, warnings) = delete_options(call)?;
     let selection = options::selection(call.kind, request, call.info)?;
     let list = options::list_options(call.info)?;
@@ -57,15 +64,15 @@ pub(super) async fn delete_collection(call: &Call<'_>, request: &ResourceRequest
         "kind": format!("{}List", gvk.kind), "apiVersion": gvk.api_version(),
         "metadata": {"resourceVersion": call.registry.store().revision().to_string()}, "items": items,
     });
-    let response = render::plain(StatusCode::OK, Accept::negotiate(call.headers, call.kind)?.encoding, &list)?;
+    let response = render::unconverted(StatusCode::OK, Accept::negotiate(call.headers, call.kind)?.encoding, &list)?;
     Ok(with_warnings(response, &warnings))
 }
 
 /// Parses `DeleteOptions` from the query and the optional body. Also returns warnings for the client.
-fn delete_options(call: &Call<'_>) -> Result<(DeleteOptions, Vec<String>), ApiError> {
+fn delete_options(call: &ResourceCall<'_>) -> Result<(DeleteOptions, Vec<String>), ApiError> {
     let mut options = DeleteOptions::from_query(call.info)?;
     if !call.body.is_empty() {
-        options.add(&call.parse_body("DeleteOptions")?.0)?;
+        options.merge_body(&call.parse_body("DeleteOptions")?.0)?;
     }
     let warning = conventions::default_propagation_warning(call.kind).filter(|_| !options.has_propagation_policy());
     Ok((options.clamp_grace_period(), warning.into_iter().collect()))

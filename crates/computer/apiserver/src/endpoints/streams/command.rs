@@ -23,8 +23,8 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-const V5: &str = "v5.channel.k8s.io";
-const V4: &str = "v4.channel.k8s.io";
+const PROTOCOL_V5: &str = "v5.channel.k8s.io";
+const PROTOCOL_V4: &str = "v4.channel.k8s.io";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verb {
@@ -47,7 +47,7 @@ impl ConnectHandler for RemoteCommand {
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let target = Target::new(context, &pod)?;
-        let options = options(context, self.verb)?;
+        let options = parse_options(context, self.verb)?;
         let container = target.container(context.info.query("container"))?;
         let node = target.node()?;
         if !websocket::is_requested(request.headers()) {
@@ -55,7 +55,7 @@ impl ConnectHandler for RemoteCommand {
                 "you must specify at least 1 of the protocols: Upgrade request required",
             ));
         }
-        let handshake = Handshake::new(&mut request, &[V5, V4])?;
+        let handshake = Handshake::new(&mut request, &[PROTOCOL_V5, PROTOCOL_V4])?;
         let verb = if self.verb == Verb::Exec { "exec" } else { "attach" };
         let (input, body) = mpsc::channel::<Bytes>(self.hub.options.queue);
         let body = stream::unfold(body, |mut body| async move {
@@ -72,16 +72,18 @@ impl ConnectHandler for RemoteCommand {
         let (cluster, node) = (target.cluster.to_owned(), node.to_owned());
         runtime::spawn(async move {
             let limits = hub.options;
-            let v5 = handshake.protocol == V5;
-            let end = async {
+            let is_v5 = handshake.protocol == PROTOCOL_V5;
+            let session = async {
                 let node_response = hub.send(&cluster, &node, request).await;
                 let socket = handshake.socket(limits.max_message_bytes).await?;
                 match node_response {
-                    Ok(node_response) => relay(socket, input, node_response.into_body(), v5, limits.idle_timeout).await,
-                    Err(why) => reject(socket, &why).await,
+                    Ok(node_response) => {
+                        relay(socket, input, node_response.into_body(), is_v5, limits.idle_timeout).await
+                    }
+                    Err(cause) => reject(socket, &cause).await,
                 }
             };
-            if let Err(error) = end.await {
+            if let Err(error) = session.await {
                 tracing::debug!(error = runtime::error_chain(&*error), "a remote command's connection ended");
             }
         });
@@ -90,7 +92,7 @@ impl ConnectHandler for RemoteCommand {
 }
 
 /// Reads `PodExecOptions` or `PodAttachOptions` from the query.
-fn options(context: &RequestContext, verb: Verb) -> Result<ExecOptions, ApiError> {
+fn parse_options(context: &RequestContext, verb: Verb) -> Result<ExecOptions, ApiError> {
     let command: Vec<String> =
         context.info.query.iter().filter(|(name, _)| name == "command").map(|(_, value)| value.clone()).collect();
     let options = ExecOptions {
@@ -113,9 +115,9 @@ fn options(context: &RequestContext, verb: Verb) -> Result<ExecOptions, ApiError
 }
 
 /// Sends an error on the error channel and closes the connection.
-async fn reject(mut socket: Socket, why: &ApiError) -> Result<(), BoxError> {
+async fn reject(mut socket: Socket, error: &ApiError) -> Result<(), BoxError> {
     let mut message = vec![Channel::Error as u8];
-    serde_json::to_writer(&mut message, &why.to_status())?;
+    serde_json::to_writer(&mut message, &error.to_status())?;
     socket.send(Message::Binary(message.into())).await?;
     let close = CloseFrame { code: CloseCode::Normal, reason: "".into() };
     socket.send(Message::Close(Some(close))).await?;
@@ -127,24 +129,24 @@ async fn relay(
     socket: Socket,
     input: mpsc::Sender<Bytes>,
     output: Incoming,
-    v5: bool,
-    idle: std::time::Duration,
+    is_v5: bool,
+    idle_timeout: std::time::Duration,
 ) -> Result<(), BoxError> {
     let (sink, source) = socket.split();
     // When either direction ends, the other is dropped, which closes both the WebSocket and the node's stream.
     tokio::select! {
-        end = to_client(sink, output, idle) => end,
-        end = to_node(source, input, v5) => match end {
+        result = relay_to_client(sink, output, idle_timeout) => result,
+        result = relay_to_node(source, input, is_v5) => match result {
             Ok(never) => match never {},
             Err(error) => Err(error),
         },
     }
 }
 
-async fn to_node(
+async fn relay_to_node(
     mut source: SplitStream<Socket>,
     input: mpsc::Sender<Bytes>,
-    v5: bool,
+    is_v5: bool,
 ) -> Result<std::convert::Infallible, BoxError> {
     loop {
         let message = source.next().await.ok_or("the client closed the connection")??;
@@ -158,26 +160,27 @@ async fn to_node(
         let channel = match channel {
             0 => Channel::Stdin,
             4 => Channel::Resize,
-            255 if v5 => Channel::Close,
+            255 if is_v5 => Channel::Close,
             _ => continue,
         };
         let payload = data.slice(1..);
         if payload.is_empty() {
             continue;
         }
+        // The frame header takes five bytes.
         let mut bytes = BytesMut::with_capacity(payload.len() + 5);
         Frame { channel, payload }.encode(&mut bytes);
         if input.send(bytes.freeze()).await.is_err() {
-            // The command has stopped reading. Its exit status arrives in `to_client`.
+            // The command has stopped reading. Its exit status arrives in `relay_to_client`.
             std::future::pending::<()>().await;
         }
     }
 }
 
-async fn to_client(
+async fn relay_to_client(
     mut sink: SplitSink<Socket, Message>,
     mut output: Incoming,
-    idle: std::time::Duration,
+    idle_timeout: std::time::Duration,
 ) -> Result<(), BoxError> {
     let mut buffer = BytesMut::new();
     loop {
@@ -185,15 +188,15 @@ async fn to_client(
             let mut message = BytesMut::with_capacity(frame.payload.len() + 1);
             message.extend_from_slice(&[frame.channel as u8]);
             message.extend_from_slice(&frame.payload);
-            let last = frame.channel == Channel::Error;
+            let is_exit_status = frame.channel == Channel::Error;
             sink.send(Message::Binary(message.freeze())).await?;
-            if last {
+            if is_exit_status {
                 let close = CloseFrame { code: CloseCode::Normal, reason: "".into() };
                 sink.send(Message::Close(Some(close))).await?;
                 return Ok(sink.close().await?);
             }
         }
-        let next = tokio::time::timeout(idle, output.frame()).await.map_err(|_| "idle for too long")?;
+        let next = tokio::time::timeout(idle_timeout, output.frame()).await.map_err(|_| "idle for too long")?;
         match next {
             Some(frame) => {
                 if let Ok(data) = frame?.into_data() {

@@ -1,4 +1,5 @@
-//! `GET pods/<name>/log`.
+//! The `log` subresource of Pods. Logs come from the Pod's node, or from a retained copy if the Pod has finished and
+//! its node is unavailable.
 
 use super::pod::{Target, flag};
 use crate::backends::tunnel::{TunnelHub, empty};
@@ -39,7 +40,7 @@ pub struct RetainedLog {
 
 impl RetainedLog {
     fn into_response(self) -> Result<Response<Body>, ApiError> {
-        let mut response = text(Full::from(self.text).map_err(|never| match never {}).boxed_unsync())?;
+        let mut response = text_response(Full::from(self.text).map_err(|never| match never {}).boxed_unsync())?;
         if self.truncated {
             response.headers_mut().append(header::WARNING, header::HeaderValue::from_static(TRUNCATED_WARNING));
         }
@@ -61,27 +62,27 @@ impl ConnectHandler for Log {
         _request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let target = Target::new(context, &pod)?;
-        let options = options(context)?;
+        let options = parse_options(context)?;
         let container = target.container(context.info.query("container"))?;
         // As in Kubernetes, an unscheduled Pod has an empty log.
-        let Some(node) = target.node else { return text(empty()) };
+        let Some(node) = target.node else { return text_response(empty()) };
         let path = target.path("logs", Some(&container), &options);
         let request = Request::get(path).body(empty()).map_err(ApiError::internal)?;
         let from_node = async {
             let node_response = self.hub.send(target.cluster, node, request).await?;
-            text(node_response.into_body().map_err(Into::into).boxed_unsync())
+            text_response(node_response.into_body().map_err(Into::into).boxed_unsync())
         };
         let is_finished = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
         let Some(retained) = self.retained.as_ref().filter(|_| is_finished) else { return from_node.await };
-        let from_copy = retained.read(target.cluster, target.uid, &container, &options);
+        let from_retained = retained.read(target.cluster, target.uid, &container, &options);
         // The node is preferred, because the copy may be truncated.
         if self.hub.is_connected(target.cluster, node) {
             return match from_node.await {
                 Ok(response) => Ok(response),
-                Err(error) => from_copy.await?.ok_or(error)?.into_response(),
+                Err(error) => from_retained.await?.ok_or(error)?.into_response(),
             };
         }
-        if let Some(log) = from_copy.await? {
+        if let Some(log) = from_retained.await? {
             return log.into_response();
         }
         // The node may be about to reconnect.
@@ -95,13 +96,13 @@ impl ConnectHandler for Log {
     }
 }
 
-fn text(body: Body) -> Result<Response<Body>, ApiError> {
+fn text_response(body: Body) -> Result<Response<Body>, ApiError> {
     Response::builder().header(header::CONTENT_TYPE, "text/plain").body(body).map_err(ApiError::internal)
 }
 
 /// Reads `PodLogOptions` from the query.
-fn options(context: &RequestContext) -> Result<LogOptions, ApiError> {
-    let number = |name: &str, min: u64| -> Result<Option<u64>, ApiError> {
+fn parse_options(context: &RequestContext) -> Result<LogOptions, ApiError> {
+    let integer_parameter = |name: &str, min: u64| -> Result<Option<u64>, ApiError> {
         let Some(value) = context.info.query(name) else { return Ok(None) };
         match value.parse::<u64>() {
             Ok(number) if number >= min => Ok(Some(number)),
@@ -118,10 +119,10 @@ fn options(context: &RequestContext) -> Result<LogOptions, ApiError> {
         follow: flag(context, "follow"),
         previous: flag(context, "previous"),
         timestamps: flag(context, "timestamps"),
-        tail_lines: number("tailLines", 0)?,
-        since_seconds: number("sinceSeconds", 1)?,
+        tail_lines: integer_parameter("tailLines", 0)?,
+        since_seconds: integer_parameter("sinceSeconds", 1)?,
         since_time,
-        limit_bytes: number("limitBytes", 1)?,
+        limit_bytes: integer_parameter("limitBytes", 1)?,
     };
     if options.since_seconds.is_some() && options.since_time.is_some() {
         return Err(ApiError::bad_request("at most one of `sinceTime` or `sinceSeconds` may be specified"));

@@ -5,7 +5,7 @@ use apimachinery::status::ApiError;
 use serde::Serialize;
 use serde_json::Value;
 
-const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+const DEFAULT_CONTAINER_ANNOTATION: &str = "kubectl.kubernetes.io/default-container";
 
 /// The Pod of a stream request.
 pub(super) struct Target<'a> {
@@ -23,13 +23,13 @@ impl<'a> Target<'a> {
         let ClusterScope::One(cluster) = &context.info.cluster else {
             return Err(ApiError::bad_request("a stream belongs to one cluster"));
         };
-        let text = |value: &'a Value| value.as_str().unwrap_or_default();
+        let string_or_empty = |value: &'a Value| value.as_str().unwrap_or_default();
         let metadata = &pod["metadata"];
         Ok(Self {
             cluster,
-            namespace: text(&metadata["namespace"]),
-            name: text(&metadata["name"]),
-            uid: text(&metadata["uid"]),
+            namespace: string_or_empty(&metadata["namespace"]),
+            name: string_or_empty(&metadata["name"]),
+            uid: string_or_empty(&metadata["uid"]),
             node: pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()),
             pod,
         })
@@ -47,21 +47,24 @@ impl<'a> Target<'a> {
             containers.iter().filter_map(|container| container["name"].as_str()).collect()
         };
         let containers = names("containers");
-        let inits = names("initContainers");
+        let init_containers = names("initContainers");
         if let Some(requested) = requested.filter(|requested| !requested.is_empty()) {
-            let known =
-                containers.iter().chain(&inits).chain(&names("ephemeralContainers")).any(|name| *name == requested);
-            return if known {
+            let exists = containers
+                .iter()
+                .chain(&init_containers)
+                .chain(&names("ephemeralContainers"))
+                .any(|name| *name == requested);
+            return if exists {
                 Ok(requested.to_owned())
             } else {
                 Err(ApiError::bad_request(format!("container {requested} is not valid for pod {}", self.name)))
             };
         }
-        let default = self.pod["metadata"]["annotations"][DEFAULT_CONTAINER].as_str();
+        let default = self.pod["metadata"]["annotations"][DEFAULT_CONTAINER_ANNOTATION].as_str();
         if let Some(default) = default.filter(|default| containers.contains(default)) {
             return Ok(default.to_owned());
         }
-        match (containers.as_slice(), inits.as_slice()) {
+        match (containers.as_slice(), init_containers.as_slice()) {
             ([only], _) => Ok((*only).to_owned()),
             ([], _) => Err(ApiError::bad_request(format!("a container name must be specified for pod {}", self.name))),
             (several, []) => Err(ApiError::bad_request(format!(
@@ -69,11 +72,11 @@ impl<'a> Target<'a> {
                 self.name,
                 several.join(" ")
             ))),
-            (several, inits) => Err(ApiError::bad_request(format!(
+            (several, init_containers) => Err(ApiError::bad_request(format!(
                 "a container name must be specified for pod {}, choose one of: [{}] or one of the init containers: [{}]",
                 self.name,
                 several.join(" "),
-                inits.join(" ")
+                init_containers.join(" ")
             ))),
         }
     }
@@ -104,7 +107,7 @@ fn percent_encode(text: &str) -> String {
     encoded
 }
 
-/// Reads a boolean query parameter as Kubernetes does: absent is false, present without value true.
+/// Parses a boolean query parameter as Kubernetes does. An absent parameter is false, and one without a value is true.
 pub(super) fn flag(context: &RequestContext, name: &str) -> bool {
     context.info.query(name).is_some_and(|value| !matches!(value, "false" | "0" | "f" | "F" | "False" | "FALSE"))
 }

@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_tungstenite::tungstenite::Message;
 
 /// Subprotocol of a WebSocket that carries SPDY (KEP-4006).
-const TUNNELLED: &str = "SPDY/3.1+portforward.k8s.io";
+const WEBSOCKET_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 const SPDY: &str = "SPDY/3.1";
 const PROTOCOL: &str = "portforward.k8s.io";
 const PROTOCOL_HEADER: HeaderName = HeaderName::from_static("x-stream-protocol-version");
@@ -35,7 +35,7 @@ struct Destination {
     hub: Arc<TunnelHub>,
     cluster: String,
     node: String,
-    /// `/portforward/<ns>/<pod>/<uid>`
+    /// The path of the tunnel request: `/portforward/<namespace>/<pod>/<uid>`.
     path: String,
     pod: String,
 }
@@ -58,23 +58,24 @@ impl ConnectHandler for PortForward {
         });
         let limits = self.0.options;
         if websocket::is_requested(request.headers()) {
-            let handshake = Handshake::new(&mut request, &[TUNNELLED])?;
+            let handshake = Handshake::new(&mut request, &[WEBSOCKET_PROTOCOL])?;
             let response = handshake.response();
-            spawn(async move {
+            spawn_session(async move {
                 let socket = handshake.socket(limits.max_message_bytes).await?;
-                let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
+                let (spdy_pipe, websocket_pipe) = tokio::io::duplex(PIPE_BYTES);
                 tokio::select! {
-                    end = pump(socket, theirs) => end,
-                    end = destination.serve(ours) => end,
+                    result = bridge_websocket(socket, websocket_pipe) => result,
+                    result = destination.serve(spdy_pipe) => result,
                 }
             });
             return Ok(response);
         }
-        let text = |name: HeaderName| request.headers().get(name).and_then(|value| value.to_str().ok());
-        if !text(header::UPGRADE).is_some_and(|value| value.eq_ignore_ascii_case(SPDY)) {
+        let header_value = |name: HeaderName| request.headers().get(name).and_then(|value| value.to_str().ok());
+        if !header_value(header::UPGRADE).is_some_and(|value| value.eq_ignore_ascii_case(SPDY)) {
             return Err(ApiError::bad_request("Upgrade request required"));
         }
-        if text(PROTOCOL_HEADER).is_some_and(|value| value.split(',').all(|one| one.trim() != PROTOCOL)) {
+        if header_value(PROTOCOL_HEADER).is_some_and(|value| value.split(',').all(|offered| offered.trim() != PROTOCOL))
+        {
             return Err(ApiError::new(
                 403,
                 "Forbidden",
@@ -82,12 +83,12 @@ impl ConnectHandler for PortForward {
             ));
         }
         let upgrade = hyper::upgrade::on(&mut request);
-        spawn(async move { destination.serve(TokioIo::new(upgrade.await?)).await });
+        spawn_session(async move { destination.serve(TokioIo::new(upgrade.await?)).await });
         Ok(switching_protocols(SPDY, &[(PROTOCOL_HEADER, PROTOCOL)]))
     }
 }
 
-fn spawn(work: impl Future<Output = Result<(), BoxError>> + Send + 'static) {
+fn spawn_session(work: impl Future<Output = Result<(), BoxError>> + Send + 'static) {
     runtime::spawn(async move {
         if let Err(error) = work.await {
             tracing::debug!(error = runtime::error_chain(&*error), "a port-forward's connection ended");
@@ -96,10 +97,10 @@ fn spawn(work: impl Future<Output = Result<(), BoxError>> + Send + 'static) {
 }
 
 /// Copies bytes between a WebSocket and `pipe` in both directions.
-async fn pump(socket: Socket, pipe: DuplexStream) -> Result<(), BoxError> {
+async fn bridge_websocket(socket: Socket, pipe: DuplexStream) -> Result<(), BoxError> {
     let (mut sink, mut source) = socket.split();
     let (mut reader, mut writer) = tokio::io::split(pipe);
-    let inward = async {
+    let from_client = async {
         while let Some(message) = source.next().await {
             match message? {
                 Message::Binary(data) => writer.write_all(&data).await?,
@@ -109,18 +110,18 @@ async fn pump(socket: Socket, pipe: DuplexStream) -> Result<(), BoxError> {
         }
         Ok(())
     };
-    let outward = async {
+    let to_client = async {
         let mut buffer = vec![0; PIPE_BYTES];
         loop {
-            let read = reader.read(&mut buffer).await?;
-            if read == 0 {
+            let length = reader.read(&mut buffer).await?;
+            if length == 0 {
                 sink.close().await?;
                 return Ok(());
             }
-            sink.send(Message::Binary(Bytes::copy_from_slice(&buffer[..read]))).await?;
+            sink.send(Message::Binary(Bytes::copy_from_slice(&buffer[..length]))).await?;
         }
     };
-    tokio::select! { end = inward => end, end = outward => end }
+    tokio::select! { result = from_client => result, result = to_client => result }
 }
 
 impl Destination {
@@ -130,25 +131,29 @@ impl Destination {
         IO: tokio::io::AsyncRead + tokio::io::AsyncWrite,
     {
         let limits = self.hub.options;
-        let (accept, mut accepted) = mpsc::channel::<SpdyStream>(limits.queue);
-        let session = Session { max_streams: 2 * limits.max_forwards, queue: limits.queue, idle: limits.idle_timeout };
-        let forwards = Arc::new(Semaphore::new(limits.max_forwards));
+        let (stream_sender, mut stream_receiver) = mpsc::channel::<SpdyStream>(limits.queue);
+        let session = Session {
+            max_streams: 2 * limits.max_forwards,
+            queue_capacity: limits.queue,
+            idle_timeout: limits.idle_timeout,
+        };
+        let forward_permits = Arc::new(Semaphore::new(limits.max_forwards));
         let mut tasks = tokio::task::JoinSet::new();
         let dispatch = async {
             // Error streams by request ID. The client opens each one before its data stream.
-            let mut waiting: HashMap<String, SpdyStream> = HashMap::new();
-            while let Some(stream) = accepted.recv().await {
-                let id = stream.header("requestid").or(stream.header("port")).unwrap_or_default().to_owned();
+            let mut error_streams: HashMap<String, SpdyStream> = HashMap::new();
+            while let Some(stream) = stream_receiver.recv().await {
+                let request_id = stream.header("requestid").or(stream.header("port")).unwrap_or_default().to_owned();
                 match stream.header("streamtype") {
-                    Some("error") if waiting.len() < limits.max_forwards => {
-                        waiting.insert(id, stream);
+                    Some("error") if error_streams.len() < limits.max_forwards => {
+                        error_streams.insert(request_id, stream);
                     }
                     Some("data") => {
-                        let Some(error) = waiting.remove(&id) else {
+                        let Some(error) = error_streams.remove(&request_id) else {
                             stream.output().finish().await;
                             continue;
                         };
-                        let permit = forwards.clone().acquire_owned().await?;
+                        let permit = forward_permits.clone().acquire_owned().await?;
                         let this = self.clone();
                         tasks.spawn(async move {
                             this.forward(stream, error).await;
@@ -162,19 +167,21 @@ impl Destination {
             Ok::<(), BoxError>(())
         };
         // Returning drops the tasks, which closes their connections.
-        tokio::select! { end = session.serve(io, accept) => end, end = dispatch => end }
+        tokio::select! { result = session.serve(io, stream_sender) => result, result = dispatch => result }
     }
 
     /// Forwards one connection, and reports a failure on its error stream.
-    async fn forward(&self, data: SpdyStream, error: SpdyStream) {
-        let output = data.output();
-        let failure = self.relay(data).await.err();
+    async fn forward(&self, data_stream: SpdyStream, error_stream: SpdyStream) {
+        let output = data_stream.output();
+        let failure = self.relay(data_stream).await.err();
         output.finish().await;
-        let errors = error.output();
-        if let Some(why) = failure {
-            errors.send(Bytes::from(format!("error forwarding port to pod {}: {}", self.pod, why.message))).await;
+        let error_output = error_stream.output();
+        if let Some(message) = failure {
+            error_output
+                .send(Bytes::from(format!("error forwarding port to pod {}: {}", self.pod, message.message)))
+                .await;
         }
-        errors.finish().await;
+        error_output.finish().await;
     }
 
     async fn relay(&self, data: SpdyStream) -> Result<(), ApiError> {

@@ -22,7 +22,7 @@ pub(super) struct Handshake {
 
 /// Whether the headers request a WebSocket upgrade.
 pub(super) fn is_requested(headers: &HeaderMap) -> bool {
-    let has = |name: HeaderName, token: &str| {
+    let has_token = |name: HeaderName, token: &str| {
         headers
             .get_all(name)
             .iter()
@@ -30,30 +30,31 @@ pub(super) fn is_requested(headers: &HeaderMap) -> bool {
             .flat_map(|value| value.split(','))
             .any(|value| value.trim().eq_ignore_ascii_case(token))
     };
-    has(header::UPGRADE, "websocket") && has(header::CONNECTION, "upgrade")
+    has_token(header::UPGRADE, "websocket") && has_token(header::CONNECTION, "upgrade")
 }
 
 impl Handshake {
-    /// Validates the request, and selects the first subprotocol in `offered` that the client supports.
-    pub(super) fn new(request: &mut Request<Body>, offered: &[&str]) -> Result<Self, ApiError> {
+    /// Validates the request, and selects the first subprotocol in `server_protocols` that the client supports.
+    pub(super) fn new(request: &mut Request<Body>, server_protocols: &[&str]) -> Result<Self, ApiError> {
         let headers = request.headers();
-        let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-        if text(header::SEC_WEBSOCKET_VERSION) != Some("13") {
+        let header_value = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+        if header_value(header::SEC_WEBSOCKET_VERSION) != Some("13") {
             return Err(ApiError::bad_request("unsupported WebSocket version: expected 13"));
         }
-        let key =
-            text(header::SEC_WEBSOCKET_KEY).ok_or_else(|| ApiError::bad_request("Sec-WebSocket-Key is missing"))?;
-        let supported: Vec<&str> = headers
+        let key = header_value(header::SEC_WEBSOCKET_KEY)
+            .ok_or_else(|| ApiError::bad_request("Sec-WebSocket-Key is missing"))?;
+        let client_protocols: Vec<&str> = headers
             .get_all(header::SEC_WEBSOCKET_PROTOCOL)
             .iter()
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(',').map(str::trim))
             .collect();
-        let protocol = offered.iter().find(|protocol| supported.contains(protocol)).ok_or_else(|| {
-            ApiError::bad_request(format!(
-                "unable to negotiate protocol: client supports {supported:?}, server {offered:?}"
-            ))
-        })?;
+        let protocol =
+            server_protocols.iter().find(|protocol| client_protocols.contains(protocol)).ok_or_else(|| {
+                ApiError::bad_request(format!(
+                    "unable to negotiate protocol: client supports {client_protocols:?}, server {server_protocols:?}"
+                ))
+            })?;
         let (protocol, accept) = ((*protocol).to_owned(), accept_key(key));
         Ok(Self { protocol, accept, upgrade: hyper::upgrade::on(request) })
     }

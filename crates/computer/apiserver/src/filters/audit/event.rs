@@ -99,8 +99,8 @@ impl Event {
             verb: audit_request.info.verb.clone(),
             user: user_json(audit_request.user),
             impersonated_user: None,
-            sources: sources(audit_request.headers, audit_request.address),
-            user_agent: text(audit_request.headers, "user-agent").unwrap_or_default(),
+            sources: source_ips(audit_request.headers, audit_request.address),
+            user_agent: truncated_header(audit_request.headers, "user-agent").unwrap_or_default(),
             object_ref: reference,
             response_status: None,
             request_object: None,
@@ -112,7 +112,7 @@ impl Event {
     }
 
     /// Advances the event to `stage` and serializes it as one line.
-    pub(super) fn line(&mut self, stage: Stage) -> Vec<u8> {
+    pub(super) fn serialize_stage(&mut self, stage: Stage) -> Vec<u8> {
         self.stage = stage;
         if stage != Stage::RequestReceived {
             self.stage_timestamp = now();
@@ -126,16 +126,16 @@ impl Event {
 
 /// The audit ID of a request: its `Audit-ID` header, or a new UUID.
 pub(crate) fn id(headers: &HeaderMap) -> String {
-    let given = text(headers, "audit-id").filter(|id| !id.is_empty() && id.len() <= 64);
-    given.unwrap_or_else(|| uuid::Uuid::new_v4().to_string())
+    let from_client = truncated_header(headers, "audit-id").filter(|id| !id.is_empty() && id.len() <= 64);
+    from_client.unwrap_or_else(|| uuid::Uuid::new_v4().to_string())
 }
 
 /// The source IPs of a request: those in proxy headers first, then the peer address.
-fn sources(headers: &HeaderMap, address: Option<IpAddr>) -> Vec<String> {
-    let named = ["x-forwarded-for", "x-real-ip"].into_iter().filter_map(|name| text(headers, name));
-    let named: Vec<IpAddr> = named.flat_map(|list| parse_all(&list)).collect();
+fn source_ips(headers: &HeaderMap, address: Option<IpAddr>) -> Vec<String> {
+    let forwarded = ["x-forwarded-for", "x-real-ip"].into_iter().filter_map(|name| truncated_header(headers, name));
+    let forwarded: Vec<IpAddr> = forwarded.flat_map(|list| parse_addresses(&list)).collect();
     let mut sources: Vec<String> = Vec::new();
-    for address in named.into_iter().chain(address) {
+    for address in forwarded.into_iter().chain(address) {
         let address = address.to_canonical().to_string();
         if !sources.contains(&address) {
             sources.push(address);
@@ -144,11 +144,11 @@ fn sources(headers: &HeaderMap, address: Option<IpAddr>) -> Vec<String> {
     sources
 }
 
-fn parse_all(list: &str) -> Vec<IpAddr> {
+fn parse_addresses(list: &str) -> Vec<IpAddr> {
     list.split(',').filter_map(|address| address.trim().parse().ok()).collect()
 }
 
-fn text(headers: &HeaderMap, name: &str) -> Option<String> {
+fn truncated_header(headers: &HeaderMap, name: &str) -> Option<String> {
     let text = headers.get(name)?.to_str().ok()?;
     Some(text.chars().take(MAX_HEADER_CHARS).collect())
 }

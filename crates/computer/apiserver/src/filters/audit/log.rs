@@ -19,8 +19,8 @@ pub(crate) struct Log {
     lines: mpsc::UnboundedSender<Line>,
     /// One permit per byte of free queue capacity. This bounds the channel.
     free_bytes: Arc<Semaphore>,
-    capacity: u32,
-    timeout: Duration,
+    capacity_bytes: u32,
+    queue_timeout: Duration,
     lost: Arc<AtomicU64>,
 }
 
@@ -34,47 +34,48 @@ impl Log {
     /// Opens the file for appending and starts the writer thread.
     pub(crate) fn open(options: &Options) -> io::Result<Self> {
         let mut file = RotatingFile::open(options)?;
-        let (lines, mut waiting) = mpsc::unbounded_channel::<Line>();
-        let capacity = u32::try_from(options.queue_bytes).unwrap_or(u32::MAX >> 3).max(1);
+        let (lines, mut receiver) = mpsc::unbounded_channel::<Line>();
+        let capacity_bytes = u32::try_from(options.queue_bytes).unwrap_or(u32::MAX >> 3).max(1);
         let lost = Arc::new(AtomicU64::new(0));
-        let missed = Arc::clone(&lost);
+        let lost_counter = Arc::clone(&lost);
         std::thread::Builder::new().name("audit log".into()).spawn(move || {
             let mut batch = Vec::with_capacity(MAX_BATCH_LINES);
-            while waiting.blocking_recv_many(&mut batch, MAX_BATCH_LINES) > 0 {
-                let failed = file.write(&batch).err();
-                let unwritten = if failed.is_some() { batch.len() as u64 } else { 0 };
-                let lost = missed.swap(0, Ordering::Relaxed) + unwritten;
+            while receiver.blocking_recv_many(&mut batch, MAX_BATCH_LINES) > 0 {
+                let write_error = file.write(&batch).err();
+                let unwritten = if write_error.is_some() { batch.len() as u64 } else { 0 };
+                let lost = lost_counter.swap(0, Ordering::Relaxed) + unwritten;
                 if lost > 0 {
-                    let error = failed.map(|error| error.to_string()).unwrap_or_default();
+                    let error = write_error.map(|error| error.to_string()).unwrap_or_default();
                     tracing::error!(lost, error, "audit events could not be written");
                 }
                 batch.clear();
             }
         })?;
-        let free_bytes = Arc::new(Semaphore::new(capacity as usize));
-        Ok(Self { lines, free_bytes, capacity, timeout: options.patience, lost })
+        let free_bytes = Arc::new(Semaphore::new(capacity_bytes as usize));
+        let queue_timeout = options.patience;
+        Ok(Self { lines, free_bytes, capacity_bytes, queue_timeout, lost })
     }
 
     /// Queues a line, waiting for capacity. On timeout, the line is dropped and counted as lost.
     pub(crate) async fn write(&self, text: Vec<u8>) {
-        let permit = Arc::clone(&self.free_bytes).acquire_many_owned(self.size(&text));
-        let permit = tokio::time::timeout(self.timeout, permit).await.ok().and_then(Result::ok);
+        let permit = Arc::clone(&self.free_bytes).acquire_many_owned(self.permits_for(&text));
+        let permit = tokio::time::timeout(self.queue_timeout, permit).await.ok().and_then(Result::ok);
         self.send(text, permit);
     }
 
     /// Queues a line without waiting. If the queue is full, the line is dropped and counted as lost.
     pub(crate) fn try_write(&self, text: Vec<u8>) {
-        let permit = Arc::clone(&self.free_bytes).try_acquire_many_owned(self.size(&text)).ok();
+        let permit = Arc::clone(&self.free_bytes).try_acquire_many_owned(self.permits_for(&text)).ok();
         self.send(text, permit);
     }
 
     /// Waits until the queue is empty or the timeout expires.
     pub(crate) async fn flush(&self) {
-        let _ = tokio::time::timeout(self.timeout, self.free_bytes.acquire_many(self.capacity)).await;
+        let _ = tokio::time::timeout(self.queue_timeout, self.free_bytes.acquire_many(self.capacity_bytes)).await;
     }
 
-    fn size(&self, text: &[u8]) -> u32 {
-        u32::try_from(text.len()).unwrap_or(u32::MAX).min(self.capacity)
+    fn permits_for(&self, text: &[u8]) -> u32 {
+        u32::try_from(text.len()).unwrap_or(u32::MAX).min(self.capacity_bytes)
     }
 
     fn send(&self, text: Vec<u8>, permit: Option<OwnedSemaphorePermit>) {
@@ -90,7 +91,7 @@ impl Log {
 struct RotatingFile {
     path: PathBuf,
     file: File,
-    size: u64,
+    size_bytes: u64,
     max_bytes: u64,
     max_backups: usize,
 }
@@ -98,16 +99,16 @@ struct RotatingFile {
 impl RotatingFile {
     fn open(options: &Options) -> io::Result<Self> {
         let file = open(&options.log)?;
-        let size = file.metadata()?.len();
+        let size_bytes = file.metadata()?.len();
         let (max_bytes, max_backups) = (options.max_bytes.max(1), options.max_backups);
-        Ok(Self { path: options.log.clone(), file, size, max_bytes, max_backups })
+        Ok(Self { path: options.log.clone(), file, size_bytes, max_bytes, max_backups })
     }
 
     fn write(&mut self, lines: &[Line]) -> io::Result<()> {
         let mut buffer = Vec::new();
         for line in lines {
-            let size = (buffer.len() + line.text.len()) as u64;
-            if self.size + size > self.max_bytes && self.size + buffer.len() as u64 > 0 {
+            let size_bytes = (buffer.len() + line.text.len()) as u64;
+            if self.size_bytes + size_bytes > self.max_bytes && self.size_bytes + buffer.len() as u64 > 0 {
                 self.append(&buffer)?;
                 buffer.clear();
                 self.rotate()?;
@@ -119,17 +120,17 @@ impl RotatingFile {
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)?;
-        self.size += bytes.len() as u64;
+        self.size_bytes += bytes.len() as u64;
         Ok(())
     }
 
     /// Renames `audit.log` to `audit-<time>.log`, opens a new file, and deletes the oldest backups.
     fn rotate(&mut self) -> io::Result<()> {
         let time = jiff::Timestamp::now().strftime("%Y-%m-%dT%H-%M-%S%.6f").to_string();
-        let (stem, extension) = self.name();
+        let (stem, extension) = self.stem_and_extension();
         std::fs::rename(&self.path, self.path.with_file_name(format!("{stem}-{time}{extension}")))?;
         self.file = open(&self.path)?;
-        self.size = 0;
+        self.size_bytes = 0;
         let mut backups = self.backups()?;
         backups.sort();
         let surplus = backups.len().saturating_sub(self.max_backups);
@@ -137,7 +138,7 @@ impl RotatingFile {
     }
 
     /// The file's stem and extension. A backup has its timestamp between them.
-    fn name(&self) -> (String, String) {
+    fn stem_and_extension(&self) -> (String, String) {
         let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
         let extension = text(self.path.extension());
         let extension = if extension.is_empty() { extension } else { format!(".{extension}") };
@@ -146,9 +147,10 @@ impl RotatingFile {
 
     fn backups(&self) -> io::Result<Vec<PathBuf>> {
         let directory = self.path.parent().filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let (stem, extension) = self.name();
+        let (stem, extension) = self.stem_and_extension();
         let is_backup = |name: &str| {
             let time = name.strip_prefix(&stem).and_then(|rest| rest.strip_prefix('-')?.strip_suffix(&extension));
+            // The timestamp that `rotate` writes has 26 characters.
             time.is_some_and(|time| time.len() == 26 && time.bytes().all(|byte| !byte.is_ascii_lowercase()))
         };
         let entries = std::fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;

@@ -97,7 +97,7 @@ impl Policy {
             return Err("loaded illegal policy with 0 rules".to_owned());
         }
         for (index, rule) in policy.rules.iter().enumerate() {
-            rule.check().map_err(|why| format!("rules[{index}].{why}"))?;
+            rule.validate().map_err(|cause| format!("rules[{index}].{cause}"))?;
         }
         Ok(policy)
     }
@@ -109,7 +109,7 @@ impl Policy {
             return Decision { level: Level::None, omit_stages: Vec::new(), omit_managed_fields: false };
         };
         Decision {
-            level: if is_secret(attributes) { rule.level.min(Level::Metadata) } else { rule.level },
+            level: if contains_credentials(attributes) { rule.level.min(Level::Metadata) } else { rule.level },
             omit_stages: self.omit_stages.iter().chain(&rule.omit_stages).copied().collect(),
             omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
         }
@@ -117,7 +117,7 @@ impl Policy {
 }
 
 /// Whether the objects of a request hold credentials.
-fn is_secret(attributes: &Attributes) -> bool {
+fn contains_credentials(attributes: &Attributes) -> bool {
     matches!(
         (attributes.group.as_str(), attributes.resource.as_str()),
         ("", "secrets") | ("authentication.k8s.io", "tokenreviews")
@@ -125,7 +125,7 @@ fn is_secret(attributes: &Attributes) -> bool {
 }
 
 impl Rule {
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         if !self.paths.is_empty() && (!self.resources.is_empty() || !self.namespaces.is_empty()) {
             return Err("nonResourceURLs: Invalid value: rules cannot apply to both regular resources and \
                         non-resource URLs"
@@ -145,8 +145,9 @@ impl Rule {
                 ));
             }
         }
-        let named = self.resources.iter().find(|one| !one.resource_names.is_empty() && one.resources.is_empty());
-        if named.is_some() {
+        let without_resources =
+            self.resources.iter().find(|entry| !entry.resource_names.is_empty() && entry.resources.is_empty());
+        if without_resources.is_some() {
             return Err(
                 "resources.resourceNames: Invalid value: using resourceNames requires at least one resource".to_owned()
             );
@@ -155,9 +156,9 @@ impl Rule {
     }
 
     fn matches(&self, user: &UserInfo, attributes: &Attributes) -> bool {
-        let listed = |list: &[String], word: &String| list.is_empty() || list.contains(word);
-        if !listed(&self.users, &user.name)
-            || !listed(&self.verbs, &attributes.verb)
+        let is_listed = |list: &[String], value: &String| list.is_empty() || list.contains(value);
+        if !is_listed(&self.users, &user.name)
+            || !is_listed(&self.verbs, &attributes.verb)
             || !(self.user_groups.is_empty() || self.user_groups.iter().any(|group| user.in_group(group)))
         {
             return false;
@@ -173,7 +174,7 @@ impl Rule {
             Some(_) => false,
             None => {
                 self.paths.is_empty()
-                    && listed(&self.namespaces, &attributes.namespace)
+                    && is_listed(&self.namespaces, &attributes.namespace)
                     && (self.resources.is_empty()
                         || self.resources.iter().any(|resources| resources.matches(attributes)))
             }
@@ -183,15 +184,16 @@ impl Rule {
 
 impl GroupResources {
     fn matches(&self, attributes: &Attributes) -> bool {
-        let named = self.resource_names.is_empty() || self.resource_names.contains(&attributes.name);
-        let full = attributes.full_resource();
-        let listed = |pattern: &String| match pattern.split_once('/') {
-            _ if *pattern == full || pattern == "*" => true,
+        let name_matches = self.resource_names.is_empty() || self.resource_names.contains(&attributes.name);
+        let full_resource = attributes.full_resource();
+        let is_listed = |pattern: &String| match pattern.split_once('/') {
+            _ if *pattern == full_resource || pattern == "*" => true,
             Some(("*", subresource)) => !attributes.subresource.is_empty() && attributes.subresource == subresource,
             Some((resource, "*")) => attributes.resource == resource,
             _ => false,
         };
-        self.group == attributes.group && (self.resources.is_empty() || named && self.resources.iter().any(listed))
+        self.group == attributes.group
+            && (self.resources.is_empty() || name_matches && self.resources.iter().any(is_listed))
     }
 }
 

@@ -1,7 +1,7 @@
 //! APIServices: rejects reserved groups, and provides the reads and the status write that the aggregator needs.
 
 use super::crds::check_group_not_reserved;
-use crate::registry::field_manager::Tracking;
+use crate::registry::field_manager::FieldTracking;
 use crate::registry::{Registry, Strategy, WriteContext};
 use crate::storage::encoding::Stored;
 use crate::storage::{Kind, LogicalClusterRecord, Target, keys, store_error};
@@ -32,17 +32,23 @@ fn api_service_kind(registry: &Registry) -> Result<&Arc<Kind>, ApiError> {
 /// Reads an APIService by name.
 pub(crate) async fn get(
     registry: &Registry,
-    record: &LogicalClusterRecord,
+    cluster_record: &LogicalClusterRecord,
     name: &str,
 ) -> Result<Option<Value>, ApiError> {
-    let target = Target { record, kind: api_service_kind(registry)?, namespace: None, name };
-    Ok(registry.storage().slot(&target).await?.value)
+    let target = Target { record: cluster_record, kind: api_service_kind(registry)?, namespace: None, name };
+    Ok(registry.storage().read_state(&target).await?.value)
 }
 
 /// Lists a cluster's stored APIServices. Those of the base layer are skipped, because they are all local.
-pub(crate) async fn list_stored(registry: &Registry, record: &LogicalClusterRecord) -> Result<Vec<Value>, ApiError> {
-    let range =
-        KeyRange::prefix(keys::cluster_prefix(api_service_kind(registry)?.storage_resource(), &record.name, None));
+pub(crate) async fn list_stored(
+    registry: &Registry,
+    cluster_record: &LogicalClusterRecord,
+) -> Result<Vec<Value>, ApiError> {
+    let range = KeyRange::prefix(keys::cluster_prefix(
+        api_service_kind(registry)?.storage_resource(),
+        &cluster_record.name,
+        None,
+    ));
     let found = registry.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
     let mut services = Vec::with_capacity(found.entries.len());
     for entry in found.entries {
@@ -56,12 +62,12 @@ pub(crate) async fn list_stored(registry: &Registry, record: &LogicalClusterReco
 /// Sets the `Available` condition. Fails with 404 if the APIService has been deleted.
 pub(crate) async fn set_available(
     registry: &Registry,
-    record: &LogicalClusterRecord,
+    cluster_record: &LogicalClusterRecord,
     name: &str,
     condition: &Value,
 ) -> Result<(), ApiError> {
-    let target = Target { record, kind: api_service_kind(registry)?, namespace: None, name };
-    let changed = registry.modify(&target, false, &Tracking::Internal, |object, _| {
+    let target = Target { record: cluster_record, kind: api_service_kind(registry)?, namespace: None, name };
+    let update = registry.modify(&target, false, &FieldTracking::Internal, |object, _| {
         let mut conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
         match conditions.iter_mut().find(|existing| existing["type"] == condition["type"]) {
             Some(existing) => *existing = condition.clone(),
@@ -70,5 +76,5 @@ pub(crate) async fn set_available(
         object["status"] = json!({"conditions": conditions});
         Ok(())
     });
-    changed.await.map(|_| ())
+    update.await.map(|_| ())
 }

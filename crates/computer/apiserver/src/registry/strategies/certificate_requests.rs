@@ -4,7 +4,7 @@
 //! needed.
 
 use crate::admission::RequestScope;
-use crate::pki::{self, Requested, Usage};
+use crate::pki::{self, ParsedCsr, Usage};
 use crate::registry::{Strategy, WriteContext};
 use crate::storage::{LogicalClusterRecord, Part, meta};
 use apimachinery::builtin::admission::signers;
@@ -41,9 +41,9 @@ impl Strategy for CertificateRequests {
     }
 }
 
-fn parse(request: &Value) -> Result<Requested, String> {
-    let pem = STANDARD.decode(meta::text(&request["spec"], "request")).map_err(|error| error.to_string())?;
-    pki::requested(&String::from_utf8_lossy(&pem)).map_err(|error| error.to_string())
+fn parse(request: &Value) -> Result<ParsedCsr, String> {
+    let pem = STANDARD.decode(meta::string_field(&request["spec"], "request")).map_err(|error| error.to_string())?;
+    pki::parse_csr(&String::from_utf8_lossy(&pem)).map_err(|error| error.to_string())
 }
 
 /// Records the requesting user in a new CSR, and checks its signature and subject.
@@ -61,20 +61,22 @@ fn admit_new(context: &WriteContext<'_>, request: &mut Value) -> Result<(), ApiE
         ApiError::invalid(signers::GROUP, &context.kind.gvk.kind, &name, &[error])
     })?;
     signers::check_subject(request, &parsed.subject)
-        .map_err(|why| ApiError::forbidden(signers::GROUP, &context.kind.resource().resource, &name, &why))
+        .map_err(|cause| ApiError::forbidden(signers::GROUP, &context.kind.resource().resource, &name, &cause))
 }
 
 /// Checks that the user may approve or sign for the CSR's signer, like the Kubernetes admission plugins
 /// `CertificateApproval` and `CertificateSigning`.
 fn check_signer_permission(scope: &RequestScope<'_>, part: Part, old: &Value, new: &Value) -> Result<(), String> {
-    let signer = meta::text(&old["spec"], "signerName");
-    let what = match part {
+    let signer = meta::string_field(&old["spec"], "signerName");
+    let verb = match part {
         Part::Edit(_) => "approve",
         Part::Status if new["status"] != old["status"] => "sign",
         _ => return Ok(()),
     };
     match scope.signer {
-        Some(own) if own != signer => Err(format!("user not permitted to {what} requests with signerName {signer:?}")),
+        Some(authorized_signer) if authorized_signer != signer => {
+            Err(format!("user not permitted to {verb} requests with signerName {signer:?}"))
+        }
         _ => Ok(()),
     }
 }
@@ -84,24 +86,29 @@ fn check_signer_permission(scope: &RequestScope<'_>, part: Part, old: &Value, ne
 fn sign_if_approved(context: &WriteContext<'_>, old: &Value, new: &mut Value, max_lifetime: Duration) {
     let now = meta::rfc3339(meta::now());
     set_condition_times(new, old, &now);
-    let approving = matches!(context.part, Part::Edit(_)) && !context.dry_run;
-    if !approving || !signers::is_due(new) {
+    let is_approval = matches!(context.part, Part::Edit(_)) && !context.dry_run;
+    if !is_approval || !signers::is_due(new) {
         return;
     }
     match sign(context.record, new, max_lifetime) {
         Ok(certificate) => signers::set_certificate(new, &certificate),
-        Err(why) => signers::fail(new, &why, &now),
+        Err(error) => signers::fail(new, &error, &now),
     }
 }
 
 fn set_condition_times(new: &mut Value, old: &Value, now: &str) {
     let existing = old["status"]["conditions"].as_array().cloned().unwrap_or_default();
     for condition in new["status"]["conditions"].as_array_mut().into_iter().flatten() {
-        let is = |existing: &&Value| existing["type"] == condition["type"] && existing["status"] == condition["status"];
-        let since = existing.iter().find(is).map(|existing| meta::text(existing, "lastTransitionTime").to_owned());
-        let since = since.filter(|since| !since.is_empty()).unwrap_or_else(|| now.to_owned());
-        for (field, time) in [("lastUpdateTime", now), ("lastTransitionTime", &since)] {
-            if meta::text(condition, field).is_empty() {
+        let has_same_status =
+            |existing: &&Value| existing["type"] == condition["type"] && existing["status"] == condition["status"];
+        let transition_time = existing
+            .iter()
+            .find(has_same_status)
+            .map(|existing| meta::string_field(existing, "lastTransitionTime").to_owned());
+        let transition_time =
+            transition_time.filter(|transition_time| !transition_time.is_empty()).unwrap_or_else(|| now.to_owned());
+        for (field, time) in [("lastUpdateTime", now), ("lastTransitionTime", &transition_time)] {
+            if meta::string_field(condition, field).is_empty() {
                 condition[field] = time.into();
             }
         }
@@ -109,19 +116,19 @@ fn set_condition_times(new: &mut Value, old: &Value, now: &str) {
 }
 
 /// Issues the requested certificate, and returns it as base64-encoded PEM.
-fn sign(record: &LogicalClusterRecord, request: &Value, max_lifetime: Duration) -> Result<String, String> {
-    let requested = parse(request)?;
-    signers::check(request, &requested.subject)?;
-    if requested.is_signed != Some(true) {
+fn sign(cluster_record: &LogicalClusterRecord, request: &Value, max_lifetime: Duration) -> Result<String, String> {
+    let csr = parse(request)?;
+    signers::check(request, &csr.subject)?;
+    if csr.is_signed != Some(true) {
         return Err("keys of this type are not supported".into());
     }
-    if !requested.is_plain {
+    if !csr.is_plain {
         // An ambiguous subject could be read as a different user.
         return Err("the subject must have one common name, and names must be text".into());
     }
     let usages = request["spec"]["usages"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let usages: Vec<Usage> = usages.filter_map(Usage::parse).collect();
     let lifetime = signers::lifetime(request, max_lifetime);
-    let certificate = record.authority.grant(&requested, &usages, lifetime).map_err(|error| error.to_string())?;
+    let certificate = cluster_record.authority.sign_csr(&csr, &usages, lifetime).map_err(|error| error.to_string())?;
     Ok(STANDARD.encode(pki::certificate_pem(&certificate)))
 }

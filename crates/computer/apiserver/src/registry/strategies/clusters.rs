@@ -13,7 +13,7 @@ use serde_json::Value;
 
 #[derive(Debug)]
 pub(super) struct Clusters {
-    /// See [`Options::hosts`](crate::registry::Options::hosts).
+    /// The resource that represents clusters, from [`Options::hosts`](crate::registry::Options::hosts).
     pub(super) resource: Option<GroupResource>,
 }
 
@@ -36,17 +36,17 @@ impl Strategy for Clusters {
         if old.is_some() || transaction.target.record.kind != LogicalClusterKind::Workspace {
             return Ok(());
         }
-        let Target { record, name, .. } = transaction.target;
+        let Target { record: cluster_record, name, .. } = transaction.target;
         let in_account = admit_one_more(transaction, "cluster", |limits| limits.clusters).await?;
-        let account = in_account.then_some(record.name.as_str());
+        let account = in_account.then_some(cluster_record.name.as_str());
         // If the name was ever used, the transaction conflicts and the registry retries with a new UID.
-        let logical = logical_cluster_name(account, name, meta::field(new, "uid"));
-        transaction.create_logical_cluster(&logical, LogicalClusterKind::Cluster)?;
+        let logical_name = logical_cluster_name(account, name, meta::field(new, "uid"));
+        transaction.create_logical_cluster(&logical_name, LogicalClusterKind::Cluster)?;
         if let Some(account) = account {
-            transaction.txn.ops.push(Key::Cluster { account, name }.put(&logical)?);
+            transaction.txn.ops.push(Key::Cluster { account, name }.put(&logical_name)?);
         }
         meta::add_finalizer(new, api::CLUSTER_FINALIZER);
-        meta::object_mut(new, "status").insert("logicalCluster".into(), logical.into());
+        meta::object_mut(new, "status").insert("logicalCluster".into(), logical_name.into());
         Ok(())
     }
 
@@ -60,8 +60,8 @@ impl Strategy for Clusters {
         if let (Some(account), None) = (account_of(cluster), new) {
             transaction.txn.ops.push(Key::Cluster { account, name: transaction.target.name }.delete());
         }
-        match new.and_then(closed) {
-            state if state == old.and_then(closed) => {}
+        match new.and_then(closed_reason) {
+            state if state == old.and_then(closed_reason) => {}
             None => transaction.txn.ops.push(Key::Closed { cluster }.delete()),
             Some(state) => {
                 transaction.txn.ops.push(Key::Closed { cluster }.put(&state)?);
@@ -73,11 +73,12 @@ impl Strategy for Clusters {
 }
 
 fn logical_cluster(object: &Value) -> &str {
-    meta::text(&object["status"], "logicalCluster")
+    meta::string_field(&object["status"], "logicalCluster")
 }
 
-/// Deleting an account's cluster revokes its credentials at once. A cluster in `root` answers until it is purged.
-fn closed(object: &Value) -> Option<Closed> {
+/// The reason that the cluster rejects requests, if any. Deleting an account's cluster revokes its credentials
+/// immediately, whereas a cluster in `root` serves requests until it is purged.
+fn closed_reason(object: &Value) -> Option<Closed> {
     if meta::is_deleting(object) && account_of(logical_cluster(object)).is_some() {
         return Some(Closed::Deleted);
     }

@@ -4,7 +4,7 @@
 //! their content, so a tenant who could store such objects could act on other clusters.
 
 use crate::expressions::check_crd_rules;
-use crate::registry::validation::invalid;
+use crate::registry::validation::reject_if_invalid;
 use crate::registry::{ExpressionCheck, Strategy, Transaction, WriteContext};
 use crate::storage::custom_kinds::is_crd;
 use crate::storage::{LogicalClusterKind, Target, keys, meta};
@@ -29,8 +29,8 @@ impl Strategy for Crds {
         check_group_not_reserved(context, object)?;
         let spec = &object["spec"];
         let resource = GroupResource {
-            group: meta::text(spec, "group").to_owned(),
-            resource: meta::text(&spec["names"], "plural").to_owned(),
+            group: meta::string_field(spec, "group").to_owned(),
+            resource: meta::string_field(&spec["names"], "plural").to_owned(),
         };
         if context.reader().definitions().resource(&resource).is_some() {
             return reject_group(context, object, "has a built-in kind of this name");
@@ -55,11 +55,11 @@ impl Strategy for Crds {
             return Ok(());
         }
         // Every name change in a cluster writes this key, so two CRDs cannot claim the same name concurrently.
-        let Target { record, kind, .. } = transaction.target;
-        let key = keys::names(&record.name);
+        let Target { record: cluster_record, kind, .. } = transaction.target;
+        let key = keys::crd_names(&cluster_record.name);
         transaction.read_key(key.clone()).await?;
         transaction.txn.ops.push(Op::Put { key, value: Bytes::new() });
-        let existing = transaction.reader().list_in(record, kind.resource(), None).await?;
+        let existing = transaction.reader().list_in(cluster_record, kind.resource(), None).await?;
         accept_names(new, &existing, &meta::rfc3339(meta::now()));
         Ok(())
     }
@@ -72,7 +72,7 @@ impl Strategy for Crds {
 /// Rejects a `spec.group` that equals, or is a subdomain of, a group that only workspaces serve. Clusters may use
 /// kcp's groups, because the server stores those kinds under other keys.
 pub(super) fn check_group_not_reserved(context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
-    let group = meta::text(&object["spec"], "group");
+    let group = meta::string_field(&object["spec"], "group");
     let is_reserved = context
         .reader()
         .definitions()
@@ -88,8 +88,8 @@ fn reject_group(context: &WriteContext<'_>, object: &Value, detail: &str) -> Res
     let error = FieldError {
         kind: FieldErrorKind::Invalid,
         field: "spec.group".into(),
-        value: Some(meta::text(&object["spec"], "group").into()),
+        value: Some(meta::string_field(&object["spec"], "group").into()),
         detail: detail.into(),
     };
-    invalid(context.kind, object, &[error])
+    reject_if_invalid(context.kind, object, &[error])
 }

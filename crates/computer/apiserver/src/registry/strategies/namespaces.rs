@@ -1,7 +1,7 @@
 //! Namespaces: Pod Security labels, `spec.finalizers`, and the system namespaces that cannot be deleted.
 
 use crate::admission::{Operation, RequestScope};
-use crate::registry::field_manager::Tracking;
+use crate::registry::field_manager::FieldTracking;
 use crate::registry::input::Input;
 use crate::registry::update::check_names;
 use crate::registry::{Registry, Strategy, WriteContext, WriteResult};
@@ -43,9 +43,9 @@ impl Strategy for Namespaces {
             // Warn about existing Pods that violate the stricter level.
             let name = meta::field(new, "name");
             let mut pods = context.reader().list_in(context.record, &core("pods"), Some(name)).await?;
-            let total = pods.len();
+            let pod_count = pods.len();
             pods.truncate(security::MAX_PODS);
-            context.warnings.extend(security::check_existing_pods(new, &pods, total));
+            context.warnings.extend(security::check_existing_pods(new, &pods, pod_count));
         }
         Ok(())
     }
@@ -75,17 +75,17 @@ pub(crate) async fn finalize(
     dry_run: bool,
 ) -> Result<WriteResult, ApiError> {
     check_names(target, &input.object)?;
-    let version = meta::field(&input.object, "resourceVersion");
+    let resource_version = meta::field(&input.object, "resourceVersion");
     let mut warnings = input.warnings;
     if let Some(reviewer) = registry.reviewer(scope, Operation::Update, target.name).await? {
-        let old = registry.storage().slot(target).await?.value.ok_or_else(|| target.not_found())?;
+        let old = registry.storage().read_state(target).await?.value.ok_or_else(|| target.not_found())?;
         warnings.extend(reviewer.validate(Some(&old), Some(&input.object)).await?);
     }
     let finalizers = input.object["spec"].get("finalizers").cloned();
     let updated = registry
-        .modify(target, dry_run, &Tracking::Internal, |namespace, slot| {
+        .modify(target, dry_run, &FieldTracking::Internal, |namespace, current| {
             target.check_uid(meta::field(&input.object, "uid"), namespace)?;
-            target.check_revision(version, slot)?;
+            target.check_revision(resource_version, current)?;
             meta::set(meta::object_mut(namespace, "spec"), "finalizers", finalizers.clone());
             Ok(())
         })

@@ -25,7 +25,8 @@ impl Strategy for NodeClaims {
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
         let Some(old) = old else { return admit_one_more(transaction, "node", |limits| limits.nodes).await.map(drop) };
-        let (cluster, node) = (meta::text(&old["spec"], "logicalCluster"), meta::text(&old["spec"], "nodeName"));
+        let (cluster, node) =
+            (meta::string_field(&old["spec"], "logicalCluster"), meta::string_field(&old["spec"], "nodeName"));
         let joined = new.is_some_and(is_joined);
         if joined == is_joined(old) || !transaction.reader().has_logical_cluster(cluster).await? {
             return Ok(());

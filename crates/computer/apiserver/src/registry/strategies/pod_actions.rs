@@ -3,7 +3,7 @@
 use crate::admission::{Operation, RequestScope, Reviewer};
 use crate::registry::Registry;
 use crate::registry::delete::DeleteOptions;
-use crate::registry::field_manager::Tracking;
+use crate::registry::field_manager::FieldTracking;
 use crate::storage::{Target, meta};
 use apimachinery::builtin::policy;
 use apimachinery::definition::GroupResource;
@@ -22,8 +22,8 @@ pub(crate) async fn bind(
     if !matches!(meta::field(&binding, "name"), name if name.is_empty() || name == target.name) {
         return Err(ApiError::bad_request("name in URL does not match name in Binding object"));
     }
-    let node = meta::text(&binding["target"], "name").to_owned();
-    let kind = meta::text(&binding["target"], "kind");
+    let node = meta::string_field(&binding["target"], "name").to_owned();
+    let kind = meta::string_field(&binding["target"], "kind");
     if node.is_empty() || !matches!(kind, "" | "Node") {
         return Err(ApiError::bad_request("target.name and target.kind must name a Node"));
     }
@@ -31,16 +31,16 @@ pub(crate) async fn bind(
     let (binding, warnings) = admit_action(reviewer.as_ref(), binding).await?;
     let uid = meta::field(&binding, "uid");
     let annotations = binding["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
-    let conflict = |why: String| ApiError::conflict("", "pods/binding", target.name, &why);
+    let conflict = |message: String| ApiError::conflict("", "pods/binding", target.name, &message);
     registry
-        .modify(target, dry_run, &Tracking::Internal, |pod, _| {
+        .modify(target, dry_run, &FieldTracking::Internal, |pod, _| {
             target.check_uid(uid, pod)?;
             if meta::is_deleting(pod) {
                 return Err(conflict(format!("pod {} is being deleted, cannot be assigned to a host", target.name)));
             }
-            let present = meta::text(&pod["spec"], "nodeName");
-            if !present.is_empty() {
-                return Err(conflict(format!("pod {} is already assigned to node {present:?}", target.name)));
+            let assigned_node = meta::string_field(&pod["spec"], "nodeName");
+            if !assigned_node.is_empty() {
+                return Err(conflict(format!("pod {} is already assigned to node {assigned_node:?}", target.name)));
             }
             if pod["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
                 return Err(conflict(format!("pod {} has non-empty .spec.schedulingGates", target.name)));
@@ -64,7 +64,7 @@ pub(crate) async fn evict(
     target: &Target<'_>,
     mut eviction: Value,
 ) -> Result<Vec<String>, ApiError> {
-    if meta::text(&eviction, "apiVersion") == "policy/v1beta1" {
+    if meta::string_field(&eviction, "apiVersion") == "policy/v1beta1" {
         // Older clients send v1beta1, which has the same fields.
         eviction["apiVersion"] = "policy/v1".into();
     }
@@ -76,16 +76,16 @@ pub(crate) async fn evict(
     let reviewer = registry.reviewer(scope, Operation::Create, target.name).await?;
     let (eviction, warnings) = admit_action(reviewer.as_ref(), eviction).await?;
     let options = DeleteOptions::from_eviction(scope, &eviction)?;
-    let pod = registry.storage().slot(target).await?.value.ok_or_else(|| target.not_found())?;
+    let pod = registry.storage().read_state(target).await?.value.ok_or_else(|| target.not_found())?;
     charge_disruption_budget(registry, target, &pod, options.is_dry_run()).await?;
     if !meta::is_deleting(&pod) {
         // Record why the Pod is terminating.
-        let reason = json!({
+        let condition = json!({
             "type": "DisruptionTarget", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
         });
         registry
-            .modify(target, options.is_dry_run(), &Tracking::Internal, |pod, _| {
-                set_condition(pod, reason.clone());
+            .modify(target, options.is_dry_run(), &FieldTracking::Internal, |pod, _| {
+                set_condition(pod, condition.clone());
                 Ok(())
             })
             .await?;
@@ -108,13 +108,13 @@ async fn charge_disruption_budget(
     let Some(budget) = policy::budget_of(pod, &budgets)? else { return Ok(()) };
     let budget_target = Target { kind, name: meta::field(budget, "name"), ..*target };
     let now = meta::rfc3339(meta::now());
-    let taken = registry.modify(&budget_target, dry_run, &Tracking::Internal, |budget, _| {
+    let charged = registry.modify(&budget_target, dry_run, &FieldTracking::Internal, |budget, _| {
         policy::charge_eviction(budget, target.name, &now)
     });
-    match taken.await {
+    match charged.await {
         // The budget was deleted concurrently.
         Err(error) if error.reason == "NotFound" => Ok(()),
-        taken => taken.map(|_| ()),
+        charged => charged.map(|_| ()),
     }
 }
 
@@ -128,15 +128,15 @@ async fn admit_action(reviewer: Option<&Reviewer<'_>>, mut action: Value) -> Res
 
 /// Checks the body's `apiVersion` and `kind`, and fills them in if they are missing.
 fn check_type(object: &mut Value, api_version: &str, kind: &str) -> Result<(), ApiError> {
-    let (given_version, given_kind) = (meta::text(object, "apiVersion"), meta::text(object, "kind"));
-    let fits = |given: &str, desired: &str| given.is_empty() || given == desired;
-    if object.is_object() && fits(given_version, api_version) && fits(given_kind, kind) {
+    let (body_version, body_kind) = (meta::string_field(object, "apiVersion"), meta::string_field(object, "kind"));
+    let is_absent_or = |actual: &str, expected: &str| actual.is_empty() || actual == expected;
+    if object.is_object() && is_absent_or(body_version, api_version) && is_absent_or(body_kind, kind) {
         object["apiVersion"] = api_version.into();
         object["kind"] = kind.into();
         return Ok(());
     }
     Err(ApiError::bad_request(format!(
-        "{given_kind} in version {given_version:?} cannot be handled as a {kind} in version {api_version:?}"
+        "{body_kind} in version {body_version:?} cannot be handled as a {kind} in version {api_version:?}"
     )))
 }
 
@@ -147,7 +147,7 @@ fn set_condition(pod: &mut Value, mut condition: Value) {
     let status = meta::object_mut(pod, "status");
     let conditions = status.entry("conditions").or_insert_with(|| json!([]));
     if let Some(conditions) = conditions.as_array_mut() {
-        conditions.retain(|existing| meta::text(existing, "type") != meta::text(&condition, "type"));
+        conditions.retain(|existing| meta::string_field(existing, "type") != meta::string_field(&condition, "type"));
         conditions.push(condition);
     }
 }

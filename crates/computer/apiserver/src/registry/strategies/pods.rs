@@ -47,15 +47,16 @@ impl Strategy for Pods {
         }
         // Only subresources such as `resize` can change the resources of a Pod.
         if matches!(context.part, Part::Edit(_)) && new["spec"] != old["spec"] {
-            let ranges = context.reader().list_in(context.record, &core("limitranges"), context.namespace).await?;
-            limits::check_pod(new, Some(old), &ranges).map_err(|reason| context.forbidden(new, &reason))?;
+            let limit_ranges =
+                context.reader().list_in(context.record, &core("limitranges"), context.namespace).await?;
+            limits::check_pod(new, Some(old), &limit_ranges).map_err(|reason| context.forbidden(new, &reason))?;
         }
         Ok(())
     }
 
     fn grace_period_seconds(&self, object: &Value, requested: Option<i64>) -> Option<i64> {
-        let may_be_running = !meta::text(&object["spec"], "nodeName").is_empty()
-            && !matches!(meta::text(&object["status"], "phase"), "Succeeded" | "Failed");
+        let may_be_running = !meta::string_field(&object["spec"], "nodeName").is_empty()
+            && !matches!(meta::string_field(&object["status"], "phase"), "Succeeded" | "Failed");
         let from_spec = object["spec"]["terminationGracePeriodSeconds"].as_i64();
         may_be_running.then(|| requested.or(from_spec).unwrap_or(self.default_grace_seconds))
     }
@@ -63,20 +64,20 @@ impl Strategy for Pods {
 
 /// Reads the objects that the admission plugins need for a new Pod.
 async fn read_related_objects(context: &WriteContext<'_>, pod: &Value) -> Result<PodAdmissionContext, ApiError> {
-    let (reader, record, namespace) = (context.reader(), context.record, context.namespace);
+    let (reader, cluster_record, namespace) = (context.reader(), context.record, context.namespace);
     let dependencies = admission::dependencies(pod);
     let classes = priority_classes();
     let priority_classes = match dependencies.priority_class {
-        Some(name) => reader.get_in(record, &classes, None, Some(name)).await?.into_iter().collect(),
-        None => reader.list_in(record, &classes, None).await?,
+        Some(name) => reader.get_in(cluster_record, &classes, None, Some(name)).await?.into_iter().collect(),
+        None => reader.list_in(cluster_record, &classes, None).await?,
     };
     let runtimes = GroupResource { group: "node.k8s.io".into(), resource: "runtimeclasses".into() };
     Ok(PodAdmissionContext {
-        limit_ranges: reader.list_in(record, &core("limitranges"), namespace).await?,
+        limit_ranges: reader.list_in(cluster_record, &core("limitranges"), namespace).await?,
         service_account: reader
-            .get_in(record, &core("serviceaccounts"), namespace, dependencies.service_account)
+            .get_in(cluster_record, &core("serviceaccounts"), namespace, dependencies.service_account)
             .await?,
         priority_classes,
-        runtime_class: reader.get_in(record, &runtimes, None, dependencies.runtime_class).await?,
+        runtime_class: reader.get_in(cluster_record, &runtimes, None, dependencies.runtime_class).await?,
     })
 }

@@ -57,11 +57,11 @@ impl Strategy for Quotas {
     ) -> Result<(), ApiError> {
         let (registry, target) = (transaction.registry, transaction.target);
         let Some(namespace) = target.namespace.filter(|_| is_quota(target.kind.resource())) else { return Ok(()) };
-        let key = keys::ledger(&target.record.name, namespace);
+        let key = keys::quota_ledger(&target.record.name, namespace);
         transaction.extensions.insert(self.lock(&key).await);
         if old.is_some_and(|old| old["spec"] == new["spec"]) {
             // The stored status is always current, so no recount is needed.
-            let existing = registry.storage().slot(&target).await?.value.unwrap_or_default();
+            let existing = registry.storage().read_state(&target).await?.value.unwrap_or_default();
             meta::set(meta::object_mut(new, "status"), "used", existing["status"].get("used").cloned());
             meta::set(meta::object_mut(new, "status"), "hard", existing["status"].get("hard").cloned());
             return Ok(());
@@ -72,17 +72,17 @@ impl Strategy for Quotas {
             let conditions = vec![(key, Condition::Absent)];
             if let CommitResult::Conflict(_) = registry.storage().commit(target.record, Txn { conditions, ops }).await?
             {
-                return Err(target.modified());
+                return Err(target.stale_version_error());
             }
         }
-        let mut count = Count::new(new);
-        for counted in quota::counted(new) {
-            count_objects(registry, target.record, &counted, namespace, &mut count).await?;
-            if is_quota(&counted) && old.is_none() {
-                count.add(&counted, new);
+        let mut usage = Count::new(new);
+        for counted_resource in quota::counted(new) {
+            count_objects(registry, target.record, &counted_resource, namespace, &mut usage).await?;
+            if is_quota(&counted_resource) && old.is_none() {
+                usage.add(&counted_resource, new);
             }
         }
-        let status = count.status();
+        let status = usage.status();
         new["status"] = status;
         Ok(())
     }
@@ -95,50 +95,54 @@ impl Strategy for Quotas {
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
         let (registry, target) = (transaction.registry, transaction.target);
-        let Target { record, kind, namespace, name } = target;
+        let Target { record: cluster_record, kind, namespace, name } = target;
         let is_locked = transaction.extensions.get::<LedgerLock>().is_some();
         let resource = kind.resource();
-        let differs = match (old, new) {
+        let may_change_usage = match (old, new) {
             (Some(old), Some(new)) => quota::may_differ(resource, old, new),
             _ => quota::counts(resource),
         };
-        let Some(namespace) = namespace.filter(|_| differs || is_locked) else { return Ok(()) };
-        let key = keys::ledger(&record.name, namespace);
+        let Some(namespace) = namespace.filter(|_| may_change_usage || is_locked) else { return Ok(()) };
+        let key = keys::quota_ledger(&cluster_record.name, namespace);
         let mut ledger = ledger_revision(registry, &key).await?;
         if !is_locked && ledger.is_some() {
             transaction.extensions.insert(self.lock(&key).await);
             ledger = ledger_revision(registry, &key).await?;
         }
         let txn = &mut transaction.txn;
-        let Some(read_at) = ledger else {
+        let Some(read_revision) = ledger else {
             txn.conditions.push((key, Condition::Absent));
             return Ok(());
         };
         if let Some(old) = old.filter(|_| is_quota(resource)) {
             ignore_status_conflict(registry, &target, old, txn).await?;
         }
-        let mut others = 0;
-        if let Some(quotas) = registry.definitions().resource(&core("resourcequotas")) {
-            for (other, revision) in list_quotas(registry, quotas, record, namespace).await? {
-                let other_target =
-                    Target { record, kind: quotas, namespace: Some(namespace), name: meta::field(&other, "name") };
-                if is_quota(resource) && other_target.name == name {
+        let mut other_quota_count = 0;
+        if let Some(quota_kind) = registry.definitions().resource(&core("resourcequotas")) {
+            for (quota_object, revision) in list_quotas(registry, quota_kind, cluster_record, namespace).await? {
+                let quota_target = Target {
+                    record: cluster_record,
+                    kind: quota_kind,
+                    namespace: Some(namespace),
+                    name: meta::field(&quota_object, "name"),
+                };
+                if is_quota(resource) && quota_target.name == name {
                     continue;
                 }
-                others += 1;
-                let charged = quota::charge(&other, resource, old, new);
+                other_quota_count += 1;
+                let charged = quota::charge(&quota_object, resource, old, new);
                 let used =
-                    charged.map_err(|why| ApiError::forbidden(&resource.group, &resource.resource, name, &why))?;
+                    charged.map_err(|error| ApiError::forbidden(&resource.group, &resource.resource, name, &error))?;
                 if let Some(used) = used {
-                    let mut other = other.clone();
-                    meta::object_mut(&mut other, "status").insert("used".into(), used);
-                    txn.conditions.push((other_target.key(), Condition::ModifiedAt(revision)));
-                    txn.ops.push(Op::Put { key: other_target.key(), value: quotas.encode(&other).bytes() });
+                    let mut quota_object = quota_object.clone();
+                    meta::object_mut(&mut quota_object, "status").insert("used".into(), used);
+                    txn.conditions.push((quota_target.key(), Condition::ModifiedAt(revision)));
+                    txn.ops.push(Op::Put { key: quota_target.key(), value: quota_kind.encode(&quota_object).bytes() });
                 }
             }
         }
-        txn.conditions.push((key.clone(), Condition::ModifiedAt(read_at)));
-        let has_quotas = others > 0 || is_quota(resource) && new.is_some();
+        txn.conditions.push((key.clone(), Condition::ModifiedAt(read_revision)));
+        let has_quotas = other_quota_count > 0 || is_quota(resource) && new.is_some();
         txn.ops.push(if has_quotas { Op::Put { key, value: Bytes::new() } } else { Op::Delete { key } });
         Ok(())
     }
@@ -152,25 +156,25 @@ async fn ledger_revision(registry: &Registry, key: &Bytes) -> Result<Option<Revi
     Ok(registry.store().get(key, None).await.map_err(store_error)?.map(|entry| entry.modified))
 }
 
-/// Adds the objects of one kind in a namespace to `count`. Custom resources are counted without being decoded.
+/// Adds the objects of one kind in a namespace to `usage`. Custom resources are counted without being decoded.
 async fn count_objects(
     registry: &Registry,
-    record: &LogicalClusterRecord,
-    counted: &GroupResource,
+    cluster_record: &LogicalClusterRecord,
+    counted_resource: &GroupResource,
     namespace: &str,
-    count: &mut Count<'_>,
+    usage: &mut Count<'_>,
 ) -> Result<(), ApiError> {
-    if let Some(kind) = registry.definitions().resource(counted) {
+    if let Some(kind) = registry.definitions().resource(counted_resource) {
         if kind.is_stored() && kind.is_namespaced() {
-            let objects = registry.storage().list_values(kind, record, Some(namespace)).await?;
-            objects.iter().for_each(|object| count.add(counted, object));
+            let objects = registry.storage().list_values(kind, cluster_record, Some(namespace)).await?;
+            objects.iter().for_each(|object| usage.add(counted_resource, object));
         }
         return Ok(());
     }
-    let range = KeyRange::prefix(keys::cluster_prefix(counted, &record.name, Some(namespace)));
+    let range = KeyRange::prefix(keys::cluster_prefix(counted_resource, &cluster_record.name, Some(namespace)));
     for entry in registry.store().range(&range, RangeOptions::default()).await.map_err(store_error)?.entries {
         if Stored::decode(&entry.value)?.object().is_some() {
-            count.add(counted, &Value::Null);
+            usage.add(counted_resource, &Value::Null);
         }
     }
     Ok(())
@@ -184,17 +188,17 @@ async fn ignore_status_conflict(
     old: &Value,
     txn: &mut Txn,
 ) -> Result<(), ApiError> {
-    let slot = registry.storage().slot(target).await?;
+    let current = registry.storage().read_state(target).await?;
     let without_status = |quota: &Value| {
         let mut quota = quota.clone();
         meta::metadata_mut(&mut quota).remove("resourceVersion");
         (quota["metadata"].take(), quota["spec"].take())
     };
-    let own = target.key();
-    if let Some((_, condition)) = txn.conditions.iter_mut().find(|(key, _)| *key == own)
-        && slot.value.is_some_and(|now| without_status(&now) == without_status(old))
+    let quota_key = target.key();
+    if let Some((_, condition)) = txn.conditions.iter_mut().find(|(key, _)| *key == quota_key)
+        && current.value.is_some_and(|latest| without_status(&latest) == without_status(old))
     {
-        *condition = slot.condition;
+        *condition = current.condition;
     }
     Ok(())
 }
@@ -202,10 +206,10 @@ async fn ignore_status_conflict(
 async fn list_quotas(
     registry: &Registry,
     kind: &Kind,
-    record: &LogicalClusterRecord,
+    cluster_record: &LogicalClusterRecord,
     namespace: &str,
 ) -> Result<Vec<(Value, Revision)>, ApiError> {
     let selection = Selection::everything(Some(namespace));
-    let found = registry.storage().find(kind, Some(record), &selection, &ListOptions::default()).await?;
+    let found = registry.storage().list_page(kind, Some(cluster_record), &selection, &ListOptions::default()).await?;
     found.items.iter().map(|item| Ok((item.value(false)?, item.revision))).collect()
 }

@@ -3,7 +3,7 @@
 //! The token is added in the write that creates or updates the Secret, so no controller has to watch for new ones. A
 //! controller deletes the Secrets of deleted ServiceAccounts.
 
-use crate::auth::authentication::tokens::{self, AUDIENCE, Bound, Claims, Reference};
+use crate::auth::authentication::tokens::{self, AUDIENCE, BoundObjects, Claims, Reference};
 use crate::pki::ServerKeys;
 use crate::registry::{Strategy, WriteContext};
 use crate::storage::kinds::{core, is_core};
@@ -55,32 +55,32 @@ impl TokenSecrets {
             return Ok(());
         };
         let annotations = &secret["metadata"]["annotations"];
-        let (name, existing) = (
-            meta::text(annotations, ACCOUNT_NAME_ANNOTATION).to_owned(),
-            meta::text(annotations, ACCOUNT_UID_ANNOTATION),
+        let (name, annotated_uid) = (
+            meta::string_field(annotations, ACCOUNT_NAME_ANNOTATION).to_owned(),
+            meta::string_field(annotations, ACCOUNT_UID_ANNOTATION),
         );
         let namespace = meta::field(secret, "namespace").to_owned();
         let account =
             context.reader().get_in(context.record, &core("serviceaccounts"), Some(&namespace), Some(&name)).await?;
         let uid = account.map(|account| meta::field(&account, "uid").to_owned()).unwrap_or_default();
-        if uid.is_empty() || !(existing.is_empty() || existing == uid) {
+        if uid.is_empty() || !(annotated_uid.is_empty() || annotated_uid == uid) {
             return Ok(());
         }
-        let mut desired = vec![("ca.crt", keys.certificate_authority()), ("namespace", namespace.clone())];
-        if meta::text(&secret["data"], "token").is_empty() {
-            let own =
+        let mut entries = vec![("ca.crt", keys.certificate_authority()), ("namespace", namespace.clone())];
+        if meta::string_field(&secret["data"], "token").is_empty() {
+            let secret_ref =
                 Reference { name: meta::field(secret, "name").to_owned(), uid: meta::field(secret, "uid").to_owned() };
-            let bound = Bound {
+            let bound = BoundObjects {
                 namespace,
                 serviceaccount: Reference { name, uid: uid.clone() },
-                secret: Some(own),
-                ..Bound::default()
+                secret: Some(secret_ref),
+                ..BoundObjects::default()
             };
             let claims = Claims::for_service_account(&context.record.name, bound, vec![AUDIENCE.to_owned()], None);
-            desired.push(("token", tokens::sign(keys.signing(), &claims).map_err(ApiError::internal)?));
+            entries.push(("token", tokens::sign(keys.signing_key(), &claims).map_err(ApiError::internal)?));
         }
         let data = meta::object_mut(secret, "data");
-        for (key, value) in desired {
+        for (key, value) in entries {
             data.insert(key.to_owned(), STANDARD.encode(value).into());
         }
         meta::object_mut(&mut secret["metadata"], "annotations").insert(ACCOUNT_UID_ANNOTATION.to_owned(), uid.into());

@@ -19,16 +19,16 @@ impl Strategy for VolumeClaims {
     }
 
     async fn admit_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
-        let ranges = context.reader().list_in(context.record, &core("limitranges"), context.namespace).await?;
-        limits::check_claim(object, None, &ranges).map_err(|reason| context.forbidden(object, &reason))
+        let limit_ranges = context.reader().list_in(context.record, &core("limitranges"), context.namespace).await?;
+        limits::check_claim(object, None, &limit_ranges).map_err(|reason| context.forbidden(object, &reason))
     }
 
     async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
         if context.part == Part::Status || new["spec"]["resources"] == old["spec"]["resources"] {
             return Ok(());
         }
-        let ranges = context.reader().list_in(context.record, &core("limitranges"), context.namespace).await?;
-        limits::check_claim(new, Some(old), &ranges).map_err(|reason| context.forbidden(new, &reason))?;
+        let limit_ranges = context.reader().list_in(context.record, &core("limitranges"), context.namespace).await?;
+        limits::check_claim(new, Some(old), &limit_ranges).map_err(|reason| context.forbidden(new, &reason))?;
         if classes::grows(new, old) {
             let storage_classes = classes::Classified::Claims.classes();
             let class =

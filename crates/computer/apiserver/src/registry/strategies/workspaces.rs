@@ -63,7 +63,7 @@ impl Strategy for Workspaces {
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
         let workspace = transaction.target.name;
-        let account = new.or(old).map_or("", |object| meta::text(&object["spec"], "cluster"));
+        let account = new.or(old).map_or("", |object| meta::string_field(&object["spec"], "cluster"));
         let ops = &mut transaction.txn.ops;
         let Some(new) = new else {
             ops.extend(
@@ -103,7 +103,7 @@ async fn initialize(transaction: &mut Transaction<'_>, object: &mut Value) -> Re
 }
 
 fn denial(workspace: &Value) -> Option<Denial> {
-    Denial::parse(meta::text(&workspace["metadata"]["annotations"], DENIED_ANNOTATION))
+    Denial::parse(meta::string_field(&workspace["metadata"]["annotations"], DENIED_ANNOTATION))
 }
 
 fn account_record(workspace: &Value) -> Account {

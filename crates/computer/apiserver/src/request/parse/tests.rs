@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn info(method: &str, uri: &str) -> RequestInfo {
+fn parse_request(method: &str, uri: &str) -> RequestInfo {
     let method = Method::from_bytes(method.as_bytes()).unwrap();
     parse(&method, &uri.parse().unwrap()).unwrap().resolve("home")
 }
@@ -58,7 +58,7 @@ fn parses_resource_paths() {
         ),
     ];
     for (method, uri, verb, group, namespace, resource, name, subresource) in table {
-        let info = info(method, uri);
+        let info = parse_request(method, uri);
         assert_eq!(info.verb, *verb, "{uri}");
         let found = info.resource.unwrap();
         assert_eq!(
@@ -77,20 +77,20 @@ fn parses_resource_paths() {
 
 #[test]
 fn parses_the_cluster_prefix() {
-    assert_eq!(info("GET", "/api/v1/pods").cluster, ClusterScope::One("home".into()));
-    let one = info("GET", "/clusters/c1/api/v1/pods?limit=5&labelSelector=a%3Db+c");
-    assert_eq!(one.cluster, ClusterScope::One("c1".into()));
-    assert_eq!(one.path, "/api/v1/pods");
-    assert_eq!((one.query("limit"), one.query("labelSelector")), (Some("5"), Some("a=b c")));
-    assert_eq!(info("GET", "/clusters/*/api/v1/pods").cluster, ClusterScope::Every);
-    assert_eq!(info("GET", "/clusters/c1").path, "/");
+    assert_eq!(parse_request("GET", "/api/v1/pods").cluster, ClusterScope::One("home".into()));
+    let with_prefix = parse_request("GET", "/clusters/c1/api/v1/pods?limit=5&labelSelector=a%3Db+c");
+    assert_eq!(with_prefix.cluster, ClusterScope::One("c1".into()));
+    assert_eq!(with_prefix.path, "/api/v1/pods");
+    assert_eq!((with_prefix.query("limit"), with_prefix.query("labelSelector")), (Some("5"), Some("a=b c")));
+    assert_eq!(parse_request("GET", "/clusters/*/api/v1/pods").cluster, ClusterScope::Every);
+    assert_eq!(parse_request("GET", "/clusters/c1").path, "/");
 }
 
 #[test]
 fn parses_non_resource_and_node_paths() {
     for path in ["/", "/api", "/api/v1", "/apis", "/apis/apps", "/apis/apps/v1", "/healthz", "/openapi/v3/apis/apps/v1"]
     {
-        let info = info("GET", path);
+        let info = parse_request("GET", path);
         assert!(info.resource.is_none(), "{path}");
         assert_eq!((info.verb.as_str(), info.path.as_str()), ("get", path));
     }
@@ -119,7 +119,7 @@ fn rejects_invalid_paths() {
 fn proxy_paths_are_split_after_the_subresource() {
     let pod = "/api/v1/namespaces/a/pods/b/proxy";
     let service = "/clusters/c/api/v1/namespaces/a/services/http:b:80/proxy";
-    for (head, rest) in [
+    for (api_path, backend_path) in [
         (pod, ""),
         (pod, "/"),
         (pod, "/x//y/../%2F/"),
@@ -127,12 +127,12 @@ fn proxy_paths_are_split_after_the_subresource() {
         (service, "/x"),
         ("/api/v1/nodes/n/proxy", "/healthz"),
     ] {
-        let path = format!("{head}{rest}");
-        assert_eq!(split_proxy_path(&path), Some((head, rest)), "{path}");
-        let found = info("GET", &format!("{path}?watch=1")).resource.unwrap();
+        let path = format!("{api_path}{backend_path}");
+        assert_eq!(split_proxy_path(&path), Some((api_path, backend_path)), "{path}");
+        let found = parse_request("GET", &format!("{path}?watch=1")).resource.unwrap();
         assert_eq!(found.subresource.as_deref(), Some("proxy"), "{path}");
     }
-    assert_eq!(info("OPTIONS", pod).verb, "");
+    assert_eq!(parse_request("OPTIONS", pod).verb, "");
     for other in
         ["/api/v1/namespaces/a/pods/proxy", "/apis/apps/v1/nodes/n/proxy/x", "/api/v1/namespaces/proxy", "/", ""]
     {

@@ -17,26 +17,27 @@ use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
 
-const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// Starts an extension API server for `v1.example.com` that requires the front proxy's client certificate. Returns its
 /// port and its serving certificate.
-async fn extension(admin: &impl Transport) -> (u16, String) {
+async fn start_extension_server(admin: &impl Transport) -> (u16, String) {
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
-    let trusted = get(admin, path).await.json()["data"].take();
-    assert!(trusted["client-ca-file"].as_str().unwrap().starts_with("-----BEGIN CERTIFICATE"));
+    let auth_config = get(admin, path).await.json()["data"].take();
+    assert!(auth_config["client-ca-file"].as_str().unwrap().starts_with("-----BEGIN CERTIFICATE"));
     let mut roots = rustls::RootCertStore::empty();
-    let ca = trusted["requestheader-client-ca-file"].as_str().unwrap();
+    let ca = auth_config["requestheader-client-ca-file"].as_str().unwrap();
     roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
+    let client_verifier =
+        rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::new(["web.default.svc".to_owned()]).unwrap().self_signed(&key).unwrap();
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
-        .with_client_cert_verifier(clients.build().unwrap())
+        .with_client_cert_verifier(client_verifier.build().unwrap())
         .with_single_cert(
             vec![certificate.der().clone()],
             PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der())),
@@ -83,7 +84,7 @@ async fn handle(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Inf
     Ok(Response::new(Full::from(echoed.to_string())))
 }
 
-fn service(group: &str, bundle: &str) -> Value {
+fn api_service(group: &str, bundle: &str) -> Value {
     let bundle = base64::engine::general_purpose::STANDARD.encode(bundle);
     json!({
         "metadata": {"name": format!("v1.{group}")},
@@ -101,7 +102,7 @@ async fn start() -> (TestServer, impl Transport) {
     (env, admin)
 }
 
-fn available(service: &Value) -> (&str, &str) {
+fn availability(service: &Value) -> (&str, &str) {
     let condition = &service["status"]["conditions"][0];
     (condition["status"].as_str().unwrap(), condition["reason"].as_str().unwrap())
 }
@@ -109,19 +110,19 @@ fn available(service: &Value) -> (&str, &str) {
 #[tokio::test]
 async fn requests_are_forwarded_with_the_user_identity() {
     let (env, admin) = start().await;
-    let (port, certificate) = extension(&admin).await;
-    let created = post(&admin, SERVICES, service("example.com", &certificate)).await;
+    let (port, certificate) = start_extension_server(&admin).await;
+    let created = post(&admin, API_SERVICES, api_service("example.com", &certificate)).await;
     assert_eq!(created.status, 201, "{}", created.text());
 
     let things = "/apis/example.com/v1/namespaces/default/things";
     let missing = get(&admin, things).await;
     assert_eq!((missing.status, &*missing.text()), (503, "service unavailable\n"));
-    let condition = get(&admin, &format!("{SERVICES}/v1.example.com")).await.json();
-    assert_eq!(available(&condition), ("False", "ServiceNotFound"));
+    let fetched = get(&admin, &format!("{API_SERVICES}/v1.example.com")).await.json();
+    assert_eq!(availability(&fetched), ("False", "ServiceNotFound"));
 
     fixture::create_objects(&admin, port).await;
-    let condition = get(&admin, &format!("{SERVICES}/v1.example.com")).await.json();
-    assert_eq!(available(&condition), ("True", "Passed"), "{condition}");
+    let fetched = get(&admin, &format!("{API_SERVICES}/v1.example.com")).await.json();
+    assert_eq!(availability(&fetched), ("True", "Passed"), "{fetched}");
 
     let headers = [("x-remote-user", "spoofed"), ("content-type", "application/yaml")];
     let path = format!("/clusters/root{things}/a/log/deep?x=1");
@@ -146,12 +147,12 @@ async fn requests_are_forwarded_with_the_user_identity() {
     // A backend whose certificate does not match `caBundle` is not trusted.
     let other = rcgen::KeyPair::generate().unwrap();
     let other = rcgen::CertificateParams::new(["other".to_owned()]).unwrap().self_signed(&other).unwrap().pem();
-    let patch = json!({"spec": service("example.com", &other)["spec"]});
-    assert_eq!(send(&admin, "PATCH", &format!("{SERVICES}/v1.example.com"), patch).await.status, 200);
+    let patch = json!({"spec": api_service("example.com", &other)["spec"]});
+    assert_eq!(send(&admin, "PATCH", &format!("{API_SERVICES}/v1.example.com"), patch).await.status, 200);
     assert_eq!(get(&admin, things).await.status, 503);
-    let condition = get(&admin, &format!("{SERVICES}/v1.example.com")).await.json();
-    assert_eq!(available(&condition), ("False", "FailedDiscoveryCheck"));
-    let error_text = condition["status"]["conditions"][0]["message"].as_str().unwrap();
+    let fetched = get(&admin, &format!("{API_SERVICES}/v1.example.com")).await.json();
+    assert_eq!(availability(&fetched), ("False", "FailedDiscoveryCheck"));
+    let error_text = fetched["status"]["conditions"][0]["message"].as_str().unwrap();
     assert!(error_text.contains("error trying to reach service: tls: "), "{error_text}");
 }
 
@@ -159,13 +160,13 @@ async fn requests_are_forwarded_with_the_user_identity() {
 async fn discovery_includes_aggregated_groups() {
     let (env, admin) = start().await;
     let local = get(&admin, "/apis").await;
-    let (port, certificate) = extension(&admin).await;
+    let (port, certificate) = start_extension_server(&admin).await;
     fixture::create_objects(&admin, port).await;
     for group in ["example.com", "silent.example.com"] {
-        assert_eq!(post(&admin, SERVICES, service(group, &certificate)).await.status, 201);
+        assert_eq!(post(&admin, API_SERVICES, api_service(group, &certificate)).await.status, 201);
     }
     let patch = json!({"spec": {"service": {"name": "none"}}});
-    assert_eq!(send(&admin, "PATCH", &format!("{SERVICES}/v1.silent.example.com"), patch).await.status, 200);
+    assert_eq!(send(&admin, "PATCH", &format!("{API_SERVICES}/v1.silent.example.com"), patch).await.status, 200);
 
     let groups = get(&admin, "/apis").await;
     assert_ne!(groups.headers["etag"], local.headers["etag"]);
@@ -198,10 +199,10 @@ async fn discovery_includes_aggregated_groups() {
 
 #[tokio::test]
 async fn watch_reports_when_an_api_service_becomes_available() {
-    let (_running, admin) = start().await;
-    let (port, certificate) = extension(&admin).await;
-    assert_eq!(post(&admin, SERVICES, service("example.com", &certificate)).await.status, 201);
-    let path = format!("{SERVICES}?watch=1&fieldSelector=metadata.name%3Dv1.example.com");
+    let (_env, admin) = start().await;
+    let (port, certificate) = start_extension_server(&admin).await;
+    assert_eq!(post(&admin, API_SERVICES, api_service("example.com", &certificate)).await.status, 201);
+    let path = format!("{API_SERVICES}?watch=1&fieldSelector=metadata.name%3Dv1.example.com");
     let mut events = admin.send(Request::get(path).body(Bytes::new()).unwrap()).await.unwrap().into_body();
     fixture::create_objects(&admin, port).await;
     let until_available = async {
@@ -216,16 +217,16 @@ async fn watch_reports_when_an_api_service_becomes_available() {
 
 #[tokio::test]
 async fn built_in_groups_cannot_be_overridden() {
-    let (_running, admin) = start().await;
-    let all = get(&admin, SERVICES).await.json();
+    let (_env, admin) = start().await;
+    let all = get(&admin, API_SERVICES).await.json();
     let names: Vec<&str> =
         all["items"].as_array().unwrap().iter().map(|item| item["metadata"]["name"].as_str().unwrap()).collect();
     assert!(names.contains(&"v1.") && names.contains(&"v1.apps") && names.contains(&"v2.autoscaling"), "{names:?}");
-    let apps = get(&admin, &format!("{SERVICES}/v1.apps")).await.json();
-    assert_eq!(available(&apps), ("True", "Local"));
+    let apps = get(&admin, &format!("{API_SERVICES}/v1.apps")).await.json();
+    assert_eq!(availability(&apps), ("True", "Local"));
     assert_eq!(apps["status"]["conditions"][0]["lastTransitionTime"], apps["metadata"]["creationTimestamp"]);
 
     let patch = json!({"spec": {"service": {"namespace": "default", "name": "web"}, "insecureSkipTLSVerify": true}});
-    assert_eq!(send(&admin, "PATCH", &format!("{SERVICES}/v1.apps"), patch).await.status, 200);
+    assert_eq!(send(&admin, "PATCH", &format!("{API_SERVICES}/v1.apps"), patch).await.status, 200);
     assert_eq!(get(&admin, "/apis/apps/v1/deployments").await.json()["kind"], "DeploymentList");
 }

@@ -56,7 +56,7 @@ pub(super) async fn connect(
 }
 
 /// Builds a protocol upgrade request.
-pub(super) fn upgrade(path: &str, protocol: &str) -> Request<Empty<Bytes>> {
+pub(super) fn upgrade_request(path: &str, protocol: &str) -> Request<Empty<Bytes>> {
     let request = Request::get(path).header(header::HOST, "localhost").header(header::CONNECTION, "Upgrade");
     request.header(header::UPGRADE, protocol).body(Empty::new()).unwrap()
 }
@@ -66,7 +66,7 @@ pub(super) async fn start_node(env: &TestServer, cluster: &str) {
     let credential = env.credential(cluster, &format!("system:node:{NODE}"), &[GROUP_NODES]).await;
     let mut sender = connect(env, &credential).await;
     let path = node_api::tunnel_path(cluster, NODE);
-    let response = sender.send_request(upgrade(&path, node_api::tunnel::PROTOCOL)).await.unwrap();
+    let response = sender.send_request(upgrade_request(&path, node_api::tunnel::PROTOCOL)).await.unwrap();
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     let tunnel = hyper::upgrade::on(response).await.unwrap();
     let service = service_fn(|mut request: Request<Incoming>| async move {
@@ -99,7 +99,7 @@ pub(super) async fn listen() -> (TcpListener, u16) {
 }
 
 /// Starts a backend that echoes each request as JSON. Returns its port.
-pub(super) async fn echo() -> u16 {
+pub(super) async fn start_echo_backend() -> u16 {
     let (listener, port) = listen().await;
     tokio::spawn(async move {
         while let Ok((connection, _)) = listener.accept().await {
@@ -148,7 +148,7 @@ pub(super) fn header_values<'a>(echoed: &'a Value, name: &str) -> Vec<&'a str> {
 
 /// Creates the node, a Pod `web`, and a Service `web` whose ports target `port` on that Pod.
 pub(super) async fn create_objects(admin: &impl Transport, port: u16) {
-    let core = "/api/v1/namespaces/default";
+    let namespace_path = "/api/v1/namespaces/default";
     let create = async |path: &str, object: Value| {
         let response = post(admin, path, object).await;
         assert_eq!(response.status, 201, "{}", response.text());
@@ -158,11 +158,11 @@ pub(super) async fn create_objects(admin: &impl Transport, port: u16) {
     assert_eq!(send(admin, "PATCH", &format!("/api/v1/nodes/{NODE}/status"), addresses).await.status, 200);
     let container = json!({"name": "c", "image": "i", "ports": [{"containerPort": port}]});
     let pod = json!({"metadata": {"name": "web"}, "spec": {"nodeName": NODE, "containers": [container]}});
-    create(&format!("{core}/pods"), pod).await;
+    create(&format!("{namespace_path}/pods"), pod).await;
     let status = json!({"status": {"phase": "Running", "podIP": POD_IP, "podIPs": [{"ip": POD_IP}]}});
-    assert_eq!(send(admin, "PATCH", &format!("{core}/pods/web/status"), status).await.status, 200);
+    assert_eq!(send(admin, "PATCH", &format!("{namespace_path}/pods/web/status"), status).await.status, 200);
     let ports = json!([{"name": "http", "port": 80, "targetPort": port}, {"name": "https", "port": 443}]);
-    create(&format!("{core}/services"), json!({"metadata": {"name": "web"}, "spec": {"ports": ports}})).await;
+    create(&format!("{namespace_path}/services"), json!({"metadata": {"name": "web"}, "spec": {"ports": ports}})).await;
     let target = json!({"kind": "Pod", "namespace": "default", "name": "web"});
     let slice = json!({
         "metadata": {"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}},

@@ -1,6 +1,6 @@
 //! The `proxy` subresources.
 
-use super::fixture::{self, connect, echo, header_values, upgrade};
+use super::fixture::{self, connect, header_values, start_echo_backend, upgrade_request};
 use crate::support::{TIMEOUT, create_policy, get, send, send_with};
 use apimachinery::auth::GROUP_MASTERS;
 use bytes::Bytes;
@@ -8,45 +8,51 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-const CORE: &str = "/api/v1/namespaces/default";
+const NAMESPACE_PATH: &str = "/api/v1/namespaces/default";
 
 #[tokio::test]
 async fn requests_are_forwarded_to_pods_services_and_nodes() {
     let env = fixture::start().await;
     fixture::start_node(&env, "root").await;
     let admin = env.admin("root").await;
-    let port = echo().await;
+    let port = start_echo_backend().await;
     fixture::create_objects(&admin, port).await;
 
-    for id in ["services/web:http", "services/http:web:80", "pods/web", &format!("pods/web:{port}")] {
-        let path = format!("{CORE}/{id}/proxy/a//b%2Fc/?watch=1&x=%20");
+    for target in ["services/web:http", "services/http:web:80", "pods/web", &format!("pods/web:{port}")] {
+        let path = format!("{NAMESPACE_PATH}/{target}/proxy/a//b%2Fc/?watch=1&x=%20");
         let headers = [("authorization", "Bearer secret"), ("x-remote-user", "me"), ("x-own", "1")];
         // The client certificate takes precedence, so the invalid bearer token is ignored.
         let response = send_with(&admin, "PUT", &path, &headers, Bytes::from_static(b"apiVersion: v1")).await;
-        assert_eq!(response.status, 200, "{id}: {}", response.text());
+        assert_eq!(response.status, 200, "{target}: {}", response.text());
         assert!(response.headers.contains_key("x-backend"));
         assert!(!response.headers.contains_key("access-control-allow-origin"));
         let echoed = response.json();
         assert_eq!((&echoed["method"], &echoed["uri"]), (&"PUT".into(), &"/a//b%2Fc/?watch=1&x=%20".into()));
         assert_eq!(echoed["body"], "apiVersion: v1", "the body is forwarded unparsed");
         assert_eq!(header_values(&echoed, "x-own"), ["1"]);
-        assert_eq!(header_values(&echoed, "x-forwarded-uri"), [format!("{CORE}/{id}/proxy/a//b%2Fc/")]);
+        assert_eq!(header_values(&echoed, "x-forwarded-uri"), [format!("{NAMESPACE_PATH}/{target}/proxy/a//b%2Fc/")]);
         assert!(
             header_values(&echoed, "authorization").is_empty() && header_values(&echoed, "x-remote-user").is_empty()
         );
     }
 
-    let root = get(&admin, &format!("{CORE}/services/web:http/proxy?a=b")).await;
-    let location = format!("{CORE}/services/web:http/proxy/?a=b");
+    let root = get(&admin, &format!("{NAMESPACE_PATH}/services/web:http/proxy?a=b")).await;
+    let location = format!("{NAMESPACE_PATH}/services/web:http/proxy/?a=b");
     assert_eq!((root.status, root.headers["location"].to_str().unwrap()), (301, &*location));
-    let moved = get(&admin, &format!("/clusters/root{CORE}/services/web:http/proxy/moved")).await;
-    let location = format!("/clusters/root{CORE}/services/web:http/proxy/here?a=b");
+    let moved = get(&admin, &format!("/clusters/root{NAMESPACE_PATH}/services/web:http/proxy/moved")).await;
+    let location = format!("/clusters/root{NAMESPACE_PATH}/services/web:http/proxy/here?a=b");
     assert_eq!((moved.status, moved.headers["location"].to_str().unwrap()), (302, &*location));
 
-    let large = "x".repeat(4 << 20);
-    let response =
-        send_with(&admin, "POST", &format!("{CORE}/services/web:http/proxy/"), &[], large.clone().into()).await;
-    assert_eq!((response.status, response.json()["body"].as_str().map(str::len)), (200, Some(large.len())));
+    let large_body = "x".repeat(4 << 20);
+    let response = send_with(
+        &admin,
+        "POST",
+        &format!("{NAMESPACE_PATH}/services/web:http/proxy/"),
+        &[],
+        large_body.clone().into(),
+    )
+    .await;
+    assert_eq!((response.status, response.json()["body"].as_str().map(str::len)), (200, Some(large_body.len())));
 
     let health = get(&admin, "/api/v1/nodes/n/proxy/healthz?verbose").await;
     assert_eq!((health.status, &*health.text()), (200, "/kubelet/healthz?verbose"));
@@ -62,7 +68,7 @@ async fn unreachable_backends_return_errors() {
     let (listener, port) = fixture::listen().await;
     drop(listener);
     fixture::create_objects(&admin, port).await;
-    for (id, status, message) in [
+    for (target, status, message) in [
         ("services/none", 404, "services \"none\" not found"),
         ("services/web", 503, "no endpoints available for service \"web\""),
         ("services/web:81", 503, "no service port 81 found for service \"web\""),
@@ -71,32 +77,33 @@ async fn unreachable_backends_return_errors() {
         ("pods/none", 404, "pods \"none\" not found"),
         ("pods/web:http", 503, "error trying to reach service: dial tcp: lookup tcp/http: unknown port"),
     ] {
-        let response = get(&admin, &format!("{CORE}/{id}/proxy/")).await;
-        assert_eq!((response.status, response.json()["message"].as_str()), (status, Some(message)), "{id}");
+        let response = get(&admin, &format!("{NAMESPACE_PATH}/{target}/proxy/")).await;
+        assert_eq!((response.status, response.json()["message"].as_str()), (status, Some(message)), "{target}");
     }
-    for id in ["none", "none:80"] {
-        let response = get(&admin, &format!("/api/v1/nodes/{id}/proxy/")).await;
+    for target in ["none", "none:80"] {
+        let response = get(&admin, &format!("/api/v1/nodes/{target}/proxy/")).await;
         assert_eq!(
             (response.status, response.json()["message"].as_str()),
             (404, Some("nodes \"none\" not found")),
-            "{id}"
+            "{target}"
         );
     }
     assert_eq!(send(&admin, "POST", "/api/v1/nodes", json!({"metadata": {"name": "silent"}})).await.status, 201);
     let response = get(&admin, "/api/v1/nodes/silent/proxy/healthz").await;
     let error_text = "error dialing backend: node \"silent\" has no connection to its cluster";
     assert_eq!((response.status, response.json()["message"].as_str()), (503, Some(error_text)));
-    let response = get(&admin, &format!("{CORE}/services/web:http/proxy/")).await;
+    let response = get(&admin, &format!("{NAMESPACE_PATH}/services/web:http/proxy/")).await;
     let error_text =
         format!("error trying to reach service: dial tcp {}:{port}: connect: connection refused", fixture::POD_IP);
     assert_eq!((response.status, response.json()["message"].as_str()), (503, Some(&*error_text)));
 
     let unprivileged = env.user("root", "eve", &[]).await;
-    let response = get(&unprivileged, &format!("{CORE}/services/web:http/proxy/x")).await;
+    let response = get(&unprivileged, &format!("{NAMESPACE_PATH}/services/web:http/proxy/x")).await;
     assert_eq!(response.status, 403);
     let message = response.json()["message"].as_str().unwrap().to_owned();
     assert!(message.contains("cannot get resource \"services/proxy\""), "{message}");
-    let response = send(&unprivileged, "OPTIONS", &format!("{CORE}/services/web:http/proxy/x"), Value::Null).await;
+    let response =
+        send(&unprivileged, "OPTIONS", &format!("{NAMESPACE_PATH}/services/web:http/proxy/x"), Value::Null).await;
     assert_eq!(response.status, 403);
 }
 
@@ -104,12 +111,12 @@ async fn unreachable_backends_return_errors() {
 async fn upgrades_pass_through_the_proxy() {
     let env = fixture::start().await;
     fixture::start_node(&env, "root").await;
-    let port = echo().await;
+    let port = start_echo_backend().await;
     fixture::create_objects(&env.admin("root").await, port).await;
     let credential = env.credential("root", "admin", &[GROUP_MASTERS]).await;
     let mut sender = connect(&env, &credential).await;
-    let path = format!("{CORE}/services/web:http/proxy/socket");
-    let response = sender.send_request(upgrade(&path, "websocket")).await.unwrap();
+    let path = format!("{NAMESPACE_PATH}/services/web:http/proxy/socket");
+    let response = sender.send_request(upgrade_request(&path, "websocket")).await.unwrap();
     assert_eq!((response.status().as_u16(), &response.headers()["upgrade"]), (101, &"websocket".parse().unwrap()));
     let mut socket = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     let exchange = async {
@@ -131,7 +138,7 @@ async fn proxies_are_subject_to_admission() {
     let env = fixture::start().await;
     fixture::start_node(&env, "root").await;
     let admin = env.admin("root").await;
-    fixture::create_objects(&admin, echo().await).await;
+    fixture::create_objects(&admin, start_echo_backend().await).await;
     let resources = ["nodes/proxy", "pods/proxy", "services/proxy"];
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CONNECT"], "resources": resources});
     let validation =
@@ -139,8 +146,8 @@ async fn proxies_are_subject_to_admission() {
     let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
     create_policy(&admin, "paths", spec, &["Deny"]).await;
     for (path, kind) in [
-        (format!("{CORE}/services/web:http"), "ServiceProxyOptions"),
-        (format!("{CORE}/pods/web"), "PodProxyOptions"),
+        (format!("{NAMESPACE_PATH}/services/web:http"), "ServiceProxyOptions"),
+        (format!("{NAMESPACE_PATH}/pods/web"), "PodProxyOptions"),
         ("/api/v1/nodes/n".to_owned(), "NodeProxyOptions"),
     ] {
         assert_eq!(get(&admin, &format!("{path}/proxy/open")).await.status, 200, "{path}");

@@ -17,11 +17,11 @@ fn secret(changes: &[(&str, &str)]) -> Value {
     data.extend(changes);
     let data: serde_json::Map<_, _> =
         data.into_iter().map(|(key, value)| (key.to_owned(), STANDARD.encode(value).into())).collect();
-    json!({"type": TYPE, "metadata": {"name": "bootstrap-token-07401b"}, "data": data})
+    json!({"type": SECRET_TYPE, "metadata": {"name": "bootstrap-token-07401b"}, "data": data})
 }
 
 fn authenticate(token: &str, secret: &Value) -> Option<UserInfo> {
-    user(token, secret, "2029-01-01T00:00:00Z".parse().unwrap())
+    verify(token, secret, "2029-01-01T00:00:00Z".parse().unwrap())
 }
 
 #[test]
@@ -57,9 +57,9 @@ fn rejects_invalid_tokens() {
     ] {
         assert_eq!(authenticate(TOKEN, &secret(&[change])), None, "{change:?}");
     }
-    let mut other = secret(&[]);
-    other["type"] = "Opaque".into();
-    assert_eq!(authenticate(TOKEN, &other), None);
+    let mut wrong_type = secret(&[]);
+    wrong_type["type"] = "Opaque".into();
+    assert_eq!(authenticate(TOKEN, &wrong_type), None);
     let mut deleted = secret(&[]);
     deleted["metadata"]["deletionTimestamp"] = "2029-01-01T00:00:00Z".into();
     assert_eq!(authenticate(TOKEN, &deleted), None);

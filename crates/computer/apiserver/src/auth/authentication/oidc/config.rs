@@ -10,13 +10,13 @@ const VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s
 struct File {
     api_version: String,
     kind: String,
-    jwt: Vec<Jwt>,
+    jwt: Vec<JwtAuthenticator>,
 }
 
 /// One issuer, with the rules that map its tokens to users.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct Jwt {
+pub(super) struct JwtAuthenticator {
     pub(super) issuer: Issuer,
     /// An extension to the Kubernetes format: the logical clusters in which the users are valid, or `*`. Defaults to
     /// the root workspace.
@@ -35,7 +35,7 @@ pub(super) struct Issuer {
     pub(super) url: String,
     #[serde(rename = "discoveryURL", default)]
     pub(super) discovery_url: String,
-    /// PEM. If empty, the system's CA certificates are used.
+    /// The CA certificates that verify the issuer, as PEM. If empty, the system's CA certificates are used.
     #[serde(default)]
     pub(super) certificate_authority: String,
     pub(super) audiences: Vec<String>,
@@ -95,7 +95,7 @@ pub(super) struct Extra {
 }
 
 /// Parses and validates the file, which is YAML or JSON.
-pub(super) fn parse(text: &str) -> Result<Vec<Jwt>, String> {
+pub(super) fn parse(text: &str) -> Result<Vec<JwtAuthenticator>, String> {
     let file: File = serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
     if !VERSIONS.contains(&file.api_version.as_str()) || file.kind != "AuthenticationConfiguration" {
         return Err(format!(
@@ -104,19 +104,19 @@ pub(super) fn parse(text: &str) -> Result<Vec<Jwt>, String> {
         ));
     }
     for (index, jwt) in file.jwt.iter().enumerate() {
-        let twice = file.jwt.iter().take(index).any(|other| other.issuer.url == jwt.issuer.url);
-        let checked = if twice { Err("url: Duplicate value".to_owned()) } else { jwt.issuer.check() };
-        checked.map_err(|why| format!("jwt[{index}].issuer.{why}"))?;
+        let is_duplicate = file.jwt.iter().take(index).any(|other| other.issuer.url == jwt.issuer.url);
+        let result = if is_duplicate { Err("url: Duplicate value".to_owned()) } else { jwt.issuer.validate() };
+        result.map_err(|cause| format!("jwt[{index}].issuer.{cause}"))?;
     }
     Ok(file.jwt)
 }
 
 impl Issuer {
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         for (name, url) in [("url", &self.url), ("discoveryURL", &self.discovery_url)] {
-            let unset = name == "discoveryURL" && url.is_empty();
+            let is_unset = name == "discoveryURL" && url.is_empty();
             let parsed = url.parse::<http::Uri>().ok().filter(|uri| uri.host().is_some());
-            if !unset && parsed.is_none_or(|uri| uri.scheme_str() != Some("https") || uri.query().is_some()) {
+            if !is_unset && parsed.is_none_or(|uri| uri.scheme_str() != Some("https") || uri.query().is_some()) {
                 return Err(format!("{name}: Invalid value: {url:?}: URL scheme must be https"));
             }
         }

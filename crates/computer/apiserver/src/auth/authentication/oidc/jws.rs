@@ -12,9 +12,9 @@ const MAX_KEYS: usize = 64;
 
 /// A token whose signature has not been checked.
 #[derive(Debug)]
-pub(super) struct Unverified<'a> {
+pub(super) struct UnverifiedToken<'a> {
     header: Header,
-    signed: &'a [u8],
+    signing_input: &'a [u8],
     signature: Vec<u8>,
     claims: Value,
 }
@@ -48,18 +48,18 @@ enum Material {
     },
 }
 
-impl<'a> Unverified<'a> {
+impl<'a> UnverifiedToken<'a> {
     pub(super) fn parse(token: &'a str) -> Option<Self> {
         if token.len() > MAX_TOKEN_BYTES {
             return None;
         }
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
-        let (signed, signature) = token.rsplit_once('.')?;
-        let (header, claims) = signed.split_once('.')?;
+        let (signing_input, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signing_input.split_once('.')?;
         let claims: Value = serde_json::from_slice(&decode(claims)?).ok()?;
         Some(Self {
             header: serde_json::from_slice(&decode(header)?).ok()?,
-            signed: signed.as_bytes(),
+            signing_input: signing_input.as_bytes(),
             signature: decode(signature)?,
             claims: Some(claims).filter(Value::is_object)?,
         })
@@ -78,50 +78,51 @@ impl<'a> Unverified<'a> {
     /// Returns the claims if one of `keys` signed the token.
     pub(super) fn verify(self, keys: &[Key]) -> Option<Value> {
         let mut candidates = keys.iter().filter(|key| self.header.kid.is_empty() || key.id == self.header.kid);
-        let signed = candidates.any(|key| key.signed(&self.header.alg, self.signed, &self.signature));
-        signed.then_some(self.claims)
+        let is_valid = candidates.any(|key| key.verifies(&self.header.alg, self.signing_input, &self.signature));
+        is_valid.then_some(self.claims)
     }
 }
 
 impl Key {
-    fn signed(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
-        if self.algorithm.as_deref().is_some_and(|only| only != algorithm) {
+    fn verifies(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
+        if self.algorithm.as_deref().is_some_and(|allowed| allowed != algorithm) {
             return false;
         }
         match &self.material {
-            Material::Rsa { n, e } => rsa(algorithm).is_some_and(|parameters| {
+            Material::Rsa { n, e } => rsa_parameters(algorithm).is_some_and(|parameters| {
                 RsaPublicKeyComponents { n, e }.verify(parameters, message, signature).is_ok()
             }),
-            Material::Elliptic { curve, point } => elliptic(algorithm, curve)
+            Material::Elliptic { curve, point } => ecdsa_algorithm(algorithm, curve)
                 .is_some_and(|algorithm| UnparsedPublicKey::new(algorithm, point).verify(message, signature).is_ok()),
         }
     }
 
     fn parse(key: &Value) -> Option<Self> {
-        let text = |field: &str| key[field].as_str();
-        let bytes = |field: &str| URL_SAFE_NO_PAD.decode(text(field)?.trim_end_matches('=')).ok();
-        if text("use").is_some_and(|purpose| purpose != "sig") {
+        let string_field = |field: &str| key[field].as_str();
+        let base64_field = |field: &str| URL_SAFE_NO_PAD.decode(string_field(field)?.trim_end_matches('=')).ok();
+        if string_field("use").is_some_and(|purpose| purpose != "sig") {
             return None;
         }
-        let material = match text("kty")? {
-            "RSA" => Material::Rsa { n: bytes("n")?, e: bytes("e")? },
+        let material = match string_field("kty")? {
+            "RSA" => Material::Rsa { n: base64_field("n")?, e: base64_field("e")? },
             "EC" => Material::Elliptic {
-                curve: text("crv")?.to_owned(),
-                point: [vec![4], bytes("x")?, bytes("y")?].concat(),
+                curve: string_field("crv")?.to_owned(),
+                // The tag 4 marks an uncompressed point (SEC 1).
+                point: [vec![4], base64_field("x")?, base64_field("y")?].concat(),
             },
             _ => return None,
         };
-        let id = text("kid").unwrap_or_default().to_owned();
-        Some(Self { id, algorithm: text("alg").map(str::to_owned), material })
+        let id = string_field("kid").unwrap_or_default().to_owned();
+        Some(Self { id, algorithm: string_field("alg").map(str::to_owned), material })
     }
 }
 
 /// Parses a JSON Web Key Set, skipping unsupported keys.
-pub(super) fn keys(set: &Value) -> Vec<Key> {
+pub(super) fn parse_key_set(set: &Value) -> Vec<Key> {
     set["keys"].as_array().into_iter().flatten().filter_map(Key::parse).take(MAX_KEYS).collect()
 }
 
-fn rsa(algorithm: &str) -> Option<&'static RsaParameters> {
+fn rsa_parameters(algorithm: &str) -> Option<&'static RsaParameters> {
     Some(match algorithm {
         "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
         "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
@@ -133,7 +134,7 @@ fn rsa(algorithm: &str) -> Option<&'static RsaParameters> {
     })
 }
 
-fn elliptic(algorithm: &str, curve: &str) -> Option<&'static dyn VerificationAlgorithm> {
+fn ecdsa_algorithm(algorithm: &str, curve: &str) -> Option<&'static dyn VerificationAlgorithm> {
     Some(match (algorithm, curve) {
         ("ES256", "P-256") => &signature::ECDSA_P256_SHA256_FIXED,
         ("ES384", "P-384") => &signature::ECDSA_P384_SHA384_FIXED,

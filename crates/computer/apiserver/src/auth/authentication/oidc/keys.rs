@@ -1,7 +1,7 @@
 //! Fetches the signing keys of an issuer on demand and caches them.
 
 use super::config::Issuer;
-use super::jws::{self, Key, Unverified};
+use super::jws::{self, Key, UnverifiedToken};
 use crate::http_util::respond;
 use bytes::Bytes;
 use controller_runtime::{BoxError, HttpOptions, HttpTransport, Transport as _};
@@ -31,33 +31,33 @@ pub(super) struct FetchLimits {
 
 /// The key cache of one issuer.
 #[derive(Debug)]
-pub(super) struct Keys {
+pub(super) struct KeyCache {
     issuer: Issuer,
     limits: FetchLimits,
     cached: Mutex<CachedKeys>,
     /// Allows only one fetch at a time.
-    fetching: tokio::sync::Mutex<()>,
+    fetch_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct CachedKeys {
     keys: Arc<[Key]>,
-    fetched: Option<Instant>,
+    fetched_at: Option<Instant>,
     attempted_at: Option<Instant>,
 }
 
-impl Keys {
+impl KeyCache {
     pub(super) fn new(issuer: Issuer, limits: FetchLimits) -> Self {
-        Self { issuer, limits, cached: Mutex::default(), fetching: tokio::sync::Mutex::default() }
+        Self { issuer, limits, cached: Mutex::default(), fetch_lock: tokio::sync::Mutex::default() }
     }
 
     /// Returns the keys with which to verify `token`. Refetches them if they are stale or lack the token's key. If the
     /// fetch fails, returns the cached keys.
-    pub(super) async fn for_token(&self, token: &Unverified<'_>) -> Arc<[Key]> {
+    pub(super) async fn for_token(&self, token: &UnverifiedToken<'_>) -> Arc<[Key]> {
         if let Some(keys) = self.usable_cached_keys(token) {
             return keys;
         }
-        let _guard = self.fetching.lock().await;
+        let _guard = self.fetch_lock.lock().await;
         // Another request may have fetched the keys while this one waited.
         if let Some(keys) = self.usable_cached_keys(token) {
             return keys;
@@ -68,7 +68,7 @@ impl Keys {
         match fetched.map_err(BoxError::from).flatten() {
             Ok(keys) => {
                 cached.keys = keys.into();
-                cached.fetched = cached.attempted_at;
+                cached.fetched_at = cached.attempted_at;
             }
             Err(error) => {
                 tracing::warn!(issuer = self.issuer.url, %error, "the keys of an issuer could not be fetched");
@@ -78,11 +78,11 @@ impl Keys {
     }
 
     /// The cached keys, if they are fresh and include the token's key, or if it is too soon to fetch again.
-    fn usable_cached_keys(&self, token: &Unverified<'_>) -> Option<Arc<[Key]>> {
+    fn usable_cached_keys(&self, token: &UnverifiedToken<'_>) -> Option<Arc<[Key]>> {
         let cached = self.cached();
-        let fresh = cached.fetched.is_some_and(|at| at.elapsed() < self.limits.lifetime);
+        let is_fresh = cached.fetched_at.is_some_and(|at| at.elapsed() < self.limits.lifetime);
         let too_soon = cached.attempted_at.is_some_and(|at| at.elapsed() < self.limits.min_interval);
-        (too_soon || fresh && token.has_key(&cached.keys)).then(|| Arc::clone(&cached.keys))
+        (too_soon || is_fresh && token.has_key(&cached.keys)).then(|| Arc::clone(&cached.keys))
     }
 
     fn cached(&self) -> std::sync::MutexGuard<'_, CachedKeys> {
@@ -91,25 +91,25 @@ impl Keys {
 
     async fn fetch(&self) -> Result<Vec<Key>, BoxError> {
         let Issuer { url, discovery_url, .. } = &self.issuer;
-        let discovery = match discovery_url.is_empty() {
+        let document_url = match discovery_url.is_empty() {
             true => format!("{}/.well-known/openid-configuration", url.trim_end_matches('/')),
             false => discovery_url.clone(),
         };
-        let document = self.get(&discovery).await?;
+        let document = self.get_json(&document_url).await?;
         if document["issuer"] != **url {
-            return Err(format!("{discovery} belongs to the issuer {}", document["issuer"]).into());
+            return Err(format!("{document_url} belongs to the issuer {}", document["issuer"]).into());
         }
-        Ok(jws::keys(&self.get(document["jwks_uri"].as_str().unwrap_or_default()).await?))
+        Ok(jws::parse_key_set(&self.get_json(document["jwks_uri"].as_str().unwrap_or_default()).await?))
     }
 
-    async fn get(&self, url: &str) -> Result<Value, BoxError> {
-        let (server, path) = address(url)?;
-        let transport = HttpTransport::new(HttpOptions::new(server, self.ca_certificates().await?))?;
+    async fn get_json(&self, url: &str) -> Result<Value, BoxError> {
+        let (origin, path) = split_url(url)?;
+        let transport = HttpTransport::new(HttpOptions::new(origin, self.ca_certificates().await?))?;
         let response = transport.send(http::Request::get(path).body(Bytes::new())?).await?;
         if response.status() != http::StatusCode::OK {
             return Err(format!("{url} returned {}", response.status()).into());
         }
-        let body = respond::limited(response.into_body(), self.limits.max_bytes).collect().await?;
+        let body = respond::limit_body(response.into_body(), self.limits.max_bytes).collect().await?;
         Ok(serde_json::from_slice(&body.to_bytes())?)
     }
 
@@ -118,12 +118,12 @@ impl Keys {
         if !self.issuer.certificate_authority.is_empty() {
             return Ok(self.issuer.certificate_authority.clone());
         }
-        Ok(runtime::spawn_blocking(|| std::fs::read_to_string(bundle())).await??)
+        Ok(runtime::spawn_blocking(|| std::fs::read_to_string(system_ca_bundle_path())).await??)
     }
 }
 
 /// Splits a URL into its origin and its path.
-fn address(url: &str) -> Result<(String, String), BoxError> {
+fn split_url(url: &str) -> Result<(String, String), BoxError> {
     let uri: http::Uri = url.parse()?;
     let authority = uri.authority().ok_or_else(|| format!("{url:?} has no host"))?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -131,7 +131,7 @@ fn address(url: &str) -> Result<(String, String), BoxError> {
 }
 
 /// The path of the system's CA bundle.
-fn bundle() -> PathBuf {
-    let given = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-    given.or_else(|| CA_BUNDLE_PATHS.map(PathBuf::from).into_iter().find(|path| path.is_file())).unwrap_or_default()
+fn system_ca_bundle_path() -> PathBuf {
+    let from_env = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
+    from_env.or_else(|| CA_BUNDLE_PATHS.map(PathBuf::from).into_iter().find(|path| path.is_file())).unwrap_or_default()
 }

@@ -24,29 +24,29 @@ pub(super) fn references(pod: &Value, resource: &str, name: &str) -> bool {
         }
         "persistentvolumeclaims" => items(spec, "volumes").any(|volume| {
             volume["persistentVolumeClaim"]["claimName"] == name
-                || volume.get("ephemeral").is_some_and(|_| is_own_claim(pod, volume, name))
+                || volume.get("ephemeral").is_some_and(|_| is_ephemeral_claim(pod, volume, name))
         }),
         _ => false,
     }
 }
 
 /// Whether `claim` is the name generated for a Pod's generic ephemeral volume.
-fn is_own_claim(pod: &Value, volume: &Value, claim: &str) -> bool {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    claim == format!("{}-{}", text(&pod["metadata"]["name"]), text(&volume["name"]))
+fn is_ephemeral_claim(pod: &Value, volume: &Value, claim: &str) -> bool {
+    let string_or_empty = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    claim == format!("{}-{}", string_or_empty(&pod["metadata"]["name"]), string_or_empty(&volume["name"]))
 }
 
-fn in_environment(spec: &Value, [key, whole]: [&str; 2], name: &str) -> bool {
+fn in_environment(spec: &Value, [env_field, env_from_field]: [&str; 2], name: &str) -> bool {
     ["initContainers", "containers", "ephemeralContainers"].iter().any(|containers| {
         items(spec, containers).any(|container| {
-            items(container, "env").any(|variable| variable["valueFrom"][key]["name"] == name)
-                || items(container, "envFrom").any(|source| source[whole]["name"] == name)
+            items(container, "env").any(|variable| variable["valueFrom"][env_field]["name"] == name)
+                || items(container, "envFrom").any(|source| source[env_from_field]["name"] == name)
         })
     })
 }
 
-fn items<'a>(value: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
-    value.get(list).and_then(Value::as_array).into_iter().flatten()
+fn items<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
+    value.get(field).and_then(Value::as_array).into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -82,8 +82,8 @@ mod tests {
     fn an_ephemeral_volume_references_its_generated_claim() {
         let pod =
             json!({"metadata": {"name": "p"}, "spec": {"volumes": [{"name": "v", "ephemeral": {}}, {"name": "w"}]}});
-        for (claim, referred) in [("p-v", true), ("p-w", false), ("v", false), ("q-v", false)] {
-            assert_eq!(references(&pod, "persistentvolumeclaims", claim), referred, "{claim}");
+        for (claim, expected) in [("p-v", true), ("p-w", false), ("v", false), ("q-v", false)] {
+            assert_eq!(references(&pod, "persistentvolumeclaims", claim), expected, "{claim}");
         }
     }
 }

@@ -41,7 +41,7 @@ fn binding(namespace: Option<&str>, kind: &str, role: &str, subjects: Value) -> 
     binding
 }
 
-fn compiled() -> Rules {
+fn sample_rules() -> Rules {
     Rules::compile(&Objects {
         roles: vec![role(
             "pods",
@@ -79,7 +79,7 @@ fn compiled() -> Rules {
 
 #[test]
 fn allows_only_the_granted_requests() {
-    let rules = compiled();
+    let rules = sample_rules();
     let table: &[(&str, &str, &[&str], bool)] = &[
         ("get core/pods a x", "ann", &[], true),
         ("list core/pods a", "ann", &[], true),
@@ -107,13 +107,13 @@ fn allows_only_the_granted_requests() {
         ("update apps/deployments a x", "system:serviceaccount:b:bot", &[], false),
     ];
     for (text, name, groups, allowed) in table {
-        assert_eq!(rules.allow(&user(name, groups), &attributes(text)), *allowed, "{name} {groups:?}: {text}");
+        assert_eq!(rules.allows(&user(name, groups), &attributes(text)), *allowed, "{name} {groups:?}: {text}");
     }
 }
 
 #[test]
 fn rules_cover_only_permissions_that_are_held() {
-    let parse = |value: Value| rules(&json!({"rules": value}));
+    let parse = |value: Value| parse_rules(&json!({"rules": value}));
     let held = parse(json!([
         {"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods", "*/status"]},
         {"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": ["one"]},

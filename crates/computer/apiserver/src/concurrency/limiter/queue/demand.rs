@@ -50,14 +50,15 @@ impl DemandTracker {
 
     /// The seat limit for a cluster with `requests` running and queued requests, or `None` if it is not throttled.
     pub(super) fn seat_limit(&self, cluster: &str, requests: usize, min_seats: usize) -> Option<usize> {
-        let others = self.lowest_other_demand(cluster)?;
-        let share = if requests < 2 * others { others } else { others / 2 };
-        (others < requests).then(|| min_seats.max(share))
+        let other_demand = self.lowest_other_demand(cluster)?;
+        // A cluster with at least twice the other's demand gets only half as many seats.
+        let limit = if requests < 2 * other_demand { other_demand } else { other_demand / 2 };
+        (other_demand < requests).then(|| min_seats.max(limit))
     }
 
     /// Whether `requests` far exceeds the demand of another active cluster.
     pub(super) fn is_flood(&self, cluster: &str, requests: usize) -> bool {
-        self.lowest_other_demand(cluster).is_some_and(|others| requests >= FLOOD_FACTOR * others)
+        self.lowest_other_demand(cluster).is_some_and(|other_demand| requests >= FLOOD_FACTOR * other_demand)
     }
 
     /// The lowest demand among the other active clusters.

@@ -9,7 +9,7 @@ fn flow(cluster: &str, user: &str) -> FlowKey {
 }
 
 /// Sends requests until one gets no seat. Returns the number that were seated.
-fn fill(queue: &mut Queue<&'static str>, flow: &FlowKey) -> usize {
+fn fill_seats(queue: &mut Queue<&'static str>, flow: &FlowKey) -> usize {
     let mut seated = 0;
     while queue.arrive(flow, "filler", Instant::now()) == Arrival::Seated {
         seated += 1;
@@ -20,10 +20,10 @@ fn fill(queue: &mut Queue<&'static str>, flow: &FlowKey) -> usize {
 #[test]
 fn one_flow_cannot_exhaust_seats_or_queue_slots() {
     let mut queue = Queue::new(27, 0, usize::MAX);
-    assert_eq!(fill(&mut queue, &flow("a", "one")), 9);
-    assert_eq!(fill(&mut queue, &flow("a", "two")), 3);
-    assert_eq!(fill(&mut queue, &flow("b", "one")), 5);
-    assert!(fill(&mut queue, &flow("c", "one")) > 0);
+    assert_eq!(fill_seats(&mut queue, &flow("a", "one")), 9);
+    assert_eq!(fill_seats(&mut queue, &flow("a", "two")), 3);
+    assert_eq!(fill_seats(&mut queue, &flow("b", "one")), 5);
+    assert!(fill_seats(&mut queue, &flow("c", "one")) > 0);
     let mut queue = Queue::new(0, 27, usize::MAX);
     let flood = flow("a", "one");
     let waiting = (0..100).filter(|_| queue.arrive(&flood, "", Instant::now()) != Arrival::Rejected).count();
@@ -72,8 +72,8 @@ fn long_requests_cost_more() {
     }
     let (mut seated, mut short_dispatches) = ("long", 0);
     for _ in 0..44 {
-        let (flow, took) = if seated == "long" { (&long, 10 * SECOND) } else { (&short, SECOND) };
-        queue.finish(flow, took);
+        let (flow, duration) = if seated == "long" { (&long, 10 * SECOND) } else { (&short, SECOND) };
+        queue.finish(flow, duration);
         seated = queue.next(Instant::now()).unwrap();
         short_dispatches += usize::from(seated == "short");
     }
@@ -119,22 +119,22 @@ fn idle_flows_leave_no_state() {
     assert!(!queue.leave(&a, second), "it has a seat");
     queue.finish(&a, SECOND);
     assert!(queue.is_idle());
-    assert_eq!((queue.seats, queue.queue_slots), (2, 1000));
+    assert_eq!((queue.free_seats, queue.free_queue_slots), (2, 1000));
 }
 
-const TICK: Duration = Duration::from_millis(20);
+const DEMAND_WINDOW: Duration = Duration::from_millis(20);
 
 /// Gives `light` a steady concurrency of `demand`, then sends 40 requests from another cluster in the next window.
 /// Returns the queue, the time, and the number of those that were seated.
-fn flood_next_to(light: &FlowKey, demand: usize) -> (Queue<&'static str>, Instant, usize) {
-    let (mut queue, begin) = (Queue::new(192, 3000, 1), Instant::now());
+fn flood_with_competitor(light: &FlowKey, demand: usize) -> (Queue<&'static str>, Instant, usize) {
+    let (mut queue, start) = (Queue::new(192, 3000, 1), Instant::now());
     for _ in 0..demand::MIN_ACTIVE_REQUESTS * demand.min(1) {
         for _ in 0..demand {
-            assert_eq!(queue.arrive(light, "light", begin), Arrival::Seated);
+            assert_eq!(queue.arrive(light, "light", start), Arrival::Seated);
         }
         (0..demand).for_each(|_| queue.finish(light, Duration::ZERO));
     }
-    let later = begin + TICK;
+    let later = start + DEMAND_WINDOW;
     let flood = flow("flood", "u");
     let seated = (0..40).filter(|_| queue.arrive(&flood, "flood", later) == Arrival::Seated).count();
     (queue, later, seated)
@@ -143,11 +143,11 @@ fn flood_next_to(light: &FlowKey, demand: usize) -> (Queue<&'static str>, Instan
 #[test]
 fn the_cluster_with_higher_demand_is_throttled() {
     let flood = flow("flood", "u");
-    let (mut queue, now, seated) = flood_next_to(&flow("light", "u"), 8);
+    let (mut queue, now, seated) = flood_with_competitor(&flow("light", "u"), 8);
     assert_eq!(seated, 9, "throttling starts once the demand exceeds the other cluster's");
     for in_flight in (3..9).rev() {
         assert_eq!(queue.next(now), None, "still at or above the limit with more than {in_flight} in flight");
-        queue.finish(&flood, TICK);
+        queue.finish(&flood, DEMAND_WINDOW);
     }
     assert_eq!(queue.next(now), Some("flood"));
     assert_eq!(queue.next(now), None);
@@ -158,19 +158,19 @@ fn the_cluster_with_higher_demand_is_throttled() {
 
 #[test]
 fn no_throttling_when_alone_or_at_equal_demand() {
-    assert_eq!(flood_next_to(&flow("light", "u"), 40).2, 40);
-    assert_eq!(flood_next_to(&flow("light", "u"), 0).2, 40);
-    assert_eq!(flood_next_to(&FlowKey::anonymous(), 1).2, 40, "anonymous requests cause no throttling");
-    let (mut queue, now, seated) = flood_next_to(&flow("light", "u"), 1);
+    assert_eq!(flood_with_competitor(&flow("light", "u"), 40).2, 40);
+    assert_eq!(flood_with_competitor(&flow("light", "u"), 0).2, 40);
+    assert_eq!(flood_with_competitor(&FlowKey::anonymous(), 1).2, 40, "anonymous requests cause no throttling");
+    let (mut queue, now, seated) = flood_with_competitor(&flow("light", "u"), 1);
     assert_eq!(seated, 2);
-    let waiting = std::iter::from_fn(|| queue.next(now + 2 * TICK)).count();
+    let waiting = std::iter::from_fn(|| queue.next(now + 2 * DEMAND_WINDOW)).count();
     assert_eq!(waiting, 38, "the other cluster is no longer active");
 }
 
 #[test]
 fn stalled_requests_do_not_count_toward_the_limit() {
     let flood = flow("flood", "u");
-    let (mut queue, now, seated) = flood_next_to(&flow("light", "u"), 1);
+    let (mut queue, now, seated) = flood_with_competitor(&flow("light", "u"), 1);
     assert_eq!((seated, queue.next(now)), (2, None));
     let now = now + STALL_THRESHOLD;
     assert_eq!((queue.next(now), queue.next(now)), (Some("flood"), None));
@@ -186,7 +186,7 @@ fn stalled_requests_do_not_count_toward_the_limit() {
 #[test]
 fn a_flood_is_delayed_while_other_clusters_are_busy() {
     let (light, flood) = (flow("light", "u"), flow("flood", "u"));
-    let (mut queue, now, seated) = flood_next_to(&light, 2);
+    let (mut queue, now, seated) = flood_with_competitor(&light, 2);
     (0..seated).for_each(|_| queue.finish(&flood, Duration::ZERO));
     assert_eq!(queue.arrive(&light, "light", now), Arrival::Seated);
     assert_eq!(queue.next(now), None);
@@ -201,25 +201,25 @@ fn a_flood_is_delayed_while_other_clusters_are_busy() {
 
 #[test]
 fn occasional_requests_cause_no_throttling() {
-    let (mut queue, begin) = (Queue::new(192, 3000, 1), Instant::now());
+    let (mut queue, start) = (Queue::new(192, 3000, 1), Instant::now());
     let (light, flood) = (flow("light", "u"), flow("flood", "u"));
     for _ in 1..demand::MIN_ACTIVE_REQUESTS {
-        assert_eq!(queue.arrive(&light, "light", begin), Arrival::Seated);
+        assert_eq!(queue.arrive(&light, "light", start), Arrival::Seated);
     }
-    assert!((0..40).all(|_| queue.arrive(&flood, "flood", begin + TICK) == Arrival::Seated));
+    assert!((0..40).all(|_| queue.arrive(&flood, "flood", start + DEMAND_WINDOW) == Arrival::Seated));
 }
 
 #[test]
 fn slightly_higher_demand_gets_an_equal_share() {
-    let (mut queue, begin) = (Queue::new(192, 3000, 1), Instant::now());
+    let (mut queue, start) = (Queue::new(192, 3000, 1), Instant::now());
     let (one, other) = (flow("one", "u"), flow("other", "u"));
     for _ in 0..30 {
-        queue.arrive(&one, "one", begin);
+        queue.arrive(&one, "one", start);
     }
-    let seated = (0..40).filter(|_| queue.arrive(&other, "other", begin + TICK) == Arrival::Seated).count();
+    let seated = (0..40).filter(|_| queue.arrive(&other, "other", start + DEMAND_WINDOW) == Arrival::Seated).count();
     assert_eq!(seated, 31);
     queue.finish(&other, Duration::ZERO);
-    assert_eq!(queue.next(begin + TICK), None);
+    assert_eq!(queue.next(start + DEMAND_WINDOW), None);
     queue.finish(&other, Duration::ZERO);
-    assert_eq!(queue.next(begin + TICK), Some("other"));
+    assert_eq!(queue.next(start + DEMAND_WINDOW), Some("other"));
 }

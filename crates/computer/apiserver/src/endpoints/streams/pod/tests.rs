@@ -21,7 +21,7 @@ fn context() -> RequestContext {
     }
 }
 
-fn choose(spec: Value, requested: Option<&str>) -> Result<String, String> {
+fn select_container(spec: Value, requested: Option<&str>) -> Result<String, String> {
     let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec});
     let context = context();
     Target::new(&context, &pod).and_then(|target| target.container(requested)).map_err(|error| error.message)
@@ -29,12 +29,12 @@ fn choose(spec: Value, requested: Option<&str>) -> Result<String, String> {
 
 #[test]
 fn selects_the_requested_or_only_container() {
-    let two = json!({"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]});
-    assert_eq!(choose(json!({"containers": [{"name": "a"}]}), None).as_deref(), Ok("a"));
-    assert_eq!(choose(two.clone(), Some("i")).as_deref(), Ok("i"));
-    assert_eq!(choose(two.clone(), Some("x")).unwrap_err(), "container x is not valid for pod p");
+    let two_containers = json!({"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]});
+    assert_eq!(select_container(json!({"containers": [{"name": "a"}]}), None).as_deref(), Ok("a"));
+    assert_eq!(select_container(two_containers.clone(), Some("i")).as_deref(), Ok("i"));
+    assert_eq!(select_container(two_containers.clone(), Some("x")).unwrap_err(), "container x is not valid for pod p");
     assert_eq!(
-        choose(two, None).unwrap_err(),
+        select_container(two_containers, None).unwrap_err(),
         "a container name must be specified for pod p, choose one of: [a b] or one of the init containers: [i]"
     );
 }

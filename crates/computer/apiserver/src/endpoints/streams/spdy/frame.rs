@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// Flag: the sender sends no more on this stream.
 pub(super) const FLAG_FIN: u8 = 1;
 const VERSION: u16 = 3;
-const HEADER: usize = 8;
+const HEADER_BYTES: usize = 8;
 
 /// Control frame types.
 pub(super) const SYN_STREAM: u16 = 1;
@@ -20,7 +20,7 @@ pub(super) const HEADERS: u16 = 8;
 pub(super) enum Frame {
     /// Bytes of a stream.
     Data { stream: u32, fin: bool, payload: Bytes },
-    /// Anything else.
+    /// A control frame, such as SYN_STREAM or PING.
     Control { type_: u16, flags: u8, payload: Bytes },
 }
 
@@ -35,42 +35,42 @@ pub(super) enum Error {
 
 impl Frame {
     /// Takes one whole frame off the front, or `None` when more bytes are needed.
-    pub(super) fn decode(input: &mut BytesMut, max: usize) -> Result<Option<Self>, Error> {
-        let Some((head, _)) = input.split_first_chunk::<HEADER>() else { return Ok(None) };
-        let first = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
+    pub(super) fn decode(input: &mut BytesMut, max_payload_bytes: usize) -> Result<Option<Self>, Error> {
+        let Some((head, _)) = input.split_first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+        let first_word = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
         let flags = head[4];
         let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;
-        if length > max {
+        if length > max_payload_bytes {
             return Err(Error::TooLarge(length));
         }
-        let control = first & 0x8000_0000 != 0;
+        let is_control = first_word & 0x8000_0000 != 0;
         let version = u16::from_be_bytes([head[0] & 0x7f, head[1]]);
-        if control && version != VERSION {
+        if is_control && version != VERSION {
             return Err(Error::Version(version));
         }
         let type_ = u16::from_be_bytes([head[2], head[3]]);
-        if input.len() < HEADER + length {
+        if input.len() < HEADER_BYTES + length {
             return Ok(None);
         }
-        input.advance(HEADER);
+        input.advance(HEADER_BYTES);
         let payload = input.split_to(length).freeze();
-        Ok(Some(if control {
+        Ok(Some(if is_control {
             Self::Control { type_, flags, payload }
         } else {
-            Self::Data { stream: first, fin: flags & FLAG_FIN != 0, payload }
+            Self::Data { stream: first_word, fin: flags & FLAG_FIN != 0, payload }
         }))
     }
 
-    /// The frame's bytes. A payload is below 2^24 bytes.
+    /// Encodes the frame. The payload must be shorter than 2^24 bytes.
     pub(super) fn encode(&self) -> Bytes {
-        let (first, flags, payload) = match self {
+        let (first_word, flags, payload) = match self {
             Self::Data { stream, fin, payload } => (stream & 0x7fff_ffff, u8::from(*fin), payload),
             Self::Control { type_, flags, payload } => {
                 (0x8000_0000 | u32::from(VERSION) << 16 | u32::from(*type_), *flags, payload)
             }
         };
-        let mut bytes = BytesMut::with_capacity(HEADER + payload.len());
-        bytes.put_u32(first);
+        let mut bytes = BytesMut::with_capacity(HEADER_BYTES + payload.len());
+        bytes.put_u32(first_word);
         let length = u32::try_from(payload.len()).expect("payloads are bounded far below 2^24");
         bytes.put_u32(u32::from(flags) << 24 | length);
         bytes.put_slice(payload);

@@ -15,7 +15,7 @@ const MAX_RECEIVE_BYTES: usize = 1 << 20;
 const MAX_SEND_BYTES: usize = 32 * 1024;
 const REFUSED_STREAM: u32 = 3;
 
-enum Write {
+enum Outgoing {
     Frame(Frame),
     Reply(u32),
 }
@@ -26,7 +26,7 @@ pub(in super::super) struct SpdyStream {
     headers: Vec<(String, String)>,
     /// Data from the client. The channel closes when the client finishes the stream.
     pub(in super::super) input: mpsc::Receiver<Bytes>,
-    writer: mpsc::Sender<Write>,
+    writer: mpsc::Sender<Outgoing>,
 }
 
 impl SpdyStream {
@@ -44,7 +44,7 @@ impl SpdyStream {
 /// The sending side of a stream.
 pub(in super::super) struct Output {
     id: u32,
-    writer: mpsc::Sender<Write>,
+    writer: mpsc::Sender<Outgoing>,
 }
 
 impl Output {
@@ -53,7 +53,7 @@ impl Output {
         while !bytes.is_empty() {
             let payload = bytes.split_to(bytes.len().min(MAX_SEND_BYTES));
             let frame = Frame::Data { stream: self.id, fin: false, payload };
-            if self.writer.send(Write::Frame(frame)).await.is_err() {
+            if self.writer.send(Outgoing::Frame(frame)).await.is_err() {
                 return false;
             }
         }
@@ -64,7 +64,7 @@ impl Output {
     pub(in super::super) async fn finish(self) {
         let frame = Frame::Data { stream: self.id, fin: true, payload: Bytes::new() };
         // The connection may be closed already.
-        let _ = self.writer.send(Write::Frame(frame)).await;
+        let _ = self.writer.send(Outgoing::Frame(frame)).await;
     }
 }
 
@@ -72,36 +72,36 @@ impl Output {
 #[derive(Clone, Copy)]
 pub(in super::super) struct Session {
     pub(in super::super) max_streams: usize,
-    pub(in super::super) queue: usize,
-    pub(in super::super) idle: Duration,
+    pub(in super::super) queue_capacity: usize,
+    pub(in super::super) idle_timeout: Duration,
 }
 
 impl Session {
-    /// Serves a connection until it closes, and sends each stream that the client opens to `accept`.
+    /// Serves a connection until it closes, and sends each stream that the client opens to `new_streams`.
     pub(in super::super) async fn serve<IO: AsyncRead + AsyncWrite>(
         self,
         io: IO,
-        accept: mpsc::Sender<SpdyStream>,
+        new_streams: mpsc::Sender<SpdyStream>,
     ) -> Result<(), BoxError> {
         let (reader, writer) = tokio::io::split(io);
         tokio::pin!(reader, writer);
-        let (writes, queue) = mpsc::channel(self.queue);
+        let (outgoing_sender, queue) = mpsc::channel(self.queue_capacity);
         tokio::select! {
-            end = self.read(reader, writes, accept) => end,
-            end = write(writer, queue) => end,
+            result = self.read(reader, outgoing_sender, new_streams) => result,
+            result = write(writer, queue) => result,
         }
     }
 
     async fn read(
         self,
         mut reader: impl AsyncRead + Unpin,
-        writer: mpsc::Sender<Write>,
-        accept: mpsc::Sender<SpdyStream>,
+        writer: mpsc::Sender<Outgoing>,
+        new_streams: mpsc::Sender<SpdyStream>,
     ) -> Result<(), BoxError> {
         let mut buffer = BytesMut::new();
         let mut headers = Reader::new();
         let mut streams: HashMap<u32, mpsc::Sender<Bytes>> = HashMap::new();
-        let closed = || BoxError::from("the connection ended");
+        let closed_error = || BoxError::from("the connection ended");
         loop {
             while let Some(frame) = Frame::decode(&mut buffer, MAX_RECEIVE_BYTES)? {
                 match frame {
@@ -115,6 +115,7 @@ impl Session {
                         }
                     }
                     Frame::Control { type_: SYN_STREAM, flags, mut payload } => {
+                        // The headers follow the stream ID (4 bytes) and 6 bytes of fields that are unused here.
                         if payload.len() < 10 {
                             return Err("a SYN_STREAM frame is too short".into());
                         }
@@ -126,16 +127,16 @@ impl Session {
                             payload.extend_from_slice(&id.to_be_bytes());
                             payload.extend_from_slice(&REFUSED_STREAM.to_be_bytes());
                             let reject = Frame::Control { type_: RST_STREAM, flags: 0, payload: payload.freeze() };
-                            writer.send(Write::Frame(reject)).await.map_err(|_| closed())?;
+                            writer.send(Outgoing::Frame(reject)).await.map_err(|_| closed_error())?;
                             continue;
                         }
-                        let (input, receiver) = mpsc::channel(self.queue);
+                        let (input, receiver) = mpsc::channel(self.queue_capacity);
                         if flags & FLAG_FIN == 0 {
                             streams.insert(id, input);
                         }
-                        writer.send(Write::Reply(id)).await.map_err(|_| closed())?;
+                        writer.send(Outgoing::Reply(id)).await.map_err(|_| closed_error())?;
                         let stream = SpdyStream { id, headers: pairs, input: receiver, writer: writer.clone() };
-                        accept.send(stream).await.map_err(|_| closed())?;
+                        new_streams.send(stream).await.map_err(|_| closed_error())?;
                     }
                     Frame::Control { type_: RST_STREAM, mut payload, .. } => {
                         if let Ok(id) = payload.try_get_u32() {
@@ -148,13 +149,13 @@ impl Session {
                     }
                     Frame::Control { type_: PING, flags, payload } => {
                         let echo = Frame::Control { type_: PING, flags, payload };
-                        writer.send(Write::Frame(echo)).await.map_err(|_| closed())?;
+                        writer.send(Outgoing::Frame(echo)).await.map_err(|_| closed_error())?;
                     }
                     Frame::Control { type_: GOAWAY, .. } => return Ok(()),
                     Frame::Control { .. } => {}
                 }
             }
-            let read = tokio::time::timeout(self.idle, reader.read_buf(&mut buffer));
+            let read = tokio::time::timeout(self.idle_timeout, reader.read_buf(&mut buffer));
             if read.await.map_err(|_| "idle for too long")?? == 0 {
                 return Ok(());
             }
@@ -162,12 +163,12 @@ impl Session {
     }
 }
 
-async fn write(mut writer: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<Write>) -> Result<(), BoxError> {
+async fn write(mut writer: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<Outgoing>) -> Result<(), BoxError> {
     let mut headers = Writer::new();
     while let Some(next) = queue.recv().await {
         let frame = match next {
-            Write::Frame(frame) => frame,
-            Write::Reply(id) => {
+            Outgoing::Frame(frame) => frame,
+            Outgoing::Reply(id) => {
                 let mut payload = BytesMut::new();
                 payload.extend_from_slice(&id.to_be_bytes());
                 payload.extend_from_slice(&headers.write(&[]));

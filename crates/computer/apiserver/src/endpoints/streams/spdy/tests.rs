@@ -21,8 +21,8 @@ fn header_blocks_share_one_window() {
     let (mut writer, mut reader) = (Writer::new(), Reader::new());
     for port in ["80", "8080", "80"] {
         let block = writer.write(&[("streamtype", "data"), ("port", port)]);
-        let want = vec![("streamtype".to_owned(), "data".to_owned()), ("port".to_owned(), port.to_owned())];
-        assert_eq!(reader.read(&block), Ok(want));
+        let expected = vec![("streamtype".to_owned(), "data".to_owned()), ("port".to_owned(), port.to_owned())];
+        assert_eq!(reader.read(&block), Ok(expected));
     }
     assert_eq!(Reader::new().read(b"nonsense"), Err(Malformed));
     assert_eq!(Reader::new().read(b""), Err(Malformed));
@@ -33,12 +33,12 @@ fn malformed_blocks_are_rejected() {
     let text = "x".repeat(5000);
     let block = Writer::new().write(&[("streamtype", "data"), ("text", &text)]);
     let read = |block: &[u8]| Reader::new().read(block);
-    let whole = read(&block).unwrap();
-    assert!(whole[1] == ("text".to_owned(), text));
+    let all_pairs = read(&block).unwrap();
+    assert!(all_pairs[1] == ("text".to_owned(), text));
     // Only the trailing flush marker can be cut off without causing an error.
     let rejected = (0..block.len()).filter(|length| match read(&block[..*length]) {
         Ok(pairs) => {
-            assert!(pairs == whole, "{length} bytes of {}", block.len());
+            assert!(pairs == all_pairs, "{length} bytes of {}", block.len());
             false
         }
         Err(Malformed) => true,
@@ -59,11 +59,11 @@ fn decodes_only_complete_frames_within_the_limit() {
     assert_eq!(Frame::decode(&mut partial, 100), Ok(None));
     assert_eq!(Frame::decode(&mut BytesMut::from(&bytes[..]), 100), Ok(Some(frame)));
     assert_eq!(Frame::decode(&mut BytesMut::from(&bytes[..]), 2), Err(Error::TooLarge(3)));
-    let http = BytesMut::from(&b"\x80\x02\x00\x01\x00\x00\x00\x00"[..]);
-    assert_eq!(Frame::decode(&mut http.clone(), 100), Err(Error::Version(2)));
+    let version_2_frame = BytesMut::from(&b"\x80\x02\x00\x01\x00\x00\x00\x00"[..]);
+    assert_eq!(Frame::decode(&mut version_2_frame.clone(), 100), Err(Error::Version(2)));
 }
 
-async fn frame(client: &mut DuplexStream) -> Frame {
+async fn read_frame(client: &mut DuplexStream) -> Frame {
     let mut buffer = BytesMut::new();
     loop {
         if let Some(frame) = Frame::decode(&mut buffer, 1 << 20).unwrap() {
@@ -74,7 +74,7 @@ async fn frame(client: &mut DuplexStream) -> Frame {
     }
 }
 
-fn syn(headers: &mut Writer, id: u32, flags: u8, pairs: &[(&str, &str)]) -> Bytes {
+fn syn_stream(headers: &mut Writer, id: u32, flags: u8, pairs: &[(&str, &str)]) -> Bytes {
     let mut payload = BytesMut::new();
     payload.extend_from_slice(&id.to_be_bytes());
     payload.extend_from_slice(&[0; 6]);
@@ -86,13 +86,13 @@ fn syn(headers: &mut Writer, id: u32, flags: u8, pairs: &[(&str, &str)]) -> Byte
 async fn streams_carry_data_in_both_directions() {
     let (mut client, server) = tokio::io::duplex(4096);
     let (accept, mut accepted) = mpsc::channel::<SpdyStream>(4);
-    let session = Session { max_streams: 4, queue: 4, idle: Duration::from_secs(30) };
-    let backend_for = tokio::spawn(async move { session.serve(server, accept).await.map_err(|e| e.to_string()) });
+    let session = Session { max_streams: 4, queue_capacity: 4, idle_timeout: Duration::from_secs(30) };
+    let session_task = tokio::spawn(async move { session.serve(server, accept).await.map_err(|e| e.to_string()) });
     let mut headers = Writer::new();
-    client.write_all(&syn(&mut headers, 1, FLAG_FIN, &[("streamtype", "error")])).await.unwrap();
-    client.write_all(&syn(&mut headers, 3, 0, &[("streamtype", "data"), ("port", "80")])).await.unwrap();
+    client.write_all(&syn_stream(&mut headers, 1, FLAG_FIN, &[("streamtype", "error")])).await.unwrap();
+    client.write_all(&syn_stream(&mut headers, 3, 0, &[("streamtype", "data"), ("port", "80")])).await.unwrap();
     for _ in 0..2 {
-        assert!(matches!(frame(&mut client).await, Frame::Control { type_: SYN_REPLY, .. }));
+        assert!(matches!(read_frame(&mut client).await, Frame::Control { type_: SYN_REPLY, .. }));
     }
     let mut error = accepted.recv().await.unwrap();
     let mut data = accepted.recv().await.unwrap();
@@ -108,12 +108,12 @@ async fn streams_carry_data_in_both_directions() {
     assert!(output.send(Bytes::from_static(b"world")).await);
     output.finish().await;
     let world = Frame::Data { stream: 3, fin: false, payload: Bytes::from_static(b"world") };
-    assert_eq!(frame(&mut client).await, world);
-    assert_eq!(frame(&mut client).await, Frame::Data { stream: 3, fin: true, payload: Bytes::new() });
+    assert_eq!(read_frame(&mut client).await, world);
+    assert_eq!(read_frame(&mut client).await, Frame::Data { stream: 3, fin: true, payload: Bytes::new() });
 
     let ping = Frame::Control { type_: PING, flags: 0, payload: Bytes::from_static(&[0, 0, 0, 7]) };
     client.write_all(&ping.encode()).await.unwrap();
-    assert_eq!(frame(&mut client).await, ping);
+    assert_eq!(read_frame(&mut client).await, ping);
     drop(client);
-    assert_eq!(backend_for.await.unwrap(), Ok(()));
+    assert_eq!(session_task.await.unwrap(), Ok(()));
 }

@@ -7,6 +7,7 @@ fn options(directory: &Path) -> Options {
         max_bytes: 100,
         max_backups: 2,
         queue_bytes: 1000,
+        // The timeout for queueing an event.
         patience: Duration::from_secs(60),
         ..Options::new("policy".into(), directory.join("audit.log"))
     }

@@ -3,59 +3,61 @@
 use super::*;
 use crate::auth::authentication::oidc::config;
 
-fn compile_one(rest: &str) -> Result<Rules, String> {
+fn compile_authenticator(fields: &str) -> Result<ClaimMapper, String> {
     let text = format!(
         "{{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration, jwt: [{{issuer: {{url: \
-         'https://id.example', audiences: [me]}}, {rest}}}]}}"
+         'https://id.example', audiences: [me]}}, {fields}}}]}}"
     );
-    Rules::compile(&config::parse(&text).unwrap()[0])
+    ClaimMapper::compile(&config::parse(&text).unwrap()[0])
 }
 
-fn claims() -> Value {
+fn sample_claims() -> Value {
     json!({"sub": "1", "email": "ann@example.com", "email_verified": true, "groups": ["dev", "ops"], "hd": "example.com"})
 }
 
 #[test]
 fn maps_claims_with_prefixes() {
-    let rules = compile_one(
+    let mapper = compile_authenticator(
         "claimMappings: {username: {claim: email, prefix: 'id:'}, groups: {claim: groups, prefix: ''}, uid: {claim: sub}}",
     )
     .unwrap();
-    let user = rules.user(&claims()).unwrap();
+    let user = mapper.map_to_user(&sample_claims()).unwrap();
     assert_eq!((user.name.as_str(), user.uid.as_str()), ("id:ann@example.com", "1"));
     assert_eq!(user.groups, ["dev", "ops", "system:authenticated"]);
-    let mut unverified = claims();
+    let mut unverified = sample_claims();
     unverified["email_verified"] = false.into();
-    assert_eq!(rules.user(&unverified), Err("email not verified".to_owned()));
-    assert_eq!(rules.user(&json!({"sub": "1"})).unwrap_err(), "the token has no user name");
+    assert_eq!(mapper.map_to_user(&unverified), Err("email not verified".to_owned()));
+    assert_eq!(mapper.map_to_user(&json!({"sub": "1"})).unwrap_err(), "the token has no user name");
 }
 
 #[test]
 fn maps_and_validates_claims_with_expressions() {
-    let rules = compile_one(
+    let mapper = compile_authenticator(
         "claimValidationRules: [{claim: hd, requiredValue: example.com}, {expression: 'claims.email_verified == true', \
          message: unverified}], claimMappings: {username: {expression: \"claims.email.split('@')[0]\"}, groups: \
          {expression: 'claims.groups.map(g, \"x:\" + g)'}, extra: [{key: example.com/tenant, valueExpression: \
          claims.hd}]}, userValidationRules: [{expression: \"!user.username.startsWith('system:')\", message: reserved}]",
     )
     .unwrap();
-    let user = rules.user(&claims()).unwrap();
+    let user = mapper.map_to_user(&sample_claims()).unwrap();
     assert_eq!((user.name.as_str(), &user.groups[..2]), ("ann", &["x:dev".to_owned(), "x:ops".to_owned()][..]));
     assert_eq!(user.extra["example.com/tenant"], ["example.com"]);
-    let rejected = |field: &str, value: Value| {
-        let mut claims = claims();
+    let error_with = |field: &str, value: Value| {
+        let mut claims = sample_claims();
         claims[field] = value;
-        rules.user(&claims).unwrap_err()
+        mapper.map_to_user(&claims).unwrap_err()
     };
-    assert_eq!(rejected("hd", json!("elsewhere")), "the claim \"hd\" does not have the required value");
-    assert_eq!(rejected("email_verified", json!(false)), "unverified");
-    assert_eq!(rejected("email", json!("system:admin@example.com")), "reserved");
+    assert_eq!(error_with("hd", json!("elsewhere")), "the claim \"hd\" does not have the required value");
+    assert_eq!(error_with("email_verified", json!(false)), "unverified");
+    assert_eq!(error_with("email", json!("system:admin@example.com")), "reserved");
 }
 
 #[test]
 fn tokens_cannot_grant_the_controllers_group() {
-    let rules = compile_one("claimMappings: {username: {claim: sub, prefix: ''}, groups: {claim: groups, prefix: ''}}");
-    let user = rules.unwrap().user(&json!({"sub": "1", "groups": [GROUP_CONTROLLERS, "a"]})).unwrap();
+    let mapper = compile_authenticator(
+        "claimMappings: {username: {claim: sub, prefix: ''}, groups: {claim: groups, prefix: ''}}",
+    );
+    let user = mapper.unwrap().map_to_user(&json!({"sub": "1", "groups": [GROUP_CONTROLLERS, "a"]})).unwrap();
     assert_eq!(user.groups, ["a", "system:authenticated"]);
 }
 
@@ -76,7 +78,7 @@ fn invalid_configurations_are_rejected() {
             "either claim or expression",
         ),
     ] {
-        let error = compile_one(invalid).unwrap_err();
+        let error = compile_authenticator(invalid).unwrap_err();
         assert!(error.contains(expected), "{invalid}: {error}");
     }
 }
