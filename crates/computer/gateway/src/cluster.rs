@@ -138,7 +138,7 @@ impl Caller {
     /// Returns a client that acts as the owner of a Ready cluster.
     pub(crate) async fn owner_client(&self, name: &str) -> Result<Client> {
         let client = self.gateway.control_plane.owner_client(&self.account, &self.ready_cluster(name).await?);
-        Ok(client.limited(ClientOptions { max_response_bytes: MAX_RESPONSE_BYTES, ..*client.options() }))
+        Ok(client.with_limits(ClientOptions { max_response_bytes: MAX_RESPONSE_BYTES, ..*client.options() }))
     }
 
     pub(crate) fn server_url(&self, cluster: &Cluster) -> String {

@@ -55,7 +55,7 @@ struct SelectableField {
 
 impl SelectableField {
     fn new(definition: &ResourceDefinition, resource: &GroupResource, name: &str) -> Self {
-        let source_paths = apimachinery::builtin::selected_from(resource, name);
+        let source_paths = apimachinery::builtin::field_selector_paths(resource, name);
         let paths = if source_paths.is_empty() { &[name] } else { source_paths };
         let default_value = paths.first().map_or("", |path| zero_value(&definition.schema, path));
         Self { name: name.to_owned(), paths: paths.iter().map(|path| (*path).to_owned()).collect(), default_value }

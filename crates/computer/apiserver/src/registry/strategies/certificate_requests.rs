@@ -48,7 +48,7 @@ fn parse(request: &Value) -> Result<ParsedCsr, String> {
 
 /// Records the requesting user in a new CSR, and checks its signature and subject.
 fn admit_new(context: &WriteContext<'_>, request: &mut Value) -> Result<(), ApiError> {
-    certificates::requested_by(request, context.user);
+    certificates::set_requester(request, context.user);
     let name = meta::field(request, "name").to_owned();
     let parsed = parse(request).and_then(|parsed| match parsed.is_signed {
         Some(false) => Err("the request is not signed with its own key".to_owned()),
@@ -87,7 +87,7 @@ fn sign_if_approved(context: &WriteContext<'_>, old: &Value, new: &mut Value, ma
     let now = meta::rfc3339(meta::now());
     set_condition_times(new, old, &now);
     let is_approval = matches!(context.part, Part::Edit(_)) && !context.dry_run;
-    if !is_approval || !signers::is_due(new) {
+    if !is_approval || !signers::awaits_signing(new) {
         return;
     }
     match sign(context.record, new, max_lifetime) {

@@ -14,11 +14,11 @@ pub(super) struct DefaultClass;
 #[async_trait]
 impl Strategy for DefaultClass {
     fn applies_to(&self, resource: &GroupResource) -> bool {
-        classes::Classified::of(resource).is_some()
+        classes::KindWithClass::of(resource).is_some()
     }
 
     async fn mutate_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
-        if let Some(classified) = classes::Classified::of(context.kind.resource())
+        if let Some(classified) = classes::KindWithClass::of(context.kind.resource())
             && classified.needs_default(object)
         {
             let classes = context.reader().list_in(context.record, &classified.classes(), None).await?;

@@ -19,7 +19,7 @@ impl Strategy for Nodes {
     }
 
     async fn mutate_create(&self, _context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
-        admission::taint_new(object);
+        admission::taint_new_node(object);
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use crate::storage::kinds::core;
 use crate::storage::objects::CommitResult;
 use crate::storage::selection::{ListOptions, Selection};
 use crate::storage::{Kind, LogicalClusterRecord, Target, keys, meta, store_error};
-use apimachinery::builtin::admission::quota::{self, Count};
+use apimachinery::builtin::admission::quota::{self, UsageCounter};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
@@ -75,8 +75,8 @@ impl Strategy for Quotas {
                 return Err(target.stale_version_error());
             }
         }
-        let mut usage = Count::new(new);
-        for counted_resource in quota::counted(new) {
+        let mut usage = UsageCounter::new(new);
+        for counted_resource in quota::tracked_kinds(new) {
             count_objects(registry, target.record, &counted_resource, namespace, &mut usage).await?;
             if is_quota(&counted_resource) && old.is_none() {
                 usage.add(&counted_resource, new);
@@ -99,8 +99,8 @@ impl Strategy for Quotas {
         let is_locked = transaction.extensions.get::<LedgerLock>().is_some();
         let resource = kind.resource();
         let may_change_usage = match (old, new) {
-            (Some(old), Some(new)) => quota::may_differ(resource, old, new),
-            _ => quota::counts(resource),
+            (Some(old), Some(new)) => quota::update_affects_usage(resource, old, new),
+            _ => quota::is_tracked(resource),
         };
         let Some(namespace) = namespace.filter(|_| may_change_usage || is_locked) else { return Ok(()) };
         let key = keys::quota_ledger(&cluster_record.name, namespace);
@@ -162,7 +162,7 @@ async fn count_objects(
     cluster_record: &LogicalClusterRecord,
     counted_resource: &GroupResource,
     namespace: &str,
-    usage: &mut Count<'_>,
+    usage: &mut UsageCounter<'_>,
 ) -> Result<(), ApiError> {
     if let Some(kind) = registry.definitions().resource(counted_resource) {
         if kind.is_stored() && kind.is_namespaced() {

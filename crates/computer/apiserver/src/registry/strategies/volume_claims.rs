@@ -29,11 +29,11 @@ impl Strategy for VolumeClaims {
         }
         let limit_ranges = context.reader().list_in(context.record, &core("limitranges"), context.namespace).await?;
         limits::check_claim(new, Some(old), &limit_ranges).map_err(|reason| context.forbidden(new, &reason))?;
-        if classes::grows(new, old) {
-            let storage_classes = classes::Classified::Claims.classes();
+        if classes::is_expansion(new, old) {
+            let storage_classes = classes::KindWithClass::Claims.classes();
             let class =
                 context.reader().get_in(context.record, &storage_classes, None, classes::claim_class(new)).await?;
-            classes::check_growth(old, class.as_ref()).map_err(|reason| context.forbidden(new, &reason))?;
+            classes::check_expansion(old, class.as_ref()).map_err(|reason| context.forbidden(new, &reason))?;
         }
         Ok(())
     }
