@@ -1,7 +1,7 @@
 //! Atomic multi-record changes with optimistic concurrency control.
 
 use crate::file::CommitError;
-use crate::format::{Contents, Id, Raw};
+use crate::format::{Contents, Id, RawRecord};
 use crate::record::{EncodeError, Record, encode};
 use crate::snapshot::{Snapshot, Unreadable};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ pub struct Change<'a> {
 
 #[derive(Clone)]
 enum Edit {
-    Keep,
+    ExpectUnchanged,
     Put { schema: &'static str, payload: Vec<u8> },
     Remove,
 }
@@ -57,7 +57,7 @@ impl<'a> Change<'a> {
 
     /// Adds the precondition that a record is unchanged since the snapshot, or still absent.
     pub fn expect<R: Record>(&mut self, key: &str) {
-        self.edits.entry(Id { kind: R::TYPE.to_owned(), key: key.to_owned() }).or_insert(Edit::Keep);
+        self.edits.entry(Id { kind: R::TYPE.to_owned(), key: key.to_owned() }).or_insert(Edit::ExpectUnchanged);
     }
 
     /// Rewrites all records of a type in another schema, usually the previous one before a downgrade. Returns their
@@ -65,7 +65,10 @@ impl<'a> Change<'a> {
     ///
     /// # Errors
     /// When one cannot be read or written.
-    pub fn convert<From: Record, To: Record>(&mut self, to: impl Fn(From) -> To) -> Result<usize, ChangeError> {
+    pub fn convert<From: Record, To: Record>(
+        &mut self,
+        convert_record: impl Fn(From) -> To,
+    ) -> Result<usize, ChangeError> {
         assert_eq!(From::TYPE, To::TYPE, "both schemas must belong to the same record type");
         let listing = self.snapshot.list::<From>();
         if let Some(unreadable) = listing.unreadable.into_iter().next() {
@@ -73,7 +76,7 @@ impl<'a> Change<'a> {
         }
         let count = listing.records.len();
         for (key, record) in listing.records {
-            let payload = encode(&to(record))?;
+            let payload = encode(&convert_record(record))?;
             self.edit::<From>(&key, Edit::Put { schema: To::SCHEMA, payload })?;
         }
         Ok(count)
@@ -94,17 +97,17 @@ impl<'a> Change<'a> {
         let mut next = current.clone();
         for (id, edit) in self.edits {
             match edit {
-                Edit::Keep => {}
+                Edit::ExpectUnchanged => {}
                 Edit::Remove => drop(next.records.remove(&id)),
                 Edit::Put { schema, payload } => {
-                    let same = |raw: &Raw| raw.schema == schema && raw.payload == payload;
-                    if next.records.get(&id).is_some_and(same) {
+                    let is_unchanged = |raw: &RawRecord| raw.schema == schema && raw.payload == payload;
+                    if next.records.get(&id).is_some_and(is_unchanged) {
                         continue;
                     }
                     if next.type_of(schema).is_some_and(|kind| kind != id.kind) {
                         return Err(CommitError::Schema { schema, kind: id.kind });
                     }
-                    next.insert(id, Raw { schema: schema.to_owned(), stored_at: stored_at.to_owned(), payload });
+                    next.insert(id, RawRecord { schema: schema.to_owned(), stored_at: stored_at.to_owned(), payload });
                 }
             }
         }

@@ -3,7 +3,9 @@
 use crate::change::Change;
 use crate::format::{Contents, FormatError, Id};
 use crate::lock::{Lock, LockError};
-use crate::replace::{directory, is_part, remove, replace, restore_previous, sync_directory, with_suffix};
+use crate::replace::{
+    is_own_suffix, parent_directory, remove_if_exists, replace, restore_previous, sync_parent_directory, with_suffix,
+};
 use crate::snapshot::{Generation, Snapshot};
 use rustix::fs::OFlags;
 use std::fs::{self, OpenOptions};
@@ -153,8 +155,8 @@ impl File {
     /// If the file cannot be accessed.
     pub fn is_current(&self, snapshot: &Snapshot) -> Result<bool, ReadError> {
         match self.path.symlink_metadata() {
-            Ok(metadata) => Ok(snapshot.found.as_ref().is_some_and(|generation| generation.is(&metadata))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(snapshot.found.is_none()),
+            Ok(metadata) => Ok(snapshot.generation.as_ref().is_some_and(|generation| generation.matches(&metadata))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(snapshot.generation.is_none()),
             Err(source) => Err(ReadError::Io { path: self.path.clone(), source }),
         }
     }
@@ -171,13 +173,14 @@ impl File {
         let Some(next) = change.apply(&current.contents, &stored_at)? else {
             return Ok(current);
         };
-        self.check_count(&self.path, &next)?;
+        self.check_record_count(&self.path, &next)?;
         let bytes = next.to_bytes();
         if bytes.len() as u64 > self.options.max_bytes {
-            return Err(self.too_large(&self.path).into());
+            return Err(self.too_large_error(&self.path).into());
         }
-        let written = replace(&self.path, &bytes, self.options.mode, self.options.group).and_then(Generation::of);
-        Ok(Snapshot { contents: next, found: Some(written.map_err(|source| self.write_error(source))?) })
+        let written =
+            replace(&self.path, &bytes, self.options.mode, self.options.group).and_then(Generation::from_file);
+        Ok(Snapshot { contents: next, generation: Some(written.map_err(|source| self.write_error(source))?) })
     }
 
     /// Renames a corrupt file to `<file>.unreadable-<time>` and restores the previous generation, if that is readable.
@@ -194,40 +197,40 @@ impl File {
         }
         let previous_is_readable = self.read_previous().is_ok();
         let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S.%3fZ");
-        let set_aside = with_suffix(&self.path, &format!(".unreadable-{now}"));
-        let swap = || {
+        let quarantine_path = with_suffix(&self.path, &format!(".unreadable-{now}"));
+        let quarantine = || {
             // Link the new name first, so that a crash cannot lose the file.
-            fs::hard_link(&self.path, &set_aside)?;
+            fs::hard_link(&self.path, &quarantine_path)?;
             if previous_is_readable && restore_previous(&self.path)? {
                 return Ok(true);
             }
-            remove(&self.path)?;
-            sync_directory(&self.path).map(|()| false)
+            remove_if_exists(&self.path)?;
+            sync_parent_directory(&self.path).map(|()| false)
         };
-        let restored_previous = swap().map_err(|source| self.write_error(source))?;
-        Ok(Some(Recovery { set_aside, restored_previous }))
+        let restored_previous = quarantine().map_err(|source| self.write_error(source))?;
+        Ok(Some(Recovery { set_aside: quarantine_path, restored_previous }))
     }
 
     /// Lists the file and its lock, temporary and backup files.
     ///
     /// # Errors
     /// When its directory cannot be listed.
-    pub fn parts(&self) -> io::Result<Vec<PathBuf>> {
+    pub fn related_paths(&self) -> io::Result<Vec<PathBuf>> {
         let (Some(directory), Some(name)) = (self.path.parent(), self.path.file_name()) else { return Ok(Vec::new()) };
         let entries = match fs::read_dir(directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
-        let mut found = Vec::new();
+        let mut paths = Vec::new();
         for entry in entries {
             let entry = entry?;
             let suffix = entry.file_name().as_encoded_bytes().strip_prefix(name.as_encoded_bytes()).map(<[u8]>::to_vec);
-            if suffix.is_some_and(|suffix| is_part(&suffix)) {
-                found.push(entry.path());
+            if suffix.is_some_and(|suffix| is_own_suffix(&suffix)) {
+                paths.push(entry.path());
             }
         }
-        found.sort();
-        Ok(found)
+        paths.sort();
+        Ok(paths)
     }
 
     /// Takes an exclusive advisory lock on the file's directory, so that only one daemon acts on it. Reads and commits
@@ -235,8 +238,8 @@ impl File {
     ///
     /// # Errors
     /// If another process holds the lock.
-    pub fn claim(&self) -> Result<Lock, LockError> {
-        Lock::directory(directory(&self.path), self.options.lock_wait)
+    pub fn lock_directory(&self) -> Result<Lock, LockError> {
+        Lock::directory(parent_directory(&self.path), self.options.lock_wait)
     }
 
     fn lock(&self, suffix: &str) -> Result<Lock, LockError> {
@@ -245,29 +248,29 @@ impl File {
     }
 
     fn read_at(&self, path: &Path) -> Result<Snapshot, ReadError> {
-        let failed = |source| ReadError::Io { path: path.to_owned(), source };
+        let io_error = |source| ReadError::Io { path: path.to_owned(), source };
         // Do not follow a symlink or block on a FIFO.
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
         let file = match OpenOptions::new().read(true).custom_flags(flags).open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Snapshot::default()),
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(io_error(error)),
         };
-        if !file.metadata().map_err(failed)?.is_file() {
-            return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file")));
+        if !file.metadata().map_err(io_error)?.is_file() {
+            return Err(io_error(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file")));
         }
         let mut bytes = Vec::new();
-        (&file).take(self.options.max_bytes.saturating_add(1)).read_to_end(&mut bytes).map_err(failed)?;
+        (&file).take(self.options.max_bytes.saturating_add(1)).read_to_end(&mut bytes).map_err(io_error)?;
         if bytes.len() as u64 > self.options.max_bytes {
-            return Err(self.too_large(path));
+            return Err(self.too_large_error(path));
         }
         let contents =
             Contents::parse(&bytes).map_err(|source| ReadError::Malformed { path: path.to_owned(), source })?;
-        self.check_count(path, &contents)?;
-        Ok(Snapshot { contents, found: Some(Generation::of(file).map_err(failed)?) })
+        self.check_record_count(path, &contents)?;
+        Ok(Snapshot { contents, generation: Some(Generation::from_file(file).map_err(io_error)?) })
     }
 
-    fn check_count(&self, path: &Path, contents: &Contents) -> Result<(), ReadError> {
+    fn check_record_count(&self, path: &Path, contents: &Contents) -> Result<(), ReadError> {
         let max_records = self.options.max_records;
         if contents.records.len() <= max_records {
             return Ok(());
@@ -275,7 +278,7 @@ impl File {
         Err(ReadError::TooLarge { path: path.to_owned(), limit: format!("{max_records} records") })
     }
 
-    fn too_large(&self, path: &Path) -> ReadError {
+    fn too_large_error(&self, path: &Path) -> ReadError {
         ReadError::TooLarge { path: path.to_owned(), limit: format!("{} bytes", self.options.max_bytes) }
     }
 

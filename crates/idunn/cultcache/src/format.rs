@@ -14,7 +14,7 @@ const MAGIC: &str = "cultcache.store.v1";
 pub struct Id {
     /// The type of the record, such as `idunn.runtime_activation`.
     pub kind: String,
-    /// Its key among those of its type.
+    /// The record's key, which is unique within its type.
     pub key: String,
 }
 
@@ -57,7 +57,7 @@ pub enum FormatError {
 
 /// An undecoded record.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Raw {
+pub(crate) struct RawRecord {
     pub(crate) schema: String,
     /// An RFC 3339 timestamp, for information only.
     pub(crate) stored_at: String,
@@ -65,7 +65,7 @@ pub(crate) struct Raw {
 }
 
 /// Omits the payload, which may contain secrets.
-impl fmt::Debug for Raw {
+impl fmt::Debug for RawRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} ({} bytes)", self.schema, self.stored_at, self.payload.len())
     }
@@ -75,24 +75,34 @@ impl fmt::Debug for Raw {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contents {
     /// Keyed by schema. Entries written by other programs are preserved.
-    catalogue: BTreeMap<String, Entry>,
-    pub(crate) records: BTreeMap<Id, Raw>,
+    catalogue: BTreeMap<String, CatalogueEntry>,
+    pub(crate) records: BTreeMap<Id, RawRecord>,
 }
 
 /// A catalogue entry: schema, record type, layout name, content hash, JSON description, compatible schemas and members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Entry(String, String, String, String, String, Vec<String>, Vec<String>);
+struct CatalogueEntry(String, String, String, String, String, Vec<String>, Vec<String>);
 
-impl Entry {
+impl CatalogueEntry {
     fn new(schema: &str, kind: &str) -> Self {
-        let own = |text: &str| text.to_owned();
+        let owned = |text: &str| text.to_owned();
         let description = format!(r#"{{"schema":"{schema}","type":"{kind}"}}"#);
-        Self(own(schema), own(kind), format!("{schema}.v1"), own(schema), description, vec![own(schema)], vec![])
+        Self(
+            owned(schema),
+            owned(kind),
+            format!("{schema}.v1"),
+            owned(schema),
+            description,
+            vec![owned(schema)],
+            vec![],
+        )
     }
 }
 
-type FileIn = (String, Vec<Entry>, Vec<(String, String, String, serde_bytes::ByteBuf)>);
-type FileOut<'a> = (&'a str, Vec<&'a Entry>, Vec<(&'a str, &'a str, &'a str, &'a serde_bytes::Bytes)>);
+/// The magic string, the catalogue, and each record's key, schema, timestamp and payload.
+type OwnedFileLayout = (String, Vec<CatalogueEntry>, Vec<(String, String, String, serde_bytes::ByteBuf)>);
+type BorrowedFileLayout<'a> =
+    (&'a str, Vec<&'a CatalogueEntry>, Vec<(&'a str, &'a str, &'a str, &'a serde_bytes::Bytes)>);
 
 impl Contents {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
@@ -100,10 +110,10 @@ impl Contents {
             return Err(FormatError::Empty);
         }
         let mut input = rmp_serde::Deserializer::new(bytes);
-        let (magic, entries, records) = FileIn::deserialize(&mut input)?;
-        let rest = input.get_ref().len();
-        if rest > 0 {
-            return Err(FormatError::Trailing(rest));
+        let (magic, entries, records) = OwnedFileLayout::deserialize(&mut input)?;
+        let trailing_bytes = input.get_ref().len();
+        if trailing_bytes > 0 {
+            return Err(FormatError::Trailing(trailing_bytes));
         }
         if magic != MAGIC {
             return Err(FormatError::Magic(magic.chars().take(MAGIC.len()).collect()));
@@ -119,7 +129,7 @@ impl Contents {
                 return Err(FormatError::SchemaMissing { schema, key });
             };
             let id = Id { kind: entry.1.clone(), key };
-            let raw = Raw { schema, stored_at, payload: payload.into_vec() };
+            let raw = RawRecord { schema, stored_at, payload: payload.into_vec() };
             if contents.records.insert(id.clone(), raw).is_some() {
                 return Err(FormatError::RecordTwice(id));
             }
@@ -133,19 +143,19 @@ impl Contents {
     }
 
     /// Inserts or replaces a record, adding its schema to the catalogue if needed.
-    pub(crate) fn insert(&mut self, id: Id, raw: Raw) {
-        self.catalogue.entry(raw.schema.clone()).or_insert_with(|| Entry::new(&raw.schema, &id.kind));
+    pub(crate) fn insert(&mut self, id: Id, raw: RawRecord) {
+        self.catalogue.entry(raw.schema.clone()).or_insert_with(|| CatalogueEntry::new(&raw.schema, &id.kind));
         self.records.insert(id, raw);
     }
 
     /// Serializes the file, omitting unused schemas.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        let used: std::collections::BTreeSet<_> = self.records.values().map(|raw| &raw.schema).collect();
-        let catalogue = used.into_iter().map(|schema| &self.catalogue[schema]).collect();
+        let used_schemas: std::collections::BTreeSet<_> = self.records.values().map(|raw| &raw.schema).collect();
+        let catalogue = used_schemas.into_iter().map(|schema| &self.catalogue[schema]).collect();
         let records = self.records.iter().map(|(id, raw)| {
             (id.key.as_str(), raw.schema.as_str(), raw.stored_at.as_str(), serde_bytes::Bytes::new(&raw.payload))
         });
-        let file: FileOut<'_> = (MAGIC, catalogue, records.collect());
+        let file: BorrowedFileLayout<'_> = (MAGIC, catalogue, records.collect());
         rmp_serde::to_vec(&file).expect("text and bytes can be written to memory")
     }
 }

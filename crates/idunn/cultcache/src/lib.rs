@@ -11,6 +11,7 @@
 //! Records that this program cannot decode are preserved when other records change.
 
 mod change;
+mod deprecated;
 mod file;
 mod format;
 mod lock;

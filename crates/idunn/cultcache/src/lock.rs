@@ -39,33 +39,33 @@ pub enum LockError {
 pub struct Lock(File);
 
 impl Lock {
-    /// Locks `path`, waiting at most `wait`. Also enforces `mode`, because any user who can open the file can lock it.
-    pub(crate) fn acquire(path: &Path, mode: u32, group: Option<u32>, wait: Duration) -> Result<Self, LockError> {
-        Self::acquire_with(path, || open(path, mode, group), wait)
+    /// Locks `path`, waiting at most `timeout`. Also enforces `mode`, because any user who can open it can lock it.
+    pub(crate) fn acquire(path: &Path, mode: u32, group: Option<u32>, timeout: Duration) -> Result<Self, LockError> {
+        Self::acquire_with(path, || open(path, mode, group), timeout)
     }
 
     /// Locks a directory. Unlike a lock file, it is unlikely to be deleted by accident.
-    pub(crate) fn directory(path: &Path, wait: Duration) -> Result<Self, LockError> {
-        Self::acquire_with(path, || File::open(path), wait)
+    pub(crate) fn directory(path: &Path, timeout: Duration) -> Result<Self, LockError> {
+        Self::acquire_with(path, || File::open(path), timeout)
     }
 
-    fn acquire_with(path: &Path, open: impl Fn() -> io::Result<File>, wait: Duration) -> Result<Self, LockError> {
-        let failed = |source| LockError::Io { path: path.to_owned(), source };
+    fn acquire_with(path: &Path, open: impl Fn() -> io::Result<File>, timeout: Duration) -> Result<Self, LockError> {
+        let io_error = |source| LockError::Io { path: path.to_owned(), source };
         let (start, mut backoff) = (Instant::now(), INITIAL_BACKOFF);
         loop {
-            let file = open().map_err(failed)?;
+            let file = open().map_err(io_error)?;
             match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-                Ok(()) if is_same_file(&file, path).map_err(failed)? => return Ok(Self(file)),
+                Ok(()) if is_same_file(&file, path).map_err(io_error)? => return Ok(Self(file)),
                 // The file was unlinked after we opened it. Retry with the one now at `path`.
                 Ok(()) => {}
                 Err(Errno::WOULDBLOCK | Errno::INTR) => {}
-                Err(error) => return Err(failed(error.into())),
+                Err(error) => return Err(io_error(error.into())),
             }
             let waited = start.elapsed();
-            if waited >= wait {
+            if waited >= timeout {
                 return Err(LockError::Held { path: path.to_owned(), waited });
             }
-            std::thread::sleep(backoff.min(wait - waited));
+            std::thread::sleep(backoff.min(timeout - waited));
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
@@ -102,9 +102,9 @@ fn open(path: &Path, mode: u32, group: Option<u32>) -> io::Result<File> {
 }
 
 fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
-    let ours = file.metadata()?;
+    let opened = file.metadata()?;
     match path.symlink_metadata() {
-        Ok(found) => Ok((found.dev(), found.ino()) == (ours.dev(), ours.ino())),
+        Ok(on_disk) => Ok((on_disk.dev(), on_disk.ino()) == (opened.dev(), opened.ino())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }

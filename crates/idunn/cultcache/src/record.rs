@@ -94,14 +94,14 @@ pub struct EncodeError {
 /// # Errors
 /// If a field fails to serialize. Numbers, strings and bytes never do.
 pub fn encode<R: Record>(record: &R) -> Result<Vec<u8>, EncodeError> {
-    let failed = |source| EncodeError { schema: R::SCHEMA, source };
-    let fields = rmp_serde::to_vec(record).map_err(failed)?;
+    let encode_error = |source| EncodeError { schema: R::SCHEMA, source };
+    let fields = rmp_serde::to_vec(record).map_err(encode_error)?;
     let mut rest = fields.as_slice();
-    let Ok(count) = rmp::decode::read_array_len(&mut rest) else {
-        return Err(failed(serde::ser::Error::custom("a record is a struct with named fields")));
+    let Ok(array_len) = rmp::decode::read_array_len(&mut rest) else {
+        return Err(encode_error(serde::ser::Error::custom("a record is a struct with named fields")));
     };
     let mut payload = Vec::with_capacity(fields.len() + R::SCHEMA.len() + 8);
-    let header = rmp::encode::write_array_len(&mut payload, count + 1)
+    let header = rmp::encode::write_array_len(&mut payload, array_len + 1)
         .and_then(|_| rmp::encode::write_str(&mut payload, R::SCHEMA));
     header.expect("writing to a Vec cannot fail");
     payload.extend_from_slice(rest);
@@ -114,14 +114,14 @@ pub fn encode<R: Record>(record: &R) -> Result<Vec<u8>, EncodeError> {
 /// If `payload` is not the canonical encoding of such a record.
 pub fn decode<R: Record>(payload: &[u8]) -> Result<R, DecodeError> {
     let malformed = |source| DecodeError::Malformed { schema: R::SCHEMA, source };
-    let (count, schema, rest) = split(payload).ok_or_else(|| {
+    let (array_len, schema, rest) = split_payload(payload).ok_or_else(|| {
         malformed(serde::de::Error::custom("expected an array that begins with the name of its schema"))
     })?;
     if schema != R::SCHEMA {
         return Err(DecodeError::Schema { found: schema.to_owned(), expected: R::SCHEMA });
     }
     let mut fields = Vec::with_capacity(rest.len() + 5);
-    rmp::encode::write_array_len(&mut fields, count - 1).expect("writing to a Vec cannot fail");
+    rmp::encode::write_array_len(&mut fields, array_len - 1).expect("writing to a Vec cannot fail");
     fields.extend_from_slice(rest);
     let record: R = rmp_serde::from_slice(&fields).map_err(malformed)?;
     match encode(&record) {
@@ -131,9 +131,9 @@ pub fn decode<R: Record>(payload: &[u8]) -> Result<R, DecodeError> {
 }
 
 /// Splits a payload into its array length, its schema name and the encoded fields.
-fn split(payload: &[u8]) -> Option<(u32, &str, &[u8])> {
+fn split_payload(payload: &[u8]) -> Option<(u32, &str, &[u8])> {
     let mut rest = payload;
-    let count = rmp::decode::read_array_len(&mut rest).ok().filter(|count| *count > 0)?;
+    let array_len = rmp::decode::read_array_len(&mut rest).ok().filter(|array_len| *array_len > 0)?;
     let (schema, rest) = rmp::decode::read_str_from_slice(rest).ok()?;
-    Some((count, schema, rest))
+    Some((array_len, schema, rest))
 }

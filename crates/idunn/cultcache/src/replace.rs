@@ -13,7 +13,7 @@ pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Returns whether `suffix` is empty or denotes one of this crate's auxiliary files.
-pub(crate) fn is_part(suffix: &[u8]) -> bool {
+pub(crate) fn is_own_suffix(suffix: &[u8]) -> bool {
     matches!(suffix, b"" | b".lock" | b".new" | b".link" | b".previous") || suffix.starts_with(b".unreadable-")
 }
 
@@ -24,34 +24,34 @@ pub(crate) fn is_part(suffix: &[u8]) -> bool {
 pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<File> {
     let staged = with_suffix(path, ".new");
     // A killed writer may have left a temporary file.
-    remove(&staged)?;
+    remove_if_exists(&staged)?;
     let swap = || {
-        let file = stage(path, &staged, bytes, mode, group)?;
-        keep_previous(path)?;
+        let file = write_staged_file(path, &staged, bytes, mode, group)?;
+        link_as_previous(path)?;
         fs::rename(&staged, path).map(|()| file)
     };
     let file = swap().inspect_err(|_| {
         // Report the original error. If this cleanup fails, the next writer repeats it.
         let _ = fs::remove_file(&staged);
     })?;
-    sync_directory(path)?;
+    sync_parent_directory(path)?;
     Ok(file)
 }
 
 /// Restores the previous generation without copying data. Returns `false` if there is none.
 pub(crate) fn restore_previous(path: &Path) -> io::Result<bool> {
     let staged = with_suffix(path, ".new");
-    remove(&staged)?;
+    remove_if_exists(&staged)?;
     match fs::hard_link(with_suffix(path, ".previous"), &staged) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         other => other?,
     }
     fs::rename(&staged, path)?;
-    sync_directory(path)?;
+    sync_parent_directory(path)?;
     Ok(true)
 }
 
-fn stage(path: &Path, staged: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<File> {
+fn write_staged_file(path: &Path, staged: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<File> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(staged)?;
     file.write_all(bytes)?;
     let mode = match path.symlink_metadata() {
@@ -76,19 +76,19 @@ fn stage(path: &Path, staged: &Path, bytes: &[u8], mode: u32, group: Option<u32>
 }
 
 /// Hard-links the current file as `<path>.previous`.
-fn keep_previous(path: &Path) -> io::Result<()> {
+fn link_as_previous(path: &Path) -> io::Result<()> {
     let (previous, link) = (with_suffix(path, ".previous"), with_suffix(path, ".link"));
-    remove(&link)?;
+    remove_if_exists(&link)?;
     match fs::hard_link(path, &link) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
     }
     fs::rename(&link, &previous)?;
     // `rename` leaves the source in place if both names refer to the same inode.
-    remove(&link)
+    remove_if_exists(&link)
 }
 
-pub(crate) fn remove(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -96,11 +96,11 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Fsyncs the directory that contains `path`.
-pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(directory(path))?.sync_all()
+pub(crate) fn sync_parent_directory(path: &Path) -> io::Result<()> {
+    File::open(parent_directory(path))?.sync_all()
 }
 
 /// Returns the directory that contains `path`.
-pub(crate) fn directory(path: &Path) -> &Path {
+pub(crate) fn parent_directory(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

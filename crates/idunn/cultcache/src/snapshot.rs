@@ -13,27 +13,30 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     pub(crate) contents: Contents,
-    pub(crate) found: Option<Generation>,
+    /// `None` if the file did not exist or the snapshot was parsed from memory.
+    pub(crate) generation: Option<Generation>,
 }
 
 /// Identifies one version of a file. The file is kept open so that its inode number cannot be reused.
 #[derive(Clone, Debug)]
 pub(crate) struct Generation {
-    _open: Arc<File>,
+    _file: Arc<File>,
     metadata: Metadata,
 }
 
 impl Generation {
-    pub(crate) fn of(file: File) -> io::Result<Self> {
+    pub(crate) fn from_file(file: File) -> io::Result<Self> {
         let metadata = file.metadata()?;
-        Ok(Self { _open: Arc::new(file), metadata })
+        Ok(Self { _file: Arc::new(file), metadata })
     }
 
-    /// Returns whether `found` describes this generation, unmodified.
-    pub(crate) fn is(&self, found: &Metadata) -> bool {
-        let fingerprint = |of: &Metadata| (of.dev(), of.ino(), of.len(), of.mtime(), of.mtime_nsec());
+    /// Returns whether `current` describes this generation, unmodified.
+    pub(crate) fn matches(&self, current: &Metadata) -> bool {
+        let fingerprint = |metadata: &Metadata| {
+            (metadata.dev(), metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec())
+        };
         // A link count of zero means that the file was deleted, even if a bind mount still exposes it.
-        found.nlink() > 0 && fingerprint(&self.metadata) == fingerprint(found)
+        current.nlink() > 0 && fingerprint(&self.metadata) == fingerprint(current)
     }
 }
 
@@ -62,7 +65,7 @@ impl Snapshot {
     /// # Errors
     /// If `bytes` is not a valid CultCache file.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
-        Ok(Self { contents: Contents::parse(bytes)?, found: None })
+        Ok(Self { contents: Contents::parse(bytes)?, generation: None })
     }
 
     /// Reads one record.
@@ -80,8 +83,8 @@ impl Snapshot {
     #[must_use]
     pub fn list<R: Record>(&self) -> Listing<R> {
         let mut listing = Listing { records: BTreeMap::new(), unreadable: Vec::new() };
-        let first = Id { kind: R::TYPE.to_owned(), key: String::new() };
-        for (id, raw) in self.contents.records.range(first..).take_while(|(id, _)| id.kind == R::TYPE) {
+        let range_start = Id { kind: R::TYPE.to_owned(), key: String::new() };
+        for (id, raw) in self.contents.records.range(range_start..).take_while(|(id, _)| id.kind == R::TYPE) {
             match (Stored { schema: &raw.schema, payload: &raw.payload }).read() {
                 Ok(record) => drop(listing.records.insert(id.key.clone(), record)),
                 Err(source) => listing.unreadable.push(Unreadable { id: id.clone(), source }),
@@ -98,7 +101,7 @@ impl Snapshot {
     /// The user that owns the file, or `None` when there is no file.
     #[must_use]
     pub fn owner(&self) -> Option<u32> {
-        self.found.as_ref().map(|generation| generation.metadata.uid())
+        self.generation.as_ref().map(|generation| generation.metadata.uid())
     }
 
     /// Begins a change based on this snapshot.

@@ -69,7 +69,7 @@ impl State {
     /// # Errors
     /// If the ID is in use, `max_queued` commands are already queued, or the command is invalid in the current state.
     pub fn submit(&self, request: Request, max_queued: usize) -> Result<Self, Refused> {
-        if self.knows(&request.id) {
+        if self.has_command(&request.id) {
             return Err(Refused::Repeated(request.id));
         }
         if self.queue.len() >= max_queued {
@@ -89,14 +89,14 @@ impl State {
             Kind::Down | Kind::Restart if is_idle && self.down.is_some() => return Err(Refused::Down(target())),
             _ => {}
         }
-        Ok(self.changed(|state| state.queue.push(request)))
+        Ok(self.next_revision_with(|state| state.queue.push(request)))
     }
 
     /// Returns whether the command is queued or in progress.
     #[must_use]
-    pub fn knows(&self, id: &Name) -> bool {
+    pub fn has_command(&self, id: &Name) -> bool {
         let in_progress = self.transactions().map(|tx| &tx.id);
-        in_progress.chain(self.queue.iter().map(|waiting| &waiting.id)).any(|known| known == id)
+        in_progress.chain(self.queue.iter().map(|queued| &queued.id)).any(|known| known == id)
     }
 
     /// Checks that the target can be removed.
@@ -104,8 +104,8 @@ impl State {
     /// # Errors
     /// If its service is not down or a command is pending.
     pub fn check_removal(&self) -> Result<(), Refused> {
-        let serves = self.admitted.is_some() && self.down.is_none();
-        if self.is_idle() && !serves { Ok(()) } else { Err(Refused::Up(self.target.clone())) }
+        let is_serving = self.admitted.is_some() && self.down.is_none();
+        if self.is_idle() && !is_serving { Ok(()) } else { Err(Refused::Up(self.target.clone())) }
     }
 
     /// Returns whether no command is queued or in progress.
@@ -117,23 +117,23 @@ impl State {
     ///
     /// # Errors
     /// If the command is unknown or can no longer be cancelled.
-    pub fn cancel(&self, id: &Name, by: &str, now: Time) -> Result<Self, Refused> {
-        if let Some(waiting) = self.queue.iter().position(|request| request.id == *id) {
-            return Ok(self.changed(|state| drop(state.queue.remove(waiting))));
+    pub fn cancel(&self, id: &Name, operator: &str, now: Time) -> Result<Self, Refused> {
+        if let Some(index) = self.queue.iter().position(|request| request.id == *id) {
+            return Ok(self.next_revision_with(|state| drop(state.queue.remove(index))));
         }
-        let tx = self.in_progress(id)?;
+        let tx = self.find_abortable(id)?;
         if tx.kind == Kind::Remove {
             // Resources may remain, so the target does not count as removed. `expire` forces that.
-            return Ok(Self { down: None, ..self.force_complete(by, now) });
+            return Ok(Self { down: None, ..self.force_complete(operator, now) });
         }
         if tx.taken.is_some() && tx.kind != Kind::Down {
             return Err(Refused::Taken(id.clone()));
         }
-        let site = tx.sealed.is_some_and(|sealed| sealed.terms.product == super::Product::Site);
-        if site && (tx.kind == Kind::Rollback || tx.phase > Phase::Sealing) {
+        let is_static_site = tx.sealed.is_some_and(|sealed| sealed.terms.product == super::Product::Site);
+        if is_static_site && (tx.kind == Kind::Rollback || tx.phase > Phase::Sealing) {
             return Err(Refused::Flipping(id.clone()));
         }
-        Ok(self.abort_deployment(by, now))
+        Ok(self.abort_deployment(operator, now))
     }
 
     /// Aborts a deployment that owns the target, as if it had timed out, and restores the old process. A transaction
@@ -141,13 +141,13 @@ impl State {
     ///
     /// # Errors
     /// If the transaction is unknown, does not own the target, or may have written and `writes` forbids that.
-    pub fn expire(&self, id: &Name, by: &str, writes: Writes, now: Time) -> Result<Self, Refused> {
+    pub fn expire(&self, id: &Name, operator: &str, writes: Writes, now: Time) -> Result<Self, Refused> {
         if self.deployment.as_ref().is_some_and(|tx| tx.id == *id && tx.phase == Phase::Aborting) {
-            return Ok(self.force_complete(by, now));
+            return Ok(self.force_complete(operator, now));
         }
-        let tx = self.in_progress(id)?;
+        let tx = self.find_abortable(id)?;
         if matches!(tx.phase, Phase::Ending | Phase::Removing) {
-            return Ok(self.force_complete(by, now));
+            return Ok(self.force_complete(operator, now));
         }
         if tx.taken.is_none() {
             return Err(Refused::NotTaken(id.clone()));
@@ -155,10 +155,11 @@ impl State {
         if tx.leased && writes == Writes::Refuse {
             return Err(Refused::MayHaveWritten(id.clone()));
         }
-        Ok(self.abort_deployment(by, now))
+        Ok(self.abort_deployment(operator, now))
     }
 
-    fn in_progress(&self, id: &Name) -> Result<&Transaction, Refused> {
+    /// Returns the transaction with this ID, or the reason that an operator cannot abort it.
+    fn find_abortable(&self, id: &Name) -> Result<&Transaction, Refused> {
         match self.transactions().find(|tx| tx.id == *id) {
             None => Err(Refused::Unknown(id.clone())),
             Some(tx) if tx.phase == Phase::Complete => Err(Refused::Over(id.clone())),
@@ -168,10 +169,10 @@ impl State {
         }
     }
 
-    fn abort_deployment(&self, by: &str, now: Time) -> Self {
-        self.changed(|state| {
+    fn abort_deployment(&self, operator: &str, now: Time) -> Self {
+        self.next_revision_with(|state| {
             if let Some(mut tx) = state.deployment.take() {
-                abort(state, &mut tx, Failure::Cancelled(by.to_owned()), now);
+                abort(state, &mut tx, Failure::Cancelled(operator.to_owned()), now);
                 state.deployment = Some(tx);
             }
         })
@@ -179,16 +180,16 @@ impl State {
 
     /// Completes the transaction without waiting for cleanup. Reconciliation stops any leftover process once it is
     /// observed.
-    fn force_complete(&self, by: &str, now: Time) -> Self {
-        self.changed(|state| {
+    fn force_complete(&self, operator: &str, now: Time) -> Self {
+        self.next_revision_with(|state| {
             if let Some(tx) = &mut state.deployment {
-                tx.outcome.get_or_insert_with(|| Outcome::FailedAfterFencing(Failure::Cancelled(by.to_owned())));
+                tx.outcome.get_or_insert_with(|| Outcome::FailedAfterFencing(Failure::Cancelled(operator.to_owned())));
                 (tx.phase, tx.since) = (Phase::Complete, now);
             }
         })
     }
 
-    fn changed(&self, change: impl FnOnce(&mut Self)) -> Self {
+    fn next_revision_with(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut state = self.clone();
         change(&mut state);
         state.revision += 1;

@@ -1,17 +1,16 @@
-//! Crash recovery ("continuity"): restarts the admitted release when its process exits or fails its liveness probes.
+//! Crash recovery ("continuity"): restarts the admitted release (the one in service) when its process exits or fails
+//! its liveness probes. An operator can block these restarts with the lifecycle brake.
 
 use super::view::{POLL_INTERVAL, Status, View};
 use super::{
-    Condition, Effect, Incident, Kind, Membership, Note, Outcome, Phase, Restarts, Step, Time, Transaction, Via, Wait,
+    Condition, Effect, Incident, Kind, Membership, Outcome, Phase, Restarts, Step, Time, Transaction, Via, Wait,
+    WaitReason,
 };
+pub use crate::deprecated::continuity::*;
 use std::time::Duration;
 
 /// Number of restarts within an hour that opens an incident. Restarts continue regardless.
 pub const CRASH_LOOP_THRESHOLD: usize = 6;
-
-/// The former name of [`CRASH_LOOP_THRESHOLD`].
-#[deprecated(note = "renamed to `CRASH_LOOP_THRESHOLD`")]
-pub const MANY: usize = CRASH_LOOP_THRESHOLD;
 
 const INITIAL_RESTART_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(300);
@@ -31,7 +30,7 @@ const PROBE_FAILURE_THRESHOLD: u32 = 5;
 
 /// Begins a restart if the admitted process has exited or is unresponsive, unless a transaction owns the target or the
 /// target is down.
-pub(super) fn begin(view: &View<'_>) -> Option<Step> {
+pub(super) fn begin_restart(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     let admitted = state.admitted?;
     if state.owner().is_some() || state.restart.is_some() || state.down.is_some() {
@@ -42,9 +41,9 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
         return step;
     }
     // Skip the backoff after a reboot or an aborted deployment, since the service did not crash.
-    let aborted = |tx: &Transaction| matches!(tx.outcome, Some(Outcome::FailedAfterFencing(_)));
-    let skip_backoff = admitted.since.boot != view.now.boot || state.deployment.as_ref().is_some_and(aborted);
-    Some(view.write(|state| {
+    let was_aborted = |tx: &Transaction| matches!(tx.outcome, Some(Outcome::FailedAfterFencing(_)));
+    let skip_backoff = admitted.since.boot != view.now.boot || state.deployment.as_ref().is_some_and(was_aborted);
+    Some(view.write_state(|state| {
         // Revisions are never reused, so this ID is unique within the target.
         let id = format!("restart-{}", state.revision).parse().expect("`restart-<number>` is a valid name");
         if view.now.since(&admitted.since) >= STABLE_UPTIME {
@@ -53,7 +52,7 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
         if still_running && !state.incidents.iter().any(|incident| incident.condition == Condition::Unresponsive) {
             state.incidents.push(Incident { condition: Condition::Unresponsive, opened: view.now });
         }
-        state.fence(view.now);
+        state.clear_lease_holder(view.now);
         state.restart = Some(Transaction {
             instance: Transaction::next_instance(state, &id),
             id,
@@ -73,40 +72,42 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
     }))
 }
 
-/// Returns `Ok` if a running process has failed enough probes and the lifecycle brake allows a restart. Probes use the
-/// private address, so that a proxy failure cannot cause a restart.
+/// Returns `Ok` if a running process has failed enough probes and the lifecycle brake allows a restart. Otherwise `Err`
+/// carries the step to take, if any. Probes use the private address, so that a proxy failure cannot cause a restart.
 fn check_unresponsive(view: &View<'_>, member: Membership) -> Result<(), Option<Step>> {
     let challenge = || Some(Step::Do(Effect::Challenge { member, via: Via::Private }));
-    let mut answers = view.observed.answers.iter().map(|answer| &answer.fact);
-    let answer = answers.find(|answer| answer.instance == member.instance && answer.via == Via::Private);
-    let Some(answer) = answer else { return Err(challenge()) };
-    let age = view.now.since(&answer.asked);
-    let period = if answer.in_vain == 0 { PROBE_PERIOD } else { PROBE_RETRY_PERIOD };
+    let mut probes = view.observed.answers.iter().map(|last_probe| &last_probe.fact);
+    let last_probe = probes.find(|last_probe| last_probe.instance == member.instance && last_probe.via == Via::Private);
+    let Some(last_probe) = last_probe else { return Err(challenge()) };
+    let age = view.now.since(&last_probe.asked);
+    let consecutive_failures = last_probe.in_vain;
+    let period = if consecutive_failures == 0 { PROBE_PERIOD } else { PROBE_RETRY_PERIOD };
     let remaining = period.saturating_sub(age);
-    match answer.in_vain {
+    match consecutive_failures {
         PROBE_FAILURE_THRESHOLD.. if age < PROBE_PERIOD => check_brake(view).map_err(Some),
         _ if remaining.is_zero() => Err(challenge()),
         0 => Err(None),
-        _ => Err(Some(Wait::on(Note::Silent, remaining))),
+        _ => Err(Some(Wait::on(WaitReason::Silent, remaining))),
     }
 }
 
 /// Records a restart and returns its backoff delay.
 pub(super) fn record_restart(restarts: &mut Restarts, now: Time) -> Duration {
-    let pause = INITIAL_RESTART_BACKOFF.saturating_mul(1 << restarts.streak.min(10)).min(MAX_RESTART_BACKOFF);
+    let backoff = INITIAL_RESTART_BACKOFF.saturating_mul(1 << restarts.streak.min(10)).min(MAX_RESTART_BACKOFF);
     restarts.streak = restarts.streak.saturating_add(1);
+    // `charged` holds the times of the latest restarts.
     if restarts.charged.len() >= CRASH_LOOP_THRESHOLD {
         restarts.charged.remove(0);
     }
     restarts.charged.push(now);
-    pause
+    backoff
 }
 
 /// Blocks a restart while the lifecycle brake is engaged or unreadable.
 pub(super) fn check_brake(view: &View<'_>) -> Result<(), Step> {
     match view.fresh(&view.observed.lifecycle) {
-        None => Err(Wait::on(Note::Unknown("the lifecycle brake"), POLL_INTERVAL)),
-        Some(stop) if !stop.admits() => Err(Wait::on(Note::Braked(stop.clone()), POLL_INTERVAL)),
+        None => Err(Wait::on(WaitReason::Unknown("the lifecycle brake"), POLL_INTERVAL)),
+        Some(brake) if !brake.is_clear() => Err(Wait::on(WaitReason::Braked(brake.clone()), POLL_INTERVAL)),
         Some(_) => Ok(()),
     }
 }

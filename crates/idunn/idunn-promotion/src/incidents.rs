@@ -8,43 +8,45 @@ use std::time::Duration;
 const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(3600);
 
 /// Opens and closes incidents.
-pub(super) fn next(view: &View<'_>) -> Option<Step> {
-    let open = |condition: &Condition| view.state.incidents.iter().any(|incident| incident.condition == *condition);
-    let resolved = view.state.incidents.iter().position(|incident| is_resolved(view, &incident.condition));
-    if let Some(resolved) = resolved {
-        return Some(view.write(|state| {
-            if state.incidents.remove(resolved).condition == Condition::ContinuityExhausted {
+pub(super) fn reconcile(view: &View<'_>) -> Option<Step> {
+    let is_open = |condition: &Condition| view.state.incidents.iter().any(|incident| incident.condition == *condition);
+    let resolved_index = view.state.incidents.iter().position(|incident| is_resolved(view, &incident.condition));
+    if let Some(resolved_index) = resolved_index {
+        return Some(view.write_state(|state| {
+            if state.incidents.remove(resolved_index).condition == Condition::ContinuityExhausted {
                 state.restarts.charged.clear();
             }
         }));
     }
     let stuck = view.state.transactions().filter(|tx| needs_operator(view, tx));
     let stuck = stuck.map(|tx| Condition::OperatorRequired(tx.id.clone()));
-    let exhausted = is_crash_looping(view).then_some(Condition::ContinuityExhausted);
-    match exhausted.into_iter().chain(stuck).find(|condition| !open(condition)) {
-        Some(condition) => Some(view.write(|state| state.incidents.push(Incident { condition, opened: view.now }))),
-        None => wake(view),
+    let crash_loop = is_crash_looping(view).then_some(Condition::ContinuityExhausted);
+    match crash_loop.into_iter().chain(stuck).find(|condition| !is_open(condition)) {
+        Some(condition) => {
+            Some(view.write_state(|state| state.incidents.push(Incident { condition, opened: view.now })))
+        }
+        None => schedule_wakeup(view),
     }
 }
 
 fn is_crash_looping(view: &View<'_>) -> bool {
-    let charged = &view.state.restarts.charged;
-    charged.len() >= continuity::CRASH_LOOP_THRESHOLD && view.now.since(&charged[0]) < CRASH_LOOP_WINDOW
+    let restart_times = &view.state.restarts.charged;
+    restart_times.len() >= continuity::CRASH_LOOP_THRESHOLD && view.now.since(&restart_times[0]) < CRASH_LOOP_WINDOW
 }
 
 /// Returns whether a transaction that cannot be aborted automatically is stuck: it is past its deadlines, or its
 /// candidate crashed after it may have written.
 fn needs_operator(view: &View<'_>, tx: &Transaction) -> bool {
-    let (Some(taken), Some(sealed)) = (tx.taken, tx.sealed) else {
+    let (Some(taken_over_at), Some(sealed)) = (tx.taken, tx.sealed) else {
         return tx.phase == Phase::Aborting && is_overdue(view, tx);
     };
-    let limits = sealed.terms.deadlines;
-    let total = limits.starting + limits.warming + limits.fencing + limits.ready + limits.routing;
+    let timeouts = sealed.terms.deadlines;
+    let total_timeout = timeouts.starting + timeouts.warming + timeouts.fencing + timeouts.ready + timeouts.routing;
     match tx.phase {
         Phase::Aborting | Phase::Ending | Phase::Removing => is_overdue(view, tx),
         Phase::Complete => false,
         _ if tx.crashed_with_lease() => true,
-        _ => !tx.is_reversible() && (is_overdue(view, tx) || view.now.since(&taken) >= total),
+        _ => !tx.is_reversible() && (is_overdue(view, tx) || view.now.since(&taken_over_at) >= total_timeout),
     }
 }
 
@@ -54,14 +56,14 @@ fn is_resolved(view: &View<'_>, condition: &Condition) -> bool {
             !view.state.transactions().any(|tx| tx.id == *id && tx.phase != Phase::Complete)
         }
         Condition::ContinuityExhausted | Condition::Unresponsive => {
-            stable_uptime(view).is_none_or(|since| since >= continuity::STABLE_UPTIME)
+            stable_uptime(view).is_none_or(|uptime| uptime >= continuity::STABLE_UPTIME)
         }
     }
 }
 
 /// Returns how long the service has run without a restart, or `None` if no service should be running.
 fn stable_uptime(view: &View<'_>) -> Option<Duration> {
-    let is_restarting = |tx: &Transaction| tx.phase.is_forward() && (tx.kind == Kind::Restart || tx.attempt > 1);
+    let is_restarting = |tx: &Transaction| tx.phase.is_advancing() && (tx.kind == Kind::Restart || tx.attempt > 1);
     if view.state.transactions().any(is_restarting) {
         return Some(Duration::ZERO);
     }
@@ -69,7 +71,7 @@ fn stable_uptime(view: &View<'_>) -> Option<Duration> {
 }
 
 /// Schedules a wakeup for when an incident will close automatically.
-fn wake(view: &View<'_>) -> Option<Step> {
+fn schedule_wakeup(view: &View<'_>) -> Option<Step> {
     let closes_automatically = |incident: &Incident| !matches!(incident.condition, Condition::OperatorRequired(_));
     let remaining = continuity::STABLE_UPTIME.saturating_sub(stable_uptime(view)?);
     view.state

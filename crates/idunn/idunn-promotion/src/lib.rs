@@ -16,10 +16,13 @@
 //! - A *target* is a service or static site that Idunn manages.
 //! - The *admitted* generation, or *incumbent*, is the one in service. A *candidate* is a process that may replace it.
 //! - A *challenge* is a health probe with a signed response, the process's *presence*.
+//! - A *sealed* release is a finished, immutable build, identified by its digest.
+//! - A *stop*, or *brake*, is a switch with which a person blocks deployments or restarts.
 //! - The *projection* is the list of expected processes that Idunn publishes for Odin, the discovery service.
 
 mod commands;
 pub mod continuity;
+mod deprecated;
 mod incidents;
 mod observed;
 mod odin;
@@ -38,16 +41,17 @@ mod view;
 mod tests;
 
 pub use commands::{Refused, Writes};
+pub use deprecated::root::*;
 pub use observed::{
-    Answer, Build, Fact, Health, Migration, Missing, Observed, Preflight, Presence, Process, Progress, Seen, Tried,
-    Verdict, Via, WriteLease,
+    Build, Fact, Health, Migration, Missing, Observed, Preflight, Presence, ProbeResult, Process, Progress, Seen,
+    Tried, Verdict, Via, WriteLease,
 };
 pub use reconcile::projection;
 pub use state::{
     Condition, Deadlines, Failure, Generation, Grant, Incident, Kind, Lease, Membership, Outcome, Phase, Product,
     Request, Restarts, Rollout, Sealed, Site, State, Terms, Transaction,
 };
-pub use step::{Effect, Note, Projected, Step, Wait};
+pub use step::{Effect, Projected, Step, Wait, WaitReason};
 pub use stops::{Owner, Reading, Stop};
 pub use time::Time;
 
@@ -57,17 +61,17 @@ use view::View;
 type Reconciler = fn(&View<'_>) -> Option<Step>;
 
 const RECONCILERS: [Reconciler; 11] = [
-    reconcile::lease,
-    reconcile::route,
-    reconcile::reinstate,
-    continuity::begin,
+    reconcile::sync_lease,
+    reconcile::sync_route,
+    reconcile::restore_incumbent_lease,
+    continuity::begin_restart,
     |view| view.state.restart.as_ref().map(|tx| transaction::advance(view, tx)),
-    reconcile::sweep,
+    reconcile::clean_up_processes,
     |view| view.state.deployment.as_ref().map(|tx| transaction::advance(view, tx)),
     transaction::begin,
-    reconcile::publish,
-    incidents::next,
-    retention::next,
+    reconcile::publish_projection,
+    incidents::reconcile,
+    retention::prune,
 ];
 
 /// Decides the next step for a target.

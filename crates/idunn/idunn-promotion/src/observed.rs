@@ -45,7 +45,7 @@ pub struct Observed {
     pub left: Fact<Digest>,
     /// The latest challenge result per process and path. Results for running processes survive state changes, so that
     /// consecutive failures can be counted.
-    pub answers: Vec<Seen<Answer>>,
+    pub answers: Vec<Seen<ProbeResult>>,
     /// The latest route preflight per process.
     pub preflights: Vec<Seen<Preflight>>,
     /// The deployment stops configured in the binding.
@@ -126,7 +126,7 @@ pub enum Progress {
 
 /// The result of a challenge, after verification of signatures and nonce.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct ProbeResult {
     /// The challenged process.
     pub instance: Digest,
     /// The path over which the challenge was sent.
@@ -139,13 +139,13 @@ pub struct Answer {
     pub in_vain: u32,
 }
 
-impl Answer {
+impl ProbeResult {
     /// Continues the consecutive failure count of the previous result.
     #[must_use]
-    pub fn after(self, before: Option<&Self>) -> Self {
-        let before =
-            before.filter(|before| self.in_vain > 0 && before.instance == self.instance && before.via == self.via);
-        Self { in_vain: self.in_vain.saturating_add(before.map_or(0, |before| before.in_vain)), ..self }
+    pub fn with_previous_failures(self, previous: Option<&Self>) -> Self {
+        let previous = previous
+            .filter(|previous| self.in_vain > 0 && previous.instance == self.instance && previous.via == self.via);
+        Self { in_vain: self.in_vain.saturating_add(previous.map_or(0, |previous| previous.in_vain)), ..self }
     }
 }
 

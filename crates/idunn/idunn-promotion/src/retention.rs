@@ -8,25 +8,26 @@ use super::{Effect, Phase, Step};
 const DEFAULT_RETAINED_RELEASES: u8 = 2;
 
 /// Removes unused source trees and releases.
-pub(super) fn next(view: &View<'_>) -> Option<Step> {
-    workspaces(view).or_else(|| releases(view))
+pub(super) fn prune(view: &View<'_>) -> Option<Step> {
+    remove_unused_workspaces(view).or_else(|| prune_old_releases(view))
 }
 
-fn workspaces(view: &View<'_>) -> Option<Step> {
+fn remove_unused_workspaces(view: &View<'_>) -> Option<Step> {
     let building = view.state.deployment.as_ref().filter(|tx| tx.phase == Phase::Sealing).map(|tx| &tx.id);
     let unused = view.fresh(&view.observed.workspaces)?.iter().filter(|id| Some(*id) != building);
     first_runnable(view, unused.cloned().map(Effect::RemoveWorkspace))
 }
 
-fn releases(view: &View<'_>) -> Option<Step> {
+fn prune_old_releases(view: &View<'_>) -> Option<Step> {
     let state = view.state;
-    let used = || {
+    let releases_in_use = || {
+        // A static site needs its current release and the previous one, for rollback.
         let site = state.site.into_iter().flat_map(|site| [Some(site.shown), site.before]).flatten();
         let transactions = state.transactions().filter_map(|tx| tx.sealed);
         transactions.chain(state.admitted.map(|admitted| admitted.sealed)).chain(site)
     };
-    let retain = used().map(|sealed| sealed.terms.retain).max().unwrap_or(DEFAULT_RETAINED_RELEASES);
-    let old = view.fresh(&view.observed.releases)?.iter().skip(usize::from(retain));
-    let old = old.filter(|release| !used().any(|sealed| sealed.release == **release));
-    first_runnable(view, old.copied().map(Effect::Prune))
+    let retained_count = releases_in_use().map(|sealed| sealed.terms.retain).max().unwrap_or(DEFAULT_RETAINED_RELEASES);
+    let prunable = view.fresh(&view.observed.releases)?.iter().skip(usize::from(retained_count));
+    let prunable = prunable.filter(|release| !releases_in_use().any(|sealed| sealed.release == **release));
+    first_runnable(view, prunable.copied().map(Effect::Prune))
 }

@@ -1,17 +1,19 @@
 //! Deployment and rollback of static targets, by switching a symlink between releases.
+//!
+//! [`Site::shown`] is the current release, and [`Site::before`] is the one that a rollback returns to.
 
-use super::transaction::{abort_step, enforce_deadline, enter, take_target};
+use super::transaction::{abort_step, enforce_deadline, enter_phase, take_over_target};
 use super::view::{POLL_INTERVAL, View};
-use super::{Effect, Failure, Note, Outcome, Phase, Sealed, Site, State, Step, Transaction, Wait};
+use super::{Effect, Failure, Outcome, Phase, Sealed, Site, State, Step, Transaction, Wait, WaitReason};
 use idunn_runtime::Digest;
 
 /// Begins a rollback to the previous release.
 pub(super) fn begin_rollback(state: &State, tx: &mut Transaction) {
     tx.sealed = state.site.and_then(|site| site.before);
     if tx.sealed.is_none() {
-        let why = "no earlier release of a static target is known".to_owned();
+        let reason = "no earlier release of a static target is known".to_owned();
         tx.phase = Phase::Complete;
-        tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::Rollback(why)));
+        tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::Rollback(reason)));
     }
 }
 
@@ -22,46 +24,46 @@ pub(super) fn check_rollback(
     sealed: Sealed,
     releases: &[Digest],
 ) -> Result<(), Step> {
-    let reject = |why: &str| Err(abort_step(view, tx, Failure::Rollback(why.to_owned())));
+    let reject = |reason: &str| Err(abort_step(view, tx, Failure::Rollback(reason.to_owned())));
     if !releases.contains(&sealed.release) {
         return reject("the earlier release is missing or has been modified");
     }
-    let Some(link) = view.fresh(&view.observed.link) else {
-        return Err(enforce_deadline(view, tx, Wait::on(Note::Unknown("the link"), POLL_INTERVAL))?);
+    let Some(linked_release) = view.fresh(&view.observed.link) else {
+        return Err(enforce_deadline(view, tx, Wait::on(WaitReason::Unknown("the link"), POLL_INTERVAL))?);
     };
-    if *link != view.state.site.map(|site| site.shown.release) {
+    if *linked_release != view.state.site.map(|site| site.shown.release) {
         return reject("the symlink does not point to the last deployed release");
     }
     Ok(())
 }
 
 /// Switches the symlink, retrying until it is observed to point to the release.
-pub(super) fn flip(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Result<Step, Step> {
+pub(super) fn switch_symlink(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Result<Step, Step> {
     match view.fresh(&view.observed.link) {
-        None => enforce_deadline(view, tx, Wait::on(Note::Unknown("the link"), POLL_INTERVAL)),
-        Some(link) if *link == Some(sealed.release) => Ok(commit(view, tx, sealed)),
+        None => enforce_deadline(view, tx, Wait::on(WaitReason::Unknown("the link"), POLL_INTERVAL)),
+        Some(linked_release) if *linked_release == Some(sealed.release) => Ok(commit(view, tx, sealed)),
         Some(_) => enforce_deadline(view, tx, Step::Do(Effect::Flip(sealed.release))),
     }
 }
 
 /// Resolves a switch that timed out. Only a new observation shows whether it took effect anyway.
-pub(super) fn aborting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Result<Step, Step> {
+pub(super) fn advance_aborting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Result<Step, Step> {
     match view.fresh(&view.observed.link) {
-        None => Ok(Wait::on(Note::Unknown("the link"), POLL_INTERVAL)),
-        Some(link) if *link == Some(sealed.release) => Ok(commit(view, tx, sealed)),
-        Some(_) => Ok(view.change(tx, |_, tx| enter(view, tx, Phase::Complete))),
+        None => Ok(Wait::on(WaitReason::Unknown("the link"), POLL_INTERVAL)),
+        Some(linked_release) if *linked_release == Some(sealed.release) => Ok(commit(view, tx, sealed)),
+        Some(_) => Ok(view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::Complete))),
     }
 }
 
 fn commit(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Step {
-    view.change(tx, |state, tx| {
-        enter(view, tx, Phase::Complete);
+    view.write_transaction(tx, |state, tx| {
+        enter_phase(view, tx, Phase::Complete);
         tx.outcome = Some(Outcome::Admitted);
-        let old = state.site.filter(|site| site.shown.release != sealed.release);
-        let before = old.map(|old| old.shown).or(state.site.and_then(|site| site.before));
-        state.site = Some(Site { shown: sealed, before, since: view.now });
+        let replaced = state.site.filter(|site| site.shown.release != sealed.release);
+        let previous = replaced.map(|replaced| replaced.shown).or(state.site.and_then(|site| site.before));
+        state.site = Some(Site { shown: sealed, before: previous, since: view.now });
         // If the target used to be a service, retire that service.
         (state.admitted, state.down) = (None, None);
-        take_target(view, state, tx);
+        take_over_target(view, state, tx);
     })
 }

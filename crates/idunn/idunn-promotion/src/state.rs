@@ -1,4 +1,4 @@
-//! The durable state of one target.
+//! The durable state of one target (a service or static site). The crate documentation defines the terms used here.
 
 use super::Time;
 use cultcache::Record;
@@ -60,7 +60,7 @@ impl State {
     /// Returns the transaction that has taken over the target. There is at most one.
     #[must_use]
     pub fn owner(&self) -> Option<&Transaction> {
-        self.transactions().find(|tx| tx.taken.is_some() && tx.phase.is_forward())
+        self.transactions().find(|tx| tx.taken.is_some() && tx.phase.is_advancing())
     }
 
     /// Returns the admitted generation, unless the target is down.
@@ -84,8 +84,8 @@ impl State {
     /// The record itself is retained, so that instance IDs and lease epochs are never reused.
     #[must_use]
     pub fn is_removed(&self) -> bool {
-        let nothing = self.admitted.is_none() && self.site.is_none();
-        self.down.is_some() && nothing && self.deployment.is_none() && self.queue.is_empty()
+        let has_no_release = self.admitted.is_none() && self.site.is_none();
+        self.down.is_some() && has_no_release && self.deployment.is_none() && self.queue.is_empty()
     }
 
     /// Returns the transactions in progress.
@@ -94,7 +94,7 @@ impl State {
     }
 
     /// Returns the field that holds transactions of this kind.
-    pub(super) fn slot(&mut self, kind: Kind) -> &mut Option<Transaction> {
+    pub(super) fn transaction_mut(&mut self, kind: Kind) -> &mut Option<Transaction> {
         if kind == Kind::Restart { &mut self.restart } else { &mut self.deployment }
     }
 
@@ -105,7 +105,7 @@ impl State {
     }
 
     /// Clears the holder of the write lease.
-    pub(super) fn fence(&mut self, now: Time) {
+    pub(super) fn clear_lease_holder(&mut self, now: Time) {
         if self.lease.holder.is_some() {
             self.lease.holder = None;
             self.lease.since = now;
@@ -113,7 +113,7 @@ impl State {
     }
 
     /// Records the next holder of the write lease. The lease must have been observed to be free.
-    pub(super) fn lease_to(&mut self, instance: Digest, now: Time) {
+    pub(super) fn set_lease_holder(&mut self, instance: Digest, now: Time) {
         self.lease = Lease { epoch: self.lease.epoch + 1, holder: Some(instance), since: now };
     }
 }
@@ -183,7 +183,7 @@ pub enum Phase {
 impl Phase {
     /// Returns whether the transaction is neither aborting nor complete.
     #[must_use]
-    pub fn is_forward(self) -> bool {
+    pub fn is_advancing(self) -> bool {
         self < Self::Aborting
     }
 }
@@ -236,8 +236,8 @@ impl Transaction {
     /// Whether this deployment is being retried because its candidate exited after it was granted the write lease.
     #[must_use]
     pub fn crashed_with_lease(&self) -> bool {
-        // A retry after a reboot has no pause.
-        self.kind != Kind::Restart && self.leased && self.phase.is_forward() && !self.pause.is_zero()
+        // `pause` is the restart backoff, which is zero when the retry follows a reboot and not a crash.
+        self.kind != Kind::Restart && self.leased && self.phase.is_advancing() && !self.pause.is_zero()
     }
 
     /// Returns whether an abort would leave the incumbent's data unaffected.
@@ -247,7 +247,7 @@ impl Transaction {
     }
 }
 
-/// A release, the plan it was made from, and the plan's terms.
+/// A finished, immutable release, with the plan that it was built from and that plan's rollout parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed {
     /// The release.
@@ -302,21 +302,21 @@ pub enum Rollout {
 /// Timeouts of the phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deadlines {
-    /// For installing the sealed release.
+    /// Timeout for installing the sealed release.
     pub installing: Duration,
-    /// For starting the candidate or switching the symlink.
+    /// Timeout for starting the candidate or switching the symlink.
     pub starting: Duration,
-    /// For the candidate to prove its identity.
+    /// Timeout for the candidate to prove its identity.
     pub warming: Duration,
-    /// For a process to release a revoked lease before it is stopped.
+    /// Timeout for a process to release a revoked lease before it is stopped.
     pub letting_go: Duration,
-    /// For the write lease to become free.
+    /// Timeout for the write lease to become free.
     pub fencing: Duration,
-    /// For the candidate to become ready.
+    /// Timeout for the candidate to become ready.
     pub ready: Duration,
-    /// For the stable endpoint to reach the candidate.
+    /// Timeout for the stable endpoint to reach the candidate.
     pub routing: Duration,
-    /// For cleaning up after an abort.
+    /// Timeout for cleaning up after an abort.
     pub aborting: Duration,
 }
 
@@ -447,16 +447,16 @@ pub enum Failure {
     #[error("the release could not be built: {0}")]
     Build(String),
     /// The candidate exited.
-    #[error("the candidate exited while {}", .0.doing())]
+    #[error("the candidate exited while {}", .0.activity())]
     Exited(Phase),
     /// The candidate reported failure.
     #[error("the candidate reports that it has failed")]
     Unhealthy,
     /// The phase timed out.
-    #[error("timed out while {}", .0.doing())]
+    #[error("timed out while {}", .0.activity())]
     Deadline(Phase),
     /// The phase timed out, and the last check of the candidate failed for this reason.
-    #[error("timed out while {doing}: {why}", doing = .0.doing(), why = .1)]
+    #[error("timed out while {activity}: {why}", activity = .0.activity(), why = .1)]
     Unproven(Phase, String),
     /// The route driver rejected the candidate.
     #[error("the route would be refused: {0}")]
@@ -481,7 +481,7 @@ pub enum Failure {
 impl Phase {
     /// Describes the phase, as a clause to follow "while".
     #[must_use]
-    pub fn doing(self) -> &'static str {
+    pub fn activity(self) -> &'static str {
         match self {
             Self::Sealing => "preparing the release",
             Self::Starting => "starting",

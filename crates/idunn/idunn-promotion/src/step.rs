@@ -64,7 +64,7 @@ pub enum Effect {
     Publish(Vec<Projected>),
 }
 
-/// One incarnation in the projection published for Odin.
+/// One process in the projection: the list of expected processes published for Odin, the discovery service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Projected {
     /// Its release.
@@ -83,12 +83,12 @@ pub struct Wait {
     /// The delay before reevaluating if no event arrives. `None` means no timer.
     pub wake: Option<Duration>,
     /// The reasons for waiting, as shown by `idunn status`.
-    pub on: Vec<Note>,
+    pub on: Vec<WaitReason>,
 }
 
 impl Wait {
-    pub(super) fn on(note: Note, wake: Duration) -> Step {
-        Step::Wait(Self { wake: Some(wake), on: vec![note] })
+    pub(super) fn on(reason: WaitReason, recheck_after: Duration) -> Step {
+        Step::Wait(Self { wake: Some(recheck_after), on: vec![reason] })
     }
 
     pub(super) fn add(&mut self, other: Self) {
@@ -99,7 +99,7 @@ impl Wait {
 
 /// A reason for waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum WaitReason {
     /// The named observation is unavailable.
     Unknown(&'static str),
     /// An effect failed or has not taken effect yet, and will be retried.
@@ -114,7 +114,7 @@ pub enum Note {
     Unproven(Kind, Phase, String),
     /// A process must exit first.
     Ending,
-    /// A stop blocks the deployment.
+    /// A stop (a brake that an operator or steward engaged) blocks the deployment.
     Stopped(Stop),
     /// The lifecycle brake blocks a restart.
     Braked(Stop),
@@ -136,7 +136,7 @@ pub enum Note {
     Operator(Name),
 }
 
-impl Note {
+impl WaitReason {
     /// Returns a command that resolves the wait, if there is one.
     #[must_use]
     pub fn command(&self) -> Option<String> {
@@ -149,22 +149,22 @@ impl Note {
     }
 }
 
-impl fmt::Display for Note {
+impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unknown(what) => write!(f, "{what} cannot be observed"),
+            Self::Unknown(subject) => write!(f, "{subject} cannot be observed"),
             Self::Tried(effect, Some(error)) => write!(f, "{effect} failed and will be retried: {error}"),
             Self::Tried(effect, None) => write!(f, "{effect} has not taken effect yet and will be retried"),
             Self::Projection => f.write_str("waiting for the candidate to be published in the projection"),
             Self::Building => f.write_str("the release is being built"),
-            Self::Phase(Kind::Restart, phase) => write!(f, "the service is restarted, {}", phase.waiting()),
-            Self::Phase(_, phase) => f.write_str(phase.waiting()),
-            Self::Unproven(kind, phase, why) => write!(f, "{}: {why}", Self::Phase(*kind, *phase)),
+            Self::Phase(Kind::Restart, phase) => write!(f, "the service is restarted, {}", phase.status_text()),
+            Self::Phase(_, phase) => f.write_str(phase.status_text()),
+            Self::Unproven(kind, phase, reason) => write!(f, "{}: {reason}", Self::Phase(*kind, *phase)),
             Self::Ending => f.write_str("waiting for an old process to exit"),
             Self::Stopped(stop) | Self::Braked(stop) => stop.fmt(f),
             Self::Missing(missing) => f.write_str(&missing.why),
             Self::Restart => f.write_str("a restart is about to be admitted"),
-            Self::Pause(pause) => write!(f, "the service restarts {} s after it exited", pause.as_secs()),
+            Self::Pause(backoff) => write!(f, "the service restarts {} s after it exited", backoff.as_secs()),
             Self::Silent => f.write_str("the service failed a liveness probe; retrying"),
             Self::Addresses => f.write_str("every private address is taken; the binding's port range is too small"),
             Self::Locked => f.write_str("the write lease was revoked, but its lock is still held"),
@@ -178,7 +178,7 @@ impl fmt::Display for Note {
 
 impl Phase {
     /// Describes the phase for status output.
-    fn waiting(self) -> &'static str {
+    fn status_text(self) -> &'static str {
         match self {
             Self::Sealing => "the release is being installed",
             Self::Starting => "the candidate is being started",

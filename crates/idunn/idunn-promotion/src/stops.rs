@@ -1,4 +1,5 @@
-//! Stops (brakes): switches with which an operator or steward blocks deployments or restarts.
+//! Stops (brakes): switches that block deployments or restarts. Each belongs to the host's operator or to a steward, an
+//! unprivileged user who is responsible for one target.
 
 use std::fmt;
 
@@ -43,7 +44,7 @@ pub enum Reading {
 impl Stop {
     /// Returns whether work may proceed. An unreadable stop fails closed.
     #[must_use]
-    pub fn admits(&self) -> bool {
+    pub fn is_clear(&self) -> bool {
         matches!(self.reading, Reading::Absent | Reading::Clear)
     }
 }
@@ -58,7 +59,7 @@ impl fmt::Display for Stop {
             Reading::Absent => f.write_str("is absent"),
             Reading::Clear => f.write_str("is clear"),
             Reading::Engaged { by, reason } => write!(f, "was engaged by {by:?}: {reason}"),
-            Reading::Unreadable(why) => write!(f, "is unreadable and treated as engaged: {why}"),
+            Reading::Unreadable(error) => write!(f, "is unreadable and treated as engaged: {error}"),
         }
     }
 }

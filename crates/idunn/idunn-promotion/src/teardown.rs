@@ -1,13 +1,13 @@
 //! The `Down` and `Remove` transactions, which stop a service and delete a target's remaining resources.
 
 use super::reconcile::has_lease;
-use super::transaction::{enter, is_overdue, take_target};
+use super::transaction::{enter_phase, is_overdue, take_over_target};
 use super::view::{POLL_INTERVAL, Status, View};
-use super::{Failure, Note, Outcome, Phase, Restarts, State, Step, Transaction, Wait, WriteLease};
+use super::{Failure, Outcome, Phase, Restarts, State, Step, Transaction, Wait, WaitReason, WriteLease};
 use idunn_runtime::Digest;
 
 /// Begins taking a service down. It is no longer restarted, and its route is withdrawn.
-pub(super) fn take_down(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
+pub(super) fn begin_down(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
     // Earlier commands in the queue may have changed the state since this one was submitted.
     if state.serving().is_none() {
         tx.phase = Phase::Complete;
@@ -23,33 +23,33 @@ pub(super) fn take_down(view: &View<'_>, state: &mut State, tx: &mut Transaction
 }
 
 /// Waits for the route to be withdrawn and for existing connections to drain, with a deployment's drain timeout.
-pub(super) fn draining(view: &View<'_>, tx: &Transaction) -> Step {
-    let serves = |instance: &Digest| !matches!(view.status(*instance), Some(Status::Absent | Status::Exited));
-    let routed = view.fresh(&view.observed.route) != Some(&None) && !is_overdue(view, tx);
-    if let Some(instance) = view.state.admitted.map(|admitted| admitted.member.instance).filter(serves) {
-        let remaining = view.drain(tx, instance);
-        if remaining.is_some() || routed {
-            return Wait::on(Note::Phase(tx.kind, tx.phase), remaining.unwrap_or(POLL_INTERVAL));
+pub(super) fn advance_draining(view: &View<'_>, tx: &Transaction) -> Step {
+    let may_be_running = |instance: &Digest| !matches!(view.status(*instance), Some(Status::Absent | Status::Exited));
+    let awaits_route_withdrawal = view.fresh(&view.observed.route) != Some(&None) && !is_overdue(view, tx);
+    if let Some(instance) = view.state.admitted.map(|admitted| admitted.member.instance).filter(may_be_running) {
+        let poll_delay = view.drain_poll_delay(tx, instance);
+        if poll_delay.is_some() || awaits_route_withdrawal {
+            return Wait::on(WaitReason::Phase(tx.kind, tx.phase), poll_delay.unwrap_or(POLL_INTERVAL));
         }
     }
-    view.change(tx, |state, tx| {
-        enter(view, tx, Phase::Ending);
-        take_target(view, state, tx);
+    view.write_transaction(tx, |state, tx| {
+        enter_phase(view, tx, Phase::Ending);
+        take_over_target(view, state, tx);
     })
 }
 
 /// Waits until all processes are observed to have stopped and the write lease is free.
-pub(super) fn stopping(view: &View<'_>, tx: &Transaction) -> Step {
-    let writable = || has_lease(view.state) && view.fresh(&view.observed.lease) != Some(&WriteLease::Free);
+pub(super) fn advance_stopping(view: &View<'_>, tx: &Transaction) -> Step {
+    let lease_may_be_held = || has_lease(view.state) && view.fresh(&view.observed.lease) != Some(&WriteLease::Free);
     match view.stray_process() {
-        None => Wait::on(Note::Unknown("processes"), POLL_INTERVAL),
-        Some(None) if !writable() => finish(view, tx),
-        Some(_) => Wait::on(Note::Phase(tx.kind, tx.phase), POLL_INTERVAL),
+        None => Wait::on(WaitReason::Unknown("processes"), POLL_INTERVAL),
+        Some(None) if !lease_may_be_held() => finish(view, tx),
+        Some(_) => Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL),
     }
 }
 
 /// Begins removing a target by clearing its admitted release.
-pub(super) fn remove(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
+pub(super) fn begin_removal(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
     if state.admitted.is_some() && state.down.is_none() {
         // The service was deployed again after the removal was requested.
         tx.phase = Phase::Complete;
@@ -59,25 +59,25 @@ pub(super) fn remove(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
     // Keep the plan, which drivers need to locate the processes, the lease and the route.
     tx.sealed = state.admitted.map(|admitted| admitted.sealed).or(state.site.map(|site| site.shown));
     tx.phase = Phase::Removing;
-    take_target(view, state, tx);
+    take_over_target(view, state, tx);
     (state.admitted, state.site, state.down) = (None, None, Some(view.now));
     state.restarts = Restarts { streak: 0, charged: Vec::new() };
 }
 
 /// Waits until the other reconcilers have removed all of the target's resources.
-pub(super) fn removing(view: &View<'_>, tx: &Transaction) -> Step {
+pub(super) fn advance_removing(view: &View<'_>, tx: &Transaction) -> Step {
     let observed = view.observed;
-    let gone = view.fresh(&observed.processes).is_some_and(Vec::is_empty)
+    let all_removed = view.fresh(&observed.processes).is_some_and(Vec::is_empty)
         && view.fresh(&observed.lease) == Some(&WriteLease::Free)
         && view.fresh(&observed.route) == Some(&None)
         && view.fresh(&observed.workspaces).is_some_and(Vec::is_empty)
         && view.fresh(&observed.projection).is_some_and(Vec::is_empty);
-    if gone { finish(view, tx) } else { Wait::on(Note::Phase(tx.kind, tx.phase), POLL_INTERVAL) }
+    if all_removed { finish(view, tx) } else { Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL) }
 }
 
 fn finish(view: &View<'_>, tx: &Transaction) -> Step {
-    view.change(tx, |_, tx| {
-        enter(view, tx, Phase::Complete);
+    view.write_transaction(tx, |_, tx| {
+        enter_phase(view, tx, Phase::Complete);
         tx.outcome = Some(Outcome::Admitted);
     })
 }

@@ -4,7 +4,7 @@ use super::*;
 use idunn_runtime::{Digest, Name};
 use std::time::Duration;
 
-fn at(boot: &str, up_seconds: u64, unix_seconds: u64) -> Time {
+fn timestamp(boot: &str, up_seconds: u64, unix_seconds: u64) -> Time {
     Time { boot: Digest::of(boot), up_millis: up_seconds * 1000, unix_millis: unix_seconds * 1000 }
 }
 
@@ -13,18 +13,18 @@ fn name(text: &str) -> Name {
 }
 
 fn request(id: &str, kind: Kind) -> Request {
-    Request { id: name(id), kind, by: "ann".to_owned(), at: at("a", 0, 0) }
+    Request { id: name(id), kind, by: "ann".to_owned(), at: timestamp("a", 0, 0) }
 }
 
 #[test]
 fn elapsed_time_ignores_the_wall_clock() {
     let seconds = Duration::from_secs;
     for (earlier, now, elapsed) in [
-        (at("a", 10, 1000), at("a", 15, 5), seconds(5)),
-        (at("a", 10, 5), at("a", 15, 1_000_000), seconds(5)),
+        (timestamp("a", 10, 1000), timestamp("a", 15, 5), seconds(5)),
+        (timestamp("a", 10, 5), timestamp("a", 15, 1_000_000), seconds(5)),
         // After a reboot, the current uptime is the only known lower bound.
-        (at("a", 1000, 0), at("b", 7, 0), seconds(7)),
-        (at("a", 15, 0), at("a", 10, 0), seconds(0)),
+        (timestamp("a", 1000, 0), timestamp("b", 7, 0), seconds(7)),
+        (timestamp("a", 15, 0), timestamp("a", 10, 0), seconds(0)),
     ] {
         assert_eq!(now.since(&earlier), elapsed);
     }
@@ -33,38 +33,41 @@ fn elapsed_time_ignores_the_wall_clock() {
 #[test]
 fn restarts_wait_five_seconds_doubling_to_five_minutes() {
     let mut restarts = Restarts { streak: 0, charged: Vec::new() };
-    let pauses: Vec<_> = (0..9).map(|_| continuity::record_restart(&mut restarts, at("a", 0, 0)).as_secs()).collect();
-    assert_eq!(pauses, [5, 10, 20, 40, 80, 160, 300, 300, 300]);
+    let backoff_seconds: Vec<_> =
+        (0..9).map(|_| continuity::record_restart(&mut restarts, timestamp("a", 0, 0)).as_secs()).collect();
+    assert_eq!(backoff_seconds, [5, 10, 20, 40, 80, 160, 300, 300, 300]);
     assert_eq!(restarts.charged.len(), continuity::CRASH_LOOP_THRESHOLD);
 }
 
 #[test]
 fn stop_blocks_unless_absent_or_clear() {
-    let text = String::new;
-    for (reading, admits) in [
+    let empty = String::new;
+    for (reading, expected) in [
         (Reading::Absent, true),
         (Reading::Clear, true),
-        (Reading::Engaged { by: text(), reason: text() }, false),
-        (Reading::Unreadable(text()), false),
+        (Reading::Engaged { by: empty(), reason: empty() }, false),
+        (Reading::Unreadable(empty()), false),
     ] {
-        let stop = Stop { owner: Owner::Steward("mind".to_owned()), reading, clear: text() };
-        assert_eq!(stop.admits(), admits, "{stop}");
+        let stop = Stop { owner: Owner::Steward("mind".to_owned()), reading, clear: empty() };
+        assert_eq!(stop.is_clear(), expected, "{stop}");
     }
 }
 
 #[test]
 fn invalid_commands_are_rejected_with_a_suggested_fix() {
-    let now = at("a", 0, 0);
+    let now = timestamp("a", 0, 0);
     let state = State::new(name("lantern"), now);
-    let one = state.submit(request("up-1", Kind::Deploy), 1).unwrap();
-    assert_eq!(one.submit(request("up-1", Kind::Deploy), 1), Err(Refused::Repeated(name("up-1"))));
-    assert_eq!(one.submit(request("up-2", Kind::Deploy), 1), Err(Refused::Full(1)));
+    let queued = state.submit(request("up-1", Kind::Deploy), 1).unwrap();
+    assert_eq!(queued.submit(request("up-1", Kind::Deploy), 1), Err(Refused::Repeated(name("up-1"))));
+    assert_eq!(queued.submit(request("up-2", Kind::Deploy), 1), Err(Refused::Full(1)));
     assert_eq!(state.submit(request("up-2", Kind::Rollback), 1), Err(Refused::NotStatic(name("lantern"))));
-    assert_eq!(one.cancel(&name("up-2"), "ann", now), Err(Refused::Unknown(name("up-2"))));
-    assert_eq!(one.cancel(&name("up-1"), "ann", now).unwrap().queue, []);
+    assert_eq!(queued.cancel(&name("up-2"), "ann", now), Err(Refused::Unknown(name("up-2"))));
+    assert_eq!(queued.cancel(&name("up-1"), "ann", now).unwrap().queue, []);
 
-    let Step::Write(mut started) = next(&one, &Observed::default(), now) else { panic!("the command did not start") };
-    assert_eq!(started.revision, one.revision + 1);
+    let Step::Write(mut started) = next(&queued, &Observed::default(), now) else {
+        panic!("the command did not start")
+    };
+    assert_eq!(started.revision, queued.revision + 1);
     assert_eq!(started.expire(&name("up-1"), "ann", Writes::Accept, now), Err(Refused::NotTaken(name("up-1"))));
     let tx = started.deployment.as_mut().unwrap();
     (tx.phase, tx.taken, tx.leased) = (Phase::AwaitingReady, Some(now), true);
@@ -91,41 +94,41 @@ fn deployed(product: Product, now: Time) -> State {
     };
     let sealed = Sealed { release: Digest::of("release"), plan: Digest::of("plan"), terms };
     let member = Membership { instance: Digest::of("process"), slot: 0 };
-    let service = product == Product::Service;
+    let is_service = product == Product::Service;
     State {
-        admitted: service.then_some(Generation { member, sealed, since: now }),
-        site: (!service).then_some(Site { shown: sealed, before: None, since: now }),
+        admitted: is_service.then_some(Generation { member, sealed, since: now }),
+        site: (!is_service).then_some(Site { shown: sealed, before: None, since: now }),
         ..State::new(name("lantern"), now)
     }
 }
 
 #[test]
 fn down_is_revalidated_when_it_starts() {
-    let now = at("a", 0, 0);
-    let down = |state: &State| {
+    let now = timestamp("a", 0, 0);
+    let start_down = |state: &State| {
         // Queue it behind another command, so that it passes validation on submit.
         let state = state.submit(request("up-1", Kind::Deploy), 2).unwrap();
         let state = state.submit(request("down-2", Kind::Down), 2).unwrap().cancel(&name("up-1"), "ann", now).unwrap();
         let Step::Write(started) = next(&state, &Observed::default(), now) else { panic!("the command did not start") };
         *started
     };
-    let site = down(&deployed(Product::Site, now));
+    let site = start_down(&deployed(Product::Site, now));
     let failed = Outcome::FailedBeforeFencing(Failure::NothingRuns);
     assert_eq!((site.down, site.deployment.unwrap().outcome), (None, Some(failed)));
 
-    let first = down(&deployed(Product::Service, now));
+    let first = start_down(&deployed(Product::Service, now));
     let cancelled = first.cancel(&name("down-2"), "ann", now).unwrap();
     assert_eq!((first.down, cancelled.down), (Some(now), None));
 
-    let later = at("a", 1, 1);
-    let again = down(&State { down: Some(later), ..deployed(Product::Service, now) });
+    let later = timestamp("a", 1, 1);
+    let again = start_down(&State { down: Some(later), ..deployed(Product::Service, now) });
     assert_eq!(again.cancel(&name("down-2"), "ann", now), Err(Refused::Over(name("down-2"))));
     assert_eq!((again.down, again.deployment.unwrap().outcome), (Some(later), Some(Outcome::Unchanged)));
 }
 
 #[test]
 fn cancelled_removal_does_not_mark_the_target_removed() {
-    let now = at("a", 0, 0);
+    let now = timestamp("a", 0, 0);
     let down = State { down: Some(now), ..deployed(Product::Service, now) };
     let queued = down.submit(request("remove-1", Kind::Remove), 1).unwrap();
     let Step::Write(started) = next(&queued, &Observed::default(), now) else { panic!("the command did not start") };
@@ -133,7 +136,7 @@ fn cancelled_removal_does_not_mark_the_target_removed() {
         let Step::Write(finished) = next(&state, &Observed::default(), now) else {
             panic!("the command did not finish")
         };
-        assert!(!finished.knows(&name("remove-1")));
+        assert!(!finished.has_command(&name("remove-1")));
         finished.is_removed()
     };
     let cancelled = started.cancel(&name("remove-1"), "ann", now).unwrap();
@@ -144,14 +147,14 @@ fn cancelled_removal_does_not_mark_the_target_removed() {
 
 #[test]
 fn new_target_without_observations_waits() {
-    let now = at("a", 0, 0);
+    let now = timestamp("a", 0, 0);
     let state = State::new(name("lantern"), now);
     assert_eq!(next(&state, &Observed::default(), now), Step::Wait(Wait::default()));
 }
 
 #[test]
 fn the_state_is_stored_as_a_positional_array() {
-    let now = at("a", 0, 0);
+    let now = timestamp("a", 0, 0);
     let state = State::new(name("lantern"), now).submit(request("up-1", Kind::Deploy), 1).unwrap();
     let Step::Write(state) = next(&state, &Observed::default(), now) else { panic!("the command did not start") };
     let state = state.submit(request("up-2", Kind::Deploy), 1).unwrap();

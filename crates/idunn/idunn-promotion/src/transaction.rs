@@ -1,10 +1,13 @@
 //! The phases of a deployment or restart: the conditions that each waits for, and its state transition.
+//!
+//! `tx.taken` is set once the transaction has taken over the target from the incumbent (the process in service).
 
-use super::reconcile::{self, free_slot};
+use super::reconcile::{self, find_free_slot};
 use super::view::{POLL_INTERVAL, Status, View};
 use super::{
-    Effect, Failure, Generation, Health, Kind, Migration, Missing, Note, Outcome, Phase, Presence, Product, Progress,
-    Rollout, Sealed, State, Step, Terms, Transaction, Via, Wait, WriteLease, continuity, odin, site, teardown,
+    Effect, Failure, Generation, Health, Kind, Migration, Missing, Outcome, Phase, Presence, Product, Progress,
+    Rollout, Sealed, State, Step, Terms, Transaction, Via, Wait, WaitReason, WriteLease, continuity, odin, site,
+    teardown,
 };
 use idunn_runtime::Digest;
 use std::time::Duration;
@@ -26,7 +29,7 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
         return None;
     }
     let request = state.queue.first()?.clone();
-    Some(view.write(|state| {
+    Some(view.write_state(|state| {
         state.queue.remove(0);
         let mut tx = Transaction {
             instance: Transaction::next_instance(state, &request.id),
@@ -53,8 +56,8 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
                     tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::NothingRuns));
                 }
             }
-            Kind::Down => teardown::take_down(view, state, &mut tx),
-            Kind::Remove => teardown::remove(view, state, &mut tx),
+            Kind::Down => teardown::begin_down(view, state, &mut tx),
+            Kind::Remove => teardown::begin_removal(view, state, &mut tx),
             // Deploying to a removed target re-creates it.
             _ if state.admitted.is_none() => state.down = None,
             _ => {}
@@ -65,9 +68,9 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
 
 /// The next step of a transaction.
 pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
-    // An older daemon that was still running took a restart request without converting it.
+    // An older daemon may have started an operator's restart request without converting it to `Redeploy`.
     if tx.kind == Kind::Restart && view.state.deployment.as_ref().is_some_and(|deployment| deployment.id == tx.id) {
-        return view.write(|state| {
+        return view.write_state(|state| {
             state.deployment = Some(Transaction {
                 kind: Kind::Redeploy,
                 sealed: state.admitted.map(|admitted| admitted.sealed),
@@ -76,34 +79,34 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
         });
     }
     let step = match (tx.phase, tx.sealed) {
-        (Phase::Aborting, _) => aborting(view, tx),
-        (Phase::Complete, _) => complete(view, tx),
-        (Phase::Draining, _) => Ok(teardown::draining(view, tx)),
-        (Phase::Ending, _) => Ok(teardown::stopping(view, tx)),
-        (Phase::Removing, _) => Ok(teardown::removing(view, tx)),
-        (_, None) => build(view, tx),
-        (Phase::Sealing, Some(sealed)) => sealing(view, tx, sealed),
-        (_, Some(sealed)) if sealed.terms.product == Product::Site => site::flip(view, tx, sealed),
-        (Phase::Starting, Some(sealed)) => starting(view, tx, sealed),
+        (Phase::Aborting, _) => advance_aborting(view, tx),
+        (Phase::Complete, _) => advance_complete(view, tx),
+        (Phase::Draining, _) => Ok(teardown::advance_draining(view, tx)),
+        (Phase::Ending, _) => Ok(teardown::advance_stopping(view, tx)),
+        (Phase::Removing, _) => Ok(teardown::advance_removing(view, tx)),
+        (_, None) => advance_build(view, tx),
+        (Phase::Sealing, Some(sealed)) => advance_sealing(view, tx, sealed),
+        (_, Some(sealed)) if sealed.terms.product == Product::Site => site::switch_symlink(view, tx, sealed),
+        (Phase::Starting, Some(sealed)) => advance_starting(view, tx, sealed),
         (phase, Some(sealed)) => match view.status(tx.instance) {
-            None => unknown(view, tx, "processes"),
+            None => wait_for_observation(view, tx, "processes"),
             Some(Status::Absent | Status::Exited) => Err(on_candidate_exit(view, tx)),
             Some(Status::Running) => match phase {
-                Phase::Warming => warming(view, tx, sealed.terms),
-                Phase::Fencing => fencing(view, tx, sealed.terms),
-                Phase::Leasing => leasing(view, tx, sealed.terms),
-                Phase::AwaitingReady => ready(view, tx, sealed.terms),
-                Phase::Routing => routing(view, tx, sealed.terms),
-                _ => committing(view, tx, sealed),
+                Phase::Warming => advance_warming(view, tx, sealed.terms),
+                Phase::Fencing => advance_fencing(view, tx, sealed.terms),
+                Phase::Leasing => advance_leasing(view, tx, sealed.terms),
+                Phase::AwaitingReady => advance_awaiting_ready(view, tx, sealed.terms),
+                Phase::Routing => advance_routing(view, tx, sealed.terms),
+                _ => advance_committing(view, tx, sealed),
             },
         },
     };
     let mut step = step.unwrap_or_else(|step| step);
     if let Step::Wait(wait) = &mut step
         && tx.crashed_with_lease()
-        && !wait.on.iter().any(|note| matches!(note, Note::Operator(_)))
+        && !wait.on.iter().any(|wait_reason| matches!(wait_reason, WaitReason::Operator(_)))
     {
-        wait.on.push(Note::Operator(tx.id.clone()));
+        wait.on.push(WaitReason::Operator(tx.id.clone()));
     }
     step
 }
@@ -111,13 +114,13 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
 /// Both variants carry the next step. `Err` exists so that an unmet precondition can return early with `?`.
 type PhaseResult = Result<Step, Step>;
 
-fn build(view: &View<'_>, tx: &Transaction) -> PhaseResult {
+fn advance_build(view: &View<'_>, tx: &Transaction) -> PhaseResult {
     let build = view.fresh(&view.observed.build).filter(|build| build.transaction == tx.id);
     Ok(match build.map(|build| &build.progress) {
         None => Step::Do(Effect::Build(tx.id.clone())),
-        Some(Progress::Running) => Wait::on(Note::Building, POLL_INTERVAL),
+        Some(Progress::Running) => Wait::on(WaitReason::Building, POLL_INTERVAL),
         Some(Progress::Failed(reason)) => abort_step(view, tx, Failure::Build(truncate_message(reason))),
-        Some(Progress::Sealed(sealed)) => view.change(tx, |state, tx| {
+        Some(Progress::Sealed(sealed)) => view.write_transaction(tx, |state, tx| {
             tx.sealed = Some(*sealed);
             tx.since = view.now;
             if tx.kind == Kind::Deploy && is_deployed(state, sealed.release) {
@@ -134,8 +137,8 @@ fn is_deployed(state: &State, release: Digest) -> bool {
     admitted.or(state.site.map(|site| site.shown)).is_some_and(|sealed| sealed.release == release)
 }
 
-fn sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
-    let Some(releases) = view.fresh(&view.observed.releases) else { return unknown(view, tx, "releases") };
+fn advance_sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
+    let Some(releases) = view.fresh(&view.observed.releases) else { return wait_for_observation(view, tx, "releases") };
     if tx.kind == Kind::Rollback && sealed.terms.product == Product::Site {
         site::check_rollback(view, tx, sealed, releases)?;
     } else if !releases.contains(&sealed.release) {
@@ -143,27 +146,27 @@ fn sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
     }
     let stop_first = sealed.terms.rollout == Rollout::StopFirst && sealed.terms.product == Product::Service;
     check_blockers(view, tx, |missing| stop_first || missing.before_start)?;
-    odin::check(view, tx)?;
+    odin::check_verdict(view, tx)?;
     if stop_first {
-        check_handover(view)?;
+        check_no_committing_restart(view)?;
     }
-    Ok(view.change(tx, |state, tx| {
-        enter(view, tx, Phase::Starting);
+    Ok(view.write_transaction(tx, |state, tx| {
+        enter_phase(view, tx, Phase::Starting);
         if stop_first {
-            take_target(view, state, tx);
+            take_over_target(view, state, tx);
         }
     }))
 }
 
-fn starting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
+fn advance_starting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
     match view.status(tx.instance) {
-        None => return unknown(view, tx, "processes"),
-        Some(Status::Running) => return Ok(view.change(tx, |_, tx| enter(view, tx, Phase::Warming))),
+        None => return wait_for_observation(view, tx, "processes"),
+        Some(Status::Running) => return Ok(view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::Warming))),
         Some(Status::Exited) => return Ok(on_candidate_exit(view, tx)),
         Some(Status::Absent) => {}
     }
     if let Some(remaining) = tx.pause.checked_sub(view.now.since(&tx.since)).filter(|remaining| !remaining.is_zero()) {
-        return Ok(Wait::on(Note::Pause(tx.pause), remaining));
+        return Ok(Wait::on(WaitReason::Pause(tx.pause), remaining));
     }
     if tx.kind == Kind::Restart {
         continuity::check_brake(view)?;
@@ -173,23 +176,23 @@ fn starting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
             .map_err(|blocked| extend_deadline(view, tx, blocked))?;
     }
     if sealed.terms.rollout == Rollout::StopFirst && view.stray_process() != Some(None) {
-        return enforce_deadline(view, tx, Wait::on(Note::Ending, POLL_INTERVAL));
+        return enforce_deadline(view, tx, Wait::on(WaitReason::Ending, POLL_INTERVAL));
     }
     let Some(member) = tx.membership() else {
-        let slot = match free_slot(view, sealed.terms.slots) {
+        let slot = match find_free_slot(view, sealed.terms.slots) {
             Ok(slot) => slot,
             Err(step) => return enforce_deadline(view, tx, step),
         };
-        return Ok(view.change(tx, |_, tx| tx.slot = Some(slot)));
+        return Ok(view.write_transaction(tx, |_, tx| tx.slot = Some(slot)));
     };
     // Publish only now, because the projection includes the candidate's address.
     if tx.kind != Kind::Restart && reconcile::is_published(view) != Some(true) {
-        return enforce_deadline(view, tx, Wait::on(Note::Projection, POLL_INTERVAL));
+        return enforce_deadline(view, tx, Wait::on(WaitReason::Projection, POLL_INTERVAL));
     }
     enforce_deadline(view, tx, Step::Do(Effect::Start { member, release: sealed.release }))
 }
 
-fn warming(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
+fn advance_warming(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     if tx.taken.is_none() {
         check_blockers(view, tx, |_| true)?;
     }
@@ -197,36 +200,36 @@ fn warming(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
         check_route(view, tx)?;
     }
     probe(view, tx, Via::Private, |presence| is_warm(terms, presence))?;
-    odin::check(view, tx)?;
+    odin::check_verdict(view, tx)?;
     if tx.taken.is_none() {
-        check_handover(view)?;
+        check_no_committing_restart(view)?;
     }
-    Ok(view.change(tx, |state, tx| {
-        enter(view, tx, Phase::Fencing);
+    Ok(view.write_transaction(tx, |state, tx| {
+        enter_phase(view, tx, Phase::Fencing);
         if tx.taken.is_none() {
-            take_target(view, state, tx);
+            take_over_target(view, state, tx);
         }
     }))
 }
 
-fn fencing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
+fn advance_fencing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     match view.stray_process() {
-        None => return unknown(view, tx, "processes"),
-        Some(Some(_)) => return enforce_deadline(view, tx, Wait::on(Note::Ending, POLL_INTERVAL)),
+        None => return wait_for_observation(view, tx, "processes"),
+        Some(Some(_)) => return enforce_deadline(view, tx, Wait::on(WaitReason::Ending, POLL_INTERVAL)),
         Some(None) => {}
     }
     if reconcile::has_lease(view.state) && view.fresh(&view.observed.lease) != Some(&WriteLease::Free) {
-        return enforce_deadline(view, tx, Wait::on(Note::Phase(tx.kind, tx.phase), POLL_INTERVAL));
+        return enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL));
     }
     if terms.leased && tx.is_reversible() {
         check_migration(view, tx)?;
     }
     probe(view, tx, Via::Private, |presence| is_warm(terms, presence))?;
-    odin::check(view, tx)?;
-    Ok(view.change(tx, |state, tx| {
-        enter(view, tx, Phase::Leasing);
+    odin::check_verdict(view, tx)?;
+    Ok(view.write_transaction(tx, |state, tx| {
+        enter_phase(view, tx, Phase::Leasing);
         if terms.leased {
-            state.lease_to(tx.instance, view.now);
+            state.set_lease_holder(tx.instance, view.now);
             tx.leased = true;
         }
     }))
@@ -235,11 +238,11 @@ fn fencing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
 /// Ensures that the candidate's data is migrated. The incumbent's data is not modified, so this is reversible.
 fn check_migration(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
     match view.fresh(&view.observed.migration) {
-        None => Err(unknown(view, tx, "the state")?),
+        None => Err(wait_for_observation(view, tx, "the state")?),
         Some(Migration::Done) => Ok(()),
         Some(Migration::Wanted) => {
             let effect = Effect::Migrate(tx.instance);
-            Err(match view.tried(&effect).map(|tried| tried.error.as_deref()) {
+            Err(match view.attempts(&effect).map(|attempts| attempts.error.as_deref()) {
                 // Host errors are retried until the phase's deadline.
                 Some(Some(reason)) if is_overdue(view, tx) => {
                     abort_step(view, tx, Failure::Migration(truncate_message(reason)))
@@ -256,30 +259,30 @@ fn check_migration(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
     }
 }
 
-fn leasing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
+fn advance_leasing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     let granted = view.state.lease.grant().map(WriteLease::Granted);
     if terms.leased && view.fresh(&view.observed.lease).copied() != granted {
-        return enforce_deadline(view, tx, Wait::on(Note::Phase(tx.kind, tx.phase), POLL_INTERVAL));
+        return enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL));
     }
-    Ok(view.change(tx, |_, tx| enter(view, tx, Phase::AwaitingReady)))
+    Ok(view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::AwaitingReady)))
 }
 
-fn ready(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
+fn advance_awaiting_ready(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     probe(view, tx, Via::Private, |presence| is_ready(view, terms, presence))?;
-    odin::check(view, tx)?;
-    Ok(view.change(tx, |_, tx| enter(view, tx, Phase::Routing)))
+    odin::check_verdict(view, tx)?;
+    Ok(view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::Routing)))
 }
 
-fn routing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
+fn advance_routing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     check_serving(view, tx, terms)?;
-    Ok(view.change(tx, |_, tx| enter(view, tx, Phase::Committing)))
+    Ok(view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::Committing)))
 }
 
-fn committing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
+fn advance_committing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
     check_serving(view, tx, sealed.terms)?;
     let Some(member) = tx.membership() else { return Ok(on_candidate_exit(view, tx)) };
-    Ok(view.change(tx, |state, tx| {
-        enter(view, tx, Phase::Complete);
+    Ok(view.write_transaction(tx, |state, tx| {
+        enter_phase(view, tx, Phase::Complete);
         tx.outcome = Some(Outcome::Admitted);
         tx.replaced = state.admitted.map(|old| old.member);
         state.admitted = Some(Generation { member, sealed, since: view.now });
@@ -292,27 +295,27 @@ fn committing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult 
     }))
 }
 
-fn aborting(view: &View<'_>, tx: &Transaction) -> PhaseResult {
+fn advance_aborting(view: &View<'_>, tx: &Transaction) -> PhaseResult {
     if let Some(sealed) = tx.sealed.filter(|sealed| sealed.terms.product == Product::Site) {
-        return site::aborting(view, tx, sealed);
+        return site::advance_aborting(view, tx, sealed);
     }
     // A candidate without an address was never started. One that is still unobservable at the deadline may be running;
     // it is then stopped as a stray process once observed, before any other process starts.
     let stop_waiting = tx.slot.is_none() || is_overdue(view, tx);
     Ok(match view.status(tx.instance) {
-        None if !stop_waiting => Wait::on(Note::Unknown("processes"), POLL_INTERVAL),
-        Some(Status::Running) => Wait::on(Note::Ending, POLL_INTERVAL),
-        _ => view.change(tx, |_, tx| enter(view, tx, Phase::Complete)),
+        None if !stop_waiting => Wait::on(WaitReason::Unknown("processes"), POLL_INTERVAL),
+        Some(Status::Running) => Wait::on(WaitReason::Ending, POLL_INTERVAL),
+        _ => view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::Complete)),
     })
 }
 
-fn complete(view: &View<'_>, tx: &Transaction) -> PhaseResult {
+fn advance_complete(view: &View<'_>, tx: &Transaction) -> PhaseResult {
     let old = tx.replaced.filter(|_| tx.outcome == Some(Outcome::Admitted)).map(|old| old.instance);
     let old = old.filter(|old| matches!(view.status(*old), None | Some(Status::Running)));
-    if let Some(remaining) = old.and_then(|old| view.drain(tx, old)) {
-        return Ok(Wait::on(Note::Draining, remaining));
+    if let Some(remaining) = old.and_then(|old| view.drain_poll_delay(tx, old)) {
+        return Ok(Wait::on(WaitReason::Draining, remaining));
     }
-    Ok(view.write(|state| *state.slot(tx.kind) = None))
+    Ok(view.write_state(|state| *state.transaction_mut(tx.kind) = None))
 }
 
 /// Truncates a driver's error message for storage.
@@ -321,66 +324,68 @@ pub(super) fn truncate_message(text: &str) -> String {
 }
 
 /// Moves a transaction to a phase.
-pub(super) fn enter(view: &View<'_>, tx: &mut Transaction, phase: Phase) {
+pub(super) fn enter_phase(view: &View<'_>, tx: &mut Transaction, phase: Phase) {
     tx.phase = phase;
     tx.since = view.now;
 }
 
 /// Makes the transaction the owner of the target's processes, lease and route. Supersedes any restart in progress.
-pub(super) fn take_target(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
+pub(super) fn take_over_target(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
     tx.taken = Some(view.now);
-    state.fence(view.now);
+    state.clear_lease_holder(view.now);
     if let Some(restart) = &mut state.restart
         && restart.outcome.is_none()
     {
-        enter(view, restart, Phase::Complete);
+        enter_phase(view, restart, Phase::Complete);
         restart.outcome = Some(Outcome::FailedAfterFencing(Failure::Yielded));
     }
 }
 
 /// Waits for a restart that is about to commit. A restart in any other phase is superseded.
-fn check_handover(view: &View<'_>) -> Result<(), Step> {
+fn check_no_committing_restart(view: &View<'_>) -> Result<(), Step> {
     match &view.state.restart {
         Some(restart) if restart.phase == Phase::Committing && !is_overdue(view, restart) => {
-            Err(Wait::on(Note::Restart, POLL_INTERVAL))
+            Err(Wait::on(WaitReason::Restart, POLL_INTERVAL))
         }
         _ => Ok(()),
     }
 }
 
 /// Waits for external blockers: deployment stops and unmet dependencies.
-fn check_blockers(view: &View<'_>, tx: &Transaction, needed: impl Fn(&Missing) -> bool) -> Result<(), Step> {
-    let blocked = check_stops(view).and_then(|()| check_capabilities(view, needed));
+fn check_blockers(view: &View<'_>, tx: &Transaction, is_required: impl Fn(&Missing) -> bool) -> Result<(), Step> {
+    let blocked = check_stops(view).and_then(|()| check_capabilities(view, is_required));
     blocked.map_err(|blocked| extend_deadline(view, tx, blocked))
 }
 
 fn check_stops(view: &View<'_>) -> Result<(), Step> {
     let Some(stops) = view.fresh(&view.observed.stops) else {
-        return Err(Wait::on(Note::Unknown("the deployment stop"), POLL_INTERVAL));
+        return Err(Wait::on(WaitReason::Unknown("the deployment stop"), POLL_INTERVAL));
     };
-    block_on_any(stops.iter().filter(|stop| !stop.admits()).cloned().map(Note::Stopped))
+    block_on_any(stops.iter().filter(|stop| !stop.is_clear()).cloned().map(WaitReason::Stopped))
 }
 
-fn check_capabilities(view: &View<'_>, needed: impl Fn(&Missing) -> bool) -> Result<(), Step> {
+fn check_capabilities(view: &View<'_>, is_required: impl Fn(&Missing) -> bool) -> Result<(), Step> {
     let Some(missing) = view.fresh(&view.observed.missing) else {
-        return Err(Wait::on(Note::Unknown("the providers of required capabilities"), POLL_INTERVAL));
+        return Err(Wait::on(WaitReason::Unknown("the providers of required capabilities"), POLL_INTERVAL));
     };
-    block_on_any(missing.iter().filter(|missing| needed(missing)).cloned().map(Note::Missing))
+    block_on_any(missing.iter().filter(|missing| is_required(missing)).cloned().map(WaitReason::Missing))
 }
 
 /// Keeps a blocked transaction from timing out, by resetting the phase's timer when half of its timeout has elapsed.
 pub(super) fn extend_deadline(view: &View<'_>, tx: &Transaction, blocked: Step) -> Step {
-    let half = deadline(tx).unwrap_or(POLL_INTERVAL) / 2;
+    let half_timeout = phase_timeout(tx).unwrap_or(POLL_INTERVAL) / 2;
     match blocked {
-        Step::Wait(_) if view.now.since(&tx.since) >= half => view.change(tx, |_, tx| tx.since = view.now),
-        Step::Wait(wait) => Step::Wait(Wait { wake: wait.wake.map(|wake| wake.min(half)), ..wait }),
+        Step::Wait(_) if view.now.since(&tx.since) >= half_timeout => {
+            view.write_transaction(tx, |_, tx| tx.since = view.now)
+        }
+        Step::Wait(wait) => Step::Wait(Wait { wake: wait.wake.map(|wake| wake.min(half_timeout)), ..wait }),
         step => step,
     }
 }
 
-fn block_on_any(notes: impl Iterator<Item = Note>) -> Result<(), Step> {
-    let on: Vec<_> = notes.collect();
-    if on.is_empty() { Ok(()) } else { Err(Step::Wait(Wait { wake: Some(POLL_INTERVAL), on })) }
+fn block_on_any(blockers: impl Iterator<Item = WaitReason>) -> Result<(), Step> {
+    let reasons: Vec<_> = blockers.collect();
+    if reasons.is_empty() { Ok(()) } else { Err(Step::Wait(Wait { wake: Some(POLL_INTERVAL), on: reasons })) }
 }
 
 fn check_route(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
@@ -399,12 +404,13 @@ fn check_route(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
 /// Checks that the candidate is ready, through the stable endpoint if it has one.
 fn check_serving(view: &View<'_>, tx: &Transaction, terms: Terms) -> Result<(), Step> {
     if terms.routed && view.fresh(&view.observed.route) != Some(&tx.membership()) {
-        return Err(enforce_deadline(view, tx, Wait::on(Note::Phase(tx.kind, tx.phase), POLL_INTERVAL))?);
+        return Err(enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL))?);
     }
     let via = if terms.routed { Via::Route } else { Via::Private };
     probe(view, tx, via, |presence| is_ready(view, terms, presence))
 }
 
+/// Returns whether the candidate has started up and does not claim a write lease.
 fn is_warm(terms: Terms, presence: Presence) -> bool {
     presence.epoch.is_none()
         && (presence.health == Health::Warming || !terms.leased && presence.health == Health::Active)
@@ -418,24 +424,27 @@ fn is_ready(view: &View<'_>, terms: Terms, presence: Presence) -> bool {
 fn probe(view: &View<'_>, tx: &Transaction, via: Via, accept: impl Fn(Presence) -> bool) -> Result<(), Step> {
     let Some(member) = tx.membership() else { return Err(on_candidate_exit(view, tx)) };
     let challenge = Step::Do(Effect::Challenge { member, via });
-    let answers = view.observed.answers.iter().filter(|answer| answer.revision == view.state.revision);
-    let answer = answers.map(|answer| &answer.fact).find(|answer| answer.instance == tx.instance && answer.via == via);
-    let Some(answer) = answer else { return Err(challenge) };
-    let age = view.now.since(&answer.asked);
-    let note = match &answer.said {
+    let probes = view.observed.answers.iter().filter(|last_probe| last_probe.revision == view.state.revision);
+    let last_probe = probes
+        .map(|last_probe| &last_probe.fact)
+        .find(|last_probe| last_probe.instance == tx.instance && last_probe.via == via);
+    let Some(last_probe) = last_probe else { return Err(challenge) };
+    let age = view.now.since(&last_probe.asked);
+    // `said` is the verified response, or the reason that there was none.
+    let wait_reason = match &last_probe.said {
         Ok(presence) if age <= PROBE_RESULT_TTL && accept(*presence) => return Ok(()),
         Ok(presence) if can_abort_safely(view, tx) && presence.health == Health::Failed => {
             return Err(abort_step(view, tx, Failure::Unhealthy));
         }
-        Ok(_) => Note::Phase(tx.kind, tx.phase),
+        Ok(_) => WaitReason::Phase(tx.kind, tx.phase),
         Err(reason) if can_abort_safely(view, tx) && is_overdue(view, tx) => {
             return Err(abort_step(view, tx, Failure::Unproven(tx.phase, truncate_message(reason))));
         }
-        Err(reason) => Note::Unproven(tx.kind, tx.phase, reason.clone()),
+        Err(reason) => WaitReason::Unproven(tx.kind, tx.phase, reason.clone()),
     };
     let interval = if is_overdue(view, tx) { OVERDUE_PROBE_INTERVAL } else { PROBE_INTERVAL };
     let remaining = interval.saturating_sub(age);
-    let step = if remaining.is_zero() { challenge } else { Wait::on(note, remaining) };
+    let step = if remaining.is_zero() { challenge } else { Wait::on(wait_reason, remaining) };
     Err(enforce_deadline(view, tx, step)?)
 }
 
@@ -446,7 +455,8 @@ pub(super) fn can_abort_safely(view: &View<'_>, tx: &Transaction) -> bool {
     let never_routed = tx.attempt == 1
         && matches!(tx.phase, Phase::Leasing | Phase::AwaitingReady)
         && tx.sealed.is_some_and(|sealed| sealed.terms.routed);
-    tx.is_reversible() || never_routed && tx.kind != Kind::Restart && view.fresh(&view.observed.apart) == Some(&true)
+    let writes_to_copy = view.fresh(&view.observed.apart) == Some(&true);
+    tx.is_reversible() || never_routed && tx.kind != Kind::Restart && writes_to_copy
 }
 
 /// Returns `step`, or aborts the transaction if it is past its deadline and can be aborted safely.
@@ -459,24 +469,24 @@ pub(super) fn enforce_deadline(view: &View<'_>, tx: &Transaction, step: Step) ->
     }
     Ok(match step {
         Step::Wait(mut wait) if tx.kind != Kind::Restart => {
-            wait.on.push(Note::Operator(tx.id.clone()));
+            wait.on.push(WaitReason::Operator(tx.id.clone()));
             Step::Wait(wait)
         }
         step => step,
     })
 }
 
-fn unknown(view: &View<'_>, tx: &Transaction, what: &'static str) -> PhaseResult {
-    enforce_deadline(view, tx, Wait::on(Note::Unknown(what), POLL_INTERVAL))
+fn wait_for_observation(view: &View<'_>, tx: &Transaction, subject: &'static str) -> PhaseResult {
+    enforce_deadline(view, tx, Wait::on(WaitReason::Unknown(subject), POLL_INTERVAL))
 }
 
 /// Returns whether the current phase has exceeded its timeout.
 pub(super) fn is_overdue(view: &View<'_>, tx: &Transaction) -> bool {
-    deadline(tx).is_some_and(|deadline| view.now.since(&tx.since) >= deadline)
+    phase_timeout(tx).is_some_and(|timeout| view.now.since(&tx.since) >= timeout)
 }
 
 /// Returns the current phase's timeout, or `None` before the release is sealed.
-fn deadline(tx: &Transaction) -> Option<Duration> {
+fn phase_timeout(tx: &Transaction) -> Option<Duration> {
     let deadlines = tx.sealed?.terms.deadlines;
     Some(match tx.phase {
         Phase::Sealing => deadlines.installing,
@@ -497,27 +507,27 @@ fn on_candidate_exit(view: &View<'_>, tx: &Transaction) -> Step {
     if can_abort_safely(view, tx) && !rebooted {
         return abort_step(view, tx, Failure::Exited(tx.phase));
     }
-    view.change(tx, |state, tx| {
+    view.write_transaction(tx, |state, tx| {
         if state.lease.holder == Some(tx.instance) {
-            state.fence(view.now);
+            state.clear_lease_holder(view.now);
         }
         tx.attempt += 1;
         tx.instance = Transaction::next_instance(state, &tx.id);
         tx.slot = None;
         tx.pause = if rebooted { Duration::ZERO } else { continuity::record_restart(&mut state.restarts, view.now) };
-        enter(view, tx, Phase::Starting);
+        enter_phase(view, tx, Phase::Starting);
     })
 }
 
 /// Aborts the transaction, which returns the lease and the route to the admitted generation.
 pub(super) fn abort_step(view: &View<'_>, tx: &Transaction, failure: Failure) -> Step {
-    view.change(tx, |state, tx| abort(state, tx, failure, view.now))
+    view.write_transaction(tx, |state, tx| abort(state, tx, failure, view.now))
 }
 
 /// Applies the state change of [`abort_step`] in place.
 pub(super) fn abort(state: &mut State, tx: &mut Transaction, failure: Failure, now: super::Time) {
     if state.lease.holder == Some(tx.instance) {
-        state.fence(now);
+        state.clear_lease_holder(now);
     }
     if tx.crashed_with_lease() {
         state.reset_crash_history();

@@ -1,6 +1,6 @@
 //! The inputs of a decision (state, observations and time), with the queries shared by all reconcilers.
 
-use super::{Effect, Fact, Note, Observed, State, Step, Time, Transaction, Tried, Wait, reconcile};
+use super::{Effect, Fact, Observed, State, Step, Time, Transaction, Tried, Wait, WaitReason, reconcile};
 use idunn_runtime::Digest;
 use std::time::Duration;
 
@@ -33,7 +33,9 @@ pub(super) enum Status {
 impl<'a> View<'a> {
     /// Returns the observation if it was made at the current state revision.
     pub(super) fn fresh<T>(&self, fact: &'a Fact<T>) -> Option<&'a T> {
-        fact.as_ref().filter(|seen| seen.revision == self.state.revision).map(|seen| &seen.fact)
+        fact.as_ref()
+            .filter(|observation| observation.revision == self.state.revision)
+            .map(|observation| &observation.fact)
     }
 
     /// Returns the status of a process, or `None` if processes could not be observed.
@@ -47,7 +49,7 @@ impl<'a> View<'a> {
     }
 
     /// Whether a process is known to run.
-    pub(super) fn runs(&self, instance: Digest) -> bool {
+    pub(super) fn is_running(&self, instance: Digest) -> bool {
         self.status(instance) == Some(Status::Running)
     }
 
@@ -61,48 +63,54 @@ impl<'a> View<'a> {
 
     /// Returns the delay before checking a draining process again, or `None` if draining is finished: it has timed out,
     /// or all clients have disconnected and no new connection can be in flight.
-    pub(super) fn drain(&self, tx: &Transaction, instance: Digest) -> Option<Duration> {
+    pub(super) fn drain_poll_delay(&self, tx: &Transaction, instance: Digest) -> Option<Duration> {
         let elapsed = self.now.since(&tx.since);
         let remaining = tx.sealed?.terms.drain.saturating_sub(elapsed);
         let grace = CONNECT_GRACE_PERIOD.saturating_sub(elapsed);
+        // `left` identifies the draining process once all of its clients have disconnected.
         let drained = self.fresh(&self.observed.left) == Some(&instance) && grace.is_zero();
         (!drained && !remaining.is_zero()).then_some(remaining.min(if grace.is_zero() { POLL_INTERVAL } else { grace }))
     }
 
     /// Returns a step that writes the modified state at the next revision.
-    pub(super) fn write(&self, change: impl FnOnce(&mut State)) -> Step {
+    pub(super) fn write_state(&self, change: impl FnOnce(&mut State)) -> Step {
         let mut state = self.state.clone();
         change(&mut state);
         state.revision += 1;
         Step::Write(Box::new(state))
     }
 
-    /// Like `write`, but also gives mutable access to the transaction.
-    pub(super) fn change(&self, tx: &Transaction, change: impl FnOnce(&mut State, &mut Transaction)) -> Step {
-        self.write(|state| {
-            let mut changed = state.slot(tx.kind).take().expect("the transaction belongs to this state");
+    /// Like `write_state`, but also gives mutable access to the transaction.
+    pub(super) fn write_transaction(
+        &self,
+        tx: &Transaction,
+        change: impl FnOnce(&mut State, &mut Transaction),
+    ) -> Step {
+        self.write_state(|state| {
+            let mut changed = state.transaction_mut(tx.kind).take().expect("the transaction belongs to this state");
             change(state, &mut changed);
-            *state.slot(tx.kind) = Some(changed);
+            *state.transaction_mut(tx.kind) = Some(changed);
         })
     }
 
     /// Returns the attempts at `effect` since the last state change.
-    pub(super) fn tried(&self, effect: &Effect) -> Option<&'a Tried> {
-        let tried = self.observed.tried.iter().filter(|tried| tried.revision == self.state.revision);
-        tried.map(|tried| &tried.fact).find(|tried| tried.effect == *effect)
+    pub(super) fn attempts(&self, effect: &Effect) -> Option<&'a Tried> {
+        let attempts = self.observed.tried.iter().filter(|attempts| attempts.revision == self.state.revision);
+        attempts.map(|attempts| &attempts.fact).find(|attempts| attempts.effect == *effect)
     }
 
     /// Returns the remaining backoff of an effect that was already attempted. A completed challenge has no backoff.
     pub(super) fn backoff(&self, effect: &Effect) -> Option<Wait> {
-        let tried = self.tried(effect)?;
-        if tried.error.is_none() && matches!(effect, Effect::Challenge { .. }) {
+        let attempts = self.attempts(effect)?;
+        if attempts.error.is_none() && matches!(effect, Effect::Challenge { .. }) {
             return None;
         }
-        let pause = INITIAL_BACKOFF.saturating_mul(1 << tried.times.saturating_sub(1).min(10)).min(MAX_BACKOFF);
-        let remaining = pause.saturating_sub(self.now.since(&tried.last));
+        let backoff = INITIAL_BACKOFF.saturating_mul(1 << attempts.times.saturating_sub(1).min(10)).min(MAX_BACKOFF);
+        let remaining = backoff.saturating_sub(self.now.since(&attempts.last));
         // Report cleanup in the status only if it fails.
         let is_cleanup = matches!(effect, Effect::Prune(_) | Effect::RemoveWorkspace(_));
-        let note = (!is_cleanup || tried.error.is_some()).then(|| Note::Tried(effect.clone(), tried.error.clone()));
-        (!remaining.is_zero()).then(|| Wait { wake: Some(remaining), on: note.into_iter().collect() })
+        let reason = (!is_cleanup || attempts.error.is_some())
+            .then(|| WaitReason::Tried(effect.clone(), attempts.error.clone()));
+        (!remaining.is_zero()).then(|| Wait { wake: Some(remaining), on: reason.into_iter().collect() })
     }
 }

@@ -22,7 +22,7 @@ fn run() -> Result<(), Box<dyn Error>> {
             let address = service.address().ok_or("Idunn gave no address: the recipe must have `route_required`")?;
             (service, address)
         }
-        ["--alone", address] => (Service::alone(), address.parse()?),
+        ["--alone", address] => (Service::standalone(), address.parse()?),
         _ => return Err("usage: clock [--alone <IP>:<port>]".into()),
     };
     let socket = UdpSocket::bind(address)?;
@@ -31,8 +31,8 @@ fn run() -> Result<(), Box<dyn Error>> {
         let mut datagram = vec![0; 1 << 16];
         loop {
             // Ignore I/O errors: UDP clients must tolerate loss anyway.
-            let Ok((count, client)) = socket.recv_from(&mut datagram) else { continue };
-            let presence_response = service.answer_datagram(&datagram[..count]);
+            let Ok((length, client)) = socket.recv_from(&mut datagram) else { continue };
+            let presence_response = service.answer_datagram(&datagram[..length]);
             let _ = socket
                 .send_to(&presence_response.unwrap_or_else(|| format!("{}\n", unix_millis()).into_bytes()), client);
         }

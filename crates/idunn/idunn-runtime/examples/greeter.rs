@@ -36,7 +36,7 @@ fn run() -> Result<(), Box<dyn Error>> {
             let address = service.address().ok_or("Idunn gave no address: the recipe must have `route_required`")?;
             (service, address)
         }
-        ["--alone", address] => (Service::alone(), address.parse()?),
+        ["--alone", address] => (Service::standalone(), address.parse()?),
         _ => return Err("usage: greeter [--alone <IP>:<port>]".into()),
     };
     let handler_service = service.clone();

@@ -22,17 +22,17 @@ fn run() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     let (directory, service) = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [directory] => (directory, Service::from_environment()?),
-        [directory, "--alone"] => (directory, Service::alone()),
+        [directory, "--alone"] => (directory, Service::standalone()),
         _ => return Err("usage: ticker <directory> [--alone]".into()),
     };
-    service.attend()?;
+    service.serve_presence_socket()?;
     let path = Path::new(directory).join("ticks");
-    let ticking = Arc::new(Mutex::new(()));
-    let ticks = ticking.clone();
+    let tick_lock = Arc::new(Mutex::new(()));
+    let thread_tick_lock = tick_lock.clone();
     std::thread::spawn(move || {
         let mut lease = None;
         loop {
-            let guard = ticks.lock().unwrap_or_else(PoisonError::into_inner);
+            let guard = thread_tick_lock.lock().unwrap_or_else(PoisonError::into_inner);
             match tick(&service, &path) {
                 Ok(true) => service.report(Health::Active, "ticks"),
                 Ok(false) => service.report(Health::Warming, "waits for the write lease"),
@@ -44,7 +44,7 @@ fn run() -> Result<(), Box<dyn Error>> {
     });
     termination.wait();
     // Wait for the current tick, so that no line is left half written.
-    let _guard = ticking.lock();
+    let _guard = tick_lock.lock();
     Ok(())
 }
 

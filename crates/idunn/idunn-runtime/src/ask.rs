@@ -1,4 +1,5 @@
-//! The client side of the presence protocol: sends a challenge to a service and reads its response.
+//! The client side of the presence protocol: sends a challenge (a probe with a nonce) to a service and reads its
+//! presence (a signed statement of its identity and health).
 
 use crate::Name;
 use crate::proof::Challenge;
@@ -45,39 +46,46 @@ pub enum AskError {
 
 /// Requests the presence of `target` from `endpoint`. `timeout` covers the whole exchange.
 ///
-/// The result is unverified. Check it with [`Evidence::against`](crate::Evidence::against).
+/// The result is unverified. Check it with [`Evidence::failed_checks`](crate::Evidence::failed_checks).
 ///
 /// # Errors
 /// If no valid response arrives in time.
-pub fn ask(endpoint: &str, target: &Name, challenge: &Challenge, timeout: Duration) -> Result<Presence, AskError> {
-    let unknown = || AskError::Endpoint(endpoint.to_owned());
-    let (scheme, address) = endpoint.split_once("://").ok_or_else(unknown)?;
-    let address: SocketAddr = address.trim_end_matches('/').parse().map_err(|_| unknown())?;
-    let failed = |source| AskError::Connection { endpoint: endpoint.to_owned(), source };
+pub fn request_presence(
+    endpoint: &str,
+    target: &Name,
+    challenge: &Challenge,
+    timeout: Duration,
+) -> Result<Presence, AskError> {
+    let invalid_endpoint = || AskError::Endpoint(endpoint.to_owned());
+    let (scheme, address) = endpoint.split_once("://").ok_or_else(invalid_endpoint)?;
+    let address: SocketAddr = address.trim_end_matches('/').parse().map_err(|_| invalid_endpoint())?;
+    let connection_error = |source| AskError::Connection { endpoint: endpoint.to_owned(), source };
     let request = wire::request(&challenge.nonce, target);
     let deadline = Instant::now() + timeout;
     let connect = || TcpStream::connect_timeout(&address, timeout).map(|stream| DeadlineStream { stream, deadline });
     let response = match scheme {
         "http" => {
-            let (status, body) = connect().and_then(|stream| post(stream, address, &request)).map_err(failed)?;
+            let (status, body) =
+                connect().and_then(|stream| post(stream, address, &request)).map_err(connection_error)?;
             if status.split(' ').nth(1) != Some("200") {
                 return Err(AskError::Refused { endpoint: endpoint.to_owned(), status });
             }
             body
         }
-        "tcp" => connect().and_then(|stream| exchange(stream, &request)).map_err(failed)?,
-        "udp" => send(address, request, deadline).map_err(failed)?,
-        _ => return Err(unknown()),
+        "tcp" => connect().and_then(|stream| exchange_frames(stream, &request)).map_err(connection_error)?,
+        "udp" => exchange_datagrams(address, request, deadline).map_err(connection_error)?,
+        _ => return Err(invalid_endpoint()),
     };
-    Ok(wire::presence_of(target, &challenge.nonce, &response)?)
+    Ok(wire::parse_response(target, &challenge.nonce, &response)?)
 }
 
 /// Sends a UDP request, retransmitting until a response arrives or the deadline passes.
-fn send(address: SocketAddr, mut request: Vec<u8>, deadline: Instant) -> io::Result<Vec<u8>> {
+fn exchange_datagrams(address: SocketAddr, mut request: Vec<u8>, deadline: Instant) -> io::Result<Vec<u8>> {
     // Pad the request: to prevent amplification, a service never responds with more bytes than it received.
     request.resize(wire::MAX_REQUEST_BYTES, 0);
-    let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0))?;
+    let unspecified: IpAddr =
+        if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((unspecified, 0))?;
     socket.connect(address)?;
     let mut response = vec![0; wire::MAX_REQUEST_BYTES];
     loop {
@@ -87,8 +95,8 @@ fn send(address: SocketAddr, mut request: Vec<u8>, deadline: Instant) -> io::Res
         }
         socket.set_read_timeout(Some(remaining.min(RETRANSMIT_INTERVAL)))?;
         match socket.send(&request).and_then(|_| socket.recv(&mut response)) {
-            Ok(count) => {
-                response.truncate(count);
+            Ok(length) => {
+                response.truncate(length);
                 return Ok(response);
             }
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {}
@@ -97,23 +105,23 @@ fn send(address: SocketAddr, mut request: Vec<u8>, deadline: Instant) -> io::Res
     }
 }
 
-/// Like [`ask`], but over the Unix socket of a service that has no route.
+/// Like [`request_presence`], but over the Unix socket of a service that has no route.
 ///
 /// # Errors
 /// If no valid response arrives in time.
-pub fn ask_over(
+pub fn request_presence_over(
     connection: UnixStream,
     target: &Name,
     challenge: &Challenge,
     timeout: Duration,
 ) -> Result<Presence, AskError> {
-    let failed = |source| AskError::Connection { endpoint: "its socket".to_owned(), source };
+    let connection_error = |source| AskError::Connection { endpoint: "its socket".to_owned(), source };
     let stream = DeadlineStream { stream: connection, deadline: Instant::now() + timeout };
-    let response = exchange(stream, &wire::request(&challenge.nonce, target)).map_err(failed)?;
-    Ok(wire::presence_of(target, &challenge.nonce, &response)?)
+    let response = exchange_frames(stream, &wire::request(&challenge.nonce, target)).map_err(connection_error)?;
+    Ok(wire::parse_response(target, &challenge.nonce, &response)?)
 }
 
-fn exchange(mut stream: DeadlineStream<impl Stream>, request: &[u8]) -> io::Result<Vec<u8>> {
+fn exchange_frames(mut stream: DeadlineStream<impl Stream>, request: &[u8]) -> io::Result<Vec<u8>> {
     wire::write_frame(&mut stream, request)?;
     wire::read_frame(&mut stream, wire::MAX_RESPONSE_BYTES)?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
@@ -130,7 +138,7 @@ fn post(mut stream: DeadlineStream<TcpStream>, host: SocketAddr, body: &[u8]) ->
     stream.write_all(&[head.as_bytes(), body].concat())?;
     let mut input = BufReader::new(stream);
     let mut head = input.by_ref().take(MAX_HEAD_BYTES);
-    let mut line = || {
+    let mut read_line = || {
         let mut line = String::new();
         head.read_line(&mut line)?;
         if line.ends_with('\n') {
@@ -139,11 +147,11 @@ fn post(mut stream: DeadlineStream<TcpStream>, host: SocketAddr, body: &[u8]) ->
             Err(io::Error::from(io::ErrorKind::InvalidData))
         }
     };
-    let status = line()?;
+    let status = read_line()?;
     let mut length = wire::MAX_RESPONSE_BYTES as u64;
     loop {
-        let field = line()?;
-        let Some((name, value)) = field.split_once(':') else { break };
+        let header = read_line()?;
+        let Some((name, value)) = header.split_once(':') else { break };
         if name.eq_ignore_ascii_case("content-length") {
             length = value.trim().parse::<u64>().map_or(length, |declared| declared.min(length));
         }
@@ -155,25 +163,25 @@ fn post(mut stream: DeadlineStream<TcpStream>, host: SocketAddr, body: &[u8]) ->
 
 /// A stream with configurable timeouts.
 trait Stream: Read + Write {
-    fn limit_read(&self, timeout: Option<Duration>) -> io::Result<()>;
-    fn limit_write(&self, timeout: Option<Duration>) -> io::Result<()>;
+    fn apply_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()>;
+    fn apply_write_timeout(&self, timeout: Option<Duration>) -> io::Result<()>;
 }
 
-macro_rules! streams {
+macro_rules! impl_stream {
     ($($stream:ty),*) => { $(
         impl Stream for $stream {
-            fn limit_read(&self, timeout: Option<Duration>) -> io::Result<()> {
+            fn apply_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
                 self.set_read_timeout(timeout)
             }
 
-            fn limit_write(&self, timeout: Option<Duration>) -> io::Result<()> {
+            fn apply_write_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
                 self.set_write_timeout(timeout)
             }
         }
     )* };
 }
 
-streams!(TcpStream, UnixStream);
+impl_stream!(TcpStream, UnixStream);
 
 /// Applies one deadline to all reads and writes on a stream.
 struct DeadlineStream<S> {
@@ -190,14 +198,14 @@ impl<S> DeadlineStream<S> {
 
 impl<S: Stream> Read for DeadlineStream<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stream.limit_read(self.remaining()?)?;
+        self.stream.apply_read_timeout(self.remaining()?)?;
         self.stream.read(buffer)
     }
 }
 
 impl<S: Stream> Write for DeadlineStream<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.limit_write(self.remaining()?)?;
+        self.stream.apply_write_timeout(self.remaining()?)?;
         self.stream.write(bytes)
     }
 

@@ -25,13 +25,13 @@ impl Digest {
         Self(bytes)
     }
 
-    /// Its bytes.
+    /// Returns the raw bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// Its hexadecimal digits alone, for file and unit names.
+    /// Returns the hexadecimal digits without the prefix, for file and unit names.
     #[must_use]
     pub fn hex(&self) -> String {
         // This is a hot path, so avoid calling `format!` per byte.
@@ -63,7 +63,7 @@ impl FromStr for Digest {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse = || {
             let digits = text.strip_prefix(PREFIX)?.as_bytes();
-            let digit = |byte: u8| match byte {
+            let hex_value = |byte: u8| match byte {
                 b'0'..=b'9' => Some(byte - b'0'),
                 b'a'..=b'f' => Some(byte - b'a' + 10),
                 _ => None,
@@ -73,7 +73,7 @@ impl FromStr for Digest {
             }
             let mut bytes = [0; 32];
             for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-                *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+                *byte = hex_value(pair[0])? << 4 | hex_value(pair[1])?;
             }
             Some(Self(bytes))
         };
@@ -105,8 +105,8 @@ mod tests {
         let text = "sha256-ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(digest.to_string(), text);
         assert_eq!(text.parse(), Ok(digest));
-        for wrong in ["", "abc", &text[7..], &text[..70], &format!("{text}0"), &text.to_uppercase()] {
-            assert_eq!(wrong.parse::<Digest>(), Err(ParseDigestError(wrong.to_owned())));
+        for invalid in ["", "abc", &text[7..], &text[..70], &format!("{text}0"), &text.to_uppercase()] {
+            assert_eq!(invalid.parse::<Digest>(), Err(ParseDigestError(invalid.to_owned())));
         }
     }
 }

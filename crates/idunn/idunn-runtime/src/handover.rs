@@ -25,9 +25,9 @@ const MAX_SECRET_BYTES: u64 = 4096;
 /// The two records that identify a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bundle {
-    /// The sealed incarnation.
+    /// The description of the incarnation: one release with its configuration.
     pub expected: Expected,
-    /// This instance of it.
+    /// The record of this particular start of the incarnation.
     pub activation: Activation,
 }
 
@@ -37,8 +37,8 @@ impl Bundle {
     /// # Errors
     /// When they cannot be written.
     pub fn write(&self, directory: &Path) -> Result<(), cultcache::CommitError> {
-        put(directory, "expected.cc", self.expected.target.as_str(), &self.expected)?;
-        put(directory, "activation.cc", self.expected.target.as_str(), &self.activation)
+        write_record(directory, "expected.cc", self.expected.target.as_str(), &self.expected)?;
+        write_record(directory, "activation.cc", self.expected.target.as_str(), &self.activation)
     }
 
     /// Reads the records from a directory.
@@ -55,7 +55,7 @@ impl Bundle {
     }
 }
 
-fn put<R: Record>(directory: &Path, name: &str, key: &str, record: &R) -> Result<(), cultcache::CommitError> {
+fn write_record<R: Record>(directory: &Path, name: &str, key: &str, record: &R) -> Result<(), cultcache::CommitError> {
     let file = File::new(directory.join(name), Options { mode: 0o644, ..Options::default() });
     let snapshot = file.read()?;
     let mut change = snapshot.change();
@@ -150,25 +150,25 @@ impl Handover {
     pub fn from_environment() -> Result<Self, HandoverError> {
         let directory = std::env::var_os(BUNDLE).ok_or(HandoverError::NotUnderIdunn)?;
         let bundle = Bundle::read(Path::new(&directory))?;
-        let seed = secret(ACTIVATION_KEY)?;
+        let seed = read_secret(ACTIVATION_KEY)?;
         let seed = seed
             .as_slice()
             .try_into()
             .map_err(|_| HandoverError::Mismatch("the activation key is not 32 bytes long"))?;
-        let identity = secret(PRESENCE_IDENTITY)?;
+        let identity = read_secret(PRESENCE_IDENTITY)?;
         Self {
             bundle,
             service_key: SigningKey::from_file_bytes(&identity, Role::Service)?,
             activation_key: SigningKey::from_seed(Role::Activation, seed),
-            address: address()?,
+            address: address_from_environment()?,
             socket: std::env::var_os(PRESENCE_SOCKET).map(PathBuf::from),
             write_lease: std::env::var_os(WRITE_LEASE).map(PathBuf::from),
         }
-        .checked()
+        .validated()
     }
 
     /// Checks consistency early, which gives a clearer error than a failed challenge later.
-    pub(crate) fn checked(self) -> Result<Self, HandoverError> {
+    pub(crate) fn validated(self) -> Result<Self, HandoverError> {
         let Bundle { expected, activation } = &self.bundle;
         let problem = if self.activation_key.id() != activation.signer {
             "the activation key belongs to another instance"
@@ -187,7 +187,7 @@ impl Handover {
     }
 }
 
-fn address() -> Result<Option<SocketAddr>, HandoverError> {
+fn address_from_environment() -> Result<Option<SocketAddr>, HandoverError> {
     let Some(value) = std::env::var_os(CANDIDATE_BIND) else { return Ok(None) };
     let value = value.to_string_lossy().into_owned();
     match value.parse() {
@@ -197,12 +197,12 @@ fn address() -> Result<Option<SocketAddr>, HandoverError> {
 }
 
 /// Reads a secret from the file named by the environment variable, or else from an inherited descriptor.
-fn secret(name: &'static str) -> Result<Vec<u8>, HandoverError> {
+fn read_secret(name: &'static str) -> Result<Vec<u8>, HandoverError> {
     let read = || {
         let mut file = match std::env::var_os(name) {
             Some(path) => std::fs::File::open(path)?,
             None => match os_linux::listen_fds::descriptor(&name.to_ascii_lowercase().replace('_', "-"))? {
-                Some(passed) => passed.into(),
+                Some(descriptor) => descriptor.into(),
                 None => return Ok(None),
             },
         };

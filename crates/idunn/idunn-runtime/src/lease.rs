@@ -58,14 +58,14 @@ impl Drop for WriteGuard {
         let Some(shared) = &self.shared else { return };
         let mut state = shared.state();
         if let Some(held) = &mut state.held {
-            held.writes -= 1;
+            held.writes_in_flight -= 1;
         }
         shared.release_if_revoked(&mut state);
     }
 }
 
 /// The placeholder lease digest of a process that runs without Idunn.
-fn alone() -> Digest {
+fn standalone_lease() -> Digest {
     Digest::of("alone")
 }
 
@@ -88,29 +88,29 @@ struct Shared {
 
 #[derive(Debug)]
 struct State {
-    held: Option<Held>,
+    held: Option<HeldLease>,
     /// Why there is no lease.
-    reason: String,
+    unavailable_reason: String,
 }
 
 #[derive(Debug)]
-struct Held {
+struct HeldLease {
     /// The record, as it was when the lock was taken.
     record: Snapshot,
     lock: std::fs::File,
     lease: Digest,
-    writes: usize,
+    writes_in_flight: usize,
     revoked: bool,
 }
 
 impl WriteLease {
     /// Creates a handle that always allows writes, for running without Idunn.
-    pub(crate) fn alone() -> Self {
+    pub(crate) fn standalone() -> Self {
         Self(Kind::Standalone)
     }
 
     /// Creates a handle that never allows writes, for a stateless service.
-    pub(crate) fn never() -> Self {
+    pub(crate) fn stateless() -> Self {
         Self(Kind::Stateless)
     }
 
@@ -122,7 +122,7 @@ impl WriteLease {
         instance: Digest,
     ) -> io::Result<Self> {
         let identity = Identity { target: expected.target.clone(), expected: expected.digest(), activation, instance };
-        let state = State { held: None, reason: "no lease was granted yet".to_owned() };
+        let state = State { held: None, unavailable_reason: "no lease was granted yet".to_owned() };
         let file = File::new(path, Options::default());
         let shared = Arc::new(Shared { identity, file, state: Mutex::new(state), changed: Condvar::new() });
         watch::start(&shared)?;
@@ -135,20 +135,20 @@ impl WriteLease {
     /// When this process has no lease now. Nothing may be written then; the client should try again.
     pub fn write(&self) -> Result<WriteGuard, NoLease> {
         let shared = match &self.0 {
-            Kind::Standalone => return Ok(WriteGuard { lease: alone(), shared: None }),
+            Kind::Standalone => return Ok(WriteGuard { lease: standalone_lease(), shared: None }),
             Kind::Stateless => return Err(NoLease("it was started without a write lease".to_owned())),
             Kind::Managed(shared) => shared,
         };
         let mut state = shared.state();
         shared.refresh(&mut state);
-        let State { held, reason } = &mut *state;
+        let State { held, unavailable_reason } = &mut *state;
         match held {
             Some(held) if !held.revoked => {
-                held.writes += 1;
+                held.writes_in_flight += 1;
                 Ok(WriteGuard { lease: held.lease, shared: Some(shared.clone()) })
             }
             Some(_) => Err(NoLease("its lease was revoked".to_owned())),
-            None => Err(NoLease(reason.clone())),
+            None => Err(NoLease(unavailable_reason.clone())),
         }
     }
 
@@ -156,7 +156,7 @@ impl WriteLease {
     #[must_use]
     pub fn current(&self) -> Option<Digest> {
         let shared = match &self.0 {
-            Kind::Standalone => return Some(alone()),
+            Kind::Standalone => return Some(standalone_lease()),
             Kind::Stateless => return None,
             Kind::Managed(shared) => shared,
         };
@@ -213,20 +213,20 @@ impl Shared {
                     state.held = Some(held);
                     self.changed.notify_all();
                 }
-                Err(reason) => state.reason = reason,
+                Err(unavailable_reason) => state.unavailable_reason = unavailable_reason,
             }
         }
     }
 
     fn release_if_revoked(&self, state: &mut State) {
-        if let Some(held) = state.held.take_if(|held| held.revoked && held.writes == 0) {
+        if let Some(held) = state.held.take_if(|held| held.revoked && held.writes_in_flight == 0) {
             lock::unlock(&held.lock);
-            "its lease was revoked".clone_into(&mut state.reason);
+            "its lease was revoked".clone_into(&mut state.unavailable_reason);
         }
     }
 
     /// Takes the lock if the record names this process, then rechecks the record under the lock.
-    fn try_acquire(&self) -> Result<Held, String> {
+    fn try_acquire(&self) -> Result<HeldLease, String> {
         let path = self.file.path().display();
         let record = self.file.read().map_err(|error| error.to_string())?;
         let lease: Option<Lease> = record.get(self.identity.target.as_str()).map_err(|error| error.to_string())?;
@@ -234,17 +234,17 @@ impl Shared {
         if !self.identity.is_named_by(&lease) {
             return Err(format!("the lease at {path} belongs to another instance"));
         }
-        let failed = |error: io::Error| format!("cannot lock {path}.lock: {error}");
-        let lock = lock::open(self.file.path()).map_err(failed)?;
+        let lock_error = |error: io::Error| format!("cannot lock {path}.lock: {error}");
+        let lock = lock::open(self.file.path()).map_err(lock_error)?;
         // Idunn holds the lock while it writes the record. Its close triggers an inotify event and a retry.
-        if !lock::try_lock(&lock, lock::Kind::Shared).map_err(failed)? {
+        if !lock::try_lock(&lock, lock::Kind::Shared).map_err(lock_error)? {
             return Err(format!("{path}.lock is held by Idunn"));
         }
         if !self.file.is_current(&record).unwrap_or(false) {
             lock::unlock(&lock);
             return Err("its lease was revoked".to_owned());
         }
-        Ok(Held { record, lock, lease: lease.digest(), writes: 0, revoked: false })
+        Ok(HeldLease { record, lock, lease: lease.digest(), writes_in_flight: 0, revoked: false })
     }
 }
 

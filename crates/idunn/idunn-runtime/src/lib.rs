@@ -4,16 +4,16 @@
 //! a *presence*: a signed statement of its identity and health. It holds a [`WriteGuard`] during each write:
 //!
 //! ```text
-//! let service = Service::from_environment()?;              // or Service::alone(), to run without Idunn
+//! let service = Service::from_environment()?;              // or Service::standalone(), to run without Idunn
 //! let listener = TcpListener::bind(service.address().unwrap_or(DEVELOPMENT))?;
 //! service.report(Health::Active, "");
 //! ...                                                      // POST /cultnet/snapshot:
-//! let answer = service.answer(&request_body)?;
+//! let response = service.answer(&request_body)?;
 //! ...                                                      // hold until the write is durable:
 //! let guard = service.lease().write()?;                    // on error, respond with 503
 //! ```
 //!
-//! A worker without a network endpoint calls [`Service::attend`] instead of listening.
+//! A worker without a network endpoint calls [`Service::serve_presence_socket`] instead of listening.
 //!
 //! `docs/idunn-wire-format.md` specifies the protocol for services in other languages.
 
@@ -29,7 +29,7 @@ mod service;
 mod signing;
 mod wire;
 
-pub use ask::{AskError, ask, ask_over};
+pub use ask::{AskError, request_presence, request_presence_over};
 pub use deprecated::*;
 pub use digest::{Digest, ParseDigestError};
 pub use handover::{
@@ -47,13 +47,13 @@ pub use records::{
 pub use service::{Service, ServiceError};
 pub use signing::{IdentityId, KeyFileError, ParseIdentityError, PublicKey, Role, SigningKey, new_seed};
 pub use wire::{
-    AnswerError, CONTENT_TYPE, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PATH, RequestError, presence_of, read_frame,
+    AnswerError, CONTENT_TYPE, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PATH, RequestError, parse_response, read_frame,
     request, write_frame,
 };
 
 /// Returns the Unix time in milliseconds, as used in records, or zero if the clock is before 1970.
 #[must_use]
 pub fn unix_millis() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }

@@ -42,10 +42,10 @@ impl FromStr for Name {
     type Err = ParseNameError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+        let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         let valid = text.len() <= MAX_LEN
-            && text.bytes().next().is_some_and(alphanumeric)
-            && text.bytes().all(|byte| alphanumeric(byte) || b"-_.:".contains(&byte));
+            && text.bytes().next().is_some_and(is_alphanumeric)
+            && text.bytes().all(|byte| is_alphanumeric(byte) || b"-_.:".contains(&byte));
         if valid { Ok(Self(text.to_owned())) } else { Err(ParseNameError(text.chars().take(MAX_LEN + 1).collect())) }
     }
 }
@@ -67,8 +67,8 @@ mod tests {
         for name in ["a", "lantern", "profile:full", "odin.verse-rendezvous", "9_lives"] {
             assert_eq!(name.parse::<Name>().map(|name| name.to_string()), Ok(name.to_owned()));
         }
-        for wrong in ["", ".", "..", "-x", "A", "a/b", "a b", "a\n", "ä", &"x".repeat(97)] {
-            assert_eq!(wrong.parse::<Name>(), Err(ParseNameError(wrong.to_owned())));
+        for invalid in ["", ".", "..", "-x", "A", "a/b", "a b", "a\n", "ä", &"x".repeat(97)] {
+            assert_eq!(invalid.parse::<Name>(), Err(ParseNameError(invalid.to_owned())));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Verifies that a presence is fresh and comes from the expected process.
+//! Verifies that a presence (a service's signed statement of identity and health) is fresh and comes from the expected
+//! process.
 
 use crate::Digest;
 use crate::records::{Activation, Capability, Expected, Presence, TrustAnchor};
@@ -76,8 +77,8 @@ pub struct Disagreement {
 
 impl fmt::Display for Disagreement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = |value: &Option<String>| value.as_deref().unwrap_or("nothing").to_owned();
-        write!(f, "{}: expected {}, found {}", self.code, text(&self.expected), text(&self.observed))
+        let display = |value: &Option<String>| value.as_deref().unwrap_or("nothing").to_owned();
+        write!(f, "{}: expected {}, found {}", self.code, display(&self.expected), display(&self.observed))
     }
 }
 
@@ -85,16 +86,16 @@ impl Evidence<'_> {
     /// Verifies a presence and returns the failed checks, so an empty result means that it is valid. The reported
     /// health, [`Presence::state`], is not checked.
     #[must_use]
-    pub fn against(&self, presence: &Presence) -> Vec<Disagreement> {
+    pub fn failed_checks(&self, presence: &Presence) -> Vec<Disagreement> {
         let mut findings = Findings::default();
-        self.identity(presence, &mut findings);
-        self.signatures(presence, &mut findings);
-        self.freshness(presence, &mut findings);
-        self.capabilities(presence, &mut findings);
+        self.check_identity(presence, &mut findings);
+        self.check_signatures(presence, &mut findings);
+        self.check_freshness(presence, &mut findings);
+        self.check_capabilities(presence, &mut findings);
         findings.0
     }
 
-    fn identity(&self, presence: &Presence, findings: &mut Findings) {
+    fn check_identity(&self, presence: &Presence, findings: &mut Findings) {
         let (expected, activation) = (self.expected, self.activation);
         let digest = expected.digest();
         findings.check_eq("activation-witness", &digest, &activation.expected);
@@ -114,7 +115,7 @@ impl Evidence<'_> {
         findings.check_option_eq("projected-write-lease", &self.lease, &presence.lease);
     }
 
-    fn signatures(&self, presence: &Presence, findings: &mut Findings) {
+    fn check_signatures(&self, presence: &Presence, findings: &mut Findings) {
         let (expected, activation, anchor) = (self.expected, self.activation, self.anchor);
         let canonical = TrustAnchor::for_presence(
             expected.target.clone(),
@@ -125,7 +126,7 @@ impl Evidence<'_> {
         if *anchor != (TrustAnchor { expires_at: anchor.expires_at, ..canonical }) {
             findings.add("trust-anchor", format!("one for the presence of {}", expected.target), &anchor.id);
         }
-        if anchor.expires_at.is_some_and(|end| end <= self.now) {
+        if anchor.expires_at.is_some_and(|expiry| expiry <= self.now) {
             findings.add("trust-anchor", "one that holds", "one that expired");
         }
         findings.check_eq("signer-identity", &expected.signer, &IdentityId::of(Role::Service, &anchor.public_key));
@@ -139,39 +140,52 @@ impl Evidence<'_> {
         }
     }
 
-    fn freshness(&self, presence: &Presence, findings: &mut Findings) {
+    fn check_freshness(&self, presence: &Presence, findings: &mut Findings) {
         let millis = |limit: Duration| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
-        let (at, age, skew) = (presence.observed_at, millis(self.limits.age), millis(self.limits.skew));
-        if at.saturating_add(age) < self.now {
-            findings.add("observed-at", format!("at most {age} ms ago"), format!("{} ms ago", self.now - at));
+        let (observed_at, max_age_ms, max_skew_ms) =
+            (presence.observed_at, millis(self.limits.age), millis(self.limits.skew));
+        if observed_at.saturating_add(max_age_ms) < self.now {
+            findings.add(
+                "observed-at",
+                format!("at most {max_age_ms} ms ago"),
+                format!("{} ms ago", self.now - observed_at),
+            );
         }
-        if at > self.now.saturating_add(skew) {
-            findings.add("observed-at", format!("at most {skew} ms ahead"), format!("{} ms ahead", at - self.now));
+        if observed_at > self.now.saturating_add(max_skew_ms) {
+            findings.add(
+                "observed-at",
+                format!("at most {max_skew_ms} ms ahead"),
+                format!("{} ms ahead", observed_at - self.now),
+            );
         }
         if presence.sequence <= self.after_sequence {
             findings.add("sequence", format!("more than {}", self.after_sequence), presence.sequence);
         }
         let Some(challenge) = self.challenge else { return };
-        if at < challenge.asked_at {
-            findings.add("observed-at", "after the question", format!("{} ms before", challenge.asked_at - at));
+        if observed_at < challenge.asked_at {
+            findings.add(
+                "observed-at",
+                "after the question",
+                format!("{} ms before", challenge.asked_at - observed_at),
+            );
         }
-        let answered = presence.detail.split(' ').next().unwrap_or_default();
-        findings.check_eq("challenge", &challenge.nonce.as_str(), &answered);
+        let echoed_nonce = presence.detail.split(' ').next().unwrap_or_default();
+        findings.check_eq("challenge", &challenge.nonce.as_str(), &echoed_nonce);
     }
 
-    fn capabilities(&self, presence: &Presence, findings: &mut Findings) {
-        let same = |one: &Capability, other: &Capability| {
+    fn check_capabilities(&self, presence: &Presence, findings: &mut Findings) {
+        let same_interface = |one: &Capability, other: &Capability| {
             (&one.capability, &one.schema, &one.compatibility)
                 == (&other.capability, &other.schema, &other.compatibility)
         };
-        for (number, wanted) in self.expected.capabilities.iter().enumerate() {
-            let Some(offered) = presence.capabilities.iter().find(|offered| same(wanted, offered)) else {
-                let code = format!("expected-capability-{number:03}-missing");
-                findings.0.push(Disagreement { code, expected: Some(wanted.capability.to_string()), observed: None });
+        for (index, required) in self.expected.capabilities.iter().enumerate() {
+            let Some(offered) = presence.capabilities.iter().find(|offered| same_interface(required, offered)) else {
+                let code = format!("expected-capability-{index:03}-missing");
+                findings.0.push(Disagreement { code, expected: Some(required.capability.to_string()), observed: None });
                 continue;
             };
-            if offered.capacity < wanted.capacity {
-                findings.add(&format!("expected-capability-{number:03}-capacity"), wanted.capacity, offered.capacity);
+            if offered.capacity < required.capacity {
+                findings.add(&format!("expected-capability-{index:03}-capacity"), required.capacity, offered.capacity);
             }
         }
     }
@@ -194,8 +208,8 @@ impl Findings {
 
     fn check_option_eq<T: PartialEq + ToString>(&mut self, code: &str, expected: &Option<T>, observed: &Option<T>) {
         if expected != observed {
-            let text = |value: &Option<T>| value.as_ref().map(T::to_string);
-            let (expected, observed) = (text(expected), text(observed));
+            let display = |value: &Option<T>| value.as_ref().map(T::to_string);
+            let (expected, observed) = (display(expected), display(observed));
             self.0.push(Disagreement { code: code.to_owned(), expected, observed });
         }
     }

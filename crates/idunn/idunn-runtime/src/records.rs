@@ -1,4 +1,7 @@
 //! The records exchanged between Idunn and a service. The order of their fields defines the wire format.
+//!
+//! An *incarnation* is one release with its configuration, an *activation* is one start of an incarnation, and a
+//! *presence* is the running process's signed statement of its identity and health.
 
 use crate::signing::{IdentityId, PublicKey, Role, SigningKey};
 use crate::{Digest, Name};
@@ -248,7 +251,13 @@ impl Activation {
 
     /// Issues a signed activation for `instance`, whose public activation key is `key`.
     #[must_use]
-    pub fn issue(expected: &Expected, instance: Digest, key: PublicKey, issued_at: u64, idunn: &SigningKey) -> Self {
+    pub fn issue(
+        expected: &Expected,
+        instance: Digest,
+        key: PublicKey,
+        issued_at: u64,
+        idunn_key: &SigningKey,
+    ) -> Self {
         let mut activation = Self {
             expected: expected.digest(),
             runtime: expected.runtime.clone(),
@@ -256,20 +265,20 @@ impl Activation {
             signer: IdentityId::of(Role::Activation, &key),
             public_key: key,
             issued_at,
-            issuer: idunn.id(),
+            issuer: idunn_key.id(),
             algorithm: Algorithm::Ed25519,
             signature: Vec::new(),
         };
-        activation.signature = idunn.sign(Self::PURPOSE, &activation.bytes());
+        activation.signature = idunn_key.sign(Self::PURPOSE, &activation.bytes());
         activation
     }
 
-    /// Whether Idunn with this key signed it.
+    /// Returns whether the activation was signed with this daemon key.
     #[must_use]
-    pub fn is_issued_by(&self, idunn: &PublicKey) -> bool {
+    pub fn is_issued_by(&self, idunn_key: &PublicKey) -> bool {
         let unsigned = Self { signature: Vec::new(), ..self.clone() };
-        self.issuer == IdentityId::of(Role::Idunn, idunn)
-            && idunn.verifies(Role::Idunn, Self::PURPOSE, &unsigned.bytes(), &self.signature)
+        self.issuer == IdentityId::of(Role::Idunn, idunn_key)
+            && idunn_key.verifies(Role::Idunn, Self::PURPOSE, &unsigned.bytes(), &self.signature)
     }
 }
 
@@ -317,9 +326,15 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Creates a lease for the instance that returned the presence `warming`.
+    /// Creates a lease for the instance that returned the presence `warming_presence`.
     #[must_use]
-    pub fn issue(expected: &Expected, activation: &Activation, warming: &Presence, epoch: u64, issued_at: u64) -> Self {
+    pub fn issue(
+        expected: &Expected,
+        activation: &Activation,
+        warming_presence: &Presence,
+        epoch: u64,
+        issued_at: u64,
+    ) -> Self {
         Self {
             target: expected.target.clone(),
             expected: activation.expected,
@@ -331,7 +346,7 @@ impl Lease {
             state_contract: expected.state_contract,
             runtime: activation.runtime.clone(),
             instance: activation.instance,
-            warming_presence: warming.digest(),
+            warming_presence: warming_presence.digest(),
             epoch,
             issued_at,
         }

@@ -1,4 +1,5 @@
-//! The main API for services: identity, health reporting, presence responses and the write lease.
+//! The main API for services: identity, health reporting, the write lease, and responses to Idunn's requests for a
+//! presence (a signed statement of identity and health).
 
 use crate::handover::{Bundle, Handover, HandoverError};
 use crate::lease::WriteLease;
@@ -66,14 +67,14 @@ impl Service {
     /// # Errors
     /// If the configuration is inconsistent, or the write lease cannot be watched.
     pub fn new(handover: Handover) -> Result<Self, ServiceError> {
-        let handover = handover.checked()?;
+        let handover = handover.validated()?;
         let Bundle { expected, activation: record } = &handover.bundle;
         let activation = record.digest();
         let lease = match handover.write_lease.clone() {
             Some(path) => {
                 WriteLease::managed(path, expected, activation, record.instance).map_err(ServiceError::Watch)?
             }
-            None => WriteLease::never(),
+            None => WriteLease::stateless(),
         };
         let status = Mutex::new(Status { health: Health::Warming, detail: String::new(), sequence: 0 });
         Ok(Self { identity: Some(Arc::new(Identity { handover, activation, status })), lease })
@@ -82,8 +83,8 @@ impl Service {
     /// Creates a standalone service, which has no presence and may always write. Use it only for development, behind an
     /// explicit flag: nothing prevents two such processes from writing the same state.
     #[must_use]
-    pub fn alone() -> Self {
-        Self { identity: None, lease: WriteLease::alone() }
+    pub fn standalone() -> Self {
+        Self { identity: None, lease: WriteLease::standalone() }
     }
 
     /// Returns the listening address assigned by Idunn, if any.
@@ -113,14 +114,14 @@ impl Service {
     pub fn answer(&self, request: &[u8]) -> Result<Vec<u8>, RequestError> {
         let identity = self.identity.as_ref().ok_or(RequestError::Alone)?;
         let target = &identity.handover.bundle.expected.target;
-        wire::answer(request, target, |id| identity.presence(id, self.lease.current()))
+        wire::build_response(request, target, |id| identity.sign_presence(id, self.lease.current()))
     }
 
     /// Handles a datagram if it is a presence request, and otherwise returns `None`. To prevent amplification attacks,
     /// also returns `None` if the response would be longer than the request.
     #[must_use]
     pub fn answer_datagram(&self, datagram: &[u8]) -> Option<Vec<u8>> {
-        self.answer(datagram).ok().filter(|answer| answer.len() <= datagram.len())
+        self.answer(datagram).ok().filter(|response| response.len() <= datagram.len())
     }
 
     /// Serves presence requests on a Unix socket, in a background thread. Does nothing for a routed service, which
@@ -128,7 +129,7 @@ impl Service {
     ///
     /// # Errors
     /// If the socket or the thread cannot be created.
-    pub fn attend(&self) -> io::Result<()> {
+    pub fn serve_presence_socket(&self) -> io::Result<()> {
         let Some(path) = self.identity.as_ref().and_then(|identity| identity.handover.socket.as_ref()) else {
             return Ok(());
         };
@@ -155,15 +156,15 @@ impl Service {
     /// On an I/O error or an invalid request.
     pub fn answer_frames(&self, connection: &mut (impl Read + Write)) -> io::Result<()> {
         while let Some(request) = wire::read_frame(connection, wire::MAX_REQUEST_BYTES)? {
-            let answer = self.answer(&request).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            wire::write_frame(connection, &answer)?;
+            let response = self.answer(&request).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            wire::write_frame(connection, &response)?;
         }
         Ok(())
     }
 }
 
 impl Identity {
-    fn presence(&self, nonce: &str, lease: Option<Digest>) -> Presence {
+    fn sign_presence(&self, nonce: &str, lease: Option<Digest>) -> Presence {
         let Bundle { expected, activation } = &self.handover.bundle;
         let (health, detail, sequence) = {
             let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);

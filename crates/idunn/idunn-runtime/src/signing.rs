@@ -34,7 +34,7 @@ pub enum Role {
 
 impl Role {
     /// Returns the domain separation prefixes for identities and for signatures.
-    const fn domains(self) -> (&'static str, &'static str) {
+    const fn domain_prefixes(self) -> (&'static str, &'static str) {
         match self {
             Self::Idunn => ("idunn.service-identity.id.v1\0", "idunn.service-identity.signature.v1\0"),
             Self::Service => ("gamecult.provider-health.identity.v1\0", "gamecult.provider-health.signature.v1\0"),
@@ -52,7 +52,7 @@ impl IdentityId {
     /// The identity that a key has in a role.
     #[must_use]
     pub fn of(role: Role, key: &PublicKey) -> Self {
-        Self(Digest::of([role.domains().0.as_bytes(), key.0.as_slice()].concat()))
+        Self(Digest::of([role.domain_prefixes().0.as_bytes(), key.0.as_slice()].concat()))
     }
 }
 
@@ -150,7 +150,7 @@ impl fmt::Debug for SigningKey {
 
 /// Builds the message to sign. Length prefixes make the boundary between purpose and payload unambiguous.
 fn signed_bytes(role: Role, purpose: &str, payload: &[u8]) -> Vec<u8> {
-    let mut bytes = role.domains().1.as_bytes().to_vec();
+    let mut bytes = role.domain_prefixes().1.as_bytes().to_vec();
     for part in [purpose.as_bytes(), payload] {
         bytes.extend((part.len() as u64).to_be_bytes());
         bytes.extend(part);
@@ -181,7 +181,7 @@ impl Record for KeyRecord {
     const SCHEMA: &'static str = "idunn.identity_key.v1";
 }
 
-const KEY: &str = "key";
+const RECORD_KEY: &str = "key";
 
 /// An error creating or loading a key file.
 #[derive(Debug, thiserror::Error)]
@@ -226,17 +226,18 @@ impl SigningKey {
     /// When the file exists or cannot be written.
     pub fn create(path: &Path, role: Role) -> Result<Self, KeyFileError> {
         let seed = new_seed().map_err(KeyFileError::Random)?;
-        let exists = || KeyFileError::Exists(path.to_owned());
+        let exists_error = || KeyFileError::Exists(path.to_owned());
         let file = cultcache::File::new(path, cultcache::Options::default());
-        let snapshot = file.read().map_err(|_| exists())?;
+        let snapshot = file.read().map_err(|_| exists_error())?;
+        // A snapshot has an owner only if the file exists.
         if snapshot.owner().is_some() {
-            return Err(exists());
+            return Err(exists_error());
         }
         let mut change = snapshot.change();
-        change.put(KEY, &KeyRecord { role, seed: ByteArray::new(seed) }).expect("a seed can be written");
+        change.put(RECORD_KEY, &KeyRecord { role, seed: ByteArray::new(seed) }).expect("a seed can be written");
         match file.commit(change) {
             Ok(_) => Ok(Self::from_seed(role, &seed)),
-            Err(cultcache::CommitError::Conflict(_)) => Err(exists()),
+            Err(cultcache::CommitError::Conflict(_)) => Err(exists_error()),
             Err(error) => Err(error.into()),
         }
     }
@@ -247,23 +248,25 @@ impl SigningKey {
     /// # Errors
     /// If the file fails these checks or contains no key for this role.
     pub fn open(path: &Path, role: Role) -> Result<Self, KeyFileError> {
-        let failed = |source| KeyFileError::Read { path: path.to_owned(), source };
-        let exposed = |why| Err(KeyFileError::Exposed { path: path.to_owned(), why });
+        let read_error = |source| KeyFileError::Read { path: path.to_owned(), source };
+        let reject_as_exposed = |reason| Err(KeyFileError::Exposed { path: path.to_owned(), why: reason });
         let flags = (rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK).bits().cast_signed();
-        let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(failed)?;
-        let metadata = file.metadata().map_err(failed)?;
-        let user = rustix::process::geteuid().as_raw();
+        let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(read_error)?;
+        let metadata = file.metadata().map_err(read_error)?;
+        let uid = rustix::process::geteuid().as_raw();
         if !metadata.is_file() {
-            return exposed("it is not a regular file");
+            return reject_as_exposed("it is not a regular file");
         } else if metadata.mode() & 0o077 != 0 {
-            return exposed("others may open it; set its mode to 0600, and replace the key if it was exposed");
+            return reject_as_exposed(
+                "others may open it; set its mode to 0600, and replace the key if it was exposed",
+            );
         } else if metadata.nlink() != 1 {
-            return exposed("it has more than one name; remove the other hard links");
-        } else if ![user, 0].contains(&metadata.uid()) {
-            return exposed("it belongs to another user");
+            return reject_as_exposed("it has more than one name; remove the other hard links");
+        } else if ![uid, 0].contains(&metadata.uid()) {
+            return reject_as_exposed("it belongs to another user");
         }
         let mut bytes = Vec::new();
-        file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes).map_err(failed)?;
+        file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes).map_err(read_error)?;
         Self::from_file_bytes(&bytes, role)
     }
 
@@ -273,7 +276,7 @@ impl SigningKey {
     /// When they hold no key of this role.
     pub fn from_file_bytes(bytes: &[u8], role: Role) -> Result<Self, KeyFileError> {
         let snapshot = cultcache::Snapshot::parse(bytes).ok();
-        let record = snapshot.and_then(|snapshot| snapshot.get::<KeyRecord>(KEY).ok().flatten());
+        let record = snapshot.and_then(|snapshot| snapshot.get::<KeyRecord>(RECORD_KEY).ok().flatten());
         let record = record.filter(|record| record.role == role).ok_or(KeyFileError::Malformed { role })?;
         Ok(Self::from_seed(role, &record.seed))
     }

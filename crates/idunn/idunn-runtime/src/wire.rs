@@ -1,5 +1,5 @@
-//! The CultNet encoding of presence requests and responses: MessagePack maps, sent over HTTP or in length-prefixed
-//! frames.
+//! The wire encoding (CultNet) of requests for a service's presence, its signed status, and of the responses. Messages
+//! are MessagePack maps, sent over HTTP or in length-prefixed frames.
 
 use crate::Name;
 use crate::records::Presence;
@@ -18,8 +18,8 @@ pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Maximum length of a message ID. It leaves space for the status message in a presence's `detail`.
 const MAX_ID_BYTES: usize = 128;
-const REQUEST: &str = "cultnet.snapshot_request.v0";
-const RESPONSE: &str = "cultnet.snapshot_response_raw.v0";
+const REQUEST_SCHEMA: &str = "cultnet.snapshot_request.v0";
+const RESPONSE_SCHEMA: &str = "cultnet.snapshot_response_raw.v0";
 const ENCODING: &str = "messagepack";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ struct Document {
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
     /// The request is malformed.
-    #[error("the request is not a valid {REQUEST}")]
+    #[error("the request is not a valid {REQUEST_SCHEMA}")]
     Malformed(#[source] Option<rmp_serde::decode::Error>),
     /// It is longer than [`MAX_REQUEST_BYTES`].
     #[error("the request has more than {MAX_REQUEST_BYTES} bytes")]
@@ -72,7 +72,7 @@ pub enum RequestError {
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
     /// The response is malformed.
-    #[error("the response is not a valid {RESPONSE}")]
+    #[error("the response is not a valid {RESPONSE_SCHEMA}")]
     Malformed(#[source] Option<rmp_serde::decode::Error>),
     /// The message ID does not match the request's.
     #[error("the response does not match the request's messageId")]
@@ -89,7 +89,7 @@ pub enum AnswerError {
 #[must_use]
 pub fn request(nonce: &str, target: &Name) -> Vec<u8> {
     let request = SnapshotRequest {
-        schema_version: REQUEST.to_owned(),
+        schema_version: REQUEST_SCHEMA.to_owned(),
         message_id: nonce.to_owned(),
         schema_ids: Some(vec![Presence::SCHEMA.to_owned()]),
         record_keys: Some(vec![target.to_string()]),
@@ -101,26 +101,27 @@ pub fn request(nonce: &str, target: &Name) -> Vec<u8> {
 ///
 /// # Errors
 /// If the response is invalid or does not contain that presence.
-pub fn presence_of(target: &Name, nonce: &str, answer: &[u8]) -> Result<Presence, AnswerError> {
+pub fn parse_response(target: &Name, nonce: &str, response_bytes: &[u8]) -> Result<Presence, AnswerError> {
     let response: SnapshotResponse =
-        rmp_serde::from_slice(answer).map_err(|error| AnswerError::Malformed(Some(error)))?;
-    if response.schema_version != RESPONSE {
+        rmp_serde::from_slice(response_bytes).map_err(|error| AnswerError::Malformed(Some(error)))?;
+    if response.schema_version != RESPONSE_SCHEMA {
         return Err(AnswerError::Malformed(None));
     }
     if response.message_id != nonce {
         return Err(AnswerError::OtherQuestion);
     }
-    let wanted = |document: &&Document| {
+    let is_target_presence = |document: &&Document| {
         document.schema_id == Presence::SCHEMA
             && document.record_key == target.as_str()
             && document.payload_encoding == ENCODING
     };
-    let document = response.documents.iter().find(wanted).ok_or_else(|| AnswerError::Missing(target.clone()))?;
+    let document =
+        response.documents.iter().find(is_target_presence).ok_or_else(|| AnswerError::Missing(target.clone()))?;
     cultcache::decode(&document.payload).map_err(AnswerError::Unreadable)
 }
 
 /// Builds the response to a request. Calls `presence` with the message ID if the request's filters select it.
-pub(crate) fn answer(
+pub(crate) fn build_response(
     request: &[u8],
     target: &Name,
     presence: impl FnOnce(&str) -> Presence,
@@ -130,28 +131,31 @@ pub(crate) fn answer(
     }
     let request: SnapshotRequest =
         rmp_serde::from_slice(request).map_err(|error| RequestError::Malformed(Some(error)))?;
-    if request.schema_version != REQUEST {
+    if request.schema_version != REQUEST_SCHEMA {
         return Err(RequestError::Malformed(None));
     }
     let id = request.message_id;
     if !(1..=MAX_ID_BYTES).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(RequestError::MessageId);
     }
-    let selects =
-        |wanted: &Option<Vec<String>>, own: &str| wanted.as_ref().is_none_or(|all| all.iter().any(|one| one == own));
+    let selects = |filter: &Option<Vec<String>>, value: &str| {
+        filter.as_ref().is_none_or(|allowed| allowed.iter().any(|entry| entry == value))
+    };
     let mut documents = Vec::new();
     if selects(&request.schema_ids, Presence::SCHEMA) && selects(&request.record_keys, target.as_str()) {
         let presence = presence(&id);
-        let at = i64::try_from(presence.observed_at).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
+        let timestamp = i64::try_from(presence.observed_at)
+            .ok()
+            .and_then(|timestamp| jiff::Timestamp::from_millisecond(timestamp).ok());
         documents.push(Document {
             schema_id: Presence::SCHEMA.to_owned(),
             record_key: target.to_string(),
-            stored_at: format!("{:.3}", at.unwrap_or_default()),
+            stored_at: format!("{:.3}", timestamp.unwrap_or_default()),
             payload_encoding: ENCODING.to_owned(),
             payload: serde_bytes::ByteBuf::from(presence.bytes()),
         });
     }
-    let response = SnapshotResponse { schema_version: RESPONSE.to_owned(), message_id: id, documents };
+    let response = SnapshotResponse { schema_version: RESPONSE_SCHEMA.to_owned(), message_id: id, documents };
     Ok(rmp_serde::to_vec_named(&response).expect("text and bytes can be written"))
 }
 
@@ -159,13 +163,13 @@ pub(crate) fn answer(
 ///
 /// # Errors
 /// If the frame is truncated or longer than `max_bytes`.
-pub fn read_frame(from: &mut impl Read, max_bytes: usize) -> io::Result<Option<Vec<u8>>> {
+pub fn read_frame(reader: &mut impl Read, max_bytes: usize) -> io::Result<Option<Vec<u8>>> {
     let mut length = [0; 4];
     // Read one byte first, to distinguish a clean close from a truncated frame.
-    if from.read(&mut length[..1])? == 0 {
+    if reader.read(&mut length[..1])? == 0 {
         return Ok(None);
     }
-    from.read_exact(&mut length[1..])?;
+    reader.read_exact(&mut length[1..])?;
     let length = u32::from_be_bytes(length) as usize;
     if length > max_bytes {
         return Err(io::Error::new(
@@ -174,7 +178,7 @@ pub fn read_frame(from: &mut impl Read, max_bytes: usize) -> io::Result<Option<V
         ));
     }
     let mut frame = Vec::new();
-    from.take(length as u64).read_to_end(&mut frame)?;
+    reader.take(length as u64).read_to_end(&mut frame)?;
     if frame.len() < length {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
@@ -185,8 +189,8 @@ pub fn read_frame(from: &mut impl Read, max_bytes: usize) -> io::Result<Option<V
 ///
 /// # Errors
 /// On an I/O error.
-pub fn write_frame(to: &mut impl Write, message: &[u8]) -> io::Result<()> {
+pub fn write_frame(writer: &mut impl Write, message: &[u8]) -> io::Result<()> {
     let length = u32::try_from(message.len()).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
-    to.write_all(&[&length.to_be_bytes(), message].concat())?;
-    to.flush()
+    writer.write_all(&[&length.to_be_bytes(), message].concat())?;
+    writer.flush()
 }

@@ -1,8 +1,10 @@
-//! The build queue. Background threads turn a target's source into a sealed release.
+//! The build queue. Background threads turn a target's source into a sealed (finished and immutable) release.
 
 pub mod input;
 pub mod runner;
 mod work;
+
+pub use crate::deprecated::build::*;
 
 use crate::build::input::Inputs;
 use crate::build::runner::log::Log;
@@ -10,7 +12,7 @@ use crate::config::binding::Binding;
 use crate::config::document::Document;
 use crate::config::plan::Plan;
 use crate::release::{self, Manifest};
-use crate::source::{Facts, Sources};
+use crate::source::{SourceCommit, Sources};
 use crate::system::cgroup::Cgroups;
 use crate::system::command::Cancel;
 use idunn_runtime::{Digest, Name};
@@ -46,11 +48,11 @@ pub struct Options {
 
 /// A built release and its provenance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Built {
+pub struct BuiltRelease {
     /// The recipe and binding.
     pub plan: Plan,
     /// The selected commit.
-    pub facts: Facts,
+    pub facts: SourceCommit,
     /// The release's id.
     pub release: Digest,
     /// The list of artifacts.
@@ -69,7 +71,7 @@ pub enum Progress {
     /// The build failed with this message.
     Failed(String),
     /// The build succeeded. The release is available until its workspace is removed.
-    Sealed(Box<Built>),
+    Sealed(Box<BuiltRelease>),
 }
 
 /// A build cannot be started now.
@@ -97,14 +99,14 @@ struct Shared {
 struct State {
     builds: BTreeMap<Name, BuildEntry>,
     queue: VecDeque<BuildRequest>,
-    running: usize,
+    worker_count: usize,
 }
 
 #[derive(Debug)]
 struct BuildRequest {
     transaction: Name,
     binding: Document<Binding>,
-    admitted: Option<Arc<Built>>,
+    admitted: Option<Arc<BuiltRelease>>,
     force: bool,
 }
 
@@ -137,22 +139,23 @@ impl Builds {
         &self,
         transaction: &Name,
         binding: &Document<Binding>,
-        admitted: Option<Arc<Built>>,
+        admitted: Option<Arc<BuiltRelease>>,
         force: bool,
     ) -> Result<(), StartError> {
         if matches!(self.observe(transaction), Progress::Waiting | Progress::Running(_) | Progress::Sealed(_)) {
             return Ok(());
         }
         let mut state = self.0.state();
-        if state.running >= self.0.options.at_once && state.queue.len() >= self.0.options.waiting {
+        let (max_workers, max_queued) = (self.0.options.at_once, self.0.options.waiting);
+        if state.worker_count >= max_workers && state.queue.len() >= max_queued {
             return Err(StartError::Busy(state.queue.len()));
         }
-        if state.running < self.0.options.at_once {
+        if state.worker_count < max_workers {
             let shared = Arc::clone(&self.0);
             // The worker blocks on the state lock until the request is queued below.
-            let thread = std::thread::Builder::new().name("build".to_owned()).spawn(move || shared.work());
+            let thread = std::thread::Builder::new().name("build".to_owned()).spawn(move || shared.run_worker());
             thread.map_err(StartError::Thread)?;
-            state.running += 1;
+            state.worker_count += 1;
         }
         state.builds.insert(transaction.clone(), BuildEntry { progress: Progress::Waiting, cancel: Cancel::default() });
         state.queue.push_back(BuildRequest {
@@ -168,21 +171,21 @@ impl Builds {
     ///
     /// # Errors
     /// Fails if its workspace or its log cannot be created.
-    pub fn refuse(&self, transaction: &Name, reason: String) -> io::Result<()> {
-        self.conclude(transaction, &reason, Progress::Failed(reason.clone()))
+    pub fn mark_failed(&self, transaction: &Name, reason: String) -> io::Result<()> {
+        self.finish_without_building(transaction, &reason, Progress::Failed(reason.clone()))
     }
 
     /// Makes an installed release the result of a transaction, without building.
-    pub(crate) fn reuse(&self, transaction: &Name, built: &Built) -> io::Result<()> {
+    pub(crate) fn reuse(&self, transaction: &Name, built: &BuiltRelease) -> io::Result<()> {
         let message = format!("reusing release {} of commit {}", built.release, built.facts.revision);
-        self.conclude(transaction, &message, Progress::Sealed(Box::new(built.clone())))
+        self.finish_without_building(transaction, &message, Progress::Sealed(Box::new(built.clone())))
     }
 
-    fn conclude(&self, transaction: &Name, message: &str, progress: Progress) -> io::Result<()> {
+    fn finish_without_building(&self, transaction: &Name, message: &str, progress: Progress) -> io::Result<()> {
         let options = &self.0.options;
         // Create a workspace so that the normal cleanup also removes this build.
         fs::create_dir_all(work::Workspace::of(options, transaction).0)?;
-        Log::create(&options.log(transaction))?.write_status(message);
+        Log::create(&options.log_path(transaction))?.write_status(message);
         let entry = BuildEntry { progress, cancel: Cancel::default() };
         self.0.state().builds.insert(transaction.clone(), entry);
         Ok(())
@@ -195,7 +198,7 @@ impl Builds {
         if let Some(entry) = state.builds.get(transaction) {
             return entry.progress.clone();
         }
-        let Some(built) = work::sealed(&self.0.options, transaction) else { return Progress::Unknown };
+        let Some(built) = work::read_result(&self.0.options, transaction) else { return Progress::Unknown };
         let progress = Progress::Sealed(Box::new(built));
         state.builds.insert(transaction.clone(), BuildEntry { progress: progress.clone(), cancel: Cancel::default() });
         progress
@@ -217,7 +220,7 @@ impl Builds {
     /// Returns the path of a transaction's build log.
     #[must_use]
     pub fn log(&self, transaction: &Name) -> PathBuf {
-        self.0.options.log(transaction)
+        self.0.options.log_path(transaction)
     }
 
     /// The transactions that have a workspace.
@@ -225,11 +228,11 @@ impl Builds {
     /// # Errors
     /// Fails if the directory cannot be listed.
     pub fn workspaces(&self) -> io::Result<Vec<Name>> {
-        let mut found = Vec::new();
+        let mut transactions = Vec::new();
         for entry in fs::read_dir(&self.0.options.workspaces)? {
-            found.extend(entry?.file_name().to_str().and_then(|name| name.parse::<Name>().ok()));
+            transactions.extend(entry?.file_name().to_str().and_then(|name| name.parse::<Name>().ok()));
         }
-        Ok(found)
+        Ok(transactions)
     }
 
     /// Removes a transaction's build and workspace. An unfinished build is cancelled, and the caller must retry.
@@ -254,7 +257,7 @@ impl Builds {
 }
 
 impl Options {
-    fn log(&self, transaction: &Name) -> PathBuf {
+    fn log_path(&self, transaction: &Name) -> PathBuf {
         self.logs.join(format!("{transaction}.log"))
     }
 }
@@ -266,45 +269,48 @@ impl Shared {
     }
 
     /// Runs builds until the queue is empty.
-    fn work(&self) {
-        while let Some((request, cancel)) = self.next() {
+    fn run_worker(&self) {
+        while let Some((request, cancel)) = self.next_request() {
             let transaction = request.transaction.clone();
-            let report = |activity: &str| self.set(&transaction, Progress::Running(activity.to_owned()));
+            let report = |activity: &str| self.set_progress(&transaction, Progress::Running(activity.to_owned()));
             report("starting");
             // A panic must not leave the build running forever or block the queue.
             let build = || work::build(&self.options, &request, &cancel, &report);
             let result = std::panic::catch_unwind(AssertUnwindSafe(build));
             let result = result
                 .unwrap_or_else(|_| Err("internal error: the build thread panicked; see the daemon's log".to_owned()));
-            self.set(&transaction, result.map_or_else(Progress::Failed, |built| Progress::Sealed(Box::new(built))));
+            self.set_progress(
+                &transaction,
+                result.map_or_else(Progress::Failed, |built| Progress::Sealed(Box::new(built))),
+            );
         }
     }
 
-    fn next(&self) -> Option<(BuildRequest, Cancel)> {
+    fn next_request(&self) -> Option<(BuildRequest, Cancel)> {
         let mut state = self.state();
         let Some(request) = state.queue.pop_front() else {
-            state.running -= 1;
+            state.worker_count -= 1;
             return None;
         };
         let cancel = state.builds.get(&request.transaction).map(|entry| entry.cancel.clone()).unwrap_or_default();
         Some((request, cancel))
     }
 
-    fn set(&self, transaction: &Name, progress: Progress) {
+    fn set_progress(&self, transaction: &Name, progress: Progress) {
         if let Some(entry) = self.state().builds.get_mut(transaction) {
             entry.progress = progress;
         }
     }
 }
 
-/// Removes the oldest logs, so that at most `limit` remain.
-fn prune_logs(logs: &Path, limit: usize) -> io::Result<()> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(logs)? {
+/// Removes the oldest logs, so that at most `max_logs` remain.
+fn prune_logs(directory: &Path, max_logs: usize) -> io::Result<()> {
+    let mut logs_by_age = Vec::new();
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        found.push((entry.metadata()?.modified()?, entry.path()));
+        logs_by_age.push((entry.metadata()?.modified()?, entry.path()));
     }
-    found.sort();
-    let excess = found.len().saturating_sub(limit);
-    found.into_iter().take(excess).try_for_each(|(_, path)| fs::remove_file(path))
+    logs_by_age.sort();
+    let excess = logs_by_age.len().saturating_sub(max_logs);
+    logs_by_age.into_iter().take(excess).try_for_each(|(_, path)| fs::remove_file(path))
 }

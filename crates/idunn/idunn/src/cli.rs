@@ -11,6 +11,8 @@ mod requests;
 mod status;
 pub mod validate;
 
+pub use crate::deprecated::cli::*;
+
 use crate::config::bindings::{BindingError, Bindings};
 use crate::config::document::Problems;
 use crate::daemon::{self, Drivers, NginxOptions, ServeError};
@@ -25,9 +27,9 @@ use std::process::ExitCode;
 use validate::Format;
 
 /// The exit code of a failed command.
-pub const FAILED: u8 = 1;
+pub const EXIT_FAILURE: u8 = 1;
 /// The exit code when `idunn up` stops waiting while the deployment continues.
-pub const UNDER_WAY: u8 = 3;
+pub const EXIT_IN_PROGRESS: u8 = 3;
 
 #[derive(Debug, thiserror::Error)]
 enum CommandError {
@@ -66,17 +68,17 @@ pub fn run(arguments: Arguments) -> ExitCode {
         Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {}", runtime::error_chain(&error));
-            ExitCode::from(FAILED)
+            ExitCode::from(EXIT_FAILURE)
         }
     }
 }
 
 fn dispatch(arguments: Arguments) -> Result<u8> {
-    let json = arguments.output == Output::Json;
+    let as_json = arguments.output == Output::Json;
     let paths = arguments.paths();
     let nginx = NginxOptions { configuration: "".into(), pid_file: "".into(), error_log: "".into() };
     let ctx = Context {
-        built: Releases::new(&paths.state),
+        release_store: Releases::new(&paths.state),
         // Commands only observe services, which needs neither the keeper nor nginx.
         drivers: Drivers::new(paths.clone(), "".into(), nginx),
         control: Control::new(&paths.state),
@@ -87,25 +89,27 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
     };
     match arguments.command {
         Command::Serve(options) => {
-            options.start_log().map_err(|error| CommandError::Other(error.to_string()))?;
+            options.init_logging().map_err(|error| CommandError::Other(error.to_string()))?;
             match daemon::serve(options.into_options(ctx.paths, arguments.node)?)? {}
         }
         Command::Up(up) => requests::up(&ctx, &up),
         Command::Down(down) => requests::request_change(Kind::Down, &ctx, &down),
-        Command::Rollback(back) => requests::request_change(Kind::Rollback, &ctx, &back),
+        Command::Rollback(rollback) => requests::request_change(Kind::Rollback, &ctx, &rollback),
         Command::Restart(restart) => requests::request_change(Kind::Restart, &ctx, &restart),
         Command::Init(options) => init::init(&ctx, &arguments.root, &options),
         Command::Odin => crate::odin::server::run(&ctx.paths.topology())
             .map(|()| 0)
             .map_err(|error| CommandError::Other(runtime::error_chain(&*error))),
-        Command::Cancel(order) => requests::cancel(&ctx, &order),
-        Command::Expire(order) => requests::expire(&ctx, &order),
-        Command::Status { target, incarnations } => status::status(&ctx, target.as_deref(), incarnations, json),
-        Command::Incidents { all } => status::incidents(&ctx, all, json),
-        Command::Logs(logs) => logs::logs(&ctx, &logs),
-        Command::Doctor(options) => doctor::doctor(&ctx, &options, json),
+        Command::Cancel(options) => requests::cancel(&ctx, &options),
+        Command::Expire(options) => requests::expire(&ctx, &options),
+        Command::Status { target, incarnations } => {
+            status::print_status(&ctx, target.as_deref(), incarnations, as_json)
+        }
+        Command::Incidents { all } => status::print_incidents(&ctx, all, as_json),
+        Command::Logs(logs) => logs::print_logs(&ctx, &logs),
+        Command::Doctor(options) => doctor::doctor(&ctx, &options, as_json),
         Command::Validate { files } => {
-            let format = if json { Format::Json } else { Format::Human };
+            let format = if as_json { Format::Json } else { Format::Human };
             let bindings = ctx.paths.bindings();
             let report =
                 validate::validate(if files.is_empty() { std::slice::from_ref(&bindings) } else { &files }, &bindings);
@@ -118,18 +122,21 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
 /// The stores and drivers that commands use.
 struct Context {
     paths: crate::system::paths::Paths,
+    /// The durable state of each target, which the daemon polls for requests.
     control: Control,
+    /// Finished transactions.
     history: History,
     incidents: Incidents,
+    /// The operator's configuration of each target.
     bindings: Bindings,
-    built: Releases,
+    release_store: Releases,
     drivers: Drivers,
 }
 
 impl Context {
     /// Whether the daemon is running.
     fn daemon_is_running(&self) -> bool {
-        self.control.is_claimed()
+        self.control.has_daemon()
     }
 }
 
@@ -139,7 +146,7 @@ fn print(text: &str) -> Result<()> {
     output.write_all(text.as_bytes()).and_then(|()| output.flush()).map_err(CommandError::Output)
 }
 
-fn name(text: &str) -> Result<Name> {
+fn parse_name(text: &str) -> Result<Name> {
     Ok(text.parse()?)
 }
 

@@ -111,13 +111,13 @@ pub enum ServeError {
 /// # Errors
 /// Fails if the daemon cannot start.
 pub fn serve(options: Options) -> Result<Infallible, ServeError> {
-    let Paths { state, runtime, .. } = options.paths.clone();
-    options.paths.make()?;
-    let live = runtime.join("live");
-    let created = fs::DirBuilder::new().recursive(true).mode(0o755).create(&live);
-    created.map_err(|source| ServeError::Directory { path: live, source })?;
-    let control = Control::new(&state);
-    let _claim = control.claim().map_err(ServeError::Claimed)?;
+    let Paths { state: state_dir, runtime: runtime_dir, .. } = options.paths.clone();
+    options.paths.create_directories()?;
+    let status_dir = runtime_dir.join("live");
+    let created = fs::DirBuilder::new().recursive(true).mode(0o755).create(&status_dir);
+    created.map_err(|source| ServeError::Directory { path: status_dir, source })?;
+    let control = Control::new(&state_dir);
+    let _daemon_lock = control.lock_for_daemon().map_err(ServeError::Claimed)?;
     if let Some(recovery) = control.recover()? {
         let fallback = if recovery.restored_previous { "its previous version" } else { "an empty store" };
         tracing::error!("{} is corrupt; continuing with {fallback}", recovery.set_aside.display());
@@ -131,51 +131,56 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
         let host = host.clone();
         std::thread::spawn(move || metrics::run(&host, &listener));
     }
-    let relaying = host.clone();
-    std::thread::spawn(move || relaying.relay_for_odin());
-    let notifying = host.clone();
-    std::thread::spawn(move || pager::run(&notifying));
-    tracing::info!(state = %state.display(), "serving");
-    watch(&host)
+    let relay_host = host.clone();
+    std::thread::spawn(move || relay_host.relay_for_odin());
+    let notifier_host = host.clone();
+    std::thread::spawn(move || pager::run(&notifier_host));
+    tracing::info!(state = %state_dir.display(), "serving");
+    watch_store(&host)
 }
 
 /// Polls the store, spawns a thread for each new target, and wakes a thread when its target's record changes.
-fn watch(host: &Arc<Host>) -> ! {
-    let (mut targets, mut last, mut last_errors) = (BTreeMap::new(), None, Vec::new());
+fn watch_store(host: &Arc<Host>) -> ! {
+    let (mut signals, mut last_snapshot, mut last_errors) = (BTreeMap::new(), None, Vec::new());
     loop {
         let mut errors = Vec::new();
         match host.control.snapshot() {
-            Ok(now) if last.as_ref().is_some_and(|last| Arc::ptr_eq(last, &now)) => errors.clone_from(&last_errors),
-            Ok(now) => {
-                let listing = now.list::<State>();
+            Ok(snapshot)
+                if last_snapshot.as_ref().is_some_and(|last_snapshot| Arc::ptr_eq(last_snapshot, &snapshot)) =>
+            {
+                errors.clone_from(&last_errors)
+            }
+            Ok(snapshot) => {
+                let listing = snapshot.list::<State>();
                 errors.extend(
                     listing
                         .unreadable
                         .iter()
-                        .map(|item| format!("{}; its target is not managed", runtime::error_chain(item))),
+                        .map(|error| format!("{}; its target is not managed", runtime::error_chain(error))),
                 );
                 errors.extend(
-                    listing.records.values().filter_map(|state| wake_or_spawn(host, &mut targets, state).err()),
+                    listing.records.values().filter_map(|state| wake_or_spawn(host, &mut signals, state).err()),
                 );
-                last = Some(now);
+                last_snapshot = Some(snapshot);
             }
             Err(error) => errors.push(runtime::error_chain(&error)),
         }
         if errors != last_errors {
-            errors.iter().for_each(|item| tracing::error!("{item}"));
+            errors.iter().for_each(|error| tracing::error!("{error}"));
             last_errors = errors;
         }
-        std::thread::sleep(host.options.notice);
+        let poll_interval = host.options.notice;
+        std::thread::sleep(poll_interval);
     }
 }
 
-fn wake_or_spawn(host: &Arc<Host>, targets: &mut BTreeMap<Name, Arc<Signal>>, state: &State) -> Result<(), String> {
-    if let Some(signal) = targets.get(&state.target) {
+fn wake_or_spawn(host: &Arc<Host>, signals: &mut BTreeMap<Name, Arc<Signal>>, state: &State) -> Result<(), String> {
+    if let Some(signal) = signals.get(&state.target) {
         signal.wake_for(state.revision);
         return Ok(());
     }
     let spawn = || -> io::Result<Arc<Signal>> {
-        if let Err(error) = host.mark_state(state) {
+        if let Err(error) = host.ensure_generation_marker(state) {
             tracing::warn!(target = %state.target, "cannot write the state generation marker: {}", runtime::error_chain(&*error));
         }
         let signal = Arc::new(Signal::new()?);
@@ -184,6 +189,6 @@ fn wake_or_spawn(host: &Arc<Host>, targets: &mut BTreeMap<Name, Arc<Signal>>, st
         Ok(signal)
     };
     let signal = spawn().map_err(|error| format!("cannot start the thread for {}: {error}", state.target))?;
-    targets.insert(state.target.clone(), signal);
+    signals.insert(state.target.clone(), signal);
     Ok(())
 }

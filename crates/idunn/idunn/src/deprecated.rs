@@ -1,5 +1,9 @@
 //! Former paths and names of public items, kept for compatibility.
 
+use crate::config::document::text::{Endpoint, FirewallSet};
+use crate::route::{Changed, Error as RouteError};
+use crate::system::cgroup::{Cgroups, Group, Limits};
+
 /// Modules that were at the crate root.
 pub(crate) mod modules {
     #[doc(hidden)]
@@ -172,7 +176,109 @@ pub(crate) mod route {
     }
 }
 
+pub(crate) mod build {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `BuiltRelease`")]
+    pub type Built = crate::build::BuiltRelease;
+}
+
+pub(crate) mod cli {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `EXIT_FAILURE`")]
+    pub const FAILED: u8 = crate::cli::EXIT_FAILURE;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `EXIT_IN_PROGRESS`")]
+    pub const UNDER_WAY: u8 = crate::cli::EXIT_IN_PROGRESS;
+}
+
+pub(crate) mod bindings {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `LoadedBindings`")]
+    pub type Found = crate::config::bindings::LoadedBindings;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `host_name`")]
+    #[must_use]
+    pub fn this_node() -> String {
+        crate::config::bindings::host_name()
+    }
+}
+
+pub(crate) mod incarnation {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `new_request_id`")]
+    pub fn command_for(target: &idunn_runtime::Name) -> std::io::Result<idunn_runtime::Name> {
+        crate::release::incarnation::new_request_id(target)
+    }
+}
+
+pub(crate) mod link {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `SymlinkSwitch`")]
+    pub type Flip = crate::release::link::SymlinkSwitch;
+}
+
+pub(crate) mod l4 {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `PROXY_SUBCOMMAND`")]
+    pub const FRONT: &str = crate::route::l4::PROXY_SUBCOMMAND;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `run_proxy`")]
+    #[must_use]
+    pub fn hold(arguments: &[String]) -> std::process::ExitCode {
+        crate::route::l4::run_proxy(arguments)
+    }
+}
+
+pub(crate) mod source {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `SourceCommit`")]
+    pub type Facts = crate::source::SourceCommit;
+}
+
+pub(crate) mod command {
+    #[doc(hidden)]
+    pub use crate::system::command::Interruption as Ended;
+}
+
+pub(crate) mod workload {
+    #[doc(hidden)]
+    pub use crate::workload::ProcessExit as Ending;
+}
+
+pub(crate) mod process {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `ProcessDriver`")]
+    pub type Processes = crate::workload::process::ProcessDriver;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `KEEPER_SUBCOMMAND`")]
+    pub const KEEPER: &str = crate::workload::process::KEEPER_SUBCOMMAND;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `run_keeper`")]
+    #[must_use]
+    pub fn keep(arguments: &[String]) -> std::process::ExitCode {
+        crate::workload::process::run_keeper(arguments)
+    }
+}
+
+#[cfg(feature = "systemd")]
+pub(crate) mod systemd {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `SystemdDriver`")]
+    pub type Units = crate::workload::systemd::SystemdDriver;
+}
+
 impl crate::system::paths::Paths {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `create_directories`")]
+    pub fn make(&self) -> std::io::Result<()> {
+        self.create_directories()
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `check_free_space`")]
     pub fn check_room(&self) -> std::io::Result<()> {
@@ -188,6 +294,12 @@ impl crate::system::paths::Paths {
 }
 
 impl crate::state::migration::StagingDir {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `create`")]
+    pub fn make(&self) -> std::io::Result<bool> {
+        self.create()
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `is_complete`")]
     pub fn is_whole(&self) -> std::io::Result<bool> {
@@ -214,5 +326,85 @@ impl crate::store::Incidents {
     #[deprecated(note = "renamed to `mark_notified`")]
     pub fn told(&self, record: &crate::store::IncidentRecord) -> Result<(), crate::store::StoreError> {
         self.mark_notified(record)
+    }
+}
+
+impl crate::store::Control {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `lock_for_daemon`")]
+    pub fn claim(&self) -> Result<cultcache::Lock, cultcache::LockError> {
+        self.lock_for_daemon()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `has_daemon`")]
+    #[must_use]
+    pub fn is_claimed(&self) -> bool {
+        self.has_daemon()
+    }
+}
+
+impl crate::store::Releases {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `retain`")]
+    pub fn keep(&self, target: &idunn_runtime::Name, needed: &[idunn_runtime::Digest]) -> std::io::Result<()> {
+        self.retain(target, needed)
+    }
+}
+
+impl crate::build::Builds {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `mark_failed`")]
+    pub fn refuse(&self, transaction: &idunn_runtime::Name, reason: String) -> std::io::Result<()> {
+        self.mark_failed(transaction, reason)
+    }
+}
+
+impl crate::route::firewall::Firewall {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `set_allowed`")]
+    pub fn admit(
+        &self,
+        set: &FirewallSet,
+        route: &idunn_runtime::Name,
+        endpoint: Option<&Endpoint>,
+    ) -> Result<Changed, RouteError> {
+        self.set_allowed(set, route, endpoint)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `is_allowed`")]
+    pub fn admits(
+        &self,
+        set: &FirewallSet,
+        route: &idunn_runtime::Name,
+        endpoint: &Endpoint,
+    ) -> Result<bool, RouteError> {
+        self.is_allowed(set, route, endpoint)
+    }
+}
+
+impl Endpoint {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `is_udp`")]
+    #[must_use]
+    pub fn takes_datagrams(&self) -> bool {
+        self.is_udp()
+    }
+}
+
+impl Cgroups {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `create`")]
+    pub fn make(&self, name: &str, limits: &Limits) -> std::io::Result<Group> {
+        self.create(name, limits)
+    }
+}
+
+impl Group {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `open_procs_file`")]
+    pub fn members(&self) -> std::io::Result<std::fs::File> {
+        self.open_procs_file()
     }
 }

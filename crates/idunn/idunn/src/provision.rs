@@ -1,4 +1,5 @@
-//! Checks and creates the host resources that a binding needs: groups, directories, keys, files and drivers.
+//! Checks and creates the host resources that a binding (the operator's configuration of a target) needs: groups,
+//! directories, keys, files and drivers.
 //!
 //! Provisioning creates missing resources but never changes existing ones. For those, it suggests a fix to the
 //! operator. Resources are removed only on request, and only while the target is down.
@@ -28,7 +29,7 @@ use std::process::Command;
 
 /// A resource that must exist on the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Item {
+enum Requirement {
     /// A user account.
     Login(Login),
     /// The group that a service's state belongs to.
@@ -45,7 +46,7 @@ enum Item {
     /// A driver and the result of its self-check.
     Driver {
         description: String,
-        status: ItemStatus,
+        status: RequirementStatus,
     },
 }
 
@@ -57,15 +58,15 @@ enum DeniedAccess {
     Write,
 }
 
-/// The result of checking an item.
+/// The result of checking a requirement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum ItemStatus {
+enum RequirementStatus {
     Present,
-    /// The item does not exist and can be created.
+    /// The resource does not exist and can be created.
     Missing,
-    /// The item works, but is degraded or insecure.
+    /// The resource works, but is degraded or insecure.
     Warning(String),
-    /// The operator must fix the item.
+    /// The operator must fix the resource.
     Invalid(String),
 }
 
@@ -81,38 +82,41 @@ pub struct HostProblem {
 /// Checks the host resources that a binding needs, without changing anything.
 #[must_use]
 pub fn check_host(binding: &Binding, drivers: &Drivers) -> Vec<HostProblem> {
-    let mut items = items(binding);
-    items.extend(drivers::items(binding, drivers));
-    let to_problem = |item: Item| {
-        let (fatal, reason) = match item.check() {
-            ItemStatus::Present => return None,
-            ItemStatus::Missing => {
+    let mut requirements = requirements(binding);
+    requirements.extend(drivers::requirements(binding, drivers));
+    let to_problem = |requirement: Requirement| {
+        let (fatal, reason) = match requirement.check() {
+            RequirementStatus::Present => return None,
+            RequirementStatus::Missing => {
                 (true, format!("it is missing; `idunn-provision target {}` creates it", binding.target))
             }
-            ItemStatus::Warning(reason) => (false, reason),
-            ItemStatus::Invalid(reason) => (true, reason),
+            RequirementStatus::Warning(reason) => (false, reason),
+            RequirementStatus::Invalid(reason) => (true, reason),
         };
-        Some(HostProblem { fatal, text: format!("{item}: {reason}") })
+        Some(HostProblem { fatal, text: format!("{requirement}: {reason}") })
     };
-    items.into_iter().filter_map(to_problem).collect()
+    requirements.into_iter().filter_map(to_problem).collect()
 }
 
 /// Lists the resources that a binding needs, in creation order.
-fn items(binding: &Binding) -> Vec<Item> {
-    let mut items = Vec::new();
+fn requirements(binding: &Binding) -> Vec<Requirement> {
+    let mut requirements = Vec::new();
     let workload = &binding.workload;
     if let Some(steward) = &binding.brakes.steward {
-        items.push(Item::Login(steward.user.clone()));
-        items.extend(Directory::parent_of(&steward.store).map(|own| Item::Directory(own.of_user(&steward.user))));
+        requirements.push(Requirement::Login(steward.user.clone()));
+        requirements.extend(
+            Directory::parent_of(&steward.store)
+                .map(|directory| Requirement::Directory(directory.owned_by(&steward.user))),
+        );
     }
     let mut trusted_files = vec![binding.deployment_brake(), binding.lifecycle_brake()];
     if workload.driver == WorkloadDriver::StaticRelease {
         trusted_files.push(binding.current_link());
     } else {
-        items.extend(workload.state_group.clone().map(Item::Group));
+        requirements.extend(workload.state_group.clone().map(Requirement::Group));
         if workload.state_group.is_some() || workload.state_root.is_some() {
-            let state = Directory::of_state(binding.state_root(), workload.state_group.as_ref());
-            items.push(Item::Directory(state));
+            let state = Directory::for_state(binding.state_root(), workload.state_group.as_ref());
+            requirements.push(Requirement::Directory(state));
         }
         let identity = Identity::of(binding);
         trusted_files.extend([identity.key.clone(), identity.anchor.clone()]);
@@ -122,26 +126,27 @@ fn items(binding: &Binding) -> Vec<Item> {
         if lease.as_path().parent().is_some_and(Path::exists) {
             trusted_files.push(lease);
         }
-        items.push(Item::Identity(identity));
+        requirements.push(Requirement::Identity(identity));
     }
-    let trusted_files = trusted_files.iter().filter_map(Directory::parent_of).map(Item::Directory);
+    let trusted_files = trusted_files.iter().filter_map(Directory::parent_of).map(Requirement::Directory);
     // Directories must be created before their files.
-    items.splice(0..0, trusted_files);
-    items.extend(files(binding));
+    requirements.splice(0..0, trusted_files);
+    requirements.extend(operator_files(binding));
     let mut unique = Vec::new();
-    items.into_iter().for_each(|item| {
-        if !unique.contains(&item) {
-            unique.push(item);
+    requirements.into_iter().for_each(|requirement| {
+        if !unique.contains(&requirement) {
+            unique.push(requirement);
         }
     });
     unique
 }
 
-fn files(binding: &Binding) -> Vec<Item> {
+fn operator_files(binding: &Binding) -> Vec<Requirement> {
     use DeniedAccess::{Read, Unrestricted, Write};
     let mut files = Vec::new();
-    let mut add =
-        |path: &AbsolutePath, description, deny| files.push(Item::File { path: path.clone(), description, deny });
+    let mut add = |path: &AbsolutePath, description, deny| {
+        files.push(Requirement::File { path: path.clone(), description, deny })
+    };
     let workload = &binding.workload;
     let build_secrets = binding.runners.values().flat_map(|runner| runner.secret_files.values());
     let service_secrets = workload.secret_files.iter().filter(|(name, _)| name.as_str() != PRESENCE_IDENTITY);
@@ -165,45 +170,50 @@ fn files(binding: &Binding) -> Vec<Item> {
     files
 }
 
-impl Item {
-    fn check(&self) -> ItemStatus {
+impl Requirement {
+    fn check(&self) -> RequirementStatus {
         match self {
             Self::Login(login) => match accounts::user(login.as_str()) {
-                Ok(Some((uid, _))) if uid != 0 => ItemStatus::Present,
-                Ok(Some(_)) => ItemStatus::Invalid("the account has UID 0".to_owned()),
-                Ok(None) => ItemStatus::Invalid(format!("there is no such account: `adduser {login}` creates it")),
-                Err(error) => ItemStatus::Invalid(format!("the accounts cannot be read: {error}")),
+                Ok(Some((uid, _))) if uid != 0 => RequirementStatus::Present,
+                Ok(Some(_)) => RequirementStatus::Invalid("the account has UID 0".to_owned()),
+                Ok(None) => {
+                    RequirementStatus::Invalid(format!("there is no such account: `adduser {login}` creates it"))
+                }
+                Err(error) => RequirementStatus::Invalid(format!("the accounts cannot be read: {error}")),
             },
             Self::Group(group) => match accounts::group(group.as_str()) {
-                Ok(Some(0)) => ItemStatus::Invalid("the group has GID 0".to_owned()),
-                Ok(Some(_)) => ItemStatus::Present,
+                Ok(Some(0)) => RequirementStatus::Invalid("the group has GID 0".to_owned()),
+                Ok(Some(_)) => RequirementStatus::Present,
                 Ok(None) if !rustix::process::geteuid().is_root() => {
-                    ItemStatus::Invalid("only root can create it; without root, omit `state_group`".to_owned())
+                    RequirementStatus::Invalid("only root can create it; without root, omit `state_group`".to_owned())
                 }
-                Ok(None) => ItemStatus::Missing,
-                Err(error) => ItemStatus::Invalid(format!("the groups cannot be read: {error}")),
+                Ok(None) => RequirementStatus::Missing,
+                Err(error) => RequirementStatus::Invalid(format!("the groups cannot be read: {error}")),
             },
             Self::Directory(directory) => directory.check(),
             Self::Identity(identity) => identity.check(),
             Self::File { path, deny, .. } => match path.as_path().metadata() {
-                Ok(found) if !found.is_file() => ItemStatus::Invalid("it is not a regular file".to_owned()),
-                Ok(found) if *deny == DeniedAccess::Read && found.mode() & 0o077 != 0 => ItemStatus::Warning(format!(
-                    "other users can read it: run `chmod 0600 {path}`, and rotate the secret if it was exposed"
-                )),
-                Ok(_) if *deny == DeniedAccess::Write => {
-                    check_trusted(path.as_path()).map_or_else(ItemStatus::Invalid, |()| ItemStatus::Present)
+                Ok(metadata) if !metadata.is_file() => {
+                    RequirementStatus::Invalid("it is not a regular file".to_owned())
                 }
-                Ok(_) => ItemStatus::Present,
+                Ok(metadata) if *deny == DeniedAccess::Read && metadata.mode() & 0o077 != 0 => {
+                    RequirementStatus::Warning(format!(
+                        "other users can read it: run `chmod 0600 {path}`, and rotate the secret if it was exposed"
+                    ))
+                }
+                Ok(_) if *deny == DeniedAccess::Write => check_trusted(path.as_path())
+                    .map_or_else(RequirementStatus::Invalid, |()| RequirementStatus::Present),
+                Ok(_) => RequirementStatus::Present,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    ItemStatus::Invalid("it is missing, and you must supply it".to_owned())
+                    RequirementStatus::Invalid("it is missing, and you must supply it".to_owned())
                 }
-                Err(error) => ItemStatus::Invalid(format!("cannot stat it: {error}")),
+                Err(error) => RequirementStatus::Invalid(format!("cannot stat it: {error}")),
             },
             Self::Driver { status, .. } => status.clone(),
         }
     }
 
-    /// Creates a missing item.
+    /// Creates a missing resource.
     fn create(&self) -> Result<(), String> {
         match self {
             Self::Group(group) => {
@@ -219,7 +229,7 @@ impl Item {
     }
 }
 
-impl fmt::Display for Item {
+impl fmt::Display for Requirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Login(login) => write!(f, "steward {login}"),

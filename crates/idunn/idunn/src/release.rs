@@ -84,8 +84,8 @@ pub enum ReleaseError {
 }
 
 impl ReleaseError {
-    fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
-        |source| Self::Io { doing: doing.into(), source }
+    fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+        |source| Self::Io { doing: operation.into(), source }
     }
 }
 
@@ -96,7 +96,7 @@ impl ReleaseError {
 pub(crate) fn collect(
     artifact: &Artifact,
     tree: &Path,
-    release: &Path,
+    release_dir: &Path,
     budget: &WriteBudget,
 ) -> Result<Sealed, ReleaseError> {
     let invalid = |problem: String| ReleaseError::Artifact { artifact: artifact.id.to_string(), problem };
@@ -106,7 +106,7 @@ pub(crate) fn collect(
             Ok(_) => return Err(invalid(format!("{} is a symlink that points outside the source", artifact.source))),
             Err(error) => return Err(invalid(format!("{}: {error}", artifact.source))),
         };
-    let destination = release.join(artifact.destination.as_str());
+    let destination = release_dir.join(artifact.destination.as_str());
     let copied = content::copy(&source, &destination, artifact.executable, budget);
     let digest = copied.map_err(|error| invalid(format!("{}: {error}", artifact.source)))?;
     let expected = artifact.expected_sha256.as_ref().map(|expected| expected.digest());
@@ -120,13 +120,13 @@ pub(crate) fn collect(
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn seal(release: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError> {
+pub fn seal(release_dir: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError> {
     let text = serde_json::to_vec_pretty(manifest).expect("a manifest is JSON");
     let write = || {
-        content::sync(release)?;
-        replace_file(&release.join(MANIFEST), 0o600, &text)
+        content::sync(release_dir)?;
+        replace_file(&release_dir.join(MANIFEST), 0o600, &text)
     };
-    write().map_err(ReleaseError::io(format!("seal the release in {}", release.display())))?;
+    write().map_err(ReleaseError::io(format!("seal the release in {}", release_dir.display())))?;
     Ok(Digest::of(text))
 }
 
@@ -152,22 +152,22 @@ impl Releases {
         self.root.join(release.hex())
     }
 
-    /// Atomically installs the release in `sealed`, or verifies it if it is already installed. Safe to retry after an
+    /// Atomically installs the release in `sealed_dir`, or verifies it if already installed. Safe to retry after an
     /// interruption.
     ///
     /// # Errors
-    /// Fails if `sealed` is not that release, or cannot be copied.
-    pub fn install(&self, release: &Digest, sealed: &Path) -> Result<(), ReleaseError> {
+    /// Fails if `sealed_dir` is not that release, or cannot be copied.
+    pub fn install(&self, release: &Digest, sealed_dir: &Path) -> Result<(), ReleaseError> {
         if self.path(release).exists() {
             return self.verify(release).map(drop);
         }
         let staged = self.root.join(format!(".{}", release.hex()));
         let copy = || {
             content::remove(&staged)?;
-            content::copy(sealed, &staged, false, &WriteBudget::unlimited())
+            content::copy(sealed_dir, &staged, false, &WriteBudget::unlimited())
         };
-        let failed = || ReleaseError::io(format!("install release {release} in {}", self.root.display()));
-        let result = copy().map_err(failed()).and_then(|_| {
+        let install_error = || ReleaseError::io(format!("install release {release} in {}", self.root.display()));
+        let result = copy().map_err(install_error()).and_then(|_| {
             content::verify(&staged, release).ok_or(ReleaseError::Unsound(*release))?;
             let publish = || {
                 content::sync(&staged)?;
@@ -175,7 +175,7 @@ impl Releases {
                 fs::rename(&staged, self.path(release))?;
                 File::open(&self.root)?.sync_all()
             };
-            publish().map_err(failed())
+            publish().map_err(install_error())
         });
         result.inspect_err(|_| _ = content::remove(&staged))
     }
@@ -193,18 +193,18 @@ impl Releases {
     /// # Errors
     /// Fails if the directory cannot be listed.
     pub fn list(&self) -> io::Result<Vec<Digest>> {
-        let mut found = Vec::new();
+        let mut releases = Vec::new();
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
             let id = entry.file_name().to_str().and_then(|name| format!("sha256-{name}").parse::<Digest>().ok());
             if let Some(id) = id {
                 // Use the manifest's mtime, because copying a carried file changes the directory's.
-                let sealed = entry.path().join(MANIFEST).metadata().and_then(|metadata| metadata.modified());
-                found.push((sealed.unwrap_or(std::time::UNIX_EPOCH), id));
+                let sealed_at = entry.path().join(MANIFEST).metadata().and_then(|metadata| metadata.modified());
+                releases.push((sealed_at.unwrap_or(std::time::UNIX_EPOCH), id));
             }
         }
-        found.sort_by(|one, other| other.cmp(one));
-        Ok(found.into_iter().map(|(_, id)| id).collect())
+        releases.sort_by(|one, other| other.cmp(one));
+        Ok(releases.into_iter().map(|(_, id)| id).collect())
     }
 
     /// Removes a release if it exists. The caller must ensure that it is not in use.
@@ -234,6 +234,7 @@ impl Releases {
     pub fn sweep(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
+            // Temporary names consist of a dot and the 64 hexadecimal digits of a release ID.
             let is_temporary = |name: &str| name.len() == 65 && name.starts_with('.');
             if entry.file_name().to_str().is_some_and(is_temporary) {
                 content::remove(&entry.path())?;

@@ -120,7 +120,7 @@ pub struct Membership {
 
 impl Membership {
     /// Rejects a route that forwards to itself.
-    fn check(&self) -> Result<(), Error> {
+    fn validate(&self) -> Result<(), Error> {
         if self.stable == self.backend {
             return Err(Error::Refused(format!("route {} would forward {} to itself", self.route, self.stable)));
         }

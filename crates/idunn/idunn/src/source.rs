@@ -8,6 +8,8 @@ mod ssh;
 mod tests;
 mod tree;
 
+pub use crate::deprecated::source::*;
+
 use crate::config::binding::{Repository, Selection};
 use crate::config::document::text::{Origin, RelativePath, Revision};
 use crate::system::command::Bounds;
@@ -26,7 +28,7 @@ pub struct Sources {
 
 /// The selected commit and the evidence for selecting it. It identifies the source exactly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Facts {
+pub struct SourceCommit {
     /// The commit.
     pub revision: Revision,
     /// Its tree.
@@ -68,8 +70,8 @@ pub enum SourceError {
 }
 
 impl SourceError {
-    fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
-        |source| Self::Io { doing: doing.into(), source }
+    fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+        |source| Self::Io { doing: operation.into(), source }
     }
 }
 
@@ -77,11 +79,12 @@ impl SourceError {
 #[must_use]
 pub fn mirrors(root: &Path, target: &Name, repository: &Repository) -> Vec<PathBuf> {
     let origins = std::iter::once(&repository.origin).chain(repository.gitlinks.values().map(|link| &link.origin));
-    origins.map(|origin| mirror(root, target, repository, origin)).collect()
+    origins.map(|origin| mirror_path(root, target, repository, origin)).collect()
 }
 
-/// The path depends on the origin and the user, so that a mirror never holds objects that its user could not fetch.
-fn mirror(root: &Path, target: &Name, repository: &Repository, origin: &Origin) -> PathBuf {
+/// Returns the path of a mirror. It depends on the origin and the user, so that a mirror never holds objects that its
+/// user could not fetch. The length of a revision distinguishes SHA-1 from SHA-256 repositories.
+fn mirror_path(root: &Path, target: &Name, repository: &Repository, origin: &Origin) -> PathBuf {
     let key = format!("{target}\0{origin}\0{}\0{}", repository.user, repository.minimum_revision.as_str().len());
     root.join(format!("{}.git", &Digest::of(key).hex()[..32]))
 }
@@ -105,12 +108,12 @@ impl Sources {
         target: &Name,
         repository: &Repository,
         bounds: &Bounds,
-    ) -> Result<(Facts, Vec<u8>), SourceError> {
-        let git = self.git(target, repository, &repository.origin, bounds)?;
-        let signed = repository.selection == Selection::SignedRelease;
-        git.fetch_admitted(&repository.admitted_ref, signed.then_some(&repository.release_tags))?;
+    ) -> Result<(SourceCommit, Vec<u8>), SourceError> {
+        let git = self.open_mirror(target, repository, &repository.origin, bounds)?;
+        let needs_signature = repository.selection == Selection::SignedRelease;
+        git.fetch_admitted(&repository.admitted_ref, needs_signature.then_some(&repository.release_tags))?;
         let head = git.head()?;
-        let (revision, release) = match (repository.selection, &repository.pinned_revision) {
+        let (revision, release_tag) = match (repository.selection, &repository.pinned_revision) {
             (Selection::PinnedObject, Some(revision)) => (revision.clone(), None),
             (Selection::SignedRelease, _) => {
                 let signers = repository.release_authority_store.as_ref();
@@ -131,23 +134,23 @@ impl Sources {
             )));
         }
         let path = &repository.recipe_path;
-        let recipe = git.blob_at(&revision, path)?;
-        let bytes = git.blob(&recipe)?;
+        let recipe_id = git.blob_id_at(&revision, path)?;
+        let recipe = git.read_blob(&recipe_id)?;
         let gitlinks = git.gitlinks(&revision)?;
         let expected: Vec<&RelativePath> = repository.gitlinks.keys().collect();
         if gitlinks.iter().map(|(path, _)| path).ne(expected) {
-            let found: Vec<&str> = gitlinks.iter().map(|(path, _)| path.as_str()).collect();
+            let actual: Vec<&str> = gitlinks.iter().map(|(path, _)| path.as_str()).collect();
             let message = format!(
                 "commit {revision} has the submodules [{}], not those that the binding names",
-                found.join(", ")
+                actual.join(", ")
             );
             return Err(SourceError::Refused(message));
         }
         let tree = git.tree(&revision)?;
-        Ok((Facts { revision, tree, recipe, head, release, gitlinks }, bytes))
+        Ok((SourceCommit { revision, tree, recipe: recipe_id, head, release: release_tag, gitlinks }, recipe))
     }
 
-    /// Unpacks the exact committed content into the new directory `into`, and verifies each file against its object ID.
+    /// Unpacks the commit into the new directory `destination`, and verifies each file against its object ID.
     /// The user that Git runs as owns none of the files.
     ///
     /// # Errors
@@ -156,46 +159,46 @@ impl Sources {
         &self,
         target: &Name,
         repository: &Repository,
-        facts: &Facts,
-        into: &Path,
+        commit: &SourceCommit,
+        destination: &Path,
         bounds: &Bounds,
     ) -> Result<(), SourceError> {
-        let git = self.git(target, repository, &repository.origin, bounds)?;
-        if !git.has(&facts.revision)? {
-            git.fetch_commit(&facts.revision)?;
+        let git = self.open_mirror(target, repository, &repository.origin, bounds)?;
+        if !git.has_commit(&commit.revision)? {
+            git.fetch_commit(&commit.revision)?;
         }
-        let mut budget = u64::from(repository.maximum_mebibytes) << 20;
+        let mut remaining_bytes = u64::from(repository.maximum_mebibytes) << 20;
         let origins: BTreeMap<&RelativePath, &Origin> =
             repository.gitlinks.iter().map(|(path, link)| (path, &link.origin)).collect();
-        let mut write = |git: &Git<'_>, revision: &Revision, into: &Path| {
-            tree::write(git, revision, into, &mut budget)?;
-            if repository.lfs { lfs::resolve(git, revision, into, &mut budget) } else { Ok(()) }
+        let mut unpack = |git: &Git<'_>, revision: &Revision, destination: &Path| {
+            tree::write(git, revision, destination, &mut remaining_bytes)?;
+            if repository.lfs { lfs::resolve(git, revision, destination, &mut remaining_bytes) } else { Ok(()) }
         };
-        write(&git, &facts.revision, into)?;
-        for (path, revision) in &facts.gitlinks {
+        unpack(&git, &commit.revision, destination)?;
+        for (path, revision) in &commit.gitlinks {
             let origin = origins
                 .get(path)
                 .ok_or_else(|| SourceError::Refused(format!("the binding has no submodule {path}")))?;
-            let git = self.git(target, repository, origin, bounds)?;
-            if !git.has(revision)? {
+            let git = self.open_mirror(target, repository, origin, bounds)?;
+            if !git.has_commit(revision)? {
                 git.fetch_commit(revision)?;
             }
             if !git.gitlinks(revision)?.is_empty() {
                 return Err(SourceError::Refused(format!("the submodule {path} has submodules itself")));
             }
-            write(&git, revision, &into.join(path.as_str()))?;
+            unpack(&git, revision, &destination.join(path.as_str()))?;
         }
         Ok(())
     }
 
-    fn git<'a>(
+    fn open_mirror<'a>(
         &self,
         target: &Name,
         repository: &'a Repository,
         origin: &'a Origin,
         bounds: &Bounds,
     ) -> Result<Git<'a>, SourceError> {
-        let mirror = mirror(&self.root, target, repository, origin);
+        let mirror = mirror_path(&self.root, target, repository, origin);
         Git::open(&self.root, mirror, repository, origin, bounds.clone())
     }
 }

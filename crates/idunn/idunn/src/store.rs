@@ -1,4 +1,5 @@
-//! Idunn's persistent records: target states, built releases, history, incidents and brakes.
+//! Idunn's persistent records: target states, built releases, history, incidents and brakes (switches that pause
+//! deployments or restarts).
 //!
 //! Files are replaced atomically. The daemon and the CLI update a target's record by compare-and-swap. Large immutable
 //! data is stored separately, in one file per release.
@@ -51,36 +52,36 @@ pub enum StoreError {
 #[derive(Debug)]
 pub(crate) struct CachedFile {
     file: File,
-    last: Mutex<Arc<Snapshot>>,
+    cached: Mutex<Arc<Snapshot>>,
 }
 
 impl CachedFile {
     pub(crate) fn new(file: File) -> Self {
-        Self { file, last: Mutex::default() }
+        Self { file, cached: Mutex::default() }
     }
 
     pub(crate) fn read(&self) -> Result<Arc<Snapshot>, ReadError> {
-        let last = self.last();
-        if self.file.is_current(&last)? {
-            return Ok(last);
+        let cached = self.cached();
+        if self.file.is_current(&cached)? {
+            return Ok(cached);
         }
-        let read = Arc::new(self.file.read()?);
-        self.set(read.clone());
-        Ok(read)
+        let snapshot = Arc::new(self.file.read()?);
+        self.set_cached(snapshot.clone());
+        Ok(snapshot)
     }
 
     pub(crate) fn commit(&self, change: Change<'_>) -> Result<(), CommitError> {
         let next = self.file.commit(change)?;
-        self.set(Arc::new(next));
+        self.set_cached(Arc::new(next));
         Ok(())
     }
 
-    fn last(&self) -> Arc<Snapshot> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn cached(&self) -> Arc<Snapshot> {
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set(&self, snapshot: Arc<Snapshot>) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = snapshot;
+    fn set_cached(&self, snapshot: Arc<Snapshot>) {
+        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = snapshot;
     }
 }
 
@@ -91,23 +92,23 @@ pub struct Control(CachedFile);
 impl Control {
     /// Creates a handle for the file in the state directory, without opening it.
     #[must_use]
-    pub fn new(state: &Path) -> Self {
-        Self(CachedFile::new(File::new(state.join("control.cc"), cultcache::Options::default())))
+    pub fn new(state_dir: &Path) -> Self {
+        Self(CachedFile::new(File::new(state_dir.join("control.cc"), cultcache::Options::default())))
     }
 
     /// Takes the lock that allows only one daemon.
     ///
     /// # Errors
     /// Fails if another daemon holds it.
-    pub fn claim(&self) -> Result<Lock, LockError> {
-        self.0.file.claim()
+    pub fn lock_for_daemon(&self) -> Result<Lock, LockError> {
+        self.0.file.lock_directory()
     }
 
     /// Whether a daemon holds the lock. Also true if that cannot be checked, as on a read-only disk.
     #[must_use]
-    pub fn is_claimed(&self) -> bool {
+    pub fn has_daemon(&self) -> bool {
         let options = cultcache::Options { lock_wait: std::time::Duration::ZERO, ..cultcache::Options::default() };
-        match File::new(self.0.file.path(), options).claim() {
+        match File::new(self.0.file.path(), options).lock_directory() {
             Ok(_) => false,
             Err(LockError::Held { .. }) => true,
             Err(LockError::Io { source, .. }) => source.kind() != std::io::ErrorKind::NotFound,

@@ -12,6 +12,8 @@ pub mod supervisor;
 pub mod systemd;
 mod users;
 
+pub use crate::deprecated::workload::*;
+
 pub use crate::system::cgroup::Limits;
 
 use idunn_runtime::{Digest, Name};
@@ -23,7 +25,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-pub(crate) use users::DYNAMIC as DYNAMIC_USERS;
+pub(crate) use users::DYNAMIC_USERS;
 
 /// The variable with the directory of a service's credentials, as in systemd.
 pub const CREDENTIALS_DIRECTORY: &str = "CREDENTIALS_DIRECTORY";
@@ -91,7 +93,7 @@ pub trait Workload: Send + Sync {
 }
 
 /// The default soft limit on open files.
-const OPEN_FILES: u64 = 65_536;
+const DEFAULT_OPEN_FILES_LIMIT: u64 = 65_536;
 
 /// Optional settings of a start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -143,20 +145,20 @@ pub struct Launch {
 
 impl Launch {
     /// Returns the complete environment, given the credentials directory.
-    fn variables(&self, credentials: &Path) -> BTreeMap<String, String> {
+    fn variables(&self, credentials_dir: &Path) -> BTreeMap<String, String> {
         let mut variables = BTreeMap::from([("PATH".to_owned(), DEFAULT_PATH.to_owned())]);
         variables.extend(self.environment.clone());
         variables.extend(self.listen.map(|address| (CANDIDATE_BIND.to_owned(), address.to_string())));
         if !self.credentials.is_empty() {
-            variables.insert(CREDENTIALS_DIRECTORY.to_owned(), credentials.display().to_string());
+            variables.insert(CREDENTIALS_DIRECTORY.to_owned(), credentials_dir.display().to_string());
         }
-        let named = self.credentials.keys().filter(|name| is_variable(name));
-        variables.extend(named.map(|name| (name.clone(), credentials.join(name).display().to_string())));
+        let exported = self.credentials.keys().filter(|name| is_variable_name(name));
+        variables.extend(exported.map(|name| (name.clone(), credentials_dir.join(name).display().to_string())));
         variables
     }
 
     /// Validates the launch. All drivers share these checks.
-    fn check(&self) -> Result<(), Error> {
+    fn validate(&self) -> Result<(), Error> {
         let refuse = |description: String| Err(Error::Refused(format!("{} cannot start: {description}", self.target)));
         let paths = self.read_only.iter().chain(&self.read_write).chain(&self.devices);
         for path in paths.chain([&self.executable, &self.working_directory]) {
@@ -167,7 +169,7 @@ impl Launch {
                 return refuse(format!("{} does not exist", path.display()));
             }
         }
-        if let Some(name) = self.environment.keys().find(|name| !is_variable(name)) {
+        if let Some(name) = self.environment.keys().find(|name| !is_variable_name(name)) {
             return refuse(format!("{name:?} is not a valid variable name (letters, digits and `_`)"));
         }
         if let Some(name) = self.credentials.keys().find(|name| !is_file_name(name)) {
@@ -182,13 +184,13 @@ impl Launch {
 
 const MAX_NAME_BYTES: usize = 128;
 
-fn is_variable(name: &str) -> bool {
+fn is_variable_name(name: &str) -> bool {
     is_file_name(name) && !name.contains(['-', '.']) && !name.starts_with(|first: char| first.is_ascii_digit())
 }
 
 fn is_file_name(name: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
-    !name.is_empty() && name.len() <= MAX_NAME_BYTES && !name.starts_with('.') && name.bytes().all(plain)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+    !name.is_empty() && name.len() <= MAX_NAME_BYTES && !name.starts_with('.') && name.bytes().all(is_allowed)
 }
 
 /// The network access of a service.
@@ -231,7 +233,7 @@ pub enum Observed {
     /// It is running.
     Running(Process),
     /// It and all its descendants have exited.
-    Exited(Ending),
+    Exited(ProcessExit),
     /// The host has rebooted since it started.
     LostToReboot,
 }
@@ -252,7 +254,7 @@ pub struct Process {
 /// The exit status of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Ending {
+pub enum ProcessExit {
     /// It exited with this code.
     Code(i32),
     /// It was terminated by this signal.
@@ -261,7 +263,7 @@ pub enum Ending {
     Unseen,
 }
 
-impl fmt::Display for Ending {
+impl fmt::Display for ProcessExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Code(code) => write!(f, "exited with code {code}"),

@@ -6,7 +6,8 @@ use proptest::prelude::*;
 fn contents(records: &[(&str, &str, &str)]) -> Contents {
     let mut contents = Contents::default();
     for (kind, schema, key) in records {
-        let raw = Raw { schema: (*schema).into(), stored_at: "2026-01-02T03:04:05.678Z".into(), payload: vec![0x90] };
+        let raw =
+            RawRecord { schema: (*schema).into(), stored_at: "2026-01-02T03:04:05.678Z".into(), payload: vec![0x90] };
         contents.insert(Id { kind: (*kind).into(), key: (*key).into() }, raw);
     }
     contents
@@ -18,15 +19,16 @@ fn parse_error(file: impl Serialize) -> String {
 
 #[test]
 fn round_trip_is_independent_of_insertion_order() {
-    let one = contents(&[("a", "a.v1", "x"), ("a", "a.v2", "y"), ("b", "b.v1", "x")]);
-    let other = contents(&[("b", "b.v1", "x"), ("a", "a.v2", "y"), ("a", "a.v1", "x")]);
-    assert_eq!(one.to_bytes(), other.to_bytes());
-    assert_eq!(Contents::parse(&one.to_bytes()).unwrap(), one);
+    let forward = contents(&[("a", "a.v1", "x"), ("a", "a.v2", "y"), ("b", "b.v1", "x")]);
+    let reversed = contents(&[("b", "b.v1", "x"), ("a", "a.v2", "y"), ("a", "a.v1", "x")]);
+    assert_eq!(forward.to_bytes(), reversed.to_bytes());
+    assert_eq!(Contents::parse(&forward.to_bytes()).unwrap(), forward);
 }
 
 #[test]
 fn foreign_catalogue_entries_are_preserved() {
-    let entry = Entry("a.v1".into(), "a".into(), "?".into(), "hash".into(), "{}".into(), vec![], vec!["m".into()]);
+    let entry =
+        CatalogueEntry("a.v1".into(), "a".into(), "?".into(), "hash".into(), "{}".into(), vec![], vec!["m".into()]);
     let record = ("key", "a.v1", "then", serde_bytes::Bytes::new(b"\xc1"));
     let file = rmp_serde::to_vec(&(MAGIC, [entry], [record])).unwrap();
     let mut contents = Contents::parse(&file).unwrap();
@@ -38,27 +40,30 @@ fn foreign_catalogue_entries_are_preserved() {
 
 #[test]
 fn parse_errors_name_the_cause() {
-    let (a, record) = (|| Entry::new("a.v1", "a"), ("key", "a.v1", "then", serde_bytes::Bytes::new(b"")));
-    let none: [u8; 0] = [];
-    assert_eq!(Contents::parse(&none).unwrap_err().to_string(), "the file is empty");
-    assert_eq!(parse_error(("other", [a()], [record])), "it begins with \"other\" instead of `cultcache.store.v1`");
-    assert_eq!(parse_error((MAGIC, [a(), a()], [record])), "the schema \"a.v1\" appears twice in its catalogue");
-    assert_eq!(parse_error((MAGIC, [a()], [record, record])), "it has the record a \"key\" twice");
-    let missing = parse_error((MAGIC, [Entry::new("b.v1", "b")], [record]));
+    let (entry, record) = (|| CatalogueEntry::new("a.v1", "a"), ("key", "a.v1", "then", serde_bytes::Bytes::new(b"")));
+    let empty: [u8; 0] = [];
+    assert_eq!(Contents::parse(&empty).unwrap_err().to_string(), "the file is empty");
+    assert_eq!(parse_error(("other", [entry()], [record])), "it begins with \"other\" instead of `cultcache.store.v1`");
+    assert_eq!(
+        parse_error((MAGIC, [entry(), entry()], [record])),
+        "the schema \"a.v1\" appears twice in its catalogue"
+    );
+    assert_eq!(parse_error((MAGIC, [entry()], [record, record])), "it has the record a \"key\" twice");
+    let missing = parse_error((MAGIC, [CatalogueEntry::new("b.v1", "b")], [record]));
     assert_eq!(missing, "the schema \"a.v1\" of the record \"key\" is missing from its catalogue");
-    let mut long = contents(&[("a", "a.v1", "x")]).to_bytes();
-    long.extend([0, 0]);
-    assert_eq!(Contents::parse(&long).unwrap_err().to_string(), "2 trailing bytes");
+    let mut with_trailing_bytes = contents(&[("a", "a.v1", "x")]).to_bytes();
+    with_trailing_bytes.extend([0, 0]);
+    assert_eq!(Contents::parse(&with_trailing_bytes).unwrap_err().to_string(), "2 trailing bytes");
 }
 
 proptest! {
     #[test]
-    fn corrupt_input_never_panics(at: usize, byte: u8, cut: usize) {
+    fn corrupt_input_never_panics(offset: usize, byte: u8, truncated_len: usize) {
         let mut bytes = contents(&[("a", "a.v1", "x"), ("b", "b.v1", "x")]).to_bytes();
-        let at = at % bytes.len();
-        bytes[at] = byte;
+        let offset = offset % bytes.len();
+        bytes[offset] = byte;
         let _ = Contents::parse(&bytes);
-        bytes.truncate(cut % bytes.len());
+        bytes.truncate(truncated_len % bytes.len());
         let error = Contents::parse(&bytes).unwrap_err();
         prop_assert!(matches!(error, FormatError::Empty | FormatError::Malformed(_) | FormatError::Trailing(_)));
     }

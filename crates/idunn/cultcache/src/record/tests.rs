@@ -43,7 +43,7 @@ fn a_record_is_an_array_that_begins_with_its_schema() {
 
 #[test]
 fn only_the_canonical_encoding_is_accepted() {
-    let wrong: [&[u8]; 9] = [
+    let invalid_payloads: [&[u8]; 9] = [
         b"",
         b"\x90",
         b"\xc0",
@@ -54,7 +54,7 @@ fn only_the_canonical_encoding_is_accepted() {
         b"\xdc\x00\x04\xactest.lamp.v2\xa4hall\xc0\xc4\x02\x01\x02", // overlong array header
         b"\x94\xd9\x0ctest.lamp.v2\xa4hall\xc0\xc4\x02\x01\x02", // overlong string header
     ];
-    for payload in wrong {
+    for payload in invalid_payloads {
         assert!(
             matches!(decode::<Lamp>(payload), Err(DecodeError::Malformed { .. } | DecodeError::Noncanonical { .. })),
             "{payload:x?}"
@@ -67,8 +67,8 @@ fn older_schema_is_upgraded_and_newer_is_rejected() {
     let payload = encode(&LampV1 { name: "hall".into(), lit: true }).unwrap();
     let stored = Stored { schema: LampV1::SCHEMA, payload: &payload };
     assert_eq!(stored.read::<Lamp>().unwrap().watts, Some(40));
-    let newer = Stored { schema: Lamp::SCHEMA, payload: &[] }.read::<LampV1>().unwrap_err();
-    assert_eq!(newer.to_string(), "it has the schema \"test.lamp.v2\", but this program knows test.lamp.v1");
+    let error = Stored { schema: Lamp::SCHEMA, payload: &[] }.read::<LampV1>().unwrap_err();
+    assert_eq!(error.to_string(), "it has the schema \"test.lamp.v2\", but this program knows test.lamp.v1");
 }
 
 #[test]
@@ -91,11 +91,11 @@ proptest! {
 
     #[test]
     fn accepted_payloads_are_canonical(
-        at in 0usize..64, byte: u8, name in "[a-z]{0,40}", watts: Option<u32>
+        offset in 0usize..64, byte: u8, name in "[a-z]{0,40}", watts: Option<u32>
     ) {
         let mut payload = encode(&Lamp { name, watts, colour: vec![7; 9] }).unwrap();
-        let at = at % payload.len();
-        payload[at] = byte;
+        let offset = offset % payload.len();
+        payload[offset] = byte;
         if let Ok(lamp) = decode::<Lamp>(&payload) {
             prop_assert_eq!(encode(&lamp).unwrap(), payload);
         }

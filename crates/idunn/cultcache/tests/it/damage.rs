@@ -1,6 +1,6 @@
 //! Corrupt files, special files, size limits and permissions.
 
-use crate::records::{Lamp, file, lamp, names, put};
+use crate::records::{Lamp, file_names, lamp, put, state_file};
 use cultcache::{CommitError, File, LockError, Options, ReadError};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -8,22 +8,22 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 #[test]
 fn corrupt_file_is_not_treated_as_empty() {
     let directory = tempfile::tempdir().unwrap();
-    let file = file(&directory);
+    let file = state_file(&directory);
     let before = put(&file, "a", &lamp(1));
-    for damage in [&b""[..], b"\x93", b"{}", &[0; 4096]] {
-        fs::write(file.path(), damage).unwrap();
-        assert!(matches!(file.read(), Err(ReadError::Malformed { .. })), "{damage:?}");
+    for corrupt_bytes in [&b""[..], b"\x93", b"{}", &[0; 4096]] {
+        fs::write(file.path(), corrupt_bytes).unwrap();
+        assert!(matches!(file.read(), Err(ReadError::Malformed { .. })), "{corrupt_bytes:?}");
         let mut change = before.change();
         change.put("b", &lamp(2)).unwrap();
         assert!(matches!(file.commit(change), Err(CommitError::Read(ReadError::Malformed { .. }))));
-        assert_eq!(fs::read(file.path()).unwrap(), damage, "the corrupt file is not overwritten");
+        assert_eq!(fs::read(file.path()).unwrap(), corrupt_bytes, "the corrupt file is not overwritten");
     }
 }
 
 #[test]
 fn recovery_restores_the_previous_generation() {
     let directory = tempfile::tempdir().unwrap();
-    let file = file(&directory);
+    let file = state_file(&directory);
     put(&file, "a", &lamp(1));
     put(&file, "a", &lamp(2));
     assert_eq!(file.recover().unwrap(), None, "nothing is wrong");
@@ -43,18 +43,18 @@ fn recovery_restores_the_previous_generation() {
 #[test]
 fn recovery_without_a_previous_generation_starts_empty() {
     let directory = tempfile::tempdir().unwrap();
-    let file = file(&directory);
+    let file = state_file(&directory);
     fs::write(file.path(), b"damage").unwrap();
     let recovery = file.recover().unwrap().unwrap();
     assert!(!recovery.restored_previous);
     assert_eq!(file.read().unwrap().owner(), None);
-    assert_eq!(names(&directory).len(), 2, "the lock file and the renamed corrupt file");
+    assert_eq!(file_names(&directory).len(), 2, "the lock file and the renamed corrupt file");
 }
 
 #[test]
 fn links_pipes_and_directories_are_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let (target, file) = (directory.path().join("target"), file(&directory));
+    let (target, file) = (directory.path().join("target"), state_file(&directory));
     fs::write(&target, b"").unwrap();
     let assert_rejected = |case: &str| {
         assert!(matches!(file.read(), Err(ReadError::Io { .. })), "{case}");
@@ -73,7 +73,7 @@ fn links_pipes_and_directories_are_refused() {
 #[test]
 fn symlinks_at_lock_and_temporary_paths_are_not_followed() {
     let directory = tempfile::tempdir().unwrap();
-    let (target, file) = (directory.path().join("target"), file(&directory));
+    let (target, file) = (directory.path().join("target"), state_file(&directory));
     fs::write(&target, b"untouched").unwrap();
     symlink(&target, directory.path().join("state.cc.new")).unwrap();
     put(&file, "a", &lamp(1));
@@ -86,7 +86,7 @@ fn symlinks_at_lock_and_temporary_paths_are_not_followed() {
 #[test]
 fn limits_apply_to_reads_and_writes() {
     let directory = tempfile::tempdir().unwrap();
-    let unlimited = file(&directory);
+    let unlimited = state_file(&directory);
     put(&unlimited, "a", &lamp(1));
     put(&unlimited, "b", &lamp(1));
     let record_limited = File::new(unlimited.path(), Options { max_records: 1, ..Options::default() });

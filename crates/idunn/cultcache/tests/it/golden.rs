@@ -17,18 +17,18 @@ fn golden_file_is_readable() {
 #[test]
 fn written_file_matches_the_golden_file() {
     let directory = tempfile::tempdir().unwrap();
-    let file = crate::records::file(&directory);
+    let file = crate::records::state_file(&directory);
     crate::records::put(&file, "new", &lamp(60));
     crate::records::put(&file, "old", &LampV1 { lit: true });
     let (mut written, golden) = (std::fs::read(file.path()).unwrap(), std::fs::read(GOLDEN).unwrap());
     assert_eq!(written.len(), golden.len());
     // Only the two timestamps may differ.
-    const TIME: usize = "2026-01-02T03:04:05.678Z".len();
-    let mut at = 0;
-    while let Some(next) = golden[at..].windows(4).position(|window| window == b"2026") {
-        at += next;
-        written[at..at + TIME].copy_from_slice(&golden[at..at + TIME]);
-        at += TIME;
+    const TIMESTAMP_LEN: usize = "2026-01-02T03:04:05.678Z".len();
+    let mut offset = 0;
+    while let Some(distance) = golden[offset..].windows(4).position(|window| window == b"2026") {
+        offset += distance;
+        written[offset..offset + TIMESTAMP_LEN].copy_from_slice(&golden[offset..offset + TIMESTAMP_LEN]);
+        offset += TIMESTAMP_LEN;
     }
     assert_eq!(written, golden);
 }

@@ -41,12 +41,12 @@ impl From<Lamp> for LampV1 {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Count {
+pub(crate) struct Counter {
     pub(crate) number: u64,
     pub(crate) padding: String,
 }
 
-impl Record for Count {
+impl Record for Counter {
     const TYPE: &'static str = "test.count";
     const SCHEMA: &'static str = "test.count.v1";
 }
@@ -55,7 +55,7 @@ pub(crate) fn lamp(watts: u32) -> Lamp {
     Lamp { watts, room: Some("hall".to_owned()) }
 }
 
-pub(crate) fn file(directory: &tempfile::TempDir) -> File {
+pub(crate) fn state_file(directory: &tempfile::TempDir) -> File {
     File::new(directory.path().join("state.cc"), Options::default())
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn put<R: Record>(file: &File, key: &str, record: &R) -> Snapshot {
 }
 
 /// The names in the directory, sorted.
-pub(crate) fn names(directory: &tempfile::TempDir) -> Vec<String> {
+pub(crate) fn file_names(directory: &tempfile::TempDir) -> Vec<String> {
     let entries = std::fs::read_dir(directory.path()).unwrap();
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();

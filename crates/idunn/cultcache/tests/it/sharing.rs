@@ -1,12 +1,12 @@
 //! One file shared by several programs and schema versions.
 
-use crate::records::{Count, Lamp, LampV1, file, lamp, put};
+use crate::records::{Counter, Lamp, LampV1, lamp, put, state_file};
 use cultcache::{ChangeError, CommitError};
 
 #[test]
-fn a_missing_file_has_no_records_and_the_first_change_makes_it() {
+fn missing_file_is_empty_and_the_first_commit_creates_it() {
     let directory = tempfile::tempdir().unwrap();
-    let file = file(&directory);
+    let file = state_file(&directory);
     let before = file.read().unwrap();
     assert_eq!((before.owner(), before.get::<Lamp>("a").unwrap()), (None, None));
     assert!(file.is_current(&before).unwrap());
@@ -20,7 +20,7 @@ fn a_missing_file_has_no_records_and_the_first_change_makes_it() {
 #[test]
 fn change_conflicts_only_on_the_records_it_refers_to() {
     let directory = tempfile::tempdir().unwrap();
-    let file = file(&directory);
+    let file = state_file(&directory);
     let old = put(&file, "a", &lamp(1));
     put(&file, "b", &lamp(2));
 
@@ -30,23 +30,23 @@ fn change_conflicts_only_on_the_records_it_refers_to() {
     let error = file.commit(stale).unwrap_err();
     assert_eq!(error.to_string(), "the record test.lamp \"b\" changed since it was read");
 
-    let mut depends = old.change();
-    depends.put("c", &lamp(3)).unwrap();
-    depends.expect::<Lamp>("b");
-    assert!(matches!(file.commit(depends), Err(CommitError::Conflict(id)) if id.key == "b"));
+    let mut with_precondition = old.change();
+    with_precondition.put("c", &lamp(3)).unwrap();
+    with_precondition.expect::<Lamp>("b");
+    assert!(matches!(file.commit(with_precondition), Err(CommitError::Conflict(id)) if id.key == "b"));
     assert_eq!(file.read().unwrap().list::<Lamp>().records.len(), 2, "a refused change does nothing");
 
-    let mut other = old.change();
-    other.put("c", &lamp(3)).unwrap();
-    other.remove::<Lamp>("a").unwrap();
-    let now = file.commit(other).unwrap();
-    assert_eq!(now.list::<Lamp>().records.into_keys().collect::<Vec<_>>(), ["b", "c"]);
+    let mut unrelated = old.change();
+    unrelated.put("c", &lamp(3)).unwrap();
+    unrelated.remove::<Lamp>("a").unwrap();
+    let committed = file.commit(unrelated).unwrap();
+    assert_eq!(committed.list::<Lamp>().records.into_keys().collect::<Vec<_>>(), ["b", "c"]);
 }
 
 #[test]
-fn a_change_that_changes_nothing_writes_nothing() {
+fn no_op_change_does_not_write_the_file() {
     let directory = tempfile::tempdir().unwrap();
-    let file = file(&directory);
+    let file = state_file(&directory);
     let before = put(&file, "a", &lamp(1));
     put(&file, "a", &lamp(1));
     assert!(file.is_current(&before).unwrap());
@@ -55,9 +55,9 @@ fn a_change_that_changes_nothing_writes_nothing() {
 #[test]
 fn unreadable_records_are_preserved_and_reported() {
     let directory = tempfile::tempdir().unwrap();
-    let file = file(&directory);
+    let file = state_file(&directory);
     put(&file, "newer", &lamp(60));
-    put(&file, "foreign", &Count { number: 1, padding: String::new() });
+    put(&file, "foreign", &Counter { number: 1, padding: String::new() });
 
     // An older program, which knows the first version only.
     let snapshot = put(&file, "own", &LampV1 { lit: true });
@@ -81,7 +81,7 @@ fn unreadable_records_are_preserved_and_reported() {
 #[test]
 fn records_can_be_downgraded() {
     let directory = tempfile::tempdir().unwrap();
-    let file = file(&directory);
+    let file = state_file(&directory);
     put(&file, "off", &lamp(0));
     put(&file, "still-old", &LampV1 { lit: true });
     let snapshot = put(&file, "on", &lamp(60));

@@ -1,6 +1,6 @@
 //! Exhaustive fault injection: runs each scenario with a fault at every step, and at every pair of steps.
 
-use crate::schedule::{Fault, Run};
+use crate::schedule::{Fault, Simulation};
 use crate::world::{Behavior, DriverBug, terms};
 use idunn_promotion::{Kind, Phase, Product, Rollout, Step, Terms, Writes};
 
@@ -9,190 +9,208 @@ use idunn_promotion::{Kind, Phase, Product, Rollout, Step, Terms, Writes};
 struct Scenario {
     name: &'static str,
     /// The releases deployed during setup.
-    before: &'static [Behavior],
+    initial_releases: &'static [Behavior],
     /// The action under test.
-    act: fn(&mut Run),
+    action: fn(&mut Simulation),
     terms: fn() -> Terms,
     expected_release: usize,
 }
 
-fn stateless() -> Terms {
+fn stateless_terms() -> Terms {
     Terms { leased: false, ..terms() }
 }
 
 /// A service with no route, of which only one process may run.
-fn worker() -> Terms {
+fn worker_terms() -> Terms {
     Terms { routed: false, rollout: Rollout::StopFirst, ..terms() }
 }
 
-fn site() -> Terms {
+fn site_terms() -> Terms {
     Terms { product: Product::Site, routed: false, leased: false, ..terms() }
 }
 
-fn deploy(run: &mut Run, behavior: Behavior, terms: Terms) {
-    run.world.add_release(terms, behavior);
-    run.submit(Kind::Deploy);
+fn deploy(sim: &mut Simulation, behavior: Behavior, terms: Terms) {
+    sim.world.add_release(terms, behavior);
+    sim.submit(Kind::Deploy);
 }
 
 const GOOD: Behavior = Behavior::Good;
 
 /// Expected result: no release is deployed.
-const NOTHING: usize = usize::MAX;
+const NO_RELEASE: usize = usize::MAX;
 
 /// Expected result: the release is admitted, but the service is down.
-const DOWN: usize = usize::MAX - 1;
+const SERVICE_DOWN: usize = usize::MAX - 1;
 
 const SCENARIOS: [Scenario; 20] = [
     Scenario {
         name: "deployment of the admitted release",
-        before: &[GOOD],
-        act: |run| run.submit(Kind::Deploy),
+        initial_releases: &[GOOD],
+        action: |sim| sim.submit(Kind::Deploy),
         terms,
         expected_release: 0,
     },
-    Scenario { name: "down", before: &[GOOD], act: |run| run.submit(Kind::Down), terms, expected_release: DOWN },
+    Scenario {
+        name: "down",
+        initial_releases: &[GOOD],
+        action: |sim| sim.submit(Kind::Down),
+        terms,
+        expected_release: SERVICE_DOWN,
+    },
     Scenario {
         name: "down while it is restarted",
-        before: &[GOOD],
-        act: |run| {
-            run.world.kill(0);
-            run.until(|world| world.store.restart.as_ref().is_some_and(|tx| tx.phase == Phase::AwaitingReady));
-            run.submit(Kind::Down);
+        initial_releases: &[GOOD],
+        action: |sim| {
+            sim.world.kill(0);
+            sim.run_until(|world| world.store.restart.as_ref().is_some_and(|tx| tx.phase == Phase::AwaitingReady));
+            sim.submit(Kind::Down);
         },
         terms,
-        expected_release: DOWN,
+        expected_release: SERVICE_DOWN,
     },
     Scenario {
         name: "down and up again",
-        before: &[GOOD],
-        act: |run| {
-            run.submit(Kind::Down);
-            run.submit(Kind::Deploy);
+        initial_releases: &[GOOD],
+        action: |sim| {
+            sim.submit(Kind::Down);
+            sim.submit(Kind::Deploy);
         },
         terms,
         expected_release: 0,
     },
     Scenario {
         name: "down while it is restarted, and a failed deployment",
-        before: &[GOOD],
-        act: |run| {
-            run.world.kill(0);
-            run.until(|world| world.store.restart.is_some());
-            run.submit(Kind::Down);
-            deploy(run, Behavior::ReportsFailure, terms());
+        initial_releases: &[GOOD],
+        action: |sim| {
+            sim.world.kill(0);
+            sim.run_until(|world| world.store.restart.is_some());
+            sim.submit(Kind::Down);
+            deploy(sim, Behavior::ReportsFailure, terms());
         },
         terms,
         expected_release: 0,
     },
     Scenario {
         name: "removal",
-        before: &[GOOD],
-        act: |run| {
-            run.submit(Kind::Down);
-            run.until(|world| world.store.down.is_some() && world.store.deployment.is_none());
-            run.submit(Kind::Remove);
+        initial_releases: &[GOOD],
+        action: |sim| {
+            sim.submit(Kind::Down);
+            sim.run_until(|world| world.store.down.is_some() && world.store.deployment.is_none());
+            sim.submit(Kind::Remove);
         },
         terms,
-        expected_release: NOTHING,
+        expected_release: NO_RELEASE,
     },
     Scenario {
         name: "first deployment",
-        before: &[],
-        act: |run| deploy(run, GOOD, terms()),
+        initial_releases: &[],
+        action: |sim| deploy(sim, GOOD, terms()),
         terms,
         expected_release: 0,
     },
-    Scenario { name: "deployment", before: &[GOOD], act: |run| deploy(run, GOOD, terms()), terms, expected_release: 1 },
+    Scenario {
+        name: "deployment",
+        initial_releases: &[GOOD],
+        action: |sim| deploy(sim, GOOD, terms()),
+        terms,
+        expected_release: 1,
+    },
     Scenario {
         name: "deployment that migrates state",
-        before: &[GOOD],
-        act: |run| deploy(run, Behavior::Migrates, terms()),
+        initial_releases: &[GOOD],
+        action: |sim| deploy(sim, Behavior::Migrates, terms()),
         terms,
         expected_release: 1,
     },
     Scenario {
         name: "abort because state cannot be migrated",
-        before: &[GOOD],
-        act: |run| deploy(run, Behavior::CannotMigrate, terms()),
+        initial_releases: &[GOOD],
+        action: |sim| deploy(sim, Behavior::CannotMigrate, terms()),
         terms,
         expected_release: 0,
     },
     Scenario {
         name: "abort because the candidate fails after migration",
-        before: &[GOOD],
-        act: |run| deploy(run, Behavior::FailsAfterMigration, terms()),
+        initial_releases: &[GOOD],
+        action: |sim| deploy(sim, Behavior::FailsAfterMigration, terms()),
         terms,
         expected_release: 0,
     },
     Scenario {
         name: "deployment of a stateless service",
-        before: &[GOOD],
-        act: |run| deploy(run, GOOD, stateless()),
-        terms: stateless,
+        initial_releases: &[GOOD],
+        action: |sim| deploy(sim, GOOD, stateless_terms()),
+        terms: stateless_terms,
         expected_release: 1,
     },
     Scenario {
         name: "abort before the fence",
-        before: &[GOOD],
-        act: |run| deploy(run, Behavior::ReportsFailure, terms()),
+        initial_releases: &[GOOD],
+        action: |sim| deploy(sim, Behavior::ReportsFailure, terms()),
         terms,
         expected_release: 0,
     },
     Scenario {
         name: "abort after the fence",
-        before: &[GOOD],
-        act: |run| {
-            deploy(run, GOOD, stateless());
-            run.until(|world| world.store.owner().is_some());
-            expire(run, Writes::Refuse);
+        initial_releases: &[GOOD],
+        action: |sim| {
+            deploy(sim, GOOD, stateless_terms());
+            sim.run_until(|world| world.store.owner().is_some());
+            expire(sim, Writes::Refuse);
         },
-        terms: stateless,
+        terms: stateless_terms,
         expected_release: 0,
     },
     Scenario {
         name: "abort after the lease was issued",
-        before: &[GOOD],
-        act: |run| {
-            deploy(run, Behavior::NeverReady, terms());
-            run.until(|world| world.lease_record.is_some_and(|lease| lease.epoch > 1));
-            expire(run, Writes::Accept);
+        initial_releases: &[GOOD],
+        action: |sim| {
+            deploy(sim, Behavior::NeverReady, terms());
+            sim.run_until(|world| world.lease_record.is_some_and(|lease| lease.epoch > 1));
+            expire(sim, Writes::Accept);
         },
         terms,
         expected_release: 0,
     },
     Scenario {
         name: "deployment of a worker",
-        before: &[GOOD],
-        act: |run| deploy(run, GOOD, worker()),
-        terms: worker,
+        initial_releases: &[GOOD],
+        action: |sim| deploy(sim, GOOD, worker_terms()),
+        terms: worker_terms,
         expected_release: 1,
     },
-    Scenario { name: "restart", before: &[GOOD], act: |run| run.world.kill(0), terms, expected_release: 0 },
+    Scenario {
+        name: "restart",
+        initial_releases: &[GOOD],
+        action: |sim| sim.world.kill(0),
+        terms,
+        expected_release: 0,
+    },
     Scenario {
         name: "restart of a hung process",
-        before: &[GOOD],
-        act: |run| run.world.hang(0),
+        initial_releases: &[GOOD],
+        action: |sim| sim.world.hang(0),
         terms,
         expected_release: 0,
     },
     Scenario {
         name: "static release",
-        before: &[GOOD],
-        act: |run| deploy(run, GOOD, site()),
-        terms: site,
+        initial_releases: &[GOOD],
+        action: |sim| deploy(sim, GOOD, site_terms()),
+        terms: site_terms,
         expected_release: 1,
     },
     Scenario {
         name: "rollback",
-        before: &[GOOD, GOOD],
-        act: |run| run.submit(Kind::Rollback),
-        terms: site,
+        initial_releases: &[GOOD, GOOD],
+        action: |sim| sim.submit(Kind::Rollback),
+        terms: site_terms,
         expected_release: 0,
     },
 ];
 
-fn expire(run: &mut Run, writes: Writes) {
-    let world = &mut run.world;
+fn expire(sim: &mut Simulation, writes: Writes) {
+    let world = &mut sim.world;
     let id = &world.candidate().unwrap().id;
     world.store = world.store.expire(id, "", writes, world.now).unwrap();
 }
@@ -218,49 +236,54 @@ const EVENTS: [Event; 7] = [
 
 /// Runs a scenario with `events` injected at the given steps. Returns the number of steps and the trace.
 fn run_scenario(scenario: &Scenario, events: &[(usize, Event)], trace: bool) -> (Result<usize, String>, Vec<String>) {
-    let mut run = Run::new(1, DriverBug::None, trace);
-    run.world.settling = true;
+    let mut sim = Simulation::new(1, DriverBug::None, trace);
+    sim.world.settling = true;
     let mut steps = 0;
     let result = (|| {
-        for behavior in scenario.before {
-            deploy(&mut run, *behavior, (scenario.terms)());
-            run.settle(|_, _| Fault::None)?;
+        for behavior in scenario.initial_releases {
+            deploy(&mut sim, *behavior, (scenario.terms)());
+            sim.run_until_idle(|_, _| Fault::None)?;
         }
-        (scenario.act)(&mut run);
-        run.settle(|run, step| {
+        (scenario.action)(&mut sim);
+        sim.run_until_idle(|sim, step| {
             if matches!(step, Step::Wait(_)) {
                 return Fault::None;
             }
             steps += 1;
-            let event = events.iter().find(|(at, _)| at + 1 == steps).map(|(_, event)| *event);
-            event.map_or(Fault::None, |event| inject(run, event))
+            let event = events.iter().find(|(step_index, _)| step_index + 1 == steps).map(|(_, event)| *event);
+            event.map_or(Fault::None, |event| inject(sim, event))
         })?;
-        let disturbed = events.iter().any(|(_, event)| !matches!(event, Event::Daemon(_)));
-        let is_down = scenario.expected_release == DOWN && run.world.store.down.is_some();
-        match run.world.deployed_release().map_or(NOTHING, |deployed| if is_down { DOWN } else { deployed }) {
+        let has_host_fault = events.iter().any(|(_, event)| !matches!(event, Event::Daemon(_)));
+        let is_down = scenario.expected_release == SERVICE_DOWN && sim.world.store.down.is_some();
+        match sim.world.deployed_release().map_or(NO_RELEASE, |deployed| if is_down { SERVICE_DOWN } else { deployed })
+        {
             deployed if deployed == scenario.expected_release => Ok(steps),
-            deployed if scenario.expected_release >= DOWN => Err(format!("release {deployed} is still deployed")),
-            NOTHING if !disturbed || !scenario.before.is_empty() => Err("nothing is deployed".to_owned()),
-            _ if disturbed => Ok(steps),
+            deployed if scenario.expected_release >= SERVICE_DOWN => {
+                Err(format!("release {deployed} is still deployed"))
+            }
+            NO_RELEASE if !has_host_fault || !scenario.initial_releases.is_empty() => {
+                Err("nothing is deployed".to_owned())
+            }
+            _ if has_host_fault => Ok(steps),
             deployed => Err(format!("release {deployed} is deployed, expected {}", scenario.expected_release)),
         }
     })();
-    (result, run.trace.unwrap_or_default())
+    (result, sim.trace.unwrap_or_default())
 }
 
-fn inject(run: &mut Run, event: Event) -> Fault {
-    run.log(|_| format!("{event:?}"));
+fn inject(sim: &mut Simulation, event: Event) -> Fault {
+    sim.log(|_| format!("{event:?}"));
     let instance = match event {
         Event::Daemon(fault) => return fault,
         Event::Reboot => {
-            run.world.reboot();
+            sim.world.reboot();
             None
         }
-        Event::KillAdmitted => run.world.store.admitted.map(|admitted| admitted.member.instance),
-        Event::KillCandidate => run.world.candidate().map(|candidate| candidate.instance),
+        Event::KillAdmitted => sim.world.store.admitted.map(|admitted| admitted.member.instance),
+        Event::KillCandidate => sim.world.candidate().map(|candidate| candidate.instance),
     };
     if let Some(instance) = instance {
-        run.world.kill_instance(instance);
+        sim.world.kill_instance(instance);
     }
     Fault::None
 }
@@ -277,12 +300,12 @@ fn idunn_death_during_every_promotion_phase_resumes_or_fails_closed_without_a_se
     for scenario in &SCENARIOS {
         let steps = assert_passes(scenario, &[]);
         println!("{}: {steps} steps", scenario.name);
-        for first in 0..steps {
+        for first_step in 0..steps {
             for event in EVENTS {
-                assert_passes(scenario, &[(first, event)]);
-                for second in first + 1..steps {
-                    assert_passes(scenario, &[(first, event), (second, Event::Daemon(Fault::CrashAfter))]);
-                    assert_passes(scenario, &[(first, event), (second, Event::Reboot)]);
+                assert_passes(scenario, &[(first_step, event)]);
+                for second_step in first_step + 1..steps {
+                    assert_passes(scenario, &[(first_step, event), (second_step, Event::Daemon(Fault::CrashAfter))]);
+                    assert_passes(scenario, &[(first_step, event), (second_step, Event::Reboot)]);
                 }
             }
         }
@@ -293,10 +316,10 @@ fn idunn_death_during_every_promotion_phase_resumes_or_fails_closed_without_a_se
 fn migrated_release_is_not_rolled_back_automatically_after_receiving_traffic() {
     let scenario = SCENARIOS.iter().find(|scenario| scenario.name.contains("migrates state")).unwrap();
     let steps = assert_passes(scenario, &[]);
-    for first in 0..steps {
+    for first_step in 0..steps {
         // Use enough steps to cover the second attempt.
-        for second in first + 1..2 * steps {
-            assert_passes(scenario, &[(first, Event::KillCandidate), (second, Event::KillCandidate)]);
+        for second_step in first_step + 1..2 * steps {
+            assert_passes(scenario, &[(first_step, Event::KillCandidate), (second_step, Event::KillCandidate)]);
         }
     }
 }

@@ -15,20 +15,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use world::DriverBug;
 
 /// Default number of random schedules. Override it with `IDUNN_SCHEDULES`.
-const SCHEDULES: u64 = 100_000;
+const DEFAULT_SCHEDULE_COUNT: u64 = 100_000;
 
 /// Runs the seeds in parallel. Returns their statistics, or a seed that fails.
 fn first_failure(seeds: std::ops::Range<u64>, bug: DriverBug) -> Result<Stats, u64> {
     let workers = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
-    let stop = AtomicBool::new(false);
+    let found_failure = AtomicBool::new(false);
     let run_seeds = |worker: u64| {
         let mut stats = Stats::default();
         for seed in (seeds.start + worker..seeds.end).step_by(usize::try_from(workers).unwrap()) {
-            match schedule::random(seed, bug, false).0 {
-                _ if stop.load(Ordering::Relaxed) => break,
-                Ok(one) => stats.add(one),
+            match schedule::run_random_schedule(seed, bug, false).0 {
+                _ if found_failure.load(Ordering::Relaxed) => break,
+                Ok(partial) => stats.add(partial),
                 Err(_) => {
-                    stop.store(true, Ordering::Relaxed);
+                    found_failure.store(true, Ordering::Relaxed);
                     return Err(seed);
                 }
             }
@@ -44,16 +44,16 @@ fn first_failure(seeds: std::ops::Range<u64>, bug: DriverBug) -> Result<Stats, u
                 })
             })
             .collect();
-        workers.into_iter().map(|worker| worker.join().unwrap()).try_fold(Stats::default(), |mut all, one| {
-            all.add(one?);
-            Ok(all)
+        workers.into_iter().map(|worker| worker.join().unwrap()).try_fold(Stats::default(), |mut total, partial| {
+            total.add(partial?);
+            Ok(total)
         })
     })
 }
 
 /// Reruns one seed and prints its trace.
 fn replay(seed: u64) {
-    let (result, trace) = schedule::random(seed, DriverBug::None, true);
+    let (result, trace) = schedule::run_random_schedule(seed, DriverBug::None, true);
     println!("{}", trace.join("\n"));
     if let Err(error) = result {
         panic!("{error}\nto reproduce: IDUNN_SEED={seed} cargo test -p idunn-promotion --test it any_schedule");
@@ -63,14 +63,14 @@ fn replay(seed: u64) {
 #[test]
 fn simulation_detects_injected_bugs() {
     for (bug, expected) in [
-        (DriverBug::Lock, "two processes can write"),
-        (DriverBug::Answers, "which is unverified"),
-        (DriverBug::Route, "which is unverified"),
-        (DriverBug::State, "writes to None"),
-        (DriverBug::Mount, "counted as reversible"),
+        (DriverBug::HidesHeldLock, "two processes can write"),
+        (DriverBug::FakesProbeResults, "which is unverified"),
+        (DriverBug::HidesStaleRoute, "which is unverified"),
+        (DriverBug::SkipsMigration, "writes to None"),
+        (DriverBug::MountsWritableEarly, "counted as reversible"),
     ] {
         let seed = first_failure(0..5000, bug).expect_err("no schedule detected the bug");
-        let error = schedule::random(seed, bug, false).0.unwrap_err();
+        let error = schedule::run_random_schedule(seed, bug, false).0.unwrap_err();
         assert!(error.contains(expected), "{bug:?}: {error}");
     }
 }
@@ -80,16 +80,36 @@ fn any_schedule_is_safe_and_converges() {
     if let Ok(seed) = std::env::var("IDUNN_SEED") {
         return replay(seed.parse().expect("IDUNN_SEED is a number"));
     }
-    let schedules = std::env::var("IDUNN_SCHEDULES").map_or(SCHEDULES, |count| count.parse().expect("it is a number"));
+    let schedules =
+        std::env::var("IDUNN_SCHEDULES").map_or(DEFAULT_SCHEDULE_COUNT, |count| count.parse().expect("it is a number"));
     match first_failure(0..schedules, DriverBug::None) {
         Err(seed) => replay(seed),
         Ok(stats) => {
             println!("{schedules} schedules: {stats:?}");
-            let Stats { deployed, flipped, failed_before, failed_after, restarted, yielded, hung, .. } = stats;
+            let Stats {
+                deployed,
+                sites_deployed,
+                failed_before_fencing,
+                failed_after_fencing,
+                restarted,
+                superseded,
+                hung,
+                ..
+            } = stats;
             let Stats { unchanged, down, removed, .. } = stats;
-            let all =
-                [deployed, flipped, failed_before, failed_after, restarted, yielded, hung, unchanged, down, removed];
-            let rarest = all.into_iter().min();
+            let outcome_counts = [
+                deployed,
+                sites_deployed,
+                failed_before_fencing,
+                failed_after_fencing,
+                restarted,
+                superseded,
+                hung,
+                unchanged,
+                down,
+                removed,
+            ];
+            let rarest = outcome_counts.into_iter().min();
             assert!(rarest > Some(100), "some outcomes are rarely covered: {stats:?}");
         }
     }

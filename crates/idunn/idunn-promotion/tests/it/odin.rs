@@ -1,47 +1,47 @@
-//! A managed Odin that fails or disagrees in each phase of a deployment.
+//! Deployments during which Odin, the discovery service, is unavailable or rejects the candidate, in each phase.
 
-use crate::schedule::{Fault, Run};
-use crate::verification::{admitted, candidate, deploy, entries, until_phase};
+use crate::schedule::{Fault, Simulation};
+use crate::verification::{candidate, deploy, run_until_phase, unmet_dependency, with_deployed_release};
 use crate::world::{Behavior, terms};
 use idunn_promotion::{Condition, Phase, Step, Verdict};
 use std::time::Duration;
 
 fn outage() -> Verdict {
-    Verdict::Unavailable(entries(true))
+    Verdict::Unavailable(unmet_dependency(true))
 }
 
 /// Deploys a second release, gives Odin this verdict from `phase` on, and runs past all deadlines.
-fn run_with(phase: Phase, verdict: Verdict) -> Run {
-    let mut run = admitted(terms());
-    run.world.verdict = Some(Verdict::Ready);
-    deploy(&mut run, Behavior::Good, terms());
-    until_phase(&mut run, phase);
-    run.world.verdict = Some(verdict);
+fn deploy_with_verdict(phase: Phase, verdict: Verdict) -> Simulation {
+    let mut sim = with_deployed_release(terms());
+    sim.world.verdict = Some(Verdict::Ready);
+    deploy(&mut sim, Behavior::Good, terms());
+    run_until_phase(&mut sim, phase);
+    sim.world.verdict = Some(verdict);
     for _ in 0..2000 {
-        if let Step::Wait(_) = run.round(|_, _| Fault::None, false).unwrap() {
-            run.world.advance_clock(Duration::from_secs(1));
+        if let Step::Wait(_) = sim.step_once(|_, _| Fault::None, false).unwrap() {
+            sim.world.advance_clock(Duration::from_secs(1));
         }
     }
-    run
+    sim
 }
 
 #[test]
 fn an_outage_before_fencing_holds_the_deployment_but_not_crash_recovery() {
     for phase in [Phase::Sealing, Phase::Warming] {
-        let mut run = run_with(phase, outage());
-        let crashed = run.world.store.admitted.unwrap().member.instance;
-        run.world.kill_instance(crashed);
-        run.until(|world| world.store.admitted.unwrap().member.instance != crashed);
-        assert_eq!((candidate(&run).phase, run.world.deployed_release()), (phase, Some(0)));
-        run.world.verdict = Some(Verdict::Ready);
-        run.until(|world| world.deployed_release() == Some(1));
+        let mut sim = deploy_with_verdict(phase, outage());
+        let crashed = sim.world.store.admitted.unwrap().member.instance;
+        sim.world.kill_instance(crashed);
+        sim.run_until(|world| world.store.admitted.unwrap().member.instance != crashed);
+        assert_eq!((candidate(&sim).phase, sim.world.deployed_release()), (phase, Some(0)));
+        sim.world.verdict = Some(Verdict::Ready);
+        sim.run_until(|world| world.deployed_release() == Some(1));
     }
 }
 
 #[test]
 fn an_unconfirmed_deployment_is_rolled_back_while_it_is_reversible() {
     for (phase, verdict) in [(Phase::Fencing, outage()), (Phase::Warming, Verdict::Disputed(String::new()))] {
-        let world = run_with(phase, verdict).world;
+        let world = deploy_with_verdict(phase, verdict).world;
         assert_eq!((world.deployed_release(), &world.store.deployment), (Some(0), &None));
         assert_eq!(world.lease_record.unwrap().instance, world.store.admitted.unwrap().member.instance);
     }
@@ -50,15 +50,15 @@ fn an_unconfirmed_deployment_is_rolled_back_while_it_is_reversible() {
 #[test]
 fn a_leased_candidate_gets_no_route_until_odin_reports_it_ready() {
     for verdict in [outage(), Verdict::Present(String::new()), Verdict::Disputed(String::new())] {
-        let mut run = run_with(Phase::Leasing, verdict);
-        assert_eq!(run.world.route, Some(run.world.store.admitted.unwrap().member));
-        assert_eq!(run.world.store.incidents[0].condition, Condition::OperatorRequired(candidate(&run).id.clone()));
-        run.world.verdict = Some(Verdict::Ready);
-        run.until(|world| world.deployed_release() == Some(1));
+        let mut sim = deploy_with_verdict(Phase::Leasing, verdict);
+        assert_eq!(sim.world.route, Some(sim.world.store.admitted.unwrap().member));
+        assert_eq!(sim.world.store.incidents[0].condition, Condition::OperatorRequired(candidate(&sim).id.clone()));
+        sim.world.verdict = Some(Verdict::Ready);
+        sim.run_until(|world| world.deployed_release() == Some(1));
     }
 }
 
 #[test]
 fn a_candidate_that_was_reported_ready_is_promoted_during_an_outage() {
-    assert_eq!(run_with(Phase::Routing, outage()).world.deployed_release(), Some(1));
+    assert_eq!(deploy_with_verdict(Phase::Routing, outage()).world.deployed_release(), Some(1));
 }

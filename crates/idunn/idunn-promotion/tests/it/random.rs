@@ -12,11 +12,11 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    pub(super) fn below(&mut self, end: usize) -> usize {
-        usize::try_from(self.next() % end as u64).expect("less than a usize")
+    pub(super) fn below(&mut self, upper_bound: usize) -> usize {
+        usize::try_from(self.next() % upper_bound as u64).expect("less than a usize")
     }
 
-    pub(super) fn one_in(&mut self, times: u64) -> bool {
-        self.next().is_multiple_of(times)
+    pub(super) fn one_in(&mut self, odds: u64) -> bool {
+        self.next().is_multiple_of(odds)
     }
 }

@@ -1,7 +1,7 @@
 //! Simulates the daemon's loop around the state machine, with fault injection.
 
 use crate::random::Random;
-use crate::world::{DriverBug, Memory, World, record_attempt, stop, terms};
+use crate::world::{DaemonMemory, DriverBug, World, operator_stop, record_attempt, terms};
 use idunn_promotion::{
     Condition, Effect, Failure, Kind, Outcome, Product, Reading, Request, Rollout, State, Step, Terms, Wait, Writes,
     next,
@@ -13,11 +13,11 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stats {
     pub(super) deployed: u32,
-    pub(super) flipped: u32,
-    pub(super) failed_before: u32,
-    pub(super) failed_after: u32,
+    pub(super) sites_deployed: u32,
+    pub(super) failed_before_fencing: u32,
+    pub(super) failed_after_fencing: u32,
     pub(super) restarted: u32,
-    pub(super) yielded: u32,
+    pub(super) superseded: u32,
     pub(super) unchanged: u32,
     pub(super) down: u32,
     pub(super) removed: u32,
@@ -29,11 +29,11 @@ pub(super) struct Stats {
 impl Stats {
     pub(super) fn add(&mut self, other: Self) {
         self.deployed += other.deployed;
-        self.flipped += other.flipped;
-        self.failed_before += other.failed_before;
-        self.failed_after += other.failed_after;
+        self.sites_deployed += other.sites_deployed;
+        self.failed_before_fencing += other.failed_before_fencing;
+        self.failed_after_fencing += other.failed_after_fencing;
         self.restarted += other.restarted;
-        self.yielded += other.yielded;
+        self.superseded += other.superseded;
         self.unchanged += other.unchanged;
         self.down += other.down;
         self.removed += other.removed;
@@ -41,20 +41,20 @@ impl Stats {
         self.steps += other.steps;
     }
 
-    fn count(&mut self, old: &State, new: &State) {
+    fn record_outcomes(&mut self, old: &State, new: &State) {
         for (old, new) in [(&old.deployment, &new.deployment), (&old.restart, &new.restart)] {
             let Some(tx) = old.as_ref().filter(|_| new.is_none()) else { continue };
-            let site = tx.sealed.is_some_and(|sealed| sealed.terms.product == Product::Site);
+            let is_static_site = tx.sealed.is_some_and(|sealed| sealed.terms.product == Product::Site);
             let counter = match (&tx.outcome, tx.kind) {
                 (Some(Outcome::Unchanged), _) => &mut self.unchanged,
                 (Some(Outcome::Admitted), Kind::Down) => &mut self.down,
                 (Some(Outcome::Admitted), Kind::Remove) => &mut self.removed,
                 (Some(Outcome::Admitted), Kind::Restart) => &mut self.restarted,
-                (Some(Outcome::Admitted), _) if site => &mut self.flipped,
+                (Some(Outcome::Admitted), _) if is_static_site => &mut self.sites_deployed,
                 (Some(Outcome::Admitted), _) => &mut self.deployed,
-                (Some(Outcome::FailedAfterFencing(Failure::Yielded)), _) => &mut self.yielded,
-                (Some(Outcome::FailedAfterFencing(_)), _) => &mut self.failed_after,
-                _ => &mut self.failed_before,
+                (Some(Outcome::FailedAfterFencing(Failure::Yielded)), _) => &mut self.superseded,
+                (Some(Outcome::FailedAfterFencing(_)), _) => &mut self.failed_after_fencing,
+                _ => &mut self.failed_before_fencing,
             };
             *counter += 1;
         }
@@ -74,25 +74,25 @@ pub(super) enum Fault {
 }
 
 /// One simulation run: the host, the daemon's memory and statistics.
-pub(super) struct Run {
+pub(super) struct Simulation {
     pub(super) world: World,
-    pub(super) memory: Memory,
+    pub(super) memory: DaemonMemory,
     pub(super) random: Random,
     pub(super) stats: Stats,
     /// The event log, if tracing is enabled.
     pub(super) trace: Option<Vec<String>>,
-    commands: u32,
+    submitted_commands: u32,
 }
 
-impl Run {
+impl Simulation {
     pub(super) fn new(seed: u64, bug: DriverBug, trace: bool) -> Self {
         Self {
             world: World::new(bug),
-            memory: Memory::default(),
+            memory: DaemonMemory::default(),
             random: Random(seed),
             stats: Stats::default(),
             trace: trace.then(Vec::new),
-            commands: 0,
+            submitted_commands: 0,
         }
     }
 
@@ -104,8 +104,8 @@ impl Run {
 
     /// Submits an operator command.
     pub(super) fn submit(&mut self, kind: Kind) {
-        self.commands += 1;
-        let id: Name = format!("up-{}", self.commands).parse().unwrap();
+        self.submitted_commands += 1;
+        let id: Name = format!("up-{}", self.submitted_commands).parse().unwrap();
         self.log(|_| format!("operator: {kind:?} {id}"));
         let request = Request { id, kind, by: String::new(), at: self.world.now };
         if let Ok(state) = self.world.store.submit(request, 3) {
@@ -114,7 +114,7 @@ impl Run {
     }
 
     /// Runs one iteration of the daemon's loop and returns its step.
-    pub(super) fn round(
+    pub(super) fn step_once(
         &mut self,
         fault: impl FnOnce(&mut Self, &Step) -> Fault,
         unreliable: bool,
@@ -139,7 +139,7 @@ impl Run {
                         self.stats.hung += u32::from(self.world.check_restart()?);
                     }
                     self.world.check_abort(state)?;
-                    self.stats.count(&self.world.store, state);
+                    self.stats.record_outcomes(&self.world.store, state);
                     self.world.store.clone_from(state);
                 }
                 Step::Do(effect) => self.world.apply(effect, &mut self.memory)?,
@@ -147,7 +147,7 @@ impl Run {
             }
         }
         match (fault, &step) {
-            (Fault::CrashBefore | Fault::CrashAfter, _) => self.memory = Memory::default(),
+            (Fault::CrashBefore | Fault::CrashAfter, _) => self.memory = DaemonMemory::default(),
             (_, Step::Do(effect)) => {
                 let error = matches!(fault, Fault::Fails | Fault::FailsAfterApplying).then(String::new);
                 record_attempt(&mut self.memory, revision, effect, error, self.world.now);
@@ -159,28 +159,28 @@ impl Run {
     }
 
     /// Runs until the daemon is idle, with faults only from `inject`, and checks the final state.
-    pub(super) fn settle(&mut self, mut inject: impl FnMut(&mut Self, &Step) -> Fault) -> Result<(), String> {
+    pub(super) fn run_until_idle(&mut self, mut inject: impl FnMut(&mut Self, &Step) -> Fault) -> Result<(), String> {
         self.log(|_| "settling".to_owned());
         self.world.settling = true;
-        self.world.stop = None;
-        self.world.brake = stop(Reading::Absent);
-        let (mut busy, mut resynced) = (0, false);
+        self.world.deployment_brake = None;
+        self.world.lifecycle_brake = operator_stop(Reading::Absent);
+        let (mut consecutive_effects, mut resynced) = (0, false);
         for _ in 0..3000 {
-            match self.round(&mut inject, false)? {
+            match self.step_once(&mut inject, false)? {
                 Step::Wait(Wait { wake: None, .. }) if resynced => return self.world.check_converged(),
                 // Simulate the daemon's periodic resync.
                 Step::Wait(Wait { wake: None, .. }) => {
                     resynced = true;
                     self.world.advance_clock(Duration::from_secs(60));
                 }
-                Step::Wait(Wait { wake: Some(wake), .. }) => {
-                    busy = 0;
-                    self.world.advance_clock(wake.max(Duration::from_millis(1)));
+                Step::Wait(Wait { wake: Some(delay), .. }) => {
+                    consecutive_effects = 0;
+                    self.world.advance_clock(delay.max(Duration::from_millis(1)));
                 }
-                Step::Write(_) => busy = 0,
-                Step::Do(_) => busy += 1,
+                Step::Write(_) => consecutive_effects = 0,
+                Step::Do(_) => consecutive_effects += 1,
             }
-            if busy > 12 {
+            if consecutive_effects > 12 {
                 return Err("the daemon is busy though nothing changes".to_owned());
             }
             self.simulate_operator();
@@ -189,24 +189,24 @@ impl Run {
     }
 
     /// Runs without faults until `condition` holds.
-    pub(super) fn until(&mut self, condition: impl Fn(&World) -> bool) {
+    pub(super) fn run_until(&mut self, condition: impl Fn(&World) -> bool) {
         for _ in 0..300 {
             if condition(&self.world) {
                 return;
             }
-            if let Step::Wait(Wait { wake: Some(wake), .. }) = self.round(|_, _| Fault::None, false).unwrap() {
-                self.world.advance_clock(wake);
+            if let Step::Wait(Wait { wake: Some(delay), .. }) = self.step_once(|_, _| Fault::None, false).unwrap() {
+                self.world.advance_clock(delay);
             }
         }
         panic!("the condition was never met: {:?}", self.world.store);
     }
 
     fn simulate_operator(&mut self) {
-        let required = self.world.store.incidents.iter().find_map(|incident| match &incident.condition {
+        let stuck_transaction = self.world.store.incidents.iter().find_map(|incident| match &incident.condition {
             Condition::OperatorRequired(id) => Some(id.clone()),
             Condition::ContinuityExhausted | Condition::Unresponsive => None,
         });
-        let Some(id) = required else { return };
+        let Some(id) = stuck_transaction else { return };
         if let Ok(state) = self.world.store.expire(&id, "", Writes::Accept, self.world.now) {
             self.log(|_| "operator: expire".to_owned());
             self.world.store = state;
@@ -218,23 +218,24 @@ impl Run {
 }
 
 /// Runs the random schedule for `seed`.
-pub(super) fn random(seed: u64, bug: DriverBug, trace: bool) -> (Result<Stats, String>, Vec<String>) {
-    let mut run = Run::new(seed, bug, trace);
-    let result = chaos(&mut run).and_then(|()| run.settle(|_, _| Fault::None)).map(|()| run.stats);
-    (result, run.trace.unwrap_or_default())
+pub(super) fn run_random_schedule(seed: u64, bug: DriverBug, trace: bool) -> (Result<Stats, String>, Vec<String>) {
+    let mut sim = Simulation::new(seed, bug, trace);
+    let result =
+        run_random_operations(&mut sim).and_then(|()| sim.run_until_idle(|_, _| Fault::None)).map(|()| sim.stats);
+    (result, sim.trace.unwrap_or_default())
 }
 
-fn chaos(run: &mut Run) -> Result<(), String> {
-    let terms = random_terms(&mut run.random);
-    let rounds = 24 + run.random.below(40);
+fn run_random_operations(sim: &mut Simulation) -> Result<(), String> {
+    let terms = random_terms(&mut sim.random);
+    let rounds = 24 + sim.random.below(40);
     for round in 0..rounds {
-        if round == 0 || run.random.one_in(24) {
-            let changed = if run.random.one_in(8) { random_terms(&mut run.random) } else { terms };
+        if round == 0 || sim.random.one_in(24) {
+            let release_terms = if sim.random.one_in(8) { random_terms(&mut sim.random) } else { terms };
             // Without a new release, the previous one is deployed again.
-            if round == 0 || !run.random.one_in(6) {
-                run.world.add_random_release(&mut run.random, changed);
+            if round == 0 || !sim.random.one_in(6) {
+                sim.world.add_random_release(&mut sim.random, release_terms);
             }
-            let kind = match run.random.below(12) {
+            let kind = match sim.random.below(12) {
                 0 | 1 => Kind::Rollback,
                 2 | 3 => Kind::Down,
                 4 => Kind::Remove,
@@ -242,32 +243,32 @@ fn chaos(run: &mut Run) -> Result<(), String> {
                 6 => Kind::Restart,
                 _ => Kind::Deploy,
             };
-            run.submit(kind);
+            sim.submit(kind);
         }
-        if run.random.one_in(12) {
-            disturb(run);
+        if sim.random.one_in(12) {
+            inject_host_fault(sim);
         }
-        let step = run.round(random_fault, true)?;
-        if let Step::Wait(Wait { wake, .. }) = step {
-            let wake = wake.unwrap_or(Duration::from_secs(1));
-            run.world.advance_clock(if run.random.one_in(4) { wake / 3 } else { wake });
+        let step = sim.step_once(random_fault, true)?;
+        if let Step::Wait(Wait { wake: delay, .. }) = step {
+            let delay = delay.unwrap_or(Duration::from_secs(1));
+            sim.world.advance_clock(if sim.random.one_in(4) { delay / 3 } else { delay });
         }
     }
     Ok(())
 }
 
-fn random_fault(run: &mut Run, step: &Step) -> Fault {
+fn random_fault(sim: &mut Simulation, step: &Step) -> Fault {
     if matches!(step, Step::Wait(_)) {
         return Fault::None;
     }
-    let effect = matches!(step, Step::Do(_));
-    match run.random.below(64) {
+    let is_effect = matches!(step, Step::Do(_));
+    match sim.random.below(64) {
         0 => Fault::CrashBefore,
         1 => Fault::CrashAfter,
-        2 | 3 if effect => Fault::Fails,
-        4 | 5 if effect => Fault::FailsAfterApplying,
+        2 | 3 if is_effect => Fault::Fails,
+        4 | 5 if is_effect => Fault::FailsAfterApplying,
         6 => {
-            cancel_or_expire(run);
+            cancel_or_expire(sim);
             Fault::None
         }
         _ => Fault::None,
@@ -275,38 +276,41 @@ fn random_fault(run: &mut Run, step: &Step) -> Fault {
 }
 
 /// Cancels or expires the transaction in progress.
-fn cancel_or_expire(run: &mut Run) {
-    let Some(id) = run.world.candidate().map(|tx| tx.id.clone()) else { return };
-    let writes = if run.random.one_in(2) { Writes::Accept } else { Writes::Refuse };
-    let (state, now) = (&run.world.store, run.world.now);
+fn cancel_or_expire(sim: &mut Simulation) {
+    let Some(id) = sim.world.candidate().map(|tx| tx.id.clone()) else { return };
+    let writes = if sim.random.one_in(2) { Writes::Accept } else { Writes::Refuse };
+    let (state, now) = (&sim.world.store, sim.world.now);
     if let Ok(state) = state.cancel(&id, "", now).or_else(|_| state.expire(&id, "", writes, now)) {
-        run.log(|_| format!("operator: cancel {id}"));
-        run.world.store = state;
+        sim.log(|_| format!("operator: cancel {id}"));
+        sim.world.store = state;
     }
 }
 
-fn disturb(run: &mut Run) {
-    let event = run.random.below(15);
-    run.log(|_| format!("disturbance {event}"));
+fn inject_host_fault(sim: &mut Simulation) {
+    let event = sim.random.below(15);
+    sim.log(|_| format!("disturbance {event}"));
     match event {
         0..=4 => {
-            let index = run.random.below(3);
-            run.world.kill(index);
+            let index = sim.random.below(3);
+            sim.world.kill(index);
         }
-        5 => run.world.reboot(),
-        6 => run.world.now.unix_millis = run.random.next() >> 20,
-        7 => run.world.stop = Some(stop(Reading::Engaged { by: String::new(), reason: String::new() })),
-        8 => run.world.stop = Some(stop(Reading::Unreadable(String::new()))),
-        9 => run.world.brake = stop(Reading::Unreadable(String::new())),
-        10 => run.world.advance_clock(Duration::from_secs(400)),
-        11 => run.world.stall(),
+        5 => sim.world.reboot(),
+        6 => sim.world.now.unix_millis = sim.random.next() >> 20,
+        7 => {
+            sim.world.deployment_brake =
+                Some(operator_stop(Reading::Engaged { by: String::new(), reason: String::new() }))
+        }
+        8 => sim.world.deployment_brake = Some(operator_stop(Reading::Unreadable(String::new()))),
+        9 => sim.world.lifecycle_brake = operator_stop(Reading::Unreadable(String::new())),
+        10 => sim.world.advance_clock(Duration::from_secs(400)),
+        11 => sim.world.stall_probes(),
         12 | 13 => {
-            let index = run.random.below(2);
-            run.world.hang(index);
+            let index = sim.random.below(2);
+            sim.world.hang(index);
         }
         _ => {
-            run.world.stop = None;
-            run.world.brake = stop(Reading::Clear);
+            sim.world.deployment_brake = None;
+            sim.world.lifecycle_brake = operator_stop(Reading::Clear);
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::random::Random;
 use idunn_promotion::{
-    Answer, Build, Deadlines, Effect, Grant, Health, Membership, Migration, Missing, Observed, Outcome, Owner,
-    Preflight, Presence, Process, Product, Progress, Projected, Reading, Rollout, Sealed, Seen, State, Stop, Terms,
+    Build, Deadlines, Effect, Grant, Health, Membership, Migration, Missing, Observed, Outcome, Owner, Preflight,
+    Presence, ProbeResult, Process, Product, Progress, Projected, Reading, Rollout, Sealed, Seen, State, Stop, Terms,
     Time, Transaction, Tried, Verdict, Via, WriteLease,
 };
 use idunn_runtime::{Digest, Name};
@@ -60,15 +60,15 @@ const BEHAVIORS: [Behavior; 16] = [
 pub(super) enum DriverBug {
     None,
     /// The lease lock is reported free while it is held.
-    Lock,
+    HidesHeldLock,
     /// Every challenge returns the expected response, whatever the process's state.
-    Answers,
+    FakesProbeResults,
     /// The route is reported absent when its backend is not running.
-    Route,
+    HidesStaleRoute,
     /// The migration is always reported as done.
-    State,
+    SkipsMigration,
     /// State is mounted writable from the start.
-    Mount,
+    MountsWritableEarly,
 }
 
 #[derive(Clone, Debug)]
@@ -78,21 +78,21 @@ struct SimProcess {
     behavior: Behavior,
     runs: bool,
     /// The number of ticks that it has run.
-    age: u32,
+    age_ticks: u32,
     /// The lease epoch under which it holds the lock.
-    locked: Option<u64>,
+    lock_epoch: Option<u64>,
     /// The number of journal entries that it has seen.
-    journal: u64,
+    journal_len: u64,
     /// Whether it has reported itself active.
     verified: bool,
     /// Whether it has ever been the route's backend.
-    served: bool,
+    was_routed: bool,
     /// Whether it is hung: still running and holding its lock, but making no progress.
-    hangs: bool,
+    is_hung: bool,
     /// Its state is mounted writable.
     writable: bool,
     /// Its age when it last took the lock; zero if it never did.
-    locked_at: u32,
+    locked_at_age: u32,
 }
 
 /// A release that was, or could be, deployed.
@@ -108,7 +108,7 @@ struct MigratedCopy {
     instance: Digest,
     transaction: Name,
     /// The number of journal entries copied, or the migration error.
-    journal: Result<u64, String>,
+    journal_len: Result<u64, String>,
 }
 
 /// Everything outside the daemon's memory.
@@ -118,18 +118,18 @@ pub(super) struct World {
     pub(super) bug: DriverBug,
     /// If set, admitted releases stop misbehaving, so that the run can converge.
     pub(super) settling: bool,
-    pub(super) stop: Option<Stop>,
-    pub(super) brake: Stop,
+    pub(super) deployment_brake: Option<Stop>,
+    pub(super) lifecycle_brake: Stop,
     /// Unmet dependencies.
     pub(super) missing: Vec<Missing>,
     /// Whether Odin is reachable.
-    pub(super) odin: bool,
+    pub(super) odin_reachable: bool,
     /// The verdict of a managed Odin, if the host has one.
     pub(super) verdict: Option<Verdict>,
     /// Whether all clients have disconnected from the draining process.
     pub(super) clients_disconnected: bool,
     /// All probes time out until this uptime, in milliseconds.
-    slow_until: u64,
+    stalled_until_millis: u64,
     processes: Vec<SimProcess>,
     pub(super) lease_record: Option<Grant>,
     pub(super) route: Option<Membership>,
@@ -137,23 +137,23 @@ pub(super) struct World {
     releases: Vec<Digest>,
     workspaces: Vec<Name>,
     projection: Vec<Projected>,
-    journal: u64,
+    journal_len: u64,
     copies: Vec<MigratedCopy>,
     /// The transactions whose candidates have received traffic.
     routed_transactions: Vec<Name>,
-    known: Vec<Release>,
-    boots: u64,
+    built_releases: Vec<Release>,
+    boot_count: u64,
 }
 
 /// The daemon's in-memory state, which is lost in a crash.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct DaemonMemory {
     pub(super) observed: Observed,
     build: Option<Build>,
 }
 
 /// Creates an operator's stop in the given state.
-pub(super) fn stop(reading: Reading) -> Stop {
+pub(super) fn operator_stop(reading: Reading) -> Stop {
     Stop { owner: Owner::Operator, reading, clear: String::new() }
 }
 
@@ -165,13 +165,13 @@ impl World {
             store: State::new("target".parse().unwrap(), now),
             bug,
             settling: false,
-            stop: None,
-            brake: stop(Reading::Absent),
+            deployment_brake: None,
+            lifecycle_brake: operator_stop(Reading::Absent),
             missing: Vec::new(),
-            odin: true,
+            odin_reachable: true,
             verdict: None,
             clients_disconnected: false,
-            slow_until: 0,
+            stalled_until_millis: 0,
             processes: Vec::new(),
             lease_record: None,
             route: None,
@@ -179,27 +179,27 @@ impl World {
             releases: Vec::new(),
             workspaces: Vec::new(),
             projection: Vec::new(),
-            journal: 0,
+            journal_len: 0,
             copies: Vec::new(),
             routed_transactions: Vec::new(),
-            known: Vec::new(),
-            boots: 0,
+            built_releases: Vec::new(),
+            boot_count: 0,
         }
     }
 
     /// Adds a release that the next build will make.
     pub(super) fn add_release(&mut self, terms: Terms, behavior: Behavior) {
         let mut release = [1; 32];
-        release[..8].copy_from_slice(&(self.known.len() as u64).to_le_bytes());
+        release[..8].copy_from_slice(&(self.built_releases.len() as u64).to_le_bytes());
         let release = Digest::from_bytes(release);
-        self.known.push(Release { sealed: Sealed { release, plan: release, terms }, behavior });
+        self.built_releases.push(Release { sealed: Sealed { release, plan: release, terms }, behavior });
     }
 
     /// Returns the index of the deployed release, in the order added.
     pub(super) fn deployed_release(&self) -> Option<usize> {
         let sealed = self.store.admitted.map(|admitted| admitted.sealed);
-        let shown = sealed.or(self.store.site.map(|site| site.shown))?;
-        self.known.iter().position(|built| built.sealed.release == shown.release)
+        let deployed = sealed.or(self.store.site.map(|site| site.shown))?;
+        self.built_releases.iter().position(|built| built.sealed.release == deployed.release)
     }
 
     pub(super) fn add_random_release(&mut self, random: &mut Random, terms: Terms) {
@@ -207,38 +207,38 @@ impl World {
         self.add_release(terms, behavior);
     }
 
-    pub(super) fn advance_clock(&mut self, time: Duration) {
-        let millis = u64::try_from(time.as_millis()).unwrap();
+    pub(super) fn advance_clock(&mut self, duration: Duration) {
+        let millis = u64::try_from(duration.as_millis()).unwrap();
         self.now.up_millis += millis;
         self.now.unix_millis = self.now.unix_millis.wrapping_add(millis);
     }
 
     pub(super) fn reboot(&mut self) {
-        self.boots += 1;
+        self.boot_count += 1;
         let mut boot = [0; 32];
-        boot[..8].copy_from_slice(&self.boots.to_le_bytes());
+        boot[..8].copy_from_slice(&self.boot_count.to_le_bytes());
         self.now.boot = Digest::from_bytes(boot);
         self.now.up_millis = 20_000;
-        self.slow_until = 0;
+        self.stalled_until_millis = 0;
         self.processes.clear();
     }
 
     /// Stalls all probes for a minute, at most once per boot.
-    pub(super) fn stall(&mut self) {
-        if self.slow_until == 0 {
-            self.slow_until = self.now.up_millis + 60_000;
+    pub(super) fn stall_probes(&mut self) {
+        if self.stalled_until_millis == 0 {
+            self.stalled_until_millis = self.now.up_millis + 60_000;
         }
     }
 
     pub(super) fn hang(&mut self, index: usize) {
         if let Some(process) = self.processes.get_mut(index) {
-            process.hangs = true;
+            process.is_hung = true;
         }
     }
 
     pub(super) fn kill_hung_processes(&mut self) {
-        for process in self.processes.iter_mut().filter(|process| process.hangs) {
-            (process.runs, process.locked) = (false, None);
+        for process in self.processes.iter_mut().filter(|process| process.is_hung) {
+            (process.runs, process.lock_epoch) = (false, None);
         }
     }
 
@@ -246,7 +246,7 @@ impl World {
     pub(super) fn check_restart(&self) -> Result<bool, String> {
         let admitted = self.store.admitted.map(|admitted| admitted.member);
         match self.processes.iter().find(|process| process.runs && Some(process.member) == admitted) {
-            Some(process) if !process.hangs => Err(format!("{:?} is healthy but was restarted", process.member)),
+            Some(process) if !process.is_hung => Err(format!("{:?} is healthy but was restarted", process.member)),
             running => Ok(running.is_some()),
         }
     }
@@ -254,7 +254,7 @@ impl World {
     pub(super) fn kill(&mut self, index: usize) {
         if let Some(process) = self.processes.get_mut(index) {
             process.runs = false;
-            process.locked = None;
+            process.lock_epoch = None;
         }
     }
 
@@ -264,7 +264,7 @@ impl World {
         }
     }
 
-    pub(super) fn runs(&self, instance: Digest) -> bool {
+    pub(super) fn is_running(&self, instance: Digest) -> bool {
         self.processes.iter().any(|process| process.runs && process.member.instance == instance)
     }
 
@@ -272,59 +272,61 @@ impl World {
     pub(super) fn tick(&mut self, random: &mut Random) -> Result<(), String> {
         let admitted = self.store.admitted.map(|admitted| admitted.sealed.release);
         for process in self.processes.iter_mut().filter(|process| process.runs) {
-            process.age += 1;
+            process.age_ticks += 1;
             let healthy = self.settling && admitted == Some(process.release) && process.behavior != Behavior::KeepsLock;
             let behavior = if healthy { Behavior::Good } else { process.behavior };
             let exits = match behavior {
-                Behavior::ExitsImmediately => process.age > 1,
-                Behavior::ExitsWithLease => process.locked.is_some(),
+                Behavior::ExitsImmediately => process.age_ticks > 1,
+                Behavior::ExitsWithLease => process.lock_epoch.is_some(),
                 Behavior::ExitsRandomly => random.one_in(12),
                 _ => false,
             };
             if exits {
                 process.runs = false;
-                process.locked = None;
+                process.lock_epoch = None;
                 continue;
             }
-            if process.hangs {
+            if process.is_hung {
                 continue;
             }
             let lease =
                 self.lease_record.filter(|lease| lease.instance == process.member.instance).map(|lease| lease.epoch);
             if process.behavior == Behavior::WritesEarly
                 && process.writable
-                && process.locked_at == 0
+                && process.locked_at_age == 0
                 && self.store.transactions().any(|tx| tx.instance == process.member.instance && tx.is_reversible())
             {
                 return Err(format!("{:?} wrote while its deployment counted as reversible", process.member));
             }
-            if lease.is_some() && process.locked.is_none() {
-                process.locked_at = process.age;
-                process.locked = lease;
-                process.journal = self.journal;
-                if let Some(transaction) = wants_migration(&self.store, process.release, process.behavior) {
+            if lease.is_some() && process.lock_epoch.is_none() {
+                process.locked_at_age = process.age_ticks;
+                process.lock_epoch = lease;
+                process.journal_len = self.journal_len;
+                if let Some(transaction) = migrating_deployment(&self.store, process.release, process.behavior) {
                     // The copy must be up to date, or already in use by an earlier attempt (`u64::MAX`).
                     match self.copies.iter_mut().find(|copied| copied.transaction == transaction.id) {
-                        Some(MigratedCopy { journal: Ok(copied), .. }) if *copied == self.journal => *copied = u64::MAX,
-                        Some(MigratedCopy { journal: Ok(u64::MAX), .. }) => {}
+                        Some(MigratedCopy { journal_len: Ok(copied), .. }) if *copied == self.journal_len => {
+                            *copied = u64::MAX
+                        }
+                        Some(MigratedCopy { journal_len: Ok(u64::MAX), .. }) => {}
                         copied => return Err(format!("{:?} writes to {copied:?}", process.member)),
                     }
                 }
             } else if lease.is_some() {
-                process.locked = lease;
+                process.lock_epoch = lease;
             } else if process.behavior != Behavior::KeepsLock && random.one_in(2) {
-                process.locked = None;
+                process.lock_epoch = None;
             }
             // The lock holder may still be writing after its lease is revoked.
-            if process.locked.is_some() && random.one_in(2) {
-                if process.journal != self.journal {
+            if process.lock_epoch.is_some() && random.one_in(2) {
+                if process.journal_len != self.journal_len {
                     return Err(format!("an acknowledged write is lost: {:?} did not know of it", process.member));
                 }
-                self.journal += 1;
-                process.journal = self.journal;
+                self.journal_len += 1;
+                process.journal_len = self.journal_len;
             }
         }
-        self.check()
+        self.check_invariants()
     }
 
     /// Checks that an automatic abort cannot lose client writes.
@@ -341,13 +343,14 @@ impl World {
     }
 
     /// Checks the invariants that must always hold.
-    pub(super) fn check(&self) -> Result<(), String> {
-        let mut writers = self.processes.iter().filter(|process| process.locked.is_some());
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        let mut writers = self.processes.iter().filter(|process| process.lock_epoch.is_some());
         if let (Some(one), Some(other)) = (writers.next(), writers.next()) {
             return Err(format!("two processes can write: {:?} and {:?}", one.member, other.member));
         }
-        let served = self.route.and_then(|route| self.processes.iter().find(|p| p.runs && p.member.slot == route.slot));
-        match served {
+        let backend =
+            self.route.and_then(|route| self.processes.iter().find(|p| p.runs && p.member.slot == route.slot));
+        match backend {
             Some(process) if !process.verified => {
                 Err(format!("the stable endpoint routes to {:?}, which is unverified", process.member))
             }
@@ -358,22 +361,22 @@ impl World {
     /// Checks the final state once the daemon is idle.
     pub(super) fn check_converged(&self) -> Result<(), String> {
         let state = &self.store;
-        let all = state.admitted;
-        let admitted = all.filter(|_| state.down.is_none());
+        let last_admitted = state.admitted;
+        let admitted = last_admitted.filter(|_| state.down.is_none());
         let member = admitted.map(|admitted| admitted.member);
         let expect =
             |problem: &str, holds: bool| if holds { Ok(()) } else { Err(format!("after convergence, {problem}")) };
         expect("a command is left", state.queue.is_empty() && state.deployment.is_none() && state.restart.is_none())?;
         expect("an incident is open", state.incidents.is_empty())?;
-        let kept = all.map(|admitted| admitted.member);
-        let others = self.processes.iter().filter(|process| Some(process.member) != kept).count();
-        expect("a process is left over", others == 0)?;
+        let admitted_member = last_admitted.map(|admitted| admitted.member);
+        let leftover_count = self.processes.iter().filter(|process| Some(process.member) != admitted_member).count();
+        expect("a process is left over", leftover_count == 0)?;
         expect(
             "a service is running although it is down",
             member.is_some() || self.processes.iter().all(|process| !process.runs),
         )?;
-        expect("the admitted process does not run", member.is_none_or(|member| self.runs(member.instance)))?;
-        expect("a process hangs", !self.processes.iter().any(|process| process.runs && process.hangs))?;
+        expect("the admitted process does not run", member.is_none_or(|member| self.is_running(member.instance)))?;
+        expect("a process hangs", !self.processes.iter().any(|process| process.runs && process.is_hung))?;
         let route = member.filter(|_| admitted.is_some_and(|admitted| admitted.sealed.terms.routed));
         expect("the route has the wrong backend", self.route == route)?;
         let leased = admitted.is_some_and(|admitted| admitted.sealed.terms.leased);
@@ -390,12 +393,17 @@ impl World {
     }
 
     /// Updates the daemon's observations. If `unreliable`, they may be lost or stale, and processes may advance meanwhile.
-    pub(super) fn observe(&mut self, memory: &mut Memory, random: &mut Random, unreliable: bool) -> Result<(), String> {
+    pub(super) fn observe(
+        &mut self,
+        memory: &mut DaemonMemory,
+        random: &mut Random,
+        unreliable: bool,
+    ) -> Result<(), String> {
         let revision = self.store.revision;
-        let seen = &mut memory.observed;
+        let observed = &mut memory.observed;
         let mut random_bits = if unreliable { random.next() } else { 0 };
         // Each observation is lost with probability 1/8 and stale with probability 1/8.
-        let mut arrives = |lose: &mut dyn FnMut()| {
+        let mut is_delivered = |lose: &mut dyn FnMut()| {
             let (lost, late) = (random_bits & 7 == 1, random_bits & 7 == 2);
             random_bits >>= 3;
             if lost {
@@ -403,66 +411,66 @@ impl World {
             }
             !lost && !late
         };
-        if arrives(&mut || seen.lease = None) {
-            let locked = self.processes.iter().any(|process| process.locked.is_some());
+        if is_delivered(&mut || observed.lease = None) {
+            let is_locked = self.processes.iter().any(|process| process.lock_epoch.is_some());
             let fact = match self.lease_record {
                 Some(lease) => WriteLease::Granted(lease),
-                None if locked && self.bug != DriverBug::Lock => WriteLease::Locked,
+                None if is_locked && self.bug != DriverBug::HidesHeldLock => WriteLease::Locked,
                 None => WriteLease::Free,
             };
-            seen.lease = Some(Seen { revision, fact });
+            observed.lease = Some(Seen { revision, fact });
         }
-        if arrives(&mut || seen.processes = None) {
+        if is_delivered(&mut || observed.processes = None) {
             let process = |process: &SimProcess| Process { instance: process.member.instance, runs: process.runs };
-            refill(&mut seen.processes, revision, self.processes.iter().map(process));
+            set_list_observation(&mut observed.processes, revision, self.processes.iter().map(process));
         }
-        if arrives(&mut || seen.route = None) {
-            let hidden = self.bug == DriverBug::Route
+        if is_delivered(&mut || observed.route = None) {
+            let hidden = self.bug == DriverBug::HidesStaleRoute
                 && !self.route.is_some_and(|route| self.processes.iter().any(|p| p.runs && p.member == route));
-            seen.route = Some(Seen { revision, fact: self.route.filter(|_| !hidden) });
+            observed.route = Some(Seen { revision, fact: self.route.filter(|_| !hidden) });
         }
-        if arrives(&mut || seen.link = None) {
-            seen.link = Some(Seen { revision, fact: self.link });
+        if is_delivered(&mut || observed.link = None) {
+            observed.link = Some(Seen { revision, fact: self.link });
         }
-        if arrives(&mut || seen.releases = None) {
-            refill(&mut seen.releases, revision, self.releases.iter().copied());
+        if is_delivered(&mut || observed.releases = None) {
+            set_list_observation(&mut observed.releases, revision, self.releases.iter().copied());
         }
-        if arrives(&mut || seen.projection = None) {
-            refill(&mut seen.projection, revision, self.projection.iter().copied());
+        if is_delivered(&mut || observed.projection = None) {
+            set_list_observation(&mut observed.projection, revision, self.projection.iter().copied());
         }
-        if arrives(&mut || seen.stops = None) {
-            refill(&mut seen.stops, revision, self.stop.iter().cloned());
+        if is_delivered(&mut || observed.stops = None) {
+            set_list_observation(&mut observed.stops, revision, self.deployment_brake.iter().cloned());
         }
-        if arrives(&mut || seen.lifecycle = None) {
-            seen.lifecycle = Some(Seen { revision, fact: self.brake.clone() });
+        if is_delivered(&mut || observed.lifecycle = None) {
+            observed.lifecycle = Some(Seen { revision, fact: self.lifecycle_brake.clone() });
         }
-        if arrives(&mut || seen.workspaces = None) {
-            refill(&mut seen.workspaces, revision, self.workspaces.iter().cloned());
+        if is_delivered(&mut || observed.workspaces = None) {
+            set_list_observation(&mut observed.workspaces, revision, self.workspaces.iter().cloned());
         }
-        if arrives(&mut || seen.migration = None) {
-            seen.migration = Some(Seen { revision, fact: self.migration() });
-            seen.apart = Some(Seen { revision, fact: self.candidate_migrates() });
+        if is_delivered(&mut || observed.migration = None) {
+            observed.migration = Some(Seen { revision, fact: self.migration() });
+            observed.apart = Some(Seen { revision, fact: self.candidate_migrates() });
         }
-        let left = self.store.draining().filter(|_| self.clients_disconnected);
-        seen.left = left.map(|member| Seen { revision, fact: member.instance });
-        seen.odin = self.verdict.clone().map(|fact| Seen { revision, fact });
-        if self.odin {
-            refill(&mut seen.missing, revision, self.missing.iter().cloned());
+        let drained = self.store.draining().filter(|_| self.clients_disconnected);
+        observed.left = drained.map(|member| Seen { revision, fact: member.instance });
+        observed.odin = self.verdict.clone().map(|fact| Seen { revision, fact });
+        if self.odin_reachable {
+            set_list_observation(&mut observed.missing, revision, self.missing.iter().cloned());
         } else {
-            seen.missing = None;
+            observed.missing = None;
         }
-        match (&mut seen.build, &memory.build) {
-            (Some(seen), Some(build)) => {
-                seen.revision = revision;
-                seen.fact.clone_from(build);
+        match (&mut observed.build, &memory.build) {
+            (Some(observed), Some(build)) => {
+                observed.revision = revision;
+                observed.fact.clone_from(build);
             }
-            (seen, build) => *seen = build.clone().map(|fact| Seen { revision, fact }),
+            (observed, build) => *observed = build.clone().map(|fact| Seen { revision, fact }),
         }
         if let Some(build) = &mut memory.build
             && build.progress == Progress::Running
             && random.one_in(2)
         {
-            let built = self.known.last().filter(|built| built.behavior != Behavior::CannotBeBuilt);
+            let built = self.built_releases.last().filter(|built| built.behavior != Behavior::CannotBeBuilt);
             build.progress = built.map_or(Progress::Failed(String::new()), |built| Progress::Sealed(built.sealed));
         }
         if unreliable && random.one_in(4) { self.tick(random) } else { Ok(()) }
@@ -470,12 +478,15 @@ impl World {
 
     fn candidate_migrates(&self) -> bool {
         let sealed = self.store.deployment.as_ref().and_then(|tx| tx.sealed);
-        let built = self.known.iter().find(|built| sealed.is_some_and(|sealed| sealed.release == built.sealed.release));
-        built.is_some_and(|built| wants_migration(&self.store, built.sealed.release, built.behavior).is_some())
+        let built = self
+            .built_releases
+            .iter()
+            .find(|built| sealed.is_some_and(|sealed| sealed.release == built.sealed.release));
+        built.is_some_and(|built| migrating_deployment(&self.store, built.sealed.release, built.behavior).is_some())
     }
 
     fn migration(&self) -> Migration {
-        let Some(tx) = self.store.deployment.as_ref().filter(|_| self.bug != DriverBug::State) else {
+        let Some(tx) = self.store.deployment.as_ref().filter(|_| self.bug != DriverBug::SkipsMigration) else {
             return Migration::Done;
         };
         if !self.candidate_migrates() {
@@ -483,29 +494,29 @@ impl World {
         }
         match self.copies.iter().find(|copied| copied.instance == tx.instance) {
             None => Migration::Wanted,
-            Some(MigratedCopy { journal: Ok(_), .. }) => Migration::Done,
-            Some(MigratedCopy { journal: Err(why), .. }) => Migration::Failed(why.clone()),
+            Some(MigratedCopy { journal_len: Ok(_), .. }) => Migration::Done,
+            Some(MigratedCopy { journal_len: Err(error), .. }) => Migration::Failed(error.clone()),
         }
     }
 
     /// Migrates the data for a candidate.
     fn migrate(&mut self, instance: Digest) -> Result<(), String> {
-        if let Some(writer) = self.processes.iter().find(|process| process.locked.is_some()) {
+        if let Some(writer) = self.processes.iter().find(|process| process.lock_epoch.is_some()) {
             return Err(format!("two processes can write: a migration and {:?}", writer.member));
         }
         let Some(tx) = self.store.deployment.as_ref().filter(|tx| tx.instance == instance) else { return Ok(()) };
         let fails_migration =
             |process: &&SimProcess| process.member.instance == instance && process.behavior == Behavior::CannotMigrate;
         let failed = self.processes.iter().any(|process| fails_migration(&process));
-        let journal = if failed { Err("migration failed".to_owned()) } else { Ok(self.journal) };
+        let journal_len = if failed { Err("migration failed".to_owned()) } else { Ok(self.journal_len) };
         // Replace the copy of any earlier attempt.
         self.copies.retain(|copied| copied.transaction != tx.id);
-        self.copies.push(MigratedCopy { instance, transaction: tx.id.clone(), journal });
+        self.copies.push(MigratedCopy { instance, transaction: tx.id.clone(), journal_len });
         Ok(())
     }
 
     /// Executes an effect as a driver would.
-    pub(super) fn apply(&mut self, effect: &Effect, memory: &mut Memory) -> Result<(), String> {
+    pub(super) fn apply(&mut self, effect: &Effect, memory: &mut DaemonMemory) -> Result<(), String> {
         let revision = self.store.revision;
         match effect {
             Effect::Build(id) => {
@@ -519,21 +530,29 @@ impl World {
                     self.releases.insert(0, *release);
                 }
             }
-            Effect::Prune(release) => self.releases.retain(|kept| kept != release),
-            Effect::RemoveWorkspace(id) => self.workspaces.retain(|kept| kept != id),
+            Effect::Prune(release) => self.releases.retain(|existing| existing != release),
+            Effect::RemoveWorkspace(id) => self.workspaces.retain(|existing| existing != id),
             Effect::Start { member, release } => self.start(*member, *release)?,
             Effect::Stop(instance) => self.kill_instance(*instance),
             Effect::Remove(instance) => {
                 self.processes.retain(|process| process.runs || process.member.instance != *instance);
             }
             Effect::Challenge { member, via } => {
-                let said = self.probe(*member, *via).ok_or("no response".to_owned());
-                let in_vain = u32::from(said.as_ref().map_or(true, |said| said.health == Health::Failed));
-                let answer = Answer { instance: member.instance, via: *via, asked: self.now, said, in_vain };
+                let response = self.probe(*member, *via).ok_or("no response".to_owned());
+                let failure_count =
+                    u32::from(response.as_ref().map_or(true, |response| response.health == Health::Failed));
+                let answer = ProbeResult {
+                    instance: member.instance,
+                    via: *via,
+                    asked: self.now,
+                    said: response,
+                    in_vain: failure_count,
+                };
                 let answers = &mut memory.observed.answers;
-                let same = |old: &Seen<Answer>| (old.fact.instance, old.fact.via) == (member.instance, *via);
-                let before = answers.iter().position(same).map(|at| answers.swap_remove(at).fact);
-                answers.push(Seen { revision, fact: answer.after(before.as_ref()) });
+                let is_same_probe =
+                    |old: &Seen<ProbeResult>| (old.fact.instance, old.fact.via) == (member.instance, *via);
+                let before = answers.iter().position(is_same_probe).map(|index| answers.swap_remove(index).fact);
+                answers.push(Seen { revision, fact: answer.with_previous_failures(before.as_ref()) });
             }
             Effect::Migrate(instance) => self.migrate(*instance)?,
             Effect::Revoke => self.lease_record = None,
@@ -555,14 +574,14 @@ impl World {
             Effect::Flip(release) => self.link = Some(*release),
             Effect::Publish(projection) => self.projection.clone_from(projection),
         }
-        self.check()
+        self.check_invariants()
     }
 
     fn start(&mut self, member: Membership, release: Digest) -> Result<(), String> {
         if self.processes.iter().any(|process| process.member.instance == member.instance) {
             return Ok(());
         }
-        let built = self.known.iter().find(|built| built.sealed.release == release).unwrap();
+        let built = self.built_releases.iter().find(|built| built.sealed.release == release).unwrap();
         if self.store.down.is_some() && self.store.deployment.is_none() {
             return Err("a process was started although the service is down".to_owned());
         }
@@ -571,7 +590,7 @@ impl World {
         }
         let stops_first = |release| self.terms(release).rollout == Rollout::StopFirst;
         let mut others = self.processes.iter().filter(|process| process.runs);
-        if stops_first(release) && others.any(|process| process.served || stops_first(process.release)) {
+        if stops_first(release) && others.any(|process| process.was_routed || stops_first(process.release)) {
             return Err("a stop-first process overlapped with another".to_owned());
         }
         self.processes.push(SimProcess {
@@ -579,20 +598,20 @@ impl World {
             release,
             behavior: built.behavior,
             runs: true,
-            age: 0,
-            locked: None,
-            journal: 0,
+            age_ticks: 0,
+            lock_epoch: None,
+            journal_len: 0,
             verified: false,
-            served: false,
-            hangs: false,
-            writable: self.bug == DriverBug::Mount,
-            locked_at: 0,
+            was_routed: false,
+            is_hung: false,
+            writable: self.bug == DriverBug::MountsWritableEarly,
+            locked_at_age: 0,
         });
         Ok(())
     }
 
     fn terms(&self, release: Digest) -> Terms {
-        self.known.iter().find(|built| built.sealed.release == release).unwrap().sealed.terms
+        self.built_releases.iter().find(|built| built.sealed.release == release).unwrap().sealed.terms
     }
 
     fn set_route(&mut self, member: Membership) -> Result<(), String> {
@@ -601,12 +620,12 @@ impl World {
             .extend(self.store.deployment.iter().filter(|tx| tx.instance == member.instance).map(|tx| tx.id.clone()));
         let next = self.processes.iter().find(|process| process.runs && process.member == member).map(|p| p.release);
         let exclusive = next.is_some_and(|release| self.terms(release).rollout == Rollout::Fenced);
-        let other = self.processes.iter().find(|other| other.runs && other.served && other.member != member);
+        let other = self.processes.iter().find(|other| other.runs && other.was_routed && other.member != member);
         if let Some(other) = other.filter(|other| exclusive && !self.terms(other.release).leased) {
             return Err(format!("{:?} serves concurrently with {:?}, which cannot be fenced", member, other.member));
         }
         for process in &mut self.processes {
-            process.served |= process.member == member;
+            process.was_routed |= process.member == member;
         }
         Ok(())
     }
@@ -619,34 +638,39 @@ impl World {
         let epoch = self.store.lease.epoch;
         let admitted = self.store.admitted.map(|admitted| admitted.sealed.release);
         let process = self.processes.iter_mut().find(|process| process.runs && process.member.slot == slot)?;
-        if process.member.instance != member.instance || process.hangs || self.now.up_millis < self.slow_until {
+        if process.member.instance != member.instance
+            || process.is_hung
+            || self.now.up_millis < self.stalled_until_millis
+        {
             return None;
         }
-        let built = self.known.iter().find(|built| built.sealed.release == process.release)?;
+        let built = self.built_releases.iter().find(|built| built.sealed.release == process.release)?;
         let terms = built.sealed.terms;
-        let warm = Presence { health: Health::Warming, epoch: process.locked };
-        let ready = !terms.leased || process.locked.is_some();
-        if self.bug == DriverBug::Answers {
+        let warm = Presence { health: Health::Warming, epoch: process.lock_epoch };
+        let ready = !terms.leased || process.lock_epoch.is_some();
+        if self.bug == DriverBug::FakesProbeResults {
             let leased = terms.leased && self.store.lease.holder == Some(member.instance);
             let health = if leased || !terms.leased { Health::Active } else { Health::Warming };
             return Some(Presence { health, epoch: leased.then_some(epoch) });
         }
         let behavior =
             if self.settling && admitted == Some(process.release) { Behavior::Good } else { process.behavior };
-        let said = match behavior {
+        let response = match behavior {
             Behavior::NeverAnswers => return None,
-            Behavior::Supervised if process.age < process.locked_at + 4 => return None,
-            Behavior::Supervised if process.locked_at > 0 && process.locked.is_none() => return None,
+            Behavior::Supervised if process.age_ticks < process.locked_at_age + 4 => return None,
+            Behavior::Supervised if process.locked_at_age > 0 && process.lock_epoch.is_none() => return None,
             Behavior::ReportsFailure => Presence { health: Health::Failed, ..warm },
             Behavior::NeverReady => warm,
-            Behavior::FailsAfterMigration if process.locked.is_some() => Presence { health: Health::Failed, ..warm },
+            Behavior::FailsAfterMigration if process.lock_epoch.is_some() => {
+                Presence { health: Health::Failed, ..warm }
+            }
             Behavior::FailsAfterMigration => warm,
             Behavior::ClaimsReady => Presence { health: Health::Active, epoch: Some(epoch) },
-            _ if ready && process.age > 1 => Presence { health: Health::Active, ..warm },
+            _ if ready && process.age_ticks > 1 => Presence { health: Health::Active, ..warm },
             _ => warm,
         };
-        process.verified |= said.health == Health::Active;
-        Some(said)
+        process.verified |= response.health == Health::Active;
+        Some(response)
     }
 
     /// Returns the deployment in progress, or else the restart.
@@ -656,15 +680,19 @@ impl World {
 }
 
 /// Returns the deployment that must migrate data for `release`. The admitted release needs no migration.
-fn wants_migration(state: &State, release: Digest, behavior: Behavior) -> Option<&Transaction> {
-    let other = state.admitted.is_some_and(|admitted| admitted.sealed.release != release);
-    let expects = matches!(behavior, Behavior::Migrates | Behavior::CannotMigrate | Behavior::FailsAfterMigration);
+fn migrating_deployment(state: &State, release: Digest, behavior: Behavior) -> Option<&Transaction> {
+    let is_new_release = state.admitted.is_some_and(|admitted| admitted.sealed.release != release);
+    let release_migrates =
+        matches!(behavior, Behavior::Migrates | Behavior::CannotMigrate | Behavior::FailsAfterMigration);
     state.deployment.as_ref().filter(|tx| {
-        other && expects && tx.phase.is_forward() && tx.sealed.is_some_and(|sealed| sealed.release == release)
+        is_new_release
+            && release_migrates
+            && tx.phase.is_advancing()
+            && tx.sealed.is_some_and(|sealed| sealed.release == release)
     })
 }
 
-fn refill<T>(fact: &mut Option<Seen<Vec<T>>>, revision: u64, items: impl Iterator<Item = T>) {
+fn set_list_observation<T>(fact: &mut Option<Seen<Vec<T>>>, revision: u64, items: impl Iterator<Item = T>) {
     let seen = fact.get_or_insert_with(|| Seen { revision, fact: Vec::new() });
     seen.revision = revision;
     seen.fact.clear();
@@ -686,11 +714,17 @@ pub(super) fn terms() -> Terms {
 }
 
 /// Records an attempt at an effect.
-pub(super) fn record_attempt(memory: &mut Memory, revision: u64, effect: &Effect, error: Option<String>, last: Time) {
-    let tried = &mut memory.observed.tried;
-    tried.retain(|old| old.revision == revision);
-    match tried.iter_mut().find(|old| old.fact.effect == *effect) {
-        Some(old) => old.fact = Tried { effect: effect.clone(), times: old.fact.times + 1, last, error },
-        None => tried.push(Seen { revision, fact: Tried { effect: effect.clone(), times: 1, last, error } }),
+pub(super) fn record_attempt(
+    memory: &mut DaemonMemory,
+    revision: u64,
+    effect: &Effect,
+    error: Option<String>,
+    now: Time,
+) {
+    let attempts = &mut memory.observed.tried;
+    attempts.retain(|old| old.revision == revision);
+    match attempts.iter_mut().find(|old| old.fact.effect == *effect) {
+        Some(old) => old.fact = Tried { effect: effect.clone(), times: old.fact.times + 1, last: now, error },
+        None => attempts.push(Seen { revision, fact: Tried { effect: effect.clone(), times: 1, last: now, error } }),
     }
 }

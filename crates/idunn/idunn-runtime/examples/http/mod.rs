@@ -51,12 +51,12 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    next: u64,
+    last_connection_id: u64,
     connections: HashMap<u64, TcpStream>,
     /// Set during shutdown: each connection closes after its next response.
     shutting_down: bool,
     /// Set once the accept queue has been drained.
-    closed: bool,
+    listener_closed: bool,
 }
 
 impl Server {
@@ -69,7 +69,7 @@ impl Server {
         let server = Self { address, shared: shared.clone() };
         std::thread::spawn(move || {
             accept(&listener, &shared, &handler);
-            shared.state().closed = true;
+            shared.state().listener_closed = true;
             shared.changed.notify_all();
         });
         Ok(server)
@@ -99,7 +99,7 @@ impl Shared {
     /// Waits for all connections to close, and shuts down those still open at the deadline.
     fn wait_until_idle(&self, deadline: Instant, how: Shutdown) {
         let mut state = self.state();
-        while !(state.closed && state.connections.is_empty()) {
+        while !(state.listener_closed && state.connections.is_empty()) {
             let remaining = deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero() {
                 break;
@@ -112,14 +112,14 @@ impl Shared {
     }
 
     /// Waits until the server is below its connection limit, then registers the connection.
-    fn admit(&self, connection: &TcpStream) -> io::Result<u64> {
+    fn register(&self, connection: &TcpStream) -> io::Result<u64> {
         let handle = connection.try_clone()?;
         let mut state = self.state();
         while state.connections.len() >= MAX_CONNECTIONS {
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        state.next += 1;
-        let id = state.next;
+        state.last_connection_id += 1;
+        let id = state.last_connection_id;
         state.connections.insert(id, handle);
         Ok(id)
     }
@@ -135,7 +135,7 @@ where
         }
         match listener.accept() {
             Ok((connection, _)) => {
-                let Ok(id) = shared.admit(&connection) else { continue };
+                let Ok(id) = shared.register(&connection) else { continue };
                 let (shared, handler) = (shared.clone(), handler.clone());
                 std::thread::spawn(move || {
                     // Client disconnects are expected.
@@ -158,15 +158,15 @@ fn serve_connection(connection: &TcpStream, shared: &Shared, handler: &dyn Fn(&R
     connection.set_write_timeout(Some(IO_TIMEOUT))?;
     let mut input = BufReader::new(connection);
     loop {
-        let (response, close) = match read(&mut input, connection) {
+        let (response, should_close) = match read_request(&mut input, connection) {
             Ok(None) => return Ok(()),
-            Ok(Some((request, close))) => (handler(&request), close),
+            Ok(Some((request, should_close))) => (handler(&request), should_close),
             Err(ReadError::Connection(error)) => return Err(error),
             Err(ReadError::Request(status)) => (Response::text(status, status), true),
         };
-        let close = close || shared.state().shutting_down;
-        write(connection, &response, close)?;
-        if close {
+        let should_close = should_close || shared.state().shutting_down;
+        write_response(connection, &response, should_close)?;
+        if should_close {
             // Drain the input. Closing with unread data sends a reset, which can discard the response.
             connection.shutdown(Shutdown::Write)?;
             connection.set_read_timeout(Some(Duration::from_secs(1)))?;
@@ -189,10 +189,13 @@ impl From<io::Error> for ReadError {
 }
 
 /// Reads the next request. The flag is `true` if the connection should close after the response.
-fn read(input: &mut BufReader<&TcpStream>, mut output: &TcpStream) -> Result<Option<(Request, bool)>, ReadError> {
+fn read_request(
+    input: &mut BufReader<&TcpStream>,
+    mut output: &TcpStream,
+) -> Result<Option<(Request, bool)>, ReadError> {
     const MALFORMED: ReadError = ReadError::Request("400 Bad Request");
     let mut head = input.by_ref().take(MAX_HEAD_BYTES);
-    let mut line = || -> Result<Option<String>, ReadError> {
+    let mut read_line = || -> Result<Option<String>, ReadError> {
         let mut line = Vec::new();
         head.read_until(b'\n', &mut line)?;
         match line.strip_suffix(b"\n") {
@@ -204,20 +207,20 @@ fn read(input: &mut BufReader<&TcpStream>, mut output: &TcpStream) -> Result<Opt
             None => Ok(None),
         }
     };
-    let Some(first) = line()? else { return Ok(None) };
-    let [method, path, version] = first.split(' ').collect::<Vec<_>>()[..] else { return Err(MALFORMED) };
-    let mut close = match version {
+    let Some(request_line) = read_line()? else { return Ok(None) };
+    let [method, path, version] = request_line.split(' ').collect::<Vec<_>>()[..] else { return Err(MALFORMED) };
+    let mut should_close = match version {
         "HTTP/1.1" => false,
         "HTTP/1.0" => true,
         _ => return Err(ReadError::Request("505 HTTP Version Not Supported")),
     };
     let (mut length, mut expects_continue) = (None, false);
     loop {
-        let Some(field) = line()? else { return Ok(None) };
-        if field.is_empty() {
+        let Some(header) = read_line()? else { return Ok(None) };
+        if header.is_empty() {
             break;
         }
-        let (name, value) = field.split_once(':').ok_or(MALFORMED)?;
+        let (name, value) = header.split_once(':').ok_or(MALFORMED)?;
         let value = value.trim();
         match name.to_ascii_lowercase().as_str() {
             "content-length" if length.is_none() && value.bytes().all(|byte| byte.is_ascii_digit()) => {
@@ -225,7 +228,7 @@ fn read(input: &mut BufReader<&TcpStream>, mut output: &TcpStream) -> Result<Opt
             }
             "content-length" => return Err(MALFORMED),
             "transfer-encoding" => return Err(ReadError::Request("411 Length Required")),
-            "connection" => close |= value.split(',').any(|option| option.trim().eq_ignore_ascii_case("close")),
+            "connection" => should_close |= value.split(',').any(|option| option.trim().eq_ignore_ascii_case("close")),
             "expect" => expects_continue = value.eq_ignore_ascii_case("100-continue"),
             _ => {}
         }
@@ -242,18 +245,18 @@ fn read(input: &mut BufReader<&TcpStream>, mut output: &TcpStream) -> Result<Opt
     if (body.len() as u64) < length {
         return Ok(None);
     }
-    Ok(Some((Request { method: method.to_owned(), path: path.to_owned(), body }, close)))
+    Ok(Some((Request { method: method.to_owned(), path: path.to_owned(), body }, should_close)))
 }
 
-fn write(mut connection: &TcpStream, response: &Response, close: bool) -> io::Result<()> {
+fn write_response(mut connection: &TcpStream, response: &Response, should_close: bool) -> io::Result<()> {
     let Response { status, content_type, retry_after_seconds, body } = response;
-    let mut bytes = format!("HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n", body.len());
+    let mut head = format!("HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n", body.len());
     if let Some(seconds) = retry_after_seconds {
-        bytes += &format!("Retry-After: {seconds}\r\n");
+        head += &format!("Retry-After: {seconds}\r\n");
     }
-    if close {
-        bytes += "Connection: close\r\n";
+    if should_close {
+        head += "Connection: close\r\n";
     }
     // Use one write, so that a small response fits in one packet.
-    connection.write_all(&[bytes.as_bytes(), b"\r\n", body].concat())
+    connection.write_all(&[head.as_bytes(), b"\r\n", body].concat())
 }

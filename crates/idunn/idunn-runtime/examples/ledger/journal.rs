@@ -20,7 +20,7 @@ pub(crate) struct Journal {
 struct Index {
     file: Option<File>,
     /// The end offset of each line.
-    ends: Vec<u64>,
+    line_ends: Vec<u64>,
     /// The lease of this process's last write. If the lease has changed, another process may have written since.
     lease: Option<Digest>,
 }
@@ -33,14 +33,16 @@ impl Journal {
 
     /// Returns the number of entries.
     pub(crate) fn count(&self) -> io::Result<usize> {
-        self.caught_up().map(|index| index.ends.len())
+        self.refreshed_index().map(|index| index.line_ends.len())
     }
 
-    /// Entry number `number`, counted from 1, with its newline.
+    /// Reads the entry with this 1-based number, including its newline.
     pub(crate) fn read(&self, number: usize) -> io::Result<Option<String>> {
-        let index = self.caught_up()?;
-        let Some(end) = number.checked_sub(1).and_then(|at| index.ends.get(at)) else { return Ok(None) };
-        let start = number.checked_sub(2).map_or(0, |at| index.ends[at]);
+        let index = self.refreshed_index()?;
+        let Some(end) = number.checked_sub(1).and_then(|line_index| index.line_ends.get(line_index)) else {
+            return Ok(None);
+        };
+        let start = number.checked_sub(2).map_or(0, |line_index| index.line_ends[line_index]);
         let mut line = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
         index.file()?.read_exact_at(&mut line, start)?;
         String::from_utf8(line).map(Some).map_err(io::Error::other)
@@ -58,21 +60,21 @@ impl Journal {
         }
         // Clear the lease until this write succeeds, so that the next write rescans the file after a failure.
         if index.lease.take() != Some(guard.lease()) {
-            index.ends.clear();
-            index.catch_up()?;
+            index.line_ends.clear();
+            index.scan_new_lines()?;
             // Discard any partial last line, which was never acknowledged.
-            file.set_len(index.end())?;
+            file.set_len(index.end_offset())?;
         }
-        let (line, end) = (format!("{line}\n"), index.end());
+        let (line, end) = (format!("{line}\n"), index.end_offset());
         let written = file.write_all_at(line.as_bytes(), end).and_then(|()| file.sync_data());
         if let Err(error) = written {
             // If the truncation also fails, the entry may persist although the client got an error.
             let _ = file.set_len(end);
             return Err(error);
         }
-        index.ends.push(end + line.len() as u64);
+        index.line_ends.push(end + line.len() as u64);
         index.lease = Some(guard.lease());
-        Ok(index.ends.len())
+        Ok(index.line_ends.len())
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
@@ -80,7 +82,7 @@ impl Journal {
     }
 
     /// Updates the index with any new lines, including those written by other processes.
-    fn caught_up(&self) -> io::Result<MutexGuard<'_, Index>> {
+    fn refreshed_index(&self) -> io::Result<MutexGuard<'_, Index>> {
         let mut index = self.index();
         if index.file.is_none() {
             match File::open(&self.path) {
@@ -89,7 +91,7 @@ impl Journal {
                 Err(error) => return Err(error),
             }
         }
-        index.catch_up()?;
+        index.scan_new_lines()?;
         Ok(index)
     }
 }
@@ -99,21 +101,21 @@ impl Index {
         self.file.as_ref().ok_or_else(|| ErrorKind::NotFound.into())
     }
 
-    fn catch_up(&mut self) -> io::Result<()> {
-        let mut at = self.end();
+    fn scan_new_lines(&mut self) -> io::Result<()> {
+        let mut position = self.end_offset();
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
-            let count = self.file()?.read_at(&mut buffer, at)?;
-            if count == 0 {
+            let bytes_read = self.file()?.read_at(&mut buffer, position)?;
+            if bytes_read == 0 {
                 return Ok(());
             }
-            let lines = buffer[..count].iter().enumerate().filter(|(_, byte)| **byte == b'\n');
-            self.ends.extend(lines.map(|(offset, _)| at + offset as u64 + 1));
-            at += count as u64;
+            let lines = buffer[..bytes_read].iter().enumerate().filter(|(_, byte)| **byte == b'\n');
+            self.line_ends.extend(lines.map(|(offset, _)| position + offset as u64 + 1));
+            position += bytes_read as u64;
         }
     }
 
-    fn end(&self) -> u64 {
-        self.ends.last().copied().unwrap_or(0)
+    fn end_offset(&self) -> u64 {
+        self.line_ends.last().copied().unwrap_or(0)
     }
 }

@@ -39,13 +39,13 @@ fn run() -> Result<(), Box<dyn Error>> {
             let address = service.address().ok_or("Idunn gave no address: the recipe must have `route_required`")?;
             (directory, service, address)
         }
-        [directory, "--alone", address] => (directory, Service::alone(), address.parse()?),
+        [directory, "--alone", address] => (directory, Service::standalone(), address.parse()?),
         _ => return Err("usage: ledger <directory> [--alone <IP>:<port>]".into()),
     };
     let journal = Arc::new(Journal::new(Path::new(directory).join("journal")));
-    let (handler_service, entries) = (service.clone(), journal.clone());
+    let (handler_service, handler_journal) = (service.clone(), journal.clone());
     let server =
-        Server::start(TcpListener::bind(address)?, move |request| handle(&handler_service, &entries, request))?;
+        Server::start(TcpListener::bind(address)?, move |request| handle(&handler_service, &handler_journal, request))?;
     println!("ledger listens on {}", server.address());
     std::thread::spawn(move || report_health(&service, &journal));
     termination.wait();
@@ -70,18 +70,18 @@ fn report_health(service: &Service, journal: &Journal) {
 }
 
 fn handle(service: &Service, journal: &Journal, request: &Request) -> Response {
-    let failed = |error| Response::text("500 Internal Server Error", format!("the journal failed: {error}\n"));
+    let internal_error = |error| Response::text("500 Internal Server Error", format!("the journal failed: {error}\n"));
     match (request.method.as_str(), request.path.as_str()) {
         ("POST", "/entries") => append(service, journal, &request.body),
         ("GET", "/entries") => {
-            journal.count().map_or_else(failed, |count| Response::text("200 OK", format!("{count}\n")))
+            journal.count().map_or_else(internal_error, |count| Response::text("200 OK", format!("{count}\n")))
         }
         ("GET", path) if path.starts_with("/entries/") => {
             let number = path["/entries/".len()..].parse().unwrap_or(0);
             match journal.read(number) {
                 Ok(Some(entry)) => Response::text("200 OK", entry),
                 Ok(None) => Response::text("404 Not Found", "there is no such entry\n"),
-                Err(error) => failed(error),
+                Err(error) => internal_error(error),
             }
         }
         ("POST", PATH) => match service.answer(&request.body) {
@@ -99,8 +99,8 @@ fn append(service: &Service, journal: &Journal, body: &[u8]) -> Response {
     let guard = match service.lease().write() {
         Ok(guard) => guard,
         Err(error) => {
-            let refusal = Response::text("503 Service Unavailable", format!("{error}\n"));
-            return Response { retry_after_seconds: Some(1), ..refusal };
+            let unavailable = Response::text("503 Service Unavailable", format!("{error}\n"));
+            return Response { retry_after_seconds: Some(1), ..unavailable };
         }
     };
     match journal.append(&guard, line) {

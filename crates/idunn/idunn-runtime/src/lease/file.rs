@@ -60,9 +60,10 @@ impl LeaseFile {
     pub fn grant(&self, lease: &Lease) -> Result<(), GrantError> {
         let path = || self.file.path().to_owned();
         let snapshot = self.file.read()?;
+        // A snapshot has an owner only if the file exists.
         if snapshot.owner().is_some() {
-            let present = snapshot.get::<Lease>(self.target.as_str()).ok().flatten();
-            return if present.as_ref() == Some(lease) { Ok(()) } else { Err(GrantError::Granted(path())) };
+            let existing = snapshot.get::<Lease>(self.target.as_str()).ok().flatten();
+            return if existing.as_ref() == Some(lease) { Ok(()) } else { Err(GrantError::Granted(path())) };
         }
         let mut change = snapshot.change();
         change.put(self.target.as_str(), lease).expect("a lease can be added to an empty snapshot");

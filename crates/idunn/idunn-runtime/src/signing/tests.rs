@@ -7,12 +7,12 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 #[test]
 fn signature_is_bound_to_role_purpose_and_payload() {
     let key = SigningKey::from_seed(Role::Service, &[7; 32]);
-    let (public, signature) = (key.public_key(), key.sign("purpose", b"payload"));
-    assert!(public.verifies(Role::Service, "purpose", b"payload", &signature));
-    assert!(!public.verifies(Role::Activation, "purpose", b"payload", &signature));
-    assert!(!public.verifies(Role::Service, "purposep", b"ayload", &signature));
-    assert!(!public.verifies(Role::Service, "purpose", b"payload", &signature[1..]));
-    assert_ne!(IdentityId::of(Role::Service, &public), IdentityId::of(Role::Odin, &public));
+    let (public_key, signature) = (key.public_key(), key.sign("purpose", b"payload"));
+    assert!(public_key.verifies(Role::Service, "purpose", b"payload", &signature));
+    assert!(!public_key.verifies(Role::Activation, "purpose", b"payload", &signature));
+    assert!(!public_key.verifies(Role::Service, "purposep", b"ayload", &signature));
+    assert!(!public_key.verifies(Role::Service, "purpose", b"payload", &signature[1..]));
+    assert_ne!(IdentityId::of(Role::Service, &public_key), IdentityId::of(Role::Odin, &public_key));
     assert_eq!(key.id().to_string().parse(), Ok(key.id()));
     assert!(!format!("{key:?}").contains("0707"));
 }
@@ -32,7 +32,7 @@ fn key_file_round_trips_and_is_never_overwritten() {
 #[test]
 fn a_key_that_others_could_read_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let (path, other) = (directory.path().join("key.cc"), directory.path().join("other.cc"));
+    let (path, link) = (directory.path().join("key.cc"), directory.path().join("other.cc"));
     SigningKey::create(&path, Role::Service).unwrap();
     let open_error = |path: &Path| SigningKey::open(path, Role::Service).unwrap_err().to_string();
 
@@ -41,10 +41,10 @@ fn a_key_that_others_could_read_is_refused() {
         open_error(&path).ends_with("others may open it; set its mode to 0600, and replace the key if it was exposed")
     );
     fs::set_permissions(&path, Permissions::from_mode(0o400)).unwrap();
-    fs::hard_link(&path, &other).unwrap();
+    fs::hard_link(&path, &link).unwrap();
     assert!(open_error(&path).ends_with("it has more than one name; remove the other hard links"));
-    fs::remove_file(&other).unwrap();
-    symlink(&path, &other).unwrap();
-    assert!(open_error(&other).starts_with("cannot read"));
+    fs::remove_file(&link).unwrap();
+    symlink(&path, &link).unwrap();
+    assert!(open_error(&link).starts_with("cannot read"));
     assert!(SigningKey::open(&path, Role::Service).is_ok());
 }

@@ -3,7 +3,8 @@
 use crate::samples::{activation_key, anchor, expected, idunn_key, name};
 use idunn_runtime::{
     ACTIVATION_KEY, Activation, BUNDLE, Bundle, CANDIDATE_BIND, Challenge, Digest, Evidence, Expected, Health, Lease,
-    LeaseFile, Limits, PRESENCE_IDENTITY, Presence, Role, Route, SigningKey, WRITE_LEASE, ask, unix_millis,
+    LeaseFile, Limits, PRESENCE_IDENTITY, Presence, Role, Route, SigningKey, WRITE_LEASE, request_presence,
+    unix_millis,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -14,13 +15,13 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use test_support::{ProcessGuard, WAIT_TIMEOUT, eventually_blocking};
 
 /// Returns a loopback address that no other test uses.
-fn address() -> SocketAddr {
+fn unique_address() -> SocketAddr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [_, _, high, low] = std::process::id().to_be_bytes();
     SocketAddr::from(([127, high | 0x80, low, NEXT.fetch_add(1, Ordering::Relaxed)], 18840))
 }
 
-fn program(example: &str) -> PathBuf {
+fn example_path(example: &str) -> PathBuf {
     let program = std::env::current_exe().unwrap().parent().unwrap().with_file_name("examples").join(example);
     assert!(program.exists(), "{} is missing: `cargo build -p idunn-runtime --examples`", program.display());
     program
@@ -35,8 +36,8 @@ struct Instance {
 
 impl Instance {
     /// Starts `command` as Idunn would, with a directory of its own below `root`.
-    fn start(root: &Path, instance: &str, expected: Expected, with: impl FnOnce(&Path) -> Command) -> Self {
-        let address = address();
+    fn start(root: &Path, instance: &str, expected: Expected, build_command: impl FnOnce(&Path) -> Command) -> Self {
+        let address = unique_address();
         let endpoint = format!("http://{address}");
         let route = expected.route.clone().map(|route| Route { candidate_endpoint: endpoint, ..route });
         let expected = Expected { route, ..expected };
@@ -47,25 +48,31 @@ impl Instance {
         bundle.write(&directory).unwrap();
         std::fs::write(directory.join(ACTIVATION_KEY), [2; 32]).unwrap();
         std::fs::write(directory.join(PRESENCE_IDENTITY), std::fs::read(root.join("identity.cc")).unwrap()).unwrap();
-        let mut command = with(&directory);
+        let mut command = build_command(&directory);
         command.env(BUNDLE, &directory).env(CANDIDATE_BIND, address.to_string());
         Self { bundle, address, process: ProcessGuard::spawn(&mut command) }
     }
 
     /// Waits for a valid presence with the given health and lease.
-    fn wait_for_presence(&self, service: &SigningKey, state: Health, lease: Option<Digest>) -> Presence {
+    fn wait_for_presence(&self, service_key: &SigningKey, health: Health, lease: Option<Digest>) -> Presence {
         let Bundle { expected, activation } = &self.bundle;
-        let anchor = idunn_runtime::TrustAnchor { public_key: service.public_key(), signer: service.id(), ..anchor() };
+        let anchor =
+            idunn_runtime::TrustAnchor { public_key: service_key.public_key(), signer: service_key.id(), ..anchor() };
         eventually_blocking("the proof", || {
             let challenge = Challenge::new("test", unix_millis()).unwrap();
-            let presence = ask(&format!("http://{}", self.address), &expected.target, &challenge, WAIT_TIMEOUT);
+            let presence =
+                request_presence(&format!("http://{}", self.address), &expected.target, &challenge, WAIT_TIMEOUT);
             let presence = presence.map_err(|error| format!("{error:?}"))?;
             let now = unix_millis();
             let (challenge, limits) = (Some(&challenge), Limits::default());
             let evidence =
                 Evidence { expected, activation, anchor: &anchor, lease, challenge, after_sequence: 0, now, limits };
-            let against = evidence.against(&presence);
-            if against.is_empty() && presence.state == state { Ok(presence) } else { Err(format!("{against:?}")) }
+            let failed_checks = evidence.failed_checks(&presence);
+            if failed_checks.is_empty() && presence.state == health {
+                Ok(presence)
+            } else {
+                Err(format!("{failed_checks:?}"))
+            }
         })
     }
 
@@ -75,12 +82,12 @@ impl Instance {
 }
 
 /// Creates the service key that all instances share.
-fn provision(root: &Path) -> SigningKey {
+fn create_service_key(root: &Path) -> SigningKey {
     SigningKey::create(&root.join("identity.cc"), Role::Service).unwrap()
 }
 
 /// Sends one request on a new connection. Returns the response's head and body.
-fn http(address: SocketAddr, request: &str, body: &str) -> std::io::Result<(String, String)> {
+fn send_request(address: SocketAddr, request: &str, body: &str) -> std::io::Result<(String, String)> {
     let mut connection = TcpStream::connect(address)?;
     write!(connection, "{request} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
     let mut response = String::new();
@@ -89,11 +96,11 @@ fn http(address: SocketAddr, request: &str, body: &str) -> std::io::Result<(Stri
     Ok((head.to_owned(), body.to_owned()))
 }
 
-fn ledger(root: &Path, lease: &Path, instance: &str, key: &SigningKey) -> Instance {
+fn start_ledger(root: &Path, lease: &Path, instance: &str, key: &SigningKey) -> Instance {
     let state = root.join("state");
     let expected = Expected { signer: key.id(), ..expected() };
     Instance::start(root, instance, expected, |directory| {
-        let mut command = Command::new(program("ledger"));
+        let mut command = Command::new(example_path("ledger"));
         command.arg(state).env(WRITE_LEASE, lease);
         for secret in [ACTIVATION_KEY, PRESENCE_IDENTITY] {
             command.env(secret, directory.join(secret));
@@ -107,17 +114,18 @@ fn a_ledger_changes_its_writer_without_losing_an_acknowledged_entry() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     std::fs::create_dir(root.join("state")).unwrap();
-    let (key, path) = (provision(root), root.join("write-lease.cc"));
-    let idunn = LeaseFile::new(&path, name("ledger"), None);
-    let grant = |to: &Instance, epoch| {
-        let warming = to.wait_for_presence(&key, Health::Warming, None);
-        let lease = Lease::issue(&to.bundle.expected, &to.bundle.activation, &warming, epoch, unix_millis());
-        eventually_blocking("the grant", || idunn.grant(&lease));
-        to.wait_for_presence(&key, Health::Active, Some(lease.digest()));
+    let (key, path) = (create_service_key(root), root.join("write-lease.cc"));
+    let lease_file = LeaseFile::new(&path, name("ledger"), None);
+    let grant = |instance: &Instance, epoch| {
+        let warming = instance.wait_for_presence(&key, Health::Warming, None);
+        let lease =
+            Lease::issue(&instance.bundle.expected, &instance.bundle.activation, &warming, epoch, unix_millis());
+        eventually_blocking("the grant", || lease_file.grant(&lease));
+        instance.wait_for_presence(&key, Health::Active, Some(lease.digest()));
     };
-    let append = |to: &Instance, entry: &str| http(to.address, "POST /entries", entry).unwrap();
+    let append = |instance: &Instance, entry: &str| send_request(instance.address, "POST /entries", entry).unwrap();
 
-    let first = ledger(root, &path, "first", &key);
+    let first = start_ledger(root, &path, "first", &key);
     first.wait_for_presence(&key, Health::Warming, None);
     assert!(append(&first, "too early").0.starts_with("HTTP/1.1 503"));
     grant(&first, 1);
@@ -126,31 +134,31 @@ fn a_ledger_changes_its_writer_without_losing_an_acknowledged_entry() {
     }
 
     // The old instance keeps serving reads while the new one becomes the writer.
-    let second = ledger(root, &path, "second", &key);
+    let second = start_ledger(root, &path, "second", &key);
     second.wait_for_presence(&key, Health::Warming, None);
-    idunn.revoke().unwrap();
+    lease_file.revoke().unwrap();
     let (head, _) = append(&first, "refused");
     assert!(head.starts_with("HTTP/1.1 503") && head.contains("Retry-After: 1"), "{head}");
     grant(&second, 2);
     assert_eq!(append(&second, "entry 21").1, "21\n");
     for instance in [&first, &second] {
-        assert_eq!(http(instance.address, "GET /entries/7", "").unwrap().1, "entry 7\n");
-        assert_eq!(http(instance.address, "GET /entries", "").unwrap().1, "21\n");
+        assert_eq!(send_request(instance.address, "GET /entries/7", "").unwrap().1, "entry 7\n");
+        assert_eq!(send_request(instance.address, "GET /entries", "").unwrap().1, "21\n");
     }
 
     // After a kill that leaves a partial entry, the next instance continues from the last complete one.
     second.signal(Signal::KILL);
-    idunn.revoke().unwrap();
+    lease_file.revoke().unwrap();
     let mut journal = std::fs::OpenOptions::new().append(true).open(root.join("state/journal")).unwrap();
     journal.write_all(b"never acknowl").unwrap();
-    let third = ledger(root, &path, "third", &key);
+    let third = start_ledger(root, &path, "third", &key);
     grant(&third, 3);
     assert_eq!(append(&third, "entry 22").1, "22\n");
-    assert_eq!(http(third.address, "GET /entries/22", "").unwrap().1, "entry 22\n");
-    assert!(http(third.address, "GET /entries/23", "").unwrap().0.starts_with("HTTP/1.1 404"));
+    assert_eq!(send_request(third.address, "GET /entries/22", "").unwrap().1, "entry 22\n");
+    assert!(send_request(third.address, "GET /entries/23", "").unwrap().0.starts_with("HTTP/1.1 404"));
 }
 
-fn greeter(root: &Path, key: &SigningKey) -> Instance {
+fn start_greeter(root: &Path, key: &SigningKey) -> Instance {
     let mut expected = Expected { signer: key.id(), needs_write_lease: false, ..expected() };
     expected.state_generation = None;
     expected.state_contract = None;
@@ -158,7 +166,7 @@ fn greeter(root: &Path, key: &SigningKey) -> Instance {
     let script = r#"exec 3<"$1" 4<"$2"; export LISTEN_PID=$$; exec "$0""#;
     Instance::start(root, "greeter", expected, |directory| {
         let mut command = Command::new("sh");
-        command.args(["-c", script]).arg(program("greeter"));
+        command.args(["-c", script]).arg(example_path("greeter"));
         command.arg(directory.join(ACTIVATION_KEY)).arg(directory.join(PRESENCE_IDENTITY));
         let names = "gamecult-idunn-runtime-activation-key:gamecult-runtime-presence-identity";
         command.env("LISTEN_FDS", "2").env("LISTEN_FDNAMES", names);
@@ -169,8 +177,8 @@ fn greeter(root: &Path, key: &SigningKey) -> Instance {
 #[test]
 fn greeter_shuts_down_gracefully() {
     let root = tempfile::tempdir().unwrap();
-    let key = provision(root.path());
-    let mut greeter = greeter(root.path(), &key);
+    let key = create_service_key(root.path());
+    let mut greeter = start_greeter(root.path(), &key);
     greeter.wait_for_presence(&key, Health::Active, None);
     let address = greeter.address;
     std::thread::scope(|scope| {
@@ -187,15 +195,15 @@ fn greeter_shuts_down_gracefully() {
 
 /// Sends requests until a response has `Connection: close`, and returns their number.
 fn request_until_closed(mut connection: TcpStream) -> usize {
-    let mut answers = BufReader::new(connection.try_clone().unwrap());
+    let mut responses = BufReader::new(connection.try_clone().unwrap());
     for count in 1.. {
         connection.write_all(b"GET / HTTP/1.1\r\nHost: greeter\r\n\r\n").unwrap();
-        let (mut length, mut last) = (0, false);
+        let (mut length, mut is_last) = (0, false);
         loop {
             let mut line = String::new();
-            answers.read_line(&mut line).unwrap();
+            responses.read_line(&mut line).unwrap();
             assert!(!line.is_empty(), "the connection broke off after {count} requests");
-            last |= line == "Connection: close\r\n";
+            is_last |= line == "Connection: close\r\n";
             if let Some(value) = line.strip_prefix("Content-Length: ") {
                 length = value.trim().parse().unwrap();
             }
@@ -204,9 +212,9 @@ fn request_until_closed(mut connection: TcpStream) -> usize {
             }
         }
         let mut body = vec![0; length];
-        answers.read_exact(&mut body).unwrap();
+        responses.read_exact(&mut body).unwrap();
         assert!(body.starts_with(b"Hello"));
-        if last {
+        if is_last {
             return count;
         }
     }
@@ -216,10 +224,10 @@ fn request_until_closed(mut connection: TcpStream) -> usize {
 #[test]
 fn malformed_http_requests_are_rejected() {
     let root = tempfile::tempdir().unwrap();
-    let key = provision(root.path());
-    let greeter = greeter(root.path(), &key);
+    let key = create_service_key(root.path());
+    let greeter = start_greeter(root.path(), &key);
     greeter.wait_for_presence(&key, Health::Active, None);
-    let long = format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(40_000));
+    let oversized = format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(40_000));
     for (request, status) in [
         ("GET /\r\n\r\n", "400"),
         ("GET / HTTP/2\r\n\r\n", "505"),
@@ -227,7 +235,7 @@ fn malformed_http_requests_are_rejected() {
         ("POST / HTTP/1.1\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n", "400"),
         ("POST / HTTP/1.1\r\nContent-Length: 99999999\r\n\r\n", "413"),
         ("POST /cultnet/snapshot HTTP/1.0\r\nContent-Length: 1\r\n\r\n\u{1}", "400"),
-        (&long, "431"),
+        (&oversized, "431"),
         ("GET / HTTP/1.1\r\n\r\nGET /x HTTP/1.0\r\n\r\n", "200"),
     ] {
         let mut connection = TcpStream::connect(greeter.address).unwrap();

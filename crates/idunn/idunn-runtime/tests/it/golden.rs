@@ -4,7 +4,7 @@ use crate::samples;
 use cultcache::Record;
 use std::fmt::Debug;
 
-fn golden<R: Record + PartialEq + Debug>(name: &str, record: &R) {
+fn assert_matches_golden<R: Record + PartialEq + Debug>(name: &str, record: &R) {
     let path = format!("{}/tests/golden/{name}.msgpack", env!("CARGO_MANIFEST_DIR"));
     let bytes = std::fs::read(path).unwrap();
     assert_eq!(cultcache::decode::<R>(&bytes).unwrap(), *record, "{name}");
@@ -13,9 +13,9 @@ fn golden<R: Record + PartialEq + Debug>(name: &str, record: &R) {
 
 #[test]
 fn records_match_the_golden_files() {
-    golden("expected", &samples::expected());
-    golden("activation", &samples::activation());
-    golden("presence", &samples::presence());
-    golden("lease", &samples::lease());
-    golden("trust_anchor", &samples::anchor());
+    assert_matches_golden("expected", &samples::expected());
+    assert_matches_golden("activation", &samples::activation());
+    assert_matches_golden("presence", &samples::presence());
+    assert_matches_golden("lease", &samples::lease());
+    assert_matches_golden("trust_anchor", &samples::anchor());
 }

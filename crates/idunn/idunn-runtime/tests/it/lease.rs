@@ -10,14 +10,14 @@ use test_support::{WAIT_TIMEOUT, eventually_blocking};
 struct Target {
     _directory: tempfile::TempDir,
     path: PathBuf,
-    idunn: LeaseFile,
+    lease_file: LeaseFile,
 }
 
 fn target() -> Target {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("write-lease.cc");
-    let idunn = LeaseFile::new(&path, name("ledger"), None);
-    Target { _directory: directory, path, idunn }
+    let lease_file = LeaseFile::new(&path, name("ledger"), None);
+    Target { _directory: directory, path, lease_file }
 }
 
 impl Target {
@@ -35,12 +35,12 @@ fn a_candidate_cannot_write_before_its_process_bound_lease() {
     let target = target();
     let candidate = target.start("candidate");
     assert!(candidate.write().unwrap_err().to_string().contains("no lease is granted"));
-    target.idunn.grant(&lease_of("incumbent", 1)).unwrap();
+    target.lease_file.grant(&lease_of("incumbent", 1)).unwrap();
     assert!(candidate.write().unwrap_err().to_string().contains("another instance"));
     assert_eq!(candidate.current(), None);
-    target.idunn.revoke().unwrap();
+    target.lease_file.revoke().unwrap();
     let lease = lease_of("candidate", 2);
-    target.idunn.grant(&lease).unwrap();
+    target.lease_file.grant(&lease).unwrap();
     assert_eq!(candidate.changed(None, WAIT_TIMEOUT), Some(lease.digest()));
     assert_eq!(candidate.write().unwrap().lease(), lease.digest());
 }
@@ -50,13 +50,13 @@ fn the_old_process_rejects_writes_immediately_after_revocation() {
     let target = target();
     let incumbent = target.start("incumbent");
     for epoch in 1..50 {
-        target.idunn.grant(&lease_of("incumbent", epoch)).unwrap();
+        target.lease_file.grant(&lease_of("incumbent", epoch)).unwrap();
         assert!(incumbent.changed(None, WAIT_TIMEOUT).is_some());
         drop(incumbent.write().unwrap());
-        target.idunn.revoke().unwrap();
+        target.lease_file.revoke().unwrap();
         let error = incumbent.write().unwrap_err().to_string();
         assert!(error.starts_with("this process may not write now") && error.ends_with("try again"), "{error}");
-        eventually_blocking("the lock", || if target.idunn.is_free().unwrap() { Ok(()) } else { Err("held") });
+        eventually_blocking("the lock", || if target.lease_file.is_free().unwrap() { Ok(()) } else { Err("held") });
     }
 }
 
@@ -64,46 +64,46 @@ fn the_old_process_rejects_writes_immediately_after_revocation() {
 fn revoked_lease_is_released_when_the_last_write_finishes() {
     let target = target();
     let incumbent = target.start("incumbent");
-    target.idunn.grant(&lease_of("incumbent", 1)).unwrap();
+    target.lease_file.grant(&lease_of("incumbent", 1)).unwrap();
     incumbent.changed(None, WAIT_TIMEOUT).unwrap();
     let writes = [incumbent.write().unwrap(), incumbent.write().unwrap()];
-    assert!(!target.idunn.is_free().unwrap());
-    target.idunn.revoke().unwrap();
+    assert!(!target.lease_file.is_free().unwrap());
+    target.lease_file.revoke().unwrap();
     assert_eq!(incumbent.changed(Some(lease_of("incumbent", 1).digest()), WAIT_TIMEOUT), None);
     assert!(incumbent.write().unwrap_err().to_string().contains("revoked"), "no new write begins");
     let next = lease_of("candidate", 2);
     for write in writes {
-        assert!(!target.idunn.is_free().unwrap());
-        assert!(matches!(target.idunn.grant(&next), Err(GrantError::StillHeld(_))));
+        assert!(!target.lease_file.is_free().unwrap());
+        assert!(matches!(target.lease_file.grant(&next), Err(GrantError::StillHeld(_))));
         drop(write);
     }
-    assert!(target.idunn.is_free().unwrap());
-    target.idunn.grant(&next).unwrap();
+    assert!(target.lease_file.is_free().unwrap());
+    target.lease_file.grant(&next).unwrap();
 }
 
 #[test]
 fn idle_holder_releases_a_revoked_lease() {
     let target = target();
     let incumbent = target.start("incumbent");
-    target.idunn.grant(&lease_of("incumbent", 1)).unwrap();
-    eventually_blocking("the lease", || if target.idunn.is_free().unwrap() { Err("not taken") } else { Ok(()) });
-    target.idunn.revoke().unwrap();
-    eventually_blocking("the lock", || if target.idunn.is_free().unwrap() { Ok(()) } else { Err("held") });
+    target.lease_file.grant(&lease_of("incumbent", 1)).unwrap();
+    eventually_blocking("the lease", || if target.lease_file.is_free().unwrap() { Err("not taken") } else { Ok(()) });
+    target.lease_file.revoke().unwrap();
+    eventually_blocking("the lock", || if target.lease_file.is_free().unwrap() { Ok(()) } else { Err("held") });
     drop(incumbent);
 }
 
 #[test]
 fn grant_is_idempotent_and_exclusive() {
     let target = target();
-    target.idunn.grant(&lease()).unwrap();
-    target.idunn.grant(&lease()).unwrap();
-    assert_eq!(target.idunn.current().unwrap(), Some(lease()));
-    let error = target.idunn.grant(&lease_of("other", 2)).unwrap_err();
+    target.lease_file.grant(&lease()).unwrap();
+    target.lease_file.grant(&lease()).unwrap();
+    assert_eq!(target.lease_file.current().unwrap(), Some(lease()));
+    let error = target.lease_file.grant(&lease_of("other", 2)).unwrap_err();
     assert!(matches!(error, GrantError::Granted(_)));
-    target.idunn.revoke().unwrap();
-    target.idunn.revoke().unwrap();
-    assert_eq!(target.idunn.current().unwrap(), None);
-    assert!(target.idunn.is_free().unwrap());
+    target.lease_file.revoke().unwrap();
+    target.lease_file.revoke().unwrap();
+    assert_eq!(target.lease_file.current().unwrap(), None);
+    assert!(target.lease_file.is_free().unwrap());
 }
 
 #[test]
@@ -112,9 +112,9 @@ fn corrupt_record_blocks_writes_and_can_be_revoked() {
     let incumbent = target.start("incumbent");
     std::fs::write(&target.path, b"damage").unwrap();
     assert!(incumbent.write().unwrap_err().to_string().contains("cannot be parsed"));
-    assert!(matches!(target.idunn.grant(&lease_of("incumbent", 1)), Err(GrantError::Read(_))));
-    target.idunn.revoke().unwrap();
-    target.idunn.grant(&lease_of("incumbent", 1)).unwrap();
+    assert!(matches!(target.lease_file.grant(&lease_of("incumbent", 1)), Err(GrantError::Read(_))));
+    target.lease_file.revoke().unwrap();
+    target.lease_file.grant(&lease_of("incumbent", 1)).unwrap();
 }
 
 /// Two instances write as fast as they can while the lease goes back and forth.
@@ -123,22 +123,22 @@ fn two_instances_never_write_at_the_same_time() {
     const TRANSFERS: u64 = 150;
     let target = target();
     let instances = ["one", "other"].map(|instance| (instance, target.start(instance)));
-    let (writers, done) = ([AtomicU64::new(0), AtomicU64::new(0)], AtomicBool::new(false));
+    let (active_writers, done) = ([AtomicU64::new(0), AtomicU64::new(0)], AtomicBool::new(false));
     let writes = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for thread in 0..4 {
-            let own = thread % 2;
-            let (lease, writers, done, writes) = (&instances[own].1, &writers, &done, &writes);
+            let instance_index = thread % 2;
+            let (lease, active_writers, done, writes) = (&instances[instance_index].1, &active_writers, &done, &writes);
             scope.spawn(move || {
                 while !done.load(Ordering::SeqCst) {
                     let Ok(guard) = lease.write() else {
                         std::thread::yield_now();
                         continue;
                     };
-                    writers[own].fetch_add(1, Ordering::SeqCst);
+                    active_writers[instance_index].fetch_add(1, Ordering::SeqCst);
                     std::thread::yield_now();
-                    assert_eq!(writers[1 - own].load(Ordering::SeqCst), 0, "the other writes too");
-                    writers[own].fetch_sub(1, Ordering::SeqCst);
+                    assert_eq!(active_writers[1 - instance_index].load(Ordering::SeqCst), 0, "the other writes too");
+                    active_writers[instance_index].fetch_sub(1, Ordering::SeqCst);
                     writes.fetch_add(1, Ordering::SeqCst);
                     drop(guard);
                 }
@@ -147,14 +147,13 @@ fn two_instances_never_write_at_the_same_time() {
         // Stop the writers even if this thread panics.
         let _stop = StopOnDrop(&done);
         for epoch in 1..=TRANSFERS {
-            let before = writes.load(Ordering::SeqCst);
+            let writes_before = writes.load(Ordering::SeqCst);
             let next = lease_of(instances[usize::from(epoch % 2 == 0)].0, epoch);
-            eventually_blocking("the grant", || target.idunn.grant(&next));
-            eventually_blocking(
-                "a write",
-                || if writes.load(Ordering::SeqCst) > before { Ok(()) } else { Err("none") },
-            );
-            target.idunn.revoke().unwrap();
+            eventually_blocking("the grant", || target.lease_file.grant(&next));
+            eventually_blocking("a write", || {
+                if writes.load(Ordering::SeqCst) > writes_before { Ok(()) } else { Err("none") }
+            });
+            target.lease_file.revoke().unwrap();
         }
     });
 }
@@ -169,9 +168,9 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn without_idunn_a_service_may_always_write() {
-    let service = Service::alone();
-    let alone = service.lease().write().unwrap().lease();
-    assert_eq!(service.lease().current(), Some(alone));
-    assert_eq!(service.lease().changed(Some(alone), Duration::from_millis(1)), Some(alone));
-    assert_ne!(alone, Digest::of(""));
+    let service = Service::standalone();
+    let lease_digest = service.lease().write().unwrap().lease();
+    assert_eq!(service.lease().current(), Some(lease_digest));
+    assert_eq!(service.lease().changed(Some(lease_digest), Duration::from_millis(1)), Some(lease_digest));
+    assert_ne!(lease_digest, Digest::of(""));
 }

@@ -1,8 +1,8 @@
-//! Tests of presence verification.
+//! Tests of verifying a presence, the signed statement of a service's identity and health.
 
 use crate::samples::{
-    NONCE, TIME, activate, activation, activation_key, anchor, expected, idunn_key, name, presence, service_key,
-    unsigned_presence,
+    BASE_TIME_MILLIS, NONCE, activate, activation, activation_key, anchor, expected, idunn_key, name, presence,
+    service_key, unsigned_presence,
 };
 use idunn_runtime::{
     Activation, Challenge, Digest, Evidence, Expected, Limits, Presence, Role, SigningKey, TrustAnchor,
@@ -25,16 +25,16 @@ impl Default for Case {
             expected: expected(),
             activation: activation(),
             anchor: anchor(),
-            challenge: Challenge { nonce: NONCE.to_owned(), asked_at: TIME + 900 },
+            challenge: Challenge { nonce: NONCE.to_owned(), asked_at: BASE_TIME_MILLIS + 900 },
             lease: None,
             after_sequence: 0,
-            now: TIME + 1500,
+            now: BASE_TIME_MILLIS + 1500,
         }
     }
 }
 
 impl Case {
-    fn codes(&self, presence: &Presence) -> Vec<String> {
+    fn failed_checks(&self, presence: &Presence) -> Vec<String> {
         let evidence = Evidence {
             expected: &self.expected,
             activation: &self.activation,
@@ -45,13 +45,13 @@ impl Case {
             now: self.now,
             limits: Limits { age: Duration::from_secs(30), skew: Duration::from_secs(2) },
         };
-        evidence.against(presence).into_iter().map(|disagreement| disagreement.code).collect()
+        evidence.failed_checks(presence).into_iter().map(|disagreement| disagreement.code).collect()
     }
 }
 
 #[test]
 fn valid_presence_is_accepted() {
-    assert_eq!(Case::default().codes(&presence()), [""; 0]);
+    assert_eq!(Case::default().failed_checks(&presence()), [""; 0]);
 }
 
 #[test]
@@ -79,75 +79,83 @@ fn every_field_is_checked() {
     for (code, mutate) in mutations {
         let mut signed = unsigned_presence();
         mutate(&mut signed);
-        assert_eq!(Case::default().codes(&signed.signed(&service_key(), &activation_key())), [code]);
+        assert_eq!(Case::default().failed_checks(&signed.signed(&service_key(), &activation_key())), [code]);
         let mut forged = presence();
         mutate(&mut forged);
-        assert_eq!(Case::default().codes(&forged), codes_of_a_forgery(code), "changed after it was signed");
+        assert_eq!(
+            Case::default().failed_checks(&forged),
+            failed_checks_of_forgery(code),
+            "changed after it was signed"
+        );
     }
 }
 
 /// Returns the expected codes in check order: identity, then signatures, then the challenge and capabilities.
-fn codes_of_a_forgery(code: &str) -> Vec<&str> {
-    let broken = ["signature", "activation-signature"];
+fn failed_checks_of_forgery(code: &str) -> Vec<&str> {
+    let signature_checks = ["signature", "activation-signature"];
     if code.starts_with("expected-capability") || code == "challenge" {
-        [&broken[..], &[code]].concat()
+        [&signature_checks[..], &[code]].concat()
     } else {
-        [&[code], &broken[..]].concat()
+        [&[code], &signature_checks[..]].concat()
     }
 }
 
 #[test]
 fn both_keys_must_have_signed() {
     let unknown_key = |role| SigningKey::from_seed(role, &[9; 32]);
-    let one = unsigned_presence().signed(&unknown_key(Role::Service), &activation_key());
-    assert_eq!(Case::default().codes(&one), ["signature"]);
-    let other = unsigned_presence().signed(&service_key(), &unknown_key(Role::Activation));
-    assert_eq!(Case::default().codes(&other), ["activation-signature"]);
+    let wrong_service_key = unsigned_presence().signed(&unknown_key(Role::Service), &activation_key());
+    assert_eq!(Case::default().failed_checks(&wrong_service_key), ["signature"]);
+    let wrong_activation_key = unsigned_presence().signed(&service_key(), &unknown_key(Role::Activation));
+    assert_eq!(Case::default().failed_checks(&wrong_activation_key), ["activation-signature"]);
     // A signature made with the same seed in another role is invalid.
-    let role = unsigned_presence().signed(&SigningKey::from_seed(Role::Odin, &[1; 32]), &activation_key());
-    assert_eq!(Case::default().codes(&role), ["signature"]);
-    assert_eq!(Case::default().codes(&unsigned_presence()), ["signature", "activation-signature"]);
+    let wrong_role = unsigned_presence().signed(&SigningKey::from_seed(Role::Odin, &[1; 32]), &activation_key());
+    assert_eq!(Case::default().failed_checks(&wrong_role), ["signature"]);
+    assert_eq!(Case::default().failed_checks(&unsigned_presence()), ["signature", "activation-signature"]);
 }
 
 #[test]
 fn a_prior_runtime_instance_cannot_replay_its_presence_after_a_restart() {
     let restarted = Case { activation: activate(&expected(), "second"), ..Case::default() };
-    assert_eq!(restarted.codes(&presence()), ["activation", "instance-id"]);
+    assert_eq!(restarted.failed_checks(&presence()), ["activation", "instance-id"]);
 }
 
 #[test]
 fn replayed_and_stale_presences_are_rejected() {
-    let codes = |case: Case| case.codes(&presence());
-    assert_eq!(codes(Case { after_sequence: 1, ..Case::default() }), ["sequence"]);
-    assert_eq!(codes(Case { now: TIME + 31_000, ..Case::default() }), [""; 0]);
-    assert_eq!(codes(Case { now: TIME + 31_001, ..Case::default() }), ["observed-at"]);
-    assert_eq!(codes(Case { now: TIME - 1001, ..Case::default() }), ["observed-at"]);
-    let later = Challenge { nonce: NONCE.to_owned(), asked_at: TIME + 1001 };
-    assert_eq!(codes(Case { challenge: later, ..Case::default() }), ["observed-at"]);
-    let (one, other) = (Challenge::new("route", TIME).unwrap(), Challenge::new("route", TIME).unwrap());
+    let failed_checks = |case: Case| case.failed_checks(&presence());
+    assert_eq!(failed_checks(Case { after_sequence: 1, ..Case::default() }), ["sequence"]);
+    assert_eq!(failed_checks(Case { now: BASE_TIME_MILLIS + 31_000, ..Case::default() }), [""; 0]);
+    assert_eq!(failed_checks(Case { now: BASE_TIME_MILLIS + 31_001, ..Case::default() }), ["observed-at"]);
+    assert_eq!(failed_checks(Case { now: BASE_TIME_MILLIS - 1001, ..Case::default() }), ["observed-at"]);
+    let later = Challenge { nonce: NONCE.to_owned(), asked_at: BASE_TIME_MILLIS + 1001 };
+    assert_eq!(failed_checks(Case { challenge: later, ..Case::default() }), ["observed-at"]);
+    let (one, other) =
+        (Challenge::new("route", BASE_TIME_MILLIS).unwrap(), Challenge::new("route", BASE_TIME_MILLIS).unwrap());
     assert_ne!(one.nonce, other.nonce);
-    assert_eq!(codes(Case { challenge: one, ..Case::default() }), ["challenge"]);
+    assert_eq!(failed_checks(Case { challenge: one, ..Case::default() }), ["challenge"]);
 }
 
 #[test]
 fn a_lease_must_be_exactly_the_one_that_was_granted() {
-    let mut writing = unsigned_presence();
-    writing.lease = Some(Digest::of("lease"));
-    let writing = writing.signed(&service_key(), &activation_key());
-    assert_eq!(Case { lease: Some(Digest::of("lease")), ..Case::default() }.codes(&writing), [""; 0]);
-    assert_eq!(Case { lease: Some(Digest::of("next")), ..Case::default() }.codes(&writing), ["projected-write-lease"]);
+    let mut with_lease = unsigned_presence();
+    with_lease.lease = Some(Digest::of("lease"));
+    let with_lease = with_lease.signed(&service_key(), &activation_key());
+    assert_eq!(Case { lease: Some(Digest::of("lease")), ..Case::default() }.failed_checks(&with_lease), [""; 0]);
     assert_eq!(
-        Case { lease: Some(Digest::of("lease")), ..Case::default() }.codes(&presence()),
+        Case { lease: Some(Digest::of("next")), ..Case::default() }.failed_checks(&with_lease),
+        ["projected-write-lease"]
+    );
+    assert_eq!(
+        Case { lease: Some(Digest::of("lease")), ..Case::default() }.failed_checks(&presence()),
         ["projected-write-lease"]
     );
 }
 
 #[test]
 fn expired_or_foreign_trust_anchor_is_rejected() {
-    let expired = TrustAnchor { expires_at: Some(TIME + 1500), ..anchor() };
-    assert_eq!(Case { anchor: expired, ..Case::default() }.codes(&presence()), ["trust-anchor"]);
+    let expired = TrustAnchor { expires_at: Some(BASE_TIME_MILLIS + 1500), ..anchor() };
+    assert_eq!(Case { anchor: expired, ..Case::default() }.failed_checks(&presence()), ["trust-anchor"]);
     let foreign = TrustAnchor { service: name("other"), ..anchor() };
-    assert_eq!(Case { anchor: foreign, ..Case::default() }.codes(&presence()), ["trust-anchor"]);
+    assert_eq!(Case { anchor: foreign, ..Case::default() }.failed_checks(&presence()), ["trust-anchor"]);
 }
 
 #[test]
@@ -155,6 +163,6 @@ fn activation_must_be_signed_by_idunn() {
     let activation = activation();
     assert!(activation.is_issued_by(&idunn_key().public_key()));
     assert!(!activation.is_issued_by(&service_key().public_key()));
-    let moved = Activation { instance: Digest::of("other"), ..activation };
-    assert!(!moved.is_issued_by(&idunn_key().public_key()));
+    let tampered = Activation { instance: Digest::of("other"), ..activation };
+    assert!(!tampered.is_issued_by(&idunn_key().public_key()));
 }

@@ -6,7 +6,7 @@ use idunn_runtime::{
 };
 use std::path::Path;
 
-pub(crate) const TIME: u64 = 1_767_323_045_678;
+pub(crate) const BASE_TIME_MILLIS: u64 = 1_767_323_045_678;
 pub(crate) const NONCE: &str = "warming:5f1c8a0e";
 
 pub(crate) fn name(name: &str) -> Name {
@@ -75,11 +75,11 @@ pub(crate) fn activation() -> Activation {
 }
 
 pub(crate) fn activate(expected: &Expected, instance: &str) -> Activation {
-    Activation::issue(expected, Digest::of(instance), activation_key().public_key(), TIME, &idunn_key())
+    Activation::issue(expected, Digest::of(instance), activation_key().public_key(), BASE_TIME_MILLIS, &idunn_key())
 }
 
 pub(crate) fn anchor() -> TrustAnchor {
-    TrustAnchor::for_presence(name("ledger"), name("ledger-host-a"), service_key().public_key(), TIME)
+    TrustAnchor::for_presence(name("ledger"), name("ledger-host-a"), service_key().public_key(), BASE_TIME_MILLIS)
 }
 
 pub(crate) fn unsigned_presence() -> Presence {
@@ -103,7 +103,7 @@ pub(crate) fn unsigned_presence() -> Presence {
         lease: None,
         signer: service_key().id(),
         sequence: 1,
-        observed_at: TIME + 1000,
+        observed_at: BASE_TIME_MILLIS + 1000,
         algorithm: Algorithm::Ed25519,
         signature: vec![],
         activation_signer: activation.signer,
@@ -116,7 +116,7 @@ pub(crate) fn presence() -> Presence {
 }
 
 pub(crate) fn lease() -> Lease {
-    Lease::issue(&expected(), &activation(), &presence(), 1, TIME + 2000)
+    Lease::issue(&expected(), &activation(), &presence(), 1, BASE_TIME_MILLIS + 2000)
 }
 
 /// Returns the startup configuration of an instance whose lease record is at `lease`.

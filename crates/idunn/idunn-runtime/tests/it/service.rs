@@ -1,9 +1,9 @@
-//! Tests of presence requests over each transport.
+//! Tests of requesting a service's presence (its signed status) over each transport.
 
 use crate::samples::{activate, activation_key, anchor, handover, lease, name, service_key};
 use idunn_runtime::{
     AnswerError, AskError, Bundle, Challenge, Evidence, Expected, Handover, HandoverError, Health, LeaseFile, Limits,
-    RequestError, Service, ServiceError, ask, ask_over, presence_of, request, unix_millis,
+    RequestError, Service, ServiceError, parse_response, request, request_presence, request_presence_over, unix_millis,
 };
 use std::io::Write;
 use std::net::{TcpListener, UdpSocket};
@@ -25,8 +25,8 @@ fn presence_verifies_and_reports_health() {
     for (health, detail) in [(Health::Warming, ""), (Health::Active, "7 entries"), (Health::Failed, "no disk")] {
         service.report(health, detail);
         let challenge = Challenge::new("warming", unix_millis()).unwrap();
-        let answer = service.answer(&request(&challenge.nonce, &ledger)).unwrap();
-        let presence = presence_of(&ledger, &challenge.nonce, &answer).unwrap();
+        let response = service.answer(&request(&challenge.nonce, &ledger)).unwrap();
+        let presence = parse_response(&ledger, &challenge.nonce, &response).unwrap();
         let evidence = Evidence {
             expected: &bundle.expected,
             activation: &bundle.activation,
@@ -37,7 +37,7 @@ fn presence_verifies_and_reports_health() {
             now: unix_millis(),
             limits: Limits::default(),
         };
-        assert_eq!(evidence.against(&presence), []);
+        assert_eq!(evidence.failed_checks(&presence), []);
         assert_eq!(
             (presence.state, presence.detail),
             (health, format!("{} {detail}", challenge.nonce).trim().to_owned())
@@ -50,7 +50,8 @@ fn presence_verifies_and_reports_health() {
 fn a_presence_names_the_lease_that_the_service_holds() {
     let directory = tempfile::tempdir().unwrap();
     let (service, ledger) = (service(&directory), name("ledger"));
-    let reported_lease = || presence_of(&ledger, "q", &service.answer(&request("q", &ledger)).unwrap()).unwrap().lease;
+    let reported_lease =
+        || parse_response(&ledger, "q", &service.answer(&request("q", &ledger)).unwrap()).unwrap().lease;
     assert_eq!(reported_lease(), None);
     let file = LeaseFile::new(directory.path().join("lease.cc"), ledger.clone(), None);
     file.grant(&lease()).unwrap();
@@ -65,7 +66,7 @@ fn long_detail_is_truncated_at_a_character_boundary() {
     let directory = tempfile::tempdir().unwrap();
     let (service, ledger) = (service(&directory), name("ledger"));
     service.report(Health::Degraded, &"ü".repeat(1000));
-    let presence = presence_of(&ledger, "q", &service.answer(&request("q", &ledger)).unwrap()).unwrap();
+    let presence = parse_response(&ledger, "q", &service.answer(&request("q", &ledger)).unwrap()).unwrap();
     assert_eq!(presence.detail.len(), 512);
 }
 
@@ -81,9 +82,9 @@ fn invalid_requests_are_rejected() {
         assert!(matches!(error_for(&request(id, &ledger)), RequestError::MessageId), "{id:?}");
     }
     let other = service.answer(&request("q", &name("other"))).unwrap();
-    assert!(matches!(presence_of(&name("other"), "q", &other), Err(AnswerError::Missing(_))));
-    assert!(matches!(presence_of(&name("other"), "r", &other), Err(AnswerError::OtherQuestion)));
-    assert!(matches!(Service::alone().answer(&request("q", &ledger)), Err(RequestError::Alone)));
+    assert!(matches!(parse_response(&name("other"), "q", &other), Err(AnswerError::Missing(_))));
+    assert!(matches!(parse_response(&name("other"), "r", &other), Err(AnswerError::OtherQuestion)));
+    assert!(matches!(Service::standalone().answer(&request("q", &ledger)), Err(RequestError::Alone)));
 }
 
 #[test]
@@ -95,7 +96,10 @@ fn a_service_over_tcp_answers_in_frames() {
     let challenge = Challenge::new("route", unix_millis()).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| service.answer_frames(&mut listener.accept().unwrap().0).unwrap());
-        assert_eq!(ask(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().state, Health::Warming);
+        assert_eq!(
+            request_presence(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().state,
+            Health::Warming
+        );
     });
 }
 
@@ -110,11 +114,14 @@ fn udp_requests_are_retransmitted_and_never_amplified() {
         scope.spawn(|| {
             let mut datagram = vec![0; 1 << 16];
             let (_lost, _) = socket.recv_from(&mut datagram).unwrap();
-            let (count, client) = socket.recv_from(&mut datagram).unwrap();
-            socket.send_to(&service.answer_datagram(&datagram[..count]).unwrap(), client).unwrap();
+            let (length, client) = socket.recv_from(&mut datagram).unwrap();
+            socket.send_to(&service.answer_datagram(&datagram[..length]).unwrap(), client).unwrap();
         });
         let challenge = Challenge::new("route", unix_millis()).unwrap();
-        assert_eq!(ask(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().state, Health::Warming);
+        assert_eq!(
+            request_presence(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().state,
+            Health::Warming
+        );
     });
 }
 
@@ -126,9 +133,11 @@ fn worker_serves_presence_on_its_unix_socket() {
     let bundle = Bundle { activation: activate(&expected, "instance"), expected };
     let service =
         Service::new(Handover { bundle: bundle.clone(), address: None, socket: Some(socket.clone()), ..base }).unwrap();
-    service.attend().unwrap();
+    service.serve_presence_socket().unwrap();
     let challenge = Challenge::new("warming", unix_millis()).unwrap();
-    let presence = ask_over(UnixStream::connect(&socket).unwrap(), &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap();
+    let presence =
+        request_presence_over(UnixStream::connect(&socket).unwrap(), &name("ledger"), &challenge, WAIT_TIMEOUT)
+            .unwrap();
     let evidence = Evidence {
         expected: &bundle.expected,
         activation: &bundle.activation,
@@ -139,7 +148,7 @@ fn worker_serves_presence_on_its_unix_socket() {
         now: unix_millis(),
         limits: Limits::default(),
     };
-    assert_eq!((evidence.against(&presence), presence.bound_endpoint), (vec![], None));
+    assert_eq!((evidence.failed_checks(&presence), presence.bound_endpoint), (vec![], None));
 }
 
 #[test]
@@ -147,11 +156,13 @@ fn request_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let challenge = Challenge::new("route", unix_millis()).unwrap();
-    let ask = |scheme| ask(&format!("{scheme}://{address}"), &name("ledger"), &challenge, Duration::from_millis(50));
+    let request_over = |scheme| {
+        request_presence(&format!("{scheme}://{address}"), &name("ledger"), &challenge, Duration::from_millis(50))
+    };
     for scheme in ["http", "tcp"] {
-        assert!(matches!(ask(scheme), Err(AskError::Connection { .. })), "{scheme}");
+        assert!(matches!(request_over(scheme), Err(AskError::Connection { .. })), "{scheme}");
     }
-    assert!(matches!(ask("rudp"), Err(AskError::Endpoint(_))));
+    assert!(matches!(request_over("rudp"), Err(AskError::Endpoint(_))));
     // A response that trickles in does not extend the deadline.
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -161,21 +172,21 @@ fn request_times_out() {
                 std::thread::yield_now();
             }
         });
-        assert!(matches!(ask("http"), Err(AskError::Connection { .. })));
+        assert!(matches!(request_over("http"), Err(AskError::Connection { .. })));
     });
 }
 
 #[test]
 fn inconsistent_configuration_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
-    let good = || handover("instance", directory.path());
+    let valid = || handover("instance", directory.path());
     let error_for = |handover: Handover| match Service::new(handover).unwrap_err() {
-        ServiceError::Handover(HandoverError::Mismatch(why)) => why,
+        ServiceError::Handover(HandoverError::Mismatch(message)) => message,
         other => panic!("{other:?}"),
     };
-    assert!(error_for(Handover { activation_key: service_key(), ..good() }).contains("another instance"));
-    assert!(error_for(Handover { service_key: activation_key(), ..good() }).contains("operator bound"));
-    assert!(error_for(Handover { address: None, ..good() }).contains("address"));
-    assert!(error_for(Handover { write_lease: None, ..good() }).contains("lease"));
-    assert!(error_for(Handover { socket: Some("/tmp/presence".into()), ..good() }).contains("socket"));
+    assert!(error_for(Handover { activation_key: service_key(), ..valid() }).contains("another instance"));
+    assert!(error_for(Handover { service_key: activation_key(), ..valid() }).contains("operator bound"));
+    assert!(error_for(Handover { address: None, ..valid() }).contains("address"));
+    assert!(error_for(Handover { write_lease: None, ..valid() }).contains("lease"));
+    assert!(error_for(Handover { socket: Some("/tmp/presence".into()), ..valid() }).contains("socket"));
 }

@@ -4,7 +4,7 @@
 mod tests;
 
 use crate::config::recipe::ExternalInput;
-use crate::system::command::{Bounds, Running, lock, run_as};
+use crate::system::command::{Bounds, Subprocess, lock, run_as};
 use os_linux::child::ChildLimits;
 use ring::digest::{Context, SHA256};
 use std::fs::{self, File};
@@ -45,29 +45,35 @@ pub enum InputError {
 }
 
 impl Inputs {
-    /// Returns the path of a cached input. If necessary, downloads it with the UID and GID in `fetcher`.
+    /// Returns the path of a cached input. If necessary, downloads it with the UID and GID in `download_user`.
     ///
     /// # Errors
     /// Fails if the download fails or has the wrong digest.
-    pub fn get(&self, input: &ExternalInput, fetcher: (u32, u32), bounds: &Bounds) -> Result<PathBuf, InputError> {
+    pub fn get(
+        &self,
+        input: &ExternalInput,
+        download_user: (u32, u32),
+        bounds: &Bounds,
+    ) -> Result<PathBuf, InputError> {
         let path = self.root.join(input.sha256.as_str());
-        let failed = |source| InputError::Io { input: input.id.to_string(), source };
+        let io_error = |source| InputError::Io { input: input.id.to_string(), source };
         let is_cached = || match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            file => Ok(digest(file?, &mut io::sink())? == input.sha256.as_str()),
+            file => Ok(copy_and_hash(file?, &mut io::sink())? == input.sha256.as_str()),
         };
-        if is_cached().map_err(failed)? {
+        if is_cached().map_err(io_error)? {
             return Ok(path);
         }
-        fs::create_dir_all(&self.root).map_err(failed)?;
+        fs::create_dir_all(&self.root).map_err(io_error)?;
         let staged = path.with_extension("new");
-        let mut file = lock(&staged, bounds).map_err(failed)?;
+        let mut file = lock(&staged, bounds).map_err(io_error)?;
         // The previous holder of the lock may have downloaded it.
-        if is_cached().map_err(failed)? {
+        if is_cached().map_err(io_error)? {
             return Ok(path);
         }
-        let fetched = file.set_len(0).map_err(failed).and_then(|()| self.fetch(input, fetcher, &mut file, bounds));
-        let result = fetched.and_then(|()| fs::rename(&staged, &path).map_err(failed));
+        let fetched =
+            file.set_len(0).map_err(io_error).and_then(|()| self.fetch(input, download_user, &mut file, bounds));
+        let result = fetched.and_then(|()| fs::rename(&staged, &path).map_err(io_error));
         // Truncate the file but keep it, because other builds may be waiting for its lock.
         result.inspect_err(|_| _ = file.set_len(0)).map(|()| path)
     }
@@ -75,12 +81,12 @@ impl Inputs {
     fn fetch(
         &self,
         input: &ExternalInput,
-        fetcher: (u32, u32),
+        download_user: (u32, u32),
         file: &mut File,
         bounds: &Bounds,
     ) -> Result<(), InputError> {
-        let failed = |source| InputError::Io { input: input.id.to_string(), source };
-        let refused = |problem| InputError::Refused { input: input.id.to_string(), problem };
+        let io_error = |source| InputError::Io { input: input.id.to_string(), source };
+        let download_error = |problem| InputError::Refused { input: input.id.to_string(), problem };
         let mut command = Command::new("curl");
         command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").stdin(Stdio::null()).current_dir("/");
         command.envs(crate::system::command::proxy_variables());
@@ -94,40 +100,40 @@ impl Inputs {
             "--max-filesize",
             &self.maximum_bytes.to_string(),
         ]);
-        if let Some(authorities) = &self.authorities {
-            command.arg("--cacert").arg(authorities);
+        if let Some(ca_bundle) = &self.authorities {
+            command.arg("--cacert").arg(ca_bundle);
         }
         command.args(["--url", input.url.as_str()]);
-        run_as(&mut command, fetcher);
-        let mut running = Running::start(&mut command, ChildLimits::default(), bounds).map_err(failed)?;
-        let found = digest(running.by_ref().take(self.maximum_bytes + 1), file).map_err(failed)?;
-        if file.metadata().map_err(failed)?.len() > self.maximum_bytes {
-            return Err(refused(format!("{} is longer than {} bytes", input.url, self.maximum_bytes)));
+        run_as(&mut command, download_user);
+        let mut curl = Subprocess::start(&mut command, ChildLimits::default(), bounds).map_err(io_error)?;
+        let actual_sha256 = copy_and_hash(curl.by_ref().take(self.maximum_bytes + 1), file).map_err(io_error)?;
+        if file.metadata().map_err(io_error)?.len() > self.maximum_bytes {
+            return Err(download_error(format!("{} is longer than {} bytes", input.url, self.maximum_bytes)));
         }
-        let (status, stderr) = running.finish().map_err(failed)?;
+        let (status, stderr) = curl.finish().map_err(io_error)?;
         if !status.success() {
-            return Err(refused(format!("{} cannot be fetched: {stderr}", input.url)));
+            return Err(download_error(format!("{} cannot be fetched: {stderr}", input.url)));
         }
-        if found != input.sha256.as_str() {
-            return Err(refused(format!(
-                "{} has the SHA-256 {found}, and the recipe expects {}",
+        if actual_sha256 != input.sha256.as_str() {
+            return Err(download_error(format!(
+                "{} has the SHA-256 {actual_sha256}, and the recipe expects {}",
                 input.url, input.sha256
             )));
         }
-        file.sync_all().map_err(failed)
+        file.sync_all().map_err(io_error)
     }
 }
 
-fn digest(mut from: impl Read, to: &mut impl Write) -> io::Result<String> {
+fn copy_and_hash(mut reader: impl Read, writer: &mut impl Write) -> io::Result<String> {
     let mut context = Context::new(&SHA256);
     let mut buffer = vec![0; 64 * 1024];
     loop {
-        let count = from.read(&mut buffer)?;
-        if count == 0 {
+        let bytes_read = reader.read(&mut buffer)?;
+        if bytes_read == 0 {
             break;
         }
-        context.update(&buffer[..count]);
-        to.write_all(&buffer[..count])?;
+        context.update(&buffer[..bytes_read]);
+        writer.write_all(&buffer[..bytes_read])?;
     }
     Ok(context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
 }

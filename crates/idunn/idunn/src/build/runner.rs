@@ -1,4 +1,5 @@
-//! Runs a build step in a sandbox with only the access that the binding grants.
+//! Runs a build step in a sandbox, with only the permissions (affordances) that the binding grants. The binding is the
+//! operator's configuration of the target.
 
 mod disk;
 mod engine;
@@ -11,7 +12,7 @@ use crate::config::binding::{Affordance, Runner, RunnerDriver};
 use crate::config::document::text::{EnvironmentName, Revision};
 use crate::config::recipe::Step;
 use crate::system::cgroup::{Cgroups, Limits};
-use crate::system::command::{Bounds, Cancel, Ended, Running, is_root};
+use crate::system::command::{Bounds, Cancel, Interruption, Subprocess, is_root};
 use log::Log;
 use os_linux::child::ChildLimits;
 use std::collections::BTreeMap;
@@ -22,9 +23,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-const WORKSPACE: &str = "/workspace";
-const CACHE: &str = "/cache";
-const SECRETS: &str = "/run/idunn/secrets";
+const WORKSPACE_MOUNT: &str = "/workspace";
+const CACHE_MOUNT: &str = "/cache";
+const SECRETS_MOUNT: &str = "/run/idunn/secrets";
 /// The timeout of a driver's self-check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -68,7 +69,7 @@ trait Driver {
     fn command(&self, job: &Job<'_>) -> io::Result<Command>;
 
     /// Removes anything that outlives that command, such as a container.
-    fn clean(&self, job: &Job<'_>);
+    fn clean_up(&self, job: &Job<'_>);
 
     /// Whether the driver enforces resource limits itself. Otherwise the caller applies a cgroup or rlimits.
     fn enforces_limits(&self) -> bool;
@@ -85,48 +86,48 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    fn may(&self, affordance: Affordance) -> bool {
+    fn is_granted(&self, affordance: Affordance) -> bool {
         self.runner.affordances.contains(&affordance)
     }
 
-    fn directory(&self) -> String {
+    fn working_directory(&self) -> String {
         match self.step.working_directory.as_str() {
-            "." => WORKSPACE.to_owned(),
-            below => format!("{WORKSPACE}/{below}"),
+            "." => WORKSPACE_MOUNT.to_owned(),
+            relative => format!("{WORKSPACE_MOUNT}/{relative}"),
         }
     }
 }
 
-/// Runs one step and writes its output to `log`. `stamp` is the variable that holds the commit ID.
+/// Runs one step and writes its output to `log`. `commit_variable` is the variable that holds the commit ID.
 ///
 /// # Errors
 /// Fails if the sandbox cannot be created, or the step fails, exceeds a limit or is cancelled.
 pub fn run(
     runner: &Runner,
     step: &Step,
-    stamp: Option<(&EnvironmentName, &Revision)>,
+    commit_variable: Option<(&EnvironmentName, &Revision)>,
     paths: StepPaths<'_>,
     cgroups: Option<&Cgroups>,
     log: &mut Log,
     cancel: &Cancel,
 ) -> Result<(), StepError> {
-    let driver = driver(runner.driver);
-    let job = job(runner, step, stamp, paths).map_err(StepError::Sandbox)?;
-    let group = cgroups.filter(|_| !driver.enforces_limits());
+    let driver = driver_for(runner.driver);
+    let job = prepare_job(runner, step, commit_variable, paths).map_err(StepError::Sandbox)?;
+    let parent_cgroup = cgroups.filter(|_| !driver.enforces_limits());
     // A run that a crash interrupted may have left a container of the same name.
-    driver.clean(&job);
-    let (result, excess) =
-        disk::with_limit(runner, paths, cancel, |cancel| execute(&*driver, &job, group, log, cancel));
-    driver.clean(&job);
-    if let Some(group) = group {
+    driver.clean_up(&job);
+    let (result, disk_violation) =
+        disk::with_limit(runner, paths, cancel, |cancel| execute(&*driver, &job, parent_cgroup, log, cancel));
+    driver.clean_up(&job);
+    if let Some(parent_cgroup) = parent_cgroup {
         // A leftover cgroup is empty, and the next run of that name reuses it.
-        let _ = group.remove(paths.name);
+        let _ = parent_cgroup.remove(paths.name);
     }
     remove_secrets(&job);
-    excess.map_or(result, |reason| Err(StepError::TookTooMuch(reason)))
+    disk_violation.map_or(result, |reason| Err(StepError::TookTooMuch(reason)))
 }
 
-fn driver(driver: RunnerDriver) -> Box<dyn Driver> {
+fn driver_for(driver: RunnerDriver) -> Box<dyn Driver> {
     match driver {
         RunnerDriver::Sandbox => Box::new(sandbox::Bubblewrap),
         RunnerDriver::Docker => Box::new(engine::Engine("docker")),
@@ -141,27 +142,27 @@ fn execute(
     log: &mut Log,
     cancel: &Cancel,
 ) -> Result<(), StepError> {
-    let seconds = job.runner.timeout_seconds;
-    let bounds = Bounds::new(Duration::from_secs(seconds.into()), cancel.clone());
+    let timeout_seconds = job.runner.timeout_seconds;
+    let bounds = Bounds::new(Duration::from_secs(timeout_seconds.into()), cancel.clone());
     let to_step_error = |error: io::Error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(Ended::TimedOut) => StepError::TimedOut(seconds),
-        Some(Ended::Cancelled) => StepError::Cancelled,
+        Some(Interruption::TimedOut) => StepError::TimedOut(timeout_seconds),
+        Some(Interruption::Cancelled) => StepError::Cancelled,
         None => StepError::Sandbox(error),
     };
     let limits = match cgroups {
         _ if driver.enforces_limits() => ChildLimits::default(),
-        Some(cgroups) => group(job, cgroups).map_err(StepError::Sandbox)?,
+        Some(cgroups) => create_cgroup(job, cgroups).map_err(StepError::Sandbox)?,
         None => rlimits(job.runner),
     };
     let mut command = driver.command(job).map_err(StepError::Sandbox)?;
-    let mut running = Running::start_merged(&mut command, limits, &bounds).map_err(to_step_error)?;
-    log.copy_from(&mut running, u64::from(job.runner.log_mebibytes) << 20).map_err(to_step_error)?;
-    let (status, _) = running.finish().map_err(to_step_error)?;
+    let mut child = Subprocess::start_merged(&mut command, limits, &bounds).map_err(to_step_error)?;
+    log.copy_from(&mut child, u64::from(job.runner.log_mebibytes) << 20).map_err(to_step_error)?;
+    let (status, _) = child.finish().map_err(to_step_error)?;
     // Like a shell, the sandbox reports a fatal signal as exit code 128 + N.
-    let killed = status.code() == Some(128 + 9);
+    let got_sigkill = status.code() == Some(128 + 9);
     match status.code() {
         Some(0) => Ok(()),
-        _ if killed => {
+        _ if got_sigkill => {
             let memory = job.runner.memory_mebibytes;
             Err(StepError::Failed(format!(
                 "was killed, possibly for exceeding the runner's memory limit of {memory} MiB"
@@ -172,21 +173,21 @@ fn execute(
     }
 }
 
-fn group(job: &Job<'_>, cgroups: &Cgroups) -> io::Result<ChildLimits> {
+fn create_cgroup(job: &Job<'_>, cgroups: &Cgroups) -> io::Result<ChildLimits> {
     let limits = Limits {
         memory_bytes: u64::from(job.runner.memory_mebibytes) << 20,
         cpu_percent: job.runner.cpu_quota_percent,
         tasks: job.runner.pids_limit,
     };
-    let members = cgroups.make(job.paths.name, &limits)?.members()?;
-    Ok(ChildLimits { cgroup: Some(members.into()), ..ChildLimits::default() })
+    let procs_file = cgroups.create(job.paths.name, &limits)?.open_procs_file()?;
+    Ok(ChildLimits { cgroup: Some(procs_file.into()), ..ChildLimits::default() })
 }
 
 /// Returns per-process limits, for hosts without cgroups.
 fn rlimits(runner: &Runner) -> ChildLimits {
-    let time = u64::from(runner.timeout_seconds) * u64::from(runner.cpu_quota_percent) / 100;
+    let cpu_seconds = u64::from(runner.timeout_seconds) * u64::from(runner.cpu_quota_percent) / 100;
     ChildLimits {
-        cpu_seconds: Some(time.max(1)),
+        cpu_seconds: Some(cpu_seconds.max(1)),
         data_bytes: Some(u64::from(runner.memory_mebibytes) << 20),
         // The limit counts all processes of a user. Without root, that would include the daemon's user's other
         // processes.
@@ -195,22 +196,22 @@ fn rlimits(runner: &Runner) -> ChildLimits {
     }
 }
 
-fn job<'a>(
+fn prepare_job<'a>(
     runner: &'a Runner,
     step: &'a Step,
-    stamp: Option<(&EnvironmentName, &Revision)>,
+    commit_variable: Option<(&EnvironmentName, &Revision)>,
     paths: StepPaths<'a>,
 ) -> io::Result<Job<'a>> {
     let defaults = [("HOME", "/tmp"), ("LANG", "C.UTF-8"), ("PATH", DEFAULT_PATH)];
     let mut environment: BTreeMap<String, String> =
         defaults.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    environment.extend(stamp.map(|(name, revision)| (name.to_string(), revision.to_string())));
+    environment.extend(commit_variable.map(|(name, revision)| (name.to_string(), revision.to_string())));
     let mut secrets = BTreeMap::new();
     for name in &step.required_environment {
         if let Some(value) = runner.environment.get(name) {
             environment.insert(name.to_string(), value.to_string());
         } else if let Some(secret) = runner.secret_files.get(name) {
-            environment.insert(name.to_string(), format!("{SECRETS}/{name}"));
+            environment.insert(name.to_string(), format!("{SECRETS_MOUNT}/{name}"));
             let copy = paths.scratch.join(name.as_str());
             copy_secret(secret.as_path(), &copy, runner.user.ids())?;
             secrets.insert(name, copy);
@@ -250,8 +251,8 @@ fn prepare_cache(cache: &Path, owner: (u32, u32)) -> io::Result<()> {
 }
 
 /// Changes the owner of a path without following symlinks. Has no effect unless this process is root.
-pub(crate) fn set_owner(path: &Path, (user, group): (u32, u32)) -> io::Result<()> {
-    if is_root() { lchown(path, Some(user), Some(group)) } else { Ok(()) }
+pub(crate) fn set_owner(path: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
+    if is_root() { lchown(path, Some(uid), Some(gid)) } else { Ok(()) }
 }
 
 /// Checks that the runner's driver works on this host.
@@ -268,5 +269,5 @@ pub fn check(runner: &Runner) -> Result<(), String> {
 
 /// Runs a self-check command and returns its status and stderr.
 fn run_check(command: &mut Command) -> io::Result<(ExitStatus, String)> {
-    Running::start(command, ChildLimits::default(), &Bounds::new(CHECK_TIMEOUT, Cancel::default()))?.finish()
+    Subprocess::start(command, ChildLimits::default(), &Bounds::new(CHECK_TIMEOUT, Cancel::default()))?.finish()
 }

@@ -1,8 +1,9 @@
-//! Runs one build: select the commit, admit its recipe, unpack, run the steps, and seal the release.
+//! Runs one build: selects the commit, checks its recipe (the repository's build instructions) against the binding (the
+//! operator's configuration), unpacks the source, runs the steps, and seals the release.
 //!
 //! The selection and the result are persisted, so that they survive a crash of the daemon.
 
-use super::{BuildRequest, Built, Options, prune_logs};
+use super::{BuildRequest, BuiltRelease, Options, prune_logs};
 use crate::build::runner::{self, StepPaths, log::Log, set_owner};
 use crate::config::admission::admit_commit;
 use crate::config::binding::Binding;
@@ -11,7 +12,7 @@ use crate::config::plan::Plan;
 use crate::config::recipe::{Artifact, Recipe, SourceKind};
 use crate::release::link::Carry;
 use crate::release::{self, Manifest, ManifestSchema, Releases, Sealed};
-use crate::source::{Facts, lfs};
+use crate::source::{SourceCommit, lfs};
 use crate::state::migration::{self, Succession, succession};
 use crate::system::command::{Bounds, Cancel};
 use crate::system::disk::WriteBudget;
@@ -50,20 +51,20 @@ impl Workspace {
     }
 }
 
-const SELECTION: &str = "selection";
-const BUILT: &str = "built";
+const SELECTION_RECORD: &str = "selection";
+const BUILT_RECORD: &str = "built";
 
 /// The selected commit. A resumed build uses it even if the branch has moved.
 #[derive(Serialize, Deserialize)]
 struct Selection {
     binding: Digest,
-    facts: Facts,
+    facts: SourceCommit,
     recipe: Vec<u8>,
 }
 
 /// Returns the persisted result of a completed build.
-pub(super) fn sealed(options: &Options, transaction: &Name) -> Option<Built> {
-    Workspace::of(options, transaction).read(BUILT)
+pub(super) fn read_result(options: &Options, transaction: &Name) -> Option<BuiltRelease> {
+    Workspace::of(options, transaction).read(BUILT_RECORD)
 }
 
 /// Builds a release and passes progress messages to `report`.
@@ -72,11 +73,11 @@ pub(super) fn build(
     request: &BuildRequest,
     cancel: &Cancel,
     report: &dyn Fn(&str),
-) -> Result<Built, String> {
+) -> Result<BuiltRelease, String> {
     let BuildRequest { transaction, binding, admitted, force } = request;
     let open_log = || {
         prune_logs(&options.logs, options.retain_logs.saturating_sub(1))?;
-        Log::create(&options.log(transaction))
+        Log::create(&options.log_path(transaction))
     };
     let mut log = open_log().map_err(|error| format!("the log cannot be written: {error}"))?;
     let workspace = Workspace::of(options, transaction);
@@ -115,7 +116,7 @@ struct Build<'a> {
     options: &'a Options,
     transaction: &'a Name,
     binding: &'a Document<Binding>,
-    admitted: Option<&'a Built>,
+    admitted: Option<&'a BuiltRelease>,
     force: bool,
     cancel: &'a Cancel,
     report: &'a dyn Fn(&str),
@@ -125,37 +126,42 @@ struct Build<'a> {
 }
 
 impl Build<'_> {
-    fn run(&self, log: &mut Log) -> Result<Built> {
-        let selection = self.select(log)?;
+    fn run(&self, log: &mut Log) -> Result<BuiltRelease> {
+        let selection = self.select_commit(log)?;
         let plan = admit_commit(&selection.facts.revision, &selection.recipe, self.binding)?;
         if succession(self.admitted.map(|admitted| &admitted.plan), &plan)? == Succession::Migrates {
             migration::StagingDir::check(self.binding.state_root().as_path())?;
         }
-        let same =
+        let reusable =
             self.admitted.filter(|admitted| !self.force && self.is_up_to_date(admitted, &plan, &selection.facts));
-        if let Some(admitted) = same {
-            self.workspace.write(BUILT, admitted)?;
+        if let Some(admitted) = reusable {
+            self.workspace.write(BUILT_RECORD, admitted)?;
             return Ok(admitted.clone());
         }
         let recipe = plan.recipe().clone();
-        let release = self.workspace.release();
-        release::remove(&release)?;
-        fs::create_dir_all(&release)?;
-        let (mut artifacts, mut inputs) = (self.committed(&recipe, &selection.facts, log)?, Vec::new());
+        let release_dir = self.workspace.release();
+        release::remove(&release_dir)?;
+        fs::create_dir_all(&release_dir)?;
+        let (mut artifacts, mut inputs) = (self.collect_source_artifacts(&recipe, &selection.facts, log)?, Vec::new());
         let runners: BTreeSet<&Name> = recipe.steps.iter().map(|step| &step.runner).collect();
         for runner in &runners {
-            inputs.extend(self.prepare(&recipe, &selection.facts, runner, log)?);
+            inputs.extend(self.prepare_runner_tree(&recipe, &selection.facts, runner, log)?);
         }
-        self.steps(&recipe, &selection.facts, log)?;
+        self.run_steps(&recipe, &selection.facts, log)?;
         for artifact in recipe.artifacts.iter().filter(|artifact| artifact.source_kind == SourceKind::RunnerOutput) {
             let runner = artifact.runner.as_ref().ok_or("an artifact names no runner")?;
-            let limit =
+            let limit_mib =
                 self.binding.runners.get(runner).ok_or("an artifact's runner is not in the binding")?.disk_mebibytes;
-            artifacts.push(release::collect(artifact, &self.tree(runner), &release, &self.budget(limit))?);
+            artifacts.push(release::collect(
+                artifact,
+                &self.runner_tree(runner),
+                &release_dir,
+                &self.write_budget(limit_mib),
+            )?);
         }
         let built = self.seal(plan, selection.facts, inputs, artifacts)?;
         for runner in runners {
-            release::remove(&self.tree(runner))?;
+            release::remove(&self.runner_tree(runner))?;
         }
         Ok(built)
     }
@@ -171,28 +177,29 @@ impl Build<'_> {
         Ok(())
     }
 
-    /// Whether `release` is intact and has the same commit, recipe, binding and carried file.
-    fn is_up_to_date(&self, release: &Built, plan: &Plan, facts: &Facts) -> bool {
-        let inputs_of = |built: &Built| (built.plan.id(), built.facts.revision.clone());
+    /// Whether `release` is intact and has the same commit, recipe, binding and carried file (an operator's file that
+    /// is copied into a static release).
+    fn is_up_to_date(&self, release: &BuiltRelease, plan: &Plan, commit: &SourceCommit) -> bool {
+        let inputs_of = |built: &BuiltRelease| (built.plan.id(), built.facts.revision.clone());
         let binding = &self.binding;
-        let carried = |installed: &Path| {
+        let has_carried_file = |installed: &Path| {
             let carry = binding.workload.carry.as_ref().map(|carry| Carry {
                 source: carry.source.as_path().to_owned(),
                 destination: carry.destination.to_string(),
             });
             carry.is_none_or(|carry| carry.is_in(installed))
         };
-        inputs_of(release) == (plan.id(), facts.revision.clone())
+        inputs_of(release) == (plan.id(), commit.revision.clone())
             && Releases::open(binding.release_root().as_path()).is_ok_and(|releases| {
-                releases.verify(&release.release).is_ok() && carried(&releases.path(&release.release))
+                releases.verify(&release.release).is_ok() && has_carried_file(&releases.path(&release.release))
             })
     }
 
-    fn budget(&self, mebibytes: u32) -> WriteBudget {
+    fn write_budget(&self, mebibytes: u32) -> WriteBudget {
         WriteBudget::new(u64::from(mebibytes) << 20, self.cancel.clone())
     }
 
-    fn tree(&self, runner: &Name) -> PathBuf {
+    fn runner_tree(&self, runner: &Name) -> PathBuf {
         self.workspace.0.join(format!("runner-{runner}"))
     }
 
@@ -201,30 +208,32 @@ impl Build<'_> {
         log.write_status(message);
     }
 
-    fn bounds(&self) -> Bounds {
+    fn fetch_bounds(&self) -> Bounds {
         Bounds::new(Duration::from_secs(self.binding.repository.timeout_seconds.into()), self.cancel.clone())
     }
 
-    fn select(&self, log: &mut Log) -> Result<Selection> {
+    fn select_commit(&self, log: &mut Log) -> Result<Selection> {
         let binding = Digest::of(self.binding.text());
-        if let Some(selection) = self.workspace.read::<Selection>(SELECTION).filter(|found| found.binding == binding) {
+        if let Some(selection) =
+            self.workspace.read::<Selection>(SELECTION_RECORD).filter(|saved| saved.binding == binding)
+        {
             return Ok(selection);
         }
         DirBuilder::new().recursive(true).mode(0o711).create(&self.workspace.0)?;
         let repository = &self.binding.repository;
         self.report_progress(log, &format!("fetching {}", repository.origin));
-        let (facts, recipe) = self.options.sources.select(&self.binding.target, repository, &self.bounds())?;
-        log.write_status(&format!("selected commit {}", facts.revision));
-        let selection = Selection { binding, facts, recipe };
-        self.workspace.write(SELECTION, &selection)?;
+        let (commit, recipe) = self.options.sources.select(&self.binding.target, repository, &self.fetch_bounds())?;
+        log.write_status(&format!("selected commit {}", commit.revision));
+        let selection = Selection { binding, facts: commit, recipe };
+        self.workspace.write(SELECTION_RECORD, &selection)?;
         Ok(selection)
     }
 
-    fn unpack(&self, facts: &Facts, into: &Path) -> Result<()> {
-        release::remove(into)?;
+    fn unpack(&self, commit: &SourceCommit, destination: &Path) -> Result<()> {
+        release::remove(destination)?;
         let (target, repository) = (&self.binding.target, &self.binding.repository);
-        self.options.sources.materialize(target, repository, facts, into, &self.bounds())?;
-        self.lfs_pointers.replace(lfs::pointers(into)?);
+        self.options.sources.materialize(target, repository, commit, destination, &self.fetch_bounds())?;
+        self.lfs_pointers.replace(lfs::pointers(destination)?);
         Ok(())
     }
 
@@ -242,16 +251,16 @@ impl Build<'_> {
     }
 
     /// Collects the artifacts that come from the source tree, before any step can modify them.
-    fn committed(&self, recipe: &Recipe, facts: &Facts, log: &mut Log) -> Result<Vec<Sealed>> {
-        let committed = |artifact: &&Artifact| artifact.source_kind == SourceKind::WorktreeTree;
-        let mut artifacts = recipe.artifacts.iter().filter(committed).peekable();
+    fn collect_source_artifacts(&self, recipe: &Recipe, commit: &SourceCommit, log: &mut Log) -> Result<Vec<Sealed>> {
+        let is_from_source = |artifact: &&Artifact| artifact.source_kind == SourceKind::WorktreeTree;
+        let mut artifacts = recipe.artifacts.iter().filter(is_from_source).peekable();
         if artifacts.peek().is_none() {
             return Ok(Vec::new());
         }
         self.report_progress(log, "unpacking the source");
         let tree = self.workspace.0.join("source");
-        self.unpack(facts, &tree)?;
-        let budget = self.budget(self.binding.repository.maximum_mebibytes);
+        self.unpack(commit, &tree)?;
+        let budget = self.write_budget(self.binding.repository.maximum_mebibytes);
         let collected: Result<Vec<Sealed>, _> =
             artifacts.map(|artifact| release::collect(artifact, &tree, &self.workspace.release(), &budget)).collect();
         release::remove(&tree)?;
@@ -259,14 +268,20 @@ impl Build<'_> {
     }
 
     /// Unpacks the source and the external inputs for a runner.
-    fn prepare(&self, recipe: &Recipe, facts: &Facts, runner: &Name, log: &mut Log) -> Result<Vec<(Name, Digest)>> {
+    fn prepare_runner_tree(
+        &self,
+        recipe: &Recipe,
+        commit: &SourceCommit,
+        runner: &Name,
+        log: &mut Log,
+    ) -> Result<Vec<(Name, Digest)>> {
         self.report_progress(log, &format!("unpacking the source for the runner {runner}"));
-        let tree = self.tree(runner);
-        self.unpack(facts, &tree)?;
+        let tree = self.runner_tree(runner);
+        self.unpack(commit, &tree)?;
         let mut inputs = Vec::new();
         for input in recipe.external_inputs.iter().filter(|input| input.runner == *runner) {
             self.report_progress(log, &format!("fetching input {}", input.id));
-            let fetched = self.options.inputs.get(input, self.binding.repository.user.ids(), &self.bounds())?;
+            let fetched = self.options.inputs.get(input, self.binding.repository.user.ids(), &self.fetch_bounds())?;
             let root = tree.canonicalize()?;
             let destination = tree.join(input.destination.as_str());
             let parent = destination.parent().unwrap_or(&tree);
@@ -283,8 +298,8 @@ impl Build<'_> {
         Ok(inputs)
     }
 
-    fn steps(&self, recipe: &Recipe, facts: &Facts, log: &mut Log) -> Result<()> {
-        let stamp = recipe.source_stamp_environment.as_ref().map(|name| (name, &facts.revision));
+    fn run_steps(&self, recipe: &Recipe, commit: &SourceCommit, log: &mut Log) -> Result<()> {
+        let commit_variable = recipe.source_stamp_environment.as_ref().map(|name| (name, &commit.revision));
         let scratch = self.workspace.0.join("scratch");
         for (index, step) in recipe.steps.iter().enumerate() {
             let phase = format!("{:?}", step.phase).to_lowercase();
@@ -294,20 +309,27 @@ impl Build<'_> {
             fs::create_dir(&scratch)?;
             let name = format!("idunn-{}-{index}", &Digest::of(self.transaction.as_str()).hex()[..16]);
             let cache = self.binding.runner_cache(&step.runner);
-            let (workspace, cache) = (&*self.tree(&step.runner), cache.as_path());
+            let (workspace, cache) = (&*self.runner_tree(&step.runner), cache.as_path());
             let paths = StepPaths { name: &name, workspace, cache, scratch: &scratch };
             let mut step = step.clone();
             if recipe.program.is_some() {
                 step.required_environment.extend(runner.environment.keys().chain(runner.secret_files.keys()).cloned());
             }
-            let result = runner::run(runner, &step, stamp, paths, self.options.cgroups.as_ref(), log, self.cancel);
+            let result =
+                runner::run(runner, &step, commit_variable, paths, self.options.cgroups.as_ref(), log, self.cancel);
             release::remove(&scratch)?;
             result.map_err(|error| format!("{phase} step {}: {}", step.id, runtime::error_chain(&error)))?;
         }
         Ok(())
     }
 
-    fn seal(&self, plan: Plan, facts: Facts, inputs: Vec<(Name, Digest)>, artifacts: Vec<Sealed>) -> Result<Built> {
+    fn seal(
+        &self,
+        plan: Plan,
+        commit: SourceCommit,
+        inputs: Vec<(Name, Digest)>,
+        artifacts: Vec<Sealed>,
+    ) -> Result<BuiltRelease> {
         (self.report)("sealing the release");
         self.check_lfs()?;
         let manifest = Manifest {
@@ -315,13 +337,13 @@ impl Build<'_> {
             transaction: self.transaction.clone(),
             target: plan.target().clone(),
             plan: plan.id(),
-            revision: facts.revision.clone(),
+            revision: commit.revision.clone(),
             inputs,
             artifacts,
         };
         let release = release::seal(&self.workspace.release(), &manifest)?;
-        let built = Built { plan, facts, release, manifest };
-        self.workspace.write(BUILT, &built)?;
+        let built = BuiltRelease { plan, facts: commit, release, manifest };
+        self.workspace.write(BUILT_RECORD, &built)?;
         Ok(built)
     }
 }

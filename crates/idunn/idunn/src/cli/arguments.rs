@@ -2,7 +2,7 @@
 
 pub use super::init::Init;
 use super::{CommandError, Result};
-use crate::config::bindings::this_node;
+use crate::config::bindings::host_name;
 use crate::daemon::{self, Drivers, NginxOptions};
 use crate::system::paths::Paths;
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -234,13 +234,13 @@ impl Arguments {
     }
 
     pub(super) fn node(&self) -> String {
-        self.node.clone().unwrap_or_else(this_node)
+        self.node.clone().unwrap_or_else(host_name)
     }
 }
 
 impl Host {
     /// Locates `idunn-keeper`.
-    pub(super) fn keeper(&self) -> Result<PathBuf> {
+    pub(super) fn keeper_path(&self) -> Result<PathBuf> {
         let default_path = || Ok(std::env::current_exe()?.with_file_name("idunn-keeper"));
         let keeper = self.keeper.clone().map_or_else(default_path, Ok::<_, CommandError>)?;
         if keeper.is_file() {
@@ -252,11 +252,11 @@ impl Host {
 
     /// Creates the drivers. Fails if `idunn-keeper` is missing.
     pub(crate) fn drivers(&self, paths: Paths) -> std::result::Result<Drivers, String> {
-        let keeper = self.keeper().map_err(|error| runtime::error_chain(&error))?;
-        Ok(Drivers::new(paths, keeper, self.nginx()))
+        let keeper = self.keeper_path().map_err(|error| runtime::error_chain(&error))?;
+        Ok(Drivers::new(paths, keeper, self.nginx_options()))
     }
 
-    pub(super) fn nginx(&self) -> NginxOptions {
+    pub(super) fn nginx_options(&self) -> NginxOptions {
         NginxOptions {
             configuration: self.nginx_configuration.clone(),
             pid_file: self.nginx_pid_file.clone(),
@@ -266,7 +266,7 @@ impl Host {
 }
 
 impl Serve {
-    pub(super) fn start_log(&self) -> std::result::Result<(), runtime::logging::Error> {
+    pub(super) fn init_logging(&self) -> std::result::Result<(), runtime::logging::Error> {
         // Filters may use the former module names.
         let filter = self
             .log
@@ -278,9 +278,9 @@ impl Serve {
     pub(super) fn into_options(self, paths: Paths, node: Option<String>) -> Result<daemon::Options> {
         Ok(daemon::Options {
             paths,
-            node: node.unwrap_or_else(this_node),
-            keeper: self.host.keeper()?,
-            nginx: self.host.nginx(),
+            node: node.unwrap_or_else(host_name),
+            keeper: self.host.keeper_path()?,
+            nginx: self.host.nginx_options(),
             listen: self.listen,
             notice: Duration::from_millis(self.notice_millis),
             look_again: Duration::from_secs(self.look_again_seconds),

@@ -10,36 +10,36 @@ use idunn_runtime::{Digest, Name};
 use std::fs;
 
 /// Limits on the output of a failed candidate that `idunn up` prints.
-const OUTPUT_BYTES: usize = 16 << 10;
-const OUTPUT_LINES: usize = 20;
+const MAX_OUTPUT_BYTES: usize = 16 << 10;
+const MAX_OUTPUT_LINES: usize = 20;
 
-/// Returns the reason that the admitted release is not serving. Returns `None` during a transaction, which may have
-/// stopped the release on purpose.
+/// Returns the reason that the admitted (deployed) release is not serving. Returns `None` during a transaction, which
+/// may have stopped the release on purpose.
 pub(super) fn unavailable_reason(ctx: &Context, state: &State) -> Option<String> {
     if state.owner().is_some() {
         return None;
     }
     if let Some(admitted) = state.serving() {
-        let built = ctx.built.get(&state.target, &admitted.sealed.release).ok()?;
+        let built = ctx.release_store.get(&state.target, &admitted.sealed.release).ok()?;
         // A failed observation does not mean that the process has exited.
-        let seen = ctx.drivers.workload(built.plan.binding()).ok()?.observe(&admitted.member.instance).ok()?;
-        let runs = matches!(seen, Observed::Running(_));
-        return (!runs).then(|| "no process of the admitted release is running".to_owned());
+        let observed = ctx.drivers.workload(built.plan.binding()).ok()?.observe(&admitted.member.instance).ok()?;
+        let is_running = matches!(observed, Observed::Running(_));
+        return (!is_running).then(|| "no process of the admitted release is running".to_owned());
     }
     let release = state.site?.shown.release;
-    let built = ctx.built.get(&state.target, &release).ok()?;
+    let built = ctx.release_store.get(&state.target, &release).ok()?;
     let binding = built.plan.binding();
-    let (link, shown) = (binding.current_link(), binding.release_root().as_path().join(release.hex()));
-    let problem = match (fs::canonicalize(link.as_path()), fs::canonicalize(shown)) {
-        (Ok(actual), Ok(shown)) if actual == shown => return None,
+    let (link, expected) = (binding.current_link(), binding.release_root().as_path().join(release.hex()));
+    let problem = match (fs::canonicalize(link.as_path()), fs::canonicalize(expected)) {
+        (Ok(actual), Ok(expected)) if actual == expected => return None,
         (Ok(_), _) => "does not point to the admitted release",
         (Err(_), _) => "is missing or dangling",
     };
     Some(format!("{link} {problem}: `idunn up {} --again` recreates it", state.target))
 }
 
-/// Returns a suggested fix if a deployed target has no binding.
-pub(super) fn missing_binding(ctx: &Context, state: &State) -> Option<String> {
+/// Returns a suggested fix if a deployed target has no binding (the operator's configuration file for it).
+pub(super) fn missing_binding_advice(ctx: &Context, state: &State) -> Option<String> {
     let target = &state.target;
     // Most bindings are named after their target, which avoids loading all of them.
     let default_path = ctx.paths.bindings().join(format!("{target}.toml"));
@@ -56,7 +56,7 @@ pub(super) fn missing_binding(ctx: &Context, state: &State) -> Option<String> {
 }
 
 /// Describes a deployment whose candidate crashed with the write lease, and how to resolve it.
-pub(super) fn crash_with_lease(state: &State) -> Option<String> {
+pub(super) fn crash_with_lease_advice(state: &State) -> Option<String> {
     let (target, id) = (&state.target, &state.deployment.as_ref().filter(|tx| tx.crashed_with_lease())?.id);
     Some(format!(
         "{id} exited after taking the write lease and is being retried (see `idunn logs {target}`); \
@@ -65,8 +65,8 @@ pub(super) fn crash_with_lease(state: &State) -> Option<String> {
 }
 
 /// Warns about a release whose processes can write state without the lease.
-pub(super) fn unenforced_lease(ctx: &Context, target: &Name, release: &Digest) -> Option<String> {
-    let plan = &ctx.built.get(target, release).ok()?.plan;
+pub(super) fn unenforced_lease_warning(ctx: &Context, target: &Name, release: &Digest) -> Option<String> {
+    let plan = &ctx.release_store.get(target, release).ok()?.plan;
     (plan.recipe().needs_write_lease() && !plan.enforces_lease()).then(|| {
         format!("{target} can write without the lease: set `workload.enforce_lease = true` in its binding and deploy")
     })
@@ -78,17 +78,16 @@ pub(super) fn last_output(ctx: &Context, target: &Name, tx: &Transaction) -> Opt
         return None;
     };
     let sealed = tx.sealed.filter(|_| matches!(failure, Failure::Exited(_) | Failure::Unhealthy))?;
-    let from_driver = ctx
-        .built
-        .get(target, &sealed.release)
-        .ok()
-        .and_then(|built| ctx.drivers.workload(built.plan.binding()).ok()?.logs(&tx.instance, OUTPUT_BYTES).ok());
+    let from_driver =
+        ctx.release_store.get(target, &sealed.release).ok().and_then(|built| {
+            ctx.drivers.workload(built.plan.binding()).ok()?.logs(&tx.instance, MAX_OUTPUT_BYTES).ok()
+        });
     // The daemon saves the output before it removes the instance.
     let output = from_driver.filter(|output| !output.is_empty()).or_else(|| {
         let saved = fs::read(ctx.paths.exit_log(target)).ok()?;
         Some(crate::store::exit_log::find(&String::from_utf8_lossy(&saved), &tx.instance)?.into())
     })?;
     let output = String::from_utf8_lossy(&output);
-    let lines = output.lines().skip(output.lines().count().saturating_sub(OUTPUT_LINES));
+    let lines = output.lines().skip(output.lines().count().saturating_sub(MAX_OUTPUT_LINES));
     Some(lines.map(|line| format!("          | {}\n", crate::store::brakes::sanitize(line))).collect())
 }

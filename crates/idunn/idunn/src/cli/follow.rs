@@ -1,6 +1,6 @@
 //! Prints the progress of deployments until they finish.
 
-use super::{Context, FAILED, Result, UNDER_WAY, diagnostics, print};
+use super::{Context, EXIT_FAILURE, EXIT_IN_PROGRESS, Result, diagnostics, print};
 use crate::daemon::{LiveStatus, Waiting};
 use crate::release::incarnation::target_of;
 use idunn_promotion::{Failure, Kind, Outcome, Phase, State, Transaction};
@@ -12,46 +12,48 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Following stops when a release has crashed this often with the write lease.
+/// The command stops waiting once a release has crashed this many times while holding the write lease.
 const MAX_CRASHES: u32 = 2;
 
 /// The conventional exit code after SIGINT.
-const INTERRUPTED: i32 = 130;
+const EXIT_INTERRUPTED: i32 = 130;
 
 /// Waits shorter than this are not printed.
 const MIN_REPORTED_WAIT: Duration = Duration::from_secs(1);
 
-/// Prints progress until all deployments finish or `limit` has passed since `started`. Returns whether each one
+/// Prints progress until all deployments finish or `timeout` has passed since `started`. Returns whether each one
 /// succeeded, or `None` if it is unfinished.
-pub(super) fn follow(ctx: &Context, ids: &[Name], started: Instant, limit: Duration) -> Result<Vec<Option<bool>>> {
-    let terminal = std::io::stdout().is_terminal();
-    let mut lines: Vec<Line> = ids.iter().map(|id| Line::new(id.clone())).collect();
+pub(super) fn follow(ctx: &Context, ids: &[Name], started: Instant, timeout: Duration) -> Result<Vec<Option<bool>>> {
+    let is_terminal = std::io::stdout().is_terminal();
+    let mut deployments: Vec<DeploymentProgress> = ids.iter().map(|id| DeploymentProgress::new(id.clone())).collect();
     loop {
-        let mut live = String::new();
-        for line in lines.iter_mut().filter(|line| line.ended.is_none()) {
-            let output = line.poll(ctx, started)?;
+        let mut status_line = String::new();
+        for deployment in deployments.iter_mut().filter(|deployment| deployment.succeeded.is_none()) {
+            let output = deployment.poll(ctx, started)?;
             if !output.is_empty() {
-                print(&format!("{}{output}", if terminal { "\r\x1b[2K" } else { "" }))?;
+                print(&format!("{}{output}", if is_terminal { "\r\x1b[2K" } else { "" }))?;
             }
-            live = format!("{:7.1}s  {} {}", started.elapsed().as_secs_f32(), line.id, line.text());
+            status_line =
+                format!("{:7.1}s  {} {}", started.elapsed().as_secs_f32(), deployment.id, deployment.status_text());
         }
-        let timed_out = started.elapsed() >= limit;
-        if timed_out || lines.iter().all(|line| line.ended.is_some()) {
-            if lines.iter().any(|line| line.ended.is_none()) {
+        let timed_out = started.elapsed() >= timeout;
+        if timed_out || deployments.iter().all(|deployment| deployment.succeeded.is_some()) {
+            if deployments.iter().any(|deployment| deployment.succeeded.is_none()) {
                 print("\ntimed out waiting; the deployment continues, see `idunn status`\n")?;
             }
-            return Ok(lines.iter().map(|line| line.ended).collect());
+            return Ok(deployments.iter().map(|deployment| deployment.succeeded).collect());
         }
-        if lines.iter().all(|line| line.ended.is_some() || line.crashes >= MAX_CRASHES) {
+        if deployments.iter().all(|deployment| deployment.succeeded.is_some() || deployment.crash_count >= MAX_CRASHES)
+        {
             print(
                 "not waiting any longer; the service accepts no writes while the daemon keeps retrying, and `idunn status` shows it\n",
             )?;
-            return Ok(lines.iter().map(|line| line.ended).collect());
+            return Ok(deployments.iter().map(|deployment| deployment.succeeded).collect());
         }
-        if terminal {
+        if is_terminal {
             // Truncate the line, because a wrapped line cannot be erased.
             let width = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(80, |size| usize::from(size.ws_col));
-            print(&format!("\r\x1b[2K{}", live.chars().take(width.saturating_sub(1)).collect::<String>()))?;
+            print(&format!("\r\x1b[2K{}", status_line.chars().take(width.saturating_sub(1)).collect::<String>()))?;
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -65,75 +67,75 @@ pub(super) struct InterruptHandler(Arc<Mutex<Pending>>);
 struct Pending {
     submitted: Vec<Name>,
     /// Targets that have not been submitted yet.
-    later: Vec<Name>,
+    not_submitted: Vec<Name>,
 }
 
 impl InterruptHandler {
     /// Installs the handler. Must be called before any thread is spawned.
-    pub(super) fn catch() -> Result<Self> {
+    pub(super) fn install() -> Result<Self> {
         let termination = Termination::catch()?;
         let shared = Arc::<Mutex<Pending>>::default();
         let pending = shared.clone();
         std::thread::spawn(move || {
             termination.wait();
-            let Pending { submitted, later } = &*pending.lock().unwrap_or_else(PoisonError::into_inner);
+            let Pending { submitted, not_submitted } = &*pending.lock().unwrap_or_else(PoisonError::into_inner);
             for id in submitted {
                 eprint!("\n{id} continues: see `idunn status`, or cancel it with `idunn cancel {id}`");
             }
-            for target in later {
+            for target in not_submitted {
                 eprint!("\n{target} was not queued: run the same command again to deploy it");
             }
             eprintln!();
-            std::process::exit(INTERRUPTED);
+            std::process::exit(EXIT_INTERRUPTED);
         });
         Ok(Self(shared))
     }
 
     /// Records the submitted deployments and the targets that are still to be submitted.
-    pub(super) fn set_pending(&self, ids: &[Name], later: Vec<Name>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Pending { submitted: ids.to_vec(), later };
+    pub(super) fn set_pending(&self, ids: &[Name], not_submitted: Vec<Name>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Pending { submitted: ids.to_vec(), not_submitted };
     }
 }
 
 /// Converts the results of [`follow`] to an exit code.
-pub(super) fn exit_code(ended: &[Option<bool>]) -> u8 {
-    match ended {
-        _ if ended.contains(&None) => UNDER_WAY,
-        _ if ended.contains(&Some(false)) => FAILED,
+pub(super) fn exit_code(results: &[Option<bool>]) -> u8 {
+    match results {
+        _ if results.contains(&None) => EXIT_IN_PROGRESS,
+        _ if results.contains(&Some(false)) => EXIT_FAILURE,
         _ => 0,
     }
 }
 
 /// The last reported status of one deployment.
-struct Line {
+struct DeploymentProgress {
     id: Name,
     phase: &'static str,
     waiting: Vec<Waiting>,
-    since: Instant,
-    reported: bool,
+    waiting_since: Instant,
+    wait_reported: bool,
     /// How often this deployment, or the one that it waits for, has crashed with the write lease.
-    crashes: u32,
+    crash_count: u32,
     /// The warning about an unenforced lease. Saved early, because the daemon drops the plan of a failed first release.
-    unenforced: Option<String>,
+    lease_warning: Option<String>,
     /// Whether the deployment succeeded, once it has finished.
-    ended: Option<bool>,
+    succeeded: Option<bool>,
 }
 
-impl Line {
+impl DeploymentProgress {
     fn new(id: Name) -> Self {
         Self {
             id,
             phase: "",
             waiting: Vec::new(),
-            since: Instant::now(),
-            reported: true,
-            crashes: 0,
-            unenforced: None,
-            ended: None,
+            waiting_since: Instant::now(),
+            wait_reported: true,
+            crash_count: 0,
+            lease_warning: None,
+            succeeded: None,
         }
     }
 
-    fn text(&self) -> String {
+    fn status_text(&self) -> String {
         let reasons: Vec<&str> = self.waiting.iter().map(|waiting| waiting.what.as_str()).collect();
         if reasons.is_empty() { self.phase.to_owned() } else { format!("{}: {}", self.phase, reasons.join("; ")) }
     }
@@ -142,57 +144,59 @@ impl Line {
     fn poll(&mut self, ctx: &Context, started: Instant) -> Result<String> {
         let target = target_of(&self.id).unwrap_or_else(|| self.id.clone());
         let state = ctx.control.target(&target)?;
-        let time = started.elapsed().as_secs_f32();
+        let elapsed_secs = started.elapsed().as_secs_f32();
         let transaction = state.as_ref().and_then(|state| state.transactions().find(|tx| tx.id == self.id));
-        let ended = match transaction {
+        let finished = match transaction {
             Some(tx) if tx.phase == Phase::Complete => Some(tx.clone()),
             Some(_) => None,
             None if state.as_ref().is_some_and(|state| state.queue.iter().any(|request| request.id == self.id)) => None,
-            None => match ctx.history.list()?.into_iter().find(|past| past.transaction.id == self.id) {
-                Some(past) => Some(past.transaction),
+            None => match ctx.history.list()?.into_iter().find(|entry| entry.transaction.id == self.id) {
+                Some(entry) => Some(entry.transaction),
                 None => {
-                    self.ended = Some(false);
-                    return Ok(format!("{time:7.1}s  {} was cancelled before it started\n", self.id));
+                    self.succeeded = Some(false);
+                    return Ok(format!("{elapsed_secs:7.1}s  {} was cancelled before it started\n", self.id));
                 }
             },
         };
-        if self.unenforced.is_none()
-            && let Some(sealed) = transaction.or(ended.as_ref()).and_then(|tx| tx.sealed)
+        if self.lease_warning.is_none()
+            && let Some(sealed) = transaction.or(finished.as_ref()).and_then(|tx| tx.sealed)
         {
-            self.unenforced = diagnostics::unenforced_lease(ctx, &target, &sealed.release);
+            self.lease_warning = diagnostics::unenforced_lease_warning(ctx, &target, &sealed.release);
         }
-        if let Some(tx) = ended {
-            self.ended = Some(matches!(tx.outcome, Some(Outcome::Admitted | Outcome::Unchanged)));
+        if let Some(tx) = finished {
+            self.succeeded = Some(matches!(tx.outcome, Some(Outcome::Admitted | Outcome::Unchanged)));
             let caveat =
-                self.unenforced.take().filter(|_| self.ended == Some(false) && tx.slot.is_some() && !tx.leased);
+                self.lease_warning.take().filter(|_| self.succeeded == Some(false) && tx.slot.is_some() && !tx.leased);
             let caveat = caveat
                 .map(|text| format!("          the state may have changed, because {text}\n"))
                 .unwrap_or_default();
             let output = diagnostics::last_output(ctx, &target, &tx)
                 .or_else(|| rollback_commit(ctx, &target, &tx))
                 .unwrap_or_default();
-            return Ok(format!("{time:7.1}s  {} {}\n{caveat}{output}", self.id, outcome(&tx)));
+            return Ok(format!("{elapsed_secs:7.1}s  {} {}\n{caveat}{output}", self.id, describe_outcome(&tx)));
         }
         let phase = transaction.map_or("is queued", |tx| describe_phase(tx.phase));
         let mut output = String::new();
         let crashed = state.as_ref().and_then(|state| state.deployment.as_ref()).filter(|tx| tx.crashed_with_lease());
-        if let Some(advice) = state.as_ref().and_then(diagnostics::crash_with_lease).filter(|_| self.crashes == 0) {
-            output = format!("{time:7.1}s  {advice}\n");
+        if let Some(advice) =
+            state.as_ref().and_then(diagnostics::crash_with_lease_advice).filter(|_| self.crash_count == 0)
+        {
+            output = format!("{elapsed_secs:7.1}s  {advice}\n");
         }
-        self.crashes = crashed.map_or(0, |tx| tx.attempt - 1);
+        self.crash_count = crashed.map_or(0, |tx| tx.attempt - 1);
         let waiting = state.map(|state| LiveStatus::of(&ctx.paths.live(&target), &state).waiting).unwrap_or_default();
 
         if phase != self.phase {
             self.phase = phase;
-            output += &format!("{time:7.1}s  {} {phase}\n", self.id);
+            output += &format!("{elapsed_secs:7.1}s  {} {phase}\n", self.id);
         }
         if waiting != self.waiting {
-            (self.waiting, self.since, self.reported) = (waiting, Instant::now(), false);
-        } else if !self.reported && self.since.elapsed() >= MIN_REPORTED_WAIT {
-            self.reported = true;
-            for Waiting { what, command } in &self.waiting {
+            (self.waiting, self.waiting_since, self.wait_reported) = (waiting, Instant::now(), false);
+        } else if !self.wait_reported && self.waiting_since.elapsed() >= MIN_REPORTED_WAIT {
+            self.wait_reported = true;
+            for Waiting { what: description, command } in &self.waiting {
                 let help = command.as_ref().map(|command| format!("  (try: {command})")).unwrap_or_default();
-                output += &format!("{time:7.1}s  {} {phase}: {what}{help}\n", self.id);
+                output += &format!("{elapsed_secs:7.1}s  {} {phase}: {description}{help}\n", self.id);
             }
         }
         Ok(output)
@@ -202,7 +206,10 @@ impl Line {
 /// Names the commit that a successful rollback restored.
 fn rollback_commit(ctx: &Context, target: &Name, tx: &Transaction) -> Option<String> {
     let sealed = tx.sealed.filter(|_| tx.kind == Kind::Rollback && tx.outcome == Some(Outcome::Admitted))?;
-    Some(format!("          rolled back to commit {}\n", ctx.built.get(target, &sealed.release).ok()?.facts.revision))
+    Some(format!(
+        "          rolled back to commit {}\n",
+        ctx.release_store.get(target, &sealed.release).ok()?.facts.revision
+    ))
 }
 
 /// Describes a phase. The text follows the deployment's ID.
@@ -225,7 +232,7 @@ pub(super) fn describe_phase(phase: Phase) -> &'static str {
 }
 
 /// Describes the outcome of a transaction. The text follows its ID.
-pub(super) fn outcome(tx: &Transaction) -> String {
+pub(super) fn describe_outcome(tx: &Transaction) -> String {
     let description = match (tx.kind, tx.taken) {
         (Kind::Down, _) => "`idunn status` shows whether the service is still running",
         (Kind::Remove, _) => "the removal may be partial",
@@ -242,14 +249,14 @@ pub(super) fn outcome(tx: &Transaction) -> String {
             "changed nothing: the release is up to date (`--again` forces a deployment)".to_owned()
         }
         Some(Outcome::FailedBeforeFencing(failure) | Outcome::FailedAfterFencing(failure)) => {
-            format!("failed: {failure}\n          {description}{}", hint(tx, failure))
+            format!("failed: {failure}\n          {description}{}", log_hint(tx, failure))
         }
         None => "is in progress".to_owned(),
     }
 }
 
 /// Suggests the log that explains a failure.
-fn hint(tx: &Transaction, failure: &Failure) -> String {
+fn log_hint(tx: &Transaction, failure: &Failure) -> String {
     let target = target_of(&tx.id).map(|target| target.to_string()).unwrap_or_default();
     match failure {
         Failure::Build(_) | Failure::Migration(_) => format!("; see `idunn logs {target} --build`"),

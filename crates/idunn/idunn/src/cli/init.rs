@@ -1,9 +1,10 @@
-//! `idunn init`: writes a recipe into a repository and a binding for it on this host.
+//! `idunn init`: writes a recipe (build and run instructions) into a repository, and a binding (the operator's
+//! configuration) for it on this host.
 
 mod binding;
 mod recipe;
 
-use super::{CommandError, Context, Result, name, print};
+use super::{CommandError, Context, Result, parse_name, print};
 use crate::build::runner::set_owner;
 use crate::config::admission::admit;
 use crate::config::binding::{Binding, check_together};
@@ -18,7 +19,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const RECIPE: &str = "deployment/idunn/recipe.toml";
+const RECIPE_PATH: &str = "deployment/idunn/recipe.toml";
 
 /// `idunn init`
 #[derive(Debug, clap::Args)]
@@ -56,21 +57,21 @@ pub struct Init {
 }
 
 pub(super) fn init(ctx: &Context, root: &Path, options: &Init) -> Result<u8> {
-    let tree = PathBuf::from(git(&options.directory, &["rev-parse", "--show-toplevel"], "run `git init` there")?);
-    let recipe_path = tree.join(RECIPE);
+    let worktree = PathBuf::from(git(&options.directory, &["rev-parse", "--show-toplevel"], "run `git init` there")?);
+    let recipe_path = worktree.join(RECIPE_PATH);
     let has_recipe = recipe_path.try_exists()?;
     let text = if has_recipe {
-        document::contents(&recipe_path)?
+        document::read_bounded(&recipe_path)?
     } else {
-        let target = options.target.clone().map_or_else(|| default_target(&tree), Ok)?;
-        recipe::generate(&tree, &target, options)?.into_bytes()
+        let target = options.target.clone().map_or_else(|| default_target(&worktree), Ok)?;
+        recipe::generate(&worktree, &target, options)?.into_bytes()
     };
     let recipe: Document<Recipe> = Document::read(&recipe_path.display().to_string(), &text)?;
     let target = &recipe.target;
-    let differs =
-        options.target.as_ref().is_some_and(|wanted| wanted != target) || options.stateless && recipe.state.is_some();
+    let options_conflict = options.target.as_ref().is_some_and(|requested| requested != target)
+        || options.stateless && recipe.state.is_some();
     let is_odin = recipe.provides.iter().any(|provided| provided.capability.as_str() == crate::odin::CAPABILITY);
-    if has_recipe && (differs || options.odin && !is_odin || !options.command.is_empty()) {
+    if has_recipe && (options_conflict || options.odin && !is_odin || !options.command.is_empty()) {
         return Err(CommandError::Other(format!(
             "{} exists, and the options would change it: edit or remove it",
             recipe.name()
@@ -83,37 +84,37 @@ pub(super) fn init(ctx: &Context, root: &Path, options: &Init) -> Result<u8> {
             return Err(CommandError::Other(format!("{} exists: edit or remove it", path.display())));
         }
     }
-    let others = ctx.bindings.all()?.bindings;
-    let text = binding::generate(&tree, &std::path::absolute(root)?, &recipe, &others, options)?;
+    let other_bindings = ctx.bindings.all()?.bindings;
+    let text = binding::generate(&worktree, &std::path::absolute(root)?, &recipe, &other_bindings, options)?;
     let binding: Document<Binding> = Document::read(&binding_path.display().to_string(), text.as_bytes())?;
-    others.iter().try_for_each(|other| check_together(&[other, &binding]))?;
+    other_bindings.iter().try_for_each(|other| check_together(&[other, &binding]))?;
 
     // Printed last, so that a closed stdout cannot leave the files half written.
-    let mut written = String::new();
+    let mut report = String::new();
     if !has_recipe {
-        let new: Vec<&Path> = recipe_path.ancestors().take_while(|path| !path.exists()).collect();
-        written += &create(&recipe_path, recipe.text())?;
-        let owner = tree.metadata()?;
-        new.into_iter().try_for_each(|path| set_owner(path, (owner.uid(), owner.gid())))?;
+        let new_paths: Vec<&Path> = recipe_path.ancestors().take_while(|path| !path.exists()).collect();
+        report += &create_file(&recipe_path, recipe.text())?;
+        let owner = worktree.metadata()?;
+        new_paths.into_iter().try_for_each(|path| set_owner(path, (owner.uid(), owner.gid())))?;
     }
-    written += &create(&binding_path, binding.text())?;
+    report += &create_file(&binding_path, binding.text())?;
     if let Some(path) = odin_path {
-        written += &create(&path, &format!("target = {}\n", quote(target)))?;
+        report += &create_file(&path, &format!("target = {}\n", toml_string(target)))?;
     }
-    print(&written)?;
+    print(&report)?;
     if let Err(problems) = admit(&recipe, &binding) {
         print(&format!("Complete the binding before you deploy:\n{problems}\n"))?;
     }
-    let local = binding.repository.origin.is_local().then(|| Path::new(binding.repository.origin.as_str()));
+    let local_origin = binding.repository.origin.is_local().then(|| Path::new(binding.repository.origin.as_str()));
     let toolchains = binding.runners.values().flat_map(|runner| &runner.root).map(|root| root.as_path());
-    local.into_iter().chain(toolchains).for_each(warn_if_private);
+    local_origin.into_iter().chain(toolchains).for_each(warn_if_private);
     print(&next_steps(&recipe, &binding))?;
     Ok(0)
 }
 
 fn next_steps(recipe: &Recipe, binding: &Binding) -> String {
     let target = &binding.target;
-    let push = if binding.repository.origin.is_local() { "" } else { " and push" };
+    let and_push = if binding.repository.origin.is_local() { "" } else { " and push" };
     let site = recipe.static_release.as_ref().and_then(|site| recipe.artifact(&site.artifact));
     let result = match (&binding.route, site) {
         (Some(route), _) => format!("The service will be at {}.\n", route.stable_endpoint),
@@ -125,28 +126,30 @@ fn next_steps(recipe: &Recipe, binding: &Binding) -> String {
         ),
         (None, None) => String::new(),
     };
-    format!("Commit{push} {RECIPE}, then run:\n  idunn-provision target {target}\n  idunn up {target}\n{result}")
+    format!(
+        "Commit{and_push} {RECIPE_PATH}, then run:\n  idunn-provision target {target}\n  idunn up {target}\n{result}"
+    )
 }
 
 fn warn_if_private(path: &Path) {
-    let private = |path: &&Path| path.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 == 0);
-    if let Some(closed) = path.ancestors().find(private).filter(|_| crate::system::command::is_root()) {
+    let is_private = |path: &&Path| path.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 == 0);
+    if let Some(private_ancestor) = path.ancestors().find(is_private).filter(|_| crate::system::command::is_root()) {
         eprintln!(
             "warning: builds run as an unprivileged user that cannot enter {}: move {} and update the binding",
-            closed.display(),
+            private_ancestor.display(),
             path.display()
         );
     }
 }
 
-fn default_target(tree: &Path) -> Result<Name> {
-    let directory = tree.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    name(directory.replace(|character: char| !character.is_ascii_alphanumeric(), "-").trim_matches('-'))
+fn default_target(worktree: &Path) -> Result<Name> {
+    let directory = worktree.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    parse_name(directory.replace(|character: char| !character.is_ascii_alphanumeric(), "-").trim_matches('-'))
         .map_err(|_| CommandError::Other(format!("cannot derive a name from {directory:?}: pass `--target NAME`")))
 }
 
 /// Creates a file and returns the message about it.
-fn create(path: &Path, text: &str) -> Result<String> {
+fn create_file(path: &Path, text: &str) -> Result<String> {
     let write = || -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o755).create(path.parent().unwrap_or(path))?;
         File::options().write(true).create_new(true).mode(0o644).open(path)?.write_all(text.as_bytes())
@@ -156,25 +159,29 @@ fn create(path: &Path, text: &str) -> Result<String> {
 }
 
 /// Runs a Git query. The error ends with `fix`.
-fn git(tree: &Path, arguments: &[&str], fix: &str) -> Result<String> {
+fn git(worktree: &Path, arguments: &[&str], fix: &str) -> Result<String> {
     let output = Command::new("git")
         .arg("-C")
-        .arg(tree)
+        .arg(worktree)
         .args(arguments)
         .output()
         .map_err(|error| CommandError::Other(format!("cannot run git: {error}")))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
-    Err(CommandError::Other(format!("{}: {}; {fix}", tree.display(), String::from_utf8_lossy(&output.stderr).trim())))
+    Err(CommandError::Other(format!(
+        "{}: {}; {fix}",
+        worktree.display(),
+        String::from_utf8_lossy(&output.stderr).trim()
+    )))
 }
 
 /// Formats a TOML string. TOML accepts every escape that `serde_json` writes.
-fn quote(text: impl ToString) -> String {
+fn toml_string(text: impl ToString) -> String {
     serde_json::Value::String(text.to_string()).to_string()
 }
 
 /// Formats a TOML array of strings.
-fn array(items: impl IntoIterator<Item = impl ToString>) -> String {
-    format!("[{}]", items.into_iter().map(quote).collect::<Vec<_>>().join(", "))
+fn toml_array(items: impl IntoIterator<Item = impl ToString>) -> String {
+    format!("[{}]", items.into_iter().map(toml_string).collect::<Vec<_>>().join(", "))
 }

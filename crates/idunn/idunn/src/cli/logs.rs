@@ -1,7 +1,7 @@
 //! `idunn logs`: prints the logs of a target's last build and of its service.
 
 use super::arguments::Logs;
-use super::{CommandError, Context, Result, name, print};
+use super::{CommandError, Context, Result, parse_name, print};
 use crate::release::incarnation::target_of;
 use idunn_promotion::State;
 use idunn_runtime::{Digest, Name};
@@ -12,28 +12,31 @@ use std::time::{Duration, SystemTime};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) fn logs(ctx: &Context, options: &Logs) -> Result<u8> {
-    let target = name(&options.target)?;
+pub(super) fn print_logs(ctx: &Context, options: &Logs) -> Result<u8> {
+    let target = parse_name(&options.target)?;
     if ctx.control.target(&target)?.is_none() {
-        // Reports a misspelt name.
+        // Look up the binding only to get an error if the target's name is misspelt.
         ctx.bindings.of(&target)?;
     }
-    let limit = options.most << 10;
-    let (mut build, mut service) = (BuildCursor::default(), ServiceCursor::default());
-    let mut previous = if options.build { None } else { exit_log(ctx, &target)? };
-    let built = if options.service { None } else { latest_build_log(ctx, &target)?.map(|(built, _)| built) };
+    let max_kibibytes = options.most;
+    let max_bytes = max_kibibytes << 10;
+    let (mut build_cursor, mut service_cursor) = (BuildCursor::default(), ServiceCursor::default());
+    let mut exit_output = if options.build { None } else { read_exit_log(ctx, &target)? };
+    let built_at = if options.service { None } else { latest_build_log(ctx, &target)?.map(|(built_at, _)| built_at) };
     let mut output = Vec::new();
     // Print the logs in chronological order.
-    if let Some((_, previous)) = previous.take_if(|(ended, _)| built.is_some_and(|built| *ended < built)) {
-        output.extend(previous);
+    if let Some((_, exit_output)) =
+        exit_output.take_if(|(exited_at, _)| built_at.is_some_and(|built_at| *exited_at < built_at))
+    {
+        output.extend(exit_output);
     }
     loop {
         if !options.service {
-            output.extend(build.read_new(ctx, &target, limit)?);
+            output.extend(build_cursor.read_new(ctx, &target, max_bytes)?);
         }
-        output.extend(previous.take().into_iter().flat_map(|(_, previous)| previous));
+        output.extend(exit_output.take().into_iter().flat_map(|(_, exit_output)| exit_output));
         if !options.build {
-            output.extend(service.read_new(ctx, &target, limit)?);
+            output.extend(service_cursor.read_new(ctx, &target, max_bytes)?);
         }
         let text = String::from_utf8_lossy(&output);
         print(&if io::stdout().is_terminal() { escape_controls(&text) } else { text.into_owned() })?;
@@ -50,21 +53,21 @@ pub(super) fn logs(ctx: &Context, options: &Logs) -> Result<u8> {
 
 /// Replaces control characters with visible symbols, so that a log cannot inject terminal escape sequences.
 fn escape_controls(text: &str) -> String {
-    let escape_controls = |character: char| match character {
+    let escape = |character: char| match character {
         '\n' | '\t' => character,
         '\0'..='\x1f' => char::from_u32(0x2400 + u32::from(character)).unwrap_or(' '),
         _ if character.is_control() => char::REPLACEMENT_CHARACTER,
         _ => character,
     };
-    text.chars().map(escape_controls).collect()
+    text.chars().map(escape).collect()
 }
 
 /// The output of the most recently exited processes, and when it was saved.
-fn exit_log(ctx: &Context, target: &Name) -> Result<Option<(SystemTime, Vec<u8>)>> {
+fn read_exit_log(ctx: &Context, target: &Name) -> Result<Option<(SystemTime, Vec<u8>)>> {
     let path = ctx.paths.exit_log(target);
     match fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        previous => Ok(Some((path.metadata()?.modified()?, previous?))),
+        exit_output => Ok(Some((path.metadata()?.modified()?, exit_output?))),
     }
 }
 
@@ -72,23 +75,23 @@ fn exit_log(ctx: &Context, target: &Name) -> Result<Option<(SystemTime, Vec<u8>)
 #[derive(Default)]
 struct BuildCursor {
     path: PathBuf,
-    printed: u64,
+    offset: u64,
 }
 
 impl BuildCursor {
-    fn read_new(&mut self, ctx: &Context, target: &Name, limit: usize) -> Result<Vec<u8>> {
+    fn read_new(&mut self, ctx: &Context, target: &Name, max_bytes: usize) -> Result<Vec<u8>> {
         let Some((_, path)) = latest_build_log(ctx, target)? else { return Ok(Vec::new()) };
         let mut log = File::open(&path)?;
         let length = log.metadata()?.len();
         let mut text = Vec::new();
         if path != self.path {
             text.extend(heading(&format!("build {}", path.file_stem().unwrap_or_default().to_string_lossy())));
-            self.printed = length.saturating_sub(limit as u64);
+            self.offset = length.saturating_sub(max_bytes as u64);
             self.path = path;
         }
-        log.seek(SeekFrom::Start(self.printed.min(length)))?;
-        let count = log.take(length.saturating_sub(self.printed)).read_to_end(&mut text)?;
-        self.printed += count as u64;
+        log.seek(SeekFrom::Start(self.offset.min(length)))?;
+        let count = log.take(length.saturating_sub(self.offset)).read_to_end(&mut text)?;
+        self.offset += count as u64;
         Ok(text)
     }
 }
@@ -99,56 +102,56 @@ fn latest_build_log(ctx: &Context, target: &Name) -> Result<Option<(SystemTime, 
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         result => result?,
     };
-    let mut found = Vec::new();
+    let mut logs = Vec::new();
     for entry in entries {
         let path = entry?.path();
         let id = path.file_stem().and_then(|stem| stem.to_str()?.parse::<Name>().ok());
         if id.and_then(|id| target_of(&id)).as_ref() == Some(target) {
-            found.push((path.metadata()?.modified()?, path));
+            logs.push((path.metadata()?.modified()?, path));
         }
     }
-    Ok(found.into_iter().max())
+    Ok(logs.into_iter().max())
 }
 
 /// The read position in a service's output.
 #[derive(Default)]
 struct ServiceCursor {
     instance: Option<Digest>,
-    last: Vec<u8>,
+    previous_tail: Vec<u8>,
 }
 
 impl ServiceCursor {
-    fn read_new(&mut self, ctx: &Context, target: &Name, limit: usize) -> Result<Vec<u8>> {
+    fn read_new(&mut self, ctx: &Context, target: &Name, max_bytes: usize) -> Result<Vec<u8>> {
         let Some(state) = ctx.control.target(target)? else { return Ok(Vec::new()) };
         // Skip instances without a bundle, which are being started or removed.
-        let found = processes(&state).find_map(|instance| {
+        let newest = current_instances(&state).find_map(|instance| {
             let bundle = idunn_runtime::Bundle::read(&ctx.paths.instance(target, &instance)).ok()?;
             Some((instance, bundle))
         });
-        let Some((instance, bundle)) = found else { return Ok(Vec::new()) };
-        let built = ctx.built.get(target, &bundle.expected.release)?;
+        let Some((instance, bundle)) = newest else { return Ok(Vec::new()) };
+        let built = ctx.release_store.get(target, &bundle.expected.release)?;
         let driver = ctx.drivers.workload(built.plan.binding());
-        let tail = driver.and_then(|driver| driver.logs(&instance, limit));
+        let tail = driver.and_then(|driver| driver.logs(&instance, max_bytes));
         let tail = tail.map_err(|error| CommandError::Other(runtime::error_chain(&error)))?;
         let mut text = Vec::new();
         if self.instance != Some(instance) && !tail.is_empty() {
             text.extend(heading(&format!("process {instance}")));
-            (self.instance, self.last) = (Some(instance), Vec::new());
+            (self.instance, self.previous_tail) = (Some(instance), Vec::new());
         }
-        text.extend(&tail[overlap(&self.last, &tail)..]);
-        self.last = tail;
+        text.extend(&tail[overlap_len(&self.previous_tail, &tail)..]);
+        self.previous_tail = tail;
         Ok(text)
     }
 }
 
 /// Returns the target's current instances, newest first.
-fn processes(state: &State) -> impl Iterator<Item = Digest> {
+fn current_instances(state: &State) -> impl Iterator<Item = Digest> {
     let started = state.transactions().filter(|tx| tx.slot.is_some()).map(|tx| tx.instance);
     started.chain(state.admitted.map(|admitted| admitted.member.instance))
 }
 
 /// Returns the length of the longest suffix of `old` that is a prefix of `new`.
-fn overlap(old: &[u8], new: &[u8]) -> usize {
+fn overlap_len(old: &[u8], new: &[u8]) -> usize {
     (0..old.len()).map(|start| &old[start..]).find(|rest| new.starts_with(rest)).map_or(0, <[u8]>::len)
 }
 
@@ -159,7 +162,7 @@ fn heading(text: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
 
-    use super::{escape_controls, overlap};
+    use super::{escape_controls, overlap_len};
 
     #[test]
     fn escapes_control_characters() {
@@ -176,7 +179,7 @@ mod tests {
             ("ab", "cd", 0),
             ("aab", "abaab", 2),
         ] {
-            assert_eq!(overlap(old.as_bytes(), new.as_bytes()), expected, "{old} {new}");
+            assert_eq!(overlap_len(old.as_bytes(), new.as_bytes()), expected, "{old} {new}");
         }
     }
 }

@@ -1,4 +1,6 @@
-//! `idunn up profile:NAME`: deploys a profile's undeployed targets, providers first.
+//! `idunn up profile:NAME`: deploys the undeployed targets of a profile (a named group of targets), dependencies first.
+//!
+//! A target is *admitted* once a deployment of it has succeeded. A [`Member`] describes what it provides and needs.
 
 use super::arguments::Up;
 use super::follow::{self, InterruptHandler};
@@ -19,48 +21,48 @@ use std::time::{Duration, Instant};
 const MAX_CONCURRENT_FETCHES: usize = 8;
 
 /// Deploys the targets that are not admitted yet, and waits for the results.
-pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], up: &Up) -> Result<u8> {
+pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], options: &Up) -> Result<u8> {
     let states = ctx.control.targets()?.records;
     let deployed = admitted_members(ctx, &states);
     let is_deployed = |target: &&Name| {
         states.get(target.as_str()).is_some_and(|state| state.serving().is_some() || state.site.is_some())
     };
-    let (old, new): (Vec<&Name>, Vec<&Name>) = targets.iter().partition(is_deployed);
+    let (already_deployed, undeployed): (Vec<&Name>, Vec<&Name>) = targets.iter().partition(is_deployed);
     // Validate all recipes before submitting any deployment.
-    let order = order(&recipes(ctx, &new)?.into_iter().collect::<Result<Vec<_>>>()?, &deployed)?;
-    old.iter().try_for_each(|target| print(&format!("{target} is already admitted, skipping\n")))?;
-    for (spare, other) in &order.spare {
-        print(&format!("{spare} is skipped: {other} already provides the same shared capabilities\n"))?;
+    let order = order(&fetch_members(ctx, &undeployed)?.into_iter().collect::<Result<Vec<_>>>()?, &deployed)?;
+    already_deployed.iter().try_for_each(|target| print(&format!("{target} is already admitted, skipping\n")))?;
+    for (redundant, provider) in &order.spare {
+        print(&format!("{redundant} is skipped: {provider} already provides the same shared capabilities\n"))?;
     }
-    let (started, limit) = (Instant::now(), Duration::from_secs(up.timeout_seconds));
+    let (started, timeout) = (Instant::now(), Duration::from_secs(options.timeout_seconds));
     let (mut admitted, mut outcomes) = (BTreeSet::new(), Vec::new());
-    for (number, round) in order.rounds.iter().enumerate() {
+    for (index, round) in order.rounds.iter().enumerate() {
         let (mut in_progress, mut ids) = (Vec::new(), Vec::new());
         for start in round {
             // With `--no-wait`, the daemon holds each deployment until its providers are ready.
-            if let Some(reason) = start.blocked_reason(&admitted).filter(|_| !up.no_wait) {
+            if let Some(reason) = start.blocked_reason(&admitted).filter(|_| !options.no_wait) {
                 print(&format!("{} is skipped: {reason}; fix that and run the same command again\n", start.target))?;
                 outcomes.push(Some(false));
                 continue;
             }
             let pending_deployment = states.get(start.target.as_str()).and_then(pending_deployment);
-            let by = requester(up.requested_by.as_deref());
-            ids.push(pending_deployment.map_or_else(|| submit(ctx, &start.target, Kind::Deploy, &by), Ok)?);
+            let requested_by = requester(options.requested_by.as_deref());
+            ids.push(pending_deployment.map_or_else(|| submit(ctx, &start.target, Kind::Deploy, &requested_by), Ok)?);
             in_progress.push(start.target.clone());
         }
-        if up.no_wait {
+        if options.no_wait {
             ids.iter().try_for_each(|id| print(&format!("{id}\n")))?;
             continue;
         }
-        let later = order.rounds[number + 1..].iter().flatten().map(|start| start.target.clone());
-        interrupt.set_pending(&ids, later.collect());
-        let results = follow::follow(ctx, &ids, started, limit)?;
+        let not_submitted = order.rounds[index + 1..].iter().flatten().map(|start| start.target.clone());
+        interrupt.set_pending(&ids, not_submitted.collect());
+        let results = follow::follow(ctx, &ids, started, timeout)?;
         admitted.extend(
             in_progress
                 .into_iter()
                 .zip(&results)
-                .filter(|(_, outcomes)| **outcomes == Some(true))
-                .map(|(item, _)| item),
+                .filter(|(_, outcome)| **outcome == Some(true))
+                .map(|(target, _)| target),
         );
         outcomes.extend(results);
     }
@@ -72,19 +74,21 @@ fn admitted_members(ctx: &Context, states: &BTreeMap<String, State>) -> Vec<Memb
     for state in states.values() {
         // An unreadable release must not block other targets. It counts as providing nothing.
         let release = state.serving().map(|admitted| admitted.sealed.release);
-        let built = release.and_then(|release| ctx.built.get(&state.target, &release).ok());
+        let built = release.and_then(|release| ctx.release_store.get(&state.target, &release).ok());
         deployed.extend(built.map(|built| member(&built.plan)));
     }
     deployed
 }
 
-/// The host's managed Odin, if it was never admitted. One that an operator took down stays down.
+/// Returns the target that runs Odin, the discovery service, if it has never been deployed. If an operator took it
+/// down, it stays down.
 pub(super) fn missing_odin(ctx: &Context) -> Result<Option<Name>> {
-    let Some(odin) = client::configured(&ctx.paths).map_err(CommandError::Other)? else { return Ok(None) };
+    let Some(odin) = client::configured_target(&ctx.paths).map_err(CommandError::Other)? else { return Ok(None) };
     Ok(ctx.control.target(&odin)?.is_none_or(|state| state.admitted.is_none() && state.down.is_none()).then_some(odin))
 }
 
-/// The bound services that `target` needs and that were never admitted. One that an operator took down stays down.
+/// Returns the configured services that `target` needs and that have never been deployed. A service that an operator
+/// took down stays down.
 pub(super) fn missing_providers(ctx: &Context, target: &Name) -> Result<Vec<Name>> {
     let (states, bindings) = (ctx.control.targets()?.records, ctx.bindings.all()?.bindings);
     let is_new = |name: &&Name| {
@@ -93,26 +97,27 @@ pub(super) fn missing_providers(ctx: &Context, target: &Name) -> Result<Vec<Name
                 .get(name.as_str())
                 .is_none_or(|state| state.admitted.is_none() && state.site.is_none() && state.down.is_none())
     };
-    let new: Vec<&Name> = bindings.iter().map(|binding| &binding.target).filter(is_new).collect();
-    if new.is_empty() {
+    let undeployed: Vec<&Name> = bindings.iter().map(|binding| &binding.target).filter(is_new).collect();
+    if undeployed.is_empty() {
         return Ok(Vec::new());
     }
     // A recipe that cannot be read is reported by its own deployment.
-    let own = recipes(ctx, &[target])?.into_iter().flatten().find(|own| !own.dependencies.is_empty());
-    let Some(own) = own else { return Ok(Vec::new()) };
-    let candidates: Vec<Member> = recipes(ctx, &new)?.into_iter().flatten().collect();
-    Ok(own.missing_providers(&admitted_members(ctx, &states), &candidates))
+    let consumer =
+        fetch_members(ctx, &[target])?.into_iter().flatten().find(|consumer| !consumer.dependencies.is_empty());
+    let Some(consumer) = consumer else { return Ok(Vec::new()) };
+    let candidates: Vec<Member> = fetch_members(ctx, &undeployed)?.into_iter().flatten().collect();
+    Ok(consumer.missing_providers(&admitted_members(ctx, &states), &candidates))
 }
 
 /// Fetches each target's current recipe and returns its capabilities and dependencies.
-fn recipes(ctx: &Context, targets: &[&Name]) -> Result<Vec<Result<Member>>> {
-    ctx.paths.make()?;
+fn fetch_members(ctx: &Context, targets: &[&Name]) -> Result<Vec<Result<Member>>> {
+    ctx.paths.create_directories()?;
     let (bindings, sources) = (ctx.bindings.all()?, Sources::open(&ctx.paths.mirrors())?);
     let fetched = parallel_map(targets, MAX_CONCURRENT_FETCHES, |target| -> Result<Member> {
         let binding = bindings.of(target)?;
-        let limit = Duration::from_secs(binding.repository.timeout_seconds.into());
-        let (facts, recipe) = sources.select(target, &binding.repository, &Bounds::new(limit, Cancel::default()))?;
-        Ok(member(&admit_commit(&facts.revision, &recipe, binding)?))
+        let timeout = Duration::from_secs(binding.repository.timeout_seconds.into());
+        let (commit, recipe) = sources.select(target, &binding.repository, &Bounds::new(timeout, Cancel::default()))?;
+        Ok(member(&admit_commit(&commit.revision, &recipe, binding)?))
     });
     Ok(fetched)
 }
@@ -127,8 +132,8 @@ fn member(plan: &Plan) -> Member {
 
 /// Returns the ID of the target's latest unfinished request, if that is a deployment.
 fn pending_deployment(state: &State) -> Option<Name> {
-    let in_progress = state.deployment.iter().filter(|tx| tx.phase.is_forward()).map(|tx| (tx.kind, &tx.id));
-    let (kind, id) = in_progress.chain(state.queue.iter().map(|waiting| (waiting.kind, &waiting.id))).last()?;
+    let in_progress = state.deployment.iter().filter(|tx| tx.phase.is_advancing()).map(|tx| (tx.kind, &tx.id));
+    let (kind, id) = in_progress.chain(state.queue.iter().map(|queued| (queued.kind, &queued.id))).last()?;
     matches!(kind, Kind::Deploy | Kind::Redeploy).then(|| id.clone())
 }
 
@@ -136,7 +141,7 @@ impl Start {
     /// Describes the first dependency that none of the `admitted` targets provides.
     fn blocked_reason(&self, admitted: &BTreeSet<Name>) -> Option<String> {
         let (capability, providers) =
-            self.needs.iter().find(|(_, providers)| !providers.iter().any(|item| admitted.contains(item)))?;
+            self.needs.iter().find(|(_, providers)| !providers.iter().any(|target| admitted.contains(target)))?;
         let providers: Vec<&str> = providers.iter().map(Name::as_str).collect();
         Some(format!("it needs {capability} from {}, which is not admitted", providers.join(" or ")))
     }
@@ -151,24 +156,25 @@ mod tests {
 
     #[test]
     fn only_the_latest_request_counts_as_a_pending_deployment() {
-        let at = crate::daemon::now().unwrap();
-        let name = |text: &str| text.parse::<Name>().unwrap();
+        let now = crate::daemon::now().unwrap();
+        let parse_name = |text: &str| text.parse::<Name>().unwrap();
         for (requests, expected) in [
             (&[Kind::Deploy][..], Some("order-0")),
             (&[Kind::Remove], None),
             (&[Kind::Remove, Kind::Redeploy], Some("order-1")),
             (&[Kind::Deploy, Kind::Down], None),
         ] {
-            let mut state = State::new(name("ledger"), at);
-            for (number, kind) in requests.iter().enumerate() {
-                let request = Request { id: name(&format!("order-{number}")), kind: *kind, by: String::new(), at };
+            let mut state = State::new(parse_name("ledger"), now);
+            for (index, kind) in requests.iter().enumerate() {
+                let request =
+                    Request { id: parse_name(&format!("order-{index}")), kind: *kind, by: String::new(), at: now };
                 state = state.submit(request, 2).unwrap();
             }
-            assert_eq!(pending_deployment(&state), expected.map(name), "queued: {requests:?}");
-            let Step::Write(in_progress) = next(&state, &Observed::default(), at) else {
+            assert_eq!(pending_deployment(&state), expected.map(parse_name), "queued: {requests:?}");
+            let Step::Write(in_progress) = next(&state, &Observed::default(), now) else {
                 panic!("no transaction started")
             };
-            assert_eq!(pending_deployment(&in_progress), expected.map(name), "started: {requests:?}");
+            assert_eq!(pending_deployment(&in_progress), expected.map(parse_name), "started: {requests:?}");
         }
     }
 }

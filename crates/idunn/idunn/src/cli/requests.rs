@@ -2,9 +2,9 @@
 
 use super::arguments::{Change, Expire, Order, Up};
 use super::follow::{self, InterruptHandler};
-use super::{CommandError, Context, Result, name, print, profile};
+use super::{CommandError, Context, Result, parse_name, print, profile};
 use crate::daemon::now;
-use crate::release::incarnation::{command_for, target_of};
+use crate::release::incarnation::{new_request_id, target_of};
 use crate::system::accounts;
 use idunn_promotion::{Kind, Phase, Refused, Request, State, Writes};
 use idunn_runtime::Name;
@@ -13,64 +13,72 @@ use std::time::{Duration, Instant};
 /// The maximum number of queued requests per target.
 const MAX_QUEUED_REQUESTS: usize = 8;
 
-const PROFILE: &str = "profile:";
+const PROFILE_PREFIX: &str = "profile:";
 
-pub(super) fn up(ctx: &Context, up: &Up) -> Result<u8> {
-    let interrupt = InterruptHandler::catch()?;
-    let targets = select(ctx, &up.selector)?;
-    let is_profile = up.selector.starts_with(PROFILE);
-    if is_profile && up.again {
+pub(super) fn up(ctx: &Context, options: &Up) -> Result<u8> {
+    let interrupt = InterruptHandler::install()?;
+    let targets = select_targets(ctx, &options.selector)?;
+    let is_profile = options.selector.starts_with(PROFILE_PREFIX);
+    if is_profile && options.again {
         let reason = "`--again` applies to a single target, not to a profile";
         return Err(CommandError::Other(reason.to_owned()));
     }
     let started = Instant::now();
-    if !up.no_wait
-        && let Some(odin) = profile::missing_odin(ctx)?.filter(|odin| odin.as_str() != up.selector)
+    if !options.no_wait
+        && let Some(odin) = profile::missing_odin(ctx)?.filter(|odin| odin.as_str() != options.selector)
     {
         print(&format!("deploying {odin} first, because it confirms this host's deployments\n"))?;
-        let code = profile::up(ctx, &interrupt, &[odin], up)?;
-        if code != 0 {
-            print(&format!("{} was not queued, because Odin is not admitted\n", up.selector))?;
-            return Ok(code);
+        let exit_code = profile::up(ctx, &interrupt, &[odin], options)?;
+        if exit_code != 0 {
+            print(&format!("{} was not queued, because Odin is not admitted\n", options.selector))?;
+            return Ok(exit_code);
         }
     }
     if is_profile {
-        return profile::up(ctx, &interrupt, &targets, up);
+        return profile::up(ctx, &interrupt, &targets, options);
     }
-    let providers = if up.no_wait { Vec::new() } else { profile::missing_providers(ctx, &targets[0])? };
+    let providers = if options.no_wait { Vec::new() } else { profile::missing_providers(ctx, &targets[0])? };
     if !providers.is_empty() {
         let names: Vec<&str> = providers.iter().map(Name::as_str).collect();
-        print(&format!("deploying the providers of {} first: {}\n", up.selector, names.join(", ")))?;
-        let code = profile::up(ctx, &interrupt, &providers, up)?;
-        if code != 0 {
-            print(&format!("{} was not queued, because its providers are not admitted\n", up.selector))?;
-            return Ok(code);
+        print(&format!("deploying the providers of {} first: {}\n", options.selector, names.join(", ")))?;
+        let exit_code = profile::up(ctx, &interrupt, &providers, options)?;
+        if exit_code != 0 {
+            print(&format!("{} was not queued, because its providers are not admitted\n", options.selector))?;
+            return Ok(exit_code);
         }
     }
-    let by = requester(up.requested_by.as_deref());
-    let kind = if up.again { Kind::Redeploy } else { Kind::Deploy };
-    let submitted: Vec<Name> = targets.iter().map(|target| submit(ctx, target, kind, &by)).collect::<Result<_>>()?;
-    wait(ctx, &interrupt, &submitted, up.no_wait, up.timeout_seconds.saturating_sub(started.elapsed().as_secs()))
+    let requested_by = requester(options.requested_by.as_deref());
+    let kind = if options.again { Kind::Redeploy } else { Kind::Deploy };
+    let submitted: Vec<Name> =
+        targets.iter().map(|target| submit(ctx, target, kind, &requested_by)).collect::<Result<_>>()?;
+    wait_for_results(
+        ctx,
+        &interrupt,
+        &submitted,
+        options.no_wait,
+        options.timeout_seconds.saturating_sub(started.elapsed().as_secs()),
+    )
 }
 
 /// Requests a rollback, a restart or a shutdown.
-pub(super) fn request_change(kind: Kind, ctx: &Context, change: &Change) -> Result<u8> {
-    let interrupt = InterruptHandler::catch()?;
-    let target = name(&change.target)?;
+pub(super) fn request_change(kind: Kind, ctx: &Context, options: &Change) -> Result<u8> {
+    let interrupt = InterruptHandler::install()?;
+    let target = parse_name(&options.target)?;
     match ctx.control.target(&target)? {
-        // Reports a misspelt name.
+        // Look up the binding only to get an error if the target's name is misspelt.
         None => drop(ctx.bindings.of(&target)?),
         Some(state) if kind == Kind::Restart && state.queue.is_empty() => check_secrets(ctx, &state)?,
         Some(state) if kind == Kind::Rollback && state.admitted.is_some() => check_idle(&state)?,
         Some(_) => {}
     }
-    let id = submit(ctx, &target, kind, &requester(change.requested_by.as_deref()))?;
-    wait(ctx, &interrupt, &[id], change.no_wait, change.timeout_seconds)
+    let id = submit(ctx, &target, kind, &requester(options.requested_by.as_deref()))?;
+    wait_for_results(ctx, &interrupt, &[id], options.no_wait, options.timeout_seconds)
 }
 
-/// Refuses to queue a rollback. If the deployment ahead of it failed, it would go back one release too far.
+/// Rejects a rollback while a deployment is pending. If that deployment failed, the rollback would go back one release
+/// too far.
 fn check_idle(state: &State) -> Result<()> {
-    let command = match (state.deployment.as_ref().filter(|tx| tx.phase.is_forward()), state.queue.first()) {
+    let command = match (state.deployment.as_ref().filter(|tx| tx.phase.is_advancing()), state.queue.first()) {
         (Some(tx), _) if tx.leased => format!("expire {} --accept-writes", tx.id),
         (Some(tx), _) if tx.taken.is_some() => format!("expire {}", tx.id),
         (Some(tx), _) => format!("cancel {}", tx.id),
@@ -86,7 +94,7 @@ fn check_idle(state: &State) -> Result<()> {
 /// Refuses a restart whose process could not start. It would block the target's queue until its deadline.
 fn check_secrets(ctx: &Context, state: &State) -> Result<()> {
     let Some(admitted) = state.serving() else { return Ok(()) };
-    for (name, path) in ctx.built.get(&state.target, &admitted.sealed.release)?.plan.secret_files() {
+    for (name, path) in ctx.release_store.get(&state.target, &admitted.sealed.release)?.plan.secret_files() {
         std::fs::File::open(path.as_path()).map_err(|error| {
             CommandError::Other(format!("cannot read the secret {name} in {path}: {error}; restore it, or edit the binding and run `idunn up {}`", state.target))
         })?;
@@ -94,13 +102,14 @@ fn check_secrets(ctx: &Context, state: &State) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn cancel(ctx: &Context, order: &Order) -> Result<u8> {
-    let (id, by) = (deployment(ctx, &order.deployment)?, requester(order.requested_by.as_deref()));
-    change(ctx, &id, |state| Ok(state.cancel(&id, &by, now()?)?))?;
+pub(super) fn cancel(ctx: &Context, options: &Order) -> Result<u8> {
+    let (id, requested_by) =
+        (resolve_deployment_id(ctx, &options.deployment)?, requester(options.requested_by.as_deref()));
+    update_state_of_request(ctx, &id, |state| Ok(state.cancel(&id, &requested_by, now()?)?))?;
     print(&format!("{id} is cancelled\n"))?;
     let state = target_of(&id).and_then(|target| ctx.control.target(&target).ok()?);
-    for state in state.iter().filter(|state| state.target.as_str() == order.deployment) {
-        let running = state.deployment.iter().filter(|tx| tx.phase.is_forward()).map(|tx| &tx.id);
+    for state in state.iter().filter(|state| state.target.as_str() == options.deployment) {
+        let running = state.deployment.iter().filter(|tx| tx.phase.is_advancing()).map(|tx| &tx.id);
         for other in running.chain(state.queue.iter().map(|request| &request.id)) {
             print(&format!("{other} is still pending: `idunn cancel {other}` cancels it\n"))?;
         }
@@ -108,53 +117,60 @@ pub(super) fn cancel(ctx: &Context, order: &Order) -> Result<u8> {
     Ok(0)
 }
 
-pub(super) fn expire(ctx: &Context, expire: &Expire) -> Result<u8> {
-    let (id, by) = (deployment(ctx, &expire.order.deployment)?, requester(expire.order.requested_by.as_deref()));
-    let writes = if expire.accept_writes { Writes::Accept } else { Writes::Refuse };
-    change(ctx, &id, |state| Ok(state.expire(&id, &by, writes, now()?)?))?;
+pub(super) fn expire(ctx: &Context, options: &Expire) -> Result<u8> {
+    let (id, requested_by) =
+        (resolve_deployment_id(ctx, &options.order.deployment)?, requester(options.order.requested_by.as_deref()));
+    let writes = if options.accept_writes { Writes::Accept } else { Writes::Refuse };
+    update_state_of_request(ctx, &id, |state| Ok(state.expire(&id, &requested_by, writes, now()?)?))?;
     print(&format!("{id} is abandoned; `idunn status` shows the recovery\n"))?;
     Ok(0)
 }
 
 /// Resolves a target's name to its oldest unfinished deployment. Any other name is taken as a deployment's id.
-fn deployment(ctx: &Context, text: &str) -> Result<Name> {
-    let name = name(text)?;
+fn resolve_deployment_id(ctx: &Context, text: &str) -> Result<Name> {
+    let name = parse_name(text)?;
     let Some(state) = ctx.control.target(&name)? else { return Ok(name) };
     let running = state.deployment.filter(|tx| tx.phase != Phase::Complete).map(|tx| tx.id);
     Ok(running.or_else(|| state.queue.first().map(|request| request.id.clone())).unwrap_or(name))
 }
 
 /// Resolves a target or profile name to targets that have a valid binding on this host.
-fn select(ctx: &Context, selector: &str) -> Result<Vec<Name>> {
-    let Some(profile) = selector.strip_prefix(PROFILE) else {
-        let target = name(selector)?;
+fn select_targets(ctx: &Context, selector: &str) -> Result<Vec<Name>> {
+    let Some(profile) = selector.strip_prefix(PROFILE_PREFIX) else {
+        let target = parse_name(selector)?;
         ctx.bindings.of(&target)?;
         return Ok(vec![target]);
     };
-    let all = ctx.bindings.all()?;
-    let found = &all.bindings;
+    let loaded = ctx.bindings.all()?;
+    let bindings = &loaded.bindings;
     let in_profile = |binding: &&crate::config::document::Document<crate::config::binding::Binding>| {
         binding.profiles.iter().any(|name| name.as_str() == profile)
     };
-    let targets: Vec<Name> = found.iter().filter(in_profile).map(|binding| binding.target.clone()).collect();
+    let targets: Vec<Name> = bindings.iter().filter(in_profile).map(|binding| binding.target.clone()).collect();
     if targets.is_empty() {
-        let mut known: Vec<&str> = found.iter().flat_map(|binding| &binding.profiles).map(Name::as_str).collect();
-        known.sort_unstable();
-        known.dedup();
-        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        return Err(CommandError::Other(format!("no binding is in the profile {profile:?}; known profiles: {known}")));
+        let mut known_profiles: Vec<&str> =
+            bindings.iter().flat_map(|binding| &binding.profiles).map(Name::as_str).collect();
+        known_profiles.sort_unstable();
+        known_profiles.dedup();
+        let known_profiles = if known_profiles.is_empty() { "none".to_owned() } else { known_profiles.join(", ") };
+        return Err(CommandError::Other(format!(
+            "no binding is in the profile {profile:?}; known profiles: {known_profiles}"
+        )));
     }
     // Validate all bindings before submitting any deployment.
-    targets.iter().try_for_each(|target| all.of(target).map(drop))?;
+    targets.iter().try_for_each(|target| loaded.of(target).map(drop))?;
     Ok(targets)
 }
 
-pub(super) fn submit(ctx: &Context, target: &Name, kind: Kind, by: &str) -> Result<Name> {
-    let id = command_for(target)?;
+pub(super) fn submit(ctx: &Context, target: &Name, kind: Kind, requested_by: &str) -> Result<Name> {
+    let id = new_request_id(target)?;
     update_state(ctx, target, |state| {
-        let at = now()?;
-        let state = state.unwrap_or_else(|| State::new(target.clone(), at));
-        Ok(state.submit(Request { id: id.clone(), kind, by: by.to_owned(), at }, MAX_QUEUED_REQUESTS)?)
+        let submitted_at = now()?;
+        let state = state.unwrap_or_else(|| State::new(target.clone(), submitted_at));
+        Ok(state.submit(
+            Request { id: id.clone(), kind, by: requested_by.to_owned(), at: submitted_at },
+            MAX_QUEUED_REQUESTS,
+        )?)
     })?;
     if !ctx.daemon_is_running() {
         eprintln!("note: no daemon is running, so {id} stays queued; start `idunn serve`");
@@ -162,7 +178,7 @@ pub(super) fn submit(ctx: &Context, target: &Name, kind: Kind, by: &str) -> Resu
     Ok(id)
 }
 
-fn change(ctx: &Context, id: &Name, change: impl Fn(&State) -> Result<State>) -> Result<()> {
+fn update_state_of_request(ctx: &Context, id: &Name, change: impl Fn(&State) -> Result<State>) -> Result<()> {
     let unknown = || Refused::Unknown(id.clone());
     // The ID of an automatic restart contains no target name. Such restarts cannot be cancelled.
     let target = target_of(id).ok_or_else(unknown)?;
@@ -170,20 +186,26 @@ fn change(ctx: &Context, id: &Name, change: impl Fn(&State) -> Result<State>) ->
 }
 
 fn update_state(ctx: &Context, target: &Name, change: impl Fn(Option<State>) -> Result<State>) -> Result<()> {
-    ctx.paths.make()?;
+    ctx.paths.create_directories()?;
     if ctx.control.change(target, change)? {
         return Ok(());
     }
     Err(CommandError::Other(format!("too many concurrent updates to {target}; try again")))
 }
 
-fn wait(ctx: &Context, interrupt: &InterruptHandler, ids: &[Name], no_wait: bool, seconds: u64) -> Result<u8> {
+fn wait_for_results(
+    ctx: &Context,
+    interrupt: &InterruptHandler,
+    ids: &[Name],
+    no_wait: bool,
+    timeout_seconds: u64,
+) -> Result<u8> {
     if no_wait {
         ids.iter().try_for_each(|id| print(&format!("{id}\n")))?;
         return Ok(0);
     }
     interrupt.set_pending(ids, Vec::new());
-    Ok(follow::exit_code(&follow::follow(ctx, ids, Instant::now(), Duration::from_secs(seconds))?))
+    Ok(follow::exit_code(&follow::follow(ctx, ids, Instant::now(), Duration::from_secs(timeout_seconds))?))
 }
 
 /// Returns the value of `--requested-by`, or the invoking user.

@@ -1,6 +1,6 @@
 //! `idunn status` and `idunn incidents`.
 
-use super::{CommandError, Context, FAILED, Result, diagnostics, follow, format_age, name, print};
+use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, follow, format_age, parse_name, print};
 use crate::daemon::{LiveStatus, now};
 use crate::odin::{self, Correlation, Prober, Topology};
 use crate::store::{IncidentRecord, StoreError};
@@ -20,20 +20,24 @@ struct TargetStatus<'a> {
     /// The deployed commit.
     commit: Option<String>,
     #[serde(flatten)]
-    now: LiveStatus,
+    live: LiveStatus,
     /// The reason that the admitted release is not serving, if this was checked.
-    absent: Option<String>,
+    #[serde(rename = "absent")]
+    unavailable_reason: Option<String>,
     /// A suggested fix, if the target's binding is missing.
-    unbound: Option<String>,
+    #[serde(rename = "unbound")]
+    missing_binding: Option<String>,
     state: &'a State,
 }
 
 /// The top level of the JSON output.
 #[derive(Serialize)]
 struct HostStatus<'a> {
-    served: bool,
+    #[serde(rename = "served")]
+    daemon_running: bool,
     /// The error if the state directory is not writable, which blocks the daemon.
-    no_room: Option<String>,
+    #[serde(rename = "no_room")]
+    disk_error: Option<String>,
     targets: Vec<TargetStatus<'a>>,
     unreadable: Vec<String>,
     /// Probe results, for `--incarnations` or a single target.
@@ -41,30 +45,31 @@ struct HostStatus<'a> {
     incarnations: Option<Vec<Correlation>>,
 }
 
-pub(super) fn status(ctx: &Context, target: Option<&str>, incarnations: bool, json: bool) -> Result<u8> {
-    let wanted = target.map(name).transpose()?;
+pub(super) fn print_status(ctx: &Context, target: Option<&str>, incarnations: bool, as_json: bool) -> Result<u8> {
+    let selected = target.map(parse_name).transpose()?;
     let listing = ctx.control.targets()?;
-    let is_selected = |state: &&State| wanted.as_ref().map_or(!state.is_removed(), |wanted| state.target == *wanted);
+    let is_selected =
+        |state: &&State| selected.as_ref().map_or(!state.is_removed(), |selected| state.target == *selected);
     let states: Vec<&State> = listing.records.values().filter(is_selected).collect();
     let unreadable: Vec<String> = listing.unreadable.iter().map(|item| runtime::error_chain(item)).collect();
-    let (served, no_room) =
+    let (daemon_running, disk_error) =
         (ctx.daemon_is_running(), ctx.paths.check_free_space().err().map(|error| error.to_string()));
-    if let Some(wanted) = wanted.as_ref().filter(|_| states.is_empty()) {
-        ctx.bindings.of(wanted)?;
-        return Err(CommandError::Other(format!("{wanted} has never been deployed: run `idunn up {wanted}`")));
+    if let Some(selected) = selected.as_ref().filter(|_| states.is_empty()) {
+        ctx.bindings.of(selected)?;
+        return Err(CommandError::Other(format!("{selected} has never been deployed: run `idunn up {selected}`")));
     }
-    let correlated = (incarnations || wanted.is_some()).then(|| {
-        correlate(ctx, listing.records.values(), wanted.as_ref()).unwrap_or_else(|error| {
+    let correlated = (incarnations || selected.is_some()).then(|| {
+        correlate(ctx, listing.records.values(), selected.as_ref()).unwrap_or_else(|error| {
             eprintln!("note: cannot determine readiness: {}", runtime::error_chain(&error));
             Vec::new()
         })
     });
     // A working daemon reports missing processes itself, so the table normally skips this check.
-    let probe = wanted.is_some() || !served || no_room.is_some();
-    let targets: Vec<TargetStatus<'_>> = states.iter().map(|state| target_status(ctx, state, probe)).collect();
-    if json {
-        let all = HostStatus { served, no_room, targets, unreadable, incarnations: correlated };
-        print(&(serde_json::to_string_pretty(&all).map_err(std::io::Error::from)? + "\n"))?;
+    let should_probe = selected.is_some() || !daemon_running || disk_error.is_some();
+    let targets: Vec<TargetStatus<'_>> = states.iter().map(|state| target_status(ctx, state, should_probe)).collect();
+    if as_json {
+        let host_status = HostStatus { daemon_running, disk_error, targets, unreadable, incarnations: correlated };
+        print(&(serde_json::to_string_pretty(&host_status).map_err(std::io::Error::from)? + "\n"))?;
         return Ok(0);
     }
     let mut text = String::new();
@@ -73,23 +78,23 @@ pub(super) fn status(ctx: &Context, target: Option<&str>, incarnations: bool, js
     } else {
         write_table(targets, &mut text)?;
     }
-    if let Some(found) = correlated.filter(|found| incarnations || !found.is_empty()) {
-        text += &odin::catalogue(&found, false);
+    if let Some(correlations) = correlated.filter(|correlations| incarnations || !correlations.is_empty()) {
+        text += &odin::catalogue(&correlations, false);
     }
     for item in &unreadable {
         let _ = writeln!(text, "{item}; its target is not managed, see `idunn doctor`");
     }
-    if let Some(reason) = no_room {
+    if let Some(reason) = disk_error {
         let _ = writeln!(text, "{reason}. Services keep running, but restarts and deployments are blocked.");
     }
-    if !served {
+    if !daemon_running {
         text += "No daemon is running: services keep running, but are not restarted. Start `idunn serve`.\n";
     }
     print(&text)?;
-    Ok(if unreadable.is_empty() { 0 } else { FAILED })
+    Ok(if unreadable.is_empty() { 0 } else { EXIT_FAILURE })
 }
 
-/// Probes the incarnations of one target, or of all targets.
+/// Probes the incarnations (deployed or candidate releases) of one target, or of all targets.
 pub(super) fn correlate<'a>(
     ctx: &Context,
     states: impl Iterator<Item = &'a State>,
@@ -101,28 +106,29 @@ pub(super) fn correlate<'a>(
     let Some(Issuer { public_key }) = published.get(Issuer::KEY).map_err(StoreError::from)? else {
         return Ok(Vec::new());
     };
-    let topology = Topology::read(&published, states, &ctx.built, &ctx.drivers, public_key);
+    let topology = Topology::read(&published, states, &ctx.release_store, &ctx.drivers, public_key);
     Ok(topology.correlate(&Prober::default(), target))
 }
 
-fn target_status<'a>(ctx: &Context, state: &'a State, probe: bool) -> TargetStatus<'a> {
-    let now = LiveStatus::of(&ctx.paths.live(&state.target), state);
-    let absent = (probe || !now.unseen.is_empty()).then(|| diagnostics::unavailable_reason(ctx, state)).flatten();
-    let (commit, unbound) = (commit(ctx, state), diagnostics::missing_binding(ctx, state));
-    TargetStatus { target: state.target.as_str(), commit, now, absent, unbound, state }
+fn target_status<'a>(ctx: &Context, state: &'a State, should_probe: bool) -> TargetStatus<'a> {
+    let live = LiveStatus::of(&ctx.paths.live(&state.target), state);
+    let unavailable_reason =
+        (should_probe || !live.unseen.is_empty()).then(|| diagnostics::unavailable_reason(ctx, state)).flatten();
+    let (commit, missing_binding) = (deployed_commit(ctx, state), diagnostics::missing_binding_advice(ctx, state));
+    TargetStatus { target: state.target.as_str(), commit, live, unavailable_reason, missing_binding, state }
 }
 
 /// Returns the admitted release of a service or site, and the time at which it was admitted or taken down.
-fn admitted(state: &State) -> Option<(Sealed, u64)> {
+fn deployed_release(state: &State) -> Option<(Sealed, u64)> {
     let since = |admitted: idunn_promotion::Generation| state.down.unwrap_or(admitted.since).unix_millis;
     let service = state.admitted.map(|admitted| (admitted.sealed, since(admitted)));
     service.or(state.site.map(|site| (site.shown, site.since.unix_millis)))
 }
 
 /// The deployed commit.
-fn commit(ctx: &Context, state: &State) -> Option<String> {
-    let (sealed, _) = admitted(state)?;
-    ctx.built.summary(&state.target, &sealed.release).ok().map(|summary| summary.revision.to_string())
+fn deployed_commit(ctx: &Context, state: &State) -> Option<String> {
+    let (sealed, _) = deployed_release(state)?;
+    ctx.release_store.summary(&state.target, &sealed.release).ok().map(|summary| summary.revision.to_string())
 }
 
 fn write_table(targets: Vec<TargetStatus<'_>>, text: &mut String) -> Result<()> {
@@ -135,19 +141,22 @@ fn write_table(targets: Vec<TargetStatus<'_>>, text: &mut String) -> Result<()> 
         .into_iter()
         .map(|status| {
             let (target, state) = (status.target.to_owned(), state_label(&status).to_owned());
-            let since =
-                admitted(status.state).map(|(_, since)| format_age(current_time.unix_millis.saturating_sub(since)));
+            let since = deployed_release(status.state)
+                .map(|(_, since)| format_age(current_time.unix_millis.saturating_sub(since)));
             let commit = status.commit.map(|revision| revision.chars().take(10).collect());
-            let LiveStatus { waiting, unseen, .. } = status.now;
-            let on = waiting.into_iter().map(|waiting| waiting.what).chain(unseen).next();
+            let LiveStatus { waiting, unseen: observation_errors, .. } = status.live;
+            let blocker = waiting.into_iter().map(|waiting| waiting.what).chain(observation_errors).next();
             let activity = Some(follow::summary(status.state)).filter(|activity| !activity.is_empty());
-            let activity: Vec<String> = activity.into_iter().chain(on).collect();
-            let problem =
-                status.absent.into_iter().chain(status.unbound).chain(diagnostics::crash_with_lease(status.state));
-            let now: Vec<String> =
+            let activity: Vec<String> = activity.into_iter().chain(blocker).collect();
+            let problem = status
+                .unavailable_reason
+                .into_iter()
+                .chain(status.missing_binding)
+                .chain(diagnostics::crash_with_lease_advice(status.state));
+            let notes: Vec<String> =
                 problem.chain(Some(activity.join(": ")).filter(|activity| !activity.is_empty())).collect();
             let dash = || "-".to_owned();
-            [target, state, commit.unwrap_or_else(dash), since.unwrap_or_else(dash), now.join("; ")]
+            [target, state, commit.unwrap_or_else(dash), since.unwrap_or_else(dash), notes.join("; ")]
         })
         .collect();
     let headers = ["TARGET", "STATE", "COMMIT", "SINCE", "NOW"];
@@ -171,7 +180,7 @@ fn state_label(status: &TargetStatus<'_>) -> &'static str {
         State { down: Some(_), admitted: None, .. } => "removed",
         State { down: Some(_), .. } => "down",
         State { restart: Some(_), .. } => "restarting",
-        _ if status.absent.is_some() => "gone",
+        _ if status.unavailable_reason.is_some() => "gone",
         State { admitted: Some(_), .. } => "serving",
         State { site: Some(_), .. } => "shown",
         _ => "new",
@@ -181,67 +190,70 @@ fn state_label(status: &TargetStatus<'_>) -> &'static str {
 fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> Result<()> {
     let (state, state_label) = (status.state, state_label(&status));
     let current_time = now()?;
-    let since = |then: u64| format_age(current_time.unix_millis.saturating_sub(then));
-    let mut line = |name: &str, value: String| _ = writeln!(text, "{name:<12}{value}");
-    line("target", state.target.to_string());
-    line("state", state_label.to_owned());
+    let age_of = |unix_ms: u64| format_age(current_time.unix_millis.saturating_sub(unix_ms));
+    let mut write_field = |name: &str, value: String| _ = writeln!(text, "{name:<12}{value}");
+    write_field("target", state.target.to_string());
+    write_field("state", state_label.to_owned());
     status
-        .absent
+        .unavailable_reason
         .into_iter()
-        .chain(status.unbound)
-        .chain(diagnostics::crash_with_lease(state))
-        .for_each(|problem| line("problem", problem));
-    if let Some((sealed, then)) = admitted(state) {
-        line("commit", status.commit.unwrap_or_else(|| "unknown".to_owned()));
-        line("release", format!("{}, for {}", sealed.release, since(then)));
+        .chain(status.missing_binding)
+        .chain(diagnostics::crash_with_lease_advice(state))
+        .for_each(|problem| write_field("problem", problem));
+    if let Some((sealed, unix_ms)) = deployed_release(state) {
+        write_field("commit", status.commit.unwrap_or_else(|| "unknown".to_owned()));
+        write_field("release", format!("{}, for {}", sealed.release, age_of(unix_ms)));
     }
     if let Some(admitted) = state.admitted {
-        line("process", admitted.member.instance.to_string());
+        write_field("process", admitted.member.instance.to_string());
     }
     if let Some(grant) = state.lease.grant() {
-        line("writes", format!("{} (lease {})", grant.instance, grant.epoch));
+        write_field("writes", format!("{} (lease {})", grant.instance, grant.epoch));
     }
     for tx in state.transactions() {
-        line(
+        write_field(
             "in progress",
-            format!("{} {}, for {}", tx.id, follow::describe_phase(tx.phase), since(tx.since.unix_millis)),
+            format!("{} {}, for {}", tx.id, follow::describe_phase(tx.phase), age_of(tx.since.unix_millis)),
         );
     }
     for request in &state.queue {
-        line("waiting", format!("{}, requested by {} {} ago", request.id, request.by, since(request.at.unix_millis)));
+        write_field(
+            "waiting",
+            format!("{}, requested by {} {} ago", request.id, request.by, age_of(request.at.unix_millis)),
+        );
     }
-    for waiting in status.now.waiting {
-        line("waits for", waiting.what);
+    for waiting in status.live.waiting {
+        write_field("waits for", waiting.what);
         if let Some(command) = waiting.command {
-            line("  try", command);
+            write_field("  try", command);
         }
     }
-    status.now.unseen.into_iter().for_each(|unseen| line("unknown", unseen));
-    let past = ctx.history.list()?;
-    for past in past.iter().rev().filter(|past| past.target == state.target).take(MAX_HISTORY_ENTRIES) {
-        let ended = since(past.ended.unix_millis);
-        let outcome = follow::outcome(&past.transaction);
+    status.live.unseen.into_iter().for_each(|observation_errors| write_field("unknown", observation_errors));
+    let history = ctx.history.list()?;
+    for entry in history.iter().rev().filter(|entry| entry.target == state.target).take(MAX_HISTORY_ENTRIES) {
+        let ended = age_of(entry.ended.unix_millis);
+        let outcome = follow::describe_outcome(&entry.transaction);
         let outcome = outcome.lines().next().unwrap_or_default();
-        line("history", format!("{} {outcome}, {ended} ago", past.transaction.id));
+        write_field("history", format!("{} {outcome}, {ended} ago", entry.transaction.id));
     }
     Ok(())
 }
 
-pub(super) fn incidents(ctx: &Context, all: bool, json: bool) -> Result<u8> {
+pub(super) fn print_incidents(ctx: &Context, host_status: bool, as_json: bool) -> Result<u8> {
     let mut records = ctx.incidents.list()?;
-    records.retain(|record| all || record.closed_at.is_none());
-    if json {
+    records.retain(|record| host_status || record.closed_at.is_none());
+    if as_json {
         print(&(serde_json::to_string_pretty(&records).map_err(std::io::Error::from)? + "\n"))?;
         return Ok(0);
     }
     if records.is_empty() {
         print("No open incidents.\n")?;
     }
-    let since = |then: u64| format_age(unix_millis().saturating_sub(then));
+    let age_of = |unix_ms: u64| format_age(unix_millis().saturating_sub(unix_ms));
     for record in &records {
         let IncidentRecord { incident, closed_at, .. } = record;
-        let closed = closed_at.map(|closed| format!(", closed {} ago", since(closed))).unwrap_or_default();
-        print(&format!("{} ago{closed}: {}\n", since(incident.opened.unix_millis), record.text()))?;
+        let closed = closed_at.map(|closed| format!(", closed {} ago", age_of(closed))).unwrap_or_default();
+        print(&format!("{} ago{closed}: {}\n", age_of(incident.opened.unix_millis), record.text()))?;
     }
     Ok(0)
 }

@@ -1,4 +1,5 @@
-//! `idunn validate`: checks recipes and bindings offline and reports every problem.
+//! `idunn validate`: checks recipes (a repository's build instructions) and bindings (the operator's configuration)
+//! offline, and reports every problem. A binding *admits* a recipe if it grants everything that the recipe requests.
 
 #[cfg(test)]
 mod tests;
@@ -47,14 +48,14 @@ pub struct Admitted {
 }
 
 /// Validates files, or the `*.toml` files in directories. Checks recipes against their bindings, and bindings against
-/// each other. Also checks the permissions of files in the `installed` directory. Opens no other files.
+/// each other. Also checks the permissions of files in `bindings_dir`. Opens no other files.
 #[must_use]
-pub fn validate(paths: &[PathBuf], installed: &Path) -> Report {
-    let mut found = Validator { installed: installed.to_owned(), ..Validator::default() };
+pub fn validate(paths: &[PathBuf], bindings_dir: &Path) -> Report {
+    let mut validator = Validator { bindings_dir: bindings_dir.to_owned(), ..Validator::default() };
     for path in paths {
-        found.path(path);
+        validator.validate_path(path);
     }
-    found.compare()
+    validator.finish()
 }
 
 impl Report {
@@ -89,7 +90,7 @@ impl Report {
 
 #[derive(Default)]
 struct Validator {
-    installed: PathBuf,
+    bindings_dir: PathBuf,
     files: usize,
     recipes: Vec<Document<Recipe>>,
     bindings: Vec<Document<Binding>>,
@@ -97,11 +98,11 @@ struct Validator {
 }
 
 impl Validator {
-    fn path(&mut self, path: &Path) {
+    fn validate_path(&mut self, path: &Path) {
         if let Err(reason) = self.check_writers(path) {
             return self.add_file_problem(path, reason);
         }
-        let result = if path.is_dir() { self.directory(path) } else { self.file(path) };
+        let result = if path.is_dir() { self.validate_directory(path) } else { self.validate_file(path) };
         match result {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.add_file_problem(path, "does not exist".to_owned())
@@ -113,15 +114,15 @@ impl Validator {
 
     /// Checks the ownership and mode of the installed bindings and their directory.
     fn check_writers(&self, path: &Path) -> Result<(), String> {
-        let is_installed = path.parent() == Some(&self.installed);
-        if !path.exists() || !is_installed && path != self.installed {
+        let is_installed = path.parent() == Some(&self.bindings_dir);
+        if !path.exists() || !is_installed && path != self.bindings_dir {
             return Ok(());
         }
-        check_writers(&self.installed, "directory")?;
+        check_writers(&self.bindings_dir, "directory")?;
         if is_installed { check_writers(path, "file") } else { Ok(()) }
     }
 
-    fn directory(&mut self, path: &Path) -> io::Result<()> {
+    fn validate_directory(&mut self, path: &Path) -> io::Result<()> {
         let entries = path.read_dir()?.map(|entry| entry.map(|entry| entry.path()));
         let mut files: Vec<PathBuf> = entries.collect::<Result<_, _>>()?;
         files.retain(|file| file.extension().is_some_and(|extension| extension == "toml"));
@@ -130,20 +131,20 @@ impl Validator {
             self.add_file_problem(path, "the directory has no `*.toml`".to_owned());
         }
         for file in files {
-            self.path(&file);
+            self.validate_path(&file);
         }
         Ok(())
     }
 
-    fn file(&mut self, path: &Path) -> io::Result<()> {
-        let bytes = document::contents(path)?;
+    fn validate_file(&mut self, path: &Path) -> io::Result<()> {
+        let bytes = document::read_bounded(path)?;
         self.files += 1;
         let name = path.display().to_string();
         // Every binding has these fields, and no recipe does.
         if ["repository", "workload"].iter().any(|field| has_field(&bytes, field)) {
-            read(&name, &bytes, &mut self.bindings, &mut self.problems);
+            parse_into(&name, &bytes, &mut self.bindings, &mut self.problems);
         } else {
-            read(&name, &bytes, &mut self.recipes, &mut self.problems);
+            parse_into(&name, &bytes, &mut self.recipes, &mut self.problems);
         }
         Ok(())
     }
@@ -152,7 +153,7 @@ impl Validator {
         self.problems.push(Problem::of_file(path, message));
     }
 
-    fn compare(mut self) -> Report {
+    fn finish(mut self) -> Report {
         let bindings: Vec<&Document<Binding>> = self.bindings.iter().collect();
         if let Err(Problems(problems)) = check_together(&bindings) {
             self.problems.extend(problems);
@@ -175,9 +176,9 @@ impl Validator {
     }
 }
 
-fn read<T: Strict>(name: &str, bytes: &[u8], into: &mut Vec<Document<T>>, problems: &mut Vec<Problem>) {
+fn parse_into<T: Strict>(name: &str, bytes: &[u8], documents: &mut Vec<Document<T>>, problems: &mut Vec<Problem>) {
     match Document::read(name, bytes) {
-        Ok(document) => into.push(document),
-        Err(Problems(found)) => problems.extend(found),
+        Ok(document) => documents.push(document),
+        Err(Problems(parse_problems)) => problems.extend(parse_problems),
     }
 }

@@ -1,4 +1,5 @@
-//! Checks that a binding grants exactly what a recipe requests. Any mismatch rejects the recipe.
+//! Checks that a binding (the operator's configuration) grants exactly what a recipe (the repository's build
+//! instructions) requests. Any mismatch rejects the recipe.
 
 #[cfg(test)]
 mod tests;
@@ -96,8 +97,12 @@ impl Comparison<'_> {
             let too_small = |item: &&crate::config::binding::ExternalCapability| {
                 item.capability == dependency.capability && item.capacity < dependency.minimum_capacity
             };
-            let found = external.iter().any(|item| too_small(&item));
-            self.binding_problems.add_if(found, &["external_capabilities"], "has less capacity than the recipe needs");
+            let lacks_capacity = external.iter().any(|item| too_small(&item));
+            self.binding_problems.add_if(
+                lacks_capacity,
+                &["external_capabilities"],
+                "has less capacity than the recipe needs",
+            );
         }
     }
 
@@ -134,47 +139,52 @@ impl Comparison<'_> {
                 "names a program that the runner does not allow",
             );
             for name in &step.required_environment {
-                let stamp = recipe.source_stamp_environment.as_ref() == Some(name);
-                if !stamp && !runner.environment.contains_key(name) && !runner.secret_files.contains_key(name) {
+                let is_commit_variable = recipe.source_stamp_environment.as_ref() == Some(name);
+                if !is_commit_variable
+                    && !runner.environment.contains_key(name)
+                    && !runner.secret_files.contains_key(name)
+                {
                     let message = format!("asks for `{name}`, which the runner does not have");
                     self.recipe_problems.add(&["steps", &index, "required_environment"], message);
                 }
             }
-            let source = runner.affordances.contains(&Affordance::SourceRead);
+            let can_read_source = runner.affordances.contains(&Affordance::SourceRead);
             self.recipe_problems.add_if(
-                !source,
+                !can_read_source,
                 &["steps", &index, "runner"],
                 "cannot read the source: grant `source-read`",
             );
         }
-        let lacks = |runner: &Name, description| {
-            binding.runners.get(runner).is_some_and(|runner| !runner.affordances.contains(&description))
+        let lacks_affordance = |runner: &Name, affordance| {
+            binding.runners.get(runner).is_some_and(|runner| !runner.affordances.contains(&affordance))
         };
         for (index, artifact) in recipe.artifacts.iter().enumerate() {
             let is_output = artifact.source_kind == SourceKind::RunnerOutput;
-            let lacks =
-                is_output && artifact.runner.as_ref().is_some_and(|runner| lacks(runner, Affordance::ArtifactWrite));
+            let is_denied = is_output
+                && artifact.runner.as_ref().is_some_and(|runner| lacks_affordance(runner, Affordance::ArtifactWrite));
             let path = ["artifacts", &index.to_string(), "runner"];
-            self.recipe_problems.add_if(lacks, &path, "cannot write artifacts: grant `artifact-write`");
+            self.recipe_problems.add_if(is_denied, &path, "cannot write artifacts: grant `artifact-write`");
         }
         for (index, input) in recipe.external_inputs.iter().enumerate() {
             let path = ["external_inputs", &index.to_string(), "runner"];
-            let lacks = lacks(&input.runner, Affordance::ExternalInput);
-            self.recipe_problems.add_if(lacks, &path, "cannot use external inputs: grant `external-input`");
+            let is_denied = lacks_affordance(&input.runner, Affordance::ExternalInput);
+            self.recipe_problems.add_if(is_denied, &path, "cannot use external inputs: grant `external-input`");
         }
-        let stamp = recipe.source_stamp_environment.iter();
-        for name in stamp.filter(|name| binding.runners.values().any(|runner| runner.environment.contains_key(*name))) {
+        let commit_variable = recipe.source_stamp_environment.iter();
+        for name in
+            commit_variable.filter(|name| binding.runners.values().any(|runner| runner.environment.contains_key(*name)))
+        {
             self.recipe_problems.add(&["source_stamp_environment"], format!("is `{name}`, which a runner sets itself"));
         }
     }
 
     fn compare_service(&mut self, service: &Service) {
         let (recipe, binding) = (self.recipe, self.binding);
-        let lease = recipe.needs_write_lease();
+        let needs_lease = recipe.needs_write_lease();
         let requested: BTreeSet<&str> =
             service.arguments.iter().filter_map(Argument::bound).filter(|name| *name != STATE_ROOT).collect();
-        let given = binding.workload.argument_bindings.keys().map(Name::as_str);
-        self.compare_sets("service", &["workload", "argument_bindings"], &requested, &given.collect());
+        let granted = binding.workload.argument_bindings.keys().map(Name::as_str);
+        self.compare_sets("service", &["workload", "argument_bindings"], &requested, &granted.collect());
         let wants_state = service.arguments.iter().filter_map(Argument::bound).any(|name| name == STATE_ROOT);
         self.recipe_problems.add_if(
             wants_state && recipe.state.is_none(),
@@ -205,11 +215,19 @@ impl Comparison<'_> {
             "is required because the recipe declares state: name the group that may write it, which \
              `idunn-provision` creates (without root, set only `state_root`)",
         );
-        let unwanted = binding.process_write_lease.is_some() && !lease;
-        self.binding_problems.add_if(unwanted, &["process_write_lease"], "is set, but the recipe declares no writer");
-        let overlap = binding.rollout.overlap && lease;
-        self.binding_problems.add_if(overlap, &["rollout", "overlap"], "is only for services that write nothing");
-        self.compare_environment(service, lease);
+        let has_unused_lease = binding.process_write_lease.is_some() && !needs_lease;
+        self.binding_problems.add_if(
+            has_unused_lease,
+            &["process_write_lease"],
+            "is set, but the recipe declares no writer",
+        );
+        let overlaps_writers = binding.rollout.overlap && needs_lease;
+        self.binding_problems.add_if(
+            overlaps_writers,
+            &["rollout", "overlap"],
+            "is only for services that write nothing",
+        );
+        self.compare_environment(service, needs_lease);
         self.compare_route(service);
         self.compare_program();
         if binding.enforces_lease(recipe) {
@@ -217,9 +235,9 @@ impl Comparison<'_> {
             for (paths, field) in
                 [(&workload.read_only_paths, "read_only_paths"), (&workload.read_write_paths, "read_write_paths")]
             {
-                let inside = paths.iter().any(|path| path.as_path().starts_with(state.as_path()));
+                let is_inside_state = paths.iter().any(|path| path.as_path().starts_with(state.as_path()));
                 self.binding_problems.add_if(
-                    inside,
+                    is_inside_state,
                     &["workload", field],
                     "must be outside `state_root`, where the lease decides access",
                 );
@@ -248,24 +266,25 @@ impl Comparison<'_> {
         }
     }
 
-    fn compare_environment(&mut self, service: &Service, lease: bool) {
+    fn compare_environment(&mut self, service: &Service, needs_lease: bool) {
         let workload = &self.binding.workload;
         let builtin = [
             (RUNTIME_BUNDLE, true),
             (CANDIDATE_BIND, service.route_required),
             (PRESENCE_SOCKET, !service.route_required),
-            (PROCESS_WRITE_LEASE, lease),
+            (PROCESS_WRITE_LEASE, needs_lease),
         ];
-        let builtin: Vec<&str> = builtin.into_iter().filter_map(|(name, set)| set.then_some(name)).collect();
+        let builtin: Vec<&str> = builtin.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect();
         let builtin = [builtin, vec![crate::config::binding::PRESENCE_IDENTITY]].concat();
         let is_builtin = |name: &&EnvironmentName| builtin.contains(&name.as_str());
-        let given: BTreeSet<_> =
+        let granted: BTreeSet<_> =
             workload.environment.keys().chain(workload.secret_files.keys()).filter(|name| !is_builtin(name)).collect();
         let required: BTreeSet<_> = service.required_environment.iter().filter(|name| !is_builtin(name)).collect();
         let accepts_any = self.recipe.program.is_some();
-        let optional = given.iter().copied().filter(|name| accepts_any || service.optional_environment.contains(name));
+        let optional =
+            granted.iter().copied().filter(|name| accepts_any || service.optional_environment.contains(name));
         let requested = required.into_iter().chain(optional).collect();
-        self.compare_sets("service", &["workload", "environment"], &requested, &given);
+        self.compare_sets("service", &["workload", "environment"], &requested, &granted);
     }
 
     fn compare_route(&mut self, service: &Service) {
@@ -280,10 +299,10 @@ impl Comparison<'_> {
         };
         self.binding_problems.add_if(!service.route_required, &["route"], "is set, but the recipe asks for no route");
         let (is_http, _) = route.stable_endpoint.parts();
-        let same = is_http == (service.transport == Transport::Http)
-            && route.stable_endpoint.takes_datagrams() == (service.transport == Transport::Udp);
+        let transport_matches = is_http == (service.transport == Transport::Http)
+            && route.stable_endpoint.is_udp() == (service.transport == Transport::Udp);
         self.binding_problems.add_if(
-            !same,
+            !transport_matches,
             &["route", "stable_endpoint"],
             "does not have the transport that the recipe declares",
         );
@@ -291,8 +310,12 @@ impl Comparison<'_> {
 
     fn compare_static(&mut self) {
         let Some(carry) = &self.binding.workload.carry else { return };
-        let taken = self.recipe.artifacts.iter().any(|artifact| artifact.destination == carry.destination);
-        self.binding_problems.add_if(taken, &["workload", "carry", "destination"], "is the name of an artifact");
+        let name_is_taken = self.recipe.artifacts.iter().any(|artifact| artifact.destination == carry.destination);
+        self.binding_problems.add_if(
+            name_is_taken,
+            &["workload", "carry", "destination"],
+            "is the name of an artifact",
+        );
     }
 }
 

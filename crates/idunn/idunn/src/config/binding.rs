@@ -112,7 +112,7 @@ pub struct Repository {
     #[schemars(range(min = 1))]
     pub poll_seconds: Option<u32>,
     /// The `uid:gid` that Git runs as.
-    #[serde(default = "unprivileged")]
+    #[serde(default = "default_user")]
     pub user: UserAndGroup,
     /// The timeout for fetching and for unpacking the source, in seconds.
     #[serde(default = "ten_minutes")]
@@ -463,32 +463,32 @@ impl Default for Deadlines {
     }
 }
 
-fn text<T: std::str::FromStr>(text: &str) -> T {
+fn parse_default<T: std::str::FromStr>(text: &str) -> T {
     text.parse().ok().expect("the default is valid")
 }
 
 fn main_branch() -> Branch {
-    text("refs/heads/main")
+    parse_default("refs/heads/main")
 }
 
 fn version_tags() -> TagPattern {
-    text("v*")
+    parse_default("v*")
 }
 
 fn recipe_path() -> RelativePath {
-    text("deployment/idunn/recipe.toml")
+    parse_default("deployment/idunn/recipe.toml")
 }
 
 /// The conventional `nonroot` user of container images.
-fn unprivileged() -> UserAndGroup {
-    text("65532:65532")
+fn default_user() -> UserAndGroup {
+    parse_default("65532:65532")
 }
 
-macro_rules! numbers {
+macro_rules! numeric_defaults {
     ($($name:ident = $value:expr;)*) => { $(fn $name() -> u32 { $value })* };
 }
 
-numbers! {
+numeric_defaults! {
     one = 1;
     half_gibibyte = 512;
     two_gibibytes = 2048;

@@ -1,6 +1,9 @@
-//! Loads the host's bindings. They are never cached, so an edit applies to the next deployment.
+//! Loads the host's bindings, the operator's configuration file for each target. They are never cached, so an edit
+//! applies to the next deployment.
 //!
 //! Bindings control what is deployed, so only root and the current user may have write access to them.
+
+pub use crate::deprecated::bindings::*;
 
 use crate::config::binding::{Binding, check_together};
 use crate::config::document::{self, Document, Problem, Problems};
@@ -59,8 +62,8 @@ pub enum BindingError {
 
 /// The result of loading a bindings directory.
 #[derive(Debug)]
-pub struct Found {
-    from: Bindings,
+pub struct LoadedBindings {
+    loader: Bindings,
     /// The valid bindings, sorted by file name.
     pub bindings: Vec<Document<Binding>>,
     /// Validation errors and conflicts between bindings.
@@ -78,36 +81,36 @@ impl Bindings {
     ///
     /// # Errors
     /// Fails if the directory cannot be listed or other users can write to it.
-    pub fn all(&self) -> Result<Found, BindingError> {
-        let failed = |source| BindingError::Io { directory: self.directory.clone(), source };
+    pub fn all(&self) -> Result<LoadedBindings, BindingError> {
+        let io_error = |source| BindingError::Io { directory: self.directory.clone(), source };
         let mut files = Vec::new();
         match fs::read_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(io_error(error)),
             Ok(entries) => {
                 check_writers(&self.directory, "directory").map_err(BindingError::Exposed)?;
                 for entry in entries {
-                    files.push(entry.map_err(failed)?.path());
+                    files.push(entry.map_err(io_error)?.path());
                 }
             }
         }
         files.retain(|file| file.extension().is_some_and(|extension| extension == "toml"));
         files.sort();
-        let mut found = Found { from: self.clone(), bindings: Vec::new(), problems: Vec::new() };
+        let mut loaded = LoadedBindings { loader: self.clone(), bindings: Vec::new(), problems: Vec::new() };
         for file in files {
-            match read(&file) {
-                Ok(binding) => found.bindings.push(binding),
-                Err(Problems(problems)) => found.problems.extend(problems),
+            match read_binding(&file) {
+                Ok(binding) => loaded.bindings.push(binding),
+                Err(Problems(problems)) => loaded.problems.extend(problems),
             }
         }
-        let together: Vec<&Document<Binding>> = found.bindings.iter().collect();
-        if let Err(Problems(problems)) = check_together(&together) {
-            found.problems.extend(problems);
+        let all_bindings: Vec<&Document<Binding>> = loaded.bindings.iter().collect();
+        if let Err(Problems(problems)) = check_together(&all_bindings) {
+            loaded.problems.extend(problems);
         }
-        Ok(found)
+        Ok(loaded)
     }
 
-    /// Loads the binding of one target. See [`Found::of`].
+    /// Loads the binding of one target. See [`LoadedBindings::of`].
     ///
     /// # Errors
     /// Fails if the target has no valid binding for this host.
@@ -116,34 +119,35 @@ impl Bindings {
     }
 }
 
-impl Found {
+impl LoadedBindings {
     /// Returns the binding of one target. Other bindings matter only if they conflict with it.
     ///
     /// # Errors
     /// Fails if the target has no valid binding for this host.
     pub fn of(&self, target: &Name) -> Result<&Document<Binding>, BindingError> {
-        let report = |is_relevant: &dyn Fn(&Problem) -> bool| {
+        let fail_if_any = |is_relevant: &dyn Fn(&Problem) -> bool| {
             let problems: Vec<Problem> = self.problems.iter().filter(|problem| is_relevant(problem)).cloned().collect();
             if problems.is_empty() { Ok(()) } else { Err(Problems(problems)) }
         };
         let Some(binding) = self.bindings.iter().find(|binding| binding.target == *target) else {
             // The target's file may exist but be invalid.
-            let stem = |file: &str| Path::new(file).file_stem().is_some_and(|stem| *stem == *target.as_str());
-            report(&|problem| stem(&problem.file))?;
-            let known: Vec<&str> = self.bindings.iter().map(|binding| binding.target.as_str()).collect();
-            let known = if known.is_empty() { "none yet".to_owned() } else { known.join(", ") };
-            let (target, directory) = (target.to_string(), self.from.directory.clone());
-            return Err(BindingError::Unknown { target, directory, known });
+            let is_named_after_target =
+                |file: &str| Path::new(file).file_stem().is_some_and(|stem| *stem == *target.as_str());
+            fail_if_any(&|problem| is_named_after_target(&problem.file))?;
+            let known_targets: Vec<&str> = self.bindings.iter().map(|binding| binding.target.as_str()).collect();
+            let known_targets = if known_targets.is_empty() { "none yet".to_owned() } else { known_targets.join(", ") };
+            let (target, directory) = (target.to_string(), self.loader.directory.clone());
+            return Err(BindingError::Unknown { target, directory, known: known_targets });
         };
-        report(&|problem| problem.file == binding.name())?;
+        fail_if_any(&|problem| problem.file == binding.name())?;
         // `problems` reports a conflict only for the file that sorts last, but either one may be the mistake.
         for other in self.bindings.iter().filter(|other| other.target != *target) {
             check_together(&[other, binding])?;
         }
         match binding.placement.as_ref().and_then(|placement| placement.nodes.first()) {
-            Some(node) if node.as_str() != self.from.node => {
+            Some(node) if node.as_str() != self.loader.node => {
                 let (target, node) = (target.clone(), node.to_string());
-                Err(BindingError::Elsewhere { target, node, this: self.from.node.clone() })
+                Err(BindingError::Elsewhere { target, node, this: self.loader.node.clone() })
             }
             _ => Ok(binding),
         }
@@ -172,7 +176,7 @@ pub(crate) fn check_against_running(
 
 /// Returns the host name in lower case.
 #[must_use]
-pub fn this_node() -> String {
+pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase()
 }
 
@@ -196,9 +200,9 @@ pub(crate) fn check_trusted(path: &Path) -> Result<(), String> {
     check_writers(&file, "file")
 }
 
-fn read(path: &Path) -> Result<Document<Binding>, Problems> {
-    let contents = || document::contents(path).map_err(|error| format!("cannot be read: {error}"));
-    let report = |reason| Problems(vec![Problem::of_file(path, reason)]);
-    let bytes = check_writers(path, "file").and_then(|()| contents()).map_err(report)?;
+fn read_binding(path: &Path) -> Result<Document<Binding>, Problems> {
+    let contents = || document::read_bounded(path).map_err(|error| format!("cannot be read: {error}"));
+    let to_problems = |reason| Problems(vec![Problem::of_file(path, reason)]);
+    let bytes = check_writers(path, "file").and_then(|()| contents()).map_err(to_problems)?;
     Document::read(&path.display().to_string(), &bytes)
 }

@@ -36,7 +36,7 @@ pub struct Problem {
 impl Problem {
     /// Creates a problem that concerns the whole file.
     pub(crate) fn of_file(file: &Path, message: String) -> Self {
-        problem(&file.display().to_string(), "", 0, String::new(), message)
+        problem_at(&file.display().to_string(), "", 0, String::new(), message)
     }
 }
 
@@ -97,7 +97,7 @@ impl Findings {
         let root = DeTable::parse(text).ok();
         let to_located = |(path, message): (Vec<String>, String)| {
             let offset = root.as_ref().map_or(0, |root| locate(root.get_ref(), &path));
-            problem(file, text, offset, path.join("."), message)
+            problem_at(file, text, offset, path.join("."), message)
         };
         self.0.into_iter().map(to_located).collect()
     }
@@ -139,7 +139,7 @@ impl<T: Strict> Document<T> {
     /// # Errors
     /// Returns every syntax and schema error.
     pub fn read_frozen(name: &str, bytes: &[u8]) -> Result<Self, Problems> {
-        let file_error = |message: String| Problems(vec![problem(name, "", 0, String::new(), message)]);
+        let file_error = |message: String| Problems(vec![problem_at(name, "", 0, String::new(), message)]);
         if bytes.len() > MAX_BYTES {
             return Err(file_error(format!("the file has {} bytes, but the limit is {MAX_BYTES}", bytes.len())));
         }
@@ -147,20 +147,21 @@ impl<T: Strict> Document<T> {
         let (root, errors) = DeTable::parse_recoverable(text);
         // Avoid the error's `Display`, which quotes the line and could reveal a secret.
         let to_problem = |error: &toml::de::Error| {
-            problem(name, text, error.span().map_or(0, |span| span.start), String::new(), error.message().to_owned())
+            problem_at(name, text, error.span().map_or(0, |span| span.start), String::new(), error.message().to_owned())
         };
         if !errors.is_empty() {
             let explain = |error| {
-                let found = to_problem(error);
-                lookalike(text, &found).unwrap_or(found)
+                let problem = to_problem(error);
+                explain_lookalike(text, &problem).unwrap_or(problem)
             };
             return Err(sorted(errors.iter().map(explain).collect()));
         }
-        let found = structure::check(&structure::schema::<T>(), root.get_ref());
-        if !found.is_empty() {
-            let to_located =
-                |found: structure::Violation| problem(name, text, found.offset, found.path.join("."), found.message);
-            return Err(sorted(found.into_iter().map(to_located).collect()));
+        let violations = structure::check(&structure::schema::<T>(), root.get_ref());
+        if !violations.is_empty() {
+            let to_located = |violation: structure::Violation| {
+                problem_at(name, text, violation.offset, violation.path.join("."), violation.message)
+            };
+            return Err(sorted(violations.into_iter().map(to_located).collect()));
         }
         let mut value: T = toml::from_str(text).map_err(|error| Problems(vec![to_problem(&error)]))?;
         let mut findings = Findings::default();
@@ -201,7 +202,7 @@ pub(crate) fn has_field(bytes: &[u8], name: &str) -> bool {
 }
 
 /// Reads a regular file, up to one byte more than [`MAX_BYTES`]. Does not block on a FIFO.
-pub(crate) fn contents(path: &Path) -> io::Result<Vec<u8>> {
+pub(crate) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
     let file = File::options().read(true).custom_flags(flags).open(path)?;
     if !file.metadata()?.is_file() {
@@ -220,16 +221,16 @@ pub fn json_schema<T: JsonSchema>() -> String {
 }
 
 /// Explains a syntax error by a character on its line that only looks like a space or a quote.
-fn lookalike(text: &str, error: &Problem) -> Option<Problem> {
-    let mut quote = None;
+fn explain_lookalike(text: &str, error: &Problem) -> Option<Problem> {
+    let mut open_quote = None;
     for (index, character) in text.lines().nth(error.line - 1)?.chars().enumerate() {
-        let (found, fix) = match character {
-            _ if quote.is_some() => {
-                quote = quote.filter(|open| *open != character);
+        let (description, fix) = match character {
+            _ if open_quote.is_some() => {
+                open_quote = open_quote.filter(|open| *open != character);
                 continue;
             }
             '"' | '\'' => {
-                quote = Some(character);
+                open_quote = Some(character);
                 continue;
             }
             '#' => return None,
@@ -241,7 +242,7 @@ fn lookalike(text: &str, error: &Problem) -> Option<Problem> {
             }
             _ => continue,
         };
-        let message = format!("found {found} (U+{:04X}): {fix}", u32::from(character));
+        let message = format!("found {description} (U+{:04X}): {fix}", u32::from(character));
         return Some(Problem { column: index + 1, message, ..error.clone() });
     }
     None
@@ -254,13 +255,13 @@ fn sorted(mut problems: Vec<Problem>) -> Problems {
     Problems(problems)
 }
 
-fn problem(file: &str, text: &str, offset: usize, field: String, message: String) -> Problem {
-    let before = text.get(..offset).unwrap_or_default();
-    let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
+fn problem_at(file: &str, text: &str, offset: usize, field: String, message: String) -> Problem {
+    let preceding_text = text.get(..offset).unwrap_or_default();
+    let line_start = preceding_text.rfind('\n').map_or(0, |newline| newline + 1);
     Problem {
         file: file.to_owned(),
-        line: before.matches('\n').count() + 1,
-        column: before[line_start..].chars().count() + 1,
+        line: preceding_text.matches('\n').count() + 1,
+        column: preceding_text[line_start..].chars().count() + 1,
         field,
         message,
     }
@@ -271,8 +272,8 @@ fn locate(root: &DeTable<'_>, path: &[String]) -> usize {
     let Some((first, mut rest)) = path.split_first() else { return 0 };
     let Some((key, value)) = root.iter().find(|(key, _)| key.get_ref() == first) else { return 0 };
     let (mut offset, mut value) = (key.span().start, value);
-    while let Some((next, others)) = rest.split_first() {
-        let (at, inner) = match value.get_ref() {
+    while let Some((next, remaining)) = rest.split_first() {
+        let (inner_offset, inner) = match value.get_ref() {
             DeValue::Table(table) => match table.iter().find(|(key, _)| key.get_ref() == next) {
                 Some((key, inner)) => (key.span().start, inner),
                 None => break,
@@ -283,7 +284,7 @@ fn locate(root: &DeTable<'_>, path: &[String]) -> usize {
             },
             _ => break,
         };
-        (offset, value, rest) = (at, inner, others);
+        (offset, value, rest) = (inner_offset, inner, remaining);
     }
     offset
 }

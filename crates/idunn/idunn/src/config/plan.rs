@@ -1,4 +1,5 @@
-//! The plan: an immutable pair of a recipe and the binding that admitted it.
+//! The plan: an immutable pair of a recipe (the repository's build instructions) and the binding (the operator's
+//! configuration) that admitted it.
 
 #[cfg(test)]
 mod tests;
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 
 /// An admitted recipe and binding. It stores the exact text of both, so later edits to the files do not affect it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(into = "Frozen", try_from = "Frozen")]
+#[serde(into = "StoredPlan", try_from = "StoredPlan")]
 pub struct Plan {
     id: Digest,
     recipe: Document<Recipe>,
@@ -22,7 +23,7 @@ pub struct Plan {
 
 /// The serialized form of a plan.
 #[derive(Serialize, Deserialize)]
-struct Frozen {
+struct StoredPlan {
     recipe_name: String,
     recipe: String,
     binding_name: String,
@@ -81,15 +82,15 @@ impl Plan {
     #[must_use]
     pub fn arguments(&self) -> Vec<String> {
         let arguments = self.recipe.service.iter().flat_map(|service| &service.arguments);
-        let bound = |name: &Name| match name.as_str() {
+        let resolve_binding = |name: &Name| match name.as_str() {
             STATE_ROOT => self.binding.state_root().to_string(),
             _ => self.binding.workload.argument_bindings[name].to_string(),
         };
-        let value = |argument: &Argument| match argument {
+        let resolve = |argument: &Argument| match argument {
             Argument::Literal { value } => value.to_string(),
-            Argument::Binding { name } => bound(name),
+            Argument::Binding { name } => resolve_binding(name),
         };
-        arguments.map(value).collect()
+        arguments.map(resolve).collect()
     }
 
     /// Returns the host path of each of the service's secrets, by variable name.
@@ -111,7 +112,7 @@ impl Plan {
     }
 }
 
-impl From<Plan> for Frozen {
+impl From<Plan> for StoredPlan {
     fn from(plan: Plan) -> Self {
         Self {
             recipe_name: plan.recipe.name().to_owned(),
@@ -122,12 +123,12 @@ impl From<Plan> for Frozen {
     }
 }
 
-impl TryFrom<Frozen> for Plan {
+impl TryFrom<StoredPlan> for Plan {
     type Error = Problems;
 
-    fn try_from(frozen: Frozen) -> Result<Self, Problems> {
-        let recipe = Document::read_frozen(&frozen.recipe_name, frozen.recipe.as_bytes())?;
-        let binding = Document::read_frozen(&frozen.binding_name, frozen.binding.as_bytes())?;
+    fn try_from(stored: StoredPlan) -> Result<Self, Problems> {
+        let recipe = Document::read_frozen(&stored.recipe_name, stored.recipe.as_bytes())?;
+        let binding = Document::read_frozen(&stored.binding_name, stored.binding.as_bytes())?;
         Ok(Self::new(recipe, binding))
     }
 }

@@ -1,4 +1,5 @@
-//! Selects the workload and route drivers for a binding. Each driver is opened on first use.
+//! Selects the workload and route drivers for a binding (the operator's configuration of a target). Each driver is
+//! opened on first use.
 
 use super::host::BoxError;
 use crate::config::binding::{Binding, RouteDriver, WorkloadDriver};
@@ -8,7 +9,7 @@ use crate::route::nginx::{Kind, Nginx};
 use crate::route::{self, Route, l4, nginx};
 use crate::system::paths::Paths;
 #[cfg(feature = "systemd")]
-use crate::workload::systemd::{self, Units};
+use crate::workload::systemd::{self, SystemdDriver};
 use crate::workload::{self, Observed, Workload, process};
 use idunn_runtime::{AskError, Digest};
 use os_linux::process::Process;
@@ -49,46 +50,49 @@ impl Drivers {
     /// # Errors
     /// Fails if the driver cannot be opened.
     pub fn workload(&self, binding: &Binding) -> Result<Arc<dyn Workload>, workload::Error> {
-        let units = binding.workload.driver == WorkloadDriver::SystemdTransient;
-        let key = if units { binding.unit_prefix().to_string() } else { String::new() };
-        let mut open = self.workloads.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(driver) = open.get(&key) {
+        let uses_systemd = binding.workload.driver == WorkloadDriver::SystemdTransient;
+        let key = if uses_systemd { binding.unit_prefix().to_string() } else { String::new() };
+        let mut open_drivers = self.workloads.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(driver) = open_drivers.get(&key) {
             return Ok(driver.clone());
         }
-        let created = self.paths.make();
+        let created = self.paths.create_directories();
         created
             .map_err(|source| workload::Error::System { action: "create Idunn's directories".to_owned(), source })?;
-        let driver: Arc<dyn Workload> = if units {
-            self.units(&key)?
+        let driver: Arc<dyn Workload> = if uses_systemd {
+            self.open_systemd(&key)?
         } else {
-            Arc::new(process::Processes::open(process::Options::new(self.paths.state.join("processes"), &self.keeper))?)
+            Arc::new(process::ProcessDriver::open(process::Options::new(
+                self.paths.state.join("processes"),
+                &self.keeper,
+            ))?)
         };
-        open.insert(key, driver.clone());
+        open_drivers.insert(key, driver.clone());
         Ok(driver)
     }
 
     /// Connects to the presence socket of an instance without a route.
-    pub(crate) fn reach(&self, binding: &Binding, instance: &Digest) -> Result<UnixStream, BoxError> {
-        let Observed::Running(found) = self.workload(binding)?.observe(instance)? else {
+    pub(crate) fn connect_presence_socket(&self, binding: &Binding, instance: &Digest) -> Result<UnixStream, BoxError> {
+        let Observed::Running(running) = self.workload(binding)?.observe(instance)? else {
             return Err("the process is not running".into());
         };
-        let process = Process::open(found.id)?.ok_or("the process is exiting")?;
-        let failed = |source| AskError::Connection { endpoint: "its socket".to_owned(), source };
-        Ok(process.connect(&incarnation::socket(instance)).map_err(failed)?)
+        let process = Process::open(running.id)?.ok_or("the process is exiting")?;
+        let connection_error = |source| AskError::Connection { endpoint: "its socket".to_owned(), source };
+        Ok(process.connect(&incarnation::socket(instance)).map_err(connection_error)?)
     }
 
     #[cfg(feature = "systemd")]
-    fn units(&self, prefix: &str) -> Result<Arc<dyn Workload>, workload::Error> {
+    fn open_systemd(&self, prefix: &str) -> Result<Arc<dyn Workload>, workload::Error> {
         let options = systemd::Options {
             secrets: self.paths.runtime.join("secrets"),
             unit_prefix: prefix.to_owned(),
             ..systemd::Options::new(self.paths.state.join("units").join(prefix))
         };
-        Ok(Arc::new(Units::open(options)?))
+        Ok(Arc::new(SystemdDriver::open(options)?))
     }
 
     #[cfg(not(feature = "systemd"))]
-    fn units(&self, _prefix: &str) -> Result<Arc<dyn Workload>, workload::Error> {
+    fn open_systemd(&self, _prefix: &str) -> Result<Arc<dyn Workload>, workload::Error> {
         Err(workload::Error::Refused("this Idunn was built without the driver `systemd-transient`".to_owned()))
     }
 
@@ -97,47 +101,48 @@ impl Drivers {
     /// # Errors
     /// Fails if the driver cannot be opened.
     pub fn route(&self, binding: &Binding) -> Result<Option<Arc<dyn Route>>, route::Error> {
-        let Some(wanted) = &binding.route else { return Ok(None) };
-        let kind = match wanted.driver {
+        let Some(route_config) = &binding.route else { return Ok(None) };
+        let nginx_kind = match route_config.driver {
             RouteDriver::L4 => None,
             RouteDriver::NginxHttp => Some(Kind::Http),
             RouteDriver::NginxStreamTcp => Some(Kind::Stream),
         };
-        let fragments = binding.route_config().and_then(|path| path.as_path().parent().map(PathBuf::from));
-        let (protocol, directory) = match wanted.stable_endpoint.takes_datagrams() {
+        let fragment_dir = binding.route_config().and_then(|path| path.as_path().parent().map(PathBuf::from));
+        let (protocol, directory) = match route_config.stable_endpoint.is_udp() {
             true => (l4::Kind::Datagrams, "fronts-udp"),
             false => (l4::Kind::Connections, "fronts"),
         };
-        let key = fragments.clone().unwrap_or_else(|| directory.into());
-        let mut open = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(driver) = open.get(&key) {
+        let key = fragment_dir.clone().unwrap_or_else(|| directory.into());
+        let mut open_drivers = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(driver) = open_drivers.get(&key) {
             return Ok(Some(driver.clone()));
         }
-        let created = self.paths.make();
+        let created = self.paths.create_directories();
         created.map_err(|source| route::Error::System { action: "create Idunn's directories".to_owned(), source })?;
-        let driver: Arc<dyn Route> = match kind.zip(fragments) {
+        let driver: Arc<dyn Route> = match nginx_kind.zip(fragment_dir) {
             // Use the runtime directory: socket paths must be short, and proxies do not survive a reboot.
             None => Arc::new(L4ProxyDriver::open(l4::Options::new(
                 protocol,
                 self.paths.runtime.join(directory),
                 &self.keeper,
             ))?),
-            Some((kind, fragments)) => {
-                let state = self.paths.state.join("nginx").join(&idunn_runtime::Digest::of(key_text(&key)).hex()[..16]);
+            Some((nginx_kind, fragment_dir)) => {
+                let state_dir =
+                    self.paths.state.join("nginx").join(&idunn_runtime::Digest::of(path_bytes(&key)).hex()[..16]);
                 Arc::new(Nginx::open(nginx::Options {
                     configuration: self.nginx.configuration.clone(),
                     pid_file: self.nginx.pid_file.clone(),
                     error_log: self.nginx.error_log.clone(),
-                    fragments,
-                    ..nginx::Options::debian(kind, state)
+                    fragments: fragment_dir,
+                    ..nginx::Options::debian(nginx_kind, state_dir)
                 })?)
             }
         };
-        open.insert(key, driver.clone());
+        open_drivers.insert(key, driver.clone());
         Ok(Some(driver))
     }
 }
 
-fn key_text(path: &std::path::Path) -> &[u8] {
+fn path_bytes(path: &std::path::Path) -> &[u8] {
     path.as_os_str().as_encoded_bytes()
 }

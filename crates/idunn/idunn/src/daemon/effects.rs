@@ -1,10 +1,13 @@
 //! Performs the effects that the promotion state machine requests. Every effect is idempotent.
+//!
+//! A *challenge* is a health probe, and a *presence* is the process's signed response. An instance's *bundle* holds the
+//! records that identify it.
 
 use super::handover::allow_reading;
-use super::host::{BoxError, Host, create_traversable_directory, lease};
-use super::observe::flip;
-use super::projection::anchor;
-use crate::build::Built;
+use super::host::{BoxError, Host, create_traversable_directory, lease_file};
+use super::observe::symlink_switch;
+use super::projection::read_trust_anchor;
+use crate::build::BuiltRelease;
 use crate::config::binding::Binding;
 use crate::config::bindings::check_against_running;
 use crate::provision;
@@ -14,10 +17,10 @@ use crate::state::migration::{GenerationMarker, StagingDir};
 use crate::util::atomic_file::replace_file;
 use crate::workload::supervisor;
 use crate::workload::{Observed, StartOptions, Workload};
-use idunn_promotion::{Answer, Effect, Grant, Health, Kind, Membership, Preflight, Presence, State, Via};
+use idunn_promotion::{Effect, Grant, Health, Kind, Membership, Preflight, Presence, ProbeResult, State, Via};
 use idunn_runtime::{
-    Activation, AskError, Bundle, Challenge, Digest, Evidence, GrantError, Lease, Limits, Name, Role, SigningKey, ask,
-    ask_over, new_seed, unix_millis,
+    Activation, AskError, Bundle, Challenge, Digest, Evidence, GrantError, Lease, Limits, Name, Role, SigningKey,
+    new_seed, request_presence, request_presence_over, unix_millis,
 };
 use std::fs;
 use std::sync::Arc;
@@ -37,7 +40,7 @@ const RETRY_DELAYS_MILLIS: [u64; 6] = [10, 20, 40, 80, 160, 320];
 /// The result of an effect.
 pub(super) enum EffectOutput {
     Nothing,
-    Answer(Answer),
+    Probe(ProbeResult),
     Preflight(Preflight),
 }
 
@@ -46,17 +49,17 @@ impl Host {
     pub(super) fn perform(&self, state: &State, effect: &Effect) -> Result<EffectOutput, BoxError> {
         match effect {
             Effect::Challenge { member, via } => {
-                return Ok(EffectOutput::Answer(self.challenge(state, *member, *via)?));
+                return Ok(EffectOutput::Probe(self.challenge(state, *member, *via)?));
             }
             Effect::Preflight(member) => return Ok(EffectOutput::Preflight(self.preflight(state, *member)?)),
-            Effect::Build(id) => self.build(state, id)?,
+            Effect::Build(id) => self.start_build(state, id)?,
             Effect::Install(release) => self.install(state, release)?,
             Effect::Prune(release) => {
-                let roots = self.roots(&self.referenced_releases(state)?)?;
+                let roots = self.release_roots(&self.referenced_releases(state)?)?;
                 roots.iter().try_for_each(|root| root.prune(release))?;
             }
             Effect::RemoveWorkspace(id) => self.builds.remove_workspace(id)?,
-            Effect::Start { member, release } => self.start(state, *member, release)?,
+            Effect::Start { member, release } => self.start_instance(state, *member, release)?,
             Effect::Stop(instance) => {
                 let built = self.release_of(state, instance)?;
                 self.drivers.workload(built.plan.binding())?.stop(instance, self.options.stop_grace)?;
@@ -64,27 +67,28 @@ impl Host {
             Effect::Remove(instance) => {
                 let built = self.release_of(state, instance)?;
                 let driver = self.drivers.workload(built.plan.binding())?;
-                self.end_migration(&built, &*driver, instance)?;
+                self.clean_up_migration(&built, &*driver, instance)?;
                 self.save_exit_log(state, instance, &*driver);
                 driver.remove(instance)?;
-                discard(&self.options.paths.instance(&state.target, instance))?;
+                remove_directory(&self.options.paths.instance(&state.target, instance))?;
             }
             Effect::Migrate(candidate) => self.migrate(state, candidate)?,
-            Effect::Revoke => {
-                self.leases(&self.referenced_releases(state)?).iter().try_for_each(idunn_runtime::LeaseFile::revoke)?
-            }
-            Effect::Grant(grant) => self.grant(state, *grant)?,
-            Effect::Route(member) => self.route(state, *member)?,
+            Effect::Revoke => self
+                .lease_files(&self.referenced_releases(state)?)
+                .iter()
+                .try_for_each(idunn_runtime::LeaseFile::revoke)?,
+            Effect::Grant(grant) => self.grant_lease(state, *grant)?,
+            Effect::Route(member) => self.set_route(state, *member)?,
             Effect::Withdraw => {
-                let referenced = self.referenced_releases(state)?;
-                self.update_firewall(&referenced, None)?;
-                for (id, driver, _) in self.routes(&referenced)? {
+                let releases_in_use = self.referenced_releases(state)?;
+                self.update_firewall(&releases_in_use, None)?;
+                for (id, driver, _) in self.routes(&releases_in_use)? {
                     driver.withdraw(&id)?;
                 }
             }
             Effect::Flip(release) => {
-                let built = self.built.get(&state.target, release)?;
-                flip(&built).apply()?;
+                let built = self.release_store.get(&state.target, release)?;
+                symlink_switch(&built).apply()?;
             }
             Effect::Publish(projected) => self.publish(state, projected)?,
         }
@@ -98,9 +102,9 @@ impl Host {
             let output = driver.logs(instance, MAX_SAVED_OUTPUT_BYTES)?;
             if !output.is_empty() {
                 path.parent().map_or(Ok(()), create_traversable_directory)?;
-                let earlier = fs::read(&path).unwrap_or_default();
+                let existing_log = fs::read(&path).unwrap_or_default();
                 let text = crate::store::exit_log::append(
-                    &String::from_utf8_lossy(&earlier),
+                    &String::from_utf8_lossy(&existing_log),
                     instance,
                     &String::from_utf8_lossy(&output),
                 );
@@ -114,46 +118,46 @@ impl Host {
     }
 
     /// The release that a process was started from.
-    pub(super) fn release_of(&self, state: &State, instance: &Digest) -> Result<Arc<Built>, BoxError> {
+    pub(super) fn release_of(&self, state: &State, instance: &Digest) -> Result<Arc<BuiltRelease>, BoxError> {
         let bundle = Bundle::read(&self.options.paths.instance(&state.target, instance))?;
-        Ok(self.built.get(&state.target, &bundle.expected.release)?)
+        Ok(self.release_store.get(&state.target, &bundle.expected.release)?)
     }
 
     /// Starts the build of a transaction. Checks the host first, so that missing resources fail before a long build.
-    fn build(&self, state: &State, id: &Name) -> Result<(), BoxError> {
+    fn start_build(&self, state: &State, id: &Name) -> Result<(), BoxError> {
         if state.deployment.as_ref().is_some_and(|tx| tx.kind == Kind::Rollback) {
             return Ok(match self.rollback_release(state) {
                 Ok(built) => self.builds.reuse(id, &built),
-                Err(error) => self.builds.refuse(id, runtime::error_chain(&*error)),
+                Err(error) => self.builds.mark_failed(id, runtime::error_chain(&*error)),
             }?);
         }
         let binding = self.bindings.of(&state.target)?;
-        if let Err(conflict) = check_against_running(&binding, &self.control, &self.built) {
-            return Ok(self.builds.refuse(id, conflict)?);
+        if let Err(conflict) = check_against_running(&binding, &self.control, &self.release_store) {
+            return Ok(self.builds.mark_failed(id, conflict)?);
         }
         let problems = provision::check_host(&binding, &self.drivers);
         let fatal: Vec<String> =
             problems.into_iter().filter(|problem| problem.fatal).map(|problem| problem.text).collect();
         if !fatal.is_empty() {
-            return Ok(self.builds.refuse(id, format!("this host is not ready for it: {}", fatal.join("; ")))?);
+            return Ok(self.builds.mark_failed(id, format!("this host is not ready for it: {}", fatal.join("; ")))?);
         }
         let force =
             state.deployment.as_ref().is_some_and(|tx| tx.kind == Kind::Redeploy) || self.secrets_changed(state);
         let service = state.admitted.map(|admitted| admitted.sealed);
         let admitted = service.or(state.site.map(|site| site.shown));
         // If the admitted release's record is unreadable, build a new release.
-        let admitted = admitted.and_then(|sealed| self.built.get(&state.target, &sealed.release).ok());
+        let admitted = admitted.and_then(|sealed| self.release_store.get(&state.target, &sealed.release).ok());
         Ok(self.builds.start(id, &binding, admitted, force)?)
     }
 
     fn install(&self, state: &State, release: &Digest) -> Result<(), BoxError> {
-        let built = self.built.get(&state.target, release)?;
+        let built = self.release_store.get(&state.target, release)?;
         let releases = crate::release::Releases::open(built.plan.binding().release_root().as_path())?;
         Ok(releases.install(release, &self.builds.sealed_release(&built.manifest.transaction))?)
     }
 
-    fn start(&self, state: &State, member: Membership, release: &Digest) -> Result<(), BoxError> {
-        let built = self.built.get(&state.target, release)?;
+    fn start_instance(&self, state: &State, member: Membership, release: &Digest) -> Result<(), BoxError> {
+        let built = self.release_store.get(&state.target, release)?;
         let binding = built.plan.binding();
         let driver = self.drivers.workload(binding)?;
         if driver.observe(&member.instance)? != Observed::Absent {
@@ -162,12 +166,12 @@ impl Host {
         if binding.workload.previous_state_root.is_some() {
             StagingDir::clear(binding.state_root().as_path())?;
         }
-        let anchor = anchor(binding.trust_anchor().as_path())?;
+        let anchor = read_trust_anchor(binding.trust_anchor().as_path())?;
         let expected = incarnation::expected(&built, member.slot, anchor.signer);
         // No earlier attempt started the process, so its activation key can be replaced.
         let seed = new_seed()?;
         let key = SigningKey::from_seed(Role::Activation, &seed).public_key();
-        let activation = Activation::issue(&expected, member.instance, key, unix_millis(), &self.identity);
+        let activation = Activation::issue(&expected, member.instance, key, unix_millis(), &self.signing_key);
         let bundle = self.options.paths.instance(&state.target, &member.instance);
         self.write_bundle(&bundle, &Bundle { expected, activation })?;
         let secrets = self.load_secrets(&built.plan, &member.instance)?;
@@ -194,8 +198,8 @@ impl Host {
     /// Atomically writes an instance's runtime bundle.
     fn write_bundle(&self, directory: &std::path::Path, bundle: &Bundle) -> Result<(), BoxError> {
         let staged = directory.with_extension("new");
-        discard(&staged)?;
-        discard(directory)?;
+        remove_directory(&staged)?;
+        remove_directory(directory)?;
         directory.parent().map_or(Ok(()), create_traversable_directory)?;
         create_public_directory(&staged)?;
         bundle.write(&staged)?;
@@ -206,9 +210,9 @@ impl Host {
         let built = self.release_of(state, &member.instance)?;
         let binding = built.plan.binding();
         let route = self.drivers.route(binding)?.zip(incarnation::route(binding, member));
-        let (driver, wanted) = route.ok_or("there is no route")?;
+        let (driver, backend) = route.ok_or("there is no route")?;
         match route::firewall::check(binding)
-            .and_then(|()| driver.preflight_with(&wanted, route::VirtualHost::of(binding).as_ref()))
+            .and_then(|()| driver.preflight_with(&backend, route::VirtualHost::of(binding).as_ref()))
         {
             Ok(()) => Ok(Preflight { member, refused: None }),
             Err(route::Error::Refused(reason)) => Ok(Preflight { member, refused: Some(reason) }),
@@ -216,17 +220,17 @@ impl Host {
         }
     }
 
-    fn route(&self, state: &State, member: Membership) -> Result<(), BoxError> {
+    fn set_route(&self, state: &State, member: Membership) -> Result<(), BoxError> {
         let built = self.release_of(state, &member.instance)?;
         let binding = built.plan.binding();
         let route = self.drivers.route(binding)?.zip(incarnation::route(binding, member));
-        let (driver, wanted) = route.ok_or("there is no route")?;
-        self.announce_successor(state, &wanted)?;
-        driver.set_with(&wanted, route::VirtualHost::of(binding).as_ref())?;
-        let referenced = self.referenced_releases(state)?;
-        self.update_firewall(&referenced, Some(binding))?;
-        for (id, other, _) in self.routes(&referenced)? {
-            if id != wanted.route || !Arc::ptr_eq(&other, &driver) {
+        let (driver, backend) = route.ok_or("there is no route")?;
+        self.announce_successor(state, &backend)?;
+        driver.set_with(&backend, route::VirtualHost::of(binding).as_ref())?;
+        let releases_in_use = self.referenced_releases(state)?;
+        self.update_firewall(&releases_in_use, Some(binding))?;
+        for (id, other, _) in self.routes(&releases_in_use)? {
+            if id != backend.route || !Arc::ptr_eq(&other, &driver) {
                 other.withdraw(&id)?;
             }
         }
@@ -234,14 +238,14 @@ impl Host {
     }
 
     /// Opens the firewall for the `active` binding's endpoint, and closes it for those of the target's other releases.
-    fn update_firewall(&self, referenced: &[Arc<Built>], active: Option<&Binding>) -> Result<(), BoxError> {
-        let wanted = active.and_then(|binding| binding.route.as_ref());
-        for binding in referenced.iter().map(|built| built.plan.binding()) {
+    fn update_firewall(&self, releases_in_use: &[Arc<BuiltRelease>], active: Option<&Binding>) -> Result<(), BoxError> {
+        let active_route = active.and_then(|binding| binding.route.as_ref());
+        for binding in releases_in_use.iter().map(|built| built.plan.binding()) {
             let set = binding.route.as_ref().and_then(|route| route.firewall_set.as_ref());
             let Some((set, id)) = set.zip(binding.route_id()) else { continue };
-            let here = wanted.filter(|route| route.firewall_set.as_ref() == Some(set));
-            let here = here.filter(|_| active.and_then(Binding::route_id) == Some(id));
-            self.firewall.admit(set, id, here.map(|route| &route.stable_endpoint))?;
+            let route_to_allow = active_route.filter(|route| route.firewall_set.as_ref() == Some(set));
+            let route_to_allow = route_to_allow.filter(|_| active.and_then(Binding::route_id) == Some(id));
+            self.firewall.set_allowed(set, id, route_to_allow.map(|route| &route.stable_endpoint))?;
         }
         Ok(())
     }
@@ -256,14 +260,14 @@ impl Host {
         let binding = built.plan.binding();
         let Some((route, id)) = binding.route.as_ref().zip(binding.route_id()) else { return Ok(true) };
         let Some(set) = &route.firewall_set else { return Ok(true) };
-        Ok(self.firewall.admits(set, id, &route.stable_endpoint)?)
+        Ok(self.firewall.is_allowed(set, id, &route.stable_endpoint)?)
     }
 
-    fn grant(&self, state: &State, grant: Grant) -> Result<(), BoxError> {
+    fn grant_lease(&self, state: &State, grant: Grant) -> Result<(), BoxError> {
         let bundle = Bundle::read(&self.options.paths.instance(&state.target, &grant.instance))?;
-        let built = self.built.get(&state.target, &bundle.expected.release)?;
-        let file = lease(&built);
-        let (presence, _) = self.presence(&built, &bundle, Via::Private)?;
+        let built = self.release_store.get(&state.target, &bundle.expected.release)?;
+        let file = lease_file(&built);
+        let (presence, _) = self.verified_presence(&built, &bundle, Via::Private)?;
         if let Some(declared) = &built.plan.recipe().state {
             // Mark the state as used, because the process can write from now on.
             let (path, marker) = (
@@ -288,15 +292,15 @@ impl Host {
     }
 
     /// Sends a presence challenge. A missing or invalid response is a result, not an error.
-    fn challenge(&self, state: &State, member: Membership, via: Via) -> Result<Answer, BoxError> {
+    fn challenge(&self, state: &State, member: Membership, via: Via) -> Result<ProbeResult, BoxError> {
         let bundle = Bundle::read(&self.options.paths.instance(&state.target, &member.instance))?;
-        let built = self.built.get(&state.target, &bundle.expected.release)?;
-        let granted = lease(&built).current().ok().flatten().filter(|lease| lease.instance == member.instance);
-        let granted = granted.map(|lease| lease.epoch);
+        let built = self.release_store.get(&state.target, &bundle.expected.release)?;
+        let held_lease = lease_file(&built).current().ok().flatten().filter(|lease| lease.instance == member.instance);
+        let granted_epoch = held_lease.map(|lease| lease.epoch);
         let (mut delays, started) = (RETRY_DELAYS_MILLIS.into_iter(), Instant::now());
         loop {
             let sent_at = super::host::now()?;
-            let response = self.presence(&built, &bundle, via);
+            let response = self.verified_presence(&built, &bundle, via);
             if let Err(error) = &response {
                 tracing::debug!(target = %state.target, "no presence: {}", runtime::error_chain(&**error));
             }
@@ -304,24 +308,25 @@ impl Host {
             let supervised = built.plan.recipe().program.is_some();
             let response = match response {
                 // A supervisor reports a program that is not healthy yet as degraded. The detail follows the nonce.
-                Ok((presence, _)) if supervised && health(presence.state) == Health::Degraded => {
+                Ok((presence, _)) if supervised && convert_health(presence.state) == Health::Degraded => {
                     Err(presence.detail.split_once(' ').unwrap_or_default().1.to_owned())
                 }
-                Ok((presence, epoch)) => Ok(Presence { health: health(presence.state), epoch }),
+                Ok((presence, epoch)) => Ok(Presence { health: convert_health(presence.state), epoch }),
                 Err(error) => Err(runtime::error_chain(&*error)),
             };
-            let settled = response.as_ref().is_ok_and(|response| {
-                response.epoch == granted && (granted.is_none() || response.health != Health::Warming)
+            let reflects_lease = response.as_ref().is_ok_and(|response| {
+                response.epoch == granted_epoch && (granted_epoch.is_none() || response.health != Health::Warming)
             });
-            match delays.next().filter(|_| !settled && !supervised && started.elapsed() < RETRY_WINDOW) {
+            match delays.next().filter(|_| !reflects_lease && !supervised && started.elapsed() < RETRY_WINDOW) {
                 Some(delay) => std::thread::sleep(Duration::from_millis(delay)),
                 None => {
                     let failed = response.as_ref().is_ok_and(|response| response.health == Health::Failed);
-                    return Ok(Answer {
+                    return Ok(ProbeResult {
                         instance: member.instance,
                         via,
                         asked: sent_at,
                         said: response,
+                        // The number of failed probes, which the caller adds to the previous count.
                         in_vain: u32::from(unresponsive || failed),
                     });
                 }
@@ -330,9 +335,9 @@ impl Host {
     }
 
     /// Returns a process's verified presence, and the epoch of the write lease that it holds.
-    pub(super) fn presence(
+    pub(super) fn verified_presence(
         &self,
-        built: &Built,
+        built: &BuiltRelease,
         bundle: &Bundle,
         via: Via,
     ) -> Result<(idunn_runtime::Presence, Option<u64>), BoxError> {
@@ -340,30 +345,32 @@ impl Host {
         let challenge = Challenge::new("idunn", unix_millis())?;
         let presence = match (&expected.route, via) {
             (Some(route), Via::Private) => {
-                ask(&route.candidate_endpoint, &expected.target, &challenge, CHALLENGE_TIMEOUT)?
+                request_presence(&route.candidate_endpoint, &expected.target, &challenge, CHALLENGE_TIMEOUT)?
             }
-            (Some(route), Via::Route) => ask(&route.stable_endpoint, &expected.target, &challenge, CHALLENGE_TIMEOUT)?,
+            (Some(route), Via::Route) => {
+                request_presence(&route.stable_endpoint, &expected.target, &challenge, CHALLENGE_TIMEOUT)?
+            }
             (None, _) => {
-                let connection = self.drivers.reach(built.plan.binding(), &activation.instance)?;
-                ask_over(connection, &expected.target, &challenge, CHALLENGE_TIMEOUT)?
+                let connection = self.drivers.connect_presence_socket(built.plan.binding(), &activation.instance)?;
+                request_presence_over(connection, &expected.target, &challenge, CHALLENGE_TIMEOUT)?
             }
         };
         let granted = match presence.lease {
             None => None,
             // The lease may have been revoked since the response.
-            Some(_) => lease(built).current()?.filter(|lease| lease.instance == activation.instance),
+            Some(_) => lease_file(built).current()?.filter(|lease| lease.instance == activation.instance),
         };
         let evidence = Evidence {
             expected,
             activation,
-            anchor: &anchor(built.plan.binding().trust_anchor().as_path())?,
+            anchor: &read_trust_anchor(built.plan.binding().trust_anchor().as_path())?,
             lease: granted.as_ref().map(Lease::digest),
             challenge: Some(&challenge),
             after_sequence: 0,
             now: unix_millis(),
             limits: Limits::default(),
         };
-        match evidence.against(&presence).first() {
+        match evidence.failed_checks(&presence).first() {
             None => Ok((presence, granted.map(|lease| lease.epoch))),
             Some(disagreement) => Err(format!("invalid presence response: {disagreement}").into()),
         }
@@ -395,7 +402,7 @@ fn is_unresponsive(error: &(dyn std::error::Error + 'static)) -> bool {
     }
 }
 
-fn health(health: idunn_runtime::Health) -> Health {
+fn convert_health(health: idunn_runtime::Health) -> Health {
     match health {
         idunn_runtime::Health::Warming => Health::Warming,
         idunn_runtime::Health::Active => Health::Active,
@@ -411,7 +418,7 @@ fn create_public_directory(path: &std::path::Path) -> std::io::Result<()> {
 }
 
 /// Removes a directory. Renames it first, so that readers never see it partly removed.
-fn discard(path: &std::path::Path) -> std::io::Result<()> {
+fn remove_directory(path: &std::path::Path) -> std::io::Result<()> {
     let trash = path.with_extension("old");
     let ignore_missing = |result: std::io::Result<()>| match result {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),

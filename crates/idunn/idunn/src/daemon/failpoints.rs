@@ -6,14 +6,14 @@
 pub(super) fn crash_point(kind: &str) {
     use std::io::Write;
     use std::sync::atomic::{AtomicU64, Ordering};
-    static PASSED: AtomicU64 = AtomicU64::new(0);
-    let number = PASSED.fetch_add(1, Ordering::SeqCst) + 1;
+    static POINTS_PASSED: AtomicU64 = AtomicU64::new(0);
+    let number = POINTS_PASSED.fetch_add(1, Ordering::SeqCst) + 1;
     if let Some(log) = std::env::var_os("IDUNN_CRASH_LOG")
         && let Ok(mut log) = std::fs::File::options().append(true).create(true).open(log)
     {
         let _ = writeln!(log, "{number} {kind}");
     }
-    if std::env::var("IDUNN_CRASH_AT").is_ok_and(|at| at == kind || at == number.to_string()) {
+    if std::env::var("IDUNN_CRASH_AT").is_ok_and(|crash_at| crash_at == kind || crash_at == number.to_string()) {
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
     }
 }

@@ -1,7 +1,8 @@
-//! Moves state access and held requests from one process to the next, and detects when a handover can proceed.
+//! Hands write access to the state directory, and any buffered client requests, from one process to the next. Also
+//! detects when a handover can proceed.
 
 use super::host::{BoxError, Host};
-use crate::build::Built;
+use crate::build::BuiltRelease;
 use crate::config::document::text::AbsolutePath;
 use crate::release;
 use crate::route;
@@ -13,9 +14,9 @@ use idunn_runtime::{Bundle, Digest};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
-/// An event that a handover waits for and that has no notification.
+/// An event that a handover waits for. It produces no notification, so the daemon polls for it.
 #[derive(Clone, Copy)]
-pub(super) enum Awaited {
+pub(super) enum AwaitedEvent {
     /// The previous holder releases the lease's lock.
     Unlocked,
     /// The candidate can take over.
@@ -24,15 +25,16 @@ pub(super) enum Awaited {
     Ready(Digest),
 }
 
-impl Awaited {
+impl AwaitedEvent {
     /// Returns the event that the target waits for, and since when.
     pub(super) fn of(state: &State, observed: &Observed) -> Option<(Self, Time)> {
         if observed.lease.as_ref().is_some_and(|lease| lease.fact == WriteLease::Locked) {
             return Some((Self::Unlocked, state.lease.since));
         }
         state.transactions().find_map(|tx| {
-            let answer = observed.answers.iter().find(|answer| answer.fact.instance == tx.instance)?;
-            match (tx.phase, &answer.fact.said) {
+            // `said` is the probe's verified response, or the reason that there was none.
+            let probe = observed.answers.iter().find(|probe| probe.fact.instance == tx.instance)?;
+            match (tx.phase, &probe.fact.said) {
                 (_, Ok(presence)) if presence.health == Health::Active => None,
                 (Phase::Warming, Err(_)) => Some((Self::Warm(tx.instance), tx.since)),
                 (Phase::AwaitingReady, _) => Some((Self::Ready(tx.instance), tx.since)),
@@ -43,21 +45,23 @@ impl Awaited {
 }
 
 impl Host {
-    /// The result only ends a wait. The decision uses a fresh observation.
-    pub(super) fn has_happened(&self, state: &State, awaited: Awaited) -> Result<bool, BoxError> {
+    /// Polls for the event. A positive result only ends the wait; the next decision uses a fresh observation.
+    pub(super) fn has_happened(&self, state: &State, awaited: AwaitedEvent) -> Result<bool, BoxError> {
         use idunn_runtime::Health::{Active, Warming};
-        let (instance, wanted): (_, &[_]) = match awaited {
-            Awaited::Unlocked => return Ok(self.write_lease(&self.referenced_releases(state)?)? != WriteLease::Locked),
-            Awaited::Warm(instance) => (instance, &[Warming, Active]),
-            Awaited::Ready(instance) => (instance, &[Active]),
+        let (instance, accepted_health): (_, &[_]) = match awaited {
+            AwaitedEvent::Unlocked => {
+                return Ok(self.observe_lease(&self.referenced_releases(state)?)? != WriteLease::Locked);
+            }
+            AwaitedEvent::Warm(instance) => (instance, &[Warming, Active]),
+            AwaitedEvent::Ready(instance) => (instance, &[Active]),
         };
         let bundle = Bundle::read(&self.options.paths.instance(&state.target, &instance))?;
-        let built = self.built.get(&state.target, &bundle.expected.release)?;
-        Ok(wanted.contains(&self.presence(&built, &bundle, Via::Private)?.0.state))
+        let built = self.release_store.get(&state.target, &bundle.expected.release)?;
+        Ok(accepted_health.contains(&self.verified_presence(&built, &bundle, Via::Private)?.0.state))
     }
 
     /// Makes the state writable for the recorded holder of the lease, and read-only for the target's other processes.
-    pub(super) fn hand_over_state(&self, state: &State, built: &Built, holder: &Digest) -> Result<(), BoxError> {
+    pub(super) fn hand_over_state(&self, state: &State, built: &BuiltRelease, holder: &Digest) -> Result<(), BoxError> {
         for (instance, other) in self.instances(&state.target)? {
             release::remove(&self.options.paths.instance(&state.target, &instance).join(SUCCESSOR_FILE))?;
             // A process that follows the protocol may keep files open after releasing the lock, so this can fail.
@@ -68,19 +72,24 @@ impl Host {
             }
         }
         let process = self.remount(built, holder, Access::ReadWrite)?.ok_or("the process has exited")?;
-        let root = built.plan.binding().state_root();
+        let state_root = built.plan.binding().state_root();
         if built.plan.recipe().program.is_none() {
-            allow_reading(&root);
+            allow_reading(&state_root);
         }
-        // Withholding the lease for one such file would stop all writes.
-        if let Err(error) = access::transfer(root.as_path(), process.uid) {
-            tracing::warn!(target = %state.target, "cannot change the owner of the files in {root}: {error}");
+        // Only warn: withholding the lease because one file's owner cannot be changed would stop all writes.
+        if let Err(error) = access::transfer(state_root.as_path(), process.uid) {
+            tracing::warn!(target = %state.target, "cannot change the owner of the files in {state_root}: {error}");
         }
         Ok(())
     }
 
     /// Sets an instance's access if its plan enforces the lease. Returns its process if it is running.
-    fn remount(&self, built: &Built, instance: &Digest, access: Access) -> Result<Option<workload::Process>, BoxError> {
+    fn remount(
+        &self,
+        built: &BuiltRelease,
+        instance: &Digest,
+        access: Access,
+    ) -> Result<Option<workload::Process>, BoxError> {
         let binding = built.plan.binding();
         let workload::Observed::Running(process) = self.drivers.workload(binding)?.observe(instance)? else {
             return Ok(None);
@@ -93,15 +102,16 @@ impl Host {
 
     /// Tells the target's other supervisors where to send the requests that they hold.
     pub(super) fn announce_successor(&self, state: &State, successor: &route::Membership) -> Result<(), BoxError> {
-        let file = |instance: &Digest| self.options.paths.instance(&state.target, instance).join(SUCCESSOR_FILE);
-        release::remove(&file(&successor.instance))?;
+        let successor_file =
+            |instance: &Digest| self.options.paths.instance(&state.target, instance).join(SUCCESSOR_FILE);
+        release::remove(&successor_file(&successor.instance))?;
         for (instance, built) in self.instances(&state.target)? {
             if instance != successor.instance && built.plan.recipe().program.is_some() {
                 // No fsync: clients are waiting, and the reader does not survive a reboot either.
-                let staged = file(&instance).with_extension("new");
+                let staged = successor_file(&instance).with_extension("new");
                 fs::write(&staged, successor.backend.to_string())?;
                 fs::set_permissions(&staged, Permissions::from_mode(0o644))?;
-                fs::rename(staged, file(&instance))?;
+                fs::rename(staged, successor_file(&instance))?;
             }
         }
         Ok(())
@@ -109,8 +119,8 @@ impl Host {
 }
 
 /// Lets processes without the lease read the state. On failure, they report the file that they cannot read.
-pub(super) fn allow_reading(state: &AbsolutePath) {
-    if let Err(error) = access::allow_group_read(state.as_path()) {
-        tracing::warn!("cannot create {state} readable for its group: {error}");
+pub(super) fn allow_reading(state_root: &AbsolutePath) {
+    if let Err(error) = access::allow_group_read(state_root.as_path()) {
+        tracing::warn!("cannot make {state_root} readable for its group: {error}");
     }
 }

@@ -6,7 +6,7 @@ use super::signal::Signal;
 use super::{Options, ServeError};
 use crate::build;
 use crate::build::input;
-use crate::build::{Builds, Built};
+use crate::build::{Builds, BuiltRelease};
 use crate::config::bindings::Bindings;
 use crate::config::plan::Plan;
 use crate::config::recipe::{Conflict, Recipe};
@@ -31,34 +31,35 @@ pub(super) struct Host {
     pub(super) options: Options,
     pub(super) control: Control,
     pub(super) history: History,
-    pub(super) built: store::Releases,
+    pub(super) release_store: store::Releases,
     pub(super) bindings: Bindings,
     pub(super) drivers: Drivers,
     pub(super) firewall: Firewall,
     pub(super) builds: Builds,
     pub(super) sources: source::Sources,
-    pub(super) identity: SigningKey,
-    pub(super) topology: store::CachedFile,
+    pub(super) signing_key: SigningKey,
+    /// The projection: the published list of expected processes.
+    pub(super) projection_file: store::CachedFile,
     /// Probes providers for deployment decisions. The HTTP catalogue has its own prober.
     prober: Prober,
     pub(super) odin: odin::client::Client,
     pub(super) incidents: Incidents,
     /// Wakes the incident notifier.
-    pub(super) pager: Signal,
+    pub(super) notifier_signal: Signal,
     pub(super) counters: Counters,
 }
 
 impl Host {
     pub(super) fn open(options: Options, control: Control) -> Result<Self, ServeError> {
         let paths = options.paths.clone();
-        let identity = match SigningKey::open(&paths.identity(), Role::Idunn) {
+        let signing_key = match SigningKey::open(&paths.identity(), Role::Idunn) {
             Ok(key) => key,
             Err(_) if !paths.identity().exists() => SigningKey::create(&paths.identity(), Role::Idunn)?,
             Err(error) => return Err(error.into()),
         };
         let root = paths.builds();
-        let failed = |source| ServeError::Directory { path: root.clone(), source };
-        let sources = source::Sources::open(&paths.mirrors()).map_err(failed)?;
+        let directory_error = |source| ServeError::Directory { path: root.clone(), source };
+        let sources = source::Sources::open(&paths.mirrors()).map_err(directory_error)?;
         let builds = Builds::new(build::Options {
             workspaces: root.join("workspaces"),
             logs: paths.build_logs(),
@@ -73,101 +74,108 @@ impl Host {
             at_once: options.builds_at_once,
             waiting: options.builds_waiting,
         });
-        let builds = builds.map_err(failed)?;
-        let topology = paths.topology();
-        topology.parent().map_or(Ok(()), create_traversable_directory)?;
+        let builds = builds.map_err(directory_error)?;
+        let projection_path = paths.topology();
+        projection_path.parent().map_or(Ok(()), create_traversable_directory)?;
         Ok(Self {
             incidents: Incidents::new(&paths.state, options.retain_history),
-            pager: Signal::new()?,
+            notifier_signal: Signal::new()?,
             counters: Counters::default(),
-            topology: super::projection::open(&topology, Issuer { public_key: identity.public_key() })?,
+            projection_file: super::projection::open(
+                &projection_path,
+                Issuer { public_key: signing_key.public_key() },
+            )?,
             prober: Prober::default(),
             odin: odin::client::Client::default(),
             control,
             history: History::new(&paths.state, options.retain_history),
-            built: store::Releases::new(&paths.state),
+            release_store: store::Releases::new(&paths.state),
             bindings: Bindings::new(paths.bindings(), options.node.clone()),
             drivers: Drivers::new(paths, options.keeper.clone(), options.nginx.clone()),
             firewall: Firewall::default(),
             builds,
             sources,
-            identity,
+            signing_key,
             options,
         })
     }
 
     /// Returns the releases that a target's state refers to, newest first, followed by those of its remaining
     /// instances. The latter may have a route that the newer bindings no longer mention.
-    pub(super) fn referenced_releases(&self, state: &State) -> Result<Vec<Arc<Built>>, BoxError> {
+    pub(super) fn referenced_releases(&self, state: &State) -> Result<Vec<Arc<BuiltRelease>>, BoxError> {
         let mut releases = referenced_ids(state);
         releases.dedup();
-        let referenced = releases.iter().map(|release| self.built.get(&state.target, release));
-        let mut referenced = referenced.collect::<Result<Vec<_>, _>>()?;
+        let releases_in_use = releases.iter().map(|release| self.release_store.get(&state.target, release));
+        let mut releases_in_use = releases_in_use.collect::<Result<Vec<_>, _>>()?;
         for (_, built) in self.instances(&state.target)? {
-            if !referenced.iter().any(|known| known.release == built.release) {
-                referenced.push(built);
+            if !releases_in_use.iter().any(|known| known.release == built.release) {
+                releases_in_use.push(built);
             }
         }
-        Ok(referenced)
+        Ok(releases_in_use)
     }
 
     /// Returns a target's release directories. There are several only while `release_root` is being changed.
-    pub(super) fn roots(&self, referenced: &[Arc<Built>]) -> io::Result<Vec<Releases>> {
-        let mut roots: Vec<_> = referenced.iter().map(|built| built.plan.binding().release_root()).collect();
+    pub(super) fn release_roots(&self, releases_in_use: &[Arc<BuiltRelease>]) -> io::Result<Vec<Releases>> {
+        let mut roots: Vec<_> = releases_in_use.iter().map(|built| built.plan.binding().release_root()).collect();
         roots.sort();
         roots.dedup();
         roots.iter().map(|root| Releases::open(root.as_path())).collect()
     }
 
     /// Returns a target's lease files. There are several only while the lease's path is being changed.
-    pub(super) fn leases(&self, referenced: &[Arc<Built>]) -> Vec<LeaseFile> {
+    pub(super) fn lease_files(&self, releases_in_use: &[Arc<BuiltRelease>]) -> Vec<LeaseFile> {
         let mut files = BTreeMap::new();
-        for built in referenced.iter().filter(|built| built.plan.recipe().needs_write_lease()) {
-            files.entry(built.plan.binding().write_lease_record()).or_insert_with(|| lease(built));
+        for built in releases_in_use.iter().filter(|built| built.plan.recipe().needs_write_lease()) {
+            files.entry(built.plan.binding().write_lease_record()).or_insert_with(|| lease_file(built));
         }
         files.into_values().collect()
     }
 
     /// Returns each instance of a target that has not been removed, with its release.
-    pub(super) fn instances(&self, target: &Name) -> Result<Vec<(Digest, Arc<Built>)>, BoxError> {
+    pub(super) fn instances(&self, target: &Name) -> Result<Vec<(Digest, Arc<BuiltRelease>)>, BoxError> {
         let directory = self.options.paths.instances(target);
         let entries = match fs::read_dir(&directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             result => result?,
         };
-        let mut found = Vec::new();
+        let mut instances = Vec::new();
         for entry in entries {
             let entry = entry?;
             let name = entry.file_name();
             let Some(instance) = name.to_str().and_then(|name| format!("sha256-{name}").parse().ok()) else { continue };
             let Bundle { expected, .. } = Bundle::read(&entry.path())?;
-            found.push((instance, self.built.get(target, &expected.release)?));
+            instances.push((instance, self.release_store.get(target, &expected.release)?));
         }
-        found.sort_by_key(|(instance, _)| *instance);
-        Ok(found)
+        instances.sort_by_key(|(instance, _)| *instance);
+        Ok(instances)
     }
 
-    /// Reads all published incarnations.
+    /// Reads all published incarnations (deployed or candidate releases).
     pub(super) fn incarnations(&self) -> Result<Topology<'_>, BoxError> {
         let states = self.control.targets()?.records;
-        let (published, idunn) = (self.topology.read()?, self.identity.public_key());
-        Ok(Topology::read(&published, states.values(), &self.built, &self.drivers, idunn))
+        let (published, daemon_key) = (self.projection_file.read()?, self.signing_key.public_key());
+        Ok(Topology::read(&published, states.values(), &self.release_store, &self.drivers, daemon_key))
     }
 
     /// Returns a release's unmet dependencies and its conflicts.
-    pub(super) fn missing(&self, built: &Built) -> Result<Vec<Missing>, BoxError> {
+    pub(super) fn unmet_dependencies(&self, built: &BuiltRelease) -> Result<Vec<Missing>, BoxError> {
         let mut missing = self.conflicts(&built.plan)?;
         if !incarnation::dependencies(&built.plan).iter().any(odin::is_required) {
             // A target without dependencies must be deployable even if the projection is unreadable.
             return Ok(missing);
         }
-        for needed in self.incarnations()?.resolve(&self.prober, &built.plan) {
-            let Some(reason) = needed.lacks else { continue };
+        for dependency in self.incarnations()?.resolve(&self.prober, &built.plan) {
+            // `lacks` is the reason that the dependency has no provider.
+            let Some(reason) = dependency.lacks else { continue };
             missing.push(Missing {
-                before_start: needed.startup == Startup::BeforeStart,
-                why: format!("it needs {} as {} {}: {reason}", needed.capability, needed.schema, needed.compatibility),
+                before_start: dependency.startup == Startup::BeforeStart,
+                why: format!(
+                    "it needs {} as {} {}: {reason}",
+                    dependency.capability, dependency.schema, dependency.compatibility
+                ),
                 help: reason.help(),
-                capability: needed.capability,
+                capability: dependency.capability,
             });
         }
         Ok(missing)
@@ -178,20 +186,20 @@ impl Host {
         if plan.recipe().conflicts.is_empty() && plan.recipe().provides.is_empty() {
             return Ok(Vec::new());
         }
-        let clash = |one: &Recipe, other: &Recipe| {
+        let find_conflict = |one: &Recipe, other: &Recipe| {
             let provided =
                 |conflict: &&Conflict| other.provides.iter().any(|one| one.capability == conflict.capability);
             one.conflicts.iter().find(provided).cloned()
         };
         let states = self.control.targets()?.records.into_values().filter(|state| state.target != *plan.target());
-        let found = states.filter_map(|state| {
-            let other = self.built.get(&state.target, &state.serving()?.sealed.release).ok()?;
+        let conflicts = states.filter_map(|state| {
+            let other = self.release_store.get(&state.target, &state.serving()?.sealed.release).ok()?;
             let (own, theirs) = (plan.recipe(), other.plan.recipe());
-            let Conflict { capability, reason } = clash(own, theirs).or_else(|| clash(theirs, own))?;
-            let why = format!("it conflicts with {} over {capability}: {reason}", state.target);
-            Some(Missing { capability, before_start: true, why, help: None })
+            let Conflict { capability, reason } = find_conflict(own, theirs).or_else(|| find_conflict(theirs, own))?;
+            let message = format!("it conflicts with {} over {capability}: {reason}", state.target);
+            Some(Missing { capability, before_start: true, why: message, help: None })
         });
-        Ok(found.collect())
+        Ok(conflicts.collect())
     }
 }
 
@@ -204,7 +212,7 @@ pub(super) fn referenced_ids(state: &State) -> Vec<Digest> {
 }
 
 /// Returns the lease file of a release. It has the same group as the state directory.
-pub(super) fn lease(built: &Built) -> LeaseFile {
+pub(super) fn lease_file(built: &BuiltRelease) -> LeaseFile {
     let binding = built.plan.binding();
     let group = fs::metadata(binding.state_root().as_path()).ok().map(|metadata| metadata.gid());
     let group = group.filter(|_| rustix::process::geteuid().is_root());
@@ -221,11 +229,11 @@ pub(super) fn create_traversable_directory(path: &std::path::Path) -> io::Result
 /// # Errors
 /// Fails if the boot ID cannot be read.
 pub fn now() -> io::Result<Time> {
-    let up = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let uptime = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let millis = |seconds: i64, nanoseconds: i64| seconds * 1000 + nanoseconds / 1_000_000;
     Ok(Time {
         boot: Digest::of(os_linux::process::boot_id()?),
-        up_millis: u64::try_from(millis(up.tv_sec, up.tv_nsec)).unwrap_or_default()
+        up_millis: u64::try_from(millis(uptime.tv_sec, uptime.tv_nsec)).unwrap_or_default()
             * u64::from(super::failpoints::time_scale()),
         unix_millis: idunn_runtime::unix_millis(),
     })

@@ -39,28 +39,28 @@ impl LiveStatus {
 #[derive(Debug)]
 pub(super) struct StatusWriter {
     path: PathBuf,
-    last: Option<LiveStatus>,
-    written: bool,
+    last_status: Option<LiveStatus>,
+    is_written: bool,
 }
 
 impl StatusWriter {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, last: None, written: false }
+        Self { path, last_status: None, is_written: false }
     }
 
     /// Updates the file and returns whether the status changed. The file is informational, so a failure is only logged.
-    pub(super) fn update(&mut self, state: Option<&State>, waiting: &[Waiting], unseen: &[String]) -> bool {
+    pub(super) fn update(&mut self, state: Option<&State>, waiting: &[Waiting], observation_errors: &[String]) -> bool {
         let revision = state.map_or(0, |state| state.revision);
-        let status = LiveStatus { revision, waiting: waiting.to_vec(), unseen: unseen.to_vec() };
-        let changed = self.last.as_ref() != Some(&status);
-        if changed || !self.written {
+        let status = LiveStatus { revision, waiting: waiting.to_vec(), unseen: observation_errors.to_vec() };
+        let changed = self.last_status.as_ref() != Some(&status);
+        if changed || !self.is_written {
             let result = self.write(&status);
-            self.written = result.is_ok();
+            self.is_written = result.is_ok();
             if let Some(error) = result.err().filter(|_| changed) {
                 tracing::warn!("cannot write {}: {error}", self.path.display());
             }
         }
-        self.last = Some(status);
+        self.last_status = Some(status);
         changed
     }
 

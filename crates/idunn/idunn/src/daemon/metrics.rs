@@ -1,4 +1,4 @@
-//! The daemon's HTTP endpoints: health, metrics and the catalogue of incarnations.
+//! The daemon's HTTP endpoints: health, metrics and the catalogue, which lists each running release and its readiness.
 
 use super::host::{BoxError, Host};
 use crate::odin::{self, Prober};
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(super) struct Counters {
     pub(super) observations: AtomicU64,
     pub(super) effects: AtomicU64,
-    pub(super) failures: AtomicU64,
+    pub(super) effect_failures: AtomicU64,
 }
 
 /// Serves requests until the daemon exits.
@@ -21,12 +21,12 @@ pub(super) fn run(host: &Host, listener: &TcpListener) {
     // Use a separate prober, so that HTTP clients cannot delay deployment decisions.
     let prober = Prober::default();
     http::serve(listener, |path| {
-        let json = path == "/catalogue.json";
+        let as_json = path == "/catalogue.json";
         Ok(match path {
-            "/metrics" => Response::ok(text(&host.control, &host.counters), false),
-            "/healthz" => health(host).map(|()| Response::ok("ok\n", false))?,
+            "/metrics" => Response::ok(render_metrics(&host.control, &host.counters), false),
+            "/healthz" => check_health(host).map(|()| Response::ok("ok\n", false))?,
             "/catalogue" | "/catalogue.json" => {
-                Response::ok(odin::catalogue(&host.incarnations()?.correlate(&prober, None), json), json)
+                Response::ok(odin::catalogue(&host.incarnations()?.correlate(&prober, None), as_json), as_json)
             }
             _ => Response::not_found("use /metrics, /healthz, /catalogue or /catalogue.json\n"),
         })
@@ -34,15 +34,15 @@ pub(super) fn run(host: &Host, listener: &TcpListener) {
 }
 
 /// Checks that the store is readable and writable.
-fn health(host: &Host) -> Result<(), BoxError> {
+fn check_health(host: &Host) -> Result<(), BoxError> {
     host.control.targets()?;
     Ok(host.options.paths.check_free_space()?)
 }
 
 /// Renders the metrics in the Prometheus text format.
-fn text(control: &Control, counters: &Counters) -> String {
+fn render_metrics(control: &Control, counters: &Counters) -> String {
     let mut text = String::new();
-    let mut family = |name: &str, kind: &str, help: &str, samples: &[(String, u64)]| {
+    let mut write_family = |name: &str, kind: &str, help: &str, samples: &[(String, u64)]| {
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
         for (labels, value) in samples {
             let _ = writeln!(text, "{name}{labels} {value}");
@@ -55,19 +55,19 @@ fn text(control: &Control, counters: &Counters) -> String {
     // A target that the operator took down does not count as admitted.
     let admitted =
         per_target(&|state| u64::from(state.down.is_none() && (state.admitted.is_some() || state.site.is_some())));
-    family("idunn_target_admitted", "gauge", "Whether a release of the target is admitted.", &admitted);
-    let deploying = per_target(&|state| u64::from(state.deployment.as_ref().is_some_and(|tx| tx.phase.is_forward())));
-    family("idunn_target_deploying", "gauge", "Whether a deployment is in progress.", &deploying);
-    let restarting = per_target(&|state| u64::from(state.restart.as_ref().is_some_and(|tx| tx.phase.is_forward())));
-    family("idunn_target_restarting", "gauge", "Whether the admitted release is being restarted.", &restarting);
+    write_family("idunn_target_admitted", "gauge", "Whether a release of the target is admitted.", &admitted);
+    let deploying = per_target(&|state| u64::from(state.deployment.as_ref().is_some_and(|tx| tx.phase.is_advancing())));
+    write_family("idunn_target_deploying", "gauge", "Whether a deployment is in progress.", &deploying);
+    let restarting = per_target(&|state| u64::from(state.restart.as_ref().is_some_and(|tx| tx.phase.is_advancing())));
+    write_family("idunn_target_restarting", "gauge", "Whether the admitted release is being restarted.", &restarting);
     let incidents = per_target(&|state| state.incidents.len() as u64);
-    family("idunn_target_incidents", "gauge", "Open incidents.", &incidents);
-    for (name, help, count) in [
+    write_family("idunn_target_incidents", "gauge", "Open incidents.", &incidents);
+    for (name, help, counter) in [
         ("idunn_looks_total", "Number of target observations.", &counters.observations),
         ("idunn_effects_total", "Number of effects attempted.", &counters.effects),
-        ("idunn_effect_failures_total", "Number of effects that failed.", &counters.failures),
+        ("idunn_effect_failures_total", "Number of effects that failed.", &counters.effect_failures),
     ] {
-        family(name, "counter", help, &[(String::new(), count.load(Ordering::Relaxed))]);
+        write_family(name, "counter", help, &[(String::new(), counter.load(Ordering::Relaxed))]);
     }
     text
 }

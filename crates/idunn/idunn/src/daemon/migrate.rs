@@ -3,12 +3,12 @@
 //! The migration can be restarted from scratch until the candidate gets the write lease.
 
 use super::host::{BoxError, Host};
-use crate::build::Built;
+use crate::build::BuiltRelease;
 use crate::release::incarnation;
 use crate::state::migration::{GenerationMarker, StagingDir, Succession, launcher, succession};
 use crate::system::disk::{LOW_SPACE_MESSAGE, is_low_on_space};
 use crate::util::atomic_file::replace_file;
-use crate::workload::{Ending, Error, Observed, Workload};
+use crate::workload::{Error, Observed, ProcessExit, Workload};
 use idunn_promotion::{Migration, Phase, State, Transaction};
 use idunn_runtime::Digest;
 use std::fs;
@@ -24,9 +24,9 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_SAVED_OUTPUT_BYTES: usize = 64 << 10;
 
 /// The context of one migration.
-struct Run<'a> {
+struct MigrationJob<'a> {
     candidate: &'a Digest,
-    built: &'a Built,
+    built: &'a BuiltRelease,
     driver: &'a dyn Workload,
     instance: Digest,
     staging: StagingDir,
@@ -34,11 +34,11 @@ struct Run<'a> {
 
 impl Host {
     /// Returns the status of the candidate's migration.
-    pub(super) fn migration(&self, state: &State, tx: &Transaction) -> Result<Migration, BoxError> {
+    pub(super) fn migration_status(&self, state: &State, tx: &Transaction) -> Result<Migration, BoxError> {
         match self.succession(state, tx)? {
             Err(reason) => Ok(Migration::Failed(reason)),
             Ok(Succession::Keeps) => Ok(Migration::Done),
-            Ok(Succession::Migrates) => match fs::read_to_string(self.outcome(state, &tx.instance)) {
+            Ok(Succession::Migrates) => match fs::read_to_string(self.result_path(state, &tx.instance)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Migration::Wanted),
                 Ok(reason) if reason.is_empty() => Ok(Migration::Done),
                 result => Ok(Migration::Failed(result?)),
@@ -51,71 +51,74 @@ impl Host {
         Ok(self.succession(state, tx)? == Ok(Succession::Migrates))
     }
 
+    /// Determines whether the candidate keeps or migrates the state. The inner error means that it can do neither.
     fn succession(&self, state: &State, tx: &Transaction) -> Result<Result<Succession, String>, BoxError> {
         let Some(sealed) = tx.sealed else { return Ok(Ok(Succession::Keeps)) };
-        let before =
-            state.admitted.map(|admitted| self.built.get(&state.target, &admitted.sealed.release)).transpose()?;
-        let next = self.built.get(&state.target, &sealed.release)?;
-        Ok(succession(before.as_ref().map(|before| &before.plan), &next.plan))
+        let previous = state
+            .admitted
+            .map(|admitted| self.release_store.get(&state.target, &admitted.sealed.release))
+            .transpose()?;
+        let next = self.release_store.get(&state.target, &sealed.release)?;
+        Ok(succession(previous.as_ref().map(|previous| &previous.plan), &next.plan))
     }
 
     /// Returns the path of the migration's result file, which is empty on success and otherwise holds the error.
-    fn outcome(&self, state: &State, candidate: &Digest) -> PathBuf {
+    fn result_path(&self, state: &State, candidate: &Digest) -> PathBuf {
         self.options.paths.instance(&state.target, candidate).join("migration")
     }
 
     /// Runs a candidate's migration unless it has finished. Resumes one that an earlier daemon started.
     pub(super) fn migrate(&self, state: &State, candidate: &Digest) -> Result<(), BoxError> {
-        let outcome = self.outcome(state, candidate);
-        if outcome.try_exists()? {
+        let result_path = self.result_path(state, candidate);
+        if result_path.try_exists()? {
             return Ok(());
         }
         let built = self.release_of(state, candidate)?;
         let driver = self.drivers.workload(built.plan.binding())?;
         let instance = incarnation::migration_of(candidate);
         let staging = StagingDir::of(built.plan.binding().state_root().as_path(), &instance);
-        let run = Run { candidate, built: &built, driver: &*driver, instance, staging };
-        let failure = self.run_migration(state, &run)?;
+        let job = MigrationJob { candidate, built: &built, driver: &*driver, instance, staging };
+        let failure = self.run_migration(state, &job)?;
         if failure.is_some() {
             // Remove the output first. It may fill the disk on which the result has to be recorded.
-            run.staging.remove()?;
+            job.staging.remove()?;
         }
         // Record the result before removing the instance. With neither, a restarted daemon would migrate again while
         // the candidate may have the output open.
-        replace_file(&outcome, 0o600, failure.unwrap_or_default().as_bytes())?;
+        replace_file(&result_path, 0o600, failure.unwrap_or_default().as_bytes())?;
         Ok(driver.remove(&instance)?)
     }
 
     /// Returns `Some(reason)` for a permanent failure, and `Err` for a retryable one.
-    fn run_migration(&self, state: &State, run: &Run<'_>) -> Result<Option<String>, BoxError> {
-        let wrote_early = || {
+    fn run_migration(&self, state: &State, job: &MigrationJob<'_>) -> Result<Option<String>, BoxError> {
+        let early_write_message = || {
             "the candidate wrote to its state directory before it had the write lease: it must not create files \
              there at startup"
                 .to_owned()
         };
-        if !run.staging.is_complete()? {
-            match run.driver.observe(&run.instance) {
+        if !job.staging.is_complete()? {
+            match job.driver.observe(&job.instance) {
                 Ok(Observed::Absent) => {
-                    if !self.is_wanted(state, run.candidate)? {
+                    if !self.migration_is_needed(state, job.candidate)? {
                         return Err("the deployment was abandoned".into());
                     }
-                    if !run.staging.make()? {
-                        return Ok(Some(wrote_early()));
+                    if !job.staging.create()? {
+                        return Ok(Some(early_write_message()));
                     }
-                    let releases = crate::release::Releases::open(run.built.plan.binding().release_root().as_path())?;
-                    let release = releases.path(&run.built.release);
-                    run.built
+                    let releases = crate::release::Releases::open(job.built.plan.binding().release_root().as_path())?;
+                    let release = releases.path(&job.built.release);
+                    job.built
                         .plan
                         .binding()
                         .workload
                         .previous_state_root
                         .iter()
                         .for_each(super::handover::allow_reading);
-                    let mut launch = incarnation::migration(run.built, run.instance, release, run.staging.path())?;
-                    if run.built.plan.recipe().program.is_some() {
-                        launcher::wrap(&mut launch, &self.options.keeper, &run.staging.path())?;
+                    let mut launch = incarnation::migration(job.built, job.instance, release, job.staging.path())?;
+                    if job.built.plan.recipe().program.is_some() {
+                        launcher::wrap(&mut launch, &self.options.keeper, &job.staging.path())?;
                     }
-                    match run.driver.start(&launch) {
+                    match job.driver.start(&launch) {
                         Err(Error::Refused(reason)) => return Ok(Some(reason)),
                         result => result?,
                     }
@@ -123,41 +126,43 @@ impl Host {
                 Ok(_) | Err(Error::Unsettled(..)) => {}
                 Err(error) => return Err(error.into()),
             }
-            if let Some(reason) = self.wait_for_migration(state, run)? {
+            if let Some(reason) = self.wait_for_migration(state, job)? {
                 return Ok(Some(reason));
             }
         }
-        let state = run.built.plan.recipe().state.as_ref().ok_or("the release has no state")?;
-        Ok((!run.staging.commit(&state.schema_generation)?).then(wrote_early))
+        let state = job.built.plan.recipe().state.as_ref().ok_or("the release has no state")?;
+        Ok((!job.staging.commit(&state.schema_generation)?).then(early_write_message))
     }
 
     /// Waits for the migration process to exit. Returns the reason if it failed.
-    fn wait_for_migration(&self, state: &State, run: &Run<'_>) -> Result<Option<String>, BoxError> {
-        let Run { driver, instance, .. } = run;
-        let seconds = run.built.plan.binding().deadlines.migrating;
+    fn wait_for_migration(&self, state: &State, job: &MigrationJob<'_>) -> Result<Option<String>, BoxError> {
+        let MigrationJob { driver, instance, .. } = job;
+        let timeout_seconds = job.built.plan.binding().deadlines.migrating;
         let (started, mut interval) = (Instant::now(), MIN_POLL_INTERVAL);
-        let too_long = || format!("it took longer than the {seconds} seconds that `deadlines.migrating` allows");
-        let mut violation = None;
+        let timeout_message =
+            || format!("it took longer than the {timeout_seconds} seconds that `deadlines.migrating` allows");
+        let mut stop_reason = None;
         loop {
-            let wanted = self.is_wanted(state, run.candidate)?;
-            if violation.is_none() {
-                let late = started.elapsed() > Duration::from_secs(seconds.into());
-                let low = is_low_on_space(&run.staging.path()).unwrap_or_default();
-                violation = if low { Some(LOW_SPACE_MESSAGE.to_owned()) } else { late.then(too_long) };
+            let is_needed = self.migration_is_needed(state, job.candidate)?;
+            if stop_reason.is_none() {
+                let timed_out = started.elapsed() > Duration::from_secs(timeout_seconds.into());
+                let low_on_space = is_low_on_space(&job.staging.path()).unwrap_or_default();
+                stop_reason =
+                    if low_on_space { Some(LOW_SPACE_MESSAGE.to_owned()) } else { timed_out.then(timeout_message) };
             }
             match driver.observe(instance) {
-                Ok(Observed::Exited(_)) if !wanted => {
+                Ok(Observed::Exited(_)) if !is_needed => {
                     driver.remove(instance)?;
-                    run.staging.remove()?;
+                    job.staging.remove()?;
                     return Err("the deployment was abandoned".into());
                 }
-                Ok(Observed::Exited(ending)) => {
+                Ok(Observed::Exited(exit_status)) => {
                     let output = driver.logs(instance, MAX_SAVED_OUTPUT_BYTES)?;
                     self.log_migration(state, &output);
-                    return Ok(match ending {
-                        _ if violation.is_some() => violation,
-                        Ending::Code(0) => None,
-                        _ => Some(format!("its program {ending}{}", last_line(&output))),
+                    return Ok(match exit_status {
+                        _ if stop_reason.is_some() => stop_reason,
+                        ProcessExit::Code(0) => None,
+                        _ => Some(format!("its program {exit_status}{}", last_line(&output))),
                     });
                 }
                 Ok(Observed::Absent | Observed::LostToReboot) => {
@@ -167,7 +172,7 @@ impl Host {
                 Ok(Observed::Running(_)) | Err(Error::Unsettled(..)) => {}
                 Err(error) => return Err(error.into()),
             }
-            if violation.is_some() || !wanted {
+            if stop_reason.is_some() || !is_needed {
                 driver.stop(instance, Duration::ZERO)?;
             }
             std::thread::sleep(interval);
@@ -187,16 +192,16 @@ impl Host {
     }
 
     /// Whether the deployment still needs the migration.
-    fn is_wanted(&self, state: &State, candidate: &Digest) -> Result<bool, BoxError> {
-        let now = self.control.target(&state.target)?;
-        let tx = now.as_ref().and_then(|now| now.deployment.as_ref());
+    fn migration_is_needed(&self, state: &State, candidate: &Digest) -> Result<bool, BoxError> {
+        let current = self.control.target(&state.target)?;
+        let tx = current.as_ref().and_then(|current| current.deployment.as_ref());
         Ok(tx.is_some_and(|tx| tx.instance == *candidate && tx.phase == Phase::Fencing))
     }
 
     /// Adds a generation marker to the admitted release's state, if an older version of Idunn wrote none.
-    pub(super) fn mark_state(&self, state: &State) -> Result<(), BoxError> {
+    pub(super) fn ensure_generation_marker(&self, state: &State) -> Result<(), BoxError> {
         let Some(admitted) = state.admitted else { return Ok(()) };
-        let built = self.built.get(&state.target, &admitted.sealed.release)?;
+        let built = self.release_store.get(&state.target, &admitted.sealed.release)?;
         let root = built.plan.binding().state_root();
         match &built.plan.recipe().state {
             Some(declared) if GenerationMarker::read(root.as_path())?.is_none() => {
@@ -208,9 +213,9 @@ impl Host {
     }
 
     /// Stops the migration of a removed candidate, if there is one, and removes its output.
-    pub(super) fn end_migration(
+    pub(super) fn clean_up_migration(
         &self,
-        built: &Built,
+        built: &BuiltRelease,
         driver: &dyn Workload,
         candidate: &Digest,
     ) -> Result<(), BoxError> {

@@ -3,9 +3,9 @@
 //! Every fact is read again on each pass. A fact that cannot be read is reported as unknown, never guessed.
 
 use super::host::{BoxError, Host, referenced_ids};
-use crate::build::{Built, Progress as BuildProgress};
+use crate::build::{BuiltRelease, Progress as BuildProgress};
 use crate::release::incarnation;
-use crate::release::link::{Carry, Flip};
+use crate::release::link::{Carry, SymlinkSwitch};
 use crate::route::Route;
 use crate::store::brakes;
 use crate::workload;
@@ -17,7 +17,7 @@ use os_linux::process::Process as PidFd;
 use std::sync::Arc;
 
 /// A route's name, its driver, and a release that uses it.
-pub(super) type Routed = (Name, Arc<dyn Route>, Arc<Built>);
+pub(super) type RouteInUse = (Name, Arc<dyn Route>, Arc<BuiltRelease>);
 
 /// The result of observing a target.
 #[derive(Default)]
@@ -26,15 +26,15 @@ pub(super) struct Observation {
     /// A pidfd for each running process, which becomes readable when it exits.
     pub(super) running: Vec<PidFd>,
     /// The errors of the observations that failed.
-    pub(super) unseen: Vec<String>,
+    pub(super) errors: Vec<String>,
 }
 
 impl Observation {
-    fn fact<T>(&mut self, revision: u64, subject: &str, fact: Result<T, BoxError>) -> Fact<T> {
+    fn record<T>(&mut self, revision: u64, subject: &str, fact: Result<T, BoxError>) -> Fact<T> {
         match fact {
             Ok(fact) => Some(Seen { revision, fact }),
             Err(error) => {
-                self.unseen.push(format!("{subject}: {}", runtime::error_chain(&*error)));
+                self.errors.push(format!("{subject}: {}", runtime::error_chain(&*error)));
                 None
             }
         }
@@ -46,50 +46,57 @@ impl Host {
     pub(super) fn observe(&self, state: &State) -> Observation {
         let mut observation = Observation::default();
         let revision = state.revision;
-        let referenced = match self.referenced_releases(state) {
-            Ok(referenced) => referenced,
+        let releases_in_use = match self.referenced_releases(state) {
+            Ok(releases_in_use) => releases_in_use,
             Err(error) => {
-                observation.unseen.push(runtime::error_chain(&*error));
+                observation.errors.push(runtime::error_chain(&*error));
                 return observation;
             }
         };
-        let processes = self.processes(state).map(|(processes, running)| {
+        let processes = self.observe_processes(state).map(|(processes, running)| {
             observation.running = running;
             processes
         });
         let mut observed = Observed {
-            processes: observation.fact(revision, "processes", processes),
-            lease: observation.fact(revision, "the write lease", self.write_lease(&referenced)),
-            route: observation.fact(revision, "the route", self.current_backend(state, &referenced)),
-            link: observation.fact(revision, "the link", self.link(&referenced)),
-            releases: observation.fact(revision, "releases", self.releases(state, &referenced)),
-            workspaces: observation.fact(revision, "workspaces", self.workspaces(&state.target)),
-            projection: observation.fact(revision, "the projection", self.projected(state, &referenced)),
+            processes: observation.record(revision, "processes", processes),
+            lease: observation.record(revision, "the write lease", self.observe_lease(&releases_in_use)),
+            route: observation.record(revision, "the route", self.current_backend(state, &releases_in_use)),
+            link: observation.record(revision, "the link", self.observe_symlink(&releases_in_use)),
+            releases: observation.record(revision, "releases", self.installed_releases(state, &releases_in_use)),
+            workspaces: observation.record(revision, "workspaces", self.target_workspaces(&state.target)),
+            projection: observation.record(
+                revision,
+                "the projection",
+                self.observe_projection(state, &releases_in_use),
+            ),
             odin: self.odin_verdict(state).map(|fact| Seen { revision, fact }),
             ..Observed::default()
         };
-        let old = state.draining().filter(|old| self.is_drained(state, *old).unwrap_or_default());
-        observed.left = old.map(|old| Seen { revision, fact: old.instance });
+        let drained = state.draining().filter(|drained| self.is_drained(state, *drained).unwrap_or_default());
+        observed.left = drained.map(|drained| Seen { revision, fact: drained.instance });
         if let Some(tx) = &state.deployment {
             let progress = if tx.sealed.is_none() { self.build_progress(&tx.id) } else { None };
             let build = |progress| Build { transaction: tx.id.clone(), progress };
             observed.build = progress.map(|progress| Seen { revision, fact: build(progress) });
-            if let Some(built) = tx.sealed.and_then(|sealed| self.built.get(&state.target, &sealed.release).ok())
+            if let Some(built) =
+                tx.sealed.and_then(|sealed| self.release_store.get(&state.target, &sealed.release).ok())
                 && tx.taken.is_none()
             {
-                observed.missing = observation.fact(revision, "providers", self.missing(&built));
+                observed.missing = observation.record(revision, "providers", self.unmet_dependencies(&built));
                 observed.stops = Some(Seen { revision, fact: brakes::deployment(built.plan.binding()) });
             }
         }
         if let Some(tx) = state.deployment.as_ref().filter(|tx| tx.phase == Phase::Fencing) {
-            observed.migration = observation.fact(revision, "the state", self.migration(state, tx));
+            observed.migration = observation.record(revision, "the state", self.migration_status(state, tx));
         }
-        if let Some(tx) = state.deployment.as_ref().filter(|tx| tx.leased && tx.phase.is_forward()) {
-            observed.apart = observation.fact(revision, "the state", self.migrates(state, tx));
+        if let Some(tx) = state.deployment.as_ref().filter(|tx| tx.leased && tx.phase.is_advancing()) {
+            // `apart` means that the candidate writes to a migrated copy of the data.
+            observed.apart = observation.record(revision, "the state", self.migrates(state, tx));
         }
         let current =
             state.restart.as_ref().and_then(|tx| tx.sealed).or(state.admitted.map(|admitted| admitted.sealed));
-        if let Some(built) = current.and_then(|sealed| referenced.iter().find(|built| built.release == sealed.release))
+        if let Some(built) =
+            current.and_then(|sealed| releases_in_use.iter().find(|built| built.release == sealed.release))
         {
             observed.lifecycle = Some(Seen { revision, fact: brakes::lifecycle(built.plan.binding()) });
         }
@@ -101,15 +108,15 @@ impl Host {
     fn is_drained(&self, state: &State, member: Membership) -> Result<bool, BoxError> {
         let built = self.release_of(state, &member.instance)?;
         let route = self.drivers.route(built.plan.binding())?.zip(incarnation::route(built.plan.binding(), member));
-        Ok(route.is_some_and(|(driver, former)| driver.is_left(&former)))
+        Ok(route.is_some_and(|(driver, backend)| driver.is_left(&backend)))
     }
 
-    fn processes(&self, state: &State) -> Result<(Vec<Process>, Vec<PidFd>), BoxError> {
+    fn observe_processes(&self, state: &State) -> Result<(Vec<Process>, Vec<PidFd>), BoxError> {
         let (mut processes, mut running) = (Vec::new(), Vec::new());
         for (instance, built) in self.instances(&state.target)? {
             match self.drivers.workload(built.plan.binding())?.observe(&instance)? {
-                workload::Observed::Running(found) => {
-                    running.push(PidFd::open(found.id)?.ok_or("a process is exiting")?);
+                workload::Observed::Running(process) => {
+                    running.push(PidFd::open(process.id)?.ok_or("a process is exiting")?);
                     processes.push(Process { instance, runs: true });
                 }
                 // The bundle exists, but the process has not been started yet.
@@ -120,24 +127,24 @@ impl Host {
         Ok((processes, running))
     }
 
-    pub(super) fn write_lease(&self, referenced: &[Arc<Built>]) -> Result<WriteLease, BoxError> {
-        let mut seen = WriteLease::Free;
-        for file in self.leases(referenced) {
+    pub(super) fn observe_lease(&self, releases_in_use: &[Arc<BuiltRelease>]) -> Result<WriteLease, BoxError> {
+        let mut status = WriteLease::Free;
+        for file in self.lease_files(releases_in_use) {
             // Check the record first. A free lock proves that no process writes only once the record is gone.
             if let Some(lease) = file.current()? {
                 return Ok(WriteLease::Granted(Grant { instance: lease.instance, epoch: lease.epoch }));
             }
             if !file.is_free()? {
-                seen = WriteLease::Locked;
+                status = WriteLease::Locked;
             }
         }
-        Ok(seen)
+        Ok(status)
     }
 
     /// Returns the routes of a target's releases. There are several only while the route is being changed.
-    pub(super) fn routes(&self, referenced: &[Arc<Built>]) -> Result<Vec<Routed>, BoxError> {
-        let mut routes: Vec<Routed> = Vec::new();
-        for built in referenced {
+    pub(super) fn routes(&self, releases_in_use: &[Arc<BuiltRelease>]) -> Result<Vec<RouteInUse>, BoxError> {
+        let mut routes: Vec<RouteInUse> = Vec::new();
+        for built in releases_in_use {
             let binding = built.plan.binding();
             let Some((id, driver)) = binding.route_id().zip(self.drivers.route(binding)?) else { continue };
             if !routes.iter().any(|(known, other, _)| known == id && Arc::ptr_eq(other, &driver)) {
@@ -147,35 +154,43 @@ impl Host {
         Ok(routes)
     }
 
-    fn current_backend(&self, state: &State, referenced: &[Arc<Built>]) -> Result<Option<Membership>, BoxError> {
-        let mut found = Vec::new();
-        for (id, driver, built) in self.routes(referenced)? {
+    fn current_backend(
+        &self,
+        state: &State,
+        releases_in_use: &[Arc<BuiltRelease>],
+    ) -> Result<Option<Membership>, BoxError> {
+        let mut backends = Vec::new();
+        for (id, driver, built) in self.routes(releases_in_use)? {
             if let Some(membership) = driver.observe(&id)? {
                 let slot = incarnation::slot(built.plan.binding(), membership.backend).unwrap_or(u8::MAX);
                 // If the firewall blocks the endpoint, report a placeholder backend so that the route is set again.
                 let reachable = self.firewall_is_open(state, &membership.instance)?;
                 let instance = if reachable { membership.instance } else { Digest::of("not let in") };
-                found.push(Membership { instance, slot });
+                backends.push(Membership { instance, slot });
             }
         }
-        Ok(match found[..] {
+        Ok(match backends[..] {
             [] => None,
-            [one] => Some(one),
+            [backend] => Some(backend),
             // A target must have one route. The placeholder makes the daemon set it again and withdraw the others.
             [..] => Some(Membership { instance: Digest::of("several"), slot: u8::MAX }),
         })
     }
 
-    fn link(&self, referenced: &[Arc<Built>]) -> Result<Option<Digest>, BoxError> {
-        let site = referenced.iter().find(|built| built.plan.recipe().static_release.is_some());
+    fn observe_symlink(&self, releases_in_use: &[Arc<BuiltRelease>]) -> Result<Option<Digest>, BoxError> {
+        let site = releases_in_use.iter().find(|built| built.plan.recipe().static_release.is_some());
         let Some(site) = site else { return Ok(None) };
-        let shown = flip(site).observe()?;
-        Ok(shown.and_then(|release| format!("sha256-{release}").parse().ok()))
+        let linked_release = symlink_switch(site).observe()?;
+        Ok(linked_release.and_then(|release| format!("sha256-{release}").parse().ok()))
     }
 
-    fn releases(&self, state: &State, referenced: &[Arc<Built>]) -> Result<Vec<Digest>, BoxError> {
+    fn installed_releases(
+        &self,
+        state: &State,
+        releases_in_use: &[Arc<BuiltRelease>],
+    ) -> Result<Vec<Digest>, BoxError> {
         let mut releases = Vec::new();
-        for root in self.roots(referenced)? {
+        for root in self.release_roots(releases_in_use)? {
             releases.extend(root.list()?);
             let rollback =
                 state.deployment.as_ref().filter(|tx| tx.kind == Kind::Rollback && tx.phase == Phase::Sealing);
@@ -194,7 +209,7 @@ impl Host {
         Ok(releases)
     }
 
-    fn workspaces(&self, target: &Name) -> Result<Vec<Name>, BoxError> {
+    fn target_workspaces(&self, target: &Name) -> Result<Vec<Name>, BoxError> {
         let mut workspaces = self.builds.workspaces()?;
         workspaces.retain(|id| incarnation::target_of(id).as_ref() == Some(target));
         Ok(workspaces)
@@ -208,7 +223,7 @@ impl Host {
             BuildProgress::Failed(reason) => Progress::Failed(reason),
             BuildProgress::Sealed(built) => match incarnation::sealed(&built) {
                 Err(reason) => Progress::Failed(reason),
-                Ok(sealed) => match self.built.put(&built) {
+                Ok(sealed) => match self.release_store.put(&built) {
                     Ok(()) => Progress::Sealed(sealed),
                     Err(error) => Progress::Failed(runtime::error_chain(&error)),
                 },
@@ -218,18 +233,18 @@ impl Host {
 
     /// Removes the records of releases that are neither installed nor referenced.
     pub(super) fn prune_release_records(&self, state: &State) -> Result<(), BoxError> {
-        let referenced = self.referenced_releases(state)?;
-        let mut needed = self.releases(state, &referenced)?;
+        let releases_in_use = self.referenced_releases(state)?;
+        let mut needed = self.installed_releases(state, &releases_in_use)?;
         needed.extend(referenced_ids(state));
         needed.extend(self.instances(&state.target)?.into_iter().map(|(_, built)| built.release));
-        Ok(self.built.keep(&state.target, &needed)?)
+        Ok(self.release_store.retain(&state.target, &needed)?)
     }
 }
 
 /// Returns the symlink switch that publishes a static release.
-pub(super) fn flip(built: &Built) -> Flip {
+pub(super) fn symlink_switch(built: &BuiltRelease) -> SymlinkSwitch {
     let binding = built.plan.binding();
-    Flip {
+    SymlinkSwitch {
         releases: binding.release_root().as_path().to_owned(),
         release: built.release.hex(),
         current: binding.current_link().as_path().to_owned(),
@@ -241,7 +256,7 @@ pub(super) fn flip(built: &Built) -> Flip {
 }
 
 /// Records an attempt, replacing any earlier attempt of the same effect.
-pub(super) fn record_attempt(tried: &mut Vec<Seen<Tried>>, new: Seen<Tried>) {
-    tried.retain(|old| old.revision == new.revision && old.fact.effect != new.fact.effect);
-    tried.push(new);
+pub(super) fn record_attempt(attempts: &mut Vec<Seen<Tried>>, new: Seen<Tried>) {
+    attempts.retain(|old| old.revision == new.revision && old.fact.effect != new.fact.effect);
+    attempts.push(new);
 }

@@ -1,4 +1,5 @@
-//! The daemon's side of a managed Odin: fetches its verdicts, and relays its presence requests to workers.
+//! The daemon's interface to Odin, the discovery service, when Odin runs as a managed target. Fetches Odin's verdicts
+//! on candidates, and relays its health probes to services that have no route.
 
 use super::host::{BoxError, Host};
 use crate::odin::{CAPABILITY, client, relay};
@@ -10,14 +11,13 @@ impl Host {
     pub(super) fn odin_verdict(&self, state: &State) -> Option<Verdict> {
         let tx = state.deployment.as_ref()?;
         let sealed = tx.sealed.filter(|sealed| sealed.terms.product == Product::Service)?;
-        // `idunn restart` does not change the graph.
-        let same_release = state.serving().is_some_and(|admitted| admitted.sealed.release == sealed.release);
-        if same_release || !matches!(tx.phase, Phase::Sealing | Phase::Warming | Phase::Fencing | Phase::AwaitingReady)
-        {
+        // `idunn restart` does not change the dependency graph, so it needs no verdict.
+        let is_restart = state.serving().is_some_and(|admitted| admitted.sealed.release == sealed.release);
+        if is_restart || !matches!(tx.phase, Phase::Sealing | Phase::Warming | Phase::Fencing | Phase::AwaitingReady) {
             return None;
         }
-        let (why, help) = match client::configured(&self.options.paths) {
-            Err(why) => (why, "idunn doctor".to_owned()),
+        let (reason, suggested_command) = match client::configured_target(&self.options.paths) {
+            Err(reason) => (reason, "idunn doctor".to_owned()),
             Ok(odin) => {
                 let odin = odin.filter(|odin| *odin != state.target)?;
                 match self.odin.report(&self.options.paths, &self.control, &odin, &state.target) {
@@ -27,17 +27,22 @@ impl Host {
             }
         };
         let capability = CAPABILITY.parse().expect("the literal is a valid name");
-        Some(Verdict::Unavailable(Missing { capability, before_start: true, why, help: Some(help) }))
+        Some(Verdict::Unavailable(Missing {
+            capability,
+            before_start: true,
+            why: reason,
+            help: Some(suggested_command),
+        }))
     }
 
-    /// Runs until the daemon exits.
+    /// Runs the relay for Odin's probes until the daemon exits.
     pub(super) fn relay_for_odin(&self) {
         let result = relay::serve(
             &self.options.paths.topology(),
             |uid| self.is_odin(uid).unwrap_or(false),
             |target, instance| {
                 let state = self.control.target(target)?.ok_or("unknown target")?;
-                self.drivers.reach(self.release_of(&state, instance)?.plan.binding(), instance)
+                self.drivers.connect_presence_socket(self.release_of(&state, instance)?.plan.binding(), instance)
             },
         );
         if let Err(error) = result {
@@ -46,7 +51,7 @@ impl Host {
     }
 
     fn is_odin(&self, uid: u32) -> Result<bool, BoxError> {
-        let Some(odin) = client::configured(&self.options.paths)? else { return Ok(false) };
+        let Some(odin) = client::configured_target(&self.options.paths)? else { return Ok(false) };
         for (instance, built) in self.instances(&odin)? {
             let observed = self.drivers.workload(built.plan.binding())?.observe(&instance);
             if matches!(observed, Ok(Observed::Running(process)) if process.uid == uid) {

@@ -1,4 +1,4 @@
-//! Sends incident notifications to the program or webhook in a target's binding.
+//! Sends incident notifications to the program or webhook in a target's binding (the operator's configuration).
 
 use super::host::{BoxError, Host};
 use crate::config::binding;
@@ -26,7 +26,8 @@ pub(super) fn run(host: &Host) {
             tracing::warn!("incidents: {}", runtime::error_chain(&*error));
             true
         });
-        host.pager.wait(&[], if needs_retry { RETRY_INTERVAL } else { host.options.look_again });
+        let resync_interval = host.options.look_again;
+        host.notifier_signal.wait(&[], if needs_retry { RETRY_INTERVAL } else { resync_interval });
     }
 }
 
@@ -35,6 +36,7 @@ fn send_pending(host: &Host) -> Result<bool, BoxError> {
     let states = host.control.targets()?.records;
     host.incidents.update(states.values(), unix_millis())?;
     let mut needs_retry = false;
+    // `told` is set once the notification has been delivered.
     for record in host.incidents.list()?.into_iter().filter(|record| !record.told) {
         tracing::warn!(target = %record.target, closed = record.closed_at.is_some(), "incident: {}", record.text());
         // Use the current binding, so that an edit takes effect immediately.
@@ -66,41 +68,41 @@ fn notify(channels: &binding::Incidents, record: &IncidentRecord) -> Result<(), 
         "closed_at_unix_millis": record.closed_at,
     })
     .to_string();
-    let by_program = channels.command.split_first().map(|(program, arguments)| {
+    let program_result = channels.command.split_first().map(|(program, arguments)| {
         check_trusted(Path::new(program.as_str()))?;
         let mut command = Command::new(program.as_str());
-        command.args(arguments.iter().map(|word| word.as_str()));
-        run_with(&mut command, message.as_bytes())
+        command.args(arguments.iter().map(|argument| argument.as_str()));
+        run_with_stdin(&mut command, message.as_bytes())
     });
-    let by_webhook = channels.webhook_file.as_ref().map(|file| post(file.as_path(), &message));
-    let results: Vec<Result<(), BoxError>> = by_program.into_iter().chain(by_webhook).collect();
-    let failed = results.iter().filter_map(|result| result.as_ref().err());
-    let failed: Vec<String> = failed.map(|error| runtime::error_chain(&**error)).collect();
-    if !failed.is_empty() && failed.len() == results.len() {
-        return Err(failed.join("; ").into());
+    let webhook_result = channels.webhook_file.as_ref().map(|file| post_webhook(file.as_path(), &message));
+    let results: Vec<Result<(), BoxError>> = program_result.into_iter().chain(webhook_result).collect();
+    let errors = results.iter().filter_map(|result| result.as_ref().err());
+    let errors: Vec<String> = errors.map(|error| runtime::error_chain(&**error)).collect();
+    if !errors.is_empty() && errors.len() == results.len() {
+        return Err(errors.join("; ").into());
     }
-    failed
+    errors
         .iter()
         .for_each(|reason| tracing::warn!(target = %record.target, "one notification channel failed: {reason}"));
     Ok(())
 }
 
 /// Posts a message to the URL in `file`.
-fn post(file: &Path, message: &str) -> Result<(), BoxError> {
-    let address = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+fn post_webhook(file: &Path, message: &str) -> Result<(), BoxError> {
+    let url = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     // Pass the URL and body on stdin, because other users can read command lines.
-    let text = |text: &str| text.trim().replace('\\', "\\\\").replace('"', "\\\"");
-    let request = format!(
+    let escape = |text: &str| text.trim().replace('\\', "\\\\").replace('"', "\\\"");
+    let curl_config = format!(
         "url = \"{}\"\nheader = \"Content-Type: application/json\"\ndata-binary = \"{}\"\n",
-        text(&address),
-        text(message)
+        escape(&url),
+        escape(message)
     );
     let mut command = Command::new("curl");
     command.args(["--disable", "--fail", "--silent", "--output", "/dev/null", "--config", "-"]);
-    run_with(&mut command, request.as_bytes())
+    run_with_stdin(&mut command, curl_config.as_bytes())
 }
 
-fn run_with(command: &mut Command, input: &[u8]) -> Result<(), BoxError> {
+fn run_with_stdin(command: &mut Command, input: &[u8]) -> Result<(), BoxError> {
     command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").current_dir("/");
     command.envs(crate::system::command::proxy_variables());
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;

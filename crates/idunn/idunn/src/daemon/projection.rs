@@ -1,7 +1,8 @@
-//! Publishes the projection: world-readable records of expected incarnations, their activations and their leases.
+//! Publishes the projection: a world-readable file that lists the expected incarnations (releases with their
+//! configuration), their activations (process starts) and their write leases.
 
-use super::host::{BoxError, Host, lease};
-use crate::build::Built;
+use super::host::{BoxError, Host, lease_file};
+use crate::build::BuiltRelease;
 use crate::odin::{self, Context};
 use crate::release::incarnation;
 use crate::store::{CachedFile, StoreError};
@@ -14,8 +15,8 @@ use std::sync::Arc;
 
 /// The index of a target's published records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Published {
-    shown: Vec<IndexEntry>,
+struct TargetIndex {
+    entries: Vec<IndexEntry>,
 }
 
 /// The index entry of one incarnation.
@@ -28,7 +29,7 @@ struct IndexEntry {
     epoch: Option<u64>,
 }
 
-impl Record for Published {
+impl Record for TargetIndex {
     const TYPE: &'static str = "idunn.published_projection";
     const SCHEMA: &'static str = "idunn.published_projection.v1";
 }
@@ -42,50 +43,55 @@ pub(super) fn open(path: &Path, issuer: Issuer) -> Result<CachedFile, StoreError
     {
         tracing::error!("{} is corrupt; republishing the projection", recovery.set_aside.display());
     }
-    let kept = CachedFile::new(file);
-    let snapshot = kept.read()?;
+    let cached = CachedFile::new(file);
+    let snapshot = cached.read()?;
     if snapshot.get(Issuer::KEY).ok().flatten() != Some(issuer) {
         let mut change = snapshot.change();
         change.put(Issuer::KEY, &issuer)?;
-        kept.commit(change)?;
+        cached.commit(change)?;
     }
-    Ok(kept)
+    Ok(cached)
 }
 
 impl Host {
     /// Returns the currently published incarnations of a target.
-    pub(super) fn projected(&self, state: &State, referenced: &[Arc<Built>]) -> Result<Vec<Projected>, BoxError> {
-        let all = self.topology.read()?;
-        let published: Option<Published> = all.get(state.target.as_str())?;
+    pub(super) fn observe_projection(
+        &self,
+        state: &State,
+        releases_in_use: &[Arc<BuiltRelease>],
+    ) -> Result<Vec<Projected>, BoxError> {
+        let snapshot = self.projection_file.read()?;
+        let published: Option<TargetIndex> = snapshot.get(state.target.as_str())?;
         let mut projected = Vec::new();
-        for IndexEntry { key, release, instance, activated, epoch } in published.into_iter().flat_map(|item| item.shown)
+        for IndexEntry { key, release, instance, activated, epoch } in
+            published.into_iter().flat_map(|item| item.entries)
         {
-            let built = referenced.iter().find(|built| built.release == release).filter(|_| epoch.is_some());
-            let current = built.map(|built| lease(built).current()).transpose()?.flatten();
+            let built = releases_in_use.iter().find(|built| built.release == release).filter(|_| epoch.is_some());
+            let current = built.map(|built| lease_file(built).current()).transpose()?.flatten();
             // A lost lease record is reissued with the same epoch, so compare the whole record.
             let is_stale = current.is_some_and(|lease| {
-                Some(lease.epoch) == epoch && all.get::<Lease>(&key).ok().flatten().as_ref() != Some(&lease)
+                Some(lease.epoch) == epoch && snapshot.get::<Lease>(&key).ok().flatten().as_ref() != Some(&lease)
             });
-            let context = all.get::<Context>(&key).ok().flatten();
-            let is_stale = is_stale || context.is_none_or(|context| context.admitted != admitted(state));
+            let context = snapshot.get::<Context>(&key).ok().flatten();
+            let is_stale = is_stale || context.is_none_or(|context| context.admitted != admitted_instance(state));
             // No lease has epoch 0, so reporting it forces a republish.
             projected.push(Projected { release, instance, activated, epoch: if is_stale { Some(0) } else { epoch } });
         }
         Ok(projected)
     }
 
-    /// Replaces a target's published incarnations with `wanted`.
-    pub(super) fn publish(&self, state: &State, wanted: &[Projected]) -> Result<(), BoxError> {
+    /// Replaces a target's published incarnations with `desired`.
+    pub(super) fn publish(&self, state: &State, desired: &[Projected]) -> Result<(), BoxError> {
         let target = &state.target;
-        let mut entries = Vec::new();
-        for projected in wanted {
-            entries.push(self.entry(state, *projected)?);
+        let mut records = Vec::new();
+        for projected in desired {
+            records.push(self.records_of(state, *projected)?);
         }
         loop {
-            let snapshot = self.topology.read()?;
+            let snapshot = self.projection_file.read()?;
             let mut change = snapshot.change();
-            let before: Option<Published> = snapshot.get(target.as_str())?;
-            for IndexEntry { key, .. } in before.iter().flat_map(|before| &before.shown) {
+            let old_index: Option<TargetIndex> = snapshot.get(target.as_str())?;
+            for IndexEntry { key, .. } in old_index.iter().flat_map(|old_index| &old_index.entries) {
                 change.remove::<Expected>(key)?;
                 change.remove::<Activation>(key)?;
                 change.remove::<Lease>(key)?;
@@ -98,30 +104,30 @@ impl Host {
                 change.remove::<Activation>(legacy_key),
                 change.remove::<Lease>(legacy_key),
             );
-            for Entry { shown, expected, activation, lease, anchor, context } in &entries {
-                change.put(&shown.key, expected)?;
-                change.put(&shown.key, context)?;
+            for IncarnationRecords { index_entry, expected, activation, lease, anchor, context } in &records {
+                change.put(&index_entry.key, expected)?;
+                change.put(&index_entry.key, context)?;
                 if let Some(activation) = activation {
-                    change.put(&shown.key, activation)?;
+                    change.put(&index_entry.key, activation)?;
                 }
                 if let Some(lease) = lease {
-                    change.put(&shown.key, lease)?;
+                    change.put(&index_entry.key, lease)?;
                 }
                 change.put(&anchor.id, anchor)?;
             }
-            let shown = entries.iter().map(|entry| entry.shown.clone()).collect();
-            change.put(target.as_str(), &Published { shown })?;
-            match self.topology.commit(change) {
+            let entries = records.iter().map(|entry| entry.index_entry.clone()).collect();
+            change.put(target.as_str(), &TargetIndex { entries })?;
+            match self.projection_file.commit(change) {
                 Err(CommitError::Conflict(_)) => {}
                 result => return Ok(result?),
             }
         }
     }
 
-    fn entry(&self, state: &State, projected: Projected) -> Result<Entry, BoxError> {
+    fn records_of(&self, state: &State, projected: Projected) -> Result<IncarnationRecords, BoxError> {
         let Projected { release, instance, activated, epoch } = projected;
-        let built = self.built.get(&state.target, &release)?;
-        let anchor = anchor(built.plan.binding().trust_anchor().as_path())?;
+        let built = self.release_store.get(&state.target, &release)?;
+        let anchor = read_trust_anchor(built.plan.binding().trust_anchor().as_path())?;
         let (expected, activation) = match Bundle::read(&self.options.paths.instance(&state.target, &instance)) {
             Ok(Bundle { expected, activation }) => (expected, Some(activation)),
             Err(_) if !activated => {
@@ -135,24 +141,34 @@ impl Host {
         let lease = match epoch {
             Some(epoch) => {
                 let granted =
-                    lease(&built).current()?.filter(|lease| (lease.epoch, lease.instance) == (epoch, instance));
+                    lease_file(&built).current()?.filter(|lease| (lease.epoch, lease.instance) == (epoch, instance));
                 Some(granted.ok_or("the write lease is not granted yet")?)
             }
             None => None,
         };
-        let shown = IndexEntry { key: expected.key(), release, instance, activated, epoch };
-        let context = Context { admitted: admitted(state), external: odin::outside(&built.plan).into_iter().collect() };
-        Ok(Entry { context, shown, expected, activation: activation.filter(|_| activated), lease, anchor })
+        let index_entry = IndexEntry { key: expected.key(), release, instance, activated, epoch };
+        let context = Context {
+            admitted: admitted_instance(state),
+            external: odin::external_providers(&built.plan).into_iter().collect(),
+        };
+        Ok(IncarnationRecords {
+            context,
+            index_entry,
+            expected,
+            activation: activation.filter(|_| activated),
+            lease,
+            anchor,
+        })
     }
 }
 
-fn admitted(state: &State) -> Option<Digest> {
+fn admitted_instance(state: &State) -> Option<Digest> {
     state.serving().map(|admitted| admitted.member.instance)
 }
 
-struct Entry {
+struct IncarnationRecords {
     context: Context,
-    shown: IndexEntry,
+    index_entry: IndexEntry,
     expected: Expected,
     activation: Option<Activation>,
     lease: Option<Lease>,
@@ -160,7 +176,7 @@ struct Entry {
 }
 
 /// Reads the trust anchor, whose key must sign the service's presence responses.
-pub(super) fn anchor(path: &Path) -> Result<TrustAnchor, BoxError> {
+pub(super) fn read_trust_anchor(path: &Path) -> Result<TrustAnchor, BoxError> {
     let snapshot = File::new(path, Options::default()).read()?;
     let mut anchors = snapshot.list::<TrustAnchor>().records.into_values();
     match (anchors.next(), anchors.next()) {
@@ -172,7 +188,7 @@ pub(super) fn anchor(path: &Path) -> Result<TrustAnchor, BoxError> {
 #[cfg(test)]
 mod tests {
 
-    use super::{Digest, IndexEntry, Published};
+    use super::{Digest, IndexEntry, TargetIndex};
 
     #[test]
     fn contexts_match_the_golden_file() {
@@ -181,13 +197,13 @@ mod tests {
 
     #[test]
     fn projections_match_the_golden_file() {
-        let shown = |epoch: Option<u64>| IndexEntry {
+        let entry = |epoch: Option<u64>| IndexEntry {
             key: "ledger".to_owned(),
             release: Digest::of("release"),
             instance: Digest::of("instance"),
             activated: epoch.is_some(),
             epoch,
         };
-        crate::store::golden::check(&[Published { shown: vec![shown(None), shown(Some(3))] }]);
+        crate::store::golden::check(&[TargetIndex { entries: vec![entry(None), entry(Some(3))] }]);
     }
 }

@@ -1,7 +1,7 @@
 //! Decides whether an existing release or process can be reused: for a rollback, or because its secrets are unchanged.
 
 use super::host::{BoxError, Host};
-use crate::build::Built;
+use crate::build::BuiltRelease;
 use crate::config::bindings::check_against_running;
 use crate::config::document::text::EnvironmentName;
 use crate::config::plan::Plan;
@@ -31,42 +31,50 @@ impl Host {
                 Some((tx.kind, tx.sealed.filter(|sealed| sealed.terms.product == Product::Service)?.release))
             })
             .collect();
-        let forced = matches!(admitted.iter().find(|(_, release)| release == current), Some((Kind::Redeploy, _)));
-        let now = self.built.get(&state.target, current)?;
-        let differs =
-            |then: Arc<Built>| forced || then.plan.id() != now.plan.id() || then.facts.revision != now.facts.revision;
+        let was_forced = matches!(admitted.iter().find(|(_, release)| release == current), Some((Kind::Redeploy, _)));
+        let current_build = self.release_store.get(&state.target, current)?;
+        let differs = |earlier: Arc<BuiltRelease>| {
+            was_forced
+                || earlier.plan.id() != current_build.plan.id()
+                || earlier.facts.revision != current_build.facts.revision
+        };
         let mut releases = admitted.into_iter().rev().map(|(_, release)| release);
-        Ok(releases.find(|release| release != current && self.built.get(&state.target, release).is_ok_and(differs)))
+        Ok(releases
+            .find(|release| release != current && self.release_store.get(&state.target, release).is_ok_and(differs)))
     }
 
     /// Returns the release that served before the admitted one, if it is intact and uses the same state.
-    pub(super) fn rollback_release(&self, state: &State) -> Result<Arc<Built>, BoxError> {
-        let refuse =
+    pub(super) fn rollback_release(&self, state: &State) -> Result<Arc<BuiltRelease>, BoxError> {
+        let rollback_error =
             |cause: &str| format!("cannot roll back: {cause}; revert the commit and run `idunn up {}`", state.target);
-        let current = self.built.get(&state.target, &state.admitted.ok_or("no service is admitted")?.sealed.release)?;
+        let current =
+            self.release_store.get(&state.target, &state.admitted.ok_or("no service is admitted")?.sealed.release)?;
         let previous = self
             .previous_release(state, &current.release)?
-            .ok_or_else(|| refuse("the history has no earlier release"))?;
-        let intact = |built: &Arc<Built>| {
+            .ok_or_else(|| rollback_error("the history has no earlier release"))?;
+        let is_intact = |built: &Arc<BuiltRelease>| {
             Releases::open(built.plan.binding().release_root().as_path())
                 .is_ok_and(|root| root.verify(&built.release).is_ok())
         };
         let previous = self
-            .built
+            .release_store
             .get(&state.target, &previous)
             .ok()
-            .filter(intact)
-            .ok_or_else(|| refuse("the previous release was modified or removed"))?;
+            .filter(is_intact)
+            .ok_or_else(|| rollback_error("the previous release was modified or removed"))?;
         let describe = |plan: &Plan| match &plan.recipe().state {
             Some(state) => format!("state generation {} in {}", state.schema_generation, plan.binding().state_root()),
             None => "no state".to_owned(),
         };
-        let (then, now) = (describe(&previous.plan), describe(&current.plan));
-        if then != now {
-            return Err(refuse(&format!("the previous release uses {then}, and the current one {now}")).into());
+        let (previous_state, current_state) = (describe(&previous.plan), describe(&current.plan));
+        if previous_state != current_state {
+            return Err(rollback_error(&format!(
+                "the previous release uses {previous_state}, and the current one {current_state}"
+            ))
+            .into());
         }
         read_secrets(&previous.plan)?;
-        check_against_running(previous.plan.binding(), &self.control, &self.built)?;
+        check_against_running(previous.plan.binding(), &self.control, &self.release_store)?;
         Ok(previous)
     }
 
@@ -82,7 +90,7 @@ impl Host {
     pub(super) fn secrets_changed(&self, state: &State) -> bool {
         let compare = || {
             let admitted = state.serving()?;
-            let built = self.built.get(&state.target, &admitted.sealed.release).ok()?;
+            let built = self.release_store.get(&state.target, &admitted.sealed.release).ok()?;
             let file = self.options.paths.instance(&state.target, &admitted.member.instance).join(FINGERPRINT_FILE);
             Some(fs::read(file).ok()? != fingerprint(&read_secrets(&built.plan).ok()?).as_bytes())
         };
@@ -99,7 +107,8 @@ fn read_secrets(plan: &Plan) -> Result<Secrets, String> {
     Ok(secrets)
 }
 
-/// The service's random signing key is among the secrets, so the fingerprint does not help to guess a weak one.
+/// Hashes all secrets together. The service's random signing key is among them, so the fingerprint cannot be used to
+/// guess a weak secret.
 fn fingerprint(secrets: &Secrets) -> Digest {
     Digest::of(secrets.values().flat_map(|secret| *Digest::of(secret).as_bytes()).collect::<Vec<u8>>())
 }

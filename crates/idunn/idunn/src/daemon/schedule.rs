@@ -1,7 +1,7 @@
 //! Scheduled deployment: polls a target's repository and requests a deployment when a new commit is selected.
 
 use super::host::{BoxError, Host, now};
-use crate::release::incarnation::command_for;
+use crate::release::incarnation::new_request_id;
 use crate::system::command::{Bounds, Cancel};
 use crate::util::atomic_file::replace_file;
 use idunn_promotion::{Kind, Request, State};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The start and the thread of a target's latest poll.
+/// The start time and the thread of a target's latest poll.
 #[derive(Default)]
 pub(super) struct Schedule(Option<(Instant, JoinHandle<()>)>);
 
@@ -19,8 +19,9 @@ impl Schedule {
     pub(super) fn tick(&mut self, host: &Arc<Host>, state: &State) -> Option<Duration> {
         let sealed = state.serving().map(|admitted| admitted.sealed).or(state.site.map(|site| site.shown));
         let sealed = sealed.filter(|_| state.deployment.is_none() && state.queue.is_empty())?;
-        let seconds = host.built.get(&state.target, &sealed.release).ok()?.plan.binding().repository.poll_seconds?;
-        let interval = Duration::from_secs(seconds.into());
+        let poll_seconds =
+            host.release_store.get(&state.target, &sealed.release).ok()?.plan.binding().repository.poll_seconds?;
+        let interval = Duration::from_secs(poll_seconds.into());
         if let Some((started, thread)) = &self.0
             && (started.elapsed() < interval || !thread.is_finished())
         {
@@ -37,7 +38,8 @@ impl Schedule {
     }
 }
 
-/// Requests each commit once, so that a failed, cancelled or rolled-back commit does not come back.
+/// Fetches the repository and requests a deployment of the selected commit. Each commit is requested only once, so that
+/// a failed, cancelled or rolled-back commit is not deployed again.
 fn poll(host: &Host, state: &State) -> Result<(), BoxError> {
     let (target, paths) = (&state.target, &host.options.paths);
     let repository = &host.bindings.of(target)?.repository;
@@ -47,22 +49,23 @@ fn poll(host: &Host, state: &State) -> Result<(), BoxError> {
     let bounds = Bounds::new(Duration::from_secs(repository.timeout_seconds.into()), Cancel::default());
     let commit = host.sources.select(target, repository, &bounds)?.0.revision;
     let directory = paths.state.join("polled");
-    let record = directory.join(target.as_str());
-    if fs::read_to_string(&record).is_ok_and(|seen| seen == commit.as_str()) {
+    let last_commit_file = directory.join(target.as_str());
+    if fs::read_to_string(&last_commit_file).is_ok_and(|last_commit| last_commit == commit.as_str()) {
         return Ok(());
     }
-    let built = host
-        .built
+    let already_built = host
+        .release_store
         .list(target)?
         .iter()
-        .any(|release| host.built.summary(target, release).is_ok_and(|summary| summary.revision == commit));
-    if !built {
-        let request = Request { id: command_for(target)?, kind: Kind::Deploy, by: "schedule".to_owned(), at: now()? };
-        // An operator's order during the fetch takes precedence. The next poll decides again.
+        .any(|release| host.release_store.summary(target, release).is_ok_and(|summary| summary.revision == commit));
+    if !already_built {
+        let request =
+            Request { id: new_request_id(target)?, kind: Kind::Deploy, by: "schedule".to_owned(), at: now()? };
+        // A request that an operator made during the fetch takes precedence. The next poll decides again.
         if !host.control.replace(Some(state), &state.submit(request, 1)?)? {
             return Ok(());
         }
     }
     super::host::create_traversable_directory(&directory)?;
-    Ok(replace_file(&record, 0o600, commit.as_str().as_bytes())?)
+    Ok(replace_file(&last_commit_file, 0o600, commit.as_str().as_bytes())?)
 }

@@ -37,14 +37,14 @@ impl Signal {
         self.revision.store(revision, Ordering::Relaxed);
     }
 
-    /// Sleeps until woken, until one of the processes exits, or for at most `limit`. Returns false on timeout.
-    pub(super) fn wait(&self, processes: &[Process], limit: Duration) -> bool {
+    /// Sleeps until woken, until one of the processes exits, or for at most `max_wait`. Returns false on timeout.
+    pub(super) fn wait(&self, processes: &[Process], max_wait: Duration) -> bool {
         let mut fds = vec![PollFd::new(&self.event, PollFlags::IN)];
         fds.extend(processes.iter().map(|process| PollFd::new(process, PollFlags::IN)));
-        let timeout = Timespec::try_from(limit).ok();
+        let timeout = Timespec::try_from(max_wait).ok();
         // Treat `EINTR` as a spurious wakeup.
-        let ready = poll(&mut fds, timeout.as_ref()).unwrap_or(1);
+        let ready_count = poll(&mut fds, timeout.as_ref()).unwrap_or(1);
         let _ = rustix::io::read(&self.event, &mut [0_u8; 8]);
-        ready > 0
+        ready_count > 0
     }
 }

@@ -1,7 +1,7 @@
 //! The reconcile loop of one target: observe, ask the state machine for the next step, perform it, and repeat.
 
 use super::effects::EffectOutput;
-use super::handover::Awaited;
+use super::handover::AwaitedEvent;
 use super::host::{BoxError, Host, now};
 use super::live::StatusWriter;
 use super::observe::{Observation, record_attempt};
@@ -9,7 +9,7 @@ use super::schedule::Schedule;
 use super::signal::Signal;
 use crate::store::HistoryEntry;
 use idunn_promotion::{
-    Answer, Effect, Note, Observed, Outcome, Preflight, Progress, Seen, State, Step, Time, Tried, next,
+    Effect, Observed, Outcome, Preflight, ProbeResult, Progress, Seen, State, Step, Time, Tried, WaitReason, next,
 };
 use idunn_runtime::Name;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -26,8 +26,8 @@ const ERROR_REPORT_DELAY: Duration = Duration::from_millis(100);
 const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Bounds of the polling interval during a handover, which grows with the time already waited.
-const SHORTEST_POLL: Duration = Duration::from_millis(10);
-const LONGEST_POLL: Duration = Duration::from_millis(200);
+const MIN_HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An attempt count that makes the state machine use its longest retry delay.
 const MAX_BACKOFF_ATTEMPTS: u32 = 16;
@@ -37,38 +37,38 @@ pub(super) struct Target {
     host: Arc<Host>,
     name: Name,
     signal: Arc<Signal>,
-    live: StatusWriter,
-    tried: Vec<Seen<Tried>>,
-    answers: Vec<Seen<Answer>>,
+    status_writer: StatusWriter,
+    attempts: Vec<Seen<Tried>>,
+    probe_results: Vec<Seen<ProbeResult>>,
     preflights: Vec<Seen<Preflight>>,
     /// At most one slow effect runs in the background.
     background: Option<BackgroundEffect>,
     schedule: Schedule,
-    delay: Duration,
+    error_backoff: Duration,
 }
 
 /// A running background effect and its attempt count.
 struct BackgroundEffect {
     effect: Effect,
     times: u32,
-    result: Receiver<Result<(), String>>,
+    result_rx: Receiver<Result<(), String>>,
 }
 
 impl Target {
     pub(super) fn new(host: Arc<Host>, name: Name, signal: Arc<Signal>) -> Self {
-        let live = StatusWriter::new(host.options.paths.live(&name));
-        let (tried, answers, preflights) = (Vec::new(), Vec::new(), Vec::new());
+        let status_writer = StatusWriter::new(host.options.paths.live(&name));
+        let (attempts, probe_results, preflights) = (Vec::new(), Vec::new(), Vec::new());
         Self {
             host,
             name,
             signal,
-            live,
-            tried,
-            answers,
+            status_writer,
+            attempts,
+            probe_results,
             preflights,
             background: None,
             schedule: Schedule::default(),
-            delay: INITIAL_BACKOFF,
+            error_backoff: INITIAL_BACKOFF,
         }
     }
 
@@ -77,11 +77,11 @@ impl Target {
         loop {
             if let Err(error) = self.reconcile() {
                 let error = runtime::error_chain(&*error);
-                if self.live.update(None, &[], std::slice::from_ref(&error)) {
+                if self.status_writer.update(None, &[], std::slice::from_ref(&error)) {
                     tracing::warn!(target = %self.name, "{error}");
                 }
-                self.wait(Some(self.delay), &Observation::default());
-                self.delay = (self.delay * 2).min(MAX_BACKOFF);
+                self.wait(Some(self.error_backoff), &Observation::default());
+                self.error_backoff = (self.error_backoff * 2).min(MAX_BACKOFF);
             }
         }
     }
@@ -96,26 +96,29 @@ impl Target {
         let mut observation = self.host.observe(&state);
         self.host.counters.observations.fetch_add(1, Ordering::Relaxed);
         let now = now()?;
-        self.collect(&state, now);
+        self.collect_background_result(&state, now);
         self.add_effect_results(state.revision, &mut observation.observed);
         match next(&state, &observation.observed, now) {
-            Step::Write(new) => self.write(&state, &new)?,
+            Step::Write(new) => self.commit_state(&state, &new)?,
             Step::Do(effect) => self.perform(&state, effect, now),
             Step::Wait(wait) => {
-                let wake = if observation.unseen.is_empty() {
-                    self.delay = INITIAL_BACKOFF;
+                let wake_after = if observation.errors.is_empty() {
+                    self.error_backoff = INITIAL_BACKOFF;
                     wait.wake
                 } else {
-                    let delay = self.delay;
-                    self.delay = (delay * 2).min(MAX_BACKOFF);
-                    Some(wait.wake.map_or(delay, |wake| wake.min(delay)))
+                    let delay = self.error_backoff;
+                    self.error_backoff = (delay * 2).min(MAX_BACKOFF);
+                    Some(wait.wake.map_or(delay, |wake_after| wake_after.min(delay)))
                 };
-                let unseen = if self.delay > ERROR_REPORT_DELAY { &observation.unseen[..] } else { &[] };
-                self.live.update(Some(&state), &self.notes(&state, wait.on), unseen);
-                let wake = wake.into_iter().chain(self.schedule.tick(&self.host, &state)).min();
-                match Awaited::of(&state, &observation.observed) {
-                    Some((awaited, since)) => self.poll(&state, awaited, now.since(&since), wake, &observation),
-                    None => self.wait(wake, &observation),
+                let reported_errors =
+                    if self.error_backoff > ERROR_REPORT_DELAY { &observation.errors[..] } else { &[] };
+                self.status_writer.update(Some(&state), &self.status_messages(&state, wait.on), reported_errors);
+                let wake_after = wake_after.into_iter().chain(self.schedule.tick(&self.host, &state)).min();
+                match AwaitedEvent::of(&state, &observation.observed) {
+                    Some((awaited, since)) => {
+                        self.poll_for_event(&state, awaited, now.since(&since), wake_after, &observation)
+                    }
+                    None => self.wait(wake_after, &observation),
                 }
             }
         }
@@ -125,25 +128,25 @@ impl Target {
     /// Adds the results of earlier effects that are still valid: those of this revision, and responses of running
     /// processes.
     fn add_effect_results(&mut self, revision: u64, observed: &mut Observed) {
-        self.tried.retain(|tried| tried.revision == revision);
-        let runs = |instance| match &observed.processes {
+        self.attempts.retain(|attempt| attempt.revision == revision);
+        let is_running = |instance| match &observed.processes {
             Some(seen) => seen.fact.iter().any(|process| process.runs && process.instance == instance),
             None => true,
         };
-        self.answers.retain(|answer| answer.revision == revision || runs(answer.fact.instance));
+        self.probe_results.retain(|probe| probe.revision == revision || is_running(probe.fact.instance));
         self.preflights.retain(|preflight| preflight.revision == revision);
-        observed.tried.clone_from(&self.tried);
-        observed.answers.clone_from(&self.answers);
+        observed.tried.clone_from(&self.attempts);
+        observed.answers.clone_from(&self.probe_results);
         observed.preflights.clone_from(&self.preflights);
     }
 
-    fn write(&mut self, old: &State, new: &State) -> Result<(), BoxError> {
-        let gone = |tx: &&idunn_promotion::Transaction| !new.transactions().any(|other| other.id == tx.id);
+    fn commit_state(&mut self, old: &State, new: &State) -> Result<(), BoxError> {
+        let has_finished = |tx: &&idunn_promotion::Transaction| !new.transactions().any(|other| other.id == tx.id);
         let mut finished = false;
-        for tx in old.transactions().filter(gone) {
+        for tx in old.transactions().filter(has_finished) {
             finished = true;
-            let past = HistoryEntry { target: self.name.clone(), ended: now()?, transaction: tx.clone() };
-            self.host.history.add(&past)?;
+            let entry = HistoryEntry { target: self.name.clone(), ended: now()?, transaction: tx.clone() };
+            self.host.history.add(&entry)?;
         }
         super::failpoints::crash_point("write");
         if !self.host.control.replace(Some(old), new)? {
@@ -152,20 +155,20 @@ impl Target {
         }
         super::failpoints::crash_point("written");
         for tx in new.transactions() {
-            let before = old.transactions().find(|other| other.id == tx.id);
+            let previous = old.transactions().find(|other| other.id == tx.id);
             let failure = match &tx.outcome {
                 Some(Outcome::FailedBeforeFencing(reason) | Outcome::FailedAfterFencing(reason)) => Some(reason),
                 _ => None,
             };
-            if let Some(reason) = failure.filter(|_| before.is_none_or(|before| before.outcome.is_none())) {
+            if let Some(reason) = failure.filter(|_| previous.is_none_or(|previous| previous.outcome.is_none())) {
                 tracing::warn!(target = %self.name, transaction = %tx.id, "failed: {reason}");
             }
-            if before.map(|before| before.phase) != Some(tx.phase) {
+            if previous.map(|previous| previous.phase) != Some(tx.phase) {
                 tracing::info!(target = %self.name, transaction = %tx.id, phase = ?tx.phase, "phase changed");
             }
         }
         if old.incidents != new.incidents {
-            self.host.pager.wake();
+            self.host.notifier_signal.wake();
         }
         if finished && let Err(error) = self.host.prune_release_records(new) {
             tracing::warn!(target = %self.name, "cannot remove old release records: {}", runtime::error_chain(&*error));
@@ -178,7 +181,11 @@ impl Target {
         // queued one.
         let is_queued = self.background.as_ref().is_some_and(|background| background.effect != effect);
         if !is_queued && !matches!(effect, Effect::Challenge { .. }) {
-            self.live.update(Some(state), &self.notes(state, vec![Note::Tried(effect.clone(), None)]), &[]);
+            self.status_writer.update(
+                Some(state),
+                &self.status_messages(state, vec![WaitReason::Tried(effect.clone(), None)]),
+                &[],
+            );
         }
         let is_slow = matches!(
             effect,
@@ -193,10 +200,16 @@ impl Target {
         self.host.counters.effects.fetch_add(1, Ordering::Relaxed);
         let error = match result {
             Ok(EffectOutput::Nothing) => None,
-            Ok(EffectOutput::Answer(answer)) => {
-                let same = |old: &Seen<Answer>| (old.fact.instance, old.fact.via) == (answer.instance, answer.via);
-                let before = self.answers.iter().position(same).map(|at| self.answers.swap_remove(at).fact);
-                self.answers.push(Seen { revision: state.revision, fact: answer.after(before.as_ref()) });
+            Ok(EffectOutput::Probe(probe)) => {
+                let is_same_probe =
+                    |old: &Seen<ProbeResult>| (old.fact.instance, old.fact.via) == (probe.instance, probe.via);
+                let previous = self
+                    .probe_results
+                    .iter()
+                    .position(is_same_probe)
+                    .map(|index| self.probe_results.swap_remove(index).fact);
+                self.probe_results
+                    .push(Seen { revision: state.revision, fact: probe.with_previous_failures(previous.as_ref()) });
                 None
             }
             Ok(EffectOutput::Preflight(preflight)) => {
@@ -207,41 +220,44 @@ impl Target {
             Err(error) => Some(runtime::error_chain(&*error)),
         };
         self.log_failure(&effect, error.as_deref());
-        let times = self.times(&effect) + 1;
-        let last = super::host::now().unwrap_or(now);
-        self.record_attempt(state, Tried { effect, times, last, error });
+        let attempt_count = self.attempt_count(&effect) + 1;
+        let attempted_at = super::host::now().unwrap_or(now);
+        self.record_attempt(state, Tried { effect, times: attempt_count, last: attempted_at, error });
     }
 
     fn perform_in_background(&mut self, state: &State, effect: Effect, now: Time) {
-        let times = match &self.background {
+        let attempt_count = match &self.background {
             None => {
-                let (sender, result) = channel();
+                let (sender, result_rx) = channel();
                 let (host, signal) = (self.host.clone(), self.signal.clone());
-                let (state, activity) = (state.clone(), effect.clone());
+                let (state, thread_effect) = (state.clone(), effect.clone());
                 std::thread::spawn(move || {
                     super::failpoints::crash_point("effect");
                     let result =
-                        host.perform(&state, &activity).map(drop).map_err(|error| runtime::error_chain(&*error));
+                        host.perform(&state, &thread_effect).map(drop).map_err(|error| runtime::error_chain(&*error));
                     super::failpoints::crash_point("done");
                     // The receiver is gone if the daemon is exiting.
                     let _ = sender.send(result);
                     signal.wake();
                 });
-                self.background =
-                    Some(BackgroundEffect { effect: effect.clone(), times: self.times(&effect) + 1, result });
+                self.background = Some(BackgroundEffect {
+                    effect: effect.clone(),
+                    times: self.attempt_count(&effect) + 1,
+                    result_rx,
+                });
                 MAX_BACKOFF_ATTEMPTS
             }
             Some(running) if running.effect == effect => MAX_BACKOFF_ATTEMPTS,
             // Another effect is running, so retry soon.
             Some(_) => 1,
         };
-        self.record_attempt(state, Tried { effect, times, last: now, error: None });
+        self.record_attempt(state, Tried { effect, times: attempt_count, last: now, error: None });
     }
 
     /// Collects the result of the background effect, if it has finished.
-    fn collect(&mut self, state: &State, now: Time) {
+    fn collect_background_result(&mut self, state: &State, now: Time) {
         let Some(background) = self.background.take() else { return };
-        let error = match background.result.try_recv() {
+        let error = match background.result_rx.try_recv() {
             Err(TryRecvError::Empty) => {
                 self.background = Some(background);
                 return;
@@ -249,57 +265,62 @@ impl Target {
             Err(TryRecvError::Disconnected) => Some("internal error: the background thread panicked".to_owned()),
             Ok(result) => result.err(),
         };
-        let BackgroundEffect { effect, times, .. } = background;
+        let BackgroundEffect { effect, times: attempt_count, .. } = background;
         self.host.counters.effects.fetch_add(1, Ordering::Relaxed);
         self.log_failure(&effect, error.as_deref());
-        self.record_attempt(state, Tried { effect, times, last: now, error });
+        self.record_attempt(state, Tried { effect, times: attempt_count, last: now, error });
     }
 
-    fn times(&self, effect: &Effect) -> u32 {
-        self.tried.iter().find(|tried| tried.fact.effect == *effect).map_or(0, |tried| tried.fact.times)
+    fn attempt_count(&self, effect: &Effect) -> u32 {
+        self.attempts.iter().find(|attempt| attempt.fact.effect == *effect).map_or(0, |attempt| attempt.fact.times)
     }
 
-    fn record_attempt(&mut self, state: &State, tried: Tried) {
-        record_attempt(&mut self.tried, Seen { revision: state.revision, fact: tried });
+    fn record_attempt(&mut self, state: &State, attempt: Tried) {
+        record_attempt(&mut self.attempts, Seen { revision: state.revision, fact: attempt });
     }
 
     fn log_failure(&self, effect: &Effect, error: Option<&str>) {
         if let Some(error) = error {
-            self.host.counters.failures.fetch_add(1, Ordering::Relaxed);
+            self.host.counters.effect_failures.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(target = %self.name, "{effect} failed: {error}");
         }
     }
 
     /// Converts wait conditions to status messages, adding the progress of a running build.
-    fn notes(&self, state: &State, on: Vec<Note>) -> Vec<super::live::Waiting> {
+    fn status_messages(&self, state: &State, reasons: Vec<WaitReason>) -> Vec<super::live::Waiting> {
         let build = state.deployment.as_ref().map(|tx| self.host.builds.observe(&tx.id));
-        let describe = |note: Note| {
-            let what = match (&note, &build) {
-                (Note::Building, Some(crate::build::Progress::Running(activity))) => activity.clone(),
-                (Note::Building, Some(crate::build::Progress::Waiting)) => "queued behind other builds".to_owned(),
-                (Note::Tried(effect, None), _) => effect.to_string(),
-                _ => note.to_string(),
+        let describe = |reason: WaitReason| {
+            let description = match (&reason, &build) {
+                (WaitReason::Building, Some(crate::build::Progress::Running(activity))) => activity.clone(),
+                (WaitReason::Building, Some(crate::build::Progress::Waiting)) => {
+                    "queued behind other builds".to_owned()
+                }
+                (WaitReason::Tried(effect, None), _) => effect.to_string(),
+                _ => reason.to_string(),
             };
-            super::live::Waiting { what, command: note.command() }
+            super::live::Waiting { what: description, command: reason.command() }
         };
-        on.into_iter().map(describe).collect()
+        reasons.into_iter().map(describe).collect()
     }
 
     /// Like [`Self::wait`], but also returns as soon as `awaited` has happened.
-    fn poll(
+    fn poll_for_event(
         &mut self,
         state: &State,
-        awaited: Awaited,
+        awaited: AwaitedEvent,
         waited: Duration,
-        wake: Option<Duration>,
+        wake_after: Option<Duration>,
         observation: &Observation,
     ) {
-        let timeout = wake.unwrap_or(Duration::MAX).min(self.host.options.look_again) / super::failpoints::time_scale();
-        let (started, interval) = (Instant::now(), (waited / 500).clamp(SHORTEST_POLL, LONGEST_POLL));
+        let resync_interval = self.host.options.look_again;
+        let timeout = wake_after.unwrap_or(Duration::MAX).min(resync_interval) / super::failpoints::time_scale();
+        // The interval grows by 2 ms for each second already waited.
+        let (started, interval) =
+            (Instant::now(), (waited / 500).clamp(MIN_HANDOVER_POLL_INTERVAL, MAX_HANDOVER_POLL_INTERVAL));
         while !self.signal.wait(&observation.running, interval.min(timeout)) && started.elapsed() < timeout {
             if self.host.has_happened(state, awaited).unwrap_or(false) {
-                if let Awaited::Warm(instance) | Awaited::Ready(instance) = awaited {
-                    self.answers.retain(|answer| answer.fact.instance != instance);
+                if let AwaitedEvent::Warm(instance) | AwaitedEvent::Ready(instance) = awaited {
+                    self.probe_results.retain(|probe| probe.fact.instance != instance);
                 }
                 return;
             }
@@ -307,9 +328,10 @@ impl Target {
     }
 
     /// Sleeps until a process exits, the record changes, the build makes progress, or the timeout expires.
-    fn wait(&self, wake: Option<Duration>, observation: &Observation) {
-        let resync = self.host.options.look_again;
-        let mut remaining = wake.map_or(resync, |wake| wake.min(resync)) / super::failpoints::time_scale();
+    fn wait(&self, wake_after: Option<Duration>, observation: &Observation) {
+        let resync_interval = self.host.options.look_again;
+        let mut remaining = wake_after.map_or(resync_interval, |wake_after| wake_after.min(resync_interval))
+            / super::failpoints::time_scale();
         let building = observation.observed.build.as_ref().filter(|build| build.fact.progress == Progress::Running);
         let Some(build) = building.map(|build| &build.fact.transaction) else {
             self.signal.wait(&observation.running, remaining);

@@ -1,10 +1,10 @@
-//! Finds the host's managed Odin and fetches its reports.
+//! The client for Odin, the discovery service: finds the target that runs it on this host and fetches its reports.
 
 use super::report::Report;
 use crate::store::Control;
 use crate::store::brakes::sanitize;
 use crate::system::paths::Paths;
-use crate::util::http::{self, Bounded};
+use crate::util::http::{self, DeadlineStream};
 use idunn_runtime::{Bundle, Digest, Name, new_seed};
 use serde::Deserialize;
 use std::io::{self, Read, Write};
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a failure is cached. Otherwise a hung Odin would delay every step of a concurrent crash recovery.
 const FAILURE_TTL: Duration = Duration::from_secs(5);
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
@@ -25,9 +25,9 @@ struct Config {
 }
 
 /// Returns the target that `odin.toml` names, or `None` if there is no such file.
-pub(crate) fn configured(paths: &Paths) -> Result<Option<Name>, String> {
+pub(crate) fn configured_target(paths: &Paths) -> Result<Option<Name>, String> {
     let path = paths.odin();
-    let config = match crate::config::document::contents(&path) {
+    let config = match crate::config::document::read_bounded(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => Err(error.to_string()),
         Ok(bytes) => {
@@ -52,7 +52,7 @@ pub(crate) struct Outage {
 #[derive(Default)]
 pub(crate) struct Client {
     /// The last failure, with Odin's instance and the time.
-    failure: Mutex<Option<(Digest, Instant, Outage)>>,
+    last_failure: Mutex<Option<(Digest, Instant, Outage)>>,
 }
 
 impl Client {
@@ -64,36 +64,36 @@ impl Client {
         odin: &Name,
         target: &Name,
     ) -> Result<Report, Outage> {
-        let outage = |cause: &str, verb| Outage {
+        let outage = |cause: &str, subcommand| Outage {
             cause: format!("Odin is unavailable: {cause}"),
-            command: format!("idunn {verb} {odin}"),
+            command: format!("idunn {subcommand} {odin}"),
         };
         let state = control.target(odin).map_err(|error| outage(&runtime::error_chain(&error), "status"))?;
         let instance = state.and_then(|state| Some(state.serving()?.member.instance));
         let instance = instance.ok_or_else(|| outage(&format!("the target {odin} is not up"), "up"))?;
-        let failure = || self.failure.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((failed, at, outage)) = &*failure()
-            && *failed == instance
-            && at.elapsed() < FAILURE_TTL
+        let last_failure = || self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((failed_instance, failed_at, outage)) = &*last_failure()
+            && *failed_instance == instance
+            && failed_at.elapsed() < FAILURE_TTL
         {
             return Err(outage.clone());
         }
         fetch(&paths.instance(odin, &instance), target)
             .map_err(|error| outage(&runtime::error_chain(&*error), "restart"))
-            .inspect_err(|outage| *failure() = Some((instance, Instant::now(), outage.clone())))
+            .inspect_err(|outage| *last_failure() = Some((instance, Instant::now(), outage.clone())))
     }
 }
 
-fn fetch(bundle: &Path, target: &Name) -> http::Result<Report> {
-    let Bundle { expected, activation } = Bundle::read(bundle)?;
+fn fetch(bundle_dir: &Path, target: &Name) -> http::Result<Report> {
+    let Bundle { expected, activation } = Bundle::read(bundle_dir)?;
     let address = expected.route.as_ref().and_then(|route| route.candidate_endpoint.strip_prefix("http://"));
     let address = address.ok_or("its target has no HTTP route")?;
     let path = format!("/report/{target}/{}", Digest::of(new_seed()?).hex());
-    let stream = TcpStream::connect_timeout(&address.parse()?, TIMEOUT)?;
-    let mut stream = Bounded::new(&stream, TIMEOUT);
+    let stream = TcpStream::connect_timeout(&address.parse()?, REQUEST_TIMEOUT)?;
+    let mut stream = DeadlineStream::new(&stream, REQUEST_TIMEOUT);
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
     let response = io::read_to_string(stream.take(MAX_RESPONSE_BYTES)).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => format!("no response within {TIMEOUT:?}"),
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => format!("no response within {REQUEST_TIMEOUT:?}"),
         _ => error.to_string(),
     })?;
     let (head, body) = response.split_once("\r\n\r\n").ok_or("it closed the connection")?;

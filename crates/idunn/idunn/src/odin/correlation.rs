@@ -1,4 +1,4 @@
-//! Determines whether each incarnation is expected, present and ready.
+//! Determines whether each incarnation (a deployed or candidate release) is expected, present and ready.
 //!
 //! An incarnation is *expected* once the daemon publishes it, *present* once its process proves its identity, and
 //! *ready* once it is healthy and its required dependencies are ready.
@@ -111,47 +111,69 @@ pub struct Resolved {
 
 /// Compares the published incarnations with the probe results. This is a pure function.
 #[must_use]
-pub fn correlate(all: &[Incarnation], observed: &Observations, idunn: &PublicKey, now: u64) -> Vec<Correlation> {
-    let mut found: Vec<Correlation> = all.iter().map(|item| item.own_status(observed, idunn, now)).collect();
+pub fn correlate(
+    incarnations: &[Incarnation],
+    observed: &Observations,
+    daemon_key: &PublicKey,
+    now: u64,
+) -> Vec<Correlation> {
+    let mut correlations: Vec<Correlation> =
+        incarnations.iter().map(|incarnation| incarnation.own_status(observed, daemon_key, now)).collect();
     // Propagate unreadiness until a fixed point, so that healthy services in a dependency cycle stay ready.
     loop {
-        let offers = offers(all, &found);
-        let lacks = |item: &Incarnation| {
-            let mut required = item.expected.dependencies.iter().filter(|dependency| is_required(dependency));
-            required
-                .any(|dependency| resolve(dependency, &item.expected.target, &item.outside, &offers, observed).is_err())
+        let offers = offers(incarnations, &correlations);
+        let has_unmet_dependency = |incarnation: &Incarnation| {
+            let mut required = incarnation.expected.dependencies.iter().filter(|dependency| is_required(dependency));
+            required.any(|dependency| {
+                resolve(dependency, &incarnation.expected.target, &incarnation.outside, &offers, observed).is_err()
+            })
         };
-        let unready: Vec<usize> = (0..all.len()).filter(|index| found[*index].ready && lacks(&all[*index])).collect();
+        let unready: Vec<usize> = (0..incarnations.len())
+            .filter(|index| correlations[*index].ready && has_unmet_dependency(&incarnations[*index]))
+            .collect();
         if unready.is_empty() {
             break;
         }
-        unready.into_iter().for_each(|index| found[index].ready = false);
+        unready.into_iter().for_each(|index| correlations[index].ready = false);
     }
-    let offers = offers(all, &found);
-    let resolved: Vec<Vec<Resolved>> = all
+    let offers = offers(incarnations, &correlations);
+    let resolved: Vec<Vec<Resolved>> = incarnations
         .iter()
-        .map(|item| Resolved::all(&item.expected.target, &item.expected.dependencies, &item.outside, &offers, observed))
+        .map(|incarnation| {
+            Resolved::all(
+                &incarnation.expected.target,
+                &incarnation.expected.dependencies,
+                &incarnation.outside,
+                &offers,
+                observed,
+            )
+        })
         .collect();
-    for (correlation, resolved) in found.iter_mut().zip(resolved) {
-        let lacking = resolved.iter().enumerate().filter(|(_, item)| item.kind != DependencyKind::Optional);
-        correlation.disagreements.extend(lacking.filter_map(|(number, item)| {
-            let reason = item.lacks.as_ref()?.to_string();
-            Some(disagreement(&format!("dependency-{number:03}-provider"), item.capability.to_string(), Some(reason)))
+    for (correlation, resolved) in correlations.iter_mut().zip(resolved) {
+        let required =
+            resolved.iter().enumerate().filter(|(_, dependency)| dependency.kind != DependencyKind::Optional);
+        correlation.disagreements.extend(required.filter_map(|(index, dependency)| {
+            let reason = dependency.lacks.as_ref()?.to_string();
+            Some(disagreement(
+                &format!("dependency-{index:03}-provider"),
+                dependency.capability.to_string(),
+                Some(reason),
+            ))
         }));
         correlation.dependencies = resolved;
     }
-    found
+    correlations
 }
 
 /// Returns the capabilities and readiness of the admitted incarnations.
 #[must_use]
-pub fn offers<'a>(all: &'a [Incarnation], found: &[Correlation]) -> Vec<Offer<'a>> {
-    let admitted = all.iter().zip(found).filter(|(item, _)| item.admitted);
-    let offer = |(item, found): (&'a Incarnation, &Correlation)| Offer {
-        target: &item.expected.target,
-        capabilities: &item.expected.capabilities,
-        dependencies: &item.expected.dependencies,
-        ready: found.ready,
+pub fn offers<'a>(incarnations: &'a [Incarnation], correlations: &[Correlation]) -> Vec<Offer<'a>> {
+    let admitted = incarnations.iter().zip(correlations).filter(|(incarnation, _)| incarnation.admitted);
+    let offer = |(incarnation, status): (&'a Incarnation, &Correlation)| Offer {
+        target: &incarnation.expected.target,
+        capabilities: &incarnation.expected.capabilities,
+        dependencies: &incarnation.expected.dependencies,
+        ready: status.ready,
     };
     admitted.map(offer).collect()
 }
@@ -167,8 +189,8 @@ fn resolve<'a>(
         return providers(dependency, consumer, offers);
     }
     let provider = dependency.provider.as_ref().ok_or(UnresolvedReason::Nobody)?;
-    let reached = external.get(dependency).and_then(|external| observed.reached.get(external));
-    match reached {
+    let health_check = external.get(dependency).and_then(|external| observed.reached.get(external));
+    match health_check {
         Some(Ok(())) => Ok(vec![provider]),
         Some(Err(reason)) => Err(UnresolvedReason::Outside { provider: provider.clone(), why: sanitize(reason) }),
         None => Err(UnresolvedReason::Outside { provider: provider.clone(), why: "it was not probed".to_owned() }),
@@ -185,8 +207,8 @@ impl Resolved {
         offers: &[Offer<'_>],
         observed: &Observations,
     ) -> Vec<Self> {
-        let one = |dependency: &Dependency| {
-            let found = resolve(dependency, consumer, external, offers, observed);
+        let resolve_one = |dependency: &Dependency| {
+            let resolution = resolve(dependency, consumer, external, offers, observed);
             Self {
                 kind: dependency.kind,
                 capability: dependency.capability.clone(),
@@ -194,19 +216,19 @@ impl Resolved {
                 compatibility: dependency.compatibility.clone(),
                 minimum_capacity: dependency.minimum_capacity,
                 startup: dependency.startup,
-                lacks: found.as_ref().err().cloned(),
-                providers: found.unwrap_or_default().into_iter().cloned().collect(),
+                lacks: resolution.as_ref().err().cloned(),
+                providers: resolution.unwrap_or_default().into_iter().cloned().collect(),
             }
         };
-        dependencies.iter().map(one).collect()
+        dependencies.iter().map(resolve_one).collect()
     }
 }
 
 impl Incarnation {
     /// Returns the status without regard to dependencies.
-    fn own_status(&self, observed: &Observations, idunn: &PublicKey, now: u64) -> Correlation {
+    fn own_status(&self, observed: &Observations, daemon_key: &PublicKey, now: u64) -> Correlation {
         let Expected { target, release, source_revision, capabilities, .. } = &self.expected;
-        let mut found = Correlation {
+        let mut status = Correlation {
             target: target.clone(),
             expected: self.expected.digest(),
             release: *release,
@@ -221,34 +243,34 @@ impl Incarnation {
             disagreements: Vec::new(),
         };
         let Some(activation) = &self.activation else {
-            found.disagreements.push(disagreement("activation-missing", "a process that was seen to run", None));
-            return found;
+            status.disagreements.push(disagreement("activation-missing", "a process that was seen to run", None));
+            return status;
         };
-        if !activation.is_issued_by(idunn) {
-            found.disagreements.push(disagreement("activation-issuer", "this Idunn", Some("another".to_owned())));
+        if !activation.is_issued_by(daemon_key) {
+            status.disagreements.push(disagreement("activation-issuer", "this Idunn", Some("another".to_owned())));
         }
         let mut detail = String::new();
         let not_probed = || Err("it was not probed".to_owned());
         match observed.heard.get(&activation.digest()).cloned().unwrap_or_else(not_probed) {
             Ok(response) => {
-                found.health = Some(response.presence.state);
+                status.health = Some(response.presence.state);
                 // The first word is the nonce.
                 detail.extend(response.presence.detail.split_once(' ').map(|(_, text)| format!(" ({text})")));
-                found.disagreements.extend(self.verify(activation, &response, now));
+                status.disagreements.extend(self.verify(activation, &response, now));
             }
             Err(reason) => {
-                found.disagreements.push(disagreement("signed-presence-missing", "a signed presence", Some(reason)));
+                status.disagreements.push(disagreement("signed-presence-missing", "a signed presence", Some(reason)));
             }
         }
-        found.present = found.disagreements.iter().all(affects_only_readiness);
+        status.present = status.disagreements.iter().all(affects_only_readiness);
         if self.expected.needs_write_lease && self.lease_of(activation).is_none() {
-            found.disagreements.push(disagreement("projected-write-lease", "one for this process", None));
+            status.disagreements.push(disagreement("projected-write-lease", "one for this process", None));
         }
-        if let Some(health) = found.health.filter(|health| *health != Health::Active) {
-            found.disagreements.push(disagreement("health", "active", Some(health_name(health).to_owned() + &detail)));
+        if let Some(health) = status.health.filter(|health| *health != Health::Active) {
+            status.disagreements.push(disagreement("health", "active", Some(health_name(health).to_owned() + &detail)));
         }
-        found.ready = found.disagreements.is_empty();
-        found
+        status.ready = status.disagreements.is_empty();
+        status
     }
 
     fn lease_of(&self, activation: &Activation) -> Option<&Lease> {
@@ -271,19 +293,19 @@ impl Incarnation {
             limits: Limits::default(),
         };
         let sanitized = |item: Disagreement| Disagreement { observed: item.observed.as_deref().map(sanitize), ..item };
-        evidence.against(&response.presence).into_iter().map(sanitized).collect()
+        evidence.failed_checks(&response.presence).into_iter().map(sanitized).collect()
     }
 
     /// Whether the response proves the identity of the process.
     pub(super) fn is_proved_by(&self, response: &PresenceResponse, now: u64) -> bool {
-        let against = self.activation.as_ref().map(|activation| self.verify(activation, response, now));
-        against.is_some_and(|against| against.iter().all(affects_only_readiness))
+        let failed_checks = self.activation.as_ref().map(|activation| self.verify(activation, response, now));
+        failed_checks.is_some_and(|failed_checks| failed_checks.iter().all(affects_only_readiness))
     }
 }
 
 /// Whether a disagreement affects only readiness, not identity.
-fn affects_only_readiness(found: &Disagreement) -> bool {
-    found.code == "projected-write-lease" || found.code.starts_with("expected-capability-")
+fn affects_only_readiness(disagreement: &Disagreement) -> bool {
+    disagreement.code == "projected-write-lease" || disagreement.code.starts_with("expected-capability-")
 }
 
 fn disagreement(code: &str, expected: impl Into<String>, observed: Option<String>) -> Disagreement {
@@ -311,15 +333,15 @@ impl fmt::Display for Correlation {
         for Capability { capability, schema, compatibility, capacity } in &self.capabilities {
             writeln!(f, "  provides {capability} as {schema} {compatibility}, capacity {capacity}")?;
         }
-        for item in &self.dependencies {
-            let Resolved { capability, schema, compatibility, providers, .. } = item;
+        for dependency in &self.dependencies {
+            let Resolved { capability, schema, compatibility, providers, .. } = dependency;
             let names: Vec<&str> = providers.iter().map(Name::as_str).collect();
-            let by = item
+            let resolution = dependency
                 .lacks
                 .as_ref()
                 .map_or_else(|| format!("provided by {}", names.join(", ")), UnresolvedReason::to_string);
-            let kind = if item.kind == DependencyKind::Optional { "can use" } else { "needs" };
-            writeln!(f, "  {kind} {capability} as {schema} {compatibility}: {by}")?;
+            let kind = if dependency.kind == DependencyKind::Optional { "can use" } else { "needs" };
+            writeln!(f, "  {kind} {capability} as {schema} {compatibility}: {resolution}")?;
         }
         self.disagreements.iter().try_for_each(|item| writeln!(f, "  mismatch in {item}"))
     }

@@ -63,25 +63,24 @@ pub enum OrderError {
 /// # Errors
 /// Fails if the dependencies form a cycle or one has no provider.
 pub fn order(members: &[Member], admitted: &[Member]) -> Result<Order, OrderError> {
-    let (mut order, mut kept) = (Order::default(), Vec::new());
+    let (mut order, mut to_start) = (Order::default(), Vec::new());
     for (index, member) in members.iter().enumerate() {
         let others = || members.iter().enumerate().filter(move |(other, _)| *other != index).map(|(_, other)| other);
-        match member.substitute(admitted.iter().chain(kept.iter().copied()), others) {
+        match member.find_substitute(admitted.iter().chain(to_start.iter().copied()), others) {
             Some(other) => order.spare.push((member.target.clone(), other.clone())),
-            None => kept.push(member),
+            None => to_start.push(member),
         }
     }
-    let (mut placed, mut remaining): (Vec<&Member>, _) = (admitted.iter().collect(), kept.clone());
+    let (mut scheduled, mut remaining): (Vec<&Member>, _) = (admitted.iter().collect(), to_start.clone());
     while !remaining.is_empty() {
-        let (round, rest): (Vec<&Member>, Vec<&Member>) = remaining
-            .iter()
-            .copied()
-            .partition(|member| member.required().all(|dependency| member.provider(dependency, &placed).is_some()));
+        let (round, rest): (Vec<&Member>, Vec<&Member>) = remaining.iter().copied().partition(|member| {
+            member.required_dependencies().all(|dependency| member.find_provider(dependency, &scheduled).is_some())
+        });
         if round.is_empty() {
-            return Err(explain_deadlock(&remaining, &placed));
+            return Err(explain_deadlock(&remaining, &scheduled));
         }
-        order.rounds.push(round.iter().map(|member| member.start(admitted, &kept)).collect());
-        placed.extend(round);
+        order.rounds.push(round.iter().map(|member| member.plan_start(admitted, &to_start)).collect());
+        scheduled.extend(round);
         remaining = rest;
     }
     Ok(order)
@@ -93,7 +92,7 @@ impl Member {
     pub(crate) fn missing_providers(&self, admitted: &[Self], candidates: &[Self]) -> Vec<Name> {
         let (mut selected, mut pending): (Vec<&Self>, _) = (Vec::new(), vec![self]);
         while let Some(member) = pending.pop() {
-            for dependency in member.required() {
+            for dependency in member.required_dependencies() {
                 let provides = |other: &&Self| other.target != member.target && other.provides(dependency);
                 if !admitted.iter().chain(selected.iter().copied()).any(|other| provides(&other))
                     && let [only] = candidates.iter().filter(provides).collect::<Vec<_>>()[..]
@@ -106,7 +105,7 @@ impl Member {
         selected.into_iter().map(|member| member.target.clone()).collect()
     }
 
-    fn required(&self) -> impl Iterator<Item = &Dependency> {
+    fn required_dependencies(&self) -> impl Iterator<Item = &Dependency> {
         let is_managed = |dependency: &&Dependency| dependency.kind != DependencyKind::ExternalOperatorBinding;
         self.dependencies.iter().filter(|dependency| is_required(dependency)).filter(is_managed)
     }
@@ -115,23 +114,24 @@ impl Member {
         self.capabilities.iter().any(|offered| satisfies(offered, dependency))
     }
 
-    /// Finds another target that provides `needed`.
-    fn provider<'a>(&self, dependency: &Dependency, others: &[&'a Self]) -> Option<&'a Self> {
+    /// Finds another target that provides `dependency`.
+    fn find_provider<'a>(&self, dependency: &Dependency, others: &[&'a Self]) -> Option<&'a Self> {
         others.iter().copied().find(|other| other.target != self.target && other.provides(dependency))
     }
 
-    fn start(&self, admitted: &[Self], kept: &[&Self]) -> Start {
+    fn plan_start(&self, admitted: &[Self], to_start: &[&Self]) -> Start {
         let admitted: Vec<&Self> = admitted.iter().collect();
-        let new = self.required().filter(|dependency| self.provider(dependency, &admitted).is_none());
+        let unmet =
+            self.required_dependencies().filter(|dependency| self.find_provider(dependency, &admitted).is_none());
         let providers = |dependency: &Dependency| {
-            let others = kept.iter().filter(|other| other.target != self.target && other.provides(dependency));
+            let others = to_start.iter().filter(|other| other.target != self.target && other.provides(dependency));
             (dependency.capability.clone(), others.map(|other| other.target.clone()).collect())
         };
-        Start { target: self.target.clone(), needs: new.map(providers).collect() }
+        Start { target: self.target.clone(), needs: unmet.map(providers).collect() }
     }
 
     /// If this target provides shared infrastructure, finds another that already provides all its capabilities.
-    fn substitute<'a, O: Iterator<Item = &'a Self>>(
+    fn find_substitute<'a, O: Iterator<Item = &'a Self>>(
         &self,
         mut admitted: impl Iterator<Item = &'a Self>,
         others: impl Fn() -> O,
@@ -141,27 +141,30 @@ impl Member {
         if !kinds.contains(&DependencyKind::SharedInfrastructure) || kinds.contains(&DependencyKind::Private) {
             return None;
         }
-        let same = |one: &Capability, other: &Capability| {
+        let is_covered_by = |one: &Capability, other: &Capability| {
             one.interface() == other.interface() && one.capacity <= other.capacity
         };
         let covers = |other: &&Self| {
             other.target != self.target
-                && self.capabilities.iter().all(|own| other.capabilities.iter().any(|theirs| same(own, theirs)))
+                && self
+                    .capabilities
+                    .iter()
+                    .all(|own| other.capabilities.iter().any(|theirs| is_covered_by(own, theirs)))
         };
         admitted.find(covers).map(|other| &other.target)
     }
 }
 
 /// Explains why none of the remaining targets can start.
-fn explain_deadlock(remaining: &[&Member], placed: &[&Member]) -> OrderError {
-    let lacking = |member: &'_ Member| -> Option<Dependency> {
-        member.required().find(|dependency| member.provider(dependency, placed).is_none()).cloned()
+fn explain_deadlock(remaining: &[&Member], scheduled: &[&Member]) -> OrderError {
+    let first_unmet = |member: &'_ Member| -> Option<Dependency> {
+        member.required_dependencies().find(|dependency| member.find_provider(dependency, scheduled).is_none()).cloned()
     };
     for member in remaining {
-        let unknown = member.required().find(|dependency| {
-            member.provider(dependency, placed).or(member.provider(dependency, remaining)).is_none()
+        let unprovided = member.required_dependencies().find(|dependency| {
+            member.find_provider(dependency, scheduled).or(member.find_provider(dependency, remaining)).is_none()
         });
-        if let Some(dependency) = unknown {
+        if let Some(dependency) = unprovided {
             return OrderError::Nobody {
                 target: member.target.clone(),
                 capability: dependency.capability.clone(),
@@ -180,8 +183,8 @@ fn explain_deadlock(remaining: &[&Member], placed: &[&Member]) -> OrderError {
             break;
         }
         path.push(member);
-        next = lacking(member).and_then(|dependency| {
-            let provider = member.provider(&dependency, remaining)?;
+        next = first_unmet(member).and_then(|dependency| {
+            let provider = member.find_provider(&dependency, remaining)?;
             edges.push(format!("{} needs {} from {}", member.target, dependency.capability, provider.target));
             Some(provider)
         });

@@ -1,8 +1,11 @@
 //! Probes processes and external providers concurrently, and caches the results briefly.
+//!
+//! In [`Observations`], `heard` holds the signed responses of processes, and `reached` holds the health check results
+//! of external providers. An incarnation is a deployed or candidate release, and an activation is one start of it.
 
 use super::correlation::{ExternalProvider, Incarnation, Observations, PresenceResponse};
 use crate::util::parallel::parallel_map;
-use idunn_runtime::{Challenge, Digest, ask, ask_over, unix_millis};
+use idunn_runtime::{Challenge, Digest, request_presence, request_presence_over, unix_millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -57,64 +60,62 @@ impl Prober {
     /// without a route.
     pub fn observe(
         &self,
-        all: &[Incarnation],
+        incarnations: &[Incarnation],
         involved: &[&Incarnation],
         external: &BTreeSet<&ExternalProvider>,
         connect: &(dyn Fn(&Incarnation) -> Result<UnixStream, String> + Sync),
     ) -> Observations {
-        let mut observed = self.cached(all);
+        let mut observed = self.cached_results(incarnations);
         let started = Instant::now();
         let check_deadline = || {
-            let late = started.elapsed() >= ROUND_TIMEOUT;
-            if late { Err("not probed, because too many other probes timed out".to_owned()) } else { Ok(()) }
+            let is_overdue = started.elapsed() >= ROUND_TIMEOUT;
+            if is_overdue { Err("not probed, because too many other probes timed out".to_owned()) } else { Ok(()) }
         };
         let mut processes = Vec::new();
-        for item in involved {
-            let uncached = activation(item).filter(|activation| !observed.heard.contains_key(activation));
-            processes.extend(uncached.map(|activation| (*item, activation)));
+        for incarnation in involved {
+            let uncached = activation_digest(incarnation).filter(|activation| !observed.heard.contains_key(activation));
+            processes.extend(uncached.map(|activation| (*incarnation, activation)));
         }
         // No lock is held while probing, so a slow process delays only the callers that depend on it.
-        let responses = parallel_map(&processes, MAX_CONCURRENT_PROBES, |(item, activation)| {
-            let after = self.cache().sequences.get(activation).copied().unwrap_or_default();
-            check_deadline().and_then(|()| probe_process(item, after, connect))
+        let responses = parallel_map(&processes, MAX_CONCURRENT_PROBES, |(incarnation, activation)| {
+            let last_sequence = self.cache().sequences.get(activation).copied().unwrap_or_default();
+            check_deadline().and_then(|()| probe_process(incarnation, last_sequence, connect))
         });
-        let unknown: Vec<&&ExternalProvider> =
-            external.iter().filter(|item| !observed.reached.contains_key(item)).collect();
-        let reached = parallel_map(&unknown, MAX_CONCURRENT_PROBES, |item| {
-            check_deadline().and_then(|()| probe_external(item).map_err(|reason| reason.to_string()))
+        let uncached_providers: Vec<&&ExternalProvider> =
+            external.iter().filter(|provider| !observed.reached.contains_key(provider)).collect();
+        let health_checks = parallel_map(&uncached_providers, MAX_CONCURRENT_PROBES, |provider| {
+            check_deadline().and_then(|()| probe_external(provider).map_err(|reason| reason.to_string()))
         });
         let mut cache = self.cache();
-        for ((item, activation), response) in processes.into_iter().zip(responses) {
-            if let Some(proved) = response.as_ref().ok().filter(|response| item.is_proved_by(response, unix_millis())) {
+        for ((incarnation, activation), response) in processes.into_iter().zip(responses) {
+            if let Some(verified) =
+                response.as_ref().ok().filter(|response| incarnation.is_proved_by(response, unix_millis()))
+            {
                 let highest = cache.sequences.entry(activation).or_default();
-                *highest = proved.presence.sequence.max(*highest);
+                *highest = verified.presence.sequence.max(*highest);
             }
             cache.responses.insert(activation, (started, response.clone()));
             observed.heard.insert(activation, response);
         }
-        for (item, reached) in unknown.into_iter().zip(reached) {
-            cache.external.insert((*item).clone(), (started, reached.clone()));
-            observed.reached.insert((*item).clone(), reached);
+        for (provider, health) in uncached_providers.into_iter().zip(health_checks) {
+            cache.external.insert((*provider).clone(), (started, health.clone()));
+            observed.reached.insert((*provider).clone(), health);
         }
         observed
     }
 
     /// Evicts expired results and returns the rest.
-    fn cached(&self, all: &[Incarnation]) -> Observations {
+    fn cached_results(&self, incarnations: &[Incarnation]) -> Observations {
         let mut cache = self.cache();
-        let known: BTreeSet<Digest> = all.iter().filter_map(activation).collect();
-        cache.sequences.retain(|activation, _| known.contains(activation));
-        cache
-            .responses
-            .retain(|activation, (probed_at, _)| known.contains(activation) && probed_at.elapsed() < self.ttl);
+        let current_activations: BTreeSet<Digest> = incarnations.iter().filter_map(activation_digest).collect();
+        cache.sequences.retain(|activation, _| current_activations.contains(activation));
+        cache.responses.retain(|activation, (probed_at, _)| {
+            current_activations.contains(activation) && probed_at.elapsed() < self.ttl
+        });
         cache.external.retain(|_, (probed_at, _)| probed_at.elapsed() < self.ttl);
         Observations {
             heard: cache.responses.iter().map(|(activation, (_, response))| (*activation, response.clone())).collect(),
-            reached: cache
-                .external
-                .iter()
-                .map(|(external, (_, reached))| (external.clone(), reached.clone()))
-                .collect(),
+            reached: cache.external.iter().map(|(external, (_, health))| (external.clone(), health.clone())).collect(),
         }
     }
 
@@ -124,20 +125,20 @@ impl Prober {
     }
 }
 
-fn activation(item: &Incarnation) -> Option<Digest> {
-    item.activation.as_ref().map(idunn_runtime::Activation::digest)
+fn activation_digest(incarnation: &Incarnation) -> Option<Digest> {
+    incarnation.activation.as_ref().map(idunn_runtime::Activation::digest)
 }
 
 fn probe_process(
-    item: &Incarnation,
+    incarnation: &Incarnation,
     after_sequence: u64,
     connect: &dyn Fn(&Incarnation) -> Result<UnixStream, String>,
 ) -> Result<PresenceResponse, String> {
     let challenge = Challenge::new("odin", unix_millis()).map_err(|error| error.to_string())?;
-    let target = &item.expected.target;
-    let presence = match &item.expected.route {
-        Some(route) => ask(&route.candidate_endpoint, target, &challenge, PROBE_TIMEOUT),
-        None => ask_over(connect(item)?, target, &challenge, PROBE_TIMEOUT),
+    let target = &incarnation.expected.target;
+    let presence = match &incarnation.expected.route {
+        Some(route) => request_presence(&route.candidate_endpoint, target, &challenge, PROBE_TIMEOUT),
+        None => request_presence_over(connect(incarnation)?, target, &challenge, PROBE_TIMEOUT),
     };
     let presence = presence.map_err(|error| runtime::error_chain(&error))?;
     Ok(PresenceResponse { presence, challenge, after_sequence })

@@ -85,7 +85,7 @@ pub fn providers<'a>(
     consumer: &Name,
     admitted: &[Offer<'a>],
 ) -> Result<Vec<&'a Name>, UnresolvedReason> {
-    let (mut found, mut reason) = (Vec::new(), UnresolvedReason::Nobody);
+    let (mut ready_providers, mut reason) = (Vec::new(), UnresolvedReason::Nobody);
     for offer in admitted.iter().filter(|offer| offer.target != consumer) {
         let Some(offered) = offer.capabilities.iter().find(|offered| offered.interface() == dependency.interface())
         else {
@@ -96,28 +96,29 @@ pub fn providers<'a>(
                 reason = UnresolvedReason::Capacity { provider: offer.target.clone(), capacity: offered.capacity };
             }
         } else if offer.ready {
-            found.push(offer.target);
+            ready_providers.push(offer.target);
         } else {
             reason = UnresolvedReason::NotReady(offer.target.clone());
         }
     }
-    if found.is_empty() {
+    if ready_providers.is_empty() {
         return Err(reason);
     }
     // Providers are not assigned to consumers, so availability is decided by counting.
     let others = admitted.iter().filter(|offer| offer.target != consumer);
-    let (mut dedicated, mut shared) = (0, 0);
+    let (mut dedicated_count, mut shared_count) = (0, 0);
     for other in others {
         let is_external = |other: &Dependency| other.kind == DependencyKind::ExternalOperatorBinding;
-        let same = |other: &&Dependency| {
+        let needs_same_interface = |other: &&Dependency| {
             is_required(other) && !is_external(other) && other.interface() == dependency.interface()
         };
-        match other.dependencies.iter().find(same).map(|other| other.kind) {
-            Some(DependencyKind::Private) => dedicated += 1,
-            Some(_) => shared = 1,
+        match other.dependencies.iter().find(needs_same_interface).map(|other| other.kind) {
+            Some(DependencyKind::Private) => dedicated_count += 1,
+            Some(_) => shared_count = 1,
             None => {}
         }
     }
-    let taken = if dependency.kind == DependencyKind::Private { dedicated + shared } else { dedicated };
-    if found.len() > taken { Ok(found) } else { Err(UnresolvedReason::Taken) }
+    let unavailable_count =
+        if dependency.kind == DependencyKind::Private { dedicated_count + shared_count } else { dedicated_count };
+    if ready_providers.len() > unavailable_count { Ok(ready_providers) } else { Err(UnresolvedReason::Taken) }
 }

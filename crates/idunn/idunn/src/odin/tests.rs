@@ -16,11 +16,11 @@ fn name(name: &str) -> Name {
     name.parse().unwrap()
 }
 
-fn key(role: Role, number: u8) -> SigningKey {
-    SigningKey::from_seed(role, &[number; 32])
+fn key(role: Role, seed: u8) -> SigningKey {
+    SigningKey::from_seed(role, &[seed; 32])
 }
 
-fn idunn() -> SigningKey {
+fn daemon_key() -> SigningKey {
     key(Role::Idunn, 3)
 }
 
@@ -28,7 +28,7 @@ fn capability(label: &str, capacity: u32) -> Capability {
     Capability { capability: name(label), schema: name("s"), compatibility: "1".to_owned(), capacity }
 }
 
-fn need(kind: DependencyKind, label: &str) -> Dependency {
+fn dependency_on(kind: DependencyKind, label: &str) -> Dependency {
     Dependency {
         kind,
         capability: name(label),
@@ -70,9 +70,9 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
         capabilities: provides.iter().cloned().collect(),
         dependencies: needs.iter().cloned().collect(),
     };
-    let started = key(Role::Activation, 2).public_key();
+    let activation_public_key = key(Role::Activation, 2).public_key();
     Incarnation {
-        activation: Some(Activation::issue(&expected, Digest::of(process), started, NOW, &idunn())),
+        activation: Some(Activation::issue(&expected, Digest::of(process), activation_public_key, NOW, &daemon_key())),
         lease: None,
         anchor: Some(TrustAnchor::for_presence(name(target), runtime, key(Role::Service, 1).public_key(), NOW)),
         admitted: true,
@@ -82,8 +82,8 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
 }
 
 /// Returns a signed presence response of an incarnation.
-fn presence_of(of: &Incarnation, state: Health) -> Presence {
-    let (expected, activation) = (of.expected.clone(), of.activation.clone().unwrap());
+fn presence_of(incarnation: &Incarnation, state: Health) -> Presence {
+    let (expected, activation) = (incarnation.expected.clone(), incarnation.activation.clone().unwrap());
     let presence = Presence {
         expected: expected.digest(),
         target: expected.target,
@@ -100,7 +100,7 @@ fn presence_of(of: &Incarnation, state: Health) -> Presence {
         health_contract: expected.health_contract,
         state,
         detail: NONCE.to_owned(),
-        lease: of.lease.as_ref().map(Lease::digest),
+        lease: incarnation.lease.as_ref().map(Lease::digest),
         signer: key(Role::Service, 1).id(),
         sequence: 7,
         observed_at: NOW,
@@ -118,43 +118,44 @@ fn response(presence: Presence, after_sequence: u64) -> Result<PresenceResponse,
 }
 
 /// Correlates one second after the processes reported these states.
-fn correlate_states(all: &[Incarnation], states: &[Health]) -> Vec<Correlation> {
-    let answers = all.iter().zip(states).map(|(item, state)| (item, response(presence_of(item, *state), 0)));
-    correlate_responses(all, answers, NOW + 1000)
+fn correlate_states(incarnations: &[Incarnation], states: &[Health]) -> Vec<Correlation> {
+    let responses =
+        incarnations.iter().zip(states).map(|(entry, state)| (entry, response(presence_of(entry, *state), 0)));
+    correlate_responses(incarnations, responses, NOW + 1000)
 }
 
 fn correlate_responses<'a>(
-    all: &[Incarnation],
-    answers: impl Iterator<Item = (&'a Incarnation, Result<PresenceResponse, String>)>,
+    incarnations: &[Incarnation],
+    responses: impl Iterator<Item = (&'a Incarnation, Result<PresenceResponse, String>)>,
     now: u64,
 ) -> Vec<Correlation> {
-    let heard = answers.map(|(item, heard)| (item.activation.as_ref().unwrap().digest(), heard)).collect();
-    correlate(all, &Observations { heard, reached: BTreeMap::new() }, &idunn().public_key(), now)
+    let result = responses.map(|(entry, result)| (entry.activation.as_ref().unwrap().digest(), result)).collect();
+    correlate(incarnations, &Observations { heard: result, reached: BTreeMap::new() }, &daemon_key().public_key(), now)
 }
 
-fn codes(found: &Correlation) -> Vec<&str> {
-    found.disagreements.iter().map(|item| item.code.as_str()).collect()
+fn disagreement_codes(status: &Correlation) -> Vec<&str> {
+    status.disagreements.iter().map(|entry| entry.code.as_str()).collect()
 }
 
 #[test]
 fn presence_requires_an_activation_and_a_signed_response() {
     let ledger = service("ledger", &[], &[], "first");
-    let unseen = Incarnation { activation: None, ..ledger.clone() };
+    let not_started = Incarnation { activation: None, ..ledger.clone() };
     let forged = Incarnation {
         activation: Some(Activation { issued_at: 0, ..ledger.activation.clone().unwrap() }),
         ..ledger.clone()
     };
-    for (item, answer, present, expected) in [
-        (&unseen, None, false, &["activation-missing"][..]),
+    for (entry, reply, present, expected) in [
+        (&not_started, None, false, &["activation-missing"][..]),
         (&ledger, None, false, &["signed-presence-missing"]),
         (&ledger, Some(Health::Warming), true, &["health"]),
         (&forged, Some(Health::Active), false, &["activation-issuer"]),
         (&ledger, Some(Health::Active), true, &[]),
     ] {
-        let answer = answer.map(|health| (item, response(presence_of(item, health), 0)));
-        let found = &correlate_responses(std::slice::from_ref(item), answer.into_iter(), NOW)[0];
-        assert_eq!((found.present, codes(found)), (present, expected.to_vec()));
-        assert_eq!(found.ready, expected.is_empty());
+        let reply = reply.map(|health| (entry, response(presence_of(entry, health), 0)));
+        let status = &correlate_responses(std::slice::from_ref(entry), reply.into_iter(), NOW)[0];
+        assert_eq!((status.present, disagreement_codes(status)), (present, expected.to_vec()));
+        assert_eq!(status.ready, expected.is_empty());
     }
 }
 
@@ -163,7 +164,7 @@ fn rejects_replayed_and_stale_responses() {
     let ledger = service("ledger", &[], &[], "first");
     let restarted = service("ledger", &[], &[], "second");
     let old = presence_of(&ledger, Health::Active);
-    for (item, after, now, expected) in [
+    for (entry, last_sequence, now, expected) in [
         (&ledger, 6, NOW, &[][..]),
         // A restarted daemon has no sequence history, so it accepts any number.
         (&ledger, 0, NOW, &[]),
@@ -171,10 +172,10 @@ fn rejects_replayed_and_stale_responses() {
         (&ledger, 0, NOW + 30_001, &["observed-at"]),
         (&restarted, 0, NOW, &["activation", "instance-id"]),
     ] {
-        let answer = std::iter::once((item, response(old.clone(), after)));
-        let found = &correlate_responses(std::slice::from_ref(item), answer, now)[0];
-        assert_eq!(codes(found), expected);
-        assert_eq!((found.present, found.ready), (expected.is_empty(), expected.is_empty()));
+        let reply = std::iter::once((entry, response(old.clone(), last_sequence)));
+        let status = &correlate_responses(std::slice::from_ref(entry), reply, now)[0];
+        assert_eq!(disagreement_codes(status), expected);
+        assert_eq!((status.present, status.ready), (expected.is_empty(), expected.is_empty()));
     }
 }
 
@@ -186,8 +187,9 @@ fn sequence_must_increase_until_the_prober_restarts() {
     let endpoint = Transport::Tcp.endpoint(address);
     ledger.expected.route =
         ledger.expected.route.map(|route| Route { transport: Transport::Tcp, candidate_endpoint: endpoint, ..route });
-    let started = key(Role::Activation, 2).public_key();
-    let activation = Activation::issue(&ledger.expected, Digest::of("first"), started, NOW, &idunn());
+    let activation_public_key = key(Role::Activation, 2).public_key();
+    let activation =
+        Activation::issue(&ledger.expected, Digest::of("first"), activation_public_key, NOW, &daemon_key());
     ledger.activation = Some(activation.clone());
     let bundle = Bundle { expected: ledger.expected.clone(), activation };
     let start_service = move || {
@@ -210,10 +212,11 @@ fn sequence_must_increase_until_the_prober_restarts() {
             let _ = service.answer_frames(&mut connection.unwrap());
         }
     });
-    let all = [ledger];
+    let incarnations = [ledger];
     let probe = |prober: &Prober| {
-        let observed = prober.observe(&all, &[&all[0]], &BTreeSet::new(), &|_| Err("it has an address".to_owned()));
-        codes(&correlate(&all, &observed, &idunn().public_key(), unix_millis())[0]).join(" ")
+        let observed = prober
+            .observe(&incarnations, &[&incarnations[0]], &BTreeSet::new(), &|_| Err("it has an address".to_owned()));
+        disagreement_codes(&correlate(&incarnations, &observed, &daemon_key().public_key(), unix_millis())[0]).join(" ")
     };
     let prober = Prober::new(Duration::ZERO);
     assert_eq!([(); 4].map(|()| probe(&prober)), ["", "", "", "sequence"]);
@@ -227,7 +230,7 @@ fn a_slow_probe_does_not_block_other_callers() {
         worker.expected.route = None;
         worker
     };
-    let all = [worker("slow"), worker("quick")];
+    let incarnations = [worker("slow"), worker("quick")];
     let (prober, (started_tx, started_rx), (resume_tx, resume_rx)) =
         (Prober::default(), mpsc::channel(), mpsc::channel::<()>());
     let resume_rx = Mutex::new(resume_rx);
@@ -237,10 +240,11 @@ fn a_slow_probe_does_not_block_other_callers() {
         Err("slow".to_owned())
     };
     std::thread::scope(|scope| {
-        let observed = scope.spawn(|| prober.observe(&all, &[&all[0]], &BTreeSet::new(), &slow));
+        let observed = scope.spawn(|| prober.observe(&incarnations, &[&incarnations[0]], &BTreeSet::new(), &slow));
         started_rx.recv().unwrap();
-        let seen = prober.observe(&all, &[&all[1]], &BTreeSet::new(), &|_| Err("quick".to_owned()));
-        assert_eq!(seen.heard.into_values().map(Result::unwrap_err).collect::<Vec<_>>(), ["quick"]);
+        let quick_results =
+            prober.observe(&incarnations, &[&incarnations[1]], &BTreeSet::new(), &|_| Err("quick".to_owned()));
+        assert_eq!(quick_results.heard.into_values().map(Result::unwrap_err).collect::<Vec<_>>(), ["quick"]);
         resume_tx.send(()).unwrap();
         assert_eq!(observed.join().unwrap().heard.into_values().map(Result::unwrap_err).collect::<Vec<_>>(), ["slow"]);
     });
@@ -250,19 +254,20 @@ fn a_slow_probe_does_not_block_other_callers() {
 fn a_writer_is_ready_only_with_the_published_lease() {
     let mut ledger = service("ledger", &[], &[], "first");
     ledger.expected.needs_write_lease = true;
-    let started = key(Role::Activation, 2).public_key();
-    let activation = Activation::issue(&ledger.expected, Digest::of("first"), started, NOW, &idunn());
+    let activation_public_key = key(Role::Activation, 2).public_key();
+    let activation =
+        Activation::issue(&ledger.expected, Digest::of("first"), activation_public_key, NOW, &daemon_key());
     ledger.activation = Some(activation.clone());
     let warming = presence_of(&ledger, Health::Warming);
     let lease = |epoch| Some(Lease::issue(&ledger.expected, &activation, &warming, epoch, NOW));
-    let with = |lease| Incarnation { lease, ..ledger.clone() };
-    for (published, own, ready) in [(None, None, false), (lease(1), lease(1), true), (lease(2), lease(1), false)] {
-        let answer = response(presence_of(&with(own), Health::Active), 0);
-        let all = [with(published)];
-        let found = &correlate_responses(&all, std::iter::once((&all[0], answer)), NOW)[0];
-        assert!(found.present);
-        assert_eq!(found.ready, ready);
-        assert_eq!(codes(found).contains(&"projected-write-lease"), !ready);
+    let with_lease = |lease| Incarnation { lease, ..ledger.clone() };
+    for (published, held, ready) in [(None, None, false), (lease(1), lease(1), true), (lease(2), lease(1), false)] {
+        let reply = response(presence_of(&with_lease(held), Health::Active), 0);
+        let incarnations = [with_lease(published)];
+        let status = &correlate_responses(&incarnations, std::iter::once((&incarnations[0], reply)), NOW)[0];
+        assert!(status.present);
+        assert_eq!(status.ready, ready);
+        assert_eq!(disagreement_codes(status).contains(&"projected-write-lease"), !ready);
     }
 }
 
@@ -271,9 +276,9 @@ fn catalogue_sanitizes_service_output() {
     let ledger = service("ledger", &[], &[], "first");
     let detail = format!("\x1b[2J{}", "x".repeat(10_000));
     let presence = Presence { detail, ..presence_of(&ledger, Health::Active) };
-    let found =
+    let status =
         correlate_responses(std::slice::from_ref(&ledger), std::iter::once((&ledger, response(presence, 0))), NOW);
-    let text = catalogue(&found, false);
+    let text = catalogue(&status, false);
     assert!(!text.contains('\x1b') && text.len() < 2000, "{text}");
 }
 
@@ -282,7 +287,7 @@ fn resolves_each_dependency_kind() {
     use DependencyKind::{Bootstrap, Optional, Private, Required, SharedInfrastructure};
     use Health::{Active, Warming};
     let db = |capacity| service("db", &[capability("sql", capacity)], &[], "db");
-    let user = |target, kind| service(target, &[], &[need(kind, "sql")], target);
+    let consumer = |target, kind| service(target, &[], &[dependency_on(kind, "sql")], target);
     let candidate = Incarnation { admitted: false, ..db(2) };
     let other_version = Capability { compatibility: "2".to_owned(), ..capability("sql", 2) };
     for (label, others, health, kinds, ready) in [
@@ -299,16 +304,16 @@ fn resolves_each_dependency_kind() {
         ("one that is not admitted", vec![candidate], Active, vec![Required], false),
         ("one with too little capacity", vec![db(1)], Active, vec![Required], false),
         ("another version", vec![service("db", &[other_version], &[], "db")], Active, vec![Required], false),
-        ("one that others share", vec![db(2), user("b", Required)], Active, vec![SharedInfrastructure], true),
-        ("one that others share", vec![db(2), user("b", Required)], Active, vec![Private], false),
-        ("one that is dedicated to another target", vec![db(2), user("b", Private)], Active, vec![Required], false),
+        ("one that others share", vec![db(2), consumer("b", Required)], Active, vec![SharedInfrastructure], true),
+        ("one that others share", vec![db(2), consumer("b", Required)], Active, vec![Private], false),
+        ("one that is dedicated to another target", vec![db(2), consumer("b", Private)], Active, vec![Required], false),
     ] {
         for kind in kinds {
-            let all: Vec<Incarnation> = std::iter::once(user("a", kind)).chain(others.clone()).collect();
+            let incarnations: Vec<Incarnation> = std::iter::once(consumer("a", kind)).chain(others.clone()).collect();
             let states = [Active, health, Active];
-            let found = &correlate_states(&all, &states)[0];
-            assert_eq!(found.ready, ready, "{kind:?} with {label}: {found}");
-            assert_eq!(codes(found), if ready { vec![] } else { vec!["dependency-000-provider"] });
+            let status = &correlate_states(&incarnations, &states)[0];
+            assert_eq!(status.ready, ready, "{kind:?} with {label}: {status}");
+            assert_eq!(disagreement_codes(status), if ready { vec![] } else { vec!["dependency-000-provider"] });
         }
     }
 }
@@ -317,11 +322,12 @@ fn resolves_each_dependency_kind() {
 fn readiness_is_transitive() {
     use DependencyKind::Required;
     let chain = [
-        service("a", &[], &[need(Required, "b")], "a"),
-        service("b", &[capability("b", 2)], &[need(Required, "c")], "b"),
-        service("c", &[capability("c", 2)], &[need(Required, "b")], "c"),
+        service("a", &[], &[dependency_on(Required, "b")], "a"),
+        service("b", &[capability("b", 2)], &[dependency_on(Required, "c")], "b"),
+        service("c", &[capability("c", 2)], &[dependency_on(Required, "b")], "c"),
     ];
-    let ready = |states: &[Health]| correlate_states(&chain, states).iter().map(|item| item.ready).collect::<Vec<_>>();
+    let ready =
+        |states: &[Health]| correlate_states(&chain, states).iter().map(|entry| entry.ready).collect::<Vec<_>>();
     // Healthy services in a cycle are ready.
     assert_eq!(ready(&[Health::Active; 3]), [true; 3]);
     assert_eq!(ready(&[Health::Active, Health::Active, Health::Degraded]), [false; 3]);
@@ -329,30 +335,30 @@ fn readiness_is_transitive() {
 
 #[test]
 fn external_dependencies_require_a_passing_health_check() {
-    let dependency = need(DependencyKind::ExternalOperatorBinding, "mail");
+    let dependency = dependency_on(DependencyKind::ExternalOperatorBinding, "mail");
     let external = ExternalProvider { endpoint: "tcp://10.0.0.1:25".to_owned(), health_path: None };
-    let mut user = service("user", &[], std::slice::from_ref(&dependency), "user");
-    let answer = [(user.activation.as_ref().unwrap().digest(), response(presence_of(&user, Health::Active), 0))];
-    let found = |user: &Incarnation, reached| {
-        let observed = Observations { heard: answer.clone().into(), reached };
-        correlate(std::slice::from_ref(user), &observed, &idunn().public_key(), NOW)[0].ready
+    let mut consumer = service("user", &[], std::slice::from_ref(&dependency), "user");
+    let reply = [(consumer.activation.as_ref().unwrap().digest(), response(presence_of(&consumer, Health::Active), 0))];
+    let is_ready = |consumer: &Incarnation, health_checks| {
+        let observed = Observations { heard: reply.clone().into(), reached: health_checks };
+        correlate(std::slice::from_ref(consumer), &observed, &daemon_key().public_key(), NOW)[0].ready
     };
-    assert!(!found(&user, BTreeMap::new()));
-    user.outside.insert(dependency, external.clone());
-    assert!(!found(&user, BTreeMap::new()));
-    assert!(!found(&user, [(external.clone(), Err("refused".to_owned()))].into()));
-    assert!(found(&user, [(external, Ok(()))].into()));
+    assert!(!is_ready(&consumer, BTreeMap::new()));
+    consumer.outside.insert(dependency, external.clone());
+    assert!(!is_ready(&consumer, BTreeMap::new()));
+    assert!(!is_ready(&consumer, [(external.clone(), Err("refused".to_owned()))].into()));
+    assert!(is_ready(&consumer, [(external, Ok(()))].into()));
 }
 
 fn member(target: &str, provides: &[&str], needs: &[(DependencyKind, &str)]) -> Member {
     Member {
         target: name(target),
         capabilities: provides.iter().map(|label| capability(label, 2)).collect(),
-        dependencies: needs.iter().map(|(kind, label)| need(*kind, label)).collect(),
+        dependencies: needs.iter().map(|(kind, label)| dependency_on(*kind, label)).collect(),
     }
 }
 
-fn rounds(members: &[Member], admitted: &[Member]) -> Result<String, String> {
+fn format_start_order(members: &[Member], admitted: &[Member]) -> Result<String, String> {
     let order = order(members, admitted).map_err(|error| error.to_string())?;
     let round = |round: &Vec<Start>| round.iter().map(|start| start.target.as_str()).collect::<Vec<_>>().join(" ");
     Ok(order.rounds.iter().map(round).collect::<Vec<_>>().join(", "))
@@ -367,11 +373,11 @@ fn providers_come_first() {
         member("db", &["sql"], &[]),
         member("mail", &["mail"], &[]),
     ];
-    assert_eq!(rounds(&members, &[]).unwrap(), "db mail, books, app");
-    assert_eq!(rounds(&members[..2], &members[2..]).unwrap(), "books, app");
+    assert_eq!(format_start_order(&members, &[]).unwrap(), "db mail, books, app");
+    assert_eq!(format_start_order(&members[..2], &members[2..]).unwrap(), "books, app");
     let order = order(&members[..2], &members[2..]).unwrap();
     assert_eq!(order.rounds[1][0].needs, [(name("books"), vec![name("books")])]);
-    let error = rounds(&members[..3], &[]).unwrap_err();
+    let error = format_start_order(&members[..3], &[]).unwrap_err();
     assert!(error.starts_with("app needs mail as s 1 with capacity 2, which no"), "{error}");
 }
 
@@ -383,10 +389,10 @@ fn reports_dependency_cycles() {
         member("one", &["a"], &[(Required, "b")]),
         member("two", &["b"], &[(Required, "a")]),
     ];
-    let error = rounds(&members, &[]).unwrap_err();
+    let error = format_start_order(&members, &[]).unwrap_err();
     assert!(error.contains("cycle: one needs b from two, two needs a from one;"), "{error}");
     // Another provider breaks the cycle.
-    assert_eq!(rounds(&members, &[member("old", &["b"], &[])]).unwrap(), "one, app two");
+    assert_eq!(format_start_order(&members, &[member("old", &["b"], &[])]).unwrap(), "one, app two");
 }
 
 #[test]
@@ -395,8 +401,8 @@ fn skips_redundant_shared_providers() {
     let odin = |target| member(target, &["verse"], &[]);
     let order =
         |kind, admitted: &[Member]| order(&[member("app", &[], &[(kind, "verse")]), odin("odin-2")], admitted).unwrap();
-    let spare = [(name("odin-2"), name("odin"))];
-    assert_eq!(order(SharedInfrastructure, &[odin("odin")]).spare, spare);
+    let redundant = [(name("odin-2"), name("odin"))];
+    assert_eq!(order(SharedInfrastructure, &[odin("odin")]).spare, redundant);
     assert_eq!(order(SharedInfrastructure, &[]).spare, []);
     assert_eq!(order(Required, &[odin("odin")]).spare, []);
     assert_eq!(order(Private, &[odin("odin")]).spare, []);

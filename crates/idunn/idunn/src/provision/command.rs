@@ -1,13 +1,14 @@
-//! The `idunn-provision` command line. It runs with the permissions of the calling operator or steward.
+//! The `idunn-provision` command line. It runs with the permissions of the caller: the operator, or a steward (an
+//! unprivileged user who may pause one target's deployments).
 
-use super::{Item, ItemStatus, drivers, identity, items, removal};
+use super::{Requirement, RequirementStatus, drivers, identity, removal, requirements};
 use crate::cli::arguments::Host;
 use crate::config::binding::{Binding, WorkloadDriver};
-use crate::config::bindings::{BindingError, Bindings, this_node};
+use crate::config::bindings::{BindingError, Bindings, host_name};
 use crate::config::document::Document;
 use crate::config::document::text::{Login, Word};
 use crate::daemon::{Drivers, now};
-use crate::release::incarnation::command_for;
+use crate::release::incarnation::new_request_id;
 use crate::store::Control;
 use crate::store::brakes::{self, Scope, StopFile};
 use crate::system::accounts;
@@ -183,7 +184,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// Runs the subcommand and returns whether to exit with 0.
 pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<bool> {
     let paths = Paths::below(root);
-    let bindings = Bindings::new(paths.bindings(), this_node());
+    let bindings = Bindings::new(paths.bindings(), host_name());
     match command {
         Command::Target { target, dry_run, yes, host } => {
             let binding = bindings.of(target)?;
@@ -205,7 +206,7 @@ pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<bool> 
             let key = SigningKey::open(private_store, Role::Service)?;
             let runtime = runtime_id.as_ref().unwrap_or(target);
             let anchor = TrustAnchor::for_presence(target.clone(), runtime.clone(), key.public_key(), unix_millis());
-            identity::write(public_anchor, &anchor)?;
+            identity::write_anchor(public_anchor, &anchor)?;
             print(&format!("wrote the trust anchor {} for key {}", public_anchor.display(), key.id()))
         }
         Command::DeploymentBrakeEngage(Engage { brake, reason }) => {
@@ -258,17 +259,17 @@ impl Status {
     fn run(&self, bindings: &Bindings, scope: Scope) -> Result<bool> {
         if let Some(target) = &self.brake.target {
             let binding = bindings.of(target)?;
-            let stops = match scope {
+            let observed_brakes = match scope {
                 Scope::Deployment => brakes::deployment(&binding),
                 Scope::Restart => vec![brakes::lifecycle(&binding)],
             };
-            for stop in &stops {
-                print(&stop.to_string())?;
-                if !stop.admits() {
-                    print(&format!("  try: {}", stop.clear))?;
+            for brake in &observed_brakes {
+                print(&brake.to_string())?;
+                if !brake.is_clear() {
+                    print(&format!("  try: {}", brake.clear))?;
                 }
             }
-            return Ok(stops.iter().all(Stop::admits));
+            return Ok(observed_brakes.iter().all(Stop::is_clear));
         }
         let owner = match &self.owner_user {
             None => rustix::process::geteuid().as_raw(),
@@ -285,50 +286,61 @@ impl Status {
     }
 }
 
-fn provision(binding: &Binding, drivers: &Drivers, dry_run: bool, yes: bool) -> Result<bool> {
-    let (target, mut items) = (&binding.target, items(binding));
-    items.extend(drivers::items(binding, drivers));
-    let found: Vec<(Item, ItemStatus)> = items.into_iter().map(|item| (item.clone(), item.check())).collect();
-    for (item, status) in &found {
+fn provision(binding: &Binding, drivers: &Drivers, dry_run: bool, skip_confirmation: bool) -> Result<bool> {
+    let (target, mut requirements) = (&binding.target, requirements(binding));
+    requirements.extend(drivers::requirements(binding, drivers));
+    let checked: Vec<(Requirement, RequirementStatus)> =
+        requirements.into_iter().map(|requirement| (requirement.clone(), requirement.check())).collect();
+    for (requirement, status) in &checked {
         match status {
-            ItemStatus::Present => print(&format!("ok       {item}")),
-            ItemStatus::Missing => print(&format!("missing  {item}")),
-            ItemStatus::Warning(reason) => print(&format!("notice   {item}\n         {reason}")),
-            ItemStatus::Invalid(reason) => print(&format!("wrong    {item}\n         {reason}")),
+            RequirementStatus::Present => print(&format!("ok       {requirement}")),
+            RequirementStatus::Missing => print(&format!("missing  {requirement}")),
+            RequirementStatus::Warning(reason) => print(&format!("notice   {requirement}\n         {reason}")),
+            RequirementStatus::Invalid(reason) => print(&format!("wrong    {requirement}\n         {reason}")),
         }?;
     }
-    let invalid = found.iter().filter(|(_, status)| matches!(status, ItemStatus::Invalid(_))).count();
-    let missing: Vec<&Item> =
-        found.iter().filter(|(_, status)| *status == ItemStatus::Missing).map(|(item, _)| item).collect();
+    let invalid_count = checked.iter().filter(|(_, status)| matches!(status, RequirementStatus::Invalid(_))).count();
+    let missing: Vec<&Requirement> = checked
+        .iter()
+        .filter(|(_, status)| *status == RequirementStatus::Missing)
+        .map(|(requirement, _)| requirement)
+        .collect();
     if !missing.is_empty() {
-        if dry_run || !yes && !confirm("Create the missing resources?")? {
+        if dry_run || !skip_confirmation && !confirm("Create the missing resources?")? {
             print("Nothing was changed.")?;
             return Ok(false);
         }
-        for item in missing {
-            item.create().map_err(|reason| format!("cannot create {item}: {reason}"))?;
-            print(&format!("created  {item}"))?;
+        for requirement in missing {
+            requirement.create().map_err(|reason| format!("cannot create {requirement}: {reason}"))?;
+            print(&format!("created  {requirement}"))?;
         }
     }
     let workload = &binding.workload;
     let is_service = workload.driver != WorkloadDriver::StaticRelease;
     let stateless = is_service && workload.state_group.is_none() && workload.state_root.is_none();
     let hint = if stateless { "; if its recipe declares state, name a `workload.state_group` first" } else { "" };
-    match invalid {
+    match invalid_count {
         0 => print(&format!("{target} can be deployed: `idunn up {target}`{hint}")),
         _ => print("Fix the problems above, then run this command again.").map(|_| false),
     }
 }
 
-fn remove(paths: &Paths, binding: &Document<Binding>, include_state: bool, dry_run: bool, yes: bool) -> Result<bool> {
+fn remove(
+    paths: &Paths,
+    binding: &Document<Binding>,
+    include_state: bool,
+    dry_run: bool,
+    skip_confirmation: bool,
+) -> Result<bool> {
     let target = &binding.target;
     let control = Control::new(&paths.state);
-    if let Some(known) = control.target(target)? {
-        known.check_removal()?;
+    if let Some(record) = control.target(target)? {
+        record.check_removal()?;
     }
     crate::config::bindings::check_against_running(binding, &control, &crate::store::Releases::new(&paths.state))?;
-    let (mut resources, state) = (removal::resources(binding, paths)?, removal::state(binding)?);
-    for state in state {
+    let (mut resources, state_directories) =
+        (removal::resources(binding, paths)?, removal::state_directories(binding)?);
+    for state in state_directories {
         match include_state {
             true => resources.push(state),
             false => drop(print(&format!("keep     {state}: pass `--state` to remove it"))?),
@@ -340,28 +352,28 @@ fn remove(paths: &Paths, binding: &Document<Binding>, include_state: bool, dry_r
     if let Some(group) = &binding.workload.state_group {
         print(&format!("keep     group {group}: run `groupdel {group}` if it is unused"))?;
     }
-    resources.iter().try_for_each(|resources| print(&format!("remove   {resources}")).map(drop))?;
-    if dry_run || !yes && !confirm("Remove these files? This cannot be undone.")? {
+    resources.iter().try_for_each(|resource| print(&format!("remove   {resource}")).map(drop))?;
+    if dry_run || !skip_confirmation && !confirm("Remove these files? This cannot be undone.")? {
         print("Nothing was changed.")?;
         return Ok(false);
     }
     // The target may have been deployed again during the prompt.
-    if let Some(now) = control.target(target)? {
-        now.check_removal()?;
-        if !now.is_removed() {
+    if let Some(record) = control.target(target)? {
+        record.check_removal()?;
+        if !record.is_removed() {
             request_removal(&control, target)?;
         }
     }
-    for resources in &resources {
-        resources.remove(binding).map_err(|reason| format!("cannot remove {resources}: {reason}"))?;
+    for resource in &resources {
+        resource.remove(binding).map_err(|reason| format!("cannot remove {resource}: {reason}"))?;
     }
     print(&format!("{target} is removed. You can now delete {}.", binding.name()))
 }
 
 /// Adds a hint if a deployed target has no binding, which removal needs in order to find the target's files.
 fn explain_missing_binding(paths: &Paths, target: &Name, error: BindingError) -> Box<dyn Error> {
-    let known = Control::new(&paths.state).target(target).ok().flatten();
-    if !matches!(error, BindingError::Unknown { .. }) || known.is_none_or(|known| known.is_removed()) {
+    let record = Control::new(&paths.state).target(target).ok().flatten();
+    if !matches!(error, BindingError::Unknown { .. }) || record.is_none_or(|record| record.is_removed()) {
         return error.into();
     }
     format!(
@@ -372,11 +384,11 @@ fn explain_missing_binding(paths: &Paths, target: &Name, error: BindingError) ->
 
 /// Asks the daemon to remove a target, and waits for the result.
 fn request_removal(control: &Control, target: &Name) -> Result<()> {
-    if !control.is_claimed() {
+    if !control.has_daemon() {
         return Err("removal needs a running daemon: start `idunn serve`".into());
     }
-    let (id, at) = (command_for(target)?, now()?);
-    let request = Request { id: id.clone(), kind: Kind::Remove, by: accounts::caller(), at };
+    let (id, submitted_at) = (new_request_id(target)?, now()?);
+    let request = Request { id: id.clone(), kind: Kind::Remove, by: accounts::caller(), at: submitted_at };
     let submitted = control.change::<Box<dyn Error>>(target, |state| {
         let state = state.ok_or("its record has just been removed")?;
         Ok(state.submit(request.clone(), 1)?)
@@ -385,7 +397,7 @@ fn request_removal(control: &Control, target: &Name) -> Result<()> {
     while submitted && Instant::now() < deadline {
         match control.target(target)?.filter(|state| !state.is_removed()) {
             None => return Ok(()),
-            Some(state) if state.knows(&id) => std::thread::sleep(POLL_INTERVAL),
+            Some(state) if state.has_command(&id) => std::thread::sleep(POLL_INTERVAL),
             Some(_) => {
                 return Err(format!("{id} was cancelled, or {target} was deployed again: nothing was removed").into());
             }
@@ -405,6 +417,7 @@ fn confirm(question: &str) -> Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
+/// Prints a line. Returns `Ok(true)`, so that a successful subcommand can end with this call.
 fn print(text: &str) -> Result<bool> {
     writeln!(io::stdout(), "{text}")?;
     Ok(true)

@@ -1,6 +1,6 @@
-//! Checks and creates a service's signing key and trust anchor.
+//! Checks and creates a service's signing key and its trust anchor (the public key with which Idunn verifies it).
 
-use super::ItemStatus;
+use super::RequirementStatus;
 use crate::config::binding::{Binding, PRESENCE_IDENTITY};
 use crate::config::document::text::AbsolutePath;
 use cultcache::{File, Options};
@@ -16,7 +16,7 @@ pub(super) struct Identity {
     target: Name,
     runtime: Name,
     /// The key ID that the binding requires, if any.
-    expected: Option<String>,
+    expected_key_id: Option<String>,
 }
 
 impl Identity {
@@ -28,41 +28,46 @@ impl Identity {
             anchor: binding.trust_anchor(),
             target: binding.target.clone(),
             runtime: binding.runtime_id().clone(),
-            expected: binding.runtime_identity.expected_signer_identity_id.as_ref().map(ToString::to_string),
+            expected_key_id: binding.runtime_identity.expected_signer_identity_id.as_ref().map(ToString::to_string),
         }
     }
 
-    pub(super) fn check(&self) -> ItemStatus {
+    pub(super) fn check(&self) -> RequirementStatus {
         let Self { key, anchor, .. } = self;
-        let missing = |path: &AbsolutePath| std::fs::symlink_metadata(path.as_path()).is_err();
-        if missing(key) {
-            return match (missing(anchor), &self.expected) {
-                (false, _) => ItemStatus::Invalid(format!(
+        let is_missing = |path: &AbsolutePath| std::fs::symlink_metadata(path.as_path()).is_err();
+        if is_missing(key) {
+            return match (is_missing(anchor), &self.expected_key_id) {
+                (false, _) => RequirementStatus::Invalid(format!(
                     "{anchor} exists, but its key is missing: restore {key}, or remove the anchor to generate a new key"
                 )),
-                (true, Some(id)) => {
-                    ItemStatus::Invalid(format!("the binding expects the identity {id}: install that key as {key}"))
-                }
-                (true, None) => ItemStatus::Missing,
+                (true, Some(id)) => RequirementStatus::Invalid(format!(
+                    "the binding expects the identity {id}: install that key as {key}"
+                )),
+                (true, None) => RequirementStatus::Missing,
             };
         }
         let key = match SigningKey::open(key.as_path(), Role::Service) {
             Ok(key) => key,
-            Err(error @ KeyFileError::Exposed { .. }) => return ItemStatus::Warning(runtime::error_chain(&error)),
-            Err(error) => return ItemStatus::Invalid(runtime::error_chain(&error)),
-        };
-        if let Some(id) = self.expected.as_ref().filter(|id| **id != key.id().to_string()) {
-            return ItemStatus::Invalid(format!("the key has the identity {}, and the binding expects {id}", key.id()));
-        }
-        if missing(anchor) {
-            return ItemStatus::Missing;
-        }
-        match read(anchor.as_path()) {
-            Ok(found) if found == self.anchor_for(key.public_key(), found.bound_at) => ItemStatus::Present,
-            Ok(_) => {
-                ItemStatus::Invalid(format!("{anchor} is for another key or service: remove it if it is outdated"))
+            Err(error @ KeyFileError::Exposed { .. }) => {
+                return RequirementStatus::Warning(runtime::error_chain(&error));
             }
-            Err(error) => ItemStatus::Invalid(runtime::error_chain(&*error)),
+            Err(error) => return RequirementStatus::Invalid(runtime::error_chain(&error)),
+        };
+        if let Some(id) = self.expected_key_id.as_ref().filter(|id| **id != key.id().to_string()) {
+            return RequirementStatus::Invalid(format!(
+                "the key has the identity {}, and the binding expects {id}",
+                key.id()
+            ));
+        }
+        if is_missing(anchor) {
+            return RequirementStatus::Missing;
+        }
+        match read_anchor(anchor.as_path()) {
+            Ok(stored) if stored == self.anchor_for(key.public_key(), stored.bound_at) => RequirementStatus::Present,
+            Ok(_) => RequirementStatus::Invalid(format!(
+                "{anchor} is for another key or service: remove it if it is outdated"
+            )),
+            Err(error) => RequirementStatus::Invalid(runtime::error_chain(&*error)),
         }
     }
 
@@ -71,7 +76,7 @@ impl Identity {
             true => SigningKey::open(self.key.as_path(), Role::Service)?,
             false => SigningKey::create(self.key.as_path(), Role::Service)?,
         };
-        write(self.anchor.as_path(), &self.anchor_for(key.public_key(), unix_millis()))
+        write_anchor(self.anchor.as_path(), &self.anchor_for(key.public_key(), unix_millis()))
     }
 
     fn anchor_for(&self, key: PublicKey, bound_at: u64) -> TrustAnchor {
@@ -85,7 +90,7 @@ impl fmt::Display for Identity {
     }
 }
 
-fn read(path: &Path) -> Result<TrustAnchor, Box<dyn Error>> {
+fn read_anchor(path: &Path) -> Result<TrustAnchor, Box<dyn Error>> {
     let anchors = File::new(path, Options::default()).read()?.list::<TrustAnchor>();
     let mut records = anchors.records.into_values();
     match (records.next(), records.next()) {
@@ -95,9 +100,10 @@ fn read(path: &Path) -> Result<TrustAnchor, Box<dyn Error>> {
 }
 
 /// Writes a trust anchor to a new, world-readable file.
-pub(super) fn write(path: &Path, anchor: &TrustAnchor) -> Result<(), Box<dyn Error>> {
+pub(super) fn write_anchor(path: &Path, anchor: &TrustAnchor) -> Result<(), Box<dyn Error>> {
     let file = File::new(path, Options { mode: 0o644, ..Options::default() });
     let snapshot = file.read()?;
+    // A snapshot has an owner only if the file exists.
     if snapshot.owner().is_some() {
         return Err(format!("{} already exists; refusing to overwrite a trust anchor", path.display()).into());
     }

@@ -18,21 +18,22 @@ pub(super) struct Resource {
     path: PathBuf,
     description: &'static str,
     /// The paths to delete. For a record file, these include its lock and its earlier versions.
-    parts: Vec<PathBuf>,
+    files: Vec<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     /// A directory or a link.
     Tree,
+    /// A CultCache file with its auxiliary files.
     Record,
 }
 
 /// Lists the target's existing files, except its state and the files that the operator supplied.
 pub(super) fn resources(binding: &Binding, paths: &Paths) -> io::Result<Vec<Resource>> {
     let target = &binding.target;
-    let mut found = Vec::new();
-    let mut add = |kind, path: &Path, description| found.push(Resource::at(kind, path, description));
+    let mut candidates = Vec::new();
+    let mut add = |kind, path: &Path, description| candidates.push(Resource::if_exists(kind, path, description));
     if binding.workload.driver == WorkloadDriver::StaticRelease {
         add(Kind::Tree, binding.current_link().as_path(), "the symlink to the current release");
     } else {
@@ -57,23 +58,23 @@ pub(super) fn resources(binding: &Binding, paths: &Paths) -> io::Result<Vec<Reso
         add(Kind::Tree, &mirror, "the repository mirror");
     }
     add(Kind::Record, &paths.exit_log(target), "the log of exited processes");
-    found.into_iter().filter_map(Result::transpose).collect()
+    candidates.into_iter().filter_map(Result::transpose).collect()
 }
 
 /// Lists files at paths that only earlier bindings used. Another target may use them now, so the operator must decide.
 pub(super) fn from_earlier_bindings(binding: &Binding, paths: &Paths) -> io::Result<Vec<Resource>> {
-    let all = |binding: &Binding| -> io::Result<Vec<Resource>> {
-        Ok(resources(binding, paths)?.into_iter().chain(state(binding)?).collect())
+    let all_resources = |binding: &Binding| -> io::Result<Vec<Resource>> {
+        Ok(resources(binding, paths)?.into_iter().chain(state_directories(binding)?).collect())
     };
-    let mut known = all(binding)?;
+    let mut known = all_resources(binding)?;
     let current_count = known.len();
     let records = Releases::new(&paths.state);
     for release in records.list(&binding.target)? {
         // An unreadable record must not block the removal.
         let Ok(built) = records.get(&binding.target, &release) else { continue };
-        for found in all(built.plan.binding())? {
-            if !known.iter().any(|known| known.path == found.path) {
-                known.push(found);
+        for resource in all_resources(built.plan.binding())? {
+            if !known.iter().any(|known| known.path == resource.path) {
+                known.push(resource);
             }
         }
     }
@@ -81,30 +82,31 @@ pub(super) fn from_earlier_bindings(binding: &Binding, paths: &Paths) -> io::Res
 }
 
 /// Lists the service's existing state directories.
-pub(super) fn state(binding: &Binding) -> io::Result<Vec<Resource>> {
+pub(super) fn state_directories(binding: &Binding) -> io::Result<Vec<Resource>> {
     if binding.workload.driver == WorkloadDriver::StaticRelease {
         return Ok(Vec::new());
     }
-    let now = Resource::at(Kind::Tree, binding.state_root().as_path(), "the state of the service");
+    let current = Resource::if_exists(Kind::Tree, binding.state_root().as_path(), "the state of the service");
     let previous = binding.workload.previous_state_root.iter();
-    let previous = previous.map(|path| Resource::at(Kind::Tree, path.as_path(), "its state before the last migration"));
-    std::iter::once(now).chain(previous).filter_map(Result::transpose).collect()
+    let previous =
+        previous.map(|path| Resource::if_exists(Kind::Tree, path.as_path(), "its state before the last migration"));
+    std::iter::once(current).chain(previous).filter_map(Result::transpose).collect()
 }
 
 impl Resource {
-    fn at(kind: Kind, path: &Path, description: &'static str) -> io::Result<Option<Self>> {
-        let parts = match kind {
+    fn if_exists(kind: Kind, path: &Path, description: &'static str) -> io::Result<Option<Self>> {
+        let files = match kind {
             Kind::Tree => path.symlink_metadata().map(|_| path.to_owned()).into_iter().collect(),
-            Kind::Record => File::new(path, Options::default()).parts().map_err(|error| {
+            Kind::Record => File::new(path, Options::default()).related_paths().map_err(|error| {
                 io::Error::new(error.kind(), format!("cannot list the files of {}: {error}", path.display()))
             })?,
         };
-        Ok(Some(Self { path: path.to_owned(), description, parts }).filter(|resources| !resources.parts.is_empty()))
+        Ok(Some(Self { path: path.to_owned(), description, files }).filter(|resource| !resource.files.is_empty()))
     }
 
     /// Removes the resource. Also removes its parent directory if that is empty and named after the target.
     pub(super) fn remove(&self, binding: &Binding) -> io::Result<()> {
-        self.parts.iter().try_for_each(|part| release::remove(part))?;
+        self.files.iter().try_for_each(|file| release::remove(file))?;
         let parent = self.path.parent().unwrap_or(&self.path);
         if parent.file_name().is_some_and(|name| *name == *binding.target.as_str()) {
             // This fails if the directory is not empty.

@@ -23,70 +23,76 @@ pub(super) fn copy(source: &Path, destination: &Path, executable: bool, budget: 
     if metadata.is_file() {
         return copy_file(source, destination, executable, budget);
     }
-    let mut list = Vec::new();
-    copy_tree(source, destination, "", &mut list, budget)?;
-    Ok(digest_of(list))
+    let mut listing = Vec::new();
+    copy_tree(source, destination, "", &mut listing, budget)?;
+    Ok(listing_digest(listing))
 }
 
 /// Computes the same digest as [`copy`] without copying.
 pub(crate) fn digest(path: &Path) -> io::Result<Digest> {
     if fs::symlink_metadata(path)?.is_file() {
-        return copy_content(path, &mut io::sink());
+        return copy_and_hash(path, &mut io::sink());
     }
-    let mut list = Vec::new();
-    list_tree(path, "", &mut list)?;
-    Ok(digest_of(list))
+    let mut listing = Vec::new();
+    list_tree(path, "", &mut listing)?;
+    Ok(listing_digest(listing))
 }
 
 /// The path and the `TYPE DIGEST` text of each file. Each becomes one hashed line, so names must not contain newlines.
-type List = Vec<(String, String)>;
+type FileListing = Vec<(String, String)>;
 
-fn digest_of(mut list: List) -> Digest {
-    list.sort();
-    let lines: String = list.into_iter().map(|(path, description)| format!("{description} {path}\n")).collect();
+fn listing_digest(mut listing: FileListing) -> Digest {
+    listing.sort();
+    let lines: String = listing.into_iter().map(|(path, description)| format!("{description} {path}\n")).collect();
     Digest::of(lines)
 }
 
-fn copy_tree(source: &Path, destination: &Path, prefix: &str, list: &mut List, budget: &WriteBudget) -> io::Result<()> {
+fn copy_tree(
+    source: &Path,
+    destination: &Path,
+    prefix: &str,
+    listing: &mut FileListing,
+    budget: &WriteBudget,
+) -> io::Result<()> {
     fs::create_dir(destination)?;
-    for_each(source, prefix, |name, path| {
+    for_each_entry(source, prefix, |name, path| {
         let (from, to) = (source.join(name), destination.join(name));
         let metadata = fs::symlink_metadata(&from)?;
         if metadata.is_dir() {
-            return copy_tree(&from, &to, &path, list, budget);
+            return copy_tree(&from, &to, &path, listing, budget);
         }
         if metadata.is_symlink() {
             let target = read_internal_link(&from, &path)?;
             symlink(&target, &to)?;
-            list.push((path, format!("link {}", Digest::of(target.as_os_str().as_bytes()))));
+            listing.push((path, format!("link {}", Digest::of(target.as_os_str().as_bytes()))));
             return Ok(());
         }
         let executable = is_executable(&metadata);
         let digest = copy_file(&from, &to, executable, budget)?;
-        list.push((path, format!("{} {digest}", kind(executable))));
+        listing.push((path, format!("{} {digest}", file_type_label(executable))));
         Ok(())
     })?;
     fs::set_permissions(destination, Permissions::from_mode(0o755))
 }
 
-fn list_tree(root: &Path, prefix: &str, list: &mut List) -> io::Result<()> {
-    for_each(root, prefix, |name, path| {
+fn list_tree(root: &Path, prefix: &str, listing: &mut FileListing) -> io::Result<()> {
+    for_each_entry(root, prefix, |name, path| {
         let from = root.join(name);
         let metadata = fs::symlink_metadata(&from)?;
         if metadata.is_dir() {
-            return list_tree(&from, &path, list);
+            return list_tree(&from, &path, listing);
         }
         let description = if metadata.is_symlink() {
             format!("link {}", Digest::of(read_internal_link(&from, &path)?.as_os_str().as_bytes()))
         } else {
-            format!("{} {}", kind(is_executable(&metadata)), copy_content(&from, &mut io::sink())?)
+            format!("{} {}", file_type_label(is_executable(&metadata)), copy_and_hash(&from, &mut io::sink())?)
         };
-        list.push((path, description));
+        listing.push((path, description));
         Ok(())
     })
 }
 
-fn for_each(
+fn for_each_entry(
     directory: &Path,
     prefix: &str,
     mut visit: impl FnMut(&OsString, String) -> io::Result<()>,
@@ -126,12 +132,12 @@ fn copy_file(source: &Path, destination: &Path, executable: bool, budget: &Write
     let mode = if executable { 0o555 } else { 0o444 };
     let file = File::options().write(true).create_new(true).mode(0o600).open(destination)?;
     let mut file = LimitedWriter { file, budget };
-    let digest = copy_content(source, &mut file)?;
+    let digest = copy_and_hash(source, &mut file)?;
     file.file.set_permissions(Permissions::from_mode(mode))?;
     Ok(digest)
 }
 
-fn copy_content(source: &Path, to: &mut impl Write) -> io::Result<Digest> {
+fn copy_and_hash(source: &Path, to: &mut impl Write) -> io::Result<Digest> {
     // Without `NONBLOCK`, opening a FIFO would block forever.
     let flags = rustix::fs::OFlags::NONBLOCK | rustix::fs::OFlags::NOFOLLOW;
     let mut file = File::options().read(true).custom_flags(flags.bits().cast_signed()).open(source)?;
@@ -141,12 +147,12 @@ fn copy_content(source: &Path, to: &mut impl Write) -> io::Result<Digest> {
     let mut context = Context::new(&SHA256);
     let mut buffer = vec![0; 128 * 1024];
     loop {
-        let count = file.read(&mut buffer)?;
-        if count == 0 {
+        let bytes_read = file.read(&mut buffer)?;
+        if bytes_read == 0 {
             break;
         }
-        context.update(&buffer[..count]);
-        to.write_all(&buffer[..count])?;
+        context.update(&buffer[..bytes_read]);
+        to.write_all(&buffer[..bytes_read])?;
     }
     Ok(Digest::from_bytes(context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")))
 }
@@ -155,7 +161,7 @@ fn is_executable(metadata: &fs::Metadata) -> bool {
     metadata.permissions().mode() & 0o100 != 0
 }
 
-fn kind(executable: bool) -> &'static str {
+fn file_type_label(executable: bool) -> &'static str {
     if executable { "program" } else { "file" }
 }
 
@@ -167,10 +173,10 @@ pub(super) fn verify(directory: &Path, release: &Digest) -> Option<Manifest> {
         return None;
     }
     let manifest: Manifest = serde_json::from_slice(&text).ok()?;
-    let intact = |artifact: &super::Sealed| {
+    let is_intact = |artifact: &super::Sealed| {
         digest(&directory.join(artifact.destination.as_str())).is_ok_and(|digest| digest == artifact.digest)
     };
-    manifest.artifacts.iter().all(intact).then_some(manifest)
+    manifest.artifacts.iter().all(is_intact).then_some(manifest)
 }
 
 /// Fsyncs a file or tree. `syncfs` would also wait for unrelated writes.

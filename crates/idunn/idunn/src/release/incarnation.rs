@@ -1,9 +1,12 @@
-//! Derives the runtime descriptions of a built release: its promotion terms, expected identity and launch settings.
+//! Derives an incarnation, a built release as it runs on this host: its rollout parameters, expected identity and
+//! launch settings. A *slot* is an index into the target's range of private ports.
 
 #[cfg(test)]
 mod tests;
 
-use crate::build::Built;
+pub use crate::deprecated::incarnation::*;
+
+use crate::build::BuiltRelease;
 use crate::config::binding::{Binding, Strategy, Workload, WorkloadDriver};
 use crate::config::document::text::EnvironmentName;
 use crate::config::plan::Plan;
@@ -27,32 +30,32 @@ const MAX_TASKS: u32 = 4096;
 ///
 /// # Errors
 /// Fails if the binding's route cannot work.
-pub fn sealed(built: &Built) -> Result<Sealed, String> {
+pub fn sealed(built: &BuiltRelease) -> Result<Sealed, String> {
     Ok(Sealed { release: built.release, plan: built.plan.id(), terms: terms(&built.plan)? })
 }
 
 fn terms(plan: &Plan) -> Result<Terms, String> {
     let binding = plan.binding();
-    let site = binding.workload.driver == WorkloadDriver::StaticRelease;
+    let is_static_site = binding.workload.driver == WorkloadDriver::StaticRelease;
     if binding.route.is_some() && binding.workload.network == crate::config::binding::Network::None {
         return Err(format!(
             "{} has a route, which is unreachable with `workload.network` set to `none`",
             plan.target()
         ));
     }
-    let fragment = binding.route_id().map(|id| format!("{id}.conf"));
-    let named = binding.route.as_ref().and_then(|route| route.config_path.as_ref());
-    if let Some((path, fragment)) = named.zip(fragment)
-        && path.as_path().file_name().is_none_or(|name| *name != *fragment)
+    let fragment_name = binding.route_id().map(|id| format!("{id}.conf"));
+    let config_path = binding.route.as_ref().and_then(|route| route.config_path.as_ref());
+    if let Some((path, fragment_name)) = config_path.zip(fragment_name)
+        && path.as_path().file_name().is_none_or(|name| *name != *fragment_name)
     {
-        return Err(format!("the binding's `config_path` must end with {fragment}, to match the route's name"));
+        return Err(format!("the binding's `config_path` must end with {fragment_name}, to match the route's name"));
     }
     // A service without a route uses no ports, so its slots are not limited.
     let port_count = binding.route.as_ref().map(|route| route.private_port_end - route.private_port_start + 1);
     let seconds = |seconds: u32| Duration::from_secs(seconds.into());
     let deadlines = &binding.deadlines;
     Ok(Terms {
-        product: if site { Product::Site } else { Product::Service },
+        product: if is_static_site { Product::Site } else { Product::Service },
         routed: binding.route.is_some(),
         leased: plan.recipe().needs_write_lease(),
         rollout: match (binding.rollout.strategy, binding.rollout.overlap) {
@@ -108,7 +111,7 @@ pub fn route(binding: &Binding, member: Membership) -> Option<crate::route::Memb
 
 /// Returns the expected identity of the release in a slot. The result is deterministic.
 #[must_use]
-pub fn expected(built: &Built, slot: u8, signer: IdentityId) -> Expected {
+pub fn expected(built: &BuiltRelease, slot: u8, signer: IdentityId) -> Expected {
     let (plan, binding, recipe) = (&built.plan, built.plan.binding(), built.plan.recipe());
     let service = recipe.service.as_ref();
     let transport = service.map_or(Transport::Private, |service| match service.transport {
@@ -129,7 +132,7 @@ pub fn expected(built: &Built, slot: u8, signer: IdentityId) -> Expected {
         runtime: binding.runtime_id().clone(),
         signer,
         health_contract: service.map_or_else(|| plan.target().clone(), |service| service.health.contract.clone()),
-        artifact: program(built).map_or(built.release, |(_, digest)| digest),
+        artifact: executable(built).map_or(built.release, |(_, digest)| digest),
         state_generation: recipe.state.as_ref().map(|state| state.schema_generation.clone()),
         state_contract: plan.state_contract(),
         needs_write_lease: recipe.needs_write_lease(),
@@ -159,11 +162,11 @@ pub fn capabilities(plan: &Plan) -> BTreeSet<Capability> {
 /// Returns the dependencies of a release.
 #[must_use]
 pub fn dependencies(plan: &Plan) -> BTreeSet<Dependency> {
-    plan.recipe().dependencies.iter().map(|needed| dependency(plan.binding(), needed)).collect()
+    plan.recipe().dependencies.iter().map(|declared| dependency(plan.binding(), declared)).collect()
 }
 
-fn dependency(binding: &Binding, needed: &recipe::Dependency) -> Dependency {
-    let kind = match needed.kind {
+fn dependency(binding: &Binding, declared: &recipe::Dependency) -> Dependency {
+    let kind = match declared.kind {
         recipe::DependencyKind::Bootstrap => DependencyKind::Bootstrap,
         recipe::DependencyKind::Required => DependencyKind::Required,
         recipe::DependencyKind::Optional => DependencyKind::Optional,
@@ -175,15 +178,15 @@ fn dependency(binding: &Binding, needed: &recipe::Dependency) -> Dependency {
     let external = binding.external_capabilities.iter().find(|external| {
         kind == DependencyKind::ExternalOperatorBinding
             && (&external.capability, &external.schema, &external.compatibility)
-                == (&needed.capability, &needed.schema, &needed.compatibility)
+                == (&declared.capability, &declared.schema, &declared.compatibility)
     });
     Dependency {
         kind,
-        capability: needed.capability.clone(),
-        schema: needed.schema.clone(),
-        compatibility: needed.compatibility.to_string(),
-        minimum_capacity: needed.minimum_capacity,
-        startup: match needed.startup() {
+        capability: declared.capability.clone(),
+        schema: declared.schema.clone(),
+        compatibility: declared.compatibility.to_string(),
+        minimum_capacity: declared.minimum_capacity,
+        startup: match declared.startup() {
             DependencyStartup::BeforeStart => Startup::BeforeStart,
             DependencyStartup::BeforePromotion => Startup::BeforePromotion,
         },
@@ -195,11 +198,11 @@ fn dependency(binding: &Binding, needed: &recipe::Dependency) -> Dependency {
 }
 
 /// Returns the file name and digest of the service's executable.
-fn program(built: &Built) -> Option<(&str, Digest)> {
-    file(built, built.plan.executable()?)
+fn executable(built: &BuiltRelease) -> Option<(&str, Digest)> {
+    find_artifact(built, built.plan.executable()?)
 }
 
-fn file<'a>(built: &Built, name: &'a str) -> Option<(&'a str, Digest)> {
+fn find_artifact<'a>(built: &BuiltRelease, name: &'a str) -> Option<(&'a str, Digest)> {
     let artifact = built.manifest.artifacts.iter().find(|artifact| artifact.destination.as_str() == name)?;
     Some((name, artifact.digest))
 }
@@ -223,10 +226,10 @@ pub struct InstanceConfig<'a> {
 ///
 /// # Errors
 /// Fails if the release has no program.
-pub fn launch(built: &Built, config: InstanceConfig<'_>) -> Result<Launch, String> {
+pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch, String> {
     let (plan, binding) = (&built.plan, built.plan.binding());
     let workload = &binding.workload;
-    let (name, digest) = program(built).ok_or("the release has no program to start")?;
+    let (name, digest) = executable(built).ok_or("the release has no program to start")?;
     let Membership { instance, slot } = config.member;
     let mut environment: BTreeMap<String, String> =
         workload.environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
@@ -286,14 +289,14 @@ pub fn migration_of(candidate: &Digest) -> Digest {
 ///
 /// # Errors
 /// Fails if the release has no migration or the binding does not allow it.
-pub fn migration(built: &Built, instance: Digest, release: PathBuf, output: PathBuf) -> Result<Launch, String> {
+pub fn migration(built: &BuiltRelease, instance: Digest, release: PathBuf, output: PathBuf) -> Result<Launch, String> {
     let (plan, workload) = (&built.plan, &built.plan.binding().workload);
     let declared = plan.recipe().state.as_ref().and_then(|state| state.migration.as_ref());
     let (migration, previous) = declared
         .zip(workload.previous_state_root.as_ref())
         .ok_or("the release has no migration, or the binding does not allow it")?;
     let program = plan.recipe().artifact(&migration.executable_artifact);
-    let program = program.and_then(|artifact| file(built, artifact.destination.as_str()));
+    let program = program.and_then(|artifact| find_artifact(built, artifact.destination.as_str()));
     let (name, digest) = program.ok_or("the release lacks the migration's executable")?;
     let argument = |argument: &Argument| match argument {
         Argument::Literal { value } => value.to_string(),
@@ -333,7 +336,7 @@ fn limits(workload: &Workload) -> Limits {
 ///
 /// # Errors
 /// Fails if no randomness is available or the target's name is too long.
-pub fn command_for(target: &Name) -> io::Result<Name> {
+pub fn new_request_id(target: &Name) -> io::Result<Name> {
     let suffix = &Digest::of(new_seed()?).hex()[..8];
     format!("{target}-{suffix}").parse().map_err(io::Error::other)
 }

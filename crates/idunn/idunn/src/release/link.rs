@@ -1,7 +1,9 @@
-//! Publishes a static release by switching ("flipping") the `current` symlink.
+//! Publishes a static release by switching the `current` symlink.
 //!
-//! A flip is idempotent. It copies the carried file into the release and then renames a new symlink over the old one,
-//! so readers always see one complete release.
+//! A switch is idempotent. It copies the operator's host-specific ("carried") file into the release and then renames a
+//! new symlink over the old one, so readers always see one complete release.
+
+pub use crate::deprecated::link::*;
 
 use idunn_runtime::Digest;
 use rustix::fs::{Mode, OFlags};
@@ -15,7 +17,7 @@ const MAX_CARRIED_BYTES: u64 = 16 << 20;
 
 /// The parameters for switching the symlink to a release.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Flip {
+pub struct SymlinkSwitch {
     /// Directory of the installed releases.
     pub releases: PathBuf,
     /// The name of the release's directory in `releases`.
@@ -66,22 +68,26 @@ pub enum Error {
     },
 }
 
-impl Flip {
+impl SymlinkSwitch {
     /// Returns the release that the symlink points to, or `None` if it does not exist.
     ///
     /// # Errors
     /// Returns [`Error::Foreign`] if the path is not a symlink to a release.
     pub fn observe(&self) -> Result<Option<String>, Error> {
         let path = &self.current;
-        let foreign = |what: String| Error::Foreign { path: path.clone(), what, releases: self.releases.clone() };
+        let foreign = |description: String| Error::Foreign {
+            path: path.clone(),
+            what: description,
+            releases: self.releases.clone(),
+        };
         let metadata = match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            result => result.map_err(|source| system("stat", path, source))?,
+            result => result.map_err(|source| system_error("stat", path, source))?,
         };
         if !metadata.is_symlink() {
             return Err(foreign(if metadata.is_dir() { "a directory" } else { "a file" }.to_owned()));
         }
-        let target = fs::read_link(path).map_err(|source| system("read the link", path, source))?;
+        let target = fs::read_link(path).map_err(|source| system_error("read the link", path, source))?;
         match (target.parent(), target.file_name().and_then(|name| name.to_str())) {
             (Some(parent), Some(name)) if parent == self.releases => Ok(Some(name.to_owned())),
             _ => Err(foreign(format!("a link to {}", target.display()))),
@@ -100,17 +106,17 @@ impl Flip {
         let current = self.observe()?;
         let carried = self.carry.as_ref().map(|carry| carry.copy_into(&release)).transpose()?;
         if current.as_ref() != Some(&self.release) {
-            self.rename(&release).map_err(|source| system("change the link", &self.current, source))?;
+            self.replace_symlink(&release).map_err(|source| system_error("change the link", &self.current, source))?;
         }
         Ok(carried)
     }
 
-    fn rename(&self, release: &Path) -> io::Result<()> {
+    fn replace_symlink(&self, release: &Path) -> io::Result<()> {
         let staged = self.current.with_added_extension("idunn-new");
-        remove(&staged)?;
+        remove_if_exists(&staged)?;
         symlink(release, &staged)?;
         fs::rename(&staged, &self.current)?;
-        sync_directory(&self.current)
+        sync_parent_directory(&self.current)
     }
 }
 
@@ -128,47 +134,47 @@ impl Carry {
             // An installed release is read-only, so make it writable temporarily.
             fs::set_permissions(release, Permissions::from_mode(0o755))?;
             let staged = destination.with_added_extension("idunn-new");
-            remove(&staged)?;
+            remove_if_exists(&staged)?;
             let mut file = File::options().write(true).create_new(true).mode(0o444).open(&staged)?;
             file.write_all(&bytes)?;
             file.set_permissions(Permissions::from_mode(0o444))?; // Override the umask.
             file.sync_all()?;
             fs::rename(&staged, &destination)?;
             fs::set_permissions(release, Permissions::from_mode(0o555))?;
-            sync_directory(&destination)
+            sync_parent_directory(&destination)
         };
-        write().map_err(|source| system("write", &destination, source))?;
+        write().map_err(|source| system_error("write", &destination, source))?;
         Ok(Digest::of(bytes))
     }
 
     fn read(&self) -> Result<Vec<u8>, Error> {
-        let failed = |source| system("read", &self.source, source);
+        let read_error = |source| system_error("read", &self.source, source);
         // Use `NONBLOCK` in case the path is a FIFO.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = rustix::fs::open(&self.source, flags, Mode::empty()).map_err(|error| failed(error.into()))?;
+        let file = rustix::fs::open(&self.source, flags, Mode::empty()).map_err(|error| read_error(error.into()))?;
         let file = File::from(file);
-        let metadata = file.metadata().map_err(failed)?;
+        let metadata = file.metadata().map_err(read_error)?;
         if !metadata.is_file() || metadata.len() > MAX_CARRIED_BYTES {
             return Err(Error::Carry(self.source.clone()));
         }
         let mut bytes = Vec::new();
-        file.take(MAX_CARRIED_BYTES).read_to_end(&mut bytes).map_err(failed)?;
+        file.take(MAX_CARRIED_BYTES).read_to_end(&mut bytes).map_err(read_error)?;
         Ok(bytes)
     }
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
     }
 }
 
-fn sync_directory(of: &Path) -> io::Result<()> {
-    File::open(of.parent().unwrap_or(of))?.sync_all()
+fn sync_parent_directory(path: &Path) -> io::Result<()> {
+    File::open(path.parent().unwrap_or(path))?.sync_all()
 }
 
-fn system(action: &'static str, path: &Path, source: io::Error) -> Error {
+fn system_error(action: &'static str, path: &Path, source: io::Error) -> Error {
     Error::System { action, path: path.to_owned(), source }
 }
 
@@ -179,7 +185,7 @@ mod tests {
     use super::*;
     use tempfile::TempDir;
 
-    fn site() -> (TempDir, Flip) {
+    fn site() -> (TempDir, SymlinkSwitch) {
         let directory = test_support::tempdir();
         let path = directory.path();
         for release in ["one", "two"] {
@@ -189,64 +195,70 @@ mod tests {
         fs::write(path.join("config.json"), "first").unwrap();
         let carry = Carry { source: path.join("config.json"), destination: "config.json".to_owned() };
         let (releases, current) = (path.join("releases"), path.join("current"));
-        (directory, Flip { releases, release: "one".to_owned(), current, carry: Some(carry) })
+        (directory, SymlinkSwitch { releases, release: "one".to_owned(), current, carry: Some(carry) })
     }
 
     #[test]
     fn switches_the_link_and_copies_the_carried_file() {
-        let (_directory, one) = site();
-        assert_eq!(one.observe().unwrap(), None);
-        assert_eq!(one.apply().unwrap(), Some(Digest::of("first")));
-        assert_eq!(one.observe().unwrap().as_deref(), Some("one"));
-        let carried = one.current.join("config.json");
+        let (_directory, to_first) = site();
+        assert_eq!(to_first.observe().unwrap(), None);
+        assert_eq!(to_first.apply().unwrap(), Some(Digest::of("first")));
+        assert_eq!(to_first.observe().unwrap().as_deref(), Some("one"));
+        let carried = to_first.current.join("config.json");
         assert_eq!(fs::read_to_string(&carried).unwrap(), "first");
         assert_eq!(fs::metadata(&carried).unwrap().permissions().mode() & 0o777, 0o444);
-        assert_eq!(fs::metadata(one.releases.join("one")).unwrap().permissions().mode() & 0o777, 0o555);
+        assert_eq!(fs::metadata(to_first.releases.join("one")).unwrap().permissions().mode() & 0o777, 0o555);
 
-        fs::write(&one.carry.as_ref().unwrap().source, "second").unwrap();
-        let two = Flip { release: "two".to_owned(), ..one.clone() };
-        assert_eq!(two.apply().unwrap(), Some(Digest::of("second")));
+        fs::write(&to_first.carry.as_ref().unwrap().source, "second").unwrap();
+        let to_second = SymlinkSwitch { release: "two".to_owned(), ..to_first.clone() };
+        assert_eq!(to_second.apply().unwrap(), Some(Digest::of("second")));
         assert_eq!(fs::read_to_string(&carried).unwrap(), "second");
-        assert_eq!(fs::read_to_string(one.releases.join("one/config.json")).unwrap(), "first", "a release changed");
-        assert_eq!(two.apply().unwrap(), Some(Digest::of("second")), "a flip is idempotent");
-        assert_eq!(fs::read_dir(&one.releases).unwrap().count(), 2);
+        assert_eq!(
+            fs::read_to_string(to_first.releases.join("one/config.json")).unwrap(),
+            "first",
+            "a release changed"
+        );
+        assert_eq!(to_second.apply().unwrap(), Some(Digest::of("second")), "a switch is idempotent");
+        assert_eq!(fs::read_dir(&to_first.releases).unwrap().count(), 2);
     }
 
     #[test]
     fn does_not_replace_foreign_files() {
-        let (_directory, flip) = site();
-        type Make = fn(&Path);
-        let make: [(&str, Make); 3] = [
+        let (_directory, switch) = site();
+        type CreateFn = fn(&Path);
+        let cases: [(&str, CreateFn); 3] = [
             ("a directory", |path| fs::create_dir(path).unwrap()),
             ("a file", |path| fs::write(path, "").unwrap()),
             ("a link to /etc", |path| symlink("/etc", path).unwrap()),
         ];
-        for (description, make) in make {
-            make(&flip.current);
-            for error in [flip.apply().unwrap_err(), flip.observe().unwrap_err()] {
+        for (description, create) in cases {
+            create(&switch.current);
+            for error in [switch.apply().unwrap_err(), switch.observe().unwrap_err()] {
                 let text = error.to_string();
                 assert!(text.contains(description) && text.contains("by hand"), "{text}");
             }
-            if flip.current.is_dir() && !flip.current.is_symlink() {
-                fs::remove_dir(&flip.current).unwrap();
+            if switch.current.is_dir() && !switch.current.is_symlink() {
+                fs::remove_dir(&switch.current).unwrap();
             } else {
-                fs::remove_file(&flip.current).unwrap();
+                fs::remove_file(&switch.current).unwrap();
             }
         }
-        assert!(!flip.releases.join("one/config.json").exists(), "the release was modified");
+        assert!(!switch.releases.join("one/config.json").exists(), "the release was modified");
     }
 
     #[test]
     fn requires_the_release_and_the_carried_file() {
-        let (_directory, flip) = site();
-        let missing = Flip { release: "three".to_owned(), ..flip.clone() };
+        let (_directory, switch) = site();
+        let missing = SymlinkSwitch { release: "three".to_owned(), ..switch.clone() };
         assert!(matches!(missing.apply(), Err(Error::NoRelease(_))));
-        let carry = flip.carry.clone().unwrap();
-        let from =
-            |source: &Path| Flip { carry: Some(Carry { source: source.to_owned(), ..carry.clone() }), ..flip.clone() };
-        assert!(matches!(from(&flip.releases).apply(), Err(Error::Carry(_))));
-        assert!(matches!(from(Path::new("/dev/null")).apply(), Err(Error::Carry(_))));
-        assert!(matches!(from(Path::new("/no/such/file")).apply(), Err(Error::System { .. })));
-        assert_eq!(flip.observe().unwrap(), None);
+        let carry = switch.carry.clone().unwrap();
+        let carrying = |source: &Path| SymlinkSwitch {
+            carry: Some(Carry { source: source.to_owned(), ..carry.clone() }),
+            ..switch.clone()
+        };
+        assert!(matches!(carrying(&switch.releases).apply(), Err(Error::Carry(_))));
+        assert!(matches!(carrying(Path::new("/dev/null")).apply(), Err(Error::Carry(_))));
+        assert!(matches!(carrying(Path::new("/no/such/file")).apply(), Err(Error::System { .. })));
+        assert_eq!(switch.observe().unwrap(), None);
     }
 }

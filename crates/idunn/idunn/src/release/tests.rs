@@ -46,22 +46,22 @@ fn build_release(directory: &Path, transaction: &str) -> Digest {
 fn install_and_prune_are_idempotent() {
     let directory = test_support::tempdir();
     let releases = Releases::open(&directory.path().join("releases")).unwrap();
-    let (one, two) = (build_release(directory.path(), "tx-1"), build_release(directory.path(), "tx-2"));
-    assert_ne!(one, two);
-    releases.install(&one, &directory.path().join("tx-1")).unwrap();
-    releases.install(&one, Path::new("/nonexistent")).unwrap();
-    let path = releases.path(&one);
+    let (first, second) = (build_release(directory.path(), "tx-1"), build_release(directory.path(), "tx-2"));
+    assert_ne!(first, second);
+    releases.install(&first, &directory.path().join("tx-1")).unwrap();
+    releases.install(&first, Path::new("/nonexistent")).unwrap();
+    let path = releases.path(&first);
     assert_eq!(fs::read_to_string(path.join("www/start")).unwrap(), "hello");
     let mode = |name: &str| fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode("run"), mode("www/deep/index.html")), (0o555, 0o444));
-    assert_eq!(releases.verify(&one).unwrap().transaction.as_str(), "tx-1");
-    assert!(matches!(releases.install(&two, &directory.path().join("tx-1")), Err(ReleaseError::Unsound(_))));
-    assert_eq!(releases.list().unwrap(), [one]);
-    releases.install(&two, &directory.path().join("tx-2")).unwrap();
-    assert_eq!(releases.list().unwrap(), [two, one]);
-    releases.prune(&one).unwrap();
-    releases.prune(&one).unwrap();
-    assert_eq!(releases.list().unwrap(), [two]);
+    assert_eq!(releases.verify(&first).unwrap().transaction.as_str(), "tx-1");
+    assert!(matches!(releases.install(&second, &directory.path().join("tx-1")), Err(ReleaseError::Unsound(_))));
+    assert_eq!(releases.list().unwrap(), [first]);
+    releases.install(&second, &directory.path().join("tx-2")).unwrap();
+    assert_eq!(releases.list().unwrap(), [second, first]);
+    releases.prune(&first).unwrap();
+    releases.prune(&first).unwrap();
+    assert_eq!(releases.list().unwrap(), [second]);
     super::remove(directory.path()).unwrap();
 }
 
@@ -107,16 +107,16 @@ fn rejects_invalid_artifacts() {
     fs::write(tree.join("file"), "x").unwrap();
     let created = std::process::Command::new("mkfifo").arg(tree.join("pipe")).status().unwrap();
     assert!(created.success());
-    let small = WriteBudget::new(0, Cancel::default());
-    let error = collect(&artifact("file", "small", ""), &tree, &release, &small).unwrap_err().to_string();
+    let empty_budget = WriteBudget::new(0, Cancel::default());
+    let error = collect(&artifact("file", "small", ""), &tree, &release, &empty_budget).unwrap_err().to_string();
     assert!(error.contains("exceeds the size limit"), "{error}");
-    let invalid = format!("expected_sha256 = {:?}", "0".repeat(64));
+    let wrong_digest = format!("expected_sha256 = {:?}", "0".repeat(64));
     for (source, extra, expected) in [
         ("etc/hostname", "", "is a symlink that points outside the source"),
         ("links", "", "points outside its tree"),
         ("missing", "", "No such file"),
         ("pipe", "", "Not a directory"),
-        ("file", invalid.as_str(), "and the recipe expects"),
+        ("file", wrong_digest.as_str(), "and the recipe expects"),
     ] {
         let error = collect(
             &artifact(source, &format!("to-{}", source.replace('/', "-")), extra),

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const SWITCHES: usize = 100;
+const SWITCH_COUNT: usize = 100;
 
 /// Provides the driver under test.
 pub trait Harness: Sync {
@@ -35,14 +35,14 @@ type TestCase = (&'static str, fn(&Fixture<'_>));
 /// # Panics
 /// Panics at the first failure.
 pub fn run(harness: &dyn Harness) {
-    let records: [TestCase; 5] = [
-        ("a route can be set, survives a restart, and can be withdrawn", lifecycle),
-        ("preflight changes nothing and detects an address in use", preflight),
-        ("no request fails during repeated switches", switches),
-        ("existing clients stay on their instance", drain),
-        ("routes are independent", independent_routes),
+    let cases: [TestCase; 5] = [
+        ("a route can be set, survives a restart, and can be withdrawn", test_lifecycle),
+        ("preflight changes nothing and detects an address in use", test_preflight),
+        ("no request fails during repeated switches", test_repeated_switches),
+        ("existing clients stay on their instance", test_draining),
+        ("routes are independent", test_independent_routes),
     ];
-    for (description, check) in records {
+    for (description, check) in cases {
         eprintln!("route: {description}");
         let protocol = if harness.takes_datagrams() { Protocol::Datagrams } else { Protocol::Http };
         let instances = [Instance::start(protocol, "old"), Instance::start(protocol, "new")];
@@ -81,6 +81,7 @@ pub fn free_address() -> SocketAddr {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
     (0..10_000)
         .map(|_| {
+            // Offset by the PID, so that concurrent test processes start at different ports in 20000..32000.
             let number = COUNTER.fetch_add(1, Ordering::Relaxed).wrapping_add(std::process::id().wrapping_mul(37));
             SocketAddr::from((
                 Ipv4Addr::LOCALHOST,
@@ -92,7 +93,7 @@ pub fn free_address() -> SocketAddr {
 }
 
 /// Observes a route, retrying while the proxy is in transition.
-fn observed(driver: &dyn Route, route: &Name) -> Option<Membership> {
+fn observe_settled(driver: &dyn Route, route: &Name) -> Option<Membership> {
     let start = Instant::now();
     loop {
         match driver.observe(route) {
@@ -102,7 +103,7 @@ fn observed(driver: &dyn Route, route: &Name) -> Option<Membership> {
     }
 }
 
-/// A backend that responds with its name. `/slow` blocks until `release` is set.
+/// A backend that responds with its name. `/slow` blocks until `unblock_slow` is set.
 struct Instance {
     name: &'static str,
     address: SocketAddr,
@@ -111,15 +112,15 @@ struct Instance {
 
 #[derive(Default)]
 struct Shared {
-    slow: AtomicUsize,
-    release: AtomicBool,
+    slow_requests: AtomicUsize,
+    unblock_slow: AtomicBool,
     stop: AtomicBool,
 }
 
 impl Instance {
     fn start(protocol: Protocol, name: &'static str) -> Self {
         if protocol == Protocol::Datagrams {
-            return Self::answer_datagrams(name);
+            return Self::start_udp(name);
         }
         let listener = expect_ok("bind", TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
         let (address, shared) = (expect_ok("local_addr", listener.local_addr()), Arc::new(Shared::default()));
@@ -136,7 +137,7 @@ impl Instance {
         Self { name, address, shared }
     }
 
-    fn answer_datagrams(name: &'static str) -> Self {
+    fn start_udp(name: &'static str) -> Self {
         let socket = expect_ok("bind", UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)));
         let (address, shared) = (expect_ok("local_addr", socket.local_addr()), Arc::new(Shared::default()));
         let thread_shared = Arc::clone(&shared);
@@ -156,7 +157,7 @@ impl Instance {
 impl Drop for Instance {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::SeqCst);
-        self.shared.release.store(true, Ordering::SeqCst);
+        self.shared.unblock_slow.store(true, Ordering::SeqCst);
         // Wake the server thread, which may use TCP or UDP.
         let _ = TcpStream::connect(self.address);
         let _ = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|socket| socket.send_to(b"end", self.address));
@@ -169,13 +170,13 @@ fn serve(mut stream: TcpStream, name: &str, shared: &Shared) -> io::Result<()> {
     while !request.windows(4).any(|window| window == b"\r\n\r\n") {
         match stream.read(&mut buffer)? {
             0 => return Ok(()),
-            count => request.extend_from_slice(&buffer[..count]),
+            length => request.extend_from_slice(&buffer[..length]),
         }
     }
     write!(stream, "HTTP/1.0 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", name.len())?;
     if request.starts_with(b"GET /slow ") {
-        shared.slow.fetch_add(1, Ordering::SeqCst);
-        while !shared.release.load(Ordering::SeqCst) {
+        shared.slow_requests.fetch_add(1, Ordering::SeqCst);
+        while !shared.unblock_slow.load(Ordering::SeqCst) {
             std::thread::sleep(POLL_INTERVAL);
         }
     }
@@ -193,7 +194,7 @@ impl Protocol {
     fn send_request(self, stable: SocketAddr) -> io::Result<String> {
         match self {
             Self::Http => send_request(stable, "/"),
-            Self::Datagrams => exchange_datagram(&client(stable)?),
+            Self::Datagrams => exchange_datagram(&udp_client(stable)?),
         }
     }
 
@@ -207,12 +208,12 @@ impl Protocol {
 }
 
 /// Creates a UDP client with a unique source IP address, because source ports get reused.
-fn client(stable: SocketAddr) -> io::Result<UdpSocket> {
+fn udp_client(stable: SocketAddr) -> io::Result<UdpSocket> {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
-    let own = Ipv4Addr::from_bits(
+    let source_ip = Ipv4Addr::from_bits(
         Ipv4Addr::new(127, 1, 0, 0).to_bits() + COUNTER.fetch_add(1, Ordering::Relaxed) % (1 << 23),
     );
-    let client = UdpSocket::bind((own, 0))?;
+    let client = UdpSocket::bind((source_ip, 0))?;
     client.connect(stable)?;
     client.set_read_timeout(Some(TIMEOUT))?;
     Ok(client)
@@ -220,10 +221,10 @@ fn client(stable: SocketAddr) -> io::Result<UdpSocket> {
 
 /// Sends a datagram and returns the reply.
 fn exchange_datagram(client: &UdpSocket) -> io::Result<String> {
-    let mut answer = [0; 16];
+    let mut response = [0; 16];
     client.send(b"?")?;
-    let count = client.recv(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer[..count]).into_owned())
+    let length = client.recv(&mut response)?;
+    Ok(String::from_utf8_lossy(&response[..length]).into_owned())
 }
 
 /// Sends an HTTP request on a new connection.
@@ -231,11 +232,11 @@ fn send_request(stable: SocketAddr, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(stable)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: conformance\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    match answer.split_once("\r\n\r\n") {
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.contains(" 200 ") && !body.is_empty() => Ok(body.to_owned()),
-        _ => Err(io::Error::other(format!("{answer:?}"))),
+        _ => Err(io::Error::other(format!("{response:?}"))),
     }
 }
 
@@ -244,11 +245,11 @@ fn assert_refused(response: io::Result<String>) {
     assert_eq!(response.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionRefused));
 }
 
-fn lifecycle(fixture: &Fixture<'_>) {
+fn test_lifecycle(fixture: &Fixture<'_>) {
     let (driver, first, second) = (&*fixture.driver, fixture.membership("life", 0), fixture.membership("life", 1));
     let send_request = |stable| fixture.protocol.send_request(stable);
     let route = &first.route;
-    assert_eq!(observed(driver, route), None);
+    assert_eq!(observe_settled(driver, route), None);
     assert_eq!(expect_ok("a withdrawal of nothing", driver.withdraw(route)), Changed::No);
     assert_eq!(expect_ok("set", driver.set(&first)), Changed::Yes);
     assert_eq!(expect_ok("the same again", driver.set(&first)), Changed::No);
@@ -257,7 +258,7 @@ fn lifecycle(fixture: &Fixture<'_>) {
     assert_eq!(expect_ok("request", send_request(fixture.stable)), "new");
 
     let driver = &*fixture.harness.open();
-    assert_eq!(observed(driver, route).as_ref(), Some(&second), "the route is forgotten after a restart");
+    assert_eq!(observe_settled(driver, route).as_ref(), Some(&second), "the route is forgotten after a restart");
     assert_eq!(expect_ok("the same after a restart", driver.set(&second)), Changed::No);
     assert_eq!(expect_ok("list", driver.routes()), std::slice::from_ref(route));
 
@@ -267,73 +268,73 @@ fn lifecycle(fixture: &Fixture<'_>) {
     assert_refused(send_request(fixture.stable));
 
     assert_eq!(expect_ok("withdraw", driver.withdraw(route)), Changed::Yes);
-    assert_eq!(observed(driver, route), None);
+    assert_eq!(observe_settled(driver, route), None);
     assert_refused(send_request(moved.stable));
     assert_eq!(expect_ok("a second withdrawal", driver.withdraw(route)), Changed::No);
 }
 
-fn preflight(fixture: &Fixture<'_>) {
+fn test_preflight(fixture: &Fixture<'_>) {
     let (driver, membership) = (&*fixture.driver, fixture.membership("preflight", 0));
     expect_ok("a preflight", driver.preflight(&membership));
-    assert_eq!(observed(driver, &membership.route), None);
+    assert_eq!(observe_settled(driver, &membership.route), None);
     assert!(expect_ok("list", driver.routes()).is_empty(), "a preflight left something");
 
-    let taken = expect_ok("bind", fixture.protocol.occupy(fixture.stable));
+    let occupant = expect_ok("bind", fixture.protocol.occupy(fixture.stable));
     let refused = driver.preflight(&membership);
     let address = fixture.stable.to_string();
     assert!(matches!(&refused, Err(Error::Refused(text)) if text.contains(&address)), "{refused:?}");
-    drop(taken);
+    drop(occupant);
 
     expect_ok("set", driver.set(&membership));
     let next = fixture.membership("preflight", 1);
     expect_ok("a preflight of a switch", driver.preflight(&next));
-    assert_eq!(observed(driver, &membership.route), Some(membership), "a preflight changed the route");
+    assert_eq!(observe_settled(driver, &membership.route), Some(membership), "a preflight changed the route");
     expect_ok("withdraw", driver.withdraw(&next.route));
 }
 
-fn switches(fixture: &Fixture<'_>) {
+fn test_repeated_switches(fixture: &Fixture<'_>) {
     let (driver, stable) = (&*fixture.driver, fixture.stable);
     expect_ok("set", driver.set(&fixture.membership("switches", 0)));
     let stop = AtomicBool::new(false);
-    let requests = std::thread::scope(|scope| {
+    let request_count = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..2)
             .map(|_| {
                 scope.spawn(|| {
-                    let mut requests = 0;
+                    let mut request_count = 0;
                     while !stop.load(Ordering::SeqCst) {
-                        expect_ok(&format!("request {requests}"), fixture.protocol.send_request(stable));
-                        requests += 1;
+                        expect_ok(&format!("request {request_count}"), fixture.protocol.send_request(stable));
+                        request_count += 1;
                     }
-                    requests
+                    request_count
                 })
             })
             .collect();
         // Stop the clients even if a switch panics.
         let switched = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            for switch in 1..=SWITCHES {
+            for switch in 1..=SWITCH_COUNT {
                 let membership = fixture.membership("switches", switch % 2);
                 assert_eq!(expect_ok("switch", driver.set(&membership)), Changed::Yes);
-                let answer = expect_ok("request", fixture.protocol.send_request(stable));
-                assert_eq!(answer, fixture.instances[switch % 2].name, "the switch was not applied");
+                let response = expect_ok("request", fixture.protocol.send_request(stable));
+                assert_eq!(response, fixture.instances[switch % 2].name, "the switch was not applied");
             }
         }));
         stop.store(true, Ordering::SeqCst);
-        let requests: usize = clients.into_iter().map(|client| expect_ok("a client", client.join())).sum();
+        let request_count: usize = clients.into_iter().map(|client| expect_ok("a client", client.join())).sum();
         if let Err(panic) = switched {
             std::panic::resume_unwind(panic);
         }
-        requests
+        request_count
     });
-    eprintln!("route: {requests} requests during {SWITCHES} switches, none failed");
-    assert!(requests > SWITCHES, "too few requests to show anything: {requests}");
+    eprintln!("route: {request_count} requests during {SWITCH_COUNT} switches, none failed");
+    assert!(request_count > SWITCH_COUNT, "too few requests to show anything: {request_count}");
     expect_ok("withdraw", driver.withdraw(&fixture.membership("switches", 0).route));
 }
 
-fn drain(fixture: &Fixture<'_>) {
+fn test_draining(fixture: &Fixture<'_>) {
     let (driver, stable) = (&*fixture.driver, fixture.stable);
     expect_ok("set", driver.set(&fixture.membership("drain", 0)));
     if fixture.protocol == Protocol::Datagrams {
-        let client = expect_ok("a client", client(stable));
+        let client = expect_ok("a client", udp_client(stable));
         assert_eq!(expect_ok("request", exchange_datagram(&client)), "old");
         expect_ok("switch", driver.set(&fixture.membership("drain", 1)));
         assert_eq!(expect_ok("a request of the same client", exchange_datagram(&client)), "old");
@@ -341,20 +342,20 @@ fn drain(fixture: &Fixture<'_>) {
         expect_ok("withdraw", driver.withdraw(&fixture.membership("drain", 0).route));
         return;
     }
-    let slow = std::thread::spawn(move || send_request(stable, "/slow"));
+    let slow_request = std::thread::spawn(move || send_request(stable, "/slow"));
     let (old, start) = (&fixture.instances[0].shared, Instant::now());
-    while old.slow.load(Ordering::SeqCst) == 0 {
+    while old.slow_requests.load(Ordering::SeqCst) == 0 {
         assert!(start.elapsed() < TIMEOUT, "the slow request never came");
         std::thread::sleep(POLL_INTERVAL);
     }
     expect_ok("switch", driver.set(&fixture.membership("drain", 1)));
     assert_eq!(expect_ok("request", send_request(stable, "/")), "new");
-    old.release.store(true, Ordering::SeqCst);
-    assert_eq!(expect_ok("the slow request", expect_ok("its thread", slow.join())), "old");
+    old.unblock_slow.store(true, Ordering::SeqCst);
+    assert_eq!(expect_ok("the slow request", expect_ok("its thread", slow_request.join())), "old");
     expect_ok("withdraw", driver.withdraw(&fixture.membership("drain", 0).route));
 }
 
-fn independent_routes(fixture: &Fixture<'_>) {
+fn test_independent_routes(fixture: &Fixture<'_>) {
     let (driver, first) = (&*fixture.driver, fixture.membership("first", 0));
     let second = Membership { stable: free_address(), ..fixture.membership("second", 1) };
     expect_ok("one route", driver.set(&first));
@@ -362,6 +363,6 @@ fn independent_routes(fixture: &Fixture<'_>) {
     assert_eq!(expect_ok("list", driver.routes()), [first.route.clone(), second.route.clone()]);
     expect_ok("withdraw", driver.withdraw(&first.route));
     assert_eq!(expect_ok("request", fixture.protocol.send_request(second.stable)), "new");
-    assert_eq!(observed(driver, &second.route).as_ref(), Some(&second));
+    assert_eq!(observe_settled(driver, &second.route).as_ref(), Some(&second));
     expect_ok("withdraw", driver.withdraw(&second.route));
 }

@@ -6,7 +6,7 @@
 use super::{Changed, Error, IoContext};
 use crate::config::binding::Binding;
 use crate::config::document::text::{Endpoint, FirewallSet};
-use crate::system::command::{Bounds, Cancel, Running};
+use crate::system::command::{Bounds, Cancel, Subprocess};
 use idunn_runtime::Name;
 use os_linux::child::ChildLimits;
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ pub struct Firewall(Mutex<BTreeMap<FirewallSet, (Instant, Elements)>>);
 /// Fails if it does not. The message shows the rules to add.
 pub fn check(binding: &Binding) -> Result<(), Error> {
     match binding.route.as_ref().and_then(|route| route.firewall_set.as_ref()) {
-        Some(set) if read(set)?.is_none() => Err(Error::Refused(missing(set))),
+        Some(set) if read_set(set)?.is_none() => Err(Error::Refused(missing_set_message(set))),
         _ => Ok(()),
     }
 }
@@ -45,23 +45,23 @@ impl Firewall {
     ///
     /// # Errors
     /// Fails if the set is missing or cannot be changed.
-    pub fn admit(&self, set: &FirewallSet, route: &Name, endpoint: Option<&Endpoint>) -> Result<Changed, Error> {
+    pub fn set_allowed(&self, set: &FirewallSet, route: &Name, endpoint: Option<&Endpoint>) -> Result<Changed, Error> {
         // Hold the lock during the change, so that no reader caches stale elements.
         let mut cache = self.cache();
         cache.remove(set);
-        let wanted: Vec<String> = endpoint.map(element).into_iter().collect();
-        let current = match read(set)? {
-            None if endpoint.is_some() => return Err(Error::Refused(missing(set))),
+        let desired: Vec<String> = endpoint.map(set_element).into_iter().collect();
+        let current = match read_set(set)? {
+            None if endpoint.is_some() => return Err(Error::Refused(missing_set_message(set))),
             current => elements_of(&current, route),
         };
-        if current == wanted {
+        if current == desired {
             return Ok(Changed::No);
         }
         let remove = current.iter().map(|old| format!("delete element {set} {{ {old} }}"));
-        let add = wanted.iter().map(|new| format!("add element {set} {{ {new} comment \"{route} {new}\" }}"));
+        let add = desired.iter().map(|new| format!("add element {set} {{ {new} comment \"{route} {new}\" }}"));
         // One invocation of `nft` is one atomic transaction.
         let script: Vec<String> = remove.chain(add).collect();
-        run(&[&script.join("; ")]).context(|| format!("change the set `{set}` of the firewall"))?;
+        run_nft(&[&script.join("; ")]).context(|| format!("change the set `{set}` of the firewall"))?;
         Ok(Changed::Yes)
     }
 
@@ -69,13 +69,13 @@ impl Firewall {
     ///
     /// # Errors
     /// Fails if the set cannot be read.
-    pub fn admits(&self, set: &FirewallSet, route: &Name, endpoint: &Endpoint) -> Result<bool, Error> {
+    pub fn is_allowed(&self, set: &FirewallSet, route: &Name, endpoint: &Endpoint) -> Result<bool, Error> {
         let mut cache = self.cache();
-        cache.retain(|_, (at, _)| at.elapsed() < CACHE_TTL);
+        cache.retain(|_, (read_at, _)| read_at.elapsed() < CACHE_TTL);
         if !cache.contains_key(set) {
-            cache.insert(set.clone(), (Instant::now(), read(set)?));
+            cache.insert(set.clone(), (Instant::now(), read_set(set)?));
         }
-        Ok(cache.get(set).is_some_and(|(_, elements)| elements_of(elements, route) == [element(endpoint)]))
+        Ok(cache.get(set).is_some_and(|(_, elements)| elements_of(elements, route) == [set_element(endpoint)]))
     }
 
     fn cache(&self) -> MutexGuard<'_, BTreeMap<FirewallSet, (Instant, Elements)>> {
@@ -88,23 +88,23 @@ fn elements_of(elements: &Elements, route: &Name) -> Vec<String> {
     elements.map(|(_, element)| element.clone()).collect()
 }
 
-fn read(set: &FirewallSet) -> Result<Elements, Error> {
-    let listed = match run(&["--json", "list", "set", set.as_str()]) {
+fn read_set(set: &FirewallSet) -> Result<Elements, Error> {
+    let listing = match run_nft(&["--json", "list", "set", set.as_str()]) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(Error::Refused(format!("{PROGRAM} is missing: `apt-get install nftables`")));
         }
         Err(error) if error.to_string().contains("No such file") => return Ok(None),
-        listed => listed.context(|| format!("read the set `{set}` of the firewall"))?,
+        listing => listing.context(|| format!("read the set `{set}` of the firewall"))?,
     };
-    let listed: serde_json::Value =
-        serde_json::from_str(&listed).context(|| format!("parse the output of `{PROGRAM}` for `{set}`"))?;
+    let listing: serde_json::Value =
+        serde_json::from_str(&listing).context(|| format!("parse the output of `{PROGRAM}` for `{set}`"))?;
     let sets =
-        listed["nftables"].as_array().into_iter().flatten().filter_map(|object| object["set"]["elem"].as_array());
+        listing["nftables"].as_array().into_iter().flatten().filter_map(|object| object["set"]["elem"].as_array());
     let comments = sets.flatten().filter_map(|element| element["elem"]["comment"].as_str()?.split_once(' '));
     Ok(Some(comments.map(|(route, element)| (route.to_owned(), element.to_owned())).collect()))
 }
 
-fn missing(set: &FirewallSet) -> String {
+fn missing_set_message(set: &FirewallSet) -> String {
     let name = set.as_str().rsplit(' ').next().unwrap_or_default();
     format!(
         "the firewall has no set `{set}`: in /etc/nftables.conf, its table needs the line `set {name} {{ type ipv4_addr . \
@@ -112,21 +112,21 @@ fn missing(set: &FirewallSet) -> String {
     )
 }
 
-fn element(endpoint: &Endpoint) -> String {
+fn set_element(endpoint: &Endpoint) -> String {
     let (_, stable) = endpoint.parts();
-    let protocol = if endpoint.takes_datagrams() { "udp" } else { "tcp" };
+    let protocol = if endpoint.is_udp() { "udp" } else { "tcp" };
     let address = if stable.ip().is_unspecified() { "0.0.0.0/0".to_owned() } else { stable.ip().to_string() };
     format!("{address} . {protocol} . {}", stable.port())
 }
 
-fn run(arguments: &[&str]) -> io::Result<String> {
+fn run_nft(arguments: &[&str]) -> io::Result<String> {
     let mut command = Command::new(PROGRAM);
     command.args(arguments).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").stdin(Stdio::null());
     let bounds = Bounds::new(NFT_TIMEOUT, Cancel::default());
-    let mut running = Running::start(&mut command, ChildLimits::default(), &bounds)?;
+    let mut nft = Subprocess::start(&mut command, ChildLimits::default(), &bounds)?;
     let mut output = String::new();
-    running.read_to_string(&mut output)?;
-    match running.finish()? {
+    nft.read_to_string(&mut output)?;
+    match nft.finish()? {
         (status, _) if status.success() => Ok(output),
         (_, stderr) => Err(io::Error::other(stderr)),
     }

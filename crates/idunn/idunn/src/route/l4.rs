@@ -12,7 +12,9 @@ mod process;
 mod tcp;
 mod udp;
 
-pub use process::{FRONT, hold};
+pub use crate::deprecated::l4::*;
+
+pub use process::{PROXY_SUBCOMMAND, run_proxy};
 
 use super::{Changed, Error, IoContext, Membership, Route};
 use crate::system::helper;
@@ -67,7 +69,7 @@ pub enum Kind {
 pub struct Options {
     /// A dedicated directory for the proxies' files.
     pub state: PathBuf,
-    /// Program that calls [`hold`] when its first argument is [`FRONT`].
+    /// Program that calls [`run_proxy`] when its first argument is [`PROXY_SUBCOMMAND`].
     pub program: PathBuf,
     /// The protocol to forward.
     pub kind: Kind,
@@ -80,9 +82,9 @@ pub struct Options {
 impl Options {
     /// Returns options with the default limits.
     #[must_use]
-    pub fn new(kind: Kind, state: impl Into<PathBuf>, program: impl Into<PathBuf>) -> Self {
+    pub fn new(kind: Kind, state_dir: impl Into<PathBuf>, program: impl Into<PathBuf>) -> Self {
         let timeout = Duration::from_secs(10);
-        Self { state: state.into(), program: program.into(), kind, limits: Limits::default(), timeout }
+        Self { state: state_dir.into(), program: program.into(), kind, limits: Limits::default(), timeout }
     }
 }
 
@@ -101,7 +103,7 @@ impl L4ProxyDriver {
         Ok(Self(options))
     }
 
-    /// Uses a short hash, because the length of a socket path is limited.
+    /// Returns the proxy's directory. Its name is a short hash, because the length of a socket path is limited.
     fn directory(&self, route: &Name) -> PathBuf {
         self.0.state.join(&Digest::of(route.as_str()).hex()[..16])
     }
@@ -127,7 +129,7 @@ impl L4ProxyDriver {
         send().context(|| format!("query the proxy of route {route}"))
     }
 
-    fn start(&self, membership: &Membership) -> Result<(), Error> {
+    fn start_proxy(&self, membership: &Membership) -> Result<(), Error> {
         let directory = self.directory(&membership.route);
         let prepare = || -> io::Result<()> {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
@@ -136,9 +138,9 @@ impl L4ProxyDriver {
         prepare().context(|| format!("use {}", directory.display()))?;
         let Options { kind, limits, .. } = self.0;
         let request = serde_json::to_vec(&StartRequest { membership: membership.clone(), kind, limits });
-        let message = request
-            .map_err(io::Error::from)
-            .and_then(|request| helper::run(&self.0.program, FRONT, directory.as_os_str(), &request, self.0.timeout));
+        let message = request.map_err(io::Error::from).and_then(|request| {
+            helper::run(&self.0.program, PROXY_SUBCOMMAND, directory.as_os_str(), &request, self.0.timeout)
+        });
         match message.context(|| format!("start the proxy of route {}", membership.route))? {
             message if message.is_empty() => Ok(()),
             message => Err(Error::Refused(format!("route {} is not served: {message}", membership.route))),
@@ -148,7 +150,7 @@ impl L4ProxyDriver {
 
 impl Route for L4ProxyDriver {
     fn preflight(&self, membership: &Membership) -> Result<(), Error> {
-        membership.check()?;
+        membership.validate()?;
         match self.observe(&membership.route)? {
             Some(current) if current.stable == membership.stable => Ok(()),
             _ => {
@@ -158,19 +160,19 @@ impl Route for L4ProxyDriver {
     }
 
     fn set(&self, membership: &Membership) -> Result<Changed, Error> {
-        membership.check()?;
+        membership.validate()?;
         match self.observe(&membership.route)? {
             Some(current) if current == *membership => return Ok(Changed::No),
             Some(current) if current.stable == membership.stable => {}
             Some(_) => {
                 self.withdraw(&membership.route)?;
-                self.start(membership)?;
+                self.start_proxy(membership)?;
             }
-            None => self.start(membership)?,
+            None => self.start_proxy(membership)?,
         }
         // Needed even after `start`, because a concurrent caller may have started the proxy first.
         match self.send(&membership.route, &ControlRequest::SetBackend(membership.clone()))? {
-            Some(ControlResponse { membership: Some(now) }) if now == *membership => Ok(Changed::Yes),
+            Some(ControlResponse { membership: Some(current) }) if current == *membership => Ok(Changed::Yes),
             _ => Err(Error::Unsettled(membership.route.clone(), "has lost its proxy".to_owned())),
         }
     }
@@ -188,10 +190,11 @@ impl Route for L4ProxyDriver {
     }
 
     fn observe(&self, route: &Name) -> Result<Option<Membership>, Error> {
-        Ok(self.send(route, &ControlRequest::Observe)?.and_then(|answer| answer.membership))
+        Ok(self.send(route, &ControlRequest::Observe)?.and_then(|response| response.membership))
     }
 
-    /// The proxy holds one backend connection for each connected client.
+    /// Whether all clients have left a former backend. The proxy holds one backend connection for each connected
+    /// client.
     fn is_left(&self, former: &Membership) -> bool {
         self.0.kind == Kind::Connections && !has_connections(former.backend).unwrap_or(true)
     }

@@ -53,14 +53,14 @@ pub struct Options {
 impl Options {
     /// Returns Debian's defaults, with the fragments in `/etc/nginx/idunn/stream` or `/etc/nginx/idunn/http`.
     #[must_use]
-    pub fn debian(kind: Kind, state: impl Into<PathBuf>) -> Self {
+    pub fn debian(kind: Kind, state_dir: impl Into<PathBuf>) -> Self {
         Self {
             kind,
             program: "/usr/sbin/nginx".into(),
             configuration: "/etc/nginx/nginx.conf".into(),
             pid_file: "/run/nginx.pid".into(),
             fragments: Path::new("/etc/nginx/idunn").join(kind.block()),
-            state: state.into(),
+            state: state_dir.into(),
             error_log: "/var/log/nginx/error.log".into(),
             timeout: Duration::from_secs(10),
         }
@@ -92,12 +92,14 @@ impl Nginx {
     /// Serializes changes and tests across processes, so that each reload applies one change. Other users cannot open
     /// the directory, so they cannot hold the lock.
     fn lock(&self) -> Result<File, Error> {
-        let state = &self.options.state;
+        let state_dir = &self.options.state;
         let bounds = Bounds::new(2 * self.options.timeout, Cancel::default());
-        File::open(state).and_then(|file| lock_file(file, &bounds)).context(|| format!("lock {}", state.display()))
+        File::open(state_dir)
+            .and_then(|file| lock_file(file, &bounds))
+            .context(|| format!("lock {}", state_dir.display()))
     }
 
-    fn path(&self, route: &Name) -> PathBuf {
+    fn fragment_path(&self, route: &Name) -> PathBuf {
         self.options.fragments.join(format!("{route}.conf"))
     }
 
@@ -105,8 +107,8 @@ impl Nginx {
         Fragment::new(self.options.kind, membership, host, &self.options.state, &self.options.error_log)
     }
 
-    fn written(&self, route: &Name) -> Result<Option<String>, Error> {
-        let path = self.path(route);
+    fn read_fragment(&self, route: &Name) -> Result<Option<String>, Error> {
+        let path = self.fragment_path(route);
         match fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             result => result.map(Some).context(|| format!("read {}", path.display())),
@@ -115,10 +117,10 @@ impl Nginx {
 
     /// Runs `nginx -t` with the route's fragment replaced or removed. A private mount namespace hides the change from
     /// the running nginx.
-    fn test(&self, route: &Name, fragment: Option<&Fragment>) -> Result<(), Error> {
+    fn test_configuration(&self, route: &Name, fragment: Option<&Fragment>) -> Result<(), Error> {
         let options = &self.options;
         let staged = options.state.join("staged");
-        let failed = || format!("test the nginx configuration in {}", staged.display());
+        let action = || format!("test the nginx configuration in {}", staged.display());
         let stage = || -> io::Result<()> {
             match fs::remove_dir_all(&staged) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -131,20 +133,20 @@ impl Nginx {
             let path = staged.join(format!("{route}.conf"));
             match fragment {
                 Some(fragment) => fs::write(path, &fragment.text),
-                None => remove(&path),
+                None => remove_if_exists(&path),
             }
         };
-        stage().context(failed)?;
+        stage().context(action)?;
         // `nginx -t` recreates the marker, which proves that it read the fragment. Skip this check if the marker is in
         // use.
         let marker =
             fragment.filter(|fragment| !self.workers.may_use(&fragment.membership)).map(|fragment| &fragment.marker);
-        marker.map_or(Ok(()), |marker| remove(marker)).context(failed)?;
-        let (output, child_stderr) = io::pipe().context(failed)?;
+        marker.map_or(Ok(()), |marker| remove_if_exists(marker)).context(action)?;
+        let (output, child_stderr) = io::pipe().context(action)?;
         let mut command = Command::new(&options.program);
         command.args(["-t", "-q", "-c"]).arg(&options.configuration).stdin(Stdio::null()).stdout(Stdio::null());
         command.stderr(child_stderr);
-        bind_mount_in_child(&mut command, &staged, &options.fragments).context(failed)?;
+        bind_mount_in_child(&mut command, &staged, &options.fragments).context(action)?;
         let program = options.program.display();
         let mut child = match command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -157,31 +159,31 @@ impl Nginx {
         if stderr.is_err() {
             let _ = child.kill();
         }
-        let status = child.wait().context(failed)?;
-        let stderr = stderr.context(failed)?;
-        let read = marker.is_none_or(|marker| marker.exists());
-        marker.map_or(Ok(()), |marker| remove(marker)).context(failed)?;
-        fs::remove_dir_all(&staged).context(failed)?;
+        let status = child.wait().context(action)?;
+        let stderr = stderr.context(action)?;
+        let fragment_was_read = marker.is_none_or(|marker| marker.exists());
+        marker.map_or(Ok(()), |marker| remove_if_exists(marker)).context(action)?;
+        fs::remove_dir_all(&staged).context(action)?;
         if !status.success() {
             let stderr = String::from_utf8_lossy(&stderr);
-            let module =
+            let module_hint =
                 if stderr.contains(NO_STREAM_MODULE) { "; run `apt-get install libnginx-mod-stream`" } else { "" };
             let stderr = stderr.trim();
             return Err(Error::Refused(format!(
-                "nginx refuses the configuration with route {route}: {stderr}{module}"
+                "nginx refuses the configuration with route {route}: {stderr}{module_hint}"
             )));
         }
-        if read { Ok(()) } else { Err(Error::Refused(self.missing_include())) }
+        if fragment_was_read { Ok(()) } else { Err(Error::Refused(self.missing_include_message())) }
     }
 
     /// Builds the message that explains which `include` line to add.
-    fn missing_include(&self) -> String {
+    fn missing_include_message(&self) -> String {
         let Options { kind, configuration, fragments, .. } = &self.options;
         let (block, include) = (kind.block(), format!("include {}/*.conf;", fragments.display()));
         let text = fs::read_to_string(configuration).unwrap_or_default();
-        let begins =
+        let opens_block =
             |line: &str| line.trim().strip_prefix(block).is_some_and(|rest| rest.trim_start().starts_with('{'));
-        let message = match text.lines().any(begins) {
+        let message = match text.lines().any(opens_block) {
             true => format!("add the line `{include}` to its block `{block}`"),
             false => format!("add the line `{block} {{ {include} }}` at its end"),
         };
@@ -189,18 +191,18 @@ impl Nginx {
     }
 
     /// Reloads nginx and waits until its workers have applied the change.
-    fn reload(&self, route: &Name, wanted: Option<&Membership>) -> Result<(), Error> {
+    fn reload(&self, route: &Name, desired: Option<&Membership>) -> Result<(), Error> {
         self.workers.reload()?;
         let deadline = Instant::now() + self.options.timeout;
-        let mut matches = 0;
+        let mut consecutive_matches = 0;
         // Require two observations, because an old worker changes its title shortly before it stops accepting
         // connections.
-        while matches < 2 {
+        while consecutive_matches < 2 {
             std::thread::sleep(POLL_INTERVAL);
             match self.observe(route) {
-                Ok(now) if now.as_ref() == wanted => matches += 1,
+                Ok(current) if current.as_ref() == desired => consecutive_matches += 1,
                 Err(error @ Error::System { .. }) => return Err(error),
-                _ => matches = 0,
+                _ => consecutive_matches = 0,
             }
             if Instant::now() > deadline {
                 let log = self.options.error_log.display();
@@ -217,7 +219,7 @@ impl Nginx {
             for entry in fs::read_dir(&self.options.state)? {
                 let path = entry?.path();
                 if fragment::is_marker(&path, route) && Some(path.as_path()) != keep {
-                    remove(&path)?;
+                    remove_if_exists(&path)?;
                 }
             }
             Ok(())
@@ -232,7 +234,7 @@ impl Route for Nginx {
     }
 
     fn preflight_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<(), Error> {
-        membership.check()?;
+        membership.validate()?;
         let _lock = self.lock()?;
         let Membership { route, stable, .. } = membership;
         if self.observe(route)?.is_none_or(|current| current.stable != *stable) {
@@ -246,9 +248,9 @@ impl Route for Nginx {
                 return Err(Error::Refused(format!("`route.public_url` cannot be served at {address}: {error}")));
             }
         }
-        self.test(route, Some(&self.fragment(membership, host)))?;
+        self.test_configuration(route, Some(&self.fragment(membership, host)))?;
         // Fail now if nginx is down, before the old instance is fenced.
-        self.workers.running().map(drop)
+        self.workers.require_master().map(drop)
     }
 
     fn set(&self, membership: &Membership) -> Result<Changed, Error> {
@@ -256,16 +258,16 @@ impl Route for Nginx {
     }
 
     fn set_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<Changed, Error> {
-        membership.check()?;
+        membership.validate()?;
         let _lock = self.lock()?;
         let (route, fragment) = (&membership.route, self.fragment(membership, host));
-        let same = self.written(route)?.as_ref() == Some(&fragment.text);
-        if same && self.observe(route)?.as_ref() == Some(membership) {
+        let is_unchanged = self.read_fragment(route)?.as_ref() == Some(&fragment.text);
+        if is_unchanged && self.observe(route)?.as_ref() == Some(membership) {
             return Ok(Changed::No);
         }
-        self.workers.running()?;
-        self.test(route, Some(&fragment))?;
-        let path = self.path(route);
+        self.workers.require_master()?;
+        self.test_configuration(route, Some(&fragment))?;
+        let path = self.fragment_path(route);
         let write = || -> io::Result<()> {
             replace_file(&fragment.marker, 0o644, fragment.marker_text.as_bytes())?;
             // The temporary file's name does not match nginx's `include` pattern.
@@ -279,18 +281,18 @@ impl Route for Nginx {
 
     fn withdraw(&self, route: &Name) -> Result<Changed, Error> {
         let _lock = self.lock()?;
-        let written = self.written(route)?.is_some();
-        let served = !matches!(self.observe(route), Ok(None));
-        if served {
-            self.test(route, None)?;
+        let has_fragment = self.read_fragment(route)?.is_some();
+        let is_served = !matches!(self.observe(route), Ok(None));
+        if is_served {
+            self.test_configuration(route, None)?;
         }
-        let path = self.path(route);
-        remove(&path).context(|| format!("remove {}", path.display()))?;
-        if served {
+        let path = self.fragment_path(route);
+        remove_if_exists(&path).context(|| format!("remove {}", path.display()))?;
+        if is_served {
             self.reload(route, None)?;
         }
         self.remove_markers(route, None)?;
-        Ok(if written || served { Changed::Yes } else { Changed::No })
+        Ok(if has_fragment || is_served { Changed::Yes } else { Changed::No })
     }
 
     fn observe(&self, route: &Name) -> Result<Option<Membership>, Error> {
@@ -314,7 +316,7 @@ impl Route for Nginx {
     }
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

@@ -8,7 +8,7 @@ use crate::config::binding::Repository;
 use crate::config::bindings::check_trusted;
 use crate::config::document::MAX_BYTES;
 use crate::config::document::text::{Branch, Origin, RelativePath, Revision, TagPattern};
-use crate::system::command::{Bounds, Running, lock, run_as};
+use crate::system::command::{Bounds, Subprocess, lock, run_as};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use os_linux::child::ChildLimits;
@@ -19,8 +19,10 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-const HEAD: &str = "refs/idunn/head";
-const TAGS: &str = "refs/idunn/tags/";
+const HEAD_REF: &str = "refs/idunn/head";
+const TAG_REF_PREFIX: &str = "refs/idunn/tags/";
+/// The mode of a tree entry that is a submodule (a gitlink).
+pub(super) const SUBMODULE_MODE: &str = "160000";
 /// The limit on buffered output. Trees are streamed.
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 /// Git's global configuration. `-c` options would not reach the `upload-pack` process of a local repository.
@@ -49,13 +51,13 @@ const CONFIG: &str = "\
 pub(super) fn prepare(root: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o711).create(root)?;
     // The daemon and its clients may do this at the same time.
-    let (config, staged) = (config(root), root.join(format!("gitconfig.{}", std::process::id())));
+    let (config, staged) = (config_path(root), root.join(format!("gitconfig.{}", std::process::id())));
     fs::write(&staged, CONFIG)?;
     fs::set_permissions(&staged, fs::Permissions::from_mode(0o644))?;
     fs::rename(staged, config)
 }
 
-fn config(root: &Path) -> PathBuf {
+fn config_path(root: &Path) -> PathBuf {
     root.join("gitconfig")
 }
 
@@ -78,15 +80,16 @@ impl<'a> Git<'a> {
         origin: &'a Origin,
         bounds: Bounds,
     ) -> Result<Self, SourceError> {
-        let failed = || SourceError::io(format!("cannot open {}", mirror.display()));
-        let lock = lock(&mirror.with_extension("lock"), &bounds).map_err(failed())?;
+        let open_error = || SourceError::io(format!("cannot open {}", mirror.display()));
+        let lock = lock(&mirror.with_extension("lock"), &bounds).map_err(open_error())?;
         let ssh = origin.is_ssh().then(|| Ssh::prepare(&mirror, repository)).transpose()?;
-        let git = Self { mirror: mirror.clone(), ssh, config: config(root), repository, origin, bounds, _lock: lock };
-        make_mirror(&mirror, repository.user.ids()).map_err(failed())?;
+        let git =
+            Self { mirror: mirror.clone(), ssh, config: config_path(root), repository, origin, bounds, _lock: lock };
+        create_mirror_directory(&mirror, repository.user.ids()).map_err(open_error())?;
         // Any lock files are stale: this process holds the mirror's lock, and Git exits with its parent.
         let mut find = Command::new("find");
         find.args([&*mirror.to_string_lossy(), "-name", "*.lock", "-delete"]);
-        git.finish(&mut find, "clean")?;
+        git.run_command(&mut find, "clean")?;
         // `git init` is idempotent, and completes an interrupted initialization.
         let format = if repository.minimum_revision.as_str().len() == 64 { "sha256" } else { "sha1" };
         git.run(["init", "--quiet", "--bare", "--template=", "--object-format", format])?;
@@ -95,8 +98,8 @@ impl<'a> Git<'a> {
 
     /// Fetches a branch and, optionally, the release tags.
     pub(super) fn fetch_admitted(&self, branch: &Branch, tags: Option<&TagPattern>) -> Result<(), SourceError> {
-        let mut refspecs = vec![format!("+{branch}:{HEAD}")];
-        refspecs.extend(tags.map(|tags| format!("+refs/tags/{tags}:{TAGS}{tags}")));
+        let mut refspecs = vec![format!("+{branch}:{HEAD_REF}")];
+        refspecs.extend(tags.map(|tags| format!("+refs/tags/{tags}:{TAG_REF_PREFIX}{tags}")));
         self.fetch(&refspecs)
     }
 
@@ -118,13 +121,13 @@ impl<'a> Git<'a> {
     }
 
     /// Reads a Git LFS object as Git's user. A local origin is read directly, because `git lfs` would need to write there.
-    pub(super) fn lfs_object(&self, oid: &str) -> Result<Running, SourceError> {
+    pub(super) fn lfs_object(&self, oid: &str) -> Result<Subprocess, SourceError> {
         let mut path = if self.origin.is_local() { self.origin.as_str().into() } else { self.mirror.clone() };
         if path.join(".git").is_dir() {
             path.push(".git");
         }
         path.extend(["lfs/objects", &oid[..2], &oid[2..4], oid]);
-        self.start(Command::new("cat").arg(path), "lfs")
+        self.spawn_without_stdin(Command::new("cat").arg(path), "lfs")
     }
 
     fn fetch(&self, refspecs: &[String]) -> Result<(), SourceError> {
@@ -133,71 +136,71 @@ impl<'a> Git<'a> {
     }
 
     pub(super) fn head(&self) -> Result<Revision, SourceError> {
-        self.revision(&format!("{HEAD}^{{commit}}"))
+        self.rev_parse(&format!("{HEAD_REF}^{{commit}}"))
     }
 
     pub(super) fn tree(&self, commit: &Revision) -> Result<Revision, SourceError> {
-        self.revision(&format!("{commit}^{{tree}}"))
+        self.rev_parse(&format!("{commit}^{{tree}}"))
     }
 
-    fn revision(&self, name: &str) -> Result<Revision, SourceError> {
+    fn rev_parse(&self, name: &str) -> Result<Revision, SourceError> {
         let text = self.run(["rev-parse", "--verify", "--end-of-options", name])?;
         text.trim().parse().map_err(|_| SourceError::Refused(format!("git names no object for {name}")))
     }
 
-    pub(super) fn has(&self, commit: &Revision) -> Result<bool, SourceError> {
+    pub(super) fn has_commit(&self, commit: &Revision) -> Result<bool, SourceError> {
         self.succeeds(["cat-file", "-e", &format!("{commit}^{{commit}}")])
     }
 
-    /// Whether `old` is `new` or one of its ancestors. False if either is missing.
-    pub(super) fn is_ancestor(&self, old: &Revision, new: &Revision) -> Result<bool, SourceError> {
-        Ok(self.has(old)?
-            && self.has(new)?
-            && self.succeeds(["merge-base", "--is-ancestor", old.as_str(), new.as_str()])?)
+    /// Whether `ancestor` is `descendant` or one of its ancestors. False if either is missing.
+    pub(super) fn is_ancestor(&self, ancestor: &Revision, descendant: &Revision) -> Result<bool, SourceError> {
+        Ok(self.has_commit(ancestor)?
+            && self.has_commit(descendant)?
+            && self.succeeds(["merge-base", "--is-ancestor", ancestor.as_str(), descendant.as_str()])?)
     }
 
-    pub(super) fn blob_at(&self, commit: &Revision, path: &RelativePath) -> Result<Revision, SourceError> {
-        let listed = self.run(["ls-tree", "--full-tree", commit.as_str(), "--", path.as_str()])?;
-        let mut fields = listed.split_ascii_whitespace();
-        let found = matches!(fields.next(), Some("100644" | "100755")).then(|| fields.nth(1)).flatten();
+    pub(super) fn blob_id_at(&self, commit: &Revision, path: &RelativePath) -> Result<Revision, SourceError> {
+        let listing = self.run(["ls-tree", "--full-tree", commit.as_str(), "--", path.as_str()])?;
+        let mut fields = listing.split_ascii_whitespace();
+        let blob_id = matches!(fields.next(), Some("100644" | "100755")).then(|| fields.nth(1)).flatten();
         let missing = || SourceError::Refused(format!("commit {commit} has no recipe at {path}"));
-        found.and_then(|id| id.parse().ok()).ok_or_else(missing)
+        blob_id.and_then(|id| id.parse().ok()).ok_or_else(missing)
     }
 
     /// Reads a blob, up to one byte more than the size limit of a recipe.
-    pub(super) fn blob(&self, id: &Revision) -> Result<Vec<u8>, SourceError> {
-        let mut command = self.git(["cat-file", "blob", id.as_str()]);
-        let running = self.start(&mut command, "cat-file")?;
+    pub(super) fn read_blob(&self, id: &Revision) -> Result<Vec<u8>, SourceError> {
+        let mut command = self.git_command(["cat-file", "blob", id.as_str()]);
+        let child = self.spawn_without_stdin(&mut command, "cat-file")?;
         let mut bytes = Vec::new();
-        let read = running.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes);
+        let read = child.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes);
         read.map_err(SourceError::io("cannot read the recipe"))?;
         Ok(bytes)
     }
 
     /// The submodules of a commit, in the order of their paths.
     pub(super) fn gitlinks(&self, commit: &Revision) -> Result<Vec<(RelativePath, Revision)>, SourceError> {
-        let mut found = Vec::new();
-        self.entries(commit, |entry| {
-            if entry.mode == "160000" {
-                found.push((entry.path, entry.id));
+        let mut gitlinks = Vec::new();
+        self.for_each_entry(commit, |entry| {
+            if entry.mode == SUBMODULE_MODE {
+                gitlinks.push((entry.path, entry.id));
             }
             Ok(())
         })?;
-        found.sort();
-        Ok(found)
+        gitlinks.sort();
+        Ok(gitlinks)
     }
 
     /// Visits every file, symlink and submodule of a commit.
-    pub(super) fn entries(
+    pub(super) fn for_each_entry(
         &self,
         commit: &Revision,
         mut visit: impl FnMut(Entry) -> Result<(), SourceError>,
     ) -> Result<(), SourceError> {
-        let mut command = self.git(["ls-tree", "-r", "-z", "--full-tree", commit.as_str()]);
-        let mut running = BufReader::new(self.start(&mut command, "ls-tree")?);
+        let mut command = self.git_command(["ls-tree", "-r", "-z", "--full-tree", commit.as_str()]);
+        let mut child = BufReader::new(self.spawn_without_stdin(&mut command, "ls-tree")?);
         loop {
             let mut line = Vec::new();
-            let read = running.by_ref().take(MAX_OUTPUT_BYTES).read_until(0, &mut line);
+            let read = child.by_ref().take(MAX_OUTPUT_BYTES).read_until(0, &mut line);
             if read.map_err(SourceError::io("cannot list the source"))? == 0 {
                 break;
             }
@@ -208,52 +211,53 @@ impl<'a> Git<'a> {
             };
             visit(Entry::parse(&line).ok_or_else(unsafe_name)?)?;
         }
-        self.succeeded(running.into_inner(), "ls-tree")
+        self.check_exit(child.into_inner(), "ls-tree")
     }
 
     /// The release with the highest version, whose tag must be signed by one of the signers.
     pub(super) fn signed_release(&self, signers: &Path) -> Result<(Revision, String), SourceError> {
-        let newest = self.run(["for-each-ref", "--sort=-version:refname", "--count=1", "--format=%(refname)", TAGS])?;
+        let newest =
+            self.run(["for-each-ref", "--sort=-version:refname", "--count=1", "--format=%(refname)", TAG_REF_PREFIX])?;
         let name = newest.trim();
-        let tag = name.strip_prefix(TAGS).filter(|tag| !tag.is_empty());
+        let tag = name.strip_prefix(TAG_REF_PREFIX).filter(|tag| !tag.is_empty());
         let tag = tag.ok_or_else(|| SourceError::Refused(format!("{} has no release tags", self.origin)))?;
-        let refused = |reason: &str| SourceError::Refused(format!("release {tag} of {} {reason}", self.origin));
+        let rejection = |reason: &str| SourceError::Refused(format!("release {tag} of {} {reason}", self.origin));
         let text =
-            self.run(["cat-file", "tag", name]).map_err(|_| refused("is not signed by the release authority"))?;
+            self.run(["cat-file", "tag", name]).map_err(|_| rejection("is not signed by the release authority"))?;
         check_trusted(signers).map_err(SourceError::Refused)?;
         let keys =
             fs::read_to_string(signers).map_err(SourceError::io(format!("cannot read {}", signers.display())))?;
         let keys = Signers::parse(&keys)
             .map_err(|invalid| SourceError::Refused(format!("{}: {invalid}", signers.display())))?;
-        if !keys.signed(&text) {
-            return Err(refused("is not signed by the release authority"));
+        if !keys.has_signed(&text) {
+            return Err(rejection("is not signed by the release authority"));
         }
         // Reject a signed tag object that was pushed under another name.
         let header = text.split("\n\n").next().unwrap_or_default();
         if !header.lines().any(|line| line.strip_prefix("tag ") == Some(tag)) {
-            return Err(refused("was signed under another name"));
+            return Err(rejection("was signed under another name"));
         }
-        Ok((self.revision(&format!("{name}^{{commit}}"))?, tag.to_owned()))
+        Ok((self.rev_parse(&format!("{name}^{{commit}}"))?, tag.to_owned()))
     }
 
-    fn git<'b>(&self, arguments: impl IntoIterator<Item = &'b str>) -> Command {
+    fn git_command<'b>(&self, arguments: impl IntoIterator<Item = &'b str>) -> Command {
         let mut command = Command::new("git");
         command.args(arguments);
         command
     }
 
     /// Streams the objects whose IDs are listed in `ids`, one per line.
-    pub(super) fn batch(&self, ids: File) -> Result<Running, SourceError> {
-        let mut command = self.git(["cat-file", "--batch"]);
+    pub(super) fn stream_objects(&self, ids: File) -> Result<Subprocess, SourceError> {
+        let mut command = self.git_command(["cat-file", "--batch"]);
         command.stdin(ids);
-        self.start_with(&mut command, "cat-file")
+        self.spawn(&mut command, "cat-file")
     }
 
-    fn start(&self, command: &mut Command, verb: &str) -> Result<Running, SourceError> {
-        self.start_with(command.stdin(Stdio::null()), verb)
+    fn spawn_without_stdin(&self, command: &mut Command, subcommand: &str) -> Result<Subprocess, SourceError> {
+        self.spawn(command.stdin(Stdio::null()), subcommand)
     }
 
-    fn start_with(&self, command: &mut Command, verb: &str) -> Result<Running, SourceError> {
+    fn spawn(&self, command: &mut Command, subcommand: &str) -> Result<Subprocess, SourceError> {
         let protocol = if self.origin.is_local() {
             "file"
         } else if self.origin.is_ssh() {
@@ -283,7 +287,8 @@ impl<'a> Git<'a> {
         run_as(command, self.repository.user.ids());
         let file_bytes = Some(u64::from(self.repository.maximum_mebibytes) << 20);
         let limits = ChildLimits { file_bytes, ..ChildLimits::default() };
-        Running::start(command, limits, &self.bounds).map_err(SourceError::io(format!("cannot run git {verb}")))
+        Subprocess::start(command, limits, &self.bounds)
+            .map_err(SourceError::io(format!("cannot run git {subcommand}")))
     }
 
     /// Passes the credentials in the environment, which only this user and root can read. They apply only to the
@@ -300,27 +305,27 @@ impl<'a> Git<'a> {
     }
 
     fn run<'b>(&self, arguments: impl IntoIterator<Item = &'b str>) -> Result<String, SourceError> {
-        let mut command = self.git(arguments);
-        let verb = command.get_args().next().map(OsStr::to_string_lossy).unwrap_or_default().into_owned();
-        self.finish(&mut command, &verb)
+        let mut command = self.git_command(arguments);
+        let subcommand = command.get_args().next().map(OsStr::to_string_lossy).unwrap_or_default().into_owned();
+        self.run_command(&mut command, &subcommand)
     }
 
-    fn finish(&self, command: &mut Command, verb: &str) -> Result<String, SourceError> {
-        let mut running = self.start(command, verb)?;
+    fn run_command(&self, command: &mut Command, subcommand: &str) -> Result<String, SourceError> {
+        let mut child = self.spawn_without_stdin(command, subcommand)?;
         let mut text = Vec::new();
-        let read = running.by_ref().take(MAX_OUTPUT_BYTES).read_to_end(&mut text);
-        read.map_err(SourceError::io(format!("git {verb} did not finish for {}", self.origin)))?;
-        self.succeeded(running, verb)?;
+        let read = child.by_ref().take(MAX_OUTPUT_BYTES).read_to_end(&mut text);
+        read.map_err(SourceError::io(format!("git {subcommand} did not finish for {}", self.origin)))?;
+        self.check_exit(child, subcommand)?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    pub(super) fn succeeded(&self, running: Running, verb: &str) -> Result<(), SourceError> {
-        let (status, complaint) = running.finish().map_err(SourceError::io(format!("git {verb} did not finish")))?;
+    pub(super) fn check_exit(&self, child: Subprocess, subcommand: &str) -> Result<(), SourceError> {
+        let (status, stderr) = child.finish().map_err(SourceError::io(format!("git {subcommand} did not finish")))?;
         if status.success() {
             return Ok(());
         }
-        let complaint = if complaint.is_empty() { status.to_string() } else { complaint };
-        Err(SourceError::Git { verb: verb.to_owned(), origin: self.origin.to_string(), complaint })
+        let stderr = if stderr.is_empty() { status.to_string() } else { stderr };
+        Err(SourceError::Git { verb: subcommand.to_owned(), origin: self.origin.to_string(), complaint: stderr })
     }
 
     /// Runs a command whose exit status is its result.
@@ -346,12 +351,12 @@ impl Entry {
         let mut fields = fields.split(' ');
         let (mode, id) = (fields.next()?.to_owned(), fields.nth(1)?.parse().ok()?);
         let path: RelativePath = path.parse().ok()?;
-        let safe = path.as_str() != "." && !path.as_str().split('/').any(|part| part.eq_ignore_ascii_case(".git"));
-        safe.then_some(Self { mode, id, path })
+        let is_safe = path.as_str() != "." && !path.as_str().split('/').any(|part| part.eq_ignore_ascii_case(".git"));
+        is_safe.then_some(Self { mode, id, path })
     }
 }
 
-fn make_mirror(mirror: &Path, owner: (u32, u32)) -> io::Result<()> {
+fn create_mirror_directory(mirror: &Path, owner: (u32, u32)) -> io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(mirror) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}

@@ -8,7 +8,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 const HEADER: &str = "version https://git-lfs.github.com/spec/v1\n";
-const POINTER_BYTES: std::ops::Range<u64> = 100..1024;
+/// Only files with a size in this range, in bytes, can be pointers.
+const POINTER_SIZE_RANGE: std::ops::Range<u64> = 100..1024;
 
 /// A file that stands for a Git LFS object.
 pub(crate) struct Pointer {
@@ -27,30 +28,35 @@ impl Pointer {
 
 /// Lists the pointer files below `tree`, with paths relative to it. Follows no symbolic link.
 pub(crate) fn pointers(tree: &Path) -> io::Result<Vec<Pointer>> {
-    let (mut found, mut directories) = (Vec::new(), vec![PathBuf::new()]);
+    let (mut pointers, mut directories) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(tree.join(&directory))? {
             let entry = entry?;
             let (path, metadata) = (directory.join(entry.file_name()), entry.metadata()?);
             if metadata.is_dir() {
                 directories.push(path);
-            } else if metadata.is_file() && POINTER_BYTES.contains(&metadata.len()) {
-                found.extend(Pointer::parse(path, &fs::read(entry.path())?));
+            } else if metadata.is_file() && POINTER_SIZE_RANGE.contains(&metadata.len()) {
+                pointers.extend(Pointer::parse(path, &fs::read(entry.path())?));
             }
         }
     }
-    Ok(found)
+    Ok(pointers)
 }
 
-/// Replaces the pointers in the unpacked `tree` of a commit, and subtracts their sizes from `budget`.
-pub(super) fn resolve(git: &Git<'_>, commit: &Revision, tree: &Path, budget: &mut u64) -> Result<(), SourceError> {
+/// Replaces the pointers in the unpacked `tree` of a commit, and subtracts their sizes from `remaining_bytes`.
+pub(super) fn resolve(
+    git: &Git<'_>,
+    commit: &Revision,
+    tree: &Path,
+    remaining_bytes: &mut u64,
+) -> Result<(), SourceError> {
     let pointers = pointers(tree).map_err(SourceError::io("cannot list the Git LFS files"))?;
     if pointers.is_empty() {
         return Ok(());
     }
-    *budget = pointers
+    *remaining_bytes = pointers
         .iter()
-        .try_fold(*budget, |budget, pointer| budget.checked_sub(pointer.size))
+        .try_fold(*remaining_bytes, |remaining_bytes, pointer| remaining_bytes.checked_sub(pointer.size))
         .ok_or_else(|| SourceError::Refused("the Git LFS files exceed `repository.maximum_mebibytes`".to_owned()))?;
     git.fetch_lfs(commit)?;
     for Pointer { path, oid, size } in pointers {

@@ -5,8 +5,8 @@ use base64::prelude::BASE64_STANDARD;
 use ring::digest::{SHA256, SHA512, digest};
 use ring::signature::{ED25519, UnparsedPublicKey};
 
-const BEGIN: &str = "-----BEGIN SSH SIGNATURE-----\n";
-const END: &str = "\n-----END SSH SIGNATURE-----";
+const ARMOR_BEGIN: &str = "-----BEGIN SSH SIGNATURE-----\n";
+const ARMOR_END: &str = "\n-----END SSH SIGNATURE-----";
 const MAGIC: &[u8] = b"SSHSIG";
 const KEY_TYPE: &str = "ssh-ed25519";
 
@@ -26,31 +26,32 @@ impl Signers {
     }
 
     /// Whether a trusted key signed this tag object.
-    pub(super) fn signed(&self, tag: &str) -> bool {
+    pub(super) fn has_signed(&self, tag: &str) -> bool {
         self.verify(tag).is_some()
     }
 
     fn verify(&self, tag: &str) -> Option<()> {
-        let (message, rest) = tag.rsplit_once(BEGIN)?;
-        let (armoured, _) = rest.split_once(END)?;
+        let (message, rest) = tag.rsplit_once(ARMOR_BEGIN)?;
+        let (armoured, _) = rest.split_once(ARMOR_END)?;
         let bytes = BASE64_STANDARD.decode(armoured.replace('\n', "")).ok()?;
+        // The magic string is followed by the format version, 1.
         let mut fields = Fields(bytes.strip_prefix(MAGIC)?.strip_prefix(&1_u32.to_be_bytes())?);
         let (key, namespace, reserved) = (fields.next()?, fields.next()?, fields.next()?);
-        let (hash, signature) = (fields.next()?, fields.next()?);
-        if namespace != b"git" || !self.0.iter().any(|known| known == key) {
+        let (hash_name, signature) = (fields.next()?, fields.next()?);
+        if namespace != b"git" || !self.0.iter().any(|trusted| trusted == key) {
             return None;
         }
-        let algorithm = match hash {
+        let algorithm = match hash_name {
             b"sha256" => &SHA256,
             b"sha512" => &SHA512,
             _ => return None,
         };
-        let mut signed = MAGIC.to_vec();
-        for field in [namespace, reserved, hash, digest(algorithm, message.as_bytes()).as_ref()] {
-            signed.extend(u32::try_from(field.len()).ok()?.to_be_bytes());
-            signed.extend(field);
+        let mut signed_data = MAGIC.to_vec();
+        for field in [namespace, reserved, hash_name, digest(algorithm, message.as_bytes()).as_ref()] {
+            signed_data.extend(u32::try_from(field.len()).ok()?.to_be_bytes());
+            signed_data.extend(field);
         }
-        UnparsedPublicKey::new(&ED25519, ed25519_payload(key)?).verify(&signed, ed25519_payload(signature)?).ok()
+        UnparsedPublicKey::new(&ED25519, ed25519_payload(key)?).verify(&signed_data, ed25519_payload(signature)?).ok()
     }
 }
 

@@ -10,8 +10,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Git passes this to a shell, so the paths are in variables.
-const COMMAND: &str = "ssh -F /dev/null -o BatchMode=yes -o IdentitiesOnly=yes -o StrictHostKeyChecking=yes \
+/// Git runs this command through a shell, so the paths are passed in variables and need no escaping.
+const SSH_COMMAND: &str = "ssh -F /dev/null -o BatchMode=yes -o IdentitiesOnly=yes -o StrictHostKeyChecking=yes \
                        -o UpdateHostKeys=no -o \"UserKnownHostsFile=$IDUNN_KNOWN_HOSTS\" -i \"$IDUNN_SSH_KEY\"";
 
 /// Copies of the key and the host keys that Git's user can read. Dropping this removes them.
@@ -32,10 +32,10 @@ impl Ssh {
         for (source, copy) in
             [(&repository.ssh_key_file, &ssh.key), (&repository.ssh_known_hosts_file, &ssh.known_hosts)]
         {
-            let read = source
+            let contents = source
                 .as_ref()
                 .map(|path| fs::read(path.as_path()).map_err(SourceError::io(format!("cannot read {path}"))));
-            replace_file(copy, 0o600, &read.transpose()?.unwrap_or_default())
+            replace_file(copy, 0o600, &contents.transpose()?.unwrap_or_default())
                 .and_then(|()| set_owner(copy, (uid, gid)))
                 .map_err(SourceError::io(format!("cannot write {}", copy.display())))?;
         }
@@ -43,7 +43,9 @@ impl Ssh {
     }
 
     pub(super) fn configure(&self, git: &mut Command) {
-        git.env("GIT_SSH_COMMAND", COMMAND).env("IDUNN_SSH_KEY", &self.key).env("IDUNN_KNOWN_HOSTS", &self.known_hosts);
+        git.env("GIT_SSH_COMMAND", SSH_COMMAND)
+            .env("IDUNN_SSH_KEY", &self.key)
+            .env("IDUNN_KNOWN_HOSTS", &self.known_hosts);
     }
 }
 

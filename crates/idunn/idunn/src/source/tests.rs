@@ -1,6 +1,6 @@
 //! Tests of selecting and unpacking commits, with real repositories.
 
-use super::{Facts, SourceError, Sources};
+use super::{SourceCommit, SourceError, Sources};
 use crate::config::binding::Repository;
 use crate::release;
 use crate::system::command::{Bounds, Cancel};
@@ -57,14 +57,14 @@ impl Fixture {
         toml::from_str(&text).unwrap()
     }
 
-    fn select(&self, repository: &Repository) -> Result<(Facts, Vec<u8>), SourceError> {
+    fn select(&self, repository: &Repository) -> Result<(SourceCommit, Vec<u8>), SourceError> {
         self.sources.select(&target(), repository, &bounds())
     }
 
-    fn unpack(&self, repository: &Repository, facts: &Facts) -> Result<PathBuf, SourceError> {
-        let into = self.path("tree");
-        release::remove(&into).unwrap();
-        self.sources.materialize(&target(), repository, facts, &into, &bounds()).map(|()| into)
+    fn unpack(&self, repository: &Repository, commit: &SourceCommit) -> Result<PathBuf, SourceError> {
+        let destination = self.path("tree");
+        release::remove(&destination).unwrap();
+        self.sources.materialize(&target(), repository, commit, &destination, &bounds()).map(|()| destination)
     }
 }
 
@@ -87,12 +87,12 @@ fn selects_the_branch_head_if_it_descends_from_the_minimum() {
     let repository = fixture.repository(&first, "");
     assert_eq!(fixture.select(&repository).unwrap().0.revision.as_str(), first);
     let second = fixture.commit("recipe.toml", "second");
-    let (facts, recipe) = fixture.select(&repository).unwrap();
-    assert_eq!((facts.revision.as_str(), recipe.as_slice()), (second.as_str(), &b"second"[..]));
+    let (commit, recipe) = fixture.select(&repository).unwrap();
+    assert_eq!((commit.revision.as_str(), recipe.as_slice()), (second.as_str(), &b"second"[..]));
     // A branch that was reset to before the minimum revision is rejected.
-    let later = fixture.repository(&second, "");
+    let with_later_minimum = fixture.repository(&second, "");
     fixture.git("origin", &["reset", "--quiet", "--hard", &first]);
-    let error = fixture.select(&later).unwrap_err().to_string();
+    let error = fixture.select(&with_later_minimum).unwrap_err().to_string();
     assert!(error.contains("does not descend from the minimum revision"), "{error}");
 }
 
@@ -100,14 +100,14 @@ fn selects_the_branch_head_if_it_descends_from_the_minimum() {
 fn a_pinned_commit_must_be_on_the_admitted_branch() {
     let fixture = Fixture::new();
     let first = fixture.git("origin", &["rev-parse", "HEAD"]);
-    let pin = |revision: &str| {
+    let pinned_to = |revision: &str| {
         fixture.repository(&first, &format!("selection = \"pinned-object\"\npinned_revision = {revision:?}"))
     };
     fixture.commit("recipe.toml", "second");
-    assert_eq!(fixture.select(&pin(&first)).unwrap().0.revision.as_str(), first);
+    assert_eq!(fixture.select(&pinned_to(&first)).unwrap().0.revision.as_str(), first);
     fixture.git("origin", &["checkout", "--quiet", "-b", "other"]);
     let off_branch = fixture.commit("recipe.toml", "aside");
-    let error = fixture.select(&pin(&off_branch)).unwrap_err().to_string();
+    let error = fixture.select(&pinned_to(&off_branch)).unwrap_err().to_string();
     assert!(error.contains("is not on refs/heads/main"), "{error}");
 }
 
@@ -124,40 +124,40 @@ fn signed_release_requires_a_trusted_signature() {
     fs::write(&signers, format!("releases@example.org {}", read(&fixture.path("key.pub")))).unwrap();
     let extra = format!("selection = \"signed-release\"\nrelease_authority_store = {signers:?}");
     let repository = fixture.repository(&first, &extra);
-    let refused = |expected: &str| {
+    let assert_rejected = |expected: &str| {
         let error = fixture.select(&repository).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     };
-    let tag = |name: &str, key: &str| {
+    let sign_tag = |name: &str, key: &str| {
         let key = format!("user.signingKey={}", fixture.path(key).display());
         fixture.git("origin", &["-c", "gpg.format=ssh", "-c", &key, "tag", "--sign", "--message", name, name]);
     };
-    refused("has no release tags");
-    tag("v1.9", "key");
+    assert_rejected("has no release tags");
+    sign_tag("v1.9", "key");
     fixture.commit("recipe.toml", "second");
     assert_eq!(fixture.select(&repository).unwrap().0.release.as_deref(), Some("v1.9"));
-    tag("v1.10-rc1", "key");
+    sign_tag("v1.10-rc1", "key");
     assert_eq!(fixture.select(&repository).unwrap().0.release.as_deref(), Some("v1.10-rc1"));
-    tag("v1.10", "key");
-    let (facts, recipe) = fixture.select(&repository).unwrap();
-    assert_eq!((facts.release.as_deref(), recipe.as_slice()), (Some("v1.10"), &b"second"[..]));
+    sign_tag("v1.10", "key");
+    let (commit, recipe) = fixture.select(&repository).unwrap();
+    assert_eq!((commit.release.as_deref(), recipe.as_slice()), (Some("v1.10"), &b"second"[..]));
     // An old signature under a new name.
     fixture.git("origin", &["update-ref", "refs/tags/v2.0", "refs/tags/v1.9"]);
-    refused("v2.0 of");
+    assert_rejected("v2.0 of");
     fixture.git("origin", &["tag", "--delete", "v2.0"]);
-    tag("v2.1", "stranger");
-    refused("is not signed by the release authority");
+    sign_tag("v2.1", "stranger");
+    assert_rejected("is not signed by the release authority");
     fixture.git("origin", &["tag", "--delete", "v2.1"]);
     fixture.git("origin", &["tag", "v3.0"]);
-    refused("is not signed by the release authority");
+    assert_rejected("is not signed by the release authority");
     fs::write(&signers, "a namespaces=\"file\" ssh-ed25519 AAAA").unwrap();
     fixture.git("origin", &["tag", "--delete", "v3.0"]);
-    refused("signers: line 1 is not");
+    assert_rejected("signers: line 1 is not");
     // A user who can write this file could add a signing key.
     fs::set_permissions(&signers, fs::Permissions::from_mode(0o666)).unwrap();
-    refused("others may write");
+    assert_rejected("others may write");
     fs::remove_file(&signers).unwrap();
-    refused("signers cannot be used: No such file");
+    assert_rejected("signers cannot be used: No such file");
 }
 
 #[test]
@@ -173,8 +173,8 @@ fn unpacks_the_exact_committed_content() {
     std::os::unix::fs::symlink("/etc", origin.join("link")).unwrap();
     let head = fixture.commit("empty", "");
     let repository = fixture.repository(&head, "");
-    let (facts, _) = fixture.select(&repository).unwrap();
-    let tree = fixture.unpack(&repository, &facts).unwrap();
+    let (commit, _) = fixture.select(&repository).unwrap();
+    let tree = fixture.unpack(&repository, &commit).unwrap();
     let committed = fixture.git("origin", &["cat-file", "blob", "HEAD:deep/er/lines"]);
     assert_eq!(read(&tree.join("deep/er/lines")).trim(), committed);
     assert_eq!((read(&tree.join("hidden")).as_str(), read(&tree.join("empty")).as_str()), ("here", ""));
@@ -193,8 +193,8 @@ fn submodules_must_match_the_binding() {
     let error = fixture.select(&fixture.repository(&head, "")).unwrap_err().to_string();
     assert!(error.contains("has the submodules [lib], not those"), "{error}");
     let repository = fixture.repository(&head, &format!("gitlinks.lib.origin = {library:?}"));
-    let (facts, _) = fixture.select(&repository).unwrap();
-    let tree = fixture.unpack(&repository, &facts).unwrap();
+    let (commit, _) = fixture.select(&repository).unwrap();
+    let tree = fixture.unpack(&repository, &commit).unwrap();
     assert_eq!(read(&tree.join("lib/recipe.toml")), "first");
 }
 
@@ -203,15 +203,15 @@ fn rejects_oversized_and_missing_sources() {
     let fixture = Fixture::new();
     let head = fixture.commit("large", &"x".repeat(3 << 20));
     let repository = fixture.repository(&head, "maximum_mebibytes = 2");
-    let (facts, _) = fixture.select(&repository).unwrap();
-    let error = fixture.unpack(&repository, &facts).unwrap_err().to_string();
+    let (commit, _) = fixture.select(&repository).unwrap();
+    let error = fixture.unpack(&repository, &commit).unwrap_err().to_string();
     assert!(error.contains("larger than `repository.maximum_mebibytes`, at large"), "{error}");
     let missing = toml::from_str(&format!("origin = \"/nonexistent\"\nminimum_revision = {head:?}")).unwrap();
     let error = fixture.select(&missing).unwrap_err().to_string();
     assert!(error.contains("git fetch failed for /nonexistent"), "{error}");
-    let elsewhere =
+    let without_recipe =
         toml::from_str(&format!("origin = {:?}\nminimum_revision = {head:?}", fixture.path("origin"))).unwrap();
-    let error = fixture.select(&elsewhere).unwrap_err().to_string();
+    let error = fixture.select(&without_recipe).unwrap_err().to_string();
     assert!(error.contains("has no recipe at deployment/idunn/recipe.toml"), "{error}");
 }
 
@@ -299,7 +299,7 @@ fn an_ssh_origin_with_lfs_needs_an_authorized_key_and_a_known_host() {
         repository.lfs = true;
         fixture
             .select(&repository)
-            .and_then(|(facts, _)| fixture.unpack(&repository, &facts))
+            .and_then(|(commit, _)| fixture.unpack(&repository, &commit))
             .map_err(|error| error.to_string())
     };
     assert_eq!(read(&select("key", "host.pub").unwrap().join("logo")), "pixels");

@@ -17,56 +17,71 @@ const MAX_LINK_BYTES: u64 = 4096;
 /// The size charged for each entry, which limits the number of empty files.
 const ENTRY_BYTES: u64 = 512;
 
-/// Writes all files of `commit` below `into`, and subtracts their sizes from `budget`.
-pub(super) fn write(git: &Git<'_>, commit: &Revision, into: &Path, budget: &mut u64) -> Result<(), SourceError> {
-    let failed = || SourceError::io(format!("cannot write the source to {}", into.display()));
-    let mut ids = memory_file("objects").map_err(failed())?;
+/// The maximum length of an object's header line in the output of `git cat-file --batch`.
+const MAX_HEADER_BYTES: u64 = 200;
+
+/// Modes of Git tree entries.
+const SYMLINK_MODE: &str = "120000";
+const EXECUTABLE_MODE: &str = "100755";
+
+/// Writes all files of `commit` below `destination`, and subtracts their sizes from `remaining_bytes`.
+pub(super) fn write(
+    git: &Git<'_>,
+    commit: &Revision,
+    destination: &Path,
+    remaining_bytes: &mut u64,
+) -> Result<(), SourceError> {
+    let write_error = || SourceError::io(format!("cannot write the source to {}", destination.display()));
+    let mut ids = memory_file("objects").map_err(write_error())?;
     let mut entries = Vec::new();
-    git.entries(commit, |entry| {
-        if entry.mode != "160000" {
-            *budget = budget.checked_sub(ENTRY_BYTES).ok_or_else(|| too_large(&entry))?;
-            writeln!(ids, "{}", entry.id).map_err(failed())?;
+    git.for_each_entry(commit, |entry| {
+        if entry.mode != super::git::SUBMODULE_MODE {
+            *remaining_bytes = remaining_bytes.checked_sub(ENTRY_BYTES).ok_or_else(|| too_large(&entry))?;
+            writeln!(ids, "{}", entry.id).map_err(write_error())?;
             entries.push(entry);
         }
         Ok(())
     })?;
-    ids.seek(SeekFrom::Start(0)).map_err(failed())?;
-    fs::create_dir_all(into).map_err(failed())?;
-    let mut objects = BufReader::new(git.batch(ids)?);
+    ids.seek(SeekFrom::Start(0)).map_err(write_error())?;
+    fs::create_dir_all(destination).map_err(write_error())?;
+    let mut objects = BufReader::new(git.stream_objects(ids)?);
     // Links come last, so that no file is ever written through one.
     let mut links = Vec::new();
     for entry in entries {
-        let size = header(&mut objects, &entry)?;
-        *budget = budget.checked_sub(size).ok_or_else(|| too_large(&entry))?;
-        let path = into.join(entry.path.as_str());
+        let size = read_object_size(&mut objects, &entry)?;
+        *remaining_bytes = remaining_bytes.checked_sub(size).ok_or_else(|| too_large(&entry))?;
+        let path = destination.join(entry.path.as_str());
         let mut verifier = BlobVerifier::new(&entry.id, size);
-        if entry.mode == "120000" {
+        if entry.mode == SYMLINK_MODE {
             if size > MAX_LINK_BYTES {
                 return Err(SourceError::Refused(format!("the link {} is too long", entry.path)));
             }
-            let mut to = Vec::new();
-            verifier.copy(&mut objects, &mut to).map_err(failed())?;
-            links.push((path, to));
+            let mut link_target = Vec::new();
+            verifier.copy(&mut objects, &mut link_target).map_err(write_error())?;
+            links.push((path, link_target));
         } else {
-            let mut file = create(&path, entry.mode == "100755").map_err(failed())?;
-            verifier.copy(&mut objects, &mut file).map_err(failed())?;
+            let mut file = create_file(&path, entry.mode == EXECUTABLE_MODE).map_err(write_error())?;
+            verifier.copy(&mut objects, &mut file).map_err(write_error())?;
         }
         verifier.check(&entry)?;
-        objects.read_exact(&mut [0]).map_err(failed())?;
+        // Skip the newline that follows each object.
+        objects.read_exact(&mut [0]).map_err(write_error())?;
     }
-    for (path, to) in links {
-        parent(&path).and_then(|()| symlink(std::ffi::OsString::from_vec(to), &path)).map_err(failed())?;
+    for (path, link_target) in links {
+        create_parent(&path)
+            .and_then(|()| symlink(std::ffi::OsString::from_vec(link_target), &path))
+            .map_err(write_error())?;
     }
-    git.succeeded(objects.into_inner(), "cat-file")
+    git.check_exit(objects.into_inner(), "cat-file")
 }
 
 fn too_large(entry: &Entry) -> SourceError {
     SourceError::Refused(format!("the source is larger than `repository.maximum_mebibytes`, at {}", entry.path))
 }
 
-fn header(objects: &mut impl BufRead, entry: &Entry) -> Result<u64, SourceError> {
+fn read_object_size(objects: &mut impl BufRead, entry: &Entry) -> Result<u64, SourceError> {
     let mut line = String::new();
-    let read = objects.take(200).read_line(&mut line);
+    let read = objects.take(MAX_HEADER_BYTES).read_line(&mut line);
     read.map_err(SourceError::io(format!("cannot read {}", entry.path)))?;
     let mut fields = line.split_ascii_whitespace();
     let is_expected = fields.next() == Some(entry.id.as_str()) && fields.next() == Some("blob");
@@ -74,13 +89,13 @@ fn header(objects: &mut impl BufRead, entry: &Entry) -> Result<u64, SourceError>
     size.ok_or_else(|| SourceError::Refused(format!("the repository lacks the content of {}", entry.path)))
 }
 
-fn create(path: &Path, executable: bool) -> io::Result<File> {
-    parent(path)?;
+fn create_file(path: &Path, executable: bool) -> io::Result<File> {
+    create_parent(path)?;
     let mode = if executable { 0o755 } else { 0o644 };
     File::options().write(true).create_new(true).mode(mode).open(path)
 }
 
-fn parent(path: &Path) -> io::Result<()> {
+fn create_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)
 }
 
@@ -98,18 +113,18 @@ impl BlobVerifier {
         Self { context, size }
     }
 
-    fn copy(&mut self, from: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
+    fn copy(&mut self, reader: &mut impl Read, writer: &mut impl Write) -> io::Result<()> {
         let mut buffer = [0; 16 * 1024];
         let mut remaining = self.size;
         while remaining > 0 {
-            let limit = usize::try_from(remaining).unwrap_or(buffer.len()).min(buffer.len());
-            let count = from.read(&mut buffer[..limit])?;
-            if count == 0 {
+            let chunk_len = usize::try_from(remaining).unwrap_or(buffer.len()).min(buffer.len());
+            let bytes_read = reader.read(&mut buffer[..chunk_len])?;
+            if bytes_read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            self.context.update(&buffer[..count]);
-            to.write_all(&buffer[..count])?;
-            remaining -= count as u64;
+            self.context.update(&buffer[..bytes_read]);
+            writer.write_all(&buffer[..bytes_read])?;
+            remaining -= bytes_read as u64;
         }
         Ok(())
     }

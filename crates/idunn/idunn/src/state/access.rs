@@ -17,9 +17,9 @@ use std::time::Duration;
 /// The subcommand of `idunn-keeper` that runs [`main`].
 pub const SUBCOMMAND: &str = "remount-state";
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The helper's output on success. A helper that crashed prints nothing.
-const DONE: &str = "done";
+const SUCCESS_OUTPUT: &str = "done";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Access {
@@ -37,22 +37,22 @@ struct Request {
 
 /// Changes the state mount of a running process. This takes a helper, because only a single-threaded process can enter a
 /// mount namespace. The kernel refuses [`Access::ReadOnly`] while a file is open for writing through the mount.
-pub(crate) fn remount(keeper: &Path, process: ProcessId, state: &Path, access: Access) -> io::Result<()> {
-    let request = Request { pid: process.pid, start_ticks: process.start_ticks, state: state.to_owned(), access };
-    let output = helper::run(keeper, SUBCOMMAND, serde_json::to_string(&request)?.as_ref(), &[], TIMEOUT)?;
+pub(crate) fn remount(keeper: &Path, process: ProcessId, state_dir: &Path, access: Access) -> io::Result<()> {
+    let request = Request { pid: process.pid, start_ticks: process.start_ticks, state: state_dir.to_owned(), access };
+    let output = helper::run(keeper, SUBCOMMAND, serde_json::to_string(&request)?.as_ref(), &[], HELPER_TIMEOUT)?;
     let cause = match output.as_str() {
-        DONE => return Ok(()),
+        SUCCESS_OUTPUT => return Ok(()),
         "" => "idunn-keeper gave no answer; check that it has the same version as idunn",
         cause => cause,
     };
-    Err(io::Error::other(format!("cannot remount {} for process {}: {cause}", state.display(), process.pid)))
+    Err(io::Error::other(format!("cannot remount {} for process {}: {cause}", state_dir.display(), process.pid)))
 }
 
 /// Runs the helper with the arguments that follow [`SUBCOMMAND`]. The process must be single-threaded.
 #[must_use]
 pub fn main(arguments: &[String]) -> ExitCode {
     let (output, code) = match enter_and_remount(&arguments.concat()) {
-        Ok(()) => (DONE.to_owned(), ExitCode::SUCCESS),
+        Ok(()) => (SUCCESS_OUTPUT.to_owned(), ExitCode::SUCCESS),
         Err(error) => (error.to_string(), ExitCode::FAILURE),
     };
     // The daemon may have exited.
@@ -61,56 +61,58 @@ pub fn main(arguments: &[String]) -> ExitCode {
 }
 
 fn enter_and_remount(request: &str) -> io::Result<()> {
-    let Request { pid, start_ticks, state, access } = serde_json::from_str(request)?;
+    let Request { pid, start_ticks, state: state_dir, access } = serde_json::from_str(request)?;
     let process = Process::open(ProcessId { pid, start_ticks })?.ok_or(Errno::SRCH)?;
-    let expected = stat(&state)?;
+    let expected = stat(&state_dir)?;
     let mut namespaces = ThreadNameSpaceType::MOUNT;
     namespaces.set(ThreadNameSpaceType::USER, !is_root());
     move_into_thread_name_spaces(process.as_fd(), namespaces)?;
     // Resolve the path once and verify the result: the service may control some of its components.
-    rustix::process::chdir(&state)?;
-    let found = stat(".")?;
-    if (found.st_dev, found.st_ino) != (expected.st_dev, expected.st_ino) {
+    rustix::process::chdir(&state_dir)?;
+    let actual = stat(".")?;
+    if (actual.st_dev, actual.st_ino) != (expected.st_dev, expected.st_ino) {
         return Err(io::Error::other("the process sees a different directory at that path"));
     }
     os_linux::isolation::set_read_only(Path::new("."), access == Access::ReadOnly)
 }
 
 /// Makes `uid` the owner of everything that earlier processes of the service created. Each runs as a different user.
-pub(crate) fn transfer(state: &Path, uid: u32) -> io::Result<()> {
-    update(
-        state,
-        |found| found.st_uid != uid,
+pub(crate) fn transfer(state_dir: &Path, uid: u32) -> io::Result<()> {
+    update_entries(
+        state_dir,
+        |metadata| metadata.st_uid != uid,
         |file, _| chownat(file, "", Some(Uid::from_raw(uid)), None, AtFlags::EMPTY_PATH),
     )
 }
 
 /// Lets the state group read everything that the service created, for processes that read without the lease.
-pub(crate) fn allow_group_read(state: &Path) -> io::Result<()> {
-    let mode = |found: &Stat| match FileType::from_raw_mode(found.st_mode) {
-        FileType::Directory => found.st_mode | 0o050,
-        FileType::RegularFile => found.st_mode | 0o040,
-        _ => found.st_mode,
+pub(crate) fn allow_group_read(state_dir: &Path) -> io::Result<()> {
+    let readable_mode = |metadata: &Stat| match FileType::from_raw_mode(metadata.st_mode) {
+        FileType::Directory => metadata.st_mode | 0o050,
+        FileType::RegularFile => metadata.st_mode | 0o040,
+        _ => metadata.st_mode,
     };
-    update(
-        state,
-        |found| mode(found) != found.st_mode,
-        |file, found| chmod(format!("/proc/self/fd/{}", file.as_raw_fd()), Mode::from_raw_mode(mode(found))),
+    update_entries(
+        state_dir,
+        |metadata| readable_mode(metadata) != metadata.st_mode,
+        |file, metadata| {
+            chmod(format!("/proc/self/fd/{}", file.as_raw_fd()), Mode::from_raw_mode(readable_mode(metadata)))
+        },
     )
 }
 
 /// Applies `change` to the selected entries that a service user owns. Follows no symbolic link.
-fn update(
-    state: &Path,
-    select: impl Fn(&Stat) -> bool,
+fn update_entries(
+    state_dir: &Path,
+    needs_change: impl Fn(&Stat) -> bool,
     change: impl Fn(&OwnedFd, &Stat) -> Result<(), Errno>,
 ) -> io::Result<()> {
     if !is_root() {
         return Ok(());
     }
-    let select = |found: &Stat| DYNAMIC_USERS.contains(&found.st_uid) && select(found);
-    os_linux::tree::visit(state, |directory, name, found| {
-        if !select(found) {
+    let needs_change = |metadata: &Stat| DYNAMIC_USERS.contains(&metadata.st_uid) && needs_change(metadata);
+    os_linux::tree::visit(state_dir, |directory, name, metadata| {
+        if !needs_change(metadata) {
             return Ok(());
         }
         let file = match openat(directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
@@ -118,9 +120,9 @@ fn update(
             file => file?,
         };
         // The entry may have been replaced since it was listed.
-        let found = fstat(&file)?;
-        if select(&found) {
-            change(&file, &found)?;
+        let metadata = fstat(&file)?;
+        if needs_change(&metadata) {
+            change(&file, &metadata)?;
         }
         Ok(())
     })

@@ -1,4 +1,5 @@
-//! Decides whether a new release keeps the existing state or must migrate it.
+//! Decides whether a new release keeps the existing state or must migrate it. A *generation* is a version of the
+//! state's format.
 
 pub mod launcher;
 mod marker;
@@ -22,27 +23,30 @@ pub enum Succession {
     Migrates,
 }
 
-/// Decides how `next` gets its state, given the admitted release `before` and the content of the state directories.
+/// Decides how `new_plan` gets its state, given the deployed `current_plan` and the content of the state directories.
 ///
 /// # Errors
 /// Fails if the state is incompatible or its generation is unknown. The message suggests a fix.
-pub fn succession(before: Option<&Plan>, next: &Plan) -> Result<Succession, String> {
-    let Some(state) = &next.recipe().state else { return Ok(Succession::Keeps) };
-    let before = before.filter(|before| before.recipe().state.is_some());
-    let (root, expected) = (next.binding().state_root(), &state.schema_generation);
-    let moves = before.is_some_and(|before| before.binding().state_root() != root);
-    let found = generation(before, &root)?;
-    let source = next.binding().workload.previous_state_root.as_ref();
-    if let Some(source) = source.filter(|_| moves || found.is_none()) {
-        if let Some(current) = before.map(|before| before.binding().state_root()).filter(|current| current != source) {
+pub fn succession(current_plan: Option<&Plan>, new_plan: &Plan) -> Result<Succession, String> {
+    let Some(state) = &new_plan.recipe().state else { return Ok(Succession::Keeps) };
+    let current_plan = current_plan.filter(|current_plan| current_plan.recipe().state.is_some());
+    let (root, expected) = (new_plan.binding().state_root(), &state.schema_generation);
+    let root_changes = current_plan.is_some_and(|current_plan| current_plan.binding().state_root() != root);
+    let existing_generation = state_generation(current_plan, &root)?;
+    let previous_root = new_plan.binding().workload.previous_state_root.as_ref();
+    if let Some(previous_root) = previous_root.filter(|_| root_changes || existing_generation.is_none()) {
+        if let Some(current) = current_plan
+            .map(|current_plan| current_plan.binding().state_root())
+            .filter(|current| current != previous_root)
+        {
             return Err(format!(
-                "the state is in {current}, and not in `workload.previous_state_root`, which is {source}"
+                "the state is in {current}, and not in `workload.previous_state_root`, which is {previous_root}"
             ));
         }
         let accepted = state.migration.iter().flat_map(|migration| &migration.from_generations);
-        let Some(actual) = generation(before, source)? else {
+        let Some(actual) = state_generation(current_plan, previous_root)? else {
             return Err(format!(
-                "the generation of the state in {source} is unknown: write its name to {source}/.idunn-generation"
+                "the generation of the state in {previous_root} is unknown: write its name to {previous_root}/.idunn-generation"
             ));
         };
         if accepted.clone().any(|accepted| *accepted == actual) {
@@ -50,10 +54,10 @@ pub fn succession(before: Option<&Plan>, next: &Plan) -> Result<Succession, Stri
         }
         let accepted = accepted.map(ToString::to_string).collect::<Vec<_>>().join(", ");
         return Err(format!(
-            "the state in {source} has generation {actual}, but the migration accepts only {accepted}"
+            "the state in {previous_root} has generation {actual}, but the migration accepts only {accepted}"
         ));
     }
-    match found {
+    match existing_generation {
         Some(actual) if actual != *expected => Err(format!(
             "the release expects state generation {expected}, but {root} has {actual}: deploy a compatible \
              release, or set a new `workload.state_root` in the binding. To migrate the state, also set \
@@ -69,12 +73,12 @@ pub fn succession(before: Option<&Plan>, next: &Plan) -> Result<Succession, Stri
 }
 
 /// Returns the generation of a state directory, from its marker or else from the admitted release that uses it.
-fn generation(before: Option<&Plan>, root: &AbsolutePath) -> Result<Option<Name>, String> {
+fn state_generation(current_plan: Option<&Plan>, root: &AbsolutePath) -> Result<Option<Name>, String> {
     let marker = GenerationMarker::read(root.as_path())
         .map_err(|error| format!("cannot determine the generation of the state in {root}: {error}"))?;
     if let Some(marker) = marker {
         return Ok(Some(marker.generation).filter(|_| !marker.untouched));
     }
-    let owner = before.filter(|before| before.binding().state_root() == *root);
-    Ok(owner.and_then(|before| before.recipe().state.as_ref()).map(|state| state.schema_generation.clone()))
+    let owner = current_plan.filter(|current_plan| current_plan.binding().state_root() == *root);
+    Ok(owner.and_then(|current_plan| current_plan.recipe().state.as_ref()).map(|state| state.schema_generation.clone()))
 }

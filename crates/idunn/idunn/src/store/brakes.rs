@@ -1,4 +1,5 @@
-//! Brakes: files with which operators and stewards pause deployments and restarts. The API calls them stops.
+//! Brakes: files with which the operator, or a steward (an unprivileged user responsible for one target), pauses
+//! deployments and restarts. The API calls them stops.
 //!
 //! A brake's authority comes from the owner of its file, not from its content. A missing file means that the brake is
 //! off. A file that cannot be verified counts as engaged until its owner clears it.
@@ -17,7 +18,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-const KEY: &str = "stop";
+const RECORD_KEY: &str = "stop";
 const MAX_DISPLAY_CHARS: usize = 400;
 
 /// The operations that a brake pauses.
@@ -32,19 +33,20 @@ pub enum Scope {
 
 /// The content of a brake file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
+struct BrakeRecord {
     scope: Scope,
     runtime: Name,
     /// Incremented on each change.
     sequence: u64,
     engaged: bool,
+    /// The user who made the last change.
     by: String,
     reason: String,
     /// Unix time in milliseconds.
     at: u64,
 }
 
-impl cultcache::Record for Record {
+impl cultcache::Record for BrakeRecord {
     const TYPE: &'static str = "idunn.stop";
     const SCHEMA: &'static str = "idunn.stop.v1";
 }
@@ -53,7 +55,7 @@ impl cultcache::Record for Record {
 #[must_use]
 pub fn deployment(binding: &Binding) -> Vec<Stop> {
     let file = |path: &Path| StopFile::new(path, Scope::Deployment, binding.runtime_id().clone());
-    let operator = file(binding.deployment_brake().as_path()).of_operator(&binding.target);
+    let operator = file(binding.deployment_brake().as_path()).read_as_operator(&binding.target);
     let steward = binding.brakes.steward.as_ref().map(|steward| {
         let file = file(steward.store.as_path());
         let reading = match accounts::user(steward.user.as_str()) {
@@ -63,8 +65,8 @@ pub fn deployment(binding: &Binding) -> Vec<Stop> {
             Err(error) => Reading::Unreadable(format!("the users of this host cannot be read: {error}")),
         };
         // Stewards need not be able to read the binding.
-        let clear = file.clear_command(&binding.target, &file.selector_flags());
-        Stop { owner: Owner::Steward(steward.user.to_string()), reading, clear }
+        let clear_command = file.clear_command(&binding.target, &file.selector_flags());
+        Stop { owner: Owner::Steward(steward.user.to_string()), reading, clear: clear_command }
     });
     std::iter::once(operator).chain(steward).collect()
 }
@@ -73,7 +75,7 @@ pub fn deployment(binding: &Binding) -> Vec<Stop> {
 #[must_use]
 pub fn lifecycle(binding: &Binding) -> Stop {
     let file = StopFile::new(binding.lifecycle_brake().as_path(), Scope::Restart, binding.runtime_id().clone());
-    file.of_operator(&binding.target)
+    file.read_as_operator(&binding.target)
 }
 
 /// A brake file, which need not exist.
@@ -123,8 +125,8 @@ impl StopFile {
     pub fn read(&self, owners: &[u32]) -> Reading {
         match self.load(owners) {
             Ok(None) => Reading::Absent,
-            Ok(Some(Record { engaged: true, by, reason, .. })) => {
-                Reading::Engaged { by: sanitize(&by), reason: sanitize(&reason) }
+            Ok(Some(BrakeRecord { engaged: true, by: changed_by, reason, .. })) => {
+                Reading::Engaged { by: sanitize(&changed_by), reason: sanitize(&reason) }
             }
             Ok(Some(_)) => Reading::Clear,
             Err(cause) => Reading::Unreadable(sanitize(&cause)),
@@ -135,20 +137,21 @@ impl StopFile {
     ///
     /// # Errors
     /// Fails if the file is invalid, belongs to another user, or cannot be written.
-    pub fn engage(&self, by: &str, reason: &str) -> Result<(), StopError> {
+    pub fn engage(&self, changed_by: &str, reason: &str) -> Result<(), StopError> {
         let owner = self.check_own_directory()?;
-        let before = self.load(&[owner]).map_err(|why| StopError::Unreadable { path: self.path.clone(), why })?;
-        self.write(before.as_ref(), true, by, reason)
+        let previous =
+            self.load(&[owner]).map_err(|cause| StopError::Unreadable { path: self.path.clone(), why: cause })?;
+        self.write(previous.as_ref(), true, changed_by, reason)
     }
 
     /// Clears the brake. An invalid file is renamed, and its new path is returned.
     ///
     /// # Errors
     /// Fails if the file is not this user's, or cannot be written.
-    pub fn clear(&self, by: &str, reason: &str) -> Result<Option<PathBuf>, StopError> {
+    pub fn clear(&self, changed_by: &str, reason: &str) -> Result<Option<PathBuf>, StopError> {
         let owner = self.check_own_directory()?;
-        let (before, backup) = match self.load(&[owner]) {
-            Ok(before) => (before, None),
+        let (previous, backup) = match self.load(&[owner]) {
+            Ok(previous) => (previous, None),
             Err(_) => {
                 let backup = self.path.with_added_extension(format!("unreadable-{}", unix_millis()));
                 let moved = fs::rename(&self.path, &backup);
@@ -156,7 +159,7 @@ impl StopFile {
                 (None, Some(backup))
             }
         };
-        self.write(before.as_ref(), false, by, reason)?;
+        self.write(previous.as_ref(), false, changed_by, reason)?;
         Ok(backup)
     }
 
@@ -167,21 +170,21 @@ impl StopFile {
 
     /// Returns the command that clears this brake, or that creates its directory if that is missing.
     fn clear_command(&self, target: &Name, selector: &str) -> String {
-        let verb = match self.scope {
+        let subcommand = match self.scope {
             _ if !self.directory().exists() => return format!("idunn-provision target {target}"),
             Scope::Deployment => "deployment-brake-clear",
             Scope::Restart => "lifecycle-brake-release",
         };
-        format!("idunn-provision {verb} {selector}")
+        format!("idunn-provision {subcommand} {selector}")
     }
 
     /// Reads an operator's brake, which must belong to root or to the daemon's user.
-    fn of_operator(&self, target: &Name) -> Stop {
+    fn read_as_operator(&self, target: &Name) -> Stop {
         let reading = self.read(&[0, rustix::process::geteuid().as_raw()]);
         Stop { owner: Owner::Operator, reading, clear: self.clear_command(target, target.as_str()) }
     }
 
-    fn load(&self, owners: &[u32]) -> Result<Option<Record>, String> {
+    fn load(&self, owners: &[u32]) -> Result<Option<BrakeRecord>, String> {
         check_permissions(self.directory(), owners, "directory").map_err(|reason| reason.to_string())?;
         if matches!(fs::symlink_metadata(&self.path), Err(error) if error.kind() == io::ErrorKind::NotFound) {
             return Ok(None);
@@ -194,7 +197,7 @@ impl StopFile {
             Some(owner) if !owners.contains(&owner) => return Err("its owner has just changed".to_owned()),
             Some(_) => {}
         }
-        let record = snapshot.get::<Record>(KEY).map_err(|error| runtime::error_chain(&error))?;
+        let record = snapshot.get::<BrakeRecord>(RECORD_KEY).map_err(|error| runtime::error_chain(&error))?;
         let record = record.ok_or("it contains no brake record")?;
         if record.scope != self.scope {
             return Err("it contains another kind of brake".to_owned());
@@ -205,15 +208,21 @@ impl StopFile {
         Ok(Some(record))
     }
 
-    fn write(&self, before: Option<&Record>, engaged: bool, by: &str, reason: &str) -> Result<(), StopError> {
-        let sequence = before.map_or(0, |before| before.sequence).saturating_add(1);
-        let (by, reason) = (sanitize(by), sanitize(reason));
+    fn write(
+        &self,
+        previous: Option<&BrakeRecord>,
+        engaged: bool,
+        changed_by: &str,
+        reason: &str,
+    ) -> Result<(), StopError> {
+        let sequence = previous.map_or(0, |previous| previous.sequence).saturating_add(1);
+        let (changed_by, reason) = (sanitize(changed_by), sanitize(reason));
         let (scope, runtime) = (self.scope, self.runtime.clone());
-        let record = Record { scope, runtime, sequence, engaged, by, reason, at: unix_millis() };
+        let record = BrakeRecord { scope, runtime, sequence, engaged, by: changed_by, reason, at: unix_millis() };
         let file = self.file();
         let snapshot = file.read().map_err(CommitError::from)?;
         let mut change = snapshot.change();
-        change.put(KEY, &record).expect("the record was just read, and its fields are serializable");
+        change.put(RECORD_KEY, &record).expect("the record was just read, and its fields are serializable");
         file.commit(change)?;
         Ok(())
     }
@@ -228,10 +237,10 @@ impl StopFile {
     }
 
     fn check_own_directory(&self) -> Result<u32, StopError> {
-        let user = rustix::process::geteuid().as_raw();
-        check_permissions(self.directory(), &[user], "directory")
+        let uid = rustix::process::geteuid().as_raw();
+        check_permissions(self.directory(), &[uid], "directory")
             .map_err(|reason| StopError::Directory(reason.to_string()))?;
-        Ok(user)
+        Ok(uid)
     }
 }
 

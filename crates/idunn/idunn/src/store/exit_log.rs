@@ -3,15 +3,16 @@
 use idunn_runtime::Digest;
 
 const HEADING: &str = "--- process ";
-/// More than one, because a draining process can exit after its successor has crashed.
-const RETAINED: usize = 3;
+/// The number of processes whose output is kept. One is not enough, because a draining process can exit after its
+/// successor has crashed.
+const RETAINED_ENTRIES: usize = 3;
 
 /// Adds a process's output and drops the oldest entries. Repeating it replaces the entry.
 pub(crate) fn append(log: &str, instance: &Digest, output: &str) -> String {
     let entry = format!("{}{}\n", title(instance), output.trim_end_matches('\n'));
     let entries: Vec<&str> =
         log.split(HEADING).skip(1).filter(|old| !old.starts_with(&title(instance))).chain([&*entry]).collect();
-    entries[entries.len().saturating_sub(RETAINED)..].iter().flat_map(|entry| [HEADING, entry]).collect()
+    entries[entries.len().saturating_sub(RETAINED_ENTRIES)..].iter().flat_map(|entry| [HEADING, entry]).collect()
 }
 
 /// Returns the output of one process.

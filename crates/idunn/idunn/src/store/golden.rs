@@ -7,22 +7,22 @@ use std::fmt::{Debug, Write};
 /// `RENEW_GOLDEN=1` writes the file for a new schema.
 pub(crate) fn check<R: Record + PartialEq + Debug>(records: &[R]) {
     let path = format!("{}/tests/golden/{}.txt", env!("CARGO_MANIFEST_DIR"), R::SCHEMA);
-    let mut written = String::new();
+    let mut encoded = String::new();
     for record in records {
         for byte in cultcache::encode(record).unwrap() {
-            write!(written, "{byte:02x}").unwrap();
+            write!(encoded, "{byte:02x}").unwrap();
         }
-        written.push('\n');
+        encoded.push('\n');
     }
     if std::env::var_os("RENEW_GOLDEN").is_some() {
-        std::fs::write(&path, &written).unwrap();
+        std::fs::write(&path, &encoded).unwrap();
     }
     let committed = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
     assert_eq!(committed.lines().count(), records.len(), "{path}");
     for (line, record) in committed.lines().zip(records) {
-        let pair = |at: usize| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
-        let bytes: Vec<u8> = (0..line.len()).step_by(2).map(pair).collect();
+        let parse_byte = |offset: usize| u8::from_str_radix(&line[offset..offset + 2], 16).unwrap();
+        let bytes: Vec<u8> = (0..line.len()).step_by(2).map(parse_byte).collect();
         assert_eq!(cultcache::decode::<R>(&bytes).unwrap(), *record, "{path}");
     }
-    assert!(committed == written, "the encoding differs from {path}: give the schema a new version");
+    assert!(committed == encoded, "the encoding differs from {path}: give the schema a new version");
 }

@@ -33,8 +33,8 @@ pub struct History {
 impl History {
     /// Creates a handle that retains `capacity` transactions, without opening the file.
     #[must_use]
-    pub fn new(state: &Path, capacity: usize) -> Self {
-        Self { file: File::new(state.join("history.cc"), cultcache::Options::default()), capacity }
+    pub fn new(state_dir: &Path, capacity: usize) -> Self {
+        Self { file: File::new(state_dir.join("history.cc"), cultcache::Options::default()), capacity }
     }
 
     /// Lists the entries, oldest first. Skips unreadable ones.

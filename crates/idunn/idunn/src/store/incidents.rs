@@ -63,8 +63,8 @@ pub struct Incidents {
 impl Incidents {
     /// Creates a handle that retains `capacity` closed incidents, without opening the file.
     #[must_use]
-    pub fn new(state: &Path, capacity: usize) -> Self {
-        Self { file: File::new(state.join("incidents.cc"), cultcache::Options::default()), capacity }
+    pub fn new(state_dir: &Path, capacity: usize) -> Self {
+        Self { file: File::new(state_dir.join("incidents.cc"), cultcache::Options::default()), capacity }
     }
 
     /// Lists the incidents, oldest first.
@@ -79,25 +79,31 @@ impl Incidents {
     ///
     /// # Errors
     /// Fails if the file cannot be read or written.
-    pub fn update<'a>(&self, states: impl Iterator<Item = &'a State> + Clone, now: u64) -> Result<(), StoreError> {
+    pub fn update<'a>(
+        &self,
+        states: impl Iterator<Item = &'a State> + Clone,
+        now_millis: u64,
+    ) -> Result<(), StoreError> {
         let existing = self.list()?;
-        let same = |record: &IncidentRecord, target: &Name, incident: &Incident| {
+        let is_same_incident = |record: &IncidentRecord, target: &Name, incident: &Incident| {
             record.target == *target && record.incident == *incident
         };
         let mut changed = Vec::new();
-        for state in states.clone() {
-            for incident in &state.incidents {
-                if !existing.iter().any(|record| same(record, &state.target, incident)) {
-                    let (target, incident) = (state.target.clone(), incident.clone());
+        for target_state in states.clone() {
+            for incident in &target_state.incidents {
+                if !existing.iter().any(|record| is_same_incident(record, &target_state.target, incident)) {
+                    let (target, incident) = (target_state.target.clone(), incident.clone());
                     changed.push(IncidentRecord { target, incident, closed_at: None, told: false });
                 }
             }
         }
         for record in existing.iter().filter(|record| record.closed_at.is_none()) {
             // Leave the incident open if its target's state is unreadable.
-            let Some(state) = states.clone().find(|state| state.target == record.target) else { continue };
-            if !state.incidents.contains(&record.incident) {
-                changed.push(IncidentRecord { closed_at: Some(now), told: false, ..record.clone() });
+            let Some(target_state) = states.clone().find(|target_state| target_state.target == record.target) else {
+                continue;
+            };
+            if !target_state.incidents.contains(&record.incident) {
+                changed.push(IncidentRecord { closed_at: Some(now_millis), told: false, ..record.clone() });
             }
         }
         self.put(&changed)
@@ -119,8 +125,8 @@ impl Incidents {
             let snapshot = self.file.read()?;
             let existing = snapshot.list::<IncidentRecord>().records;
             let mut change = snapshot.change();
-            let closed = existing.iter().filter(|(_, record)| record.closed_at.is_some() && record.told);
-            for (oldest, _) in closed.take((existing.len() + updates.len()).saturating_sub(self.capacity)) {
+            let evictable = existing.iter().filter(|(_, record)| record.closed_at.is_some() && record.told);
+            for (oldest, _) in evictable.take((existing.len() + updates.len()).saturating_sub(self.capacity)) {
                 change.remove::<IncidentRecord>(oldest)?;
             }
             for record in updates {

@@ -1,7 +1,7 @@
 //! Build records: one file per release, with its plan and provenance.
 
 use super::StoreError;
-use crate::build::Built;
+use crate::build::BuiltRelease;
 use crate::config::document::text::Revision;
 use cultcache::{File, Options, Record};
 use idunn_runtime::{Digest, Name};
@@ -16,9 +16,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The cache is cleared when it reaches this size.
 const CACHE_CAPACITY: usize = 256;
 
-const KEY: &str = "release";
+const RECORD_KEY: &str = "release";
 
-impl Record for Built {
+impl Record for BuiltRelease {
     const TYPE: &'static str = "idunn.built_release";
     const SCHEMA: &'static str = "idunn.built_release.v1";
 }
@@ -39,21 +39,21 @@ impl Record for Summary {
 #[derive(Debug)]
 pub struct Releases {
     root: PathBuf,
-    cache: Mutex<HashMap<Digest, Arc<Built>>>,
+    cache: Mutex<HashMap<Digest, Arc<BuiltRelease>>>,
 }
 
 impl Releases {
     /// Creates a handle for the records in the state directory, without opening them.
     #[must_use]
-    pub fn new(state: &Path) -> Self {
-        Self { root: state.join("releases"), cache: Mutex::default() }
+    pub fn new(state_dir: &Path) -> Self {
+        Self { root: state_dir.join("releases"), cache: Mutex::default() }
     }
 
     /// Stores the record of a release. Records are immutable.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn put(&self, built: &Built) -> Result<(), StoreError> {
+    pub fn put(&self, built: &BuiltRelease) -> Result<(), StoreError> {
         let target = built.plan.target();
         let directory = self.root.join(target.as_str());
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
@@ -61,8 +61,8 @@ impl Releases {
         let file = self.file(target, &built.release);
         let snapshot = file.read()?;
         let mut change = snapshot.change();
-        change.put(KEY, built)?;
-        change.put(KEY, &Summary { revision: built.facts.revision.clone() })?;
+        change.put(RECORD_KEY, built)?;
+        change.put(RECORD_KEY, &Summary { revision: built.facts.revision.clone() })?;
         file.commit(change)?;
         Ok(())
     }
@@ -71,12 +71,12 @@ impl Releases {
     ///
     /// # Errors
     /// Fails if the record is missing or unreadable.
-    pub fn get(&self, target: &Name, release: &Digest) -> Result<Arc<Built>, StoreError> {
+    pub fn get(&self, target: &Name, release: &Digest) -> Result<Arc<BuiltRelease>, StoreError> {
         let cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(built) = cache().get(release) {
             return Ok(built.clone());
         }
-        let built: Option<Built> = self.file(target, release).read()?.get(KEY)?;
+        let built: Option<BuiltRelease> = self.file(target, release).read()?.get(RECORD_KEY)?;
         let built = Arc::new(built.ok_or(StoreError::NoRelease(*release))?);
         let mut cache = cache();
         if cache.len() >= CACHE_CAPACITY {
@@ -95,14 +95,14 @@ impl Releases {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             result => result?,
         };
-        let mut found = Vec::new();
+        let mut releases = Vec::new();
         for entry in entries {
             let name = entry?.file_name();
             let release = name.to_str().and_then(|name| name.strip_suffix(".cc"));
-            found.extend(release.and_then(|hex| format!("sha256-{hex}").parse::<Digest>().ok()));
+            releases.extend(release.and_then(|hex| format!("sha256-{hex}").parse::<Digest>().ok()));
         }
-        found.sort();
-        Ok(found)
+        releases.sort();
+        Ok(releases)
     }
 
     /// Returns the summary of a release.
@@ -110,7 +110,7 @@ impl Releases {
     /// # Errors
     /// As [`Releases::get`].
     pub fn summary(&self, target: &Name, release: &Digest) -> Result<Summary, StoreError> {
-        let summary = self.file(target, release).read()?.get(KEY)?;
+        let summary = self.file(target, release).read()?.get(RECORD_KEY)?;
         summary.ok_or(StoreError::NoRelease(*release))
     }
 
@@ -118,7 +118,7 @@ impl Releases {
     ///
     /// # Errors
     /// Fails if a file cannot be removed.
-    pub fn keep(&self, target: &Name, needed: &[Digest]) -> io::Result<()> {
+    pub fn retain(&self, target: &Name, needed: &[Digest]) -> io::Result<()> {
         let entries = match fs::read_dir(self.root.join(target.as_str())) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             result => result?,

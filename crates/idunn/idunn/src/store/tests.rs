@@ -53,13 +53,13 @@ fn transaction(kind: Kind, phase: Phase, outcome: Option<Outcome>) -> Transactio
 
 #[test]
 fn states_match_the_golden_file() {
-    let new = State::new(name("ledger"), time(1));
+    let empty = State::new(name("ledger"), time(1));
     let kinds = [Kind::Deploy, Kind::Redeploy, Kind::Rollback, Kind::Restart, Kind::Down, Kind::Remove];
     let request = |kind| Request { id: name("ledger-2"), kind, by: "operator".to_owned(), at: time(4) };
     let member = Membership { instance: Digest::of("old"), slot: 1 };
     let conditions =
         [Condition::ContinuityExhausted, Condition::OperatorRequired(name("ledger-1")), Condition::Unresponsive];
-    let full = State {
+    let populated = State {
         revision: 7,
         queue: kinds.map(request).to_vec(),
         deployment: Some(transaction(Kind::Deploy, Phase::Routing, None)),
@@ -70,9 +70,9 @@ fn states_match_the_golden_file() {
         lease: Lease { epoch: 4, holder: Some(Digest::of("old")), since: time(8) },
         restarts: Restarts { streak: 2, charged: vec![time(9)] },
         incidents: conditions.map(|condition| Incident { condition, opened: time(10) }).to_vec(),
-        ..new.clone()
+        ..empty.clone()
     };
-    golden::check(&[new, full]);
+    golden::check(&[empty, populated]);
 }
 
 #[test]
@@ -101,12 +101,12 @@ fn history_matches_the_golden_file() {
     ];
     let outcomes = failures.into_iter().map(Outcome::FailedAfterFencing);
     let outcomes = outcomes.chain([Outcome::Unchanged, Outcome::FailedBeforeFencing(Failure::Unhealthy)]);
-    let past = |outcome| HistoryEntry {
+    let history_entry = |outcome| HistoryEntry {
         target: name("ledger"),
         ended: time(9),
         transaction: transaction(Kind::Deploy, Phase::Complete, Some(outcome)),
     };
-    golden::check(&outcomes.map(past).collect::<Vec<_>>());
+    golden::check(&outcomes.map(history_entry).collect::<Vec<_>>());
 }
 
 #[test]

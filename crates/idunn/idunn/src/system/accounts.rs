@@ -9,7 +9,8 @@ use std::path::Path;
 /// # Errors
 /// Fails if the accounts cannot be read.
 pub fn user(name: &str) -> io::Result<Option<(u32, u32)>> {
-    Ok(entry(Path::new("/etc/passwd"), name)?.and_then(|line| Some((id(&line)?, number(&line, 3)?))))
+    Ok(find_entry(Path::new("/etc/passwd"), name)?
+        .and_then(|line| Some((numeric_id(&line)?, numeric_field(&line, 3)?))))
 }
 
 /// Returns the GID of a group.
@@ -17,39 +18,40 @@ pub fn user(name: &str) -> io::Result<Option<(u32, u32)>> {
 /// # Errors
 /// Fails if the groups cannot be read.
 pub fn group(name: &str) -> io::Result<Option<u32>> {
-    Ok(entry(Path::new("/etc/group"), name)?.and_then(|line| id(&line)))
+    Ok(find_entry(Path::new("/etc/group"), name)?.and_then(|line| numeric_id(&line)))
 }
 
 /// Returns the login name of a user, or the UID as text if it has no account.
 #[must_use]
 pub fn login(uid: u32) -> String {
     let accounts = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let line = accounts.lines().find(|line| id(line) == Some(uid));
+    let line = accounts.lines().find(|line| numeric_id(line) == Some(uid));
     line.and_then(|line| line.split(':').next()).map_or_else(|| uid.to_string(), str::to_owned)
 }
 
 /// Returns the name of the invoking user, preferring `SUDO_USER`.
 #[must_use]
 pub fn caller() -> String {
-    let sudo = std::env::var("SUDO_USER").ok().filter(|user| !user.is_empty());
-    sudo.unwrap_or_else(|| login(rustix::process::geteuid().as_raw()))
+    let sudo_user = std::env::var("SUDO_USER").ok().filter(|user| !user.is_empty());
+    sudo_user.unwrap_or_else(|| login(rustix::process::geteuid().as_raw()))
 }
 
 /// Returns the UIDs of all accounts.
 pub(crate) fn users() -> io::Result<Vec<u32>> {
-    Ok(fs::read_to_string("/etc/passwd")?.lines().filter_map(id).collect())
+    Ok(fs::read_to_string("/etc/passwd")?.lines().filter_map(numeric_id).collect())
 }
 
-fn entry(path: &Path, name: &str) -> io::Result<Option<String>> {
+fn find_entry(path: &Path, name: &str) -> io::Result<Option<String>> {
     let text = fs::read_to_string(path)?;
     Ok(text.lines().find(|line| line.split(':').next() == Some(name)).map(str::to_owned))
 }
 
-fn id(line: &str) -> Option<u32> {
-    number(line, 2)
+/// Returns the UID of a `passwd` line or the GID of a `group` line. In `passwd`, the next field is the primary GID.
+fn numeric_id(line: &str) -> Option<u32> {
+    numeric_field(line, 2)
 }
 
-fn number(line: &str, index: usize) -> Option<u32> {
+fn numeric_field(line: &str, index: usize) -> Option<u32> {
     line.split(':').nth(index)?.parse().ok()
 }
 

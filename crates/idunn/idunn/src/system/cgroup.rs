@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
-const PERIOD_MICROSECONDS: u64 = 100_000;
+const CPU_PERIOD_MICROS: u64 = 100_000;
 
 /// The file through which processes join a cgroup.
 const PROCS_FILE: &str = "cgroup.procs";
@@ -34,13 +34,15 @@ impl Cgroups {
     pub fn open(hierarchy: &Path, name: &str) -> io::Result<Self> {
         // Check this first: outside cgroup v2, the writes below could succeed and create ordinary files.
         let available = fs::read_to_string(hierarchy.join("cgroup.controllers"))?;
-        if let Some(missing) = CONTROLLERS.iter().find(|item| !available.split_whitespace().any(|has| has == **item)) {
+        if let Some(missing) =
+            CONTROLLERS.iter().find(|required| !available.split_whitespace().any(|controller| controller == **required))
+        {
             return Err(io::Error::other(format!("{} has no controller `{missing}`", hierarchy.display())));
         }
         let parent = hierarchy.join(name);
-        enable(hierarchy)?;
+        enable_controllers(hierarchy)?;
         fs::create_dir_all(&parent)?;
-        enable(&parent)?;
+        enable_controllers(&parent)?;
         Ok(Self(parent))
     }
 
@@ -48,14 +50,14 @@ impl Cgroups {
     ///
     /// # Errors
     /// Fails if the cgroup cannot be created or configured.
-    pub fn make(&self, name: &str, limits: &Limits) -> io::Result<Group> {
-        let group = self.0.join(name);
-        fs::create_dir_all(&group)?;
-        fs::write(group.join("memory.max"), limits.memory_bytes.to_string())?;
-        fs::write(group.join("pids.max"), limits.tasks.to_string())?;
-        let quota = u64::from(limits.cpu_percent) * PERIOD_MICROSECONDS / 100;
-        fs::write(group.join("cpu.max"), format!("{quota} {PERIOD_MICROSECONDS}"))?;
-        Ok(Group(group))
+    pub fn create(&self, name: &str, limits: &Limits) -> io::Result<Group> {
+        let cgroup = self.0.join(name);
+        fs::create_dir_all(&cgroup)?;
+        fs::write(cgroup.join("memory.max"), limits.memory_bytes.to_string())?;
+        fs::write(cgroup.join("pids.max"), limits.tasks.to_string())?;
+        let quota = u64::from(limits.cpu_percent) * CPU_PERIOD_MICROS / 100;
+        fs::write(cgroup.join("cpu.max"), format!("{quota} {CPU_PERIOD_MICROS}"))?;
+        Ok(Group(cgroup))
     }
 
     /// Removes an empty cgroup.
@@ -87,11 +89,11 @@ impl Group {
     ///
     /// # Errors
     /// Fails if the file cannot be opened.
-    pub fn members(&self) -> io::Result<fs::File> {
+    pub fn open_procs_file(&self) -> io::Result<fs::File> {
         fs::File::options().write(true).open(self.0.join(PROCS_FILE))
     }
 }
 
-fn enable(group: &Path) -> io::Result<()> {
-    fs::write(group.join("cgroup.subtree_control"), CONTROLLERS.map(|controller| format!("+{controller}")).join(" "))
+fn enable_controllers(cgroup: &Path) -> io::Result<()> {
+    fs::write(cgroup.join("cgroup.subtree_control"), CONTROLLERS.map(|controller| format!("+{controller}")).join(" "))
 }

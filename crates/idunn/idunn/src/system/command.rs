@@ -3,6 +3,8 @@
 #[cfg(test)]
 mod tests;
 
+pub use crate::deprecated::command::*;
+
 use os_linux::child::{ChildLimits, confine};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -55,7 +57,7 @@ pub struct Bounds {
 
 /// The reason that an operation was interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Ended {
+pub enum Interruption {
     /// The operation was cancelled.
     #[error("it was cancelled")]
     Cancelled,
@@ -65,21 +67,21 @@ pub enum Ended {
 }
 
 impl Bounds {
-    /// Sets the deadline to `limit` from now.
+    /// Sets the deadline to `timeout` from now.
     #[must_use]
-    pub fn new(limit: Duration, cancel: Cancel) -> Self {
-        Self { deadline: Instant::now() + limit, cancel }
+    pub fn new(timeout: Duration, cancel: Cancel) -> Self {
+        Self { deadline: Instant::now() + timeout, cancel }
     }
 
     /// Checks whether the operation may continue.
     ///
     /// # Errors
-    /// Returns an error that wraps [`Ended`] after cancellation or the deadline.
+    /// Returns an error that wraps [`Interruption`] after cancellation or the deadline.
     pub fn check(&self) -> io::Result<()> {
         if self.cancel.is_cancelled() {
-            return Err(io::Error::other(Ended::Cancelled));
+            return Err(io::Error::other(Interruption::Cancelled));
         }
-        if Instant::now() >= self.deadline { Err(io::Error::other(Ended::TimedOut)) } else { Ok(()) }
+        if Instant::now() >= self.deadline { Err(io::Error::other(Interruption::TimedOut)) } else { Ok(()) }
     }
 }
 
@@ -105,14 +107,14 @@ pub(crate) fn is_root() -> bool {
 }
 
 /// Sets the command's user and group, without supplementary groups. Has no effect unless this process is root.
-pub(crate) fn run_as(command: &mut Command, (user, group): (u32, u32)) {
+pub(crate) fn run_as(command: &mut Command, (uid, gid): (u32, u32)) {
     if is_root() {
-        command.uid(user).gid(group);
+        command.uid(uid).gid(gid);
     }
 }
 
 /// A running subprocess. Reads return its stdout. Dropping it kills its process group.
-pub(crate) struct Running {
+pub(crate) struct Subprocess {
     child: Child,
     output: PipeReader,
     stderr: Option<PipeReader>,
@@ -120,20 +122,20 @@ pub(crate) struct Running {
     bounds: Bounds,
 }
 
-impl Running {
+impl Subprocess {
     /// Spawns a command and captures stderr separately.
     pub(crate) fn start(command: &mut Command, limits: ChildLimits, bounds: &Bounds) -> io::Result<Self> {
-        let (stderr, input) = io::pipe()?;
-        let (output, other) = io::pipe()?;
-        let mut running = Self::spawn(command.stderr(input).stdout(other), output, limits, bounds)?;
-        running.stderr = Some(stderr);
-        Ok(running)
+        let (stderr, stderr_writer) = io::pipe()?;
+        let (output, stdout_writer) = io::pipe()?;
+        let mut subprocess = Self::spawn(command.stderr(stderr_writer).stdout(stdout_writer), output, limits, bounds)?;
+        subprocess.stderr = Some(stderr);
+        Ok(subprocess)
     }
 
     /// Spawns a command with stderr redirected to stdout.
     pub(crate) fn start_merged(command: &mut Command, limits: ChildLimits, bounds: &Bounds) -> io::Result<Self> {
-        let (output, input) = io::pipe()?;
-        Self::spawn(command.stderr(input.try_clone()?).stdout(input), output, limits, bounds)
+        let (output, writer) = io::pipe()?;
+        Self::spawn(command.stderr(writer.try_clone()?).stdout(writer), output, limits, bounds)
     }
 
     fn spawn(command: &mut Command, output: PipeReader, limits: ChildLimits, bounds: &Bounds) -> io::Result<Self> {
@@ -161,45 +163,45 @@ impl Running {
     }
 
     /// Polls the pipes once and consumes any stderr. Returns whether stdout is readable.
-    fn poll_pipes(&mut self, output: bool) -> io::Result<bool> {
+    fn poll_pipes(&mut self, wants_stdout: bool) -> io::Result<bool> {
         self.bounds.check()?;
         let timeout = Timespec::try_from(CANCEL_POLL_INTERVAL).expect("the interval fits in a timespec");
-        let mut sources = Vec::with_capacity(2);
-        sources.extend(output.then(|| PollFd::new(&self.output, PollFlags::IN)));
-        sources.extend(self.stderr.as_ref().map(|stderr| PollFd::new(stderr, PollFlags::IN)));
-        match poll(&mut sources, Some(&timeout)) {
+        let mut poll_fds = Vec::with_capacity(2);
+        poll_fds.extend(wants_stdout.then(|| PollFd::new(&self.output, PollFlags::IN)));
+        poll_fds.extend(self.stderr.as_ref().map(|stderr| PollFd::new(stderr, PollFlags::IN)));
+        match poll(&mut poll_fds, Some(&timeout)) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        let mut ready = sources.iter().map(|source| !source.revents().is_empty());
-        let output = output && ready.next().unwrap_or_default();
+        let mut ready = poll_fds.iter().map(|source| !source.revents().is_empty());
+        let stdout_is_ready = wants_stdout && ready.next().unwrap_or_default();
         if ready.next().unwrap_or_default() {
             self.read_stderr()?;
         }
-        Ok(output)
+        Ok(stdout_is_ready)
     }
 
     fn read_stderr(&mut self) -> io::Result<()> {
         let mut buffer = [0; MAX_STDERR_BYTES];
         let Some(stderr) = &mut self.stderr else { return Ok(()) };
-        let count = stderr.read(&mut buffer)?;
-        if count == 0 {
+        let bytes_read = stderr.read(&mut buffer)?;
+        if bytes_read == 0 {
             self.stderr = None;
         }
-        self.stderr_tail.extend(&buffer[..count]);
+        self.stderr_tail.extend(&buffer[..bytes_read]);
         self.stderr_tail.drain(..self.stderr_tail.len().saturating_sub(MAX_STDERR_BYTES));
         Ok(())
     }
 }
 
-impl Read for Running {
+impl Read for Subprocess {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !self.poll_pipes(true)? {}
         self.output.read(buffer)
     }
 }
 
-impl Drop for Running {
+impl Drop for Subprocess {
     fn drop(&mut self) {
         // The child has not been reaped, so its PID cannot have been reused.
         if let (Ok(None), Some(group)) = (self.child.try_wait(), Pid::from_raw(self.child.id().cast_signed())) {

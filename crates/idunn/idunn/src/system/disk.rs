@@ -2,7 +2,7 @@
 //!
 //! The daemon cannot act without recording its decisions, so builds and migrations must not fill the disk.
 
-use crate::system::command::{Cancel, Ended};
+use crate::system::command::{Cancel, Interruption};
 use rustix::fs::{StatVfs, fstatvfs, statvfs};
 use std::cell::Cell;
 use std::fs::File;
@@ -23,9 +23,9 @@ pub(crate) fn is_low_on_space(path: &Path) -> io::Result<bool> {
 
 /// Checks the bytes available to unprivileged users, and the inodes. Some file systems report zero total inodes.
 fn is_below_reserve(disk: &StatVfs) -> bool {
-    let bytes =
+    let low_on_bytes =
         disk.f_bavail * disk.f_frsize < (disk.f_blocks * disk.f_frsize / RESERVE_DIVISOR).min(MAX_RESERVE_BYTES);
-    bytes || disk.f_ffree < disk.f_files / RESERVE_DIVISOR
+    low_on_bytes || disk.f_ffree < disk.f_files / RESERVE_DIVISOR
 }
 
 /// The number of bytes that a cancellable operation may still write.
@@ -54,7 +54,7 @@ pub(crate) struct LimitedWriter<'a> {
 impl Write for LimitedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.budget.cancel.is_cancelled() {
-            return Err(io::Error::other(Ended::Cancelled));
+            return Err(io::Error::other(Interruption::Cancelled));
         }
         let remaining = self.budget.remaining.get().checked_sub(bytes.len() as u64);
         let remaining =

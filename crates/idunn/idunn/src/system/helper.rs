@@ -20,23 +20,23 @@ const MAX_REQUEST_BYTES: u64 = 16 << 20;
 /// Starts a helper and waits until it is ready. Returns its error message, which is empty on success.
 ///
 /// # Errors
-/// Fails if it cannot be run, or takes longer than `limit`.
+/// Fails if it cannot be run, or takes longer than `timeout`.
 pub(crate) fn run(
     program: &Path,
-    command: &str,
+    subcommand: &str,
     argument: &OsStr,
     input: &[u8],
-    limit: Duration,
+    timeout: Duration,
 ) -> io::Result<String> {
     let mut child = Command::new(program)
-        .args([command.as_ref(), argument])
+        .args([subcommand.as_ref(), argument])
         .env_clear()
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", program.display())))?;
-    let message = communicate(&mut child, input, limit);
+    let message = communicate(&mut child, input, timeout);
     if message.is_err() {
         let _ = child.kill();
     }
@@ -44,42 +44,45 @@ pub(crate) fn run(
     Ok(String::from_utf8_lossy(&message?).trim().to_owned())
 }
 
-fn communicate(child: &mut Child, input: &[u8], limit: Duration) -> io::Result<Vec<u8>> {
+fn communicate(child: &mut Child, input: &[u8], timeout: Duration) -> io::Result<Vec<u8>> {
     if let Some(mut stdin) = child.stdin.take() {
         // If the helper exited early, its output has the reason.
         let _ = stdin.write_all(input);
     }
-    child.stdout.take().map_or(Ok(Vec::new()), |output| read_message(output, limit))
+    child.stdout.take().map_or(Ok(Vec::new()), |output| read_message(output, timeout))
 }
 
-/// Reads to EOF within `limit`, and returns the first [`MAX_MESSAGE_BYTES`].
-pub(crate) fn read_message(output: impl Read + AsFd, limit: Duration) -> io::Result<Vec<u8>> {
+/// Reads to EOF within `timeout`, and returns the first [`MAX_MESSAGE_BYTES`].
+pub(crate) fn read_message(output: impl Read + AsFd, timeout: Duration) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    read_with_timeout(output, limit, |bytes| {
+    read_with_timeout(output, timeout, |bytes| {
         text.extend_from_slice(&bytes[..bytes.len().min(MAX_MESSAGE_BYTES - text.len())])
     })?;
     Ok(text)
 }
 
-/// Reads to EOF within `limit`, and passes each chunk to `consume`.
+/// Reads to EOF within `timeout`, and passes each chunk to `consume`.
 pub(crate) fn read_with_timeout(
     mut output: impl Read + AsFd,
-    limit: Duration,
+    timeout: Duration,
     mut consume: impl FnMut(&[u8]),
 ) -> io::Result<()> {
-    let deadline = Instant::now() + limit;
+    let deadline = Instant::now() + timeout;
     let mut buffer = [0; 1024];
     loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let timeout = Timespec::try_from(remaining).map_err(io::Error::other)?;
+        let poll_timeout = Timespec::try_from(remaining).map_err(io::Error::other)?;
         // A peer that never pauses would keep `poll` from timing out.
-        let ready =
-            if remaining.is_zero() { Ok(0) } else { poll(&mut [PollFd::new(&output, PollFlags::IN)], Some(&timeout)) };
+        let ready = if remaining.is_zero() {
+            Ok(0)
+        } else {
+            poll(&mut [PollFd::new(&output, PollFlags::IN)], Some(&poll_timeout))
+        };
         match ready {
-            Ok(0) => return Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {limit:?}"))),
+            Ok(0) => return Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {timeout:?}"))),
             Ok(_) => match output.read(&mut buffer)? {
                 0 => return Ok(()),
-                count => consume(&buffer[..count]),
+                bytes_read => consume(&buffer[..bytes_read]),
             },
             Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
@@ -88,7 +91,7 @@ pub(crate) fn read_with_timeout(
 }
 
 /// In the helper: reads the request from stdin.
-pub(crate) fn request() -> io::Result<Vec<u8>> {
+pub(crate) fn read_request() -> io::Result<Vec<u8>> {
     let mut request = Vec::new();
     io::stdin().take(MAX_REQUEST_BYTES).read_to_end(&mut request)?;
     Ok(request)

@@ -36,7 +36,7 @@ impl Paths {
     ///
     /// # Errors
     /// Fails if one cannot be created.
-    pub fn make(&self) -> io::Result<()> {
+    pub fn create_directories(&self) -> io::Result<()> {
         for path in [&self.state, &self.runtime] {
             let created =
                 fs::DirBuilder::new().recursive(true).mode(0o711).create(path).and_then(|()| restrict_access(path));
@@ -55,38 +55,38 @@ impl Paths {
             // No records exist yet.
             return Ok(());
         }
-        let path = self.state.join("room");
-        let allocated = fs::File::create(&path)
+        let probe_file = self.state.join("room");
+        let allocated = fs::File::create(&probe_file)
             .and_then(|file| Ok(rustix::fs::fallocate(file, FallocateFlags::empty(), 0, MIN_FREE_BYTES)?))
             // Some file systems do not support `fallocate`.
             .or_else(|error| if error.kind() == io::ErrorKind::Unsupported { Ok(()) } else { Err(error) });
         // A concurrent check may have removed the file.
-        let _ = fs::remove_file(&path);
+        let _ = fs::remove_file(&probe_file);
         allocated.map_err(|error| {
             let state = self.state.display();
             io::Error::new(error.kind(), format!("Idunn cannot write its records in {state}: {error}"))
         })
     }
 
-    /// The operator's bindings, one file for each target.
+    /// The directory of bindings: the operator's configuration, one file for each target.
     #[must_use]
     pub fn bindings(&self) -> PathBuf {
         self.configuration.join("bindings")
     }
 
-    /// The file that names the host's managed Odin, if it has one.
+    /// The file that names the target that runs Odin, the discovery service, if the host has one.
     #[must_use]
     pub fn odin(&self) -> PathBuf {
         self.configuration.join("odin.toml")
     }
 
-    /// The key that Idunn signs activations with.
+    /// The key with which the daemon signs the record of each process start.
     #[must_use]
     pub fn identity(&self) -> PathBuf {
         self.state.join("identity.cc")
     }
 
-    /// The projection: the world-readable records of all incarnations.
+    /// The projection: the world-readable list of all expected processes.
     #[must_use]
     pub fn topology(&self) -> PathBuf {
         self.state.join("projection/topology.cc")
@@ -151,7 +151,7 @@ mod tests {
         let paths = Paths::below(root.path());
         fs::create_dir_all(&paths.state).unwrap();
         fs::set_permissions(&paths.state, fs::Permissions::from_mode(0o755)).unwrap();
-        paths.make().unwrap();
+        paths.create_directories().unwrap();
         for path in [&paths.state, &paths.runtime] {
             assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o7777, 0o711);
         }

@@ -29,8 +29,8 @@ pub(crate) fn check_permissions(path: &Path, owners: &[u32], kind: &str) -> Resu
     };
     let has_expected_type = if kind == "directory" { metadata.is_dir() } else { metadata.is_file() };
     if !has_expected_type {
-        let link = if metadata.is_symlink() { " but a symlink" } else { "" };
-        return invalid(format!("{name} is not a {kind}{link}"));
+        let symlink_note = if metadata.is_symlink() { " but a symlink" } else { "" };
+        return invalid(format!("{name} is not a {kind}{symlink_note}"));
     }
     if !owners.contains(&metadata.uid()) {
         return Err(UntrustedPathError::WrongOwner { path: name.to_string(), owner: accounts::login(metadata.uid()) });

@@ -6,13 +6,13 @@ use std::sync::{Mutex, PoisonError};
 
 /// Applies `work` to each item on up to `concurrency` threads. The results are in the order of the items.
 pub(crate) fn parallel_map<T: Sync, R: Send>(items: &[T], concurrency: usize, work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let (next, done) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+    let (next_index, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     let worker = || {
         loop {
-            let index = next.fetch_add(1, Ordering::Relaxed);
+            let index = next_index.fetch_add(1, Ordering::Relaxed);
             let Some(item) = items.get(index) else { break };
             let result = work(item);
-            done.lock().unwrap_or_else(PoisonError::into_inner).insert(index, result);
+            results.lock().unwrap_or_else(PoisonError::into_inner).insert(index, result);
         }
     };
     std::thread::scope(|scope| {
@@ -22,5 +22,5 @@ pub(crate) fn parallel_map<T: Sync, R: Send>(items: &[T], concurrency: usize, wo
         }
         worker();
     });
-    done.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
+    results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
 }

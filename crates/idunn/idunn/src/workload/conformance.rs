@@ -3,7 +3,7 @@
 //! A driver's tests implement [`Harness`] and call [`run`]. The services are shell scripts, so the driver must be able
 //! to run services on the test host.
 
-use super::{Ending, Error, Launch, Limits, Network, Observed, Process, Secret, Workload};
+use super::{Error, Launch, Limits, Network, Observed, Process, ProcessExit, Secret, Workload};
 use idunn_runtime::Digest;
 use os_linux::process::find_by_argument;
 use std::collections::BTreeMap;
@@ -66,21 +66,21 @@ type TestCase = (&'static str, fn(&Fixture<'_>));
 /// # Panics
 /// Panics at the first failure.
 pub fn run(harness: &dyn Harness) {
-    let records: [TestCase; 12] = [
-        ("an unknown instance is absent", absent),
-        ("an instance starts once, outlives the daemon and stops on request", lifecycle),
-        ("the exit status is recorded without a daemon", exit_status),
-        ("a service that ignores SIGTERM is killed", forced_stop),
-        ("descendants exit with the service", descendants),
-        ("only the service can read its credentials", credentials),
-        ("a service is unprivileged and writes only to allowed paths", isolation),
-        ("a service without a network has only loopback", network),
-        ("a service without a network is reached at a socket in its own /tmp", socket),
-        ("the memory limit is enforced", memory),
-        ("an executable with the wrong digest is rejected", digest_mismatch),
-        ("start errors name their cause", unstartable),
+    let cases: [TestCase; 12] = [
+        ("an unknown instance is absent", test_absent),
+        ("an instance starts once, outlives the daemon and stops on request", test_lifecycle),
+        ("the exit status is recorded without a daemon", test_exit_status),
+        ("a service that ignores SIGTERM is killed", test_forced_stop),
+        ("descendants exit with the service", test_descendants),
+        ("only the service can read its credentials", test_credentials),
+        ("a service is unprivileged and writes only to allowed paths", test_isolation),
+        ("a service without a network has only loopback", test_network),
+        ("a service without a network is reached at a socket in its own /tmp", test_private_socket),
+        ("the memory limit is enforced", test_memory_limit),
+        ("an executable with the wrong digest is rejected", test_digest_mismatch),
+        ("start errors name their cause", test_start_errors),
     ];
-    for (index, (description, check)) in records.into_iter().enumerate() {
+    for (index, (description, check)) in cases.into_iter().enumerate() {
         eprintln!("workload: {description}");
         let directory = harness.scratch().join(index.to_string());
         expect_ok("mkdir", fs::create_dir(&directory));
@@ -97,13 +97,13 @@ struct Fixture<'a> {
 
 impl Fixture<'_> {
     /// Runs a launch to completion and returns its exit status and output.
-    fn finish(&self, launch: &Launch) -> (Ending, String) {
+    fn run_to_exit(&self, launch: &Launch) -> (ProcessExit, String) {
         let driver = self.harness.open();
         expect_ok("start", driver.start(launch));
-        let ending = wait_for_exit(&*driver, &launch.instance);
+        let exit_status = wait_for_exit(&*driver, &launch.instance);
         let text = expect_ok("read logs", driver.logs(&launch.instance, 1 << 16));
         expect_ok("remove", driver.remove(&launch.instance));
-        (ending, String::from_utf8_lossy(&text).into_owned())
+        (exit_status, String::from_utf8_lossy(&text).into_owned())
     }
 }
 
@@ -111,7 +111,7 @@ fn expect_ok<T, E: std::fmt::Debug>(operation: &str, result: Result<T, E>) -> T 
     result.unwrap_or_else(|error| panic!("{operation} failed: {error:?}"))
 }
 
-fn until<T>(operation: &str, mut check: impl FnMut() -> Option<T>) -> T {
+fn wait_until<T>(operation: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(value) = check() {
@@ -123,45 +123,45 @@ fn until<T>(operation: &str, mut check: impl FnMut() -> Option<T>) -> T {
 }
 
 /// Observes an instance, retrying while it is in transition.
-fn observed(driver: &dyn Workload, instance: &Digest) -> Observed {
-    until("an observation", || match driver.observe(instance) {
+fn observe_settled(driver: &dyn Workload, instance: &Digest) -> Observed {
+    wait_until("an observation", || match driver.observe(instance) {
         Err(Error::Unsettled(..)) => None,
         result => Some(expect_ok("an observation", result)),
     })
 }
 
-fn running(driver: &dyn Workload, instance: &Digest) -> Process {
-    match observed(driver, instance) {
+fn expect_running(driver: &dyn Workload, instance: &Digest) -> Process {
+    match observe_settled(driver, instance) {
         Observed::Running(process) => process,
         other => panic!("it should run, but: {other:?}"),
     }
 }
 
-fn wait_for_exit(driver: &dyn Workload, instance: &Digest) -> Ending {
-    until("the service to exit", || match observed(driver, instance) {
-        Observed::Exited(ending) => Some(ending),
+fn wait_for_exit(driver: &dyn Workload, instance: &Digest) -> ProcessExit {
+    wait_until("the service to exit", || match observe_settled(driver, instance) {
+        Observed::Exited(exit_status) => Some(exit_status),
         Observed::Running(_) => None,
         other => panic!("it should run or have ended, but: {other:?}"),
     })
 }
 
 fn wait_for_output(driver: &dyn Workload, instance: &Digest, text: &str) {
-    until("the output of the service", || {
+    wait_until("the output of the service", || {
         let output = expect_ok("read logs", driver.logs(instance, 1 << 16));
         String::from_utf8_lossy(&output).contains(text).then_some(())
     });
 }
 
-fn absent(fixture: &Fixture<'_>) {
+fn test_absent(fixture: &Fixture<'_>) {
     let driver = fixture.harness.open();
     let instance = script("").instance;
-    assert_eq!(observed(&*driver, &instance), Observed::Absent);
+    assert_eq!(observe_settled(&*driver, &instance), Observed::Absent);
     expect_ok("stop", driver.stop(&instance, LONG_GRACE));
     expect_ok("remove", driver.remove(&instance));
     assert_eq!(expect_ok("read logs", driver.logs(&instance, 100)), b"");
 }
 
-fn lifecycle(fixture: &Fixture<'_>) {
+fn test_lifecycle(fixture: &Fixture<'_>) {
     let mut launch = script(
         "trap 'echo bye; exit 0' TERM; echo \"at $GAMECULT_IDUNN_CANDIDATE_BIND\"; while :; do sleep 0.05; done",
     );
@@ -169,7 +169,7 @@ fn lifecycle(fixture: &Fixture<'_>) {
     let instance = launch.instance;
     let driver = fixture.harness.open();
     expect_ok("start", driver.start(&launch));
-    let process = running(&*driver, &instance);
+    let process = expect_running(&*driver, &instance);
     assert_eq!(process.executable, launch.executable_digest, "it runs another program");
     wait_for_output(&*driver, &instance, "at 127.0.0.1:18840\n");
 
@@ -177,22 +177,22 @@ fn lifecycle(fixture: &Fixture<'_>) {
     drop(driver);
     let driver = fixture.harness.open();
     expect_ok("a start after a restart", driver.start(&launch));
-    assert_eq!(running(&*driver, &instance), process, "it is another process");
+    assert_eq!(expect_running(&*driver, &instance), process, "it is another process");
     assert_eq!(expect_ok("list", driver.instances()), [instance]);
     assert!(matches!(driver.remove(&instance), Err(Error::Running(_))), "a running instance was removed");
 
     expect_ok("stop", driver.stop(&instance, LONG_GRACE));
-    assert_eq!(wait_for_exit(&*driver, &instance), Ending::Code(0));
+    assert_eq!(wait_for_exit(&*driver, &instance), ProcessExit::Code(0));
     expect_ok("a stop after the end", driver.stop(&instance, LONG_GRACE));
     wait_for_output(&*driver, &instance, "bye\n");
     expect_ok("a start after the end", driver.start(&launch));
-    assert_eq!(wait_for_exit(&*driver, &instance), Ending::Code(0), "it started twice");
+    assert_eq!(wait_for_exit(&*driver, &instance), ProcessExit::Code(0), "it started twice");
     expect_ok("remove", driver.remove(&instance));
-    assert_eq!(observed(&*driver, &instance), Observed::Absent);
+    assert_eq!(observe_settled(&*driver, &instance), Observed::Absent);
 }
 
-fn exit_status(fixture: &Fixture<'_>) {
-    for (text, expected) in [("exit 7", Ending::Code(7)), ("kill -KILL $$", Ending::Signal(9))] {
+fn test_exit_status(fixture: &Fixture<'_>) {
+    for (text, expected) in [("exit 7", ProcessExit::Code(7)), ("kill -KILL $$", ProcessExit::Signal(9))] {
         let launch = script(text);
         expect_ok("start", fixture.harness.open().start(&launch));
         let driver = fixture.harness.open();
@@ -201,36 +201,36 @@ fn exit_status(fixture: &Fixture<'_>) {
     }
 }
 
-fn forced_stop(fixture: &Fixture<'_>) {
+fn test_forced_stop(fixture: &Fixture<'_>) {
     let launch = script("trap '' TERM; echo ready; while :; do sleep 0.05; done");
     let driver = fixture.harness.open();
     expect_ok("start", driver.start(&launch));
     wait_for_output(&*driver, &launch.instance, "ready");
-    let ending = until("the service to be killed", || {
+    let exit_status = wait_until("the service to be killed", || {
         expect_ok("stop", driver.stop(&launch.instance, Duration::from_secs(1)));
-        match observed(&*driver, &launch.instance) {
-            Observed::Exited(ending) => Some(ending),
+        match observe_settled(&*driver, &launch.instance) {
+            Observed::Exited(exit_status) => Some(exit_status),
             _ => None,
         }
     });
-    assert_eq!(ending, Ending::Signal(9));
+    assert_eq!(exit_status, ProcessExit::Signal(9));
     expect_ok("remove", driver.remove(&launch.instance));
 }
 
-fn descendants(fixture: &Fixture<'_>) {
+fn test_descendants(fixture: &Fixture<'_>) {
     // An argument that no other process has.
     let marker = format!("{}.5", 100_000 + u32::from(script("").instance.as_bytes()[0]) + std::process::id());
     let launch = script(&format!("trap '' HUP; (sleep {marker} &) ; setsid sleep {marker} & echo ready; wait"));
     let driver = fixture.harness.open();
     expect_ok("start", driver.start(&launch));
-    until("its processes", || (expect_ok("processes", find_by_argument(&marker)).len() == 2).then_some(()));
+    wait_until("its processes", || (expect_ok("processes", find_by_argument(&marker)).len() == 2).then_some(()));
     expect_ok("stop", driver.stop(&launch.instance, Duration::ZERO));
     wait_for_exit(&*driver, &launch.instance);
     assert_eq!(expect_ok("processes", find_by_argument(&marker)), [], "it left processes");
     expect_ok("remove", driver.remove(&launch.instance));
 }
 
-fn credentials(fixture: &Fixture<'_>) {
+fn test_credentials(fixture: &Fixture<'_>) {
     let mut launch = script(
         "test \"$(cat \"$CREDENTIALS_DIRECTORY/PRESENCE_KEY\")\" = \"$(cat \"$PRESENCE_KEY\")\" && wc -c < \"$PRESENCE_KEY\"; \
          stat -Lc %a \"$PRESENCE_KEY\"; wc -c < \"$CREDENTIALS_DIRECTORY/activation-key\"; trap 'exit 0' TERM; echo ready; while :; do sleep 0.05; done",
@@ -243,18 +243,18 @@ fn credentials(fixture: &Fixture<'_>) {
     wait_for_output(&*driver, &launch.instance, "ready");
     let output = expect_ok("read logs", driver.logs(&launch.instance, 1 << 16));
     assert_eq!(String::from_utf8_lossy(&output), format!("{}\n400\n2\nready\n", SECRET.len()));
-    let pid = running(&*driver, &launch.instance).id.pid;
+    let pid = expect_running(&*driver, &launch.instance).id.pid;
     for file in ["environ", "cmdline"] {
         let text = expect_ok("a process", fs::read(format!("/proc/{pid}/{file}")));
         assert!(!String::from_utf8_lossy(&text).contains(SECRET), "{file} shows a secret");
     }
     expect_ok("stop", driver.stop(&launch.instance, LONG_GRACE));
-    assert_eq!(wait_for_exit(&*driver, &launch.instance), Ending::Code(0));
+    assert_eq!(wait_for_exit(&*driver, &launch.instance), ProcessExit::Code(0));
     expect_ok("remove", driver.remove(&launch.instance));
 }
 
-fn isolation(fixture: &Fixture<'_>) {
-    let [open, closed] = ["open", "closed"].map(|name| {
+fn test_isolation(fixture: &Fixture<'_>) {
+    let [writable, read_only] = ["open", "closed"].map(|name| {
         let path = fixture.directory.join(name);
         expect_ok("mkdir", fs::create_dir(&path));
         expect_ok("its mode", fs::set_permissions(&path, fs::Permissions::from_mode(0o777)));
@@ -262,29 +262,29 @@ fn isolation(fixture: &Fixture<'_>) {
     });
     let host_file = expect_ok("a file", tempfile_in_tmp());
     let mut launch = script(&format!(
-        "echo mine > {open}/file && echo wrote; (echo no > {closed}/file) 2>/dev/null && echo 'wrote read-only'; \
+        "echo mine > {writable}/file && echo wrote; (echo no > {read_only}/file) 2>/dev/null && echo 'wrote read-only'; \
          (echo no > /etc/idunn-conformance) 2>/dev/null && echo 'wrote /etc'; \
          test -e {host_file} && echo 'sees the host'; echo own > /tmp/own && cat /tmp/own; \
          grep -E '^(CapEff|CapBnd|NoNewPrivs):' /proc/self/status | tr -d '\\t'; ls /proc | grep -c '^[0-9]'; id -u",
-        open = open.display(),
-        closed = closed.display(),
+        writable = writable.display(),
+        read_only = read_only.display(),
         host_file = host_file.display(),
     ));
-    launch.read_write.push(open.clone());
-    launch.read_only.push(closed);
-    let (ending, output) = fixture.finish(&launch);
+    launch.read_write.push(writable.clone());
+    launch.read_only.push(read_only);
+    let (exit_status, output) = fixture.run_to_exit(&launch);
     let _ = fs::remove_file(&host_file);
     let lines: Vec<&str> = output.lines().collect();
-    let [wrote, own, effective, bounding, privileges, processes, uid] = lines[..] else {
+    let [wrote, tmp_content, effective, bounding, privileges, processes, uid] = lines[..] else {
         panic!("the sandbox is incomplete: {output}");
     };
-    let none = "0000000000000000";
-    assert_eq!((wrote, own, ending), ("wrote", "own", Ending::Code(0)), "{output}");
-    assert_eq!((effective, bounding), (&*format!("CapEff:{none}"), &*format!("CapBnd:{none}")));
+    let no_capabilities = "0000000000000000";
+    assert_eq!((wrote, tmp_content, exit_status), ("wrote", "own", ProcessExit::Code(0)), "{output}");
+    assert_eq!((effective, bounding), (&*format!("CapEff:{no_capabilities}"), &*format!("CapBnd:{no_capabilities}")));
     assert_eq!(privileges, "NoNewPrivs:1");
     assert!(processes.parse::<u32>().is_ok_and(|count| count < 8), "it sees {processes} processes");
     assert_ne!(uid, "0", "it is root");
-    assert_eq!(expect_ok("its file", fs::read_to_string(open.join("file"))), "mine\n");
+    assert_eq!(expect_ok("its file", fs::read_to_string(writable.join("file"))), "mine\n");
 }
 
 fn tempfile_in_tmp() -> std::io::Result<PathBuf> {
@@ -293,14 +293,14 @@ fn tempfile_in_tmp() -> std::io::Result<PathBuf> {
     Ok(path)
 }
 
-fn network(fixture: &Fixture<'_>) {
+fn test_network(fixture: &Fixture<'_>) {
     let devices = "tail -n +3 /proc/net/dev | cut -d: -f1 | tr -d ' '";
     let mut launch = script(&format!("{devices}; grep -q 127.0.0.1 /proc/net/fib_trie && echo up"));
     launch.network = Network::None;
-    assert_eq!(fixture.finish(&launch).1, "lo\nup\n", "expected only a loopback interface");
+    assert_eq!(fixture.run_to_exit(&launch).1, "lo\nup\n", "expected only a loopback interface");
 }
 
-fn socket(fixture: &Fixture<'_>) {
+fn test_private_socket(fixture: &Fixture<'_>) {
     let mut launch = script(
         "exec perl -MIO::Socket::UNIX -e '$l = IO::Socket::UNIX->new(Local => \"/tmp/own\", Listen => 1) or die $!; \
          $c = $l->accept; print $c \"here\"'",
@@ -308,31 +308,31 @@ fn socket(fixture: &Fixture<'_>) {
     launch.network = Network::None;
     let driver = fixture.harness.open();
     expect_ok("start", driver.start(&launch));
-    let id = running(&*driver, &launch.instance).id;
+    let id = expect_running(&*driver, &launch.instance).id;
     let process = expect_ok("the process", os_linux::process::Process::open(id)).expect("it waits for a connection");
-    let mut connection = until("the socket", || process.connect(Path::new("/tmp/own")).ok());
+    let mut connection = wait_until("the socket", || process.connect(Path::new("/tmp/own")).ok());
     let mut output = String::new();
     expect_ok("read from the socket", connection.read_to_string(&mut output));
-    assert_eq!((output.as_str(), wait_for_exit(&*driver, &launch.instance)), ("here", Ending::Code(0)));
+    assert_eq!((output.as_str(), wait_for_exit(&*driver, &launch.instance)), ("here", ProcessExit::Code(0)));
     expect_ok("remove", driver.remove(&launch.instance));
 }
 
-fn memory(fixture: &Fixture<'_>) {
+fn test_memory_limit(fixture: &Fixture<'_>) {
     let launch = script("x=0123456789abcdef; while :; do x=$x$x; done");
-    let (ending, output) = fixture.finish(&launch);
-    assert_ne!(ending, Ending::Code(0), "{output}");
+    let (exit_status, output) = fixture.run_to_exit(&launch);
+    assert_ne!(exit_status, ProcessExit::Code(0), "{output}");
 }
 
-fn digest_mismatch(fixture: &Fixture<'_>) {
+fn test_digest_mismatch(fixture: &Fixture<'_>) {
     let mut launch = script("echo no");
     launch.executable_digest = Digest::of("another program");
     let driver = fixture.harness.open();
     let refused = driver.start(&launch);
     assert!(matches!(&refused, Err(Error::Refused(text)) if text.contains(SHELL)), "{refused:?}");
-    assert_eq!(observed(&*driver, &launch.instance), Observed::Absent);
+    assert_eq!(observe_settled(&*driver, &launch.instance), Observed::Absent);
 }
 
-fn unstartable(fixture: &Fixture<'_>) {
+fn test_start_errors(fixture: &Fixture<'_>) {
     let driver = fixture.harness.open();
     let missing = fixture.directory.join("missing");
     type Change = fn(&mut Launch, PathBuf);
@@ -341,19 +341,19 @@ fn unstartable(fixture: &Fixture<'_>) {
         ("missing", |launch, missing| launch.working_directory = missing),
         ("group", |launch, _| launch.group = Some("no-such".to_owned())),
     ];
-    for (word, change) in mutations {
+    for (expected_cause, change) in mutations {
         let mut launch = script("echo no");
         change(&mut launch, missing.clone());
         // Some drivers detect the error only after the process has exited.
         let output = match driver.start(&launch) {
             Err(error) => format!("{error:?}"),
             Ok(()) => {
-                assert_ne!(wait_for_exit(&*driver, &launch.instance), Ending::Code(0));
+                assert_ne!(wait_for_exit(&*driver, &launch.instance), ProcessExit::Code(0));
                 String::from_utf8_lossy(&expect_ok("read logs", driver.logs(&launch.instance, 1 << 16))).into_owned()
             }
         };
-        assert!(output.contains(word), "it does not name the {word}: {output}");
-        assert!(!matches!(observed(&*driver, &launch.instance), Observed::Running(_)));
+        assert!(output.contains(expected_cause), "it does not name the {expected_cause}: {output}");
+        assert!(!matches!(observe_settled(&*driver, &launch.instance), Observed::Running(_)));
         expect_ok("remove", driver.remove(&launch.instance));
     }
 }

@@ -15,12 +15,12 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 const CACHE_CAPACITY: usize = 256;
 
 /// Identifies one version of a file: device, inode, size and ctime.
-type Version = (u64, u64, u64, (i64, i64));
+type FileVersion = (u64, u64, u64, (i64, i64));
 
 /// Inspects processes, and caches executable digests and the boot ID.
 #[derive(Debug, Default)]
 pub(super) struct ProcessInspector {
-    digests: Mutex<HashMap<Version, Digest>>,
+    digests: Mutex<HashMap<FileVersion, Digest>>,
     boot_id: OnceLock<String>,
 }
 
@@ -29,41 +29,41 @@ impl ProcessInspector {
         if let Some(cached) = self.boot_id.get() {
             return Ok(cached);
         }
-        let read = process::boot_id().context(|| "read the id of this boot".to_owned())?;
-        Ok(self.boot_id.get_or_init(|| read))
+        let boot_id = process::boot_id().context(|| "read the id of this boot".to_owned())?;
+        Ok(self.boot_id.get_or_init(|| boot_id))
     }
 
     /// Returns the identity of a process, or `None` if it has exited.
     pub(super) fn process(&self, id: ProcessId) -> Result<Option<Process>, Error> {
-        let facts = self
-            .digest(Path::new(&format!("/proc/{}/exe", id.pid)))
-            .and_then(|executable| Ok(Process { id, boot_id: process::boot_id()?, executable, uid: uid(id.pid)? }));
+        let identity = self.digest(Path::new(&format!("/proc/{}/exe", id.pid))).and_then(|executable| {
+            Ok(Process { id, boot_id: process::boot_id()?, executable, uid: effective_uid(id.pid)? })
+        });
         // Check the start time last. If it still matches, the PID was not reused during the reads above.
-        let started = process::start_ticks(id.pid).context(|| format!("read the start of process {}", id.pid))?;
-        match facts {
-            _ if started != Some(id.start_ticks) => Ok(None),
+        let start_ticks = process::start_ticks(id.pid).context(|| format!("read the start of process {}", id.pid))?;
+        match identity {
+            _ if start_ticks != Some(id.start_ticks) => Ok(None),
             // `/proc/PID/exe` disappears while a process is exiting.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            facts => facts.map(Some).context(|| format!("read the program and user of process {}", id.pid)),
+            identity => identity.map(Some).context(|| format!("read the program and user of process {}", id.pid)),
         }
     }
 
     /// Checks that an executable has the released digest.
-    pub(super) fn verify_executable(&self, program: &Path, released: &Digest) -> Result<(), Error> {
-        let found = self.digest(program).context(|| format!("read {}", program.display()))?;
-        if found == *released {
+    pub(super) fn verify_executable(&self, program: &Path, expected: &Digest) -> Result<(), Error> {
+        let actual = self.digest(program).context(|| format!("read {}", program.display()))?;
+        if actual == *expected {
             return Ok(());
         }
         let program = program.display();
         Err(Error::Refused(format!(
-            "{program} is not the program that was released: it is {found}, expected {released}"
+            "{program} is not the program that was released: it is {actual}, expected {expected}"
         )))
     }
 
     /// Returns the digest of a file, cached until the file changes.
     fn digest(&self, path: &Path) -> io::Result<Digest> {
         let mut file = File::open(path)?;
-        let version = version(&file)?;
+        let version = file_version(&file)?;
         if let Some(cached) = self.cache().get(&version) {
             return Ok(*cached);
         }
@@ -72,7 +72,7 @@ impl ProcessInspector {
         loop {
             match file.read(&mut buffer)? {
                 0 => break,
-                count => context.update(&buffer[..count]),
+                bytes_read => context.update(&buffer[..bytes_read]),
             }
         }
         let digest = Digest::from_bytes(context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"));
@@ -84,18 +84,18 @@ impl ProcessInspector {
         Ok(digest)
     }
 
-    fn cache(&self) -> std::sync::MutexGuard<'_, HashMap<Version, Digest>> {
+    fn cache(&self) -> std::sync::MutexGuard<'_, HashMap<FileVersion, Digest>> {
         self.digests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn version(file: &File) -> io::Result<Version> {
+fn file_version(file: &File) -> io::Result<FileVersion> {
     let metadata = file.metadata()?;
     Ok((metadata.dev(), metadata.ino(), metadata.size(), (metadata.ctime(), metadata.ctime_nsec())))
 }
 
 /// The effective user of a process.
-fn uid(pid: u32) -> io::Result<u32> {
+fn effective_uid(pid: u32) -> io::Result<u32> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     status
         .lines()

@@ -10,5 +10,7 @@ mod output;
 mod records;
 mod sandbox;
 
-pub use driver::{Options, Processes};
-pub use keeper::{KEEPER, keep};
+pub use crate::deprecated::process::*;
+
+pub use driver::{Options, ProcessDriver};
+pub use keeper::{KEEPER_SUBCOMMAND, run_keeper};

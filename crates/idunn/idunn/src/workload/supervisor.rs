@@ -1,8 +1,8 @@
 //! Runs an unmodified program as an Idunn service.
 //!
-//! The supervisor answers presence requests, proxies traffic and holds the write lease. A program with state runs only
-//! while the supervisor holds the lease's lock. Requests that arrive while no program runs are held, and are then passed
-//! to the restarted program or to the instance that the route has moved to.
+//! The supervisor answers Idunn's health probes (presence requests), proxies traffic and holds the write lease. A
+//! program with state runs only while the supervisor holds the lease's lock. Requests that arrive while no program runs
+//! are held, and are then passed to the restarted program or to the instance that the route has moved to.
 
 mod child;
 mod config;
@@ -26,13 +26,13 @@ use std::time::{Duration, Instant};
 pub const SUBCOMMAND: &str = "supervise";
 
 /// The polling interval while clients may be waiting.
-const FAST_POLL: Duration = Duration::from_millis(10);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The polling interval while the program serves. A change of the lease interrupts it.
-const SLOW_POLL: Duration = Duration::from_millis(200);
+const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Consecutive failed checks after which the service is reported as failed.
 const FAILURE_THRESHOLD: u32 = 3;
 /// The state directory of a trial run, in the instance's private `/tmp`.
-const TRIAL_STATE: &str = "/tmp/idunn-trial";
+const TRIAL_STATE_DIR: &str = "/tmp/idunn-trial";
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -60,7 +60,7 @@ impl Supervisor {
         service.report(Health::Degraded, "the program is starting");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let proxy = Proxy::start(service.clone(), &config)?;
-        service.attend()?;
+        service.serve_presence_socket()?;
         Ok(Self { config, service, proxy })
     }
 
@@ -69,7 +69,7 @@ impl Supervisor {
             return self.serve(None);
         }
         if self.config.trial {
-            self.trial().map_err(|error| {
+            self.run_trial().map_err(|error| {
                 format!("the trial run on an empty state directory failed (`program.trial = false` skips it): {error}")
             })?;
         }
@@ -77,7 +77,7 @@ impl Supervisor {
         let lease = self.service.lease();
         while !self.proxy.is_stopping() {
             self.proxy.forward_to(self.config.successor());
-            if lease.changed(None, FAST_POLL).is_some()
+            if lease.changed(None, FAST_POLL_INTERVAL).is_some()
                 && let Ok(guard) = lease.write()
             {
                 self.proxy.forward_to(None);
@@ -90,14 +90,14 @@ impl Supervisor {
     }
 
     /// Checks that the release can start, before the old release is stopped for it.
-    fn trial(&self) -> Result<()> {
+    fn run_trial(&self) -> Result<()> {
         eprintln!("idunn: trial run on an empty state directory");
-        let state = Path::new(TRIAL_STATE);
-        fs::create_dir(state)?;
-        let mut child = Child::spawn(&self.config, Some(state))?;
+        let state_dir = Path::new(TRIAL_STATE_DIR);
+        fs::create_dir(state_dir)?;
+        let mut child = Child::spawn(&self.config, Some(state_dir))?;
         self.wait_until_healthy(&mut child, None)?;
         child.stop(self.config.stop_timeout());
-        Ok(crate::release::remove(state)?)
+        Ok(crate::release::remove(state_dir)?)
     }
 
     /// Runs the program until the lease changes or the supervisor is told to stop. No process of it survives this call.
@@ -113,21 +113,25 @@ impl Supervisor {
         if self.proxy.is_stopping() {
             self.proxy.wait_for_clients(self.config.drain_timeout());
         }
-        let stopping = Instant::now();
+        let stop_started = Instant::now();
         self.proxy.drain(self.config.drain_timeout());
         child.stop(self.config.stop_timeout());
-        eprintln!("idunn: the program drained and stopped in {} ms", stopping.elapsed().as_millis());
+        eprintln!("idunn: the program drained and stopped in {} ms", stop_started.elapsed().as_millis());
         Ok(())
     }
 
     /// Returns false if the program has to stop before it is healthy.
     fn wait_until_healthy(&self, child: &mut Child, lease: Option<Digest>) -> Result<bool> {
-        let (started, seconds) = (Instant::now(), self.config.program.health.start_seconds);
-        while self.may_continue(lease, (started.elapsed() / 20).clamp(FAST_POLL, SLOW_POLL / 2)) {
+        let (started, start_timeout_secs) = (Instant::now(), self.config.program.health.start_seconds);
+        // Poll less often the longer the start takes: every 5% of the time so far.
+        while self.may_continue(lease, (started.elapsed() / 20).clamp(FAST_POLL_INTERVAL, SLOW_POLL_INTERVAL / 2)) {
             child.check_running()?;
             let Err(failure) = health::check(&self.config.program, child) else { return Ok(true) };
-            if started.elapsed().as_secs() >= seconds.into() {
-                return Err(format!("not healthy after {seconds} s (`program.health.start_seconds`): {failure}").into());
+            if started.elapsed().as_secs() >= start_timeout_secs.into() {
+                return Err(format!(
+                    "not healthy after {start_timeout_secs} s (`program.health.start_seconds`): {failure}"
+                )
+                .into());
             }
             self.service.report(Health::Degraded, &failure);
         }
@@ -135,11 +139,11 @@ impl Supervisor {
     }
 
     fn monitor(&self, child: &mut Child, lease: Option<Digest>) -> Result<()> {
-        let (mut checked, mut failures) = (Instant::now(), 0);
-        while self.may_continue(lease, SLOW_POLL) {
+        let (mut last_check, mut failures) = (Instant::now(), 0);
+        while self.may_continue(lease, SLOW_POLL_INTERVAL) {
             child.check_running()?;
             self.proxy.set_keep_alive(self.config.successor().is_none());
-            if checked.elapsed().as_secs() < self.config.program.health.interval_seconds.into() {
+            if last_check.elapsed().as_secs() < self.config.program.health.interval_seconds.into() {
                 continue;
             }
             match health::check(&self.config.program, child) {
@@ -155,7 +159,7 @@ impl Supervisor {
                     }
                 }
             }
-            checked = Instant::now();
+            last_check = Instant::now();
         }
         Ok(())
     }

@@ -6,8 +6,10 @@
 mod bus;
 mod unit;
 
+pub use crate::deprecated::systemd::*;
+
 use super::facts::ProcessInspector;
-use super::{Ending, Error, IoContext, Launch, Observed, StartOptions, Workload, users};
+use super::{Error, IoContext, Launch, Observed, ProcessExit, StartOptions, Workload, users};
 use crate::system::helper;
 use bus::{Bus, State};
 use idunn_runtime::Digest;
@@ -42,9 +44,9 @@ pub struct Options {
 impl Options {
     /// Returns options with the default names and limits.
     #[must_use]
-    pub fn new(state: impl Into<PathBuf>) -> Self {
+    pub fn new(state_dir: impl Into<PathBuf>) -> Self {
         Self {
-            state: state.into(),
+            state: state_dir.into(),
             secrets: "/run/idunn/secrets".into(),
             unit_prefix: "idunn".to_owned(),
             start_timeout: Duration::from_secs(10),
@@ -58,18 +60,19 @@ impl Options {
 struct Record {
     boot_id: String,
     /// Whether systemd accepted the unit.
-    taken: bool,
+    #[serde(rename = "taken")]
+    accepted: bool,
 }
 
 /// Runs services as transient units of this host's systemd.
 #[derive(Debug)]
-pub struct Units {
+pub struct SystemdDriver {
     options: Options,
-    facts: ProcessInspector,
+    inspector: ProcessInspector,
     bus: Bus,
 }
 
-impl Units {
+impl SystemdDriver {
     /// Opens the driver, creating its directories if necessary.
     ///
     /// # Errors
@@ -80,28 +83,28 @@ impl Units {
             created.context(|| format!("use the directory {}", path.display()))?;
         }
         let bus = Bus::new(options.start_timeout);
-        Ok(Self { options, facts: ProcessInspector::default(), bus })
+        Ok(Self { options, inspector: ProcessInspector::default(), bus })
     }
 
-    fn unit(&self, instance: &Digest) -> String {
+    fn unit_name(&self, instance: &Digest) -> String {
         format!("{}-{}.service", self.options.unit_prefix, instance.hex())
     }
 
-    fn path(&self, instance: &Digest) -> PathBuf {
+    fn record_path(&self, instance: &Digest) -> PathBuf {
         self.options.state.join(instance.hex())
     }
 
-    fn record(&self, instance: &Digest) -> Result<Option<Record>, Error> {
-        let path = self.path(instance);
-        let unreadable = || format!("read {}", path.display());
+    fn read_record(&self, instance: &Digest) -> Result<Option<Record>, Error> {
+        let path = self.record_path(instance);
+        let action = || format!("read {}", path.display());
         match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            result => serde_json::from_slice(&result.context(unreadable)?).map(Some).context(unreadable),
+            result => serde_json::from_slice(&result.context(action)?).map(Some).context(action),
         }
     }
 
-    fn write(&self, instance: &Digest, record: &Record) -> Result<(), Error> {
-        let path = self.path(instance);
+    fn write_record(&self, instance: &Digest, record: &Record) -> Result<(), Error> {
+        let path = self.record_path(instance);
         let write = || -> io::Result<()> {
             let staged = path.with_extension("new");
             let mut file = fs::File::create(&staged)?;
@@ -132,13 +135,13 @@ impl Units {
     /// Waits until the unit is no longer activating.
     fn wait_for_start(&self, unit: &str) -> Result<(), Error> {
         let deadline = Instant::now() + self.options.start_timeout;
-        while self.bus.state(unit)?.is_some_and(|state| state.active == "activating") {
+        while self.bus.state(unit)?.is_some_and(|unit_state| unit_state.active_state == "activating") {
             if Instant::now() > deadline {
-                let late = io::Error::new(
+                let timeout_error = io::Error::new(
                     io::ErrorKind::TimedOut,
                     format!("it took longer than {:?}", self.options.start_timeout),
                 );
-                return Err(late).context(|| format!("wait for {unit} to start"));
+                return Err(timeout_error).context(|| format!("wait for {unit} to start"));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -146,7 +149,7 @@ impl Units {
     }
 
     /// Runs `journalctl` with a timeout and passes its output to `consume`.
-    fn journal(&self, arguments: &[&str], consume: impl FnMut(&[u8])) -> io::Result<()> {
+    fn run_journalctl(&self, arguments: &[&str], consume: impl FnMut(&[u8])) -> io::Result<()> {
         let mut command = Command::new("journalctl");
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn()?;
@@ -159,17 +162,20 @@ impl Units {
         result
     }
 
-    fn running(&self, instance: &Digest, state: &State) -> Result<Observed, Error> {
+    fn observe_active(&self, instance: &Digest, unit_state: &State) -> Result<Observed, Error> {
         let unsettled = || Error::Unsettled(*instance, "is starting or exiting");
-        if state.main_pid == 0 || state.active == "activating" {
+        if unit_state.main_pid == 0 || unit_state.active_state == "activating" {
             return Err(unsettled());
         }
-        let started = process::start_ticks(state.main_pid).context(|| format!("inspect process {}", state.main_pid))?;
-        let id = ProcessId { pid: state.main_pid, start_ticks: started.ok_or_else(unsettled)? };
-        let process = self.facts.process(id)?.ok_or_else(unsettled)?;
+        let started =
+            process::start_ticks(unit_state.main_pid).context(|| format!("inspect process {}", unit_state.main_pid))?;
+        let id = ProcessId { pid: unit_state.main_pid, start_ticks: started.ok_or_else(unsettled)? };
+        let process = self.inspector.process(id)?.ok_or_else(unsettled)?;
         // Query the unit again, to confirm that the inspected process is still its main process.
-        match self.bus.state(&self.unit(instance))? {
-            Some(now) if now.main_pid == state.main_pid && now.invocation == state.invocation => {
+        match self.bus.state(&self.unit_name(instance))? {
+            Some(current)
+                if current.main_pid == unit_state.main_pid && current.invocation_id == unit_state.invocation_id =>
+            {
                 Ok(Observed::Running(process))
             }
             _ => Err(unsettled()),
@@ -177,10 +183,10 @@ impl Units {
     }
 }
 
-impl Workload for Units {
+impl Workload for SystemdDriver {
     fn check(&self) -> Result<Vec<String>, Error> {
         let version = self.bus.version()?;
-        let mut missing = Vec::new();
+        let mut warnings = Vec::new();
         if version < unit::MIN_VERSION {
             return Err(Error::Refused(format!(
                 "systemd {version} is too old; {} or newer is needed",
@@ -188,9 +194,10 @@ impl Workload for Units {
             )));
         }
         if !unit::has_memory_controller() {
-            missing.push("memory is limited only per process: this host has no cgroup v2 memory controller".to_owned());
+            warnings
+                .push("memory is limited only per process: this host has no cgroup v2 memory controller".to_owned());
         }
-        Ok(missing)
+        Ok(warnings)
     }
 
     fn start(&self, launch: &Launch) -> Result<(), Error> {
@@ -198,17 +205,17 @@ impl Workload for Units {
     }
 
     fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
-        launch.check()?;
-        if self.record(&launch.instance)?.is_some() {
+        launch.validate()?;
+        if self.read_record(&launch.instance)?.is_some() {
             return Ok(());
         }
-        users::named(launch)?;
-        self.facts.verify_executable(&launch.executable, &launch.executable_digest)?;
-        let unit = self.unit(&launch.instance);
+        users::resolve_named(launch)?;
+        self.inspector.verify_executable(&launch.executable, &launch.executable_digest)?;
+        let unit = self.unit_name(&launch.instance);
         let secrets = self.write_credentials(launch)?;
-        let boot_id = self.facts.boot_id()?.to_owned();
-        let mut record = Record { boot_id, taken: false };
-        self.write(&launch.instance, &record)?;
+        let boot_id = self.inspector.boot_id()?.to_owned();
+        let mut record = Record { boot_id, accepted: false };
+        self.write_record(&launch.instance, &record)?;
         let mut properties =
             unit::properties(launch, &unit, &secrets, self.options.most_grace, unit::has_memory_controller());
         properties.extend(unit::optional_properties(options));
@@ -219,39 +226,41 @@ impl Workload for Units {
             }
             return Err(error);
         }
-        record.taken = true;
-        self.write(&launch.instance, &record)?;
+        record.accepted = true;
+        self.write_record(&launch.instance, &record)?;
         self.wait_for_start(&unit)?;
         remove_directory(&secrets).context(|| format!("remove {}", secrets.display()))
     }
 
     fn observe(&self, instance: &Digest) -> Result<Observed, Error> {
-        let Some(record) = self.record(instance)? else { return Ok(Observed::Absent) };
-        if record.boot_id != self.facts.boot_id()? {
+        let Some(record) = self.read_record(instance)? else { return Ok(Observed::Absent) };
+        if record.boot_id != self.inspector.boot_id()? {
             return Ok(Observed::LostToReboot);
         }
-        match self.bus.state(&self.unit(instance))? {
-            None if !record.taken => Ok(Observed::Exited(Ending::Unseen)),
-            Some(state) if state.active == "failed" => Ok(Observed::Exited(state.ending())),
-            Some(state) if state.active != "inactive" => self.running(instance, &state),
+        match self.bus.state(&self.unit_name(instance))? {
+            None if !record.accepted => Ok(Observed::Exited(ProcessExit::Unseen)),
+            Some(unit_state) if unit_state.active_state == "failed" => Ok(Observed::Exited(unit_state.exit_status())),
+            Some(unit_state) if unit_state.active_state != "inactive" => self.observe_active(instance, &unit_state),
             // The unit exited successfully or on SIGTERM. systemd unloads such units immediately.
-            _ => Ok(Observed::Exited(Ending::Code(0))),
+            _ => Ok(Observed::Exited(ProcessExit::Code(0))),
         }
     }
 
     fn stop(&self, instance: &Digest, grace: Duration) -> Result<(), Error> {
-        let unit = self.unit(instance);
-        let Some(state) = self.bus.state(&unit)? else { return Ok(()) };
-        match state.active.as_str() {
+        let unit = self.unit_name(instance);
+        let Some(unit_state) = self.bus.state(&unit)? else { return Ok(()) };
+        match unit_state.active_state.as_str() {
             "inactive" | "failed" => Ok(()),
-            _ if grace.is_zero() || state.stopping_for().is_some_and(|since| since >= grace) => self.bus.kill(&unit),
+            _ if grace.is_zero() || unit_state.stopping_for().is_some_and(|elapsed| elapsed >= grace) => {
+                self.bus.kill(&unit)
+            }
             "deactivating" => Ok(()),
             _ => self.bus.stop(&unit),
         }
     }
 
     fn instances(&self) -> Result<Vec<Digest>, Error> {
-        let mut found = Vec::new();
+        let mut instances = Vec::new();
         let list = || -> io::Result<Vec<String>> {
             fs::read_dir(&self.options.state)?
                 .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
@@ -262,29 +271,29 @@ impl Workload for Units {
         let prefix = format!("{}-", self.options.unit_prefix);
         let units = self.bus.units(&format!("{prefix}*.service"))?;
         let ids = units.iter().filter_map(|unit| unit.strip_prefix(&prefix)?.strip_suffix(".service"));
-        found.extend(
+        instances.extend(
             records
                 .iter()
                 .map(String::as_str)
                 .chain(ids)
                 .filter_map(|id| format!("sha256-{id}").parse::<Digest>().ok()),
         );
-        found.sort();
-        found.dedup();
-        Ok(found)
+        instances.sort();
+        instances.dedup();
+        Ok(instances)
     }
 
     fn remove(&self, instance: &Digest) -> Result<(), Error> {
-        let unit = self.unit(instance);
-        if let Some(state) = self.bus.state(&unit)? {
-            if !matches!(state.active.as_str(), "inactive" | "failed") {
+        let unit = self.unit_name(instance);
+        if let Some(unit_state) = self.bus.state(&unit)? {
+            if !matches!(unit_state.active_state.as_str(), "inactive" | "failed") {
                 return Err(Error::Running(*instance));
             }
             self.bus.reset_failed(&unit)?;
         }
         let secrets = self.options.secrets.join(instance.hex());
         remove_directory(&secrets).context(|| format!("remove {}", secrets.display()))?;
-        match fs::remove_file(self.path(instance)) {
+        match fs::remove_file(self.record_path(instance)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result.context(|| format!("remove the record of {instance}")),
         }
@@ -293,18 +302,21 @@ impl Workload for Units {
     fn logs(&self, instance: &Digest, max_bytes: usize) -> Result<Vec<u8>, Error> {
         let read = || -> io::Result<Vec<u8>> {
             // Flush recent output to the journal.
-            self.journal(&["--sync"], |_| ())?;
+            self.run_journalctl(&["--sync"], |_| ())?;
             // Unlike `--unit`, this match excludes systemd's own messages about the unit.
-            let unit = format!("_SYSTEMD_UNIT={}", self.unit(instance));
-            let mut last = Vec::new();
-            self.journal(&["--quiet", "--no-pager", "--output=cat", "--lines", MAX_JOURNAL_LINES, &unit], |bytes| {
-                last.extend_from_slice(bytes);
-                if last.len() > 2 * max_bytes {
-                    last.drain(..last.len() - max_bytes);
-                }
-            })?;
-            last.drain(..last.len().saturating_sub(max_bytes));
-            Ok(last)
+            let unit = format!("_SYSTEMD_UNIT={}", self.unit_name(instance));
+            let mut tail = Vec::new();
+            self.run_journalctl(
+                &["--quiet", "--no-pager", "--output=cat", "--lines", MAX_JOURNAL_LINES, &unit],
+                |bytes| {
+                    tail.extend_from_slice(bytes);
+                    if tail.len() > 2 * max_bytes {
+                        tail.drain(..tail.len() - max_bytes);
+                    }
+                },
+            )?;
+            tail.drain(..tail.len().saturating_sub(max_bytes));
+            Ok(tail)
         };
         read().context(|| format!("read the journal of {instance}"))
     }

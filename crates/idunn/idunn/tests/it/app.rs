@@ -1,6 +1,6 @@
 //! Fixtures for programs that know nothing of Idunn, set up with `idunn init` as the target `app`.
 
-use crate::test_env::{TestEnv, init_repository, ports};
+use crate::test_env::{TestEnv, allocate_ports, init_repository};
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 pub(crate) const RECIPE: &str = "origin/deployment/idunn/recipe.toml";
 pub(crate) const BINDING: &str = "etc/idunn/bindings/app.toml";
 
-/// Counts in SQLite, in private files. Has no SIGTERM handler.
-pub(crate) const PYTHON: &str = r#"
+/// An HTTP server that counts POST requests in a SQLite database that only its user can read. It has no SIGTERM
+/// handler.
+pub(crate) const PYTHON_APP: &str = r#"
 import http.server, os, resource, sqlite3, time
 os.umask(0o077)
 os.makedirs("data", exist_ok=True)
@@ -37,8 +38,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 "#;
 
-/// Counts in memory and saves to a file, so two concurrent processes would repeat numbers. Echoes after an upgrade.
-pub(crate) const NODE: &str = r"
+/// An HTTP server that counts requests in memory and saves the count to a file, so two concurrent processes would
+/// repeat numbers. After a WebSocket upgrade, it echoes its input.
+pub(crate) const NODE_APP: &str = r"
 const fs = require('fs'), file = process.env.HOME + '/count';
 let count = fs.existsSync(file) ? Number(fs.readFileSync(file)) : 0;
 require('http').createServer((request, response) => setTimeout(() => {
@@ -54,7 +56,7 @@ require('http').createServer((request, response) => setTimeout(() => {
 impl TestEnv {
     /// A host with a repository of these files, and no binding.
     pub(crate) fn with_files(files: &[(&str, &str)]) -> Self {
-        let env = Self::new(ports(4));
+        let env = Self::new(allocate_ports(4));
         for (name, content) in files {
             let path = env.path("origin").join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -72,15 +74,23 @@ impl TestEnv {
         env.append("origin/notes", "initialized");
         env.commit();
         let provision = ["target", "app", "--yes"];
-        env.succeeded(&provision, env.provision(&provision));
-        env.serve();
+        env.assert_success(&provision, env.provision(&provision));
+        env.start_daemon();
         env
     }
 
     pub(crate) fn init(&self, options: &[&str]) -> String {
-        let (origin, listen, private) = (self.path("origin"), self.stable.to_string(), self.stable.port().to_string());
-        let mut arguments =
-            vec!["init", origin.to_str().unwrap(), "--target=app", "--listen", &listen, "--private-ports", &private];
+        let (origin, listen, private_ports) =
+            (self.path("origin"), self.stable.to_string(), self.stable.port().to_string());
+        let mut arguments = vec![
+            "init",
+            origin.to_str().unwrap(),
+            "--target=app",
+            "--listen",
+            &listen,
+            "--private-ports",
+            &private_ports,
+        ];
         if !options.contains(&"--stateless") {
             arguments.push("--state-group=nogroup");
         }
@@ -104,7 +114,7 @@ impl TestEnv {
     /// Deploys `app`, and shows its log on failure.
     pub(crate) fn up(&self) -> String {
         let (code, output) = self.run(&["up", "app", "--timeout-seconds=120"]);
-        assert_eq!(code, 0, "{output}\n{}\n{}", self.run(&["logs", "app"]).1, self.log());
+        assert_eq!(code, 0, "{output}\n{}\n{}", self.run(&["logs", "app"]).1, self.daemon_log());
         output
     }
 
@@ -115,9 +125,9 @@ impl TestEnv {
     }
 
     #[track_caller]
-    pub(crate) fn expect(&self, arguments: &[&str], code: i32, text: &str) {
-        let found = self.run(arguments);
-        assert!(found.0 == code && found.1.contains(text), "{arguments:?}: {found:?}");
+    pub(crate) fn assert_output(&self, arguments: &[&str], code: i32, text: &str) {
+        let result = self.run(arguments);
+        assert!(result.0 == code && result.1.contains(text), "{arguments:?}: {result:?}");
     }
 
     pub(crate) fn wait_for(&self, arguments: &[&str], text: &str) {
@@ -131,17 +141,17 @@ impl TestEnv {
         self.http("GET", path, "").unwrap().1
     }
 
-    /// Runs `work` while two clients write without retrying; the first uses `connection` as its header of that name.
-    /// Returns the acknowledged numbers in ascending order, each with its time.
-    pub(crate) fn under_load(&self, connection: &'static str, work: impl FnOnce()) -> Vec<(u64, Instant)> {
+    /// Runs `work` while two clients write without retrying. The first client sends `connection_header` as its
+    /// `Connection` header. Returns the acknowledged numbers in ascending order, each with its time.
+    pub(crate) fn under_load(&self, connection_header: &'static str, work: impl FnOnce()) -> Vec<(u64, Instant)> {
         let stop = Arc::new(AtomicBool::new(false));
-        let clients = [connection, "close"].map(|header| {
+        let clients = [connection_header, "close"].map(|header| {
             let (stop, address) = (stop.clone(), self.stable);
             std::thread::spawn(move || {
-                let (mut acknowledged, mut open) = (Vec::new(), None);
+                let (mut acknowledged, mut kept_alive) = (Vec::new(), None);
                 while !stop.load(Ordering::Relaxed) {
                     let mut stream =
-                        open.take().unwrap_or_else(|| BufReader::new(TcpStream::connect(address).unwrap()));
+                        kept_alive.take().unwrap_or_else(|| BufReader::new(TcpStream::connect(address).unwrap()));
                     let head = exchange(
                         &mut stream,
                         &format!("POST / HTTP/1.1\r\nHost: app\r\nContent-Length: 0\r\nConnection: {header}\r\n\r\n"),
@@ -150,16 +160,16 @@ impl TestEnv {
                     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
                     let body = std::io::read_to_string(stream.by_ref().take(length.parse().unwrap())).unwrap();
                     acknowledged.push((body.parse().unwrap(), Instant::now()));
-                    open = (header != "close" && !head.contains("connection: close")).then_some(stream);
+                    kept_alive = (header != "close" && !head.contains("connection: close")).then_some(stream);
                 }
                 acknowledged
             })
         });
         work();
         stop.store(true, Ordering::Relaxed);
-        let mut all = clients.map(|client| client.join().unwrap()).concat();
-        all.sort();
-        all
+        let mut writes = clients.map(|client| client.join().unwrap()).concat();
+        writes.sort();
+        writes
     }
 }
 

@@ -22,25 +22,29 @@ struct Baseline {
 }
 
 impl Baseline {
-    fn of(env: TestEnv) -> Self {
+    fn deploy(env: TestEnv) -> Self {
         env.run_ok(&["up", "ledger"]);
         let before = (env.wait_idle("ledger")["state"]["admitted"].take(), env.processes());
         Self { env, before }
     }
 
     /// Asserts that the same process still serves and accepts writes.
-    fn assert_unchanged(&self, after: &str) {
-        let now = (self.env.wait_idle("ledger")["state"]["admitted"].take(), self.env.processes());
-        assert_eq!(now, self.before, "after {after}: {}", self.env.log());
-        let answer = self.env.http("POST", "/entries", after).unwrap();
-        assert_eq!(answer.0, 201, "after {after}: {answer:?}");
+    fn assert_unchanged(&self, scenario: &str) {
+        let current = (self.env.wait_idle("ledger")["state"]["admitted"].take(), self.env.processes());
+        assert_eq!(current, self.before, "after {scenario}: {}", self.env.daemon_log());
+        let response = self.env.http("POST", "/entries", scenario).unwrap();
+        assert_eq!(response.0, 201, "after {scenario}: {response:?}");
     }
 
     /// Asserts that a deployment fails with the expected message.
     fn assert_up_fails(&self, label: &str, expected: &str) {
         let output = self.env.idunn(&["up", "ledger"]);
         let text = combined_output(&output);
-        assert!(output.status.code() == Some(1) && text.contains(expected), "{label}: {text}\n{}", self.env.log());
+        assert!(
+            output.status.code() == Some(1) && text.contains(expected),
+            "{label}: {text}\n{}",
+            self.env.daemon_log()
+        );
         self.assert_unchanged(label);
     }
 
@@ -49,29 +53,29 @@ impl Baseline {
         let id = self.env.run_ok(&["up", "ledger", "--no-wait"]);
         eventually_blocking(label, || {
             let output = self.env.run_ok(&["status", "ledger"]);
-            if output.contains(expected) { Ok(()) } else { Err(format!("{output}\n{}", self.env.log())) }
+            if output.contains(expected) { Ok(()) } else { Err(format!("{output}\n{}", self.env.daemon_log())) }
         });
         self.env.run_ok(&["cancel", id.trim()]);
         self.assert_unchanged(label);
     }
 }
 
-/// Edits a file for the duration of `then`.
-fn with_file(path: &Path, from: &str, to: &str, then: impl FnOnce()) {
+/// Edits a file for the duration of `action`.
+fn with_edited_file(path: &Path, from: &str, to: &str, action: impl FnOnce()) {
     let text = fs::read_to_string(path).unwrap();
     assert!(text.contains(from), "{} has no {from:?}", path.display());
     fs::write(path, text.replace(from, to)).unwrap();
-    then();
+    action();
     fs::write(path, text).unwrap();
 }
 
 #[test]
 fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
     let env = TestEnv::with_ledger();
-    env.serve();
-    let baseline = Baseline::of(env);
+    env.start_daemon();
+    let baseline = Baseline::deploy(env);
     let env = &baseline.env;
-    with_file(&env.path("origin/ledger.toml"), "transport", "tranport", || {
+    with_edited_file(&env.path("origin/ledger.toml"), "transport", "tranport", || {
         env.commit();
         baseline.assert_up_fails(
             "a malformed recipe",
@@ -79,23 +83,23 @@ fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
         );
     });
     env.commit_ledger("2");
-    with_file(&env.binding("ledger"), "driver = \"l4\"", "driver = \"l5\"", || {
+    with_edited_file(&env.binding_path("ledger"), "driver = \"l4\"", "driver = \"l5\"", || {
         baseline.assert_up_fails("a malformed binding", "route.driver: unknown value; expected one of");
     });
 
     // Replace the trust anchor with one for another key.
-    let (anchor, kept) = (env.path("srv/ledger/anchor.cc"), env.path("kept"));
-    fs::rename(&anchor, &kept).unwrap();
+    let (anchor, backup) = (env.path("srv/ledger/anchor.cc"), env.path("kept"));
+    fs::rename(&anchor, &backup).unwrap();
     let key = SigningKey::create(&env.path("other-key"), Role::Service).unwrap();
     let name: Name = "ledger".parse().unwrap();
-    let other = TrustAnchor::for_presence(name.clone(), name, key.public_key(), unix_millis());
+    let foreign_anchor = TrustAnchor::for_presence(name.clone(), name, key.public_key(), unix_millis());
     let file = cultcache::File::new(&anchor, cultcache::Options::default());
     let snapshot = file.read().unwrap();
     let mut change = snapshot.change();
-    change.put(&other.id, &other).unwrap();
+    change.put(&foreign_anchor.id, &foreign_anchor).unwrap();
     file.commit(change).unwrap();
     baseline.assert_up_fails("a foreign key", "is for another key");
-    fs::rename(&kept, &anchor).unwrap();
+    fs::rename(&backup, &anchor).unwrap();
 
     // Corrupt the store while the daemon is running.
     let control = env.path("var/lib/idunn/control.cc");
@@ -120,8 +124,8 @@ fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
 #[test]
 fn rejects_bindings_that_other_users_can_write() {
     let env = TestEnv::with_ledger();
-    let (binding, directory) = (env.binding("ledger"), env.path("etc/idunn/bindings"));
-    let refused = |expected: &str| {
+    let (binding, directory) = (env.binding_path("ledger"), env.path("etc/idunn/bindings"));
+    let assert_rejected = |expected: &str| {
         for arguments in [&["up", "ledger", "--no-wait"][..], &["validate"], &["doctor"]] {
             let output = env.idunn(arguments);
             let text = combined_output(&output);
@@ -130,11 +134,11 @@ fn rejects_bindings_that_other_users_can_write() {
     };
     for (path, mode) in [(&binding, 0o644), (&directory, 0o755)] {
         fs::set_permissions(path, Permissions::from_mode(mode | 0o022)).unwrap();
-        refused(&format!("others may write {0}: `chmod go-w {0}`", path.display()));
+        assert_rejected(&format!("others may write {0}: `chmod go-w {0}`", path.display()));
         fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
         if rustix::process::geteuid().is_root() {
             chown(path, Some(65_000), None).unwrap();
-            refused(&format!("{0} belongs to 65000: `chown root {0}`", path.display()));
+            assert_rejected(&format!("{0} belongs to 65000: `chown root {0}`", path.display()));
             chown(path, Some(0), None).unwrap();
         }
     }
@@ -147,36 +151,36 @@ type Damage = (&'static str, &'static str, fn(&Path));
 #[test]
 fn invalid_brake_files_pause_deployments() {
     let env = TestEnv::with_ledger();
-    env.serve();
-    let baseline = Baseline::of(env);
+    env.start_daemon();
+    let baseline = Baseline::deploy(env);
     baseline.env.commit_ledger("2");
-    let stop = baseline.env.path("stops/ledger-deployment.cc");
-    let damages: [Damage; 3] = [
-        ("a symlinked authority file", "is not a file", |stop| symlink("/dev/null", stop).unwrap()),
-        ("a malformed authority file", "cannot be parsed", |stop| fs::write(stop, "stop!").unwrap()),
-        ("an authority file of another user", "belongs to", |stop| {
-            fs::write(stop, "").unwrap();
-            chown(stop, Some(65_000), None).unwrap();
+    let brake_file = baseline.env.path("stops/ledger-deployment.cc");
+    let cases: [Damage; 3] = [
+        ("a symlinked authority file", "is not a file", |brake_file| symlink("/dev/null", brake_file).unwrap()),
+        ("a malformed authority file", "cannot be parsed", |brake_file| fs::write(brake_file, "stop!").unwrap()),
+        ("an authority file of another user", "belongs to", |brake_file| {
+            fs::write(brake_file, "").unwrap();
+            chown(brake_file, Some(65_000), None).unwrap();
         }),
     ];
-    let root = rustix::process::geteuid().is_root();
-    for (label, expected, damage) in damages.into_iter().take(if root { 3 } else { 2 }) {
-        damage(&stop);
+    let is_root = rustix::process::geteuid().is_root();
+    for (label, expected, damage) in cases.into_iter().take(if is_root { 3 } else { 2 }) {
+        damage(&brake_file);
         baseline.assert_up_waits(label, expected);
-        fs::remove_file(&stop).unwrap();
+        fs::remove_file(&brake_file).unwrap();
     }
 }
 
 /// A small tmpfs for Idunn's state directory.
-pub(crate) struct Disk(PathBuf);
+pub(crate) struct SmallDisk(PathBuf);
 
-impl Disk {
-    pub(crate) fn under(env: &TestEnv) -> Option<Self> {
-        Self::at(&env.path("var/lib/idunn"), 0o711)
+impl SmallDisk {
+    pub(crate) fn for_state_dir(env: &TestEnv) -> Option<Self> {
+        Self::mount_at(&env.path("var/lib/idunn"), 0o711)
     }
 
     /// Mounts a tmpfs at `path`, keeping the directory's group.
-    pub(crate) fn at(path: &Path, mode: u32) -> Option<Self> {
+    pub(crate) fn mount_at(path: &Path, mode: u32) -> Option<Self> {
         fs::create_dir_all(path).unwrap();
         let group = fs::metadata(path).unwrap().gid();
         let options = std::ffi::CString::new(format!("size=256m,mode={mode:o},gid={group}")).unwrap();
@@ -190,7 +194,7 @@ impl Disk {
         std::io::copy(&mut std::io::repeat(1), &mut file).unwrap_err().to_string()
     }
 
-    pub(crate) fn empty(&self) {
+    pub(crate) fn free_space(&self) {
         fs::remove_file(self.0.join("ballast")).unwrap();
     }
 
@@ -205,7 +209,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Also remove any mounts stacked on top.
         while unmount(&self.0, UnmountFlags::DETACH).is_ok() {}
@@ -215,12 +219,12 @@ impl Drop for Disk {
 #[test]
 fn a_full_or_read_only_disk_loses_no_data() {
     let env = TestEnv::with_ledger();
-    let Some(disk) = Disk::under(&env) else {
+    let Some(disk) = SmallDisk::for_state_dir(&env) else {
         println!("skipped: mounting a file system needs root");
         return;
     };
-    env.serve();
-    let baseline = Baseline::of(env);
+    env.start_daemon();
+    let baseline = Baseline::deploy(env);
     let env = &baseline.env;
     env.commit_ledger("2");
     baseline.assert_up_fails("a full disk", &disk.fill());
@@ -231,14 +235,14 @@ fn a_full_or_read_only_disk_loses_no_data() {
     let (old, pid) = baseline.before.1[0];
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
     eventually_blocking("the error in the log", || {
-        let output = env.log();
+        let output = env.daemon_log();
         if output.contains("Read-only file system") { Ok(()) } else { Err(output) }
     });
     disk.set_writable();
-    disk.empty();
+    disk.free_space();
     eventually_blocking("another process", || match env.processes()[..] {
         [(instance, _)] if instance != old => Ok(()),
-        _ => Err(format!("{:#}\n{}", env.state("ledger"), env.log())),
+        _ => Err(format!("{:#}\n{}", env.target_status("ledger"), env.daemon_log())),
     });
     env.wait_idle("ledger");
     assert_eq!(env.http("GET", "/entries/1", "").unwrap(), (200, "a full disk\n".to_owned()));
@@ -249,7 +253,7 @@ fn a_full_or_read_only_disk_loses_no_data() {
 #[test]
 fn deployment_fails_before_fencing_if_nginx_is_down() {
     let mut nginx = nginx::Host::http();
-    let baseline = Baseline::of(TestEnv::behind(&nginx));
+    let baseline = Baseline::deploy(TestEnv::behind_nginx(&nginx));
     baseline.env.commit_ledger("2");
     nginx.kill();
     let failed = baseline.env.idunn(&["up", "ledger"]);
@@ -266,23 +270,23 @@ fn secrets_appear_in_no_output_record_or_command_line() {
     let env = TestEnv::with_ledger();
     fs::write(env.path("token"), SECRET).unwrap();
     let recipe = fs::read_to_string(env.path("origin/ledger.toml")).unwrap();
-    let asked = "route_required = true\nrequired_environment = [\"API_TOKEN\"]";
-    fs::write(env.path("origin/ledger.toml"), recipe.replace("route_required = true", asked)).unwrap();
+    let requested = "route_required = true\nrequired_environment = [\"API_TOKEN\"]";
+    fs::write(env.path("origin/ledger.toml"), recipe.replace("route_required = true", requested)).unwrap();
     env.commit();
-    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
+    let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
     let granted = format!("secret_files = {{ API_TOKEN = {:?}, ", env.path("token"));
-    fs::write(env.binding("ledger"), binding.replace("secret_files = { ", &granted)).unwrap();
-    env.serve_with(&[("IDUNN_LOG", "trace".to_owned())]);
+    fs::write(env.binding_path("ledger"), binding.replace("secret_files = { ", &granted)).unwrap();
+    env.start_daemon_with(&[("IDUNN_LOG", "trace".to_owned())]);
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
-    let service = env.processes()[0].1;
-    let arguments = fs::read_to_string(format!("/proc/{service}/environ")).unwrap();
-    assert!(arguments.contains("API_TOKEN=/run/credentials/API_TOKEN"), "the variable holds the secret's path");
+    let service_pid = env.processes()[0].1;
+    let environment = fs::read_to_string(format!("/proc/{service_pid}/environ")).unwrap();
+    assert!(environment.contains("API_TOKEN=/run/credentials/API_TOKEN"), "the variable holds the secret's path");
     env.commit_broken();
     let mut output = combined_output(&env.idunn(&["up", "ledger"]));
     // The operator pastes the secret where its path belongs.
     let file = format!("{:?}", env.path("token"));
-    with_file(&env.binding("ledger"), &file, &format!("{SECRET:?}"), || {
+    with_edited_file(&env.binding_path("ledger"), &file, &format!("{SECRET:?}"), || {
         let problem = combined_output(&env.idunn(&["up", "ledger"]));
         assert!(problem.contains("secret_files.API_TOKEN: expected"), "{problem}");
         output += &problem;
@@ -298,9 +302,9 @@ fn secrets_appear_in_no_output_record_or_command_line() {
         output += &combined_output(&env.idunn(arguments));
     }
     assert!(!output.contains(SECRET), "{output}");
-    assert!(!env.log().contains(SECRET), "{}", env.log());
-    for kept in files(&env.path("var")).into_iter().chain(files(&env.path("run"))) {
-        assert!(!file_contains(&kept, SECRET), "{} holds the secret", kept.display());
+    assert!(!env.daemon_log().contains(SECRET), "{}", env.daemon_log());
+    for path in files_below(&env.path("var")).into_iter().chain(files_below(&env.path("run"))) {
+        assert!(!file_contains(&path, SECRET), "{} holds the secret", path.display());
     }
     for process in fs::read_dir("/proc").unwrap().flatten().filter(|entry| entry.path().join("environ").exists()) {
         for file in ["environ", "cmdline"] {
@@ -318,12 +322,12 @@ fn file_contains(path: &Path, text: &str) -> bool {
 }
 
 /// Every plain file below a directory.
-fn files(directory: &Path) -> Vec<PathBuf> {
+fn files_below(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let each = entries.flat_map(|entry| match entry.file_type() {
-        Ok(kind) if kind.is_dir() => files(&entry.path()),
+    let paths = entries.flat_map(|entry| match entry.file_type() {
+        Ok(kind) if kind.is_dir() => files_below(&entry.path()),
         Ok(kind) if kind.is_file() => vec![entry.path()],
         _ => Vec::new(),
     });
-    each.collect()
+    paths.collect()
 }

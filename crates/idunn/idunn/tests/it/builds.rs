@@ -38,7 +38,7 @@ executable_artifact = "lanternd"
 transport = "private"
 health.contract = "lantern.health.v1"
 "#;
-const MAKE: &str = "mkdir out\necho \"#!/bin/sh\necho $COMMIT\" > out/lanternd\nrm -r pages\necho made\n";
+const BUILD_SCRIPT: &str = "mkdir out\necho \"#!/bin/sh\necho $COMMIT\" > out/lanternd\nrm -r pages\necho made\n";
 
 struct Fixture {
     directory: TempDir,
@@ -54,10 +54,10 @@ impl Fixture {
         fs::write(origin.join("pages/index.html"), "hello").unwrap();
         fs::write(origin.join("recipe.toml"), RECIPE).unwrap();
         git(&origin, &["init", "--quiet", "--initial-branch=main"]);
-        let first = commit(&origin, MAKE);
+        let first_commit = commit(&origin, BUILD_SCRIPT);
         let text = format!(
             "schema = \"gamecult.idunn.operator_binding.v2\"\ntarget = \"lantern\"\nworkload.driver = \"process\"\n\
-            [repository]\norigin = {origin:?}\nminimum_revision = {first:?}\nrecipe_path = \"recipe.toml\"\n\
+            [repository]\norigin = {origin:?}\nminimum_revision = {first_commit:?}\nrecipe_path = \"recipe.toml\"\n\
             [runners.shell]\nallowed_programs = [\"sh\"]\n"
         );
         let binding = Document::read("lantern.toml", text.as_bytes()).unwrap();
@@ -69,7 +69,7 @@ impl Fixture {
     }
 
     /// Creates a build queue, as a starting daemon does.
-    fn builds(&self) -> Builds {
+    fn new_queue(&self) -> Builds {
         let options = Options {
             workspaces: self.path("workspaces"),
             logs: self.path("logs"),
@@ -83,7 +83,7 @@ impl Fixture {
         Builds::new(options).unwrap()
     }
 
-    fn finished(&self, builds: &Builds, transaction: &Name) -> Progress {
+    fn wait_for_build(&self, builds: &Builds, transaction: &Name) -> Progress {
         test_support::eventually_blocking("the build", || match builds.observe(transaction) {
             running @ (Progress::Waiting | Progress::Running(_)) => Err(running),
             finished => Ok(finished),
@@ -99,8 +99,8 @@ fn git(origin: &std::path::Path, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-fn commit(origin: &std::path::Path, make: &str) -> String {
-    fs::write(origin.join("make.sh"), make).unwrap();
+fn commit(origin: &std::path::Path, build_script: &str) -> String {
+    fs::write(origin.join("make.sh"), build_script).unwrap();
     git(origin, &["add", "--all"]);
     git(origin, &["commit", "--quiet", "--message", "change"]);
     git(origin, &["rev-parse", "HEAD"])
@@ -113,10 +113,10 @@ fn name(name: &str) -> Name {
 #[test]
 fn a_commit_becomes_an_installed_release() {
     let (fixture, transaction) = (Fixture::new(), name("tx-1"));
-    let builds = fixture.builds();
+    let builds = fixture.new_queue();
     assert_eq!(builds.observe(&transaction), Progress::Unknown);
     builds.start(&transaction, &fixture.binding, None, false).unwrap();
-    let Progress::Sealed(built) = fixture.finished(&builds, &transaction) else {
+    let Progress::Sealed(built) = fixture.wait_for_build(&builds, &transaction) else {
         panic!("{:?}", builds.observe(&transaction));
     };
     assert!(fs::read_to_string(builds.log(&transaction)).unwrap().contains("==> build step compile\nmade\n"));
@@ -127,12 +127,12 @@ fn a_commit_becomes_an_installed_release() {
     let output = Command::new(installed.join(built.plan.executable().unwrap())).output().unwrap().stdout;
     assert_eq!(String::from_utf8(output).unwrap().trim(), built.facts.revision.as_str());
     // After a restart, the sealed build is found and not repeated.
-    let again = fixture.builds();
-    again.start(&transaction, &fixture.binding, None, false).unwrap();
-    assert_eq!(again.observe(&transaction), Progress::Sealed(built));
-    assert_eq!(again.workspaces().unwrap(), std::slice::from_ref(&transaction));
-    again.remove_workspace(&transaction).unwrap();
-    assert_eq!((again.workspaces().unwrap(), again.observe(&transaction)), (Vec::new(), Progress::Unknown));
+    let restarted = fixture.new_queue();
+    restarted.start(&transaction, &fixture.binding, None, false).unwrap();
+    assert_eq!(restarted.observe(&transaction), Progress::Sealed(built));
+    assert_eq!(restarted.workspaces().unwrap(), std::slice::from_ref(&transaction));
+    restarted.remove_workspace(&transaction).unwrap();
+    assert_eq!((restarted.workspaces().unwrap(), restarted.observe(&transaction)), (Vec::new(), Progress::Unknown));
     idunn::release::remove(&fixture.path("releases")).unwrap();
 }
 
@@ -140,15 +140,15 @@ fn a_commit_becomes_an_installed_release() {
 fn failed_and_cancelled_builds_do_not_block_the_queue() {
     let fixture = Fixture::new();
     commit(&fixture.path("origin"), "echo oops\nexit 3\n");
-    let builds = fixture.builds();
+    let builds = fixture.new_queue();
     builds.start(&name("tx-1"), &fixture.binding, None, false).unwrap();
     let failed = Progress::Failed("build step compile: it exited with code 3".to_owned());
-    assert_eq!(fixture.finished(&builds, &name("tx-1")), failed);
+    assert_eq!(fixture.wait_for_build(&builds, &name("tx-1")), failed);
     assert!(fs::read_to_string(builds.log(&name("tx-1"))).unwrap().contains("oops"));
     commit(&fixture.path("origin"), "echo on > begun\nsleep 1000\n");
     builds.start(&name("tx-2"), &fixture.binding, None, false).unwrap();
-    let begun = fixture.path("workspaces/tx-2/runner-shell/begun");
-    test_support::eventually_blocking("the step", || fs::metadata(&begun));
+    let started_marker = fixture.path("workspaces/tx-2/runner-shell/begun");
+    test_support::eventually_blocking("the step", || fs::metadata(&started_marker));
     builds.start(&name("tx-3"), &fixture.binding, None, false).unwrap();
     assert_eq!(builds.observe(&name("tx-3")), Progress::Waiting);
     assert_eq!(
@@ -158,11 +158,11 @@ fn failed_and_cancelled_builds_do_not_block_the_queue() {
     // Removing the workspace of a running build cancels it first.
     assert_eq!(builds.remove_workspace(&name("tx-2")).unwrap_err().kind(), std::io::ErrorKind::ResourceBusy);
     assert_eq!(
-        fixture.finished(&builds, &name("tx-2")),
+        fixture.wait_for_build(&builds, &name("tx-2")),
         Progress::Failed("build step compile: it was cancelled".to_owned())
     );
     builds.remove_workspace(&name("tx-2")).unwrap();
     test_support::eventually_blocking("the next", || fs::metadata(fixture.path("workspaces/tx-3/runner-shell/begun")));
     builds.cancel(&name("tx-3"));
-    assert!(matches!(fixture.finished(&builds, &name("tx-3")), Progress::Failed(_)));
+    assert!(matches!(fixture.wait_for_build(&builds, &name("tx-3")), Progress::Failed(_)));
 }

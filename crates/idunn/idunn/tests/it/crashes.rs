@@ -2,7 +2,7 @@
 //!
 //! `IDUNN_CRASHES=1` tests every crash point, which takes minutes. By default, a few are sampled.
 
-use crate::daemon::{run_client, verify};
+use crate::daemon::{assert_no_lost_writes, run_client};
 use crate::nginx;
 use crate::test_env::TestEnv;
 use std::fs;
@@ -14,49 +14,59 @@ const SAMPLED_POINTS: usize = 4;
 #[test]
 fn a_deployment_survives_a_killed_daemon() {
     let nginx = nginx::Host::http();
-    let env = TestEnv::behind(&nginx);
-    let log = env.path("points");
+    let env = TestEnv::behind_nginx(&nginx);
+    let crash_log = env.path("points");
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
 
     // Count the crash points in an undisturbed deployment.
     env.commit_ledger("undisturbed");
-    env.serve_with(&[("IDUNN_CRASH_LOG", log.display().to_string())]);
+    env.start_daemon_with(&[("IDUNN_CRASH_LOG", crash_log.display().to_string())]);
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
-    let points = fs::read_to_string(&log).unwrap().lines().count();
-    let step = if std::env::var_os("IDUNN_CRASHES").is_some() { 1 } else { points.div_ceil(SAMPLED_POINTS) };
+    let crash_point_count = fs::read_to_string(&crash_log).unwrap().lines().count();
+    let stride =
+        if std::env::var_os("IDUNN_CRASHES").is_some() { 1 } else { crash_point_count.div_ceil(SAMPLED_POINTS) };
 
     let stop = AtomicBool::new(false);
     let stats = std::thread::scope(|scope| {
         let client = scope.spawn(|| run_client(&env, &stop, "entry"));
-        for point in (1..=points).step_by(step) {
-            let commit = env.commit_ledger(&point.to_string());
-            env.serve_with(&[("IDUNN_CRASH_AT", point.to_string())]);
+        for crash_point in (1..=crash_point_count).step_by(stride) {
+            let commit = env.commit_ledger(&crash_point.to_string());
+            env.start_daemon_with(&[("IDUNN_CRASH_AT", crash_point.to_string())]);
             env.run_ok(&["up", "ledger", "--no-wait"]);
             eventually_blocking("the daemon to crash", || {
                 // The number of crash points depends on timing, so the deployment may finish first.
-                let status = env.state("ledger");
+                let status = env.target_status("ledger");
                 let finished = status["commit"] == commit && status["state"]["deployment"].is_null();
-                if env.daemon_exited() || finished { Ok(()) } else { Err(format!("{point} of {points}: {status:#}")) }
+                if env.daemon_exited() || finished {
+                    Ok(())
+                } else {
+                    Err(format!("{crash_point} of {crash_point_count}: {status:#}"))
+                }
             });
-            let writers = env.processes().len();
-            assert!(writers <= 2, "{writers} processes after a crash at {point}");
-            env.serve();
-            assert_eq!(env.wait_idle("ledger")["commit"], commit, "after a crash at point {point}: {}", env.log());
+            let process_count = env.processes().len();
+            assert!(process_count <= 2, "{process_count} processes after a crash at {crash_point}");
+            env.start_daemon();
+            assert_eq!(
+                env.wait_idle("ledger")["commit"],
+                commit,
+                "after a crash at point {crash_point}: {}",
+                env.daemon_log()
+            );
             eventually_blocking("one process", || match env.processes().len() {
                 1 => Ok(()),
-                many => Err(format!("{many} after a crash at {point}: {}", env.log())),
+                count => Err(format!("{count} after a crash at {crash_point}: {}", env.daemon_log())),
             });
         }
         stop.store(true, Ordering::Relaxed);
         client.join().unwrap()
     });
     println!(
-        "{points} points; {} writes, {} refused, longest pause {:?}",
+        "{crash_point_count} points; {} writes, {} refused, longest pause {:?}",
         stats.acknowledged.len(),
         stats.refused,
         stats.longest_pause
     );
-    verify(&env, &stats);
+    assert_no_lost_writes(&env, &stats);
 }

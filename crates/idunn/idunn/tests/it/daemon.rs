@@ -1,6 +1,6 @@
 //! Tests of the daemon and the CLI, with real repositories, processes and endpoints.
 
-use crate::test_env::{SITE, TestEnv};
+use crate::test_env::{SITE_RECIPE, TestEnv};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,13 +22,13 @@ pub(crate) struct ClientStats {
 
 /// Writes and reads through the stable endpoint until `stop` is set.
 pub(crate) fn run_client(env: &TestEnv, stop: &AtomicBool, name: &str) -> ClientStats {
-    let (mut stats, mut last) = (ClientStats::default(), Instant::now());
+    let (mut stats, mut last_ack) = (ClientStats::default(), Instant::now());
     for number in 0_u64.. {
         let entry = format!("{name} {number}");
         match env.http("POST", "/entries", &entry) {
             Ok((201, body)) => {
-                stats.longest_pause = stats.longest_pause.max(last.elapsed());
-                last = Instant::now();
+                stats.longest_pause = stats.longest_pause.max(last_ack.elapsed());
+                last_ack = Instant::now();
                 stats.acknowledged.insert(body.trim().parse().unwrap(), entry);
             }
             Ok((503, _)) => {
@@ -50,8 +50,8 @@ pub(crate) fn run_client(env: &TestEnv, stop: &AtomicBool, name: &str) -> Client
     stats
 }
 
-pub(crate) fn verify(env: &TestEnv, stats: &ClientStats) {
-    assert_eq!(stats.failures, Vec::<String>::new(), "{}", env.log());
+pub(crate) fn assert_no_lost_writes(env: &TestEnv, stats: &ClientStats) {
+    assert_eq!(stats.failures, Vec::<String>::new(), "{}", env.daemon_log());
     for (number, entry) in &stats.acknowledged {
         assert_eq!(env.http("GET", &format!("/entries/{number}"), "").unwrap(), (200, format!("{entry}\n")));
     }
@@ -60,7 +60,7 @@ pub(crate) fn verify(env: &TestEnv, stats: &ClientStats) {
 #[test]
 fn a_new_release_takes_over_without_a_lost_write_or_a_failed_read() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     let output = env.run_ok(&["up", "ledger"]);
     assert!(output.contains("is admitted"), "{output}");
     let commit = env.commit_ledger("2");
@@ -74,11 +74,11 @@ fn a_new_release_takes_over_without_a_lost_write_or_a_failed_read() {
         client.join().unwrap()
     });
     println!("{} writes, {} refused, longest pause {:?}", stats.acknowledged.len(), stats.refused, stats.longest_pause);
-    verify(&env, &stats);
+    assert_no_lost_writes(&env, &stats);
     assert!(stats.longest_pause < Duration::from_secs(20), "{:?}", stats.longest_pause);
     eventually_blocking("the old process to exit", || match env.processes().len() {
         1 => Ok(()),
-        many => Err(format!("{many} run: {}", env.log())),
+        count => Err(format!("{count} run: {}", env.daemon_log())),
     });
 
     // A broken commit changes nothing.
@@ -97,7 +97,7 @@ fn a_new_release_takes_over_without_a_lost_write_or_a_failed_read() {
 #[test]
 fn a_new_daemon_adopts_and_restarts_services() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
     let (first, pid) = env.processes()[0];
@@ -107,7 +107,7 @@ fn a_new_daemon_adopts_and_restarts_services() {
     env.kill_daemon();
     assert_eq!(env.http("POST", "/entries", "kept too").unwrap().0, 201);
     assert!(env.run_ok(&["status"]).contains("No daemon"));
-    env.serve();
+    env.start_daemon();
     eventually_blocking("the daemon", || {
         let output = env.run_ok(&["status"]);
         if output.contains("No daemon") { Err(output) } else { Ok(()) }
@@ -118,7 +118,7 @@ fn a_new_daemon_adopts_and_restarts_services() {
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
     eventually_blocking("another process", || match env.processes()[..] {
         [(instance, _)] if instance != first => Ok(()),
-        _ => Err(format!("{:#}\n{}", env.state("ledger"), env.log())),
+        _ => Err(format!("{:#}\n{}", env.target_status("ledger"), env.daemon_log())),
     });
     env.wait_idle("ledger");
     assert_eq!(env.http("GET", "/entries/2", "").unwrap(), (200, "kept too\n".to_owned()));
@@ -128,16 +128,17 @@ fn a_new_daemon_adopts_and_restarts_services() {
 #[test]
 fn a_hung_service_is_restarted_and_opens_an_incident() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
     assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
     let (first, pid) = env.processes()[0];
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::STOP).unwrap();
-    env.serve_with(&[("IDUNN_HASTE", "10".to_owned())]);
+    // Run the daemon's clock ten times faster.
+    env.start_daemon_with(&[("IDUNN_HASTE", "10".to_owned())]);
     eventually_blocking("another process", || match env.processes()[..] {
         [(instance, _)] if instance != first => Ok(()),
-        _ => Err(format!("{:#}\n{}", env.state("ledger"), env.log())),
+        _ => Err(format!("{:#}\n{}", env.target_status("ledger"), env.daemon_log())),
     });
     eventually_blocking("the next write", || match env.http("POST", "/entries", "more") {
         Ok((201, number)) if number == "2\n" => Ok(()),
@@ -150,7 +151,7 @@ fn a_hung_service_is_restarted_and_opens_an_incident() {
 #[test]
 fn a_worker_without_a_network_is_replaced_stop_first() {
     let env = TestEnv::with_ticker();
-    env.serve();
+    env.start_daemon();
     let ticks = || fs::read_to_string(env.path("srv/ticker/state/ticks")).unwrap_or_default();
     let mut writers = std::collections::BTreeSet::new();
     for release in ["first", "second"] {
@@ -161,11 +162,11 @@ fn a_worker_without_a_network_is_replaced_stop_first() {
         assert_eq!(env.processes().len(), 1);
         let before = ticks().lines().count();
         eventually_blocking("more ticks", || match ticks().lines().count() {
-            now if now > before => Ok(()),
-            now => Err(now),
+            count if count > before => Ok(()),
+            count => Err(count),
         });
         writers.insert(env.processes()[0].0);
-        let status = &crate::odin::published(&env, "ticker")[0];
+        let status = &crate::odin::wait_until_published(&env, "ticker")[0];
         assert_eq!((&status["present"], &status["ready"]), (&true.into(), &true.into()), "{status:#}");
     }
     assert_eq!(writers.len(), 2, "{}", ticks());
@@ -174,49 +175,49 @@ fn a_worker_without_a_network_is_replaced_stop_first() {
 #[test]
 fn a_udp_service_is_replaced_without_a_lost_reply() {
     let env = TestEnv::with_clock();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "clock"]);
     let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     client.connect(env.stable).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    let time = || {
-        let mut answer = [0; 64];
+    let query_time = || {
+        let mut response = [0; 64];
         client.send(b"what time is it?").unwrap();
-        let count = client.recv(&mut answer).unwrap();
-        std::str::from_utf8(&answer[..count]).unwrap().trim().parse::<u64>().unwrap()
+        let count = client.recv(&mut response).unwrap();
+        std::str::from_utf8(&response[..count]).unwrap().trim().parse::<u64>().unwrap()
     };
-    let (first, stop) = (time(), AtomicBool::new(false));
+    let (first, stop) = (query_time(), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        let requests = scope.spawn(|| std::iter::from_fn(|| (!stop.load(Ordering::Relaxed)).then(&time)).count());
+        let requests = scope.spawn(|| std::iter::from_fn(|| (!stop.load(Ordering::Relaxed)).then(&query_time)).count());
         env.commit_notes("second");
         env.run_ok(&["up", "clock"]);
         stop.store(true, Ordering::Relaxed);
         println!("{} answers meanwhile", requests.join().unwrap());
     });
-    assert!(time() > first);
+    assert!(query_time() > first);
 }
 
 #[test]
 fn a_candidate_without_a_valid_presence_times_out() {
     let env = TestEnv::with_ledger();
-    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
-    fs::write(env.binding("ledger"), binding.replace("warming = 20", "warming = 2")).unwrap();
+    let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
+    fs::write(env.binding_path("ledger"), binding.replace("warming = 20", "warming = 2")).unwrap();
     fs::write(env.path("origin/ledger"), "#!/bin/sh\nexec sleep 600\n").unwrap();
     env.commit();
-    env.serve();
-    let fails = |cause: &str| {
+    env.start_daemon();
+    let assert_times_out = |cause: &str| {
         let output = env.idunn(&["up", "ledger"]);
         let text = String::from_utf8(output.stdout).unwrap();
         let reason = format!("timed out while waiting for proof of identity: {cause}");
-        assert!(output.status.code() == Some(1) && text.contains(&reason), "{reason}: {text}\n{}", env.log());
-        assert!(env.log().contains(&reason), "{}", env.log());
+        assert!(output.status.code() == Some(1) && text.contains(&reason), "{reason}: {text}\n{}", env.daemon_log());
+        assert!(env.daemon_log().contains(&reason), "{}", env.daemon_log());
         env.wait_idle("ledger");
     };
-    let private = SocketAddr::new(env.stable.ip(), env.stable.port() + 1);
-    fails(&format!("no answer from http://{private}: Connection refused"));
+    let private_address = SocketAddr::new(env.stable.ip(), env.stable.port() + 1);
+    assert_times_out(&format!("no answer from http://{private_address}: Connection refused"));
 
     // An unrelated server listens on the candidate's port.
-    let listener = TcpListener::bind(private).unwrap();
+    let listener = TcpListener::bind(private_address).unwrap();
     std::thread::spawn(move || {
         for client in listener.incoming() {
             let mut client = client.unwrap();
@@ -224,14 +225,14 @@ fn a_candidate_without_a_valid_presence_times_out() {
             let _ = client.write_all(b"HTTP/1.0 200 OK\r\n\r\nHello!");
         }
     });
-    fails("the response is not a valid ");
+    assert_times_out("the response is not a valid ");
 }
 
 #[test]
 fn host_problems_are_reported_before_the_build() {
     let env = TestEnv::with_ledger();
-    env.serve();
-    let taken = TcpListener::bind(env.stable).unwrap();
+    env.start_daemon();
+    let occupant = TcpListener::bind(env.stable).unwrap();
     fs::rename(env.path("srv/ledger/anchor.cc"), env.path("srv/ledger/lost.cc")).unwrap();
     let output = env.idunn(&["up", "ledger"]);
     let text = String::from_utf8(output.stdout).unwrap();
@@ -242,48 +243,49 @@ fn host_problems_are_reported_before_the_build() {
     }
     let log = env.run_ok(&["logs", "ledger", "--build"]);
     assert!(log.contains("this host is not ready") && !log.contains("sealed release"), "{log}");
-    drop(taken);
+    drop(occupant);
     fs::rename(env.path("srv/ledger/lost.cc"), env.path("srv/ledger/anchor.cc")).unwrap();
     env.run_ok(&["up", "ledger"]);
 }
 
 #[test]
-fn a_static_target_flips_and_rolls_back() {
+fn a_static_target_is_deployed_and_rolled_back() {
     let env = TestEnv::with_pages();
-    env.serve();
-    let shown = || fs::read_to_string(env.path("current/pages/index.html")).unwrap();
+    env.start_daemon();
+    let served_page = || fs::read_to_string(env.path("current/pages/index.html")).unwrap();
     env.run_ok(&["up", "pages"]);
-    assert_eq!(shown(), "one");
+    assert_eq!(served_page(), "one");
     assert_eq!(fs::read_to_string(env.path("current/site.conf")).unwrap(), "of this host");
     env.commit_pages("two");
     env.run_ok(&["up", "pages"]);
-    assert_eq!(shown(), "two");
+    assert_eq!(served_page(), "two");
     env.run_ok(&["rollback", "pages"]);
-    assert_eq!(shown(), "one");
+    assert_eq!(served_page(), "one");
 }
 
 #[test]
 fn a_service_that_becomes_a_site_leaves_no_route_behind() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     fs::create_dir(env.path("origin/pages")).unwrap();
-    fs::write(env.path("origin/ledger.toml"), SITE.replace("target = \"pages\"", "target = \"ledger\"")).unwrap();
+    fs::write(env.path("origin/ledger.toml"), SITE_RECIPE.replace("target = \"pages\"", "target = \"ledger\""))
+        .unwrap();
     env.commit_pages("one");
-    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
-    let between = |begin: &str, stop: &str| binding.split_once(begin).unwrap().1.split_once(stop).unwrap().0;
-    let own = env.path("srv/ledger");
+    let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
+    let between = |begin: &str, end: &str| binding.split_once(begin).unwrap().1.split_once(end).unwrap().0;
+    let target_dir = env.path("srv/ledger");
     let site = format!(
-        "schema{}[workload]\ndriver = \"static-release\"\nrelease_root = \"{own}/releases\"\n\
-         current_link = \"{own}/current\"\n[brakes]{}",
+        "schema{}[workload]\ndriver = \"static-release\"\nrelease_root = \"{target_dir}/releases\"\n\
+         current_link = \"{target_dir}/current\"\n[brakes]{}",
         between("schema", "[workload]"),
         between("[brakes]", "[deadlines]"),
-        own = own.display()
+        target_dir = target_dir.display()
     );
-    fs::write(env.binding("ledger"), site).unwrap();
+    fs::write(env.binding_path("ledger"), site).unwrap();
     env.run_ok(&["up", "ledger"]);
     eventually_blocking("the route to be withdrawn", || match TcpStream::connect(env.stable) {
-        Ok(_) => Err(env.log()),
+        Ok(_) => Err(env.daemon_log()),
         Err(_) => Ok(()),
     });
 }
@@ -306,5 +308,5 @@ fn invalid_requests_get_helpful_errors() {
     let id = env.run_ok(&["up", "ledger", "--no-wait"]);
     assert!(env.run_ok(&["status"]).contains("1 waiting"));
     env.run_ok(&["cancel", id.trim()]);
-    assert_eq!(env.state("ledger")["state"]["queue"], serde_json::json!([]));
+    assert_eq!(env.target_status("ledger")["state"]["queue"], serde_json::json!([]));
 }

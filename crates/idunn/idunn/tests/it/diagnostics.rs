@@ -1,7 +1,7 @@
 //! Tests that `status`, `doctor` and `logs` report problems with a host or a target.
 
-use crate::bad_input::{Disk, combined_output};
-use crate::odin::{get, incarnations};
+use crate::bad_input::{SmallDisk, combined_output};
+use crate::odin::{http_get, incarnations};
 use crate::test_env::{IDUNN, TestEnv};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt;
 use test_support::eventually_blocking;
 
 /// Sends a signal to the only process of the service.
-fn signal(env: &TestEnv, signal: Signal) {
+fn signal_service(env: &TestEnv, signal: Signal) {
     let [(_, pid)] = env.processes()[..] else { panic!("one process: {:?}", env.processes()) };
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
 }
@@ -36,18 +36,18 @@ fn wait_for_doctor_success(env: &TestEnv) {
 #[test]
 fn reports_a_service_that_exits_while_the_disk_is_full() {
     let env = TestEnv::with_ledger();
-    let Some(disk) = Disk::under(&env) else {
+    let Some(disk) = SmallDisk::for_state_dir(&env) else {
         println!("skipped: mounting a file system needs root");
         return;
     };
-    let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    env.serve_with(&[("IDUNN_LISTEN", listen.to_string())]);
+    let metrics_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    env.start_daemon_with(&[("IDUNN_LISTEN", metrics_address.to_string())]);
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
     wait_for_doctor_success(&env);
-    assert_eq!(get(listen, "/healthz"), "ok\n");
+    assert_eq!(http_get(metrics_address, "/healthz"), "ok\n");
     disk.fill();
-    signal(&env, Signal::KILL);
+    signal_service(&env, Signal::KILL);
     eventually_blocking("the problems in the status", || {
         let output = env.run_ok(&["status"]);
         let expected =
@@ -57,10 +57,10 @@ fn reports_a_service_that_exits_while_the_disk_is_full() {
     wait_for_doctor_error(&env, "No space left");
     wait_for_doctor_error(&env, "no process of the admitted release is running");
     // The daemon also reports it, because its runtime directory is on another disk.
-    let unseen = env.state("ledger")["unseen"].take();
-    assert!(unseen.to_string().contains("No space left"), "{unseen}");
-    assert!(get(listen, "/healthz").contains("No space left"));
-    disk.empty();
+    let observation_errors = env.target_status("ledger")["unseen"].take();
+    assert!(observation_errors.to_string().contains("No space left"), "{observation_errors}");
+    assert!(http_get(metrics_address, "/healthz").contains("No space left"));
+    disk.free_space();
     env.wait_idle("ledger");
     eventually_blocking("the service to recover", || {
         let output = env.run_ok(&["status"]);
@@ -73,50 +73,50 @@ fn reports_a_service_that_exits_while_the_disk_is_full() {
 #[test]
 fn a_lost_lease_record_is_reissued_and_republished() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
     fs::remove_file(env.path("srv/ledger/runtime/write-lease.cc")).unwrap();
     // A new daemon checks all targets immediately.
-    env.serve();
+    env.start_daemon();
     eventually_blocking("a write", || match env.http("POST", "/entries", "more") {
         Ok((201, _)) => Ok(()),
-        other => Err(format!("{other:?} {}", env.log())),
+        other => Err(format!("{other:?} {}", env.daemon_log())),
     });
     eventually_blocking("a service that is ready", || {
         let status = incarnations(&env, "ledger").remove(0);
-        if status["ready"] == true { Ok(()) } else { Err(format!("{status:#}\n{}", env.log())) }
+        if status["ready"] == true { Ok(()) } else { Err(format!("{status:#}\n{}", env.daemon_log())) }
     });
 }
 
 #[test]
 fn reports_a_hung_service_and_a_missing_binding() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
-    signal(&env, Signal::STOP);
+    signal_service(&env, Signal::STOP);
     wait_for_doctor_error(&env, "the service is not ready");
-    signal(&env, Signal::CONT);
+    signal_service(&env, Signal::CONT);
     wait_for_doctor_success(&env);
 
-    let (binding, backup) = (env.binding("ledger"), env.path("kept.toml"));
+    let (binding, backup) = (env.binding_path("ledger"), env.path("kept.toml"));
     fs::rename(&binding, &backup).unwrap();
     let expected = "its binding is missing";
     wait_for_doctor_error(&env, expected);
     assert!(env.run_ok(&["status"]).contains(expected) && env.run_ok(&["status", "ledger"]).contains(expected));
-    let refused = combined_output(&env.provision(&["remove", "ledger", "--yes"]));
-    assert!(refused.contains("restore its binding") && refused.contains("`idunn down ledger`"), "{refused}");
+    let error = combined_output(&env.provision(&["remove", "ledger", "--yes"]));
+    assert!(error.contains("restore its binding") && error.contains("`idunn down ledger`"), "{error}");
     env.run_ok(&["down", "ledger"]);
     fs::rename(&backup, &binding).unwrap();
     let remove = ["remove", "ledger", "--yes"];
-    env.succeeded(&remove, env.provision(&remove));
+    env.assert_success(&remove, env.provision(&remove));
 }
 
 #[test]
 fn reports_a_missing_release_link() {
     let env = TestEnv::with_pages();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "pages"]);
     env.wait_idle("pages");
     wait_for_doctor_success(&env);
@@ -130,15 +130,15 @@ fn reports_a_missing_release_link() {
 #[test]
 fn logs_are_in_chronological_order() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     let unknown = combined_output(&env.idunn(&["logs", "lantern"]));
     assert!(unknown.contains("has no binding for lantern"), "{unknown}");
     env.commit_broken();
     assert!(!env.idunn(&["up", "ledger"]).status.success());
     env.wait_idle("ledger");
     let output = env.run_ok(&["logs", "ledger"]);
-    let (build, end) = (output.find("--- build"), output.find("this cannot work"));
-    assert!(build.is_some() && build < end, "{output}");
+    let (build_offset, error_offset) = (output.find("--- build"), output.find("this cannot work"));
+    assert!(build_offset.is_some() && build_offset < error_offset, "{output}");
 }
 
 #[test]
@@ -147,12 +147,12 @@ fn doctor_rejects_users_who_cannot_read_the_state() {
         return; // Only root can switch users.
     }
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     eventually_blocking("the daemon", || if env.path("var/lib/idunn").exists() { Ok(()) } else { Err(()) });
     // Other users may not have access to the build directory.
-    let public = tempfile::tempdir().unwrap();
-    fs::set_permissions(public.path(), fs::Permissions::from_mode(0o755)).unwrap();
-    let program = public.path().join("idunn");
+    let public_dir = tempfile::tempdir().unwrap();
+    fs::set_permissions(public_dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let program = public_dir.path().join("idunn");
     fs::copy(IDUNN, &program).unwrap();
     let output = combined_output(&env.command_of(&program, &["doctor"]).uid(65_534).gid(65_534).output().unwrap());
     assert!(output.contains("Idunn's state belongs to root") && !output.contains("no daemon"), "{output}");

@@ -7,8 +7,8 @@ use std::net::{SocketAddrV4, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 
 /// Set when this test re-executes itself in the namespace.
-const INSIDE: &str = "IDUNN_TEST_INSIDE_NETWORK";
-const TEST: &str = "firewall::firewall_is_open_only_while_a_route_is_active";
+const REEXEC_VARIABLE: &str = "IDUNN_TEST_INSIDE_NETWORK";
+const TEST_NAME: &str = "firewall::firewall_is_open_only_while_a_route_is_active";
 
 /// Rejects new connections, except to the endpoints in the set.
 const RULES: &str = "table inet filter {
@@ -22,8 +22,8 @@ const RULES: &str = "table inet filter {
 
 #[test]
 fn firewall_is_open_only_while_a_route_is_active() {
-    if std::env::var_os(INSIDE).is_some() {
-        return inside();
+    if std::env::var_os(REEXEC_VARIABLE).is_some() {
+        return run_in_namespace();
     }
     let has_nft =
         Command::new("nft").arg("--version").stdout(Stdio::null()).status().is_ok_and(|status| status.success());
@@ -31,44 +31,44 @@ fn firewall_is_open_only_while_a_route_is_active() {
         println!("skipped: needs root and nftables");
         return;
     }
-    let this = std::env::current_exe().unwrap();
+    let test_binary = std::env::current_exe().unwrap();
     let output = Command::new("unshare")
         .args(["--net", "sh", "-c", "ip link set lo up && exec \"$0\" \"$@\""])
-        .arg(this)
-        .args(["--exact", TEST, "--nocapture"])
-        .env(INSIDE, "1")
+        .arg(test_binary)
+        .args(["--exact", TEST_NAME, "--nocapture"])
+        .env(REEXEC_VARIABLE, "1")
         .output()
         .unwrap();
     let log = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
     assert!(output.status.success() && log.contains("1 passed"), "{log}");
 }
 
-fn inside() {
+fn run_in_namespace() {
     let (set, route): (FirewallSet, _) = ("inet filter idunn".parse().unwrap(), "lantern".parse().unwrap());
     let endpoint = |port| format!("tcp://127.0.0.1:{port}").parse::<Endpoint>().unwrap();
     let firewall = Firewall::default();
-    let refused = firewall.admit(&set, &route, Some(&endpoint(1))).unwrap_err();
-    assert!(matches!(&refused, Error::Refused(text) if text.contains("`set idunn { type")), "{refused:?}");
+    let error = firewall.set_allowed(&set, &route, Some(&endpoint(1))).unwrap_err();
+    assert!(matches!(&error, Error::Refused(text) if text.contains("`set idunn { type")), "{error:?}");
     // An operator may have removed a set that an older binding names.
-    assert_eq!(firewall.admit(&set, &route, None).unwrap(), Changed::No);
-    assert!(!firewall.admits(&set, &route, &endpoint(1)).unwrap());
+    assert_eq!(firewall.set_allowed(&set, &route, None).unwrap(), Changed::No);
+    assert!(!firewall.is_allowed(&set, &route, &endpoint(1)).unwrap());
     assert!(Command::new("nft").arg(RULES).status().unwrap().success());
 
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let [first, second] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
-    let reaches = |address| TcpStream::connect(address).is_ok();
-    assert!(!reaches(first));
-    let everywhere: Endpoint =
+    let is_reachable = |address| TcpStream::connect(address).is_ok();
+    assert!(!is_reachable(first));
+    let wildcard: Endpoint =
         format!("tcp://{}", SocketAddrV4::new([0, 0, 0, 0].into(), second.port())).parse().unwrap();
-    for (wanted, reached) in
-        [(Some(endpoint(first.port())), [true, false]), (Some(everywhere), [false, true]), (None, [false, false])]
+    for (allowed, expected) in
+        [(Some(endpoint(first.port())), [true, false]), (Some(wildcard), [false, true]), (None, [false, false])]
     {
-        assert_eq!(firewall.admit(&set, &route, wanted.as_ref()).unwrap(), Changed::Yes);
-        assert_eq!(firewall.admit(&set, &route, wanted.as_ref()).unwrap(), Changed::No);
-        assert_eq!([first, second].map(reaches), reached, "{wanted:?}");
-        assert_eq!(firewall.admits(&set, &route, &endpoint(first.port())).unwrap(), reached[0]);
+        assert_eq!(firewall.set_allowed(&set, &route, allowed.as_ref()).unwrap(), Changed::Yes);
+        assert_eq!(firewall.set_allowed(&set, &route, allowed.as_ref()).unwrap(), Changed::No);
+        assert_eq!([first, second].map(is_reachable), expected, "{allowed:?}");
+        assert_eq!(firewall.is_allowed(&set, &route, &endpoint(first.port())).unwrap(), expected[0]);
         // The elements of other routes and of the operator must be preserved.
-        firewall.admit(&set, &"lamp".parse().unwrap(), Some(&endpoint(2))).unwrap();
+        firewall.set_allowed(&set, &"lamp".parse().unwrap(), Some(&endpoint(2))).unwrap();
     }
     let remaining = Command::new("nft").args(["list", "set", "inet", "filter", "idunn"]).output().unwrap();
     let remaining = String::from_utf8(remaining.stdout).unwrap();

@@ -22,14 +22,14 @@ fn init_detects_the_kind_of_repository() {
         env.init(&[]);
         let text = env.read(RECIPE) + &env.read(BINDING);
         assert!(text.contains(expected), "{text}");
-        env.expect(
+        env.assert_output(
             &["validate", env.path(RECIPE).to_str().unwrap(), env.path(BINDING).to_str().unwrap()],
             0,
             "admitted",
         );
         // The paths below `srv` are written only because of `--root`.
-        let lines = text.lines().filter(|line| !line.contains("/srv/app/")).count();
-        assert!(lines <= 20 || files[0].0 == "Cargo.toml", "{text}");
+        let line_count = text.lines().filter(|line| !line.contains("/srv/app/")).count();
+        assert!(line_count <= 20 || files[0].0 == "Cargo.toml", "{text}");
     }
 }
 
@@ -38,10 +38,10 @@ fn init_asks_for_an_unknown_command_and_overwrites_nothing() {
     let env = TestEnv::with_files(&[("my \"tool\".rb", "")]);
     let origin = env.path("origin");
     let init = ["init", origin.to_str().unwrap()];
-    env.expect(&init, 1, "give the command");
+    env.assert_output(&init, 1, "give the command");
     assert!(!env.path(RECIPE).exists());
     assert!(env.init(&["--", "ruby", "my \"tool\".rb"]).contains(r#"["ruby", "${APP_DIRECTORY}/my \"tool\".rb"]"#));
-    env.expect(&init, 1, "app.toml exists");
+    env.assert_output(&init, 1, "app.toml exists");
 }
 
 #[test]
@@ -62,16 +62,16 @@ fn validation_names_the_cause() {
     ] {
         let original = env.read(file);
         env.edit(file, old, new);
-        env.expect(&["validate", &paths[0], &paths[1]], 1, cause);
+        env.assert_output(&["validate", &paths[0], &paths[1]], 1, cause);
         fs::write(env.path(file), original).unwrap();
     }
 }
 
 #[test]
-fn init_says_what_a_site_publishes_and_survives_a_closed_stdout() {
+fn init_reports_published_files_and_survives_a_closed_stdout() {
     let env = TestEnv::with_files(&[("index.html", "")]);
-    let (_, closed) = std::io::pipe().unwrap();
-    env.command(&["init", "--target=app"]).arg(env.path("origin")).stdout(closed).status().unwrap();
+    let (_, closed_pipe) = std::io::pipe().unwrap();
+    env.command(&["init", "--target=app"]).arg(env.path("origin")).stdout(closed_pipe).status().unwrap();
     fs::remove_file(env.path(BINDING)).unwrap();
     let output = env.init(&[]);
     assert!(output.contains("including hidden files") && output.contains("current/www"), "{output}");

@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 use test_support::eventually_blocking;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_idunn-keeper");
+const KEEPER_PATH: &str = env!("CARGO_BIN_EXE_idunn-keeper");
 
-struct Host(PathBuf, Kind);
+struct ProxyHarness(PathBuf, Kind);
 
-impl Harness for Host {
+impl Harness for ProxyHarness {
     fn open(&self) -> Box<dyn Route> {
-        Box::new(L4ProxyDriver::open(Options::new(self.1, &self.0, PROGRAM)).unwrap())
+        Box::new(L4ProxyDriver::open(Options::new(self.1, &self.0, KEEPER_PATH)).unwrap())
     }
 
     fn takes_datagrams(&self) -> bool {
@@ -28,19 +28,19 @@ impl Harness for Host {
 #[test]
 fn tcp_proxy_passes_the_conformance_suite() {
     let directory = test_support::tempdir();
-    conformance::run(&Host(directory.path().join("fronts"), Kind::Connections));
+    conformance::run(&ProxyHarness(directory.path().join("fronts"), Kind::Connections));
 }
 
 #[test]
-fn tcp_proxy_passes_the_conformance_suite_with_datagrams() {
+fn udp_proxy_passes_the_conformance_suite() {
     let directory = test_support::tempdir();
-    conformance::run(&Host(directory.path().join("fronts"), Kind::Datagrams));
+    conformance::run(&ProxyHarness(directory.path().join("fronts"), Kind::Datagrams));
 }
 
 #[test]
 fn a_connection_waits_for_an_instance_that_does_not_listen_yet() {
     let directory = test_support::tempdir();
-    let driver = Host(directory.path().join("fronts"), Kind::Connections).open();
+    let driver = ProxyHarness(directory.path().join("fronts"), Kind::Connections).open();
     let (stable, backend) = (free_address(), free_address());
     let route: idunn_runtime::Name = "waits".parse().unwrap();
     let membership = Membership { route: route.clone(), stable, instance: Digest::of("later"), backend };
@@ -48,9 +48,9 @@ fn a_connection_waits_for_an_instance_that_does_not_listen_yet() {
     let mut client = TcpStream::connect(stable).unwrap();
     client.write_all(b"early").unwrap();
     let (mut instance, _) = TcpListener::bind(backend).unwrap().accept().unwrap();
-    let mut word = [0; 5];
-    instance.read_exact(&mut word).unwrap();
-    assert_eq!(&word, b"early");
+    let mut received = [0; 5];
+    instance.read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"early");
     driver.withdraw(&route).unwrap();
 }
 
@@ -58,7 +58,7 @@ fn a_connection_waits_for_an_instance_that_does_not_listen_yet() {
 fn idle_udp_flows_expire_under_traffic() {
     let directory = test_support::tempdir();
     let limits = Limits { idle: Duration::from_secs(1), ..Limits::default() };
-    let options = Options::new(Kind::Datagrams, directory.path().join("fronts"), PROGRAM);
+    let options = Options::new(Kind::Datagrams, directory.path().join("fronts"), KEEPER_PATH);
     let driver = L4ProxyDriver::open(Options { limits, ..options }).unwrap();
     let instance = UdpSocket::bind("127.0.0.1:0").unwrap();
     let (stable, backend) = (free_address(), instance.local_addr().unwrap());
@@ -69,12 +69,12 @@ fn idle_udp_flows_expire_under_traffic() {
         client.connect(stable).unwrap();
         client
     };
-    let (idle_client, active) = (client(), client());
+    let (idle_client, active_client) = (client(), client());
     idle_client.send(b"?").unwrap();
     let (_, flow_address) = instance.recv_from(&mut [0; 1]).unwrap();
     assert_eq!(UdpSocket::bind(flow_address).unwrap_err().kind(), std::io::ErrorKind::AddrInUse);
     eventually_blocking("the idle flow's socket to close", || {
-        active.send(b"?").unwrap();
+        active_client.send(b"?").unwrap();
         UdpSocket::bind(flow_address)
     });
     driver.withdraw(&route).unwrap();
@@ -83,7 +83,7 @@ fn idle_udp_flows_expire_under_traffic() {
 #[test]
 fn a_killed_proxy_is_detected_and_restarted() {
     let directory = test_support::tempdir();
-    let driver = Host(directory.path().to_owned(), Kind::Connections).open();
+    let driver = ProxyHarness(directory.path().to_owned(), Kind::Connections).open();
     let route: idunn_runtime::Name = "killed".parse().unwrap();
     let (stable, backend) = (free_address(), free_address());
     let membership = Membership { route: route.clone(), stable, instance: Digest::of("one"), backend };

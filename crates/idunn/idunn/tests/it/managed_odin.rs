@@ -1,7 +1,8 @@
-//! Odin as a managed service: setup, correlation from the projection, and outages.
+//! Tests of Odin, the discovery service, as a target that Idunn manages: its setup, its readiness reports and its
+//! outages.
 
-use crate::odin::{env_with_recipes, get, needs, provides, wait_until_blocked};
-use crate::test_env::{TestEnv, git, init_repository, ports};
+use crate::odin::{dependency_toml, env_with_recipes, http_get, provides_toml, wait_until_blocked};
+use crate::test_env::{TestEnv, allocate_ports, git, init_repository};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
@@ -9,40 +10,40 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
 use test_support::eventually_blocking;
 
-const CONFIG: &str = "etc/idunn/odin.toml";
+const ODIN_CONFIG: &str = "etc/idunn/odin.toml";
 
 /// Follows the setup in `docs/idunn/odin.md`, starts the daemon, and returns Odin's address.
-fn set_up(env: &TestEnv) -> SocketAddr {
-    set_up_with(env, "process")
+fn set_up_odin(env: &TestEnv) -> SocketAddr {
+    set_up_odin_with(env, "process")
 }
 
-fn set_up_with(env: &TestEnv, driver: &str) -> SocketAddr {
-    let (origin, address) = (env.path("odin"), SocketAddr::from(([127, 0, 0, 1], ports(4))));
+fn set_up_odin_with(env: &TestEnv, driver: &str) -> SocketAddr {
+    let (origin, address) = (env.path("odin"), SocketAddr::from(([127, 0, 0, 1], allocate_ports(4))));
     fs::create_dir(&origin).unwrap();
     init_repository(&origin);
     git(&origin, &["commit", "--allow-empty", "--message=start"]);
-    let (listen, private) = (format!("--listen={address}"), format!("--private-ports={}", address.port()));
-    env.run_ok(&["init", "--odin", "--driver", driver, origin.to_str().unwrap(), &listen, &private]);
+    let (listen, private_ports) = (format!("--listen={address}"), format!("--private-ports={}", address.port()));
+    env.run_ok(&["init", "--odin", "--driver", driver, origin.to_str().unwrap(), &listen, &private_ports]);
     git(&origin, &["add", "."]);
     git(&origin, &["commit", "--message=recipe"]);
-    env.succeeded(&[], env.provision(&["target", "odin", "--yes"]));
-    env.serve();
+    env.assert_success(&[], env.provision(&["target", "odin", "--yes"]));
+    env.start_daemon();
     address
 }
 
-fn up(env: &TestEnv, target: &str) -> String {
+fn deploy(env: &TestEnv, target: &str) -> String {
     let (code, output) = env.run(&["up", target, "--timeout-seconds=90"]);
-    assert_eq!(code, 0, "{output}\n{}", env.log());
+    assert_eq!(code, 0, "{output}\n{}", env.daemon_log());
     output
 }
 
-fn instance(env: &TestEnv, target: &str) -> Value {
-    env.state(target)["state"]["admitted"]["member"]["instance"].take()
+fn admitted_instance(env: &TestEnv, target: &str) -> Value {
+    env.target_status(target)["state"]["admitted"]["member"]["instance"].take()
 }
 
 /// Signals the target's admitted instance and returns it.
-fn signal(env: &TestEnv, target: &str, signal: Signal) -> Value {
-    let admitted = instance(env, target);
+fn signal_target(env: &TestEnv, target: &str, signal: Signal) -> Value {
+    let admitted = admitted_instance(env, target);
     let (_, pid) = env.processes().into_iter().find(|(instance, _)| admitted == *instance.to_string()).unwrap();
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
     admitted
@@ -50,42 +51,44 @@ fn signal(env: &TestEnv, target: &str, signal: Signal) -> Value {
 
 #[test]
 fn odin_is_deployed_first_and_agrees_with_built_in_correlation() {
-    let app = needs("required", "sql") + &needs("external-operator-binding", "mail");
-    let env = env_with_recipes(&[("app", &app), ("db", &provides("sql"))]);
+    let app = dependency_toml("required", "sql") + &dependency_toml("external-operator-binding", "mail");
+    let env = env_with_recipes(&[("app", &app), ("db", &provides_toml("sql"))]);
     let mail = TcpListener::bind("127.0.0.1:0").unwrap();
-    let external = provides("mail").replace("provides", "external_capabilities");
+    let external = provides_toml("mail").replace("provides", "external_capabilities");
     env.append(
         "etc/idunn/bindings/app.toml",
         &format!("{external}provider_id = 'post'\nendpoint = 'tcp://{}'", mail.local_addr().unwrap()),
     );
-    let odin = set_up(&env);
-    assert!(up(&env, "app").starts_with("deploying odin first"));
+    let odin_address = set_up_odin(&env);
+    assert!(deploy(&env, "app").starts_with("deploying odin first"));
     let catalogue = eventually_blocking("equal catalogues", || {
-        let managed = get(odin, "/catalogue");
+        let managed = http_get(odin_address, "/catalogue");
         if env.run_ok(&["status", "--incarnations"]).ends_with(&managed) { Ok(managed) } else { Err(managed) }
     });
     assert_eq!(catalogue.matches("expected, present and ready").count(), 3, "{catalogue}");
     env.kill_daemon();
-    assert_eq!(get(odin, "/catalogue"), catalogue);
+    assert_eq!(http_get(odin_address, "/catalogue"), catalogue);
 }
 
 #[test]
 fn a_hung_odin_holds_deployments_but_not_routes_or_crash_recovery() {
     let env = TestEnv::with_ledger();
-    set_up(&env);
-    up(&env, "ledger");
-    signal(&env, "odin", Signal::STOP);
+    set_up_odin(&env);
+    deploy(&env, "ledger");
+    signal_target(&env, "odin", Signal::STOP);
     let commit = env.commit_ledger("2");
     env.run_ok(&["up", "ledger", "--no-wait"]);
     wait_until_blocked(&env, "ledger", "Odin is unavailable: no response");
     assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
 
-    let crashed = signal(&env, "ledger", Signal::KILL);
-    env.serve();
-    eventually_blocking("recovery", || if instance(&env, "ledger") == crashed { Err(env.log()) } else { Ok(()) });
-    assert_ne!(env.state("ledger")["commit"], commit);
+    let crashed = signal_target(&env, "ledger", Signal::KILL);
+    env.start_daemon();
+    eventually_blocking("recovery", || {
+        if admitted_instance(&env, "ledger") == crashed { Err(env.daemon_log()) } else { Ok(()) }
+    });
+    assert_ne!(env.target_status("ledger")["commit"], commit);
 
-    signal(&env, "odin", Signal::KILL);
+    signal_target(&env, "odin", Signal::KILL);
     assert_eq!(env.wait_idle("ledger")["commit"], commit);
     assert_eq!(env.get("/entries/1"), "kept\n");
 }
@@ -93,17 +96,17 @@ fn a_hung_odin_holds_deployments_but_not_routes_or_crash_recovery() {
 #[test]
 fn a_stopped_odin_holds_deployments_until_it_is_unconfigured() {
     let env = TestEnv::with_ledger();
-    set_up(&env);
-    up(&env, "profile:all");
+    set_up_odin(&env);
+    deploy(&env, "profile:all");
     env.run_ok(&["down", "odin"]);
-    env.expect(&["doctor"], 1, "deployments wait: run `idunn up odin`");
+    env.assert_output(&["doctor"], 1, "deployments wait: run `idunn up odin`");
     env.run_ok(&["restart", "ledger"]);
     let commit = env.commit_ledger("2");
     env.run_ok(&["up", "ledger", "--no-wait"]);
     wait_until_blocked(&env, "ledger", "the target odin is not up");
-    env.edit(CONFIG, "target", "tagret");
+    env.edit(ODIN_CONFIG, "target", "tagret");
     wait_until_blocked(&env, "ledger", "unknown field `tagret`");
-    fs::remove_file(env.path(CONFIG)).unwrap();
+    fs::remove_file(env.path(ODIN_CONFIG)).unwrap();
     assert_eq!(env.wait_idle("ledger")["commit"], commit);
 }
 
@@ -114,20 +117,21 @@ fn only_odin_reaches_workers_through_the_relay() {
 
 pub(crate) fn check_relay(driver: &str) {
     let env = TestEnv::with_ticker();
-    let odin = set_up_with(&env, driver);
-    up(&env, "ticker");
+    let odin_address = set_up_odin_with(&env, driver);
+    deploy(&env, "ticker");
     env.commit_notes("2");
-    up(&env, "ticker");
-    assert_eq!(get(odin, "/catalogue").matches("expected, present and ready").count(), 2);
+    deploy(&env, "ticker");
+    assert_eq!(http_get(odin_address, "/catalogue").matches("expected, present and ready").count(), 2);
 
     // Without root, this test has the same user ID as Odin.
     if !rustix::process::geteuid().is_root() {
-        fs::remove_file(env.path(CONFIG)).unwrap();
+        fs::remove_file(env.path(ODIN_CONFIG)).unwrap();
     }
-    let header = format!("ticker {}", instance(&env, "ticker").as_str().unwrap());
+    let header = format!("ticker {}", admitted_instance(&env, "ticker").as_str().unwrap());
     let mut relay = UnixStream::connect(env.path("var/lib/idunn/projection/relay.sock")).unwrap();
     let _ = idunn_runtime::write_frame(&mut relay, header.as_bytes());
     let challenge = idunn_runtime::Challenge::new("test", idunn_runtime::unix_millis()).unwrap();
-    let result = idunn_runtime::ask_over(relay, &"ticker".parse().unwrap(), &challenge, test_support::WAIT_TIMEOUT);
+    let result =
+        idunn_runtime::request_presence_over(relay, &"ticker".parse().unwrap(), &challenge, test_support::WAIT_TIMEOUT);
     assert!(matches!(result, Err(idunn_runtime::AskError::Connection { .. })), "{result:?}");
 }

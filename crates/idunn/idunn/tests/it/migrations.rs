@@ -1,8 +1,8 @@
 //! Tests of state migrations, and of rejecting releases whose state generation does not match.
 
-use crate::app::{BINDING, PYTHON, RECIPE};
-use crate::bad_input::{Disk, combined_output};
-use crate::daemon::{run_client, verify};
+use crate::app::{BINDING, PYTHON_APP, RECIPE};
+use crate::bad_input::{SmallDisk, combined_output};
+use crate::daemon::{assert_no_lost_writes, run_client};
 use crate::test_env::TestEnv;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -25,135 +25,140 @@ arguments = [{ kind = "binding", name = "previous_state_root" }, { kind = "bindi
 "#;
 
 /// Commits a recipe with the next state generation and this migration script.
-fn commit_next_generation(env: &TestEnv, program: &str) -> String {
+fn commit_next_generation(env: &TestEnv, script: &str) -> String {
     let recipe = env.path("origin/ledger.toml");
     let text = fs::read_to_string(&recipe).unwrap();
     if !text.contains("ledger-v2") {
         fs::write(recipe, text.replace("ledger-v1", "ledger-v2") + MIGRATION).unwrap();
     }
     let migrate = env.path("origin/migrate");
-    fs::write(&migrate, format!("#!/bin/sh\nset -eu\n{program}\n")).unwrap();
+    fs::write(&migrate, format!("#!/bin/sh\nset -eu\n{script}\n")).unwrap();
     fs::set_permissions(migrate, Permissions::from_mode(0o755)).unwrap();
     env.commit()
 }
 
 /// Edits the binding to use a new state directory and to allow migrating from the old one.
-fn bind_new_state_root(env: &TestEnv, old: &Path, new: &Path) {
-    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
-    let permitted = format!("state_root = {new:?}\nprevious_state_root = {old:?}\n");
-    fs::write(env.binding("ledger"), binding.replace(&format!("state_root = {old:?}\n"), &permitted)).unwrap();
+fn bind_new_state_root(env: &TestEnv, old_root: &Path, new_root: &Path) {
+    let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
+    let migrating_settings = format!("state_root = {new_root:?}\nprevious_state_root = {old_root:?}\n");
+    fs::write(
+        env.binding_path("ledger"),
+        binding.replace(&format!("state_root = {old_root:?}\n"), &migrating_settings),
+    )
+    .unwrap();
 }
 
-fn refused(env: &TestEnv, expected: &str) {
+fn assert_up_fails(env: &TestEnv, expected: &str) {
     let output = env.idunn(&["up", "ledger"]);
     let text = combined_output(&output);
-    assert!(output.status.code() == Some(1) && text.contains(expected), "{expected}: {text}\n{}", env.log());
+    assert!(output.status.code() == Some(1) && text.contains(expected), "{expected}: {text}\n{}", env.daemon_log());
 }
 
 #[test]
 fn state_is_migrated_while_writes_are_paused() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
-    let old = env.path("srv/ledger/state");
+    let old_root = env.path("srv/ledger/state");
     assert_eq!(env.http("POST", "/entries", "the first").unwrap().0, 201);
 
     // A release cannot use state of another generation.
     commit_next_generation(&env, "echo this cannot work >&2; echo half > \"$2/journal\"; exit 3");
-    refused(&env, "has ledger-v1: deploy a compatible release, or set a new `workload.state_root`");
+    assert_up_fails(&env, "has ledger-v1: deploy a compatible release, or set a new `workload.state_root`");
 
     // After a failed migration, the old release accepts writes again.
-    let new = env.make_state("ledger", "state-2");
-    bind_new_state_root(&env, &old, &new);
-    refused(&env, "could not be migrated: its program exited with code 3: this cannot work");
+    let new_root = env.create_state_dir("ledger", "state-2");
+    bind_new_state_root(&env, &old_root, &new_root);
+    assert_up_fails(&env, "could not be migrated: its program exited with code 3: this cannot work");
     env.wait_idle("ledger");
     eventually_blocking("a write", || match env.http("POST", "/entries", "the second") {
         Ok((201, _)) => Ok(()),
-        other => Err(format!("{other:?}: {}", env.log())),
+        other => Err(format!("{other:?}: {}", env.daemon_log())),
     });
 
     // A migration is stopped before it fills the disk.
-    if let Some(disk) = Disk::at(&new, 0o2770) {
+    if let Some(disk) = SmallDisk::mount_at(&new_root, 0o2770) {
         commit_next_generation(&env, "cat /dev/zero > \"$2/big\" || sleep 1000");
-        refused(&env, "could not be migrated: the disk is nearly full");
+        assert_up_fails(&env, "could not be migrated: the disk is nearly full");
         env.wait_idle("ledger");
-        assert_eq!(fs::read_dir(&new).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(&new_root).unwrap().count(), 0);
         drop(disk);
     }
 
     // The migration gets read-only old state and an empty output directory.
-    let program = "! touch \"$1/mark\" 2>/dev/null\ntest -z \"$(ls -A \"$2\")\"\nsleep 0.5\n\
+    let script = "! touch \"$1/mark\" 2>/dev/null\ntest -z \"$(ls -A \"$2\")\"\nsleep 0.5\n\
                    umask 077; cp -r \"$1/.\" \"$2\"";
-    let commit = commit_next_generation(&env, program);
+    let commit = commit_next_generation(&env, script);
     let stop = AtomicBool::new(false);
     let stats = std::thread::scope(|scope| {
         let client = scope.spawn(|| run_client(&env, &stop, "entry"));
         let output = env.idunn(&["up", "ledger"]);
         stop.store(true, Ordering::Relaxed);
-        assert!(output.status.success(), "{}\n{}", combined_output(&output), env.log());
+        assert!(output.status.success(), "{}\n{}", combined_output(&output), env.daemon_log());
         client.join().unwrap()
     });
     assert_eq!(env.wait_idle("ledger")["commit"], commit);
     println!("{} writes, {} refused, longest pause {:?}", stats.acknowledged.len(), stats.refused, stats.longest_pause);
     assert!(stats.refused > 0, "writes were not paused");
-    verify(&env, &stats);
+    assert_no_lost_writes(&env, &stats);
     assert_eq!(env.http("GET", "/entries/1", "").unwrap().1, "the first\n");
-    let (before, now) = (fs::read(old.join("journal")).unwrap(), fs::read(new.join("journal")).unwrap());
-    assert!(now.starts_with(&before));
+    let (old_journal, new_journal) =
+        (fs::read(old_root.join("journal")).unwrap(), fs::read(new_root.join("journal")).unwrap());
+    assert!(new_journal.starts_with(&old_journal));
     assert_eq!(env.http("POST", "/entries", "the last").unwrap().0, 201);
-    assert_eq!(fs::read(old.join("journal")).unwrap(), before, "the old state was modified");
+    assert_eq!(fs::read(old_root.join("journal")).unwrap(), old_journal, "the old state was modified");
 
     // The old directory's marker prevents the new release from using it.
-    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
-    let back = format!("state_root = {old:?}\n");
-    let permitted = format!("state_root = {new:?}\nprevious_state_root = {old:?}\n");
-    fs::write(env.binding("ledger"), binding.replace(&permitted, &back)).unwrap();
-    refused(&env, "expects state generation ledger-v2, but");
-    fs::write(env.binding("ledger"), binding).unwrap();
+    let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
+    let original_settings = format!("state_root = {old_root:?}\n");
+    let migrating_settings = format!("state_root = {new_root:?}\nprevious_state_root = {old_root:?}\n");
+    fs::write(env.binding_path("ledger"), binding.replace(&migrating_settings, &original_settings)).unwrap();
+    assert_up_fails(&env, "expects state generation ledger-v2, but");
+    fs::write(env.binding_path("ledger"), binding).unwrap();
 
     // Later releases of this generation keep using the migrated state.
     let commit = env.commit_ledger("3");
     env.run_ok(&["up", "ledger"]);
     assert_eq!(env.wait_idle("ledger")["commit"], commit);
-    assert!(fs::read(new.join("journal")).unwrap().len() > now.len());
+    assert!(fs::read(new_root.join("journal")).unwrap().len() > new_journal.len());
 }
 
 #[test]
 fn a_migration_survives_a_daemon_restart_and_stops_on_expire() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
     assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
-    let (old, new) = (env.path("srv/ledger/state"), env.make_state("ledger", "state-2"));
+    let (old_root, new_root) = (env.path("srv/ledger/state"), env.create_state_dir("ledger", "state-2"));
     commit_next_generation(&env, "echo x >> \"$2/begun\"; sleep 2; cp \"$1/journal\" \"$2/journal\"");
-    bind_new_state_root(&env, &old, &new);
-    let started = || {
+    bind_new_state_root(&env, &old_root, &new_root);
+    let wait_for_migration = || {
         eventually_blocking("a migration", || {
-            let entries = fs::read_dir(&new).unwrap().map(|entry| entry.unwrap().path());
+            let entries = fs::read_dir(&new_root).unwrap().map(|entry| entry.unwrap().path());
             let started: Vec<_> = entries.filter(|path| path.join("begun").exists()).collect();
-            if started.len() == 1 { Ok(()) } else { Err(format!("{started:?}: {}", env.log())) }
+            if started.len() == 1 { Ok(()) } else { Err(format!("{started:?}: {}", env.daemon_log())) }
         });
     };
 
     // Expiring the deployment stops the migration and removes its output.
     env.run_ok(&["up", "ledger", "--no-wait"]);
-    started();
-    let id = env.state("ledger")["state"]["deployment"]["id"].as_str().unwrap().to_owned();
+    wait_for_migration();
+    let id = env.target_status("ledger")["state"]["deployment"]["id"].as_str().unwrap().to_owned();
     env.run_ok(&["expire", &id]);
     env.wait_idle("ledger");
-    assert_eq!(env.processes().len(), 1, "{}", env.log());
-    eventually_blocking("an empty state directory", || match fs::read_dir(&new).unwrap().count() {
+    assert_eq!(env.processes().len(), 1, "{}", env.daemon_log());
+    eventually_blocking("an empty state directory", || match fs::read_dir(&new_root).unwrap().count() {
         0 => Ok(()),
-        many => Err(format!("{many} entries: {}", env.log())),
+        count => Err(format!("{count} entries: {}", env.daemon_log())),
     });
 
     env.run_ok(&["up", "ledger", "--no-wait"]);
-    started();
-    env.serve();
+    wait_for_migration();
+    env.start_daemon();
     env.wait_idle("ledger");
     assert_eq!(env.http("GET", "/entries/1", "").unwrap().1, "kept\n");
-    assert_eq!(fs::read_to_string(new.join("begun")).unwrap(), "x\n", "it ran once");
+    assert_eq!(fs::read_to_string(new_root.join("begun")).unwrap(), "x\n", "it ran once");
 }
 
 const SQLITE_MIGRATION: &str = r#"#!/usr/bin/env python3
@@ -170,23 +175,23 @@ fn a_supervised_program_is_migrated_without_a_failed_request_or_a_lost_write() {
 }
 
 pub(crate) fn check_program_migration(driver: &str) {
-    let env = TestEnv::with_app(&[("app.py", PYTHON), ("migrate.py", SQLITE_MIGRATION)], &["--driver", driver]);
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("migrate.py", SQLITE_MIGRATION)], &["--driver", driver]);
     env.edit("origin/app.py", "# startup", "sql('pragma journal_mode=wal')\n# startup");
     env.commit();
     env.up();
     env.edit("origin/app.py", "hits", "visits");
     env.append(RECIPE, "migration = { from = ['v1'], script = 'migrate.py' }");
-    env.expect(&["validate", env.path(RECIPE).to_str().unwrap()], 1, "set `state` to the new generation");
+    env.assert_output(&["validate", env.path(RECIPE).to_str().unwrap()], 1, "set `state` to the new generation");
     env.edit(RECIPE, "\"v1\"", "\"v2\"");
     env.commit();
-    env.expect(&["up", "app"], 1, "`program.migration`");
+    env.assert_output(&["up", "app"], 1, "`program.migration`");
     env.edit(BINDING, "app/state", "app/state-2");
     env.append(BINDING, &format!("workload.previous_state_root = {:?}", env.path("srv/app/state")));
-    env.succeeded(&[], env.provision(&["target", "app", "--yes"]));
+    env.assert_success(&[], env.provision(&["target", "app", "--yes"]));
     let writes = env.under_load("keep-alive", || {
         if driver == "systemd-transient" {
             // `RestrictSUIDSGID` forbids copying the directory's setgid bit.
-            env.expect(&["up", "app"], 1, "Operation not permitted");
+            env.assert_output(&["up", "app"], 1, "Operation not permitted");
             env.edit(
                 "origin/migrate.py",
                 "shutil.copytree(old, new, dirs_exist_ok=True)",
@@ -194,20 +199,20 @@ pub(crate) fn check_program_migration(driver: &str) {
             );
             env.commit();
         }
-        env.expect(&["up", "app"], 1, "exited with code 1: unfinished");
+        env.assert_output(&["up", "app"], 1, "exited with code 1: unfinished");
 
         // The migration succeeds, but the new release crashes on its result.
         let crash = "assert 'trial' in os.getcwd(), 'unreadable'";
         env.edit("origin/migrate.py", "\"unfinished\"", "0");
         env.edit("origin/app.py", "# startup", crash);
         env.commit();
-        env.expect(&["up", "app"], 1, "AssertionError: unreadable");
+        env.assert_output(&["up", "app"], 1, "AssertionError: unreadable");
 
         env.edit("origin/app.py", crash, "");
         env.commit();
-        env.expect(&["up", "app"], 1, "already contains state");
+        env.assert_output(&["up", "app"], 1, "already contains state");
         fs::rename(env.path("srv/app/state-2"), env.path("srv/app/failed")).unwrap();
-        env.succeeded(&[], env.provision(&["target", "app", "--yes"]));
+        env.assert_success(&[], env.provision(&["target", "app", "--yes"]));
         env.up();
         env.run_ok(&["restart", "app"]);
     });

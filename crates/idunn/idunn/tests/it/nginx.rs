@@ -32,7 +32,7 @@ impl Drop for Host {
 
 impl Host {
     /// Writes a configuration with `block` inside its `stream` or `http` block, and optionally starts nginx.
-    fn new(kind: Kind, block: &str, start: Start) -> Self {
+    fn new(kind: Kind, block: &str, initial_state: InitialState) -> Self {
         let directory = test_support::tempdir();
         let path = directory.path().display();
         fs::create_dir_all(directory.path().join("fragments")).unwrap();
@@ -55,7 +55,7 @@ impl Host {
         );
         fs::write(directory.path().join("nginx.conf"), text).unwrap();
         let mut host = Self { directory, kind, nginx: None };
-        if matches!(start, Start::Running) {
+        if matches!(initial_state, InitialState::Running) {
             host.start();
         }
         host
@@ -63,7 +63,7 @@ impl Host {
 
     /// Starts an nginx for HTTP routes.
     pub(crate) fn http() -> Self {
-        Self::new(Kind::Http, INCLUDES, Start::Running)
+        Self::new(Kind::Http, INCLUDES, InitialState::Running)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -109,7 +109,7 @@ impl Host {
     }
 }
 
-enum Start {
+enum InitialState {
     Running,
     Stopped,
 }
@@ -133,15 +133,15 @@ impl Harness for Host {
 
 #[test]
 fn stream_mode_passes_the_conformance_suite() {
-    conformance::run(&Host::new(Kind::Stream, INCLUDES, Start::Running));
+    conformance::run(&Host::new(Kind::Stream, INCLUDES, InitialState::Running));
 }
 
 #[test]
 fn http_mode_passes_the_conformance_suite() {
-    conformance::run(&Host::new(Kind::Http, INCLUDES, Start::Running));
+    conformance::run(&Host::new(Kind::Http, INCLUDES, InitialState::Running));
 }
 
-fn refused(result: Result<impl std::fmt::Debug, Error>) -> String {
+fn refusal_message(result: Result<impl std::fmt::Debug, Error>) -> String {
     match result {
         Err(Error::Refused(text)) => text,
         other => panic!("it should be refused: {other:?}"),
@@ -150,7 +150,7 @@ fn refused(result: Result<impl std::fmt::Debug, Error>) -> String {
 
 #[test]
 fn a_stopped_nginx_is_an_error_and_nothing_is_written() {
-    let host = Host::new(Kind::Stream, INCLUDES, Start::Stopped);
+    let host = Host::new(Kind::Stream, INCLUDES, InitialState::Stopped);
     let (driver, membership) = (host.open(), host.membership());
     for result in [driver.preflight(&membership), driver.set(&membership).map(drop)] {
         let text = runtime::error_chain(&result.unwrap_err());
@@ -165,9 +165,9 @@ fn preflight_rejects_invalid_configuration_and_a_missing_include() {
     for (block, expected) in
         [("nonsense on; include FRAGMENTS/*.conf;", "nonsense"), ("", "/fragments/*.conf;` to its block `stream`")]
     {
-        let host = Host::new(Kind::Stream, block, Start::Stopped);
+        let host = Host::new(Kind::Stream, block, InitialState::Stopped);
         let (driver, membership) = (host.open(), host.membership());
-        let text = refused(driver.preflight(&membership));
+        let text = refusal_message(driver.preflight(&membership));
         assert!(text.contains(expected), "{text}");
         assert_eq!(fs::read_dir(host.path().join("fragments")).unwrap().count(), 0);
     }

@@ -1,6 +1,6 @@
 //! Tests of readiness, dependencies and profiles, with real processes.
 
-use crate::stopping::interrupted;
+use crate::stopping::interrupt_up;
 use crate::test_env::TestEnv;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use test_support::eventually_blocking;
 
-pub(crate) fn provides(capability: &str) -> String {
+pub(crate) fn provides_toml(capability: &str) -> String {
     format!("[[provides]]\ncapability = {capability:?}\nschema = \"s\"\ncompatibility = \"1\"\ncapacity = 9\n")
 }
 
-pub(crate) fn needs(kind: &str, capability: &str) -> String {
+pub(crate) fn dependency_toml(kind: &str, capability: &str) -> String {
     format!("[[dependencies]]\nkind = {kind:?}\ncapability = {capability:?}\nschema = \"s\"\ncompatibility = \"1\"\n")
 }
 
@@ -24,13 +24,13 @@ pub(crate) fn env_with_recipes(recipes: &[(&str, &str)]) -> TestEnv {
     let targets: Vec<String> = recipes.iter().map(|(target, _)| (*target).to_owned()).collect();
     let env = TestEnv::with_services(&targets);
     for (target, extra) in recipes {
-        extend(&env, &format!("origin/{target}.toml"), extra);
+        append_to_file(&env, &format!("origin/{target}.toml"), extra);
     }
     env.commit_ledger("1");
     env
 }
 
-fn extend(env: &TestEnv, file: &str, extra: &str) {
+fn append_to_file(env: &TestEnv, file: &str, extra: &str) {
     let text = fs::read_to_string(env.path(file)).unwrap();
     fs::write(env.path(file), format!("{text}{extra}")).unwrap();
 }
@@ -39,38 +39,38 @@ fn extend(env: &TestEnv, file: &str, extra: &str) {
 pub(crate) fn incarnations(env: &TestEnv, target: &str) -> Vec<Value> {
     let text = env.run_ok(&["status", "--incarnations", "--output", "json"]);
     let status: Value = serde_json::from_str(&text).unwrap();
-    let all = status["incarnations"].as_array().unwrap().iter();
-    all.filter(|item| item["target"] == target).cloned().collect()
+    let entries = status["incarnations"].as_array().unwrap().iter();
+    entries.filter(|entry| entry["target"] == target).cloned().collect()
 }
 
 /// Like [`incarnations`], after the admitted process is published. The daemon publishes after a deployment's last step.
-pub(crate) fn published(env: &TestEnv, target: &str) -> Vec<Value> {
+pub(crate) fn wait_until_published(env: &TestEnv, target: &str) -> Vec<Value> {
     eventually_blocking("the projection", || {
-        let all = incarnations(env, target);
-        let lags = |item: &Value| {
-            item["instance"].is_null() || item["disagreements"].to_string().contains("projected-write-lease")
+        let entries = incarnations(env, target);
+        let is_stale = |entry: &Value| {
+            entry["instance"].is_null() || entry["disagreements"].to_string().contains("projected-write-lease")
         };
-        if all.first().is_none_or(lags) { Err(format!("{all:#?}")) } else { Ok(all) }
+        if entries.first().is_none_or(is_stale) { Err(format!("{entries:#?}")) } else { Ok(entries) }
     })
 }
 
 /// Returns the body of an HTTP GET response.
-pub(crate) fn get(listen: SocketAddr, path: &str) -> String {
-    let mut client = TcpStream::connect(listen).unwrap();
+pub(crate) fn http_get(address: SocketAddr, path: &str) -> String {
+    let mut client = TcpStream::connect(address).unwrap();
     write!(client, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).unwrap();
-    answer.split_once("\r\n\r\n").unwrap().1.to_owned()
+    let mut response = String::new();
+    client.read_to_string(&mut response).unwrap();
+    response.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
 pub(crate) fn wait_until_blocked(env: &TestEnv, target: &str, reason: &str) {
     eventually_blocking("the wait", || {
-        let status = env.state(target);
+        let status = env.target_status(target);
         let reasons = status["waiting"].as_array().into_iter().chain(status["unseen"].as_array()).flatten();
-        if reasons.into_iter().any(|item| item.to_string().contains(reason)) {
+        if reasons.into_iter().any(|entry| entry.to_string().contains(reason)) {
             Ok(())
         } else {
-            Err(format!("{status:#}\n{}", env.log()))
+            Err(format!("{status:#}\n{}", env.daemon_log()))
         }
     });
 }
@@ -78,12 +78,12 @@ pub(crate) fn wait_until_blocked(env: &TestEnv, target: &str, reason: &str) {
 #[test]
 fn a_profile_deploys_providers_first_and_skips_admitted_targets() {
     let recipes = [
-        ("app", needs("required", "books")),
-        ("books", provides("books") + &needs("bootstrap", "sql")),
-        ("db", provides("sql")),
+        ("app", dependency_toml("required", "books")),
+        ("books", provides_toml("books") + &dependency_toml("bootstrap", "sql")),
+        ("db", provides_toml("sql")),
     ];
     let env = env_with_recipes(&recipes.each_ref().map(|(target, extra)| (*target, extra.as_str())));
-    env.serve();
+    env.start_daemon();
     // If a provider fails to build, its dependents are skipped.
     let recipe = fs::read_to_string(env.path("origin/db.toml")).unwrap();
     fs::write(env.path("origin/db.toml"), recipe.replace("source = \"ledger\"", "source = \"absent\"")).unwrap();
@@ -97,9 +97,9 @@ fn a_profile_deploys_providers_first_and_skips_admitted_targets() {
     fs::write(env.path("origin/db.toml"), recipe).unwrap();
     let commit = env.commit_ledger("3");
     let output = env.run_ok(&["up", "profile:all"]);
-    let since = |target| env.wait_idle(target)["state"]["admitted"]["since"]["unix_millis"].as_u64().unwrap();
-    assert!(since("db") < since("books") && since("books") < since("app"), "{output}");
-    let books = published(&env, "books");
+    let admitted_at = |target| env.wait_idle(target)["state"]["admitted"]["since"]["unix_millis"].as_u64().unwrap();
+    assert!(admitted_at("db") < admitted_at("books") && admitted_at("books") < admitted_at("app"), "{output}");
+    let books = wait_until_published(&env, "books");
     assert_eq!((&books[0]["present"], &books[0]["ready"]), (&Value::Bool(true), &Value::Bool(true)), "{books:#?}");
     assert_eq!(books[0]["dependencies"][0]["providers"], serde_json::json!(["db"]));
 
@@ -114,9 +114,9 @@ fn a_profile_deploys_providers_first_and_skips_admitted_targets() {
 
 #[test]
 fn a_redundant_shared_provider_is_not_deployed() {
-    let (verse, shared) = (provides("verse"), needs("shared-infrastructure", "verse"));
-    let env = env_with_recipes(&[("odin", &verse), ("odin-2", &verse), ("one", &shared), ("two", &shared)]);
-    env.serve();
+    let (provider, consumer) = (provides_toml("verse"), dependency_toml("shared-infrastructure", "verse"));
+    let env = env_with_recipes(&[("odin", &provider), ("odin-2", &provider), ("one", &consumer), ("two", &consumer)]);
+    env.start_daemon();
     env.run_ok(&["up", "odin"]);
     let (odin, _) = env.processes()[0];
     let output = env.run_ok(&["up", "profile:all"]);
@@ -128,16 +128,19 @@ fn a_redundant_shared_provider_is_not_deployed() {
 
 #[test]
 fn interrupting_a_profile_lists_the_remaining_targets() {
-    let (db, app) = (provides("sql"), needs("required", "sql"));
+    let (db, app) = (provides_toml("sql"), dependency_toml("required", "sql"));
     let env = env_with_recipes(&[("db", &db), ("app", &app)]);
-    env.serve();
-    let output = interrupted(&env, "profile:all");
+    env.start_daemon();
+    let output = interrupt_up(&env, "profile:all");
     assert!(output.contains("app was not queued: run the same command again"), "{output}");
 }
 
 #[test]
 fn a_dependency_cycle_is_rejected_before_any_deployment() {
-    let (one, two) = (provides("a") + &needs("required", "b"), provides("b") + &needs("required", "a"));
+    let (one, two) = (
+        provides_toml("a") + &dependency_toml("required", "b"),
+        provides_toml("b") + &dependency_toml("required", "a"),
+    );
     let env = env_with_recipes(&[("one", &one), ("two", &two)]);
     let refused = env.idunn(&["up", "profile:all"]);
     let output = String::from_utf8(refused.stderr).unwrap();
@@ -147,24 +150,24 @@ fn a_dependency_cycle_is_rejected_before_any_deployment() {
 
 #[test]
 fn a_missing_dependency_blocks_promotion_and_shows_in_the_catalogue() {
-    let (app, books) = (needs("required", "books"), provides("books"));
+    let (app, books) = (dependency_toml("required", "books"), provides_toml("books"));
     let rival = "[[conflicts]]\ncapability = \"books\"\nreason = \"both close the month\"\n";
     let env = env_with_recipes(&[("app", &app), ("books", &books), ("rival", rival)]);
-    let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    env.serve_with(&[("IDUNN_LISTEN", listen.to_string())]);
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    env.start_daemon_with(&[("IDUNN_LISTEN", address.to_string())]);
     env.run_ok(&["up", "app", "--no-wait"]);
     wait_until_blocked(&env, "app", "it needs books as s 1: no admitted target provides it");
-    let get = |path: &str| get(listen, path);
-    let catalogue = get("/catalogue");
+    let http_get = |path: &str| http_get(address, path);
+    let catalogue = http_get("/catalogue");
     assert!(catalogue.starts_with("app (candidate, commit "), "{catalogue}");
     assert!(catalogue.contains("): expected and present, not ready\n"), "{catalogue}");
     assert!(
         catalogue.contains("mismatch in dependency-000-provider: expected books, found no admitted target"),
         "{catalogue}"
     );
-    let status: Value = serde_json::from_str(&get("/catalogue.json")).unwrap();
-    let codes = |item: &Value| {
-        item["disagreements"].as_array().unwrap().iter().map(|item| item["code"].clone()).collect::<Vec<_>>()
+    let status: Value = serde_json::from_str(&http_get("/catalogue.json")).unwrap();
+    let codes = |entry: &Value| {
+        entry["disagreements"].as_array().unwrap().iter().map(|entry| entry["code"].clone()).collect::<Vec<_>>()
     };
     assert_eq!(codes(&status["incarnations"][0]), ["projected-write-lease", "health", "dependency-000-provider"]);
 
@@ -172,7 +175,7 @@ fn a_missing_dependency_blocks_promotion_and_shows_in_the_catalogue() {
     env.wait_idle("app");
     // Reading the status needs no private key.
     fs::remove_file(env.path("var/lib/idunn/identity.cc")).unwrap();
-    let app = &published(&env, "app")[0];
+    let app = &wait_until_published(&env, "app")[0];
     assert_eq!(
         (&app["admitted"], &app["ready"], codes(app)),
         (&Value::Bool(true), &Value::Bool(true), vec![]),
@@ -184,14 +187,14 @@ fn a_missing_dependency_blocks_promotion_and_shows_in_the_catalogue() {
 
 #[test]
 fn an_external_dependency_must_pass_its_health_check() {
-    let env = env_with_recipes(&[("app", &needs("external-operator-binding", "mail"))]);
+    let env = env_with_recipes(&[("app", &dependency_toml("external-operator-binding", "mail"))]);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let binding = format!(
         "[[external_capabilities]]\nprovider_id = \"post\"\ncapability = \"mail\"\nschema = \"s\"\ncompatibility = \"1\"\n\
          endpoint = \"http://{}\"\nhealth_path = \"/health\"\n",
         listener.local_addr().unwrap()
     );
-    extend(&env, "etc/idunn/bindings/app.toml", &binding);
+    append_to_file(&env, "etc/idunn/bindings/app.toml", &binding);
     let healthy = Arc::new(AtomicBool::new(false));
     let is_healthy = healthy.clone();
     // The thread runs until the test process exits.
@@ -203,7 +206,7 @@ fn an_external_dependency_must_pass_its_health_check() {
             let _ = write!(client, "HTTP/1.0 {status}\r\n\r\n{count}");
         }
     });
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "app", "--no-wait"]);
     wait_until_blocked(&env, "app", "/health returned");
     healthy.store(true, Ordering::Relaxed);
@@ -212,41 +215,41 @@ fn an_external_dependency_must_pass_its_health_check() {
 
 #[test]
 fn a_corrupt_projection_blocks_deployments_but_not_restarts() {
-    let (books, app) = (provides("books"), needs("required", "books"));
+    let (books, app) = (provides_toml("books"), dependency_toml("required", "books"));
     let env = env_with_recipes(&[("books", &books), ("app", &app)]);
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "profile:all"]);
     ["books", "app"].iter().for_each(|target| drop(env.wait_idle(target)));
     // Corrupt the projection, so that dependencies cannot be resolved.
-    let topology = env.path("var/lib/idunn/projection/topology.cc");
-    fs::write(&topology, "lost").unwrap();
-    let old = env.state("books")["state"]["admitted"]["member"]["instance"].as_str().unwrap().to_owned();
+    let projection = env.path("var/lib/idunn/projection/topology.cc");
+    fs::write(&projection, "lost").unwrap();
+    let old = env.target_status("books")["state"]["admitted"]["member"]["instance"].as_str().unwrap().to_owned();
     let (_, pid) = env.processes().into_iter().find(|(instance, _)| instance.to_string() == old).unwrap();
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
     eventually_blocking("another process", || {
         let status = env.wait_idle("books");
-        if status["state"]["admitted"]["member"]["instance"] == *old { Err(env.log()) } else { Ok(()) }
+        if status["state"]["admitted"]["member"]["instance"] == *old { Err(env.daemon_log()) } else { Ok(()) }
     });
     assert_eq!(env.http("POST", "/entries", "on").unwrap().0, 201);
     let commit = env.commit_ledger("2");
     env.run_ok(&["up", "app", "--no-wait"]);
     wait_until_blocked(&env, "app", "the providers of required capabilities cannot be observed");
-    assert!(env.state("app")["state"]["deployment"]["taken"].is_null());
+    assert!(env.target_status("app")["state"]["deployment"]["taken"].is_null());
     // The next daemon republishes the projection.
-    env.serve();
+    env.start_daemon();
     assert_eq!(env.wait_idle("app")["commit"], commit);
 }
 
 #[test]
 fn up_deploys_missing_providers_first_and_nothing_else() {
-    let books = provides("books") + &needs("bootstrap", "sql");
+    let books = provides_toml("books") + &dependency_toml("bootstrap", "sql");
     let env = env_with_recipes(&[
-        ("app", &needs("required", "books")),
+        ("app", &dependency_toml("required", "books")),
         ("books", &books),
-        ("db", &provides("sql")),
-        ("mail", &provides("mail")),
+        ("db", &provides_toml("sql")),
+        ("mail", &provides_toml("mail")),
     ]);
-    env.serve();
+    env.start_daemon();
     let output = env.run_ok(&["up", "app"]);
     assert!(output.contains("providers of app first: books, db"), "{output}");
     assert_eq!(env.processes().len(), 3);

@@ -1,6 +1,6 @@
 //! Rollback, secrets, scheduled deployment, Git LFS and proxies.
 
-use crate::app::{BINDING, PYTHON, RECIPE};
+use crate::app::{BINDING, PYTHON_APP, RECIPE};
 use crate::test_env::{TestEnv, git};
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -10,9 +10,9 @@ use test_support::eventually_blocking;
 
 #[test]
 fn a_service_rolls_back_within_its_state_generation() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON)], &[]);
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.up();
-    env.expect(&["rollback", "app"], 1, "no earlier release");
+    env.assert_output(&["rollback", "app"], 1, "no earlier release");
     env.edit("origin/app.py", "\"one\"", "\"two\"");
     env.commit();
     env.up();
@@ -20,17 +20,17 @@ fn a_service_rolls_back_within_its_state_generation() {
     env.run_ok(&["rollback", "app"]);
     assert_eq!([env.get("/version"), env.http("POST", "/", "").unwrap().1], ["one", "2"]);
 
-    env.make_state("app", "state-2");
+    env.create_state_dir("app", "state-2");
     env.edit(BINDING, "app/state", "app/state-2");
     env.edit(RECIPE, "\"v1\"", "\"v2\"");
     env.commit();
     env.up();
-    env.expect(&["rollback", "app"], 1, "uses state generation v1");
+    env.assert_output(&["rollback", "app"], 1, "uses state generation v1");
 }
 
 #[test]
 fn a_changed_secret_is_deployed_and_a_missing_one_is_refused() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON)], &[]);
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.append(RECIPE, "secret_values = ['TOKEN']");
     env.commit();
     env.append(BINDING, &format!("workload.secret_files.TOKEN = {:?}", env.path("token")));
@@ -46,19 +46,19 @@ fn a_changed_secret_is_deployed_and_a_missing_one_is_refused() {
         fs::write(env.path("token"), secret).unwrap();
         env.up();
     }
-    env.expect(&["rollback", "app"], 0, &format!("rolled back to commit {commit}"));
+    env.assert_output(&["rollback", "app"], 0, &format!("rolled back to commit {commit}"));
     fs::remove_file(env.path("token")).unwrap();
     for command in ["restart", "rollback"] {
-        env.expect(&[command, "app"], 1, "the secret TOKEN in");
+        env.assert_output(&[command, "app"], 1, "the secret TOKEN in");
     }
 }
 
 #[test]
-fn orders_name_unknown_targets_and_remaining_deployments() {
+fn commands_report_unknown_targets_and_remaining_deployments() {
     let env = TestEnv::with_pages();
     assert_eq!(env.run(&["rollback", "page"]), env.run(&["up", "page"]));
     let [_, second] = [(); 2].map(|()| env.run_ok(&["up", "pages", "--no-wait"]));
-    env.expect(&["cancel", "pages"], 0, &format!("{} is still pending", second.trim()));
+    env.assert_output(&["cancel", "pages"], 0, &format!("{} is still pending", second.trim()));
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn polling_deploys_each_new_commit_once() {
     env.wait_for(&["status", "app"], &env.commit());
     assert_eq!(env.read("srv/app/current/www/index.html"), "two");
     env.run_ok(&["rollback", "app"]);
-    env.serve();
+    env.start_daemon();
     std::thread::sleep(Duration::from_secs(3));
     env.wait_idle("app");
     assert_eq!(env.read("srv/app/current/www/index.html"), "one");
@@ -83,7 +83,7 @@ fn git_lfs_files_are_fetched_or_refused() {
     git(&env.path("origin"), &["lfs", "track", "*.png"]);
     env.append("origin/public/logo.png", "pixels");
     env.commit();
-    env.expect(&["up", "app"], 1, "public/logo.png is stored in Git LFS");
+    env.assert_output(&["up", "app"], 1, "public/logo.png is stored in Git LFS");
     env.append(BINDING, "repository.lfs = true");
     env.up();
     assert_eq!(env.read("srv/app/current/www/logo.png"), "pixels\n");
@@ -95,7 +95,7 @@ fn git_uses_the_daemons_proxy() {
     env.edit(BINDING, env.path("origin").to_str().unwrap(), &format!("https://{}/app.git", env.stable));
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     proxy.set_nonblocking(true).unwrap();
-    env.serve_with(&[
+    env.start_daemon_with(&[
         ("https_proxy", format!("http://{}", proxy.local_addr().unwrap())),
         ("no_proxy", String::new()),
         ("NO_PROXY", String::new()),
@@ -108,7 +108,7 @@ fn git_uses_the_daemons_proxy() {
 
 #[test]
 fn failed_deployments_show_their_cause_and_keep_the_rollback_release() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON)], &[]);
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.append(BINDING, "rollout.retain_releases = 2");
     env.up();
     env.edit("origin/app.py", "\"one\"", "\"two\"");
@@ -117,40 +117,40 @@ fn failed_deployments_show_their_cause_and_keep_the_rollback_release() {
     env.edit("origin/app.py", "# startup", "raise ValueError('broken')");
     env.commit();
     for _ in 0..3 {
-        env.expect(&["up", "app"], 1, "| ValueError: broken");
+        env.assert_output(&["up", "app"], 1, "| ValueError: broken");
     }
     env.run_ok(&["rollback", "app"]);
     assert_eq!(env.get("/version"), "one");
     env.wait_idle("app");
-    env.expect(&["logs", "app"], 0, "ValueError: broken");
+    env.assert_output(&["logs", "app"], 0, "ValueError: broken");
 }
 
 #[test]
 fn a_rollback_is_not_queued_behind_a_crashing_deployment() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON)], &[]);
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.up();
     env.edit("origin/app.py", "# startup", "assert 'trial' in os.getcwd()");
     env.commit();
     env.run_ok(&["up", "app", "--no-wait"]);
     env.wait_for(&["doctor"], "exited after taking the write lease");
-    env.expect(&["rollback", "app"], 1, "--accept-writes` abandons it");
-    assert_eq!(env.state("app")["state"]["queue"], serde_json::json!([]));
+    env.assert_output(&["rollback", "app"], 1, "--accept-writes` abandons it");
+    assert_eq!(env.target_status("app")["state"]["queue"], serde_json::json!([]));
 }
 
 #[test]
 fn a_binding_that_sorts_first_cannot_take_a_running_services_resources() {
     let env = TestEnv::with_services(&["zoo".to_owned(), "app".to_owned()]);
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "zoo"]);
     env.edit(BINDING, "app/state", "zoo/state");
-    let refused = |cause| {
-        env.expect(&["up", "app"], 1, cause);
+    let assert_rejected = |cause| {
+        env.assert_output(&["up", "app"], 1, cause);
         assert!(
             crate::bad_input::combined_output(&env.provision(&["remove", "app", "--state", "--yes"])).contains(cause)
         );
         assert!(env.path("srv/zoo/state").exists());
     };
-    refused("overlaps that of the target `zoo`");
-    fs::remove_file(env.binding("zoo")).unwrap();
-    refused("conflicts with the running release of zoo");
+    assert_rejected("overlaps that of the target `zoo`");
+    fs::remove_file(env.binding_path("zoo")).unwrap();
+    assert_rejected("conflicts with the running release of zoo");
 }

@@ -1,22 +1,22 @@
 //! Tests of the process driver on the host's kernel.
 
 use idunn::workload::conformance::{self, Harness, script};
-use idunn::workload::process::{Options, Processes};
-use idunn::workload::{Ending, Observed, Workload};
+use idunn::workload::process::{Options, ProcessDriver};
+use idunn::workload::{Observed, ProcessExit, Workload};
 use os_linux::process::{Process, find_by_argument};
 use std::path::{Path, PathBuf};
 use test_support::eventually_blocking;
 
-const KEEPER: &str = env!("CARGO_BIN_EXE_idunn-keeper");
+const KEEPER_PATH: &str = env!("CARGO_BIN_EXE_idunn-keeper");
 
-struct Host {
+struct DriverHarness {
     state: PathBuf,
     scratch: PathBuf,
 }
 
-impl Harness for Host {
+impl Harness for DriverHarness {
     fn open(&self) -> Box<dyn Workload> {
-        Box::new(Processes::open(Options::new(&self.state, KEEPER)).unwrap())
+        Box::new(ProcessDriver::open(Options::new(&self.state, KEEPER_PATH)).unwrap())
     }
 
     fn scratch(&self) -> &Path {
@@ -29,13 +29,14 @@ fn process_driver_passes_the_conformance_suite() {
     let directory = test_support::tempdir();
     let scratch = directory.path().join("scratch");
     std::fs::create_dir(&scratch).unwrap();
-    conformance::run(&Host { state: directory.path().join("state"), scratch });
+    conformance::run(&DriverHarness { state: directory.path().join("state"), scratch });
 }
 
 #[test]
 fn killing_the_keeper_kills_the_service() {
     let directory = test_support::tempdir();
-    let driver = Processes::open(Options::new(directory.path(), KEEPER)).unwrap();
+    let driver = ProcessDriver::open(Options::new(directory.path(), KEEPER_PATH)).unwrap();
+    // A sleep duration that no other process has as an argument.
     let marker = format!("{}.75", 200_000 + std::process::id());
     let launch = script(&format!("trap '' TERM; sleep {marker} & wait"));
     driver.start(&launch).unwrap();
@@ -45,11 +46,11 @@ fn killing_the_keeper_kills_the_service() {
     let keepers = find_by_argument(instance_directory.to_str().unwrap()).unwrap();
     assert_eq!(keepers.len(), 1);
     Process::open(keepers[0]).unwrap().unwrap().kill().unwrap();
-    let ending = eventually_blocking("the service to exit", || match driver.observe(&launch.instance) {
-        Ok(Observed::Exited(ending)) => Ok(ending),
+    let exit_status = eventually_blocking("the service to exit", || match driver.observe(&launch.instance) {
+        Ok(Observed::Exited(exit_status)) => Ok(exit_status),
         other => Err(other),
     });
-    assert_eq!(ending, Ending::Unseen);
+    assert_eq!(exit_status, ProcessExit::Unseen);
     assert_eq!(find_by_argument(&marker).unwrap(), [], "a process outlived its keeper");
     driver.remove(&launch.instance).unwrap();
 }
@@ -57,10 +58,10 @@ fn killing_the_keeper_kills_the_service() {
 #[test]
 fn cgroup_limits_apply_to_the_whole_service() {
     let directory = test_support::tempdir();
-    let driver = Processes::open(Options::new(directory.path(), KEEPER)).unwrap();
-    let missing = driver.check().unwrap();
-    if missing.iter().any(|missing| missing.contains("no cgroups")) {
-        println!("skipped: {missing:?}");
+    let driver = ProcessDriver::open(Options::new(directory.path(), KEEPER_PATH)).unwrap();
+    let warnings = driver.check().unwrap();
+    if warnings.iter().any(|warning| warning.contains("no cgroups")) {
+        println!("skipped: {warnings:?}");
         return;
     }
     // Each process alone stays below the limits that they share: 64 MiB, 32 processes and 20% of a CPU.
@@ -74,17 +75,17 @@ fn cgroup_limits_apply_to_the_whole_service() {
         let mut launch = script(&text);
         launch.limits.cpu_percent = 20;
         driver.start(&launch).unwrap();
-        let group = Path::new("/sys/fs/cgroup/idunn").join(launch.instance.hex());
-        let read = |file: &str| std::fs::read_to_string(group.join(file)).unwrap_or_default();
-        let count = |file: &str, name: &str| {
+        let cgroup = Path::new("/sys/fs/cgroup/idunn").join(launch.instance.hex());
+        let read = |file: &str| std::fs::read_to_string(cgroup.join(file)).unwrap_or_default();
+        let read_counter = |file: &str, name: &str| {
             let text = read(file);
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<u64>().ok());
             line.unwrap_or_default()
         };
         eventually_blocking(resource, || match resource {
-            "memory" if count("memory.events", "oom_kill") > 0 => Ok(()),
-            "processes" if count("pids.events", "max") > 0 => Ok(()),
-            "CPU" if count("cpu.stat", "nr_throttled") > 5 => Ok(()),
+            "memory" if read_counter("memory.events", "oom_kill") > 0 => Ok(()),
+            "processes" if read_counter("pids.events", "max") > 0 => Ok(()),
+            "CPU" if read_counter("cpu.stat", "nr_throttled") > 5 => Ok(()),
             _ => Err(["memory.events", "pids.events", "cpu.stat"].map(read)),
         });
         println!("{resource}: {:?}", ["memory.max", "pids.max", "cpu.max"].map(read));
@@ -94,6 +95,6 @@ fn cgroup_limits_apply_to_the_whole_service() {
             other => Err(other),
         });
         driver.remove(&launch.instance).unwrap();
-        assert!(!group.exists(), "the cgroup was not removed");
+        assert!(!cgroup.exists(), "the cgroup was not removed");
     }
 }

@@ -1,8 +1,8 @@
 //! Unmodified programs under the supervisor.
 
-use crate::app::{BINDING, NODE, PYTHON, RECIPE, exchange};
+use crate::app::{BINDING, NODE_APP, PYTHON_APP, RECIPE, exchange};
 use crate::nginx;
-use crate::test_env::{TestEnv, ports};
+use crate::test_env::{TestEnv, allocate_ports};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -18,18 +18,18 @@ fn assert_consecutive(writes: &[(u64, Instant)]) {
 
 #[test]
 fn ten_redeployments_with_daemon_kills_fail_no_request_and_lose_no_write() {
-    let env = TestEnv::with_app(&[("server.js", NODE)], &[]);
+    let env = TestEnv::with_app(&[("server.js", NODE_APP)], &[]);
     env.up();
     let writes = env.under_load("keep-alive", || {
         for phase in ["Warming", "Fencing", "Leasing", "AwaitingReady", "Routing"].repeat(2) {
             env.append("origin/notes", phase);
-            let (commit, offset, started) = (env.commit(), env.log().len(), Instant::now());
+            let (commit, offset, started) = (env.commit(), env.daemon_log().len(), Instant::now());
             env.run_ok(&["up", "app", "--no-wait"]);
-            while !env.log()[offset..].contains(phase) {
-                assert!(started.elapsed() < test_support::WAIT_TIMEOUT, "{}", env.log());
+            while !env.daemon_log()[offset..].contains(phase) {
+                assert!(started.elapsed() < test_support::WAIT_TIMEOUT, "{}", env.daemon_log());
                 std::thread::sleep(Duration::from_millis(2));
             }
-            env.serve();
+            env.start_daemon();
             assert_eq!(env.wait_idle("app")["commit"], commit);
         }
     });
@@ -38,7 +38,7 @@ fn ten_redeployments_with_daemon_kills_fail_no_request_and_lose_no_write() {
 }
 
 pub(crate) fn check_private_state(driver: &str) {
-    let env = TestEnv::with_app(&[("app.py", PYTHON)], &["--driver", driver]);
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &["--driver", driver]);
     env.append(BINDING, "workload.open_files = 777\nworkload.environment.TEXT = \"a\\nb $c\"");
     env.up();
     assert_consecutive(&env.under_load("keep-alive", || {
@@ -57,13 +57,13 @@ fn private_state_files_stay_writable_for_the_next_process() {
 
 #[test]
 fn a_release_that_fails_its_trial_leaves_the_state_and_the_old_release_alone() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON)], &[]);
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.up();
     let snapshot = || (fs::read(env.path("srv/app/state/data/db")).unwrap(), env.get("/PORT"));
     let before = snapshot();
     env.edit("origin/app.py", "# startup", "sql('alter table hits add broken'); exit(4)");
     env.commit();
-    env.expect(&["up", "app"], 1, "the running release was not changed");
+    env.assert_output(&["up", "app"], 1, "the running release was not changed");
     env.wait_for(&["logs", "app"], "the program exited with code 4");
 
     env.edit("origin/app.py", "exit(4)", "pass");
@@ -71,22 +71,22 @@ fn a_release_that_fails_its_trial_leaves_the_state_and_the_old_release_alone() {
     env.commit();
     env.run_ok(&["up", "app", "--no-wait"]);
     env.wait_for(&["status"], "/missing failed: the response was \"HTTP/1.0 404 Not Found\"");
-    env.expect(&["cancel", "app"], 0, "is cancelled");
+    env.assert_output(&["cancel", "app"], 0, "is cancelled");
     env.wait_idle("app");
     assert_eq!(snapshot(), before);
 }
 
 #[test]
 fn a_crash_with_the_lease_opens_an_incident_that_expire_closes() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON)], &[]);
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.up();
     assert_eq!(env.http("POST", "/", "").unwrap().1, "1");
     env.edit("origin/app.py", "# startup", "assert sql('insert into hits values(null)') == 1");
     env.commit();
-    env.expect(&["up", "app"], 3, "--accept-writes");
-    env.expect(&["status"], 0, "incident");
-    env.expect(&["status", "app"], 0, "--accept-writes");
-    env.expect(&["doctor"], 1, "--accept-writes");
+    env.assert_output(&["up", "app"], 3, "--accept-writes");
+    env.assert_output(&["status"], 0, "incident");
+    env.assert_output(&["status", "app"], 0, "--accept-writes");
+    env.assert_output(&["doctor"], 1, "--accept-writes");
     env.wait_for(&["incidents"], "is stuck");
     env.run_ok(&["expire", "app", "--accept-writes"]);
     assert_eq!(env.http("POST", "/", "").unwrap().0, 201);
@@ -97,7 +97,7 @@ fn a_crash_with_the_lease_opens_an_incident_that_expire_closes() {
 
 #[test]
 fn a_stateless_program_is_replaced_without_a_failed_request() {
-    let env = TestEnv::with_app(&[("server.js", NODE)], &["--stateless"]);
+    let env = TestEnv::with_app(&[("server.js", NODE_APP)], &["--stateless"]);
     env.up();
     let writes = env.under_load("keep-alive", || {
         env.run_ok(&["restart", "app"]);
@@ -109,9 +109,9 @@ fn a_stateless_program_is_replaced_without_a_failed_request() {
 #[test]
 fn nginx_serves_a_program_by_host_name_over_tls_and_passes_upgrades() {
     let nginx = nginx::Host::http();
-    let mut env = TestEnv::with_app(&[("server.js", NODE)], &[]);
+    let mut env = TestEnv::with_app(&[("server.js", NODE_APP)], &[]);
     env.use_nginx(&nginx);
-    env.serve();
+    env.start_daemon();
     let run = |line: &str| {
         let (program, arguments) = line.split_once(' ').unwrap();
         let output = Command::new(program).args(arguments.split(' ')).current_dir(env.path("")).output().unwrap();
@@ -119,18 +119,18 @@ fn nginx_serves_a_program_by_host_name_over_tls_and_passes_upgrades() {
         String::from_utf8(output.stdout).unwrap()
     };
     run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=app.test -keyout key -out certificate");
-    let (port, fragment) = (ports(1), nginx.path().join("fragments/app.conf"));
+    let (port, fragment) = (allocate_ports(1), nginx.path().join("fragments/app.conf"));
     env.append(BINDING, &format!("route.driver = 'nginx-http'\nroute.config_path = {fragment:?}"));
     env.append(
         BINDING,
         &format!("route.public_url = 'https://app.test:{port}'\nroute.public_addresses = ['127.0.0.1']"),
     );
-    env.expect(&["validate"], 1, "route.tls_key_file: must be set");
+    env.assert_output(&["validate"], 1, "route.tls_key_file: must be set");
     for file in ["certificate", "key"] {
         env.append(BINDING, &format!("route.tls_{file}_file = {:?}", env.path(file)));
     }
     let occupied = TcpListener::bind(("127.0.0.1", port)).unwrap();
-    env.expect(&["up", "app"], 1, "`route.public_url` cannot be served");
+    env.assert_output(&["up", "app"], 1, "`route.public_url` cannot be served");
     drop(occupied);
     env.up();
     // nginx itself closes idle keep-alive connections when it reloads.
@@ -157,7 +157,7 @@ fn recipe(program: &str) -> String {
 }
 
 #[test]
-fn a_built_tcp_program_may_speak_first() {
+fn a_tcp_server_can_send_data_before_the_client_does() {
     let server = "require('net').createServer(s => { s.on('error', () => {}).write('hello\\n'); s.pipe(s) })
         .listen(process.argv[2], process.env.HOST)";
     let recipe =
@@ -192,7 +192,7 @@ fn a_crashed_program_is_restarted_with_its_state() {
     let env = TestEnv::with_app(
         &[(
             "server.js",
-            &NODE.replace("  response.statusCode", "  if (count == 1) process.exit(1);\n  response.statusCode"),
+            &NODE_APP.replace("  response.statusCode", "  if (count == 1) process.exit(1);\n  response.statusCode"),
         )],
         &[],
     );
@@ -209,7 +209,7 @@ fn a_crashed_program_is_restarted_with_its_state() {
 
 #[test]
 fn doctor_quotes_a_failing_check_until_it_passes_again() {
-    let env = TestEnv::with_app(&[("server.js", NODE)], &[]);
+    let env = TestEnv::with_app(&[("server.js", NODE_APP)], &[]);
     env.append(RECIPE, "health = { command = ['sh', '-c', '! cat problem'], interval_seconds = 1 }");
     env.commit();
     env.up();

@@ -1,6 +1,6 @@
 //! Compatibility with the records in `golden/released-host`, which release 45c3fca wrote when it deployed a service.
 
-use crate::test_env::{TestEnv, ports};
+use crate::test_env::{TestEnv, allocate_ports};
 use idunn::config::admission::admit;
 use idunn::config::document::Document;
 use idunn::release::incarnation;
@@ -10,12 +10,12 @@ use std::process::Command;
 
 #[test]
 fn released_recipes_bindings_and_records_keep_their_meaning() {
-    let env = TestEnv::new(ports(1));
+    let env = TestEnv::new(allocate_ports(1));
     let directory = env.path("var/lib/idunn");
     std::fs::create_dir_all(&directory).unwrap();
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/released-host/.");
     assert!(Command::new("cp").args(["-r", fixture]).arg(&directory).status().unwrap().success());
-    env.expect(&["status", "ledger"], 0, "ledger-cf2249f8 is admitted");
+    env.assert_output(&["status", "ledger"], 0, "ledger-cf2249f8 is admitted");
 
     let expected = Bundle::read(&directory.join("bundle")).unwrap().expected;
     let admitted = Control::new(&directory).target(&expected.target).unwrap().unwrap().admitted.unwrap();

@@ -14,23 +14,23 @@ fn combined_output(output: &std::process::Output) -> String {
 #[test]
 fn down_keeps_a_service_stopped_and_remove_deletes_its_files() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
     let first = env.wait_idle("ledger");
     // An unchanged target is not rebuilt.
     assert!(env.run_ok(&["up", "ledger"]).contains("is up to date"));
-    let now = env.wait_idle("ledger");
-    assert_eq!(now["state"]["admitted"], first["state"]["admitted"]);
+    let unchanged = env.wait_idle("ledger");
+    assert_eq!(unchanged["state"]["admitted"], first["state"]["admitted"]);
 
     let remove = ["remove", "ledger", "--yes"];
-    let refused = combined_output(&env.provision(&remove));
-    assert!(refused.contains("`idunn down ledger`"), "{refused}");
+    let error = combined_output(&env.provision(&remove));
+    assert!(error.contains("`idunn down ledger`"), "{error}");
     assert!(env.run_ok(&["down", "ledger"]).contains("the service is down"));
     assert_eq!(env.processes(), []);
     assert_eq!(env.http("GET", "/entries", "").unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
     assert!(combined_output(&env.idunn(&["down", "ledger"])).contains("is down already"));
-    env.serve();
+    env.start_daemon();
     let status = env.run_ok(&["status"]);
     assert!(status.lines().any(|line| line.starts_with("ledger  down")), "{status}");
 
@@ -39,22 +39,22 @@ fn down_keeps_a_service_stopped_and_remove_deletes_its_files() {
     assert!(env.run_ok(&["logs", "ledger", "--build"]).contains("nothing has changed since release"));
     assert_eq!(env.http("GET", "/entries/1", "").unwrap(), (200, "kept\n".to_owned()));
     let release = |json: &serde_json::Value| json["state"]["admitted"]["sealed"]["release"].clone();
-    let again = env.wait_idle("ledger");
-    assert_eq!(release(&again), release(&first));
+    let redeployed = env.wait_idle("ledger");
+    assert_eq!(release(&redeployed), release(&first));
     env.run_ok(&["up", "ledger", "--again"]);
     assert_ne!(release(&env.wait_idle("ledger")), release(&first));
 
     env.run_ok(&["down", "ledger"]);
-    let shown = combined_output(&env.provision(&["remove", "ledger", "--dry-run"]));
-    assert!(shown.contains("keep     ") && shown.contains("Nothing was changed"), "{shown}");
+    let dry_run = combined_output(&env.provision(&["remove", "ledger", "--dry-run"]));
+    assert!(dry_run.contains("keep     ") && dry_run.contains("Nothing was changed"), "{dry_run}");
     assert!(env.path("srv/ledger/releases").exists());
     // Paths that only an earlier binding used are listed but not removed.
-    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
-    fs::write(env.binding("ledger"), binding.replace("/ledger/releases", "/ledger/others")).unwrap();
-    let shown = combined_output(&env.provision(&["remove", "ledger", "--dry-run"]));
-    assert!(shown.contains("/ledger/releases, the releases: an earlier binding named it"), "{shown}");
-    fs::write(env.binding("ledger"), binding).unwrap();
-    env.succeeded(&remove, env.provision(&remove));
+    let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
+    fs::write(env.binding_path("ledger"), binding.replace("/ledger/releases", "/ledger/others")).unwrap();
+    let dry_run = combined_output(&env.provision(&["remove", "ledger", "--dry-run"]));
+    assert!(dry_run.contains("/ledger/releases, the releases: an earlier binding named it"), "{dry_run}");
+    fs::write(env.binding_path("ledger"), binding).unwrap();
+    env.assert_success(&remove, env.provision(&remove));
     let exists = |name: &str| env.path("srv/ledger").join(name).exists();
     assert_eq!(
         ["state", "releases", "runtime", "presence.cc", "anchor.cc"].map(exists),
@@ -62,16 +62,16 @@ fn down_keeps_a_service_stopped_and_remove_deletes_its_files() {
     );
     assert!(env.run_ok(&["status"]).contains("No targets are deployed"));
     let remove = ["remove", "ledger", "--yes", "--state"];
-    env.succeeded(&remove, env.provision(&remove));
+    env.assert_success(&remove, env.provision(&remove));
     assert!(!env.path("srv/ledger").exists());
 }
 
 #[test]
 fn draining_ends_when_the_last_client_disconnects() {
     let env = TestEnv::with_ledger();
-    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
-    fs::write(env.binding("ledger"), binding.replace("drain_seconds = 1", "drain_seconds = 3600")).unwrap();
-    env.serve();
+    let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
+    fs::write(env.binding_path("ledger"), binding.replace("drain_seconds = 1", "drain_seconds = 3600")).unwrap();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     let mut client = std::net::TcpStream::connect(env.stable).unwrap();
     client.write_all(b"GET /entries HTTP/1.1\r\n\r\n").unwrap();
@@ -79,53 +79,53 @@ fn draining_ends_when_the_last_client_disconnects() {
     env.run_ok(&["down", "ledger", "--no-wait"]);
     // Wait longer than a service without connections would take to stop.
     std::thread::sleep(std::time::Duration::from_secs(2));
-    assert_eq!(env.state("ledger")["state"]["deployment"]["phase"], "Draining");
+    assert_eq!(env.target_status("ledger")["state"]["deployment"]["phase"], "Draining");
     drop(client);
     env.wait_idle("ledger");
     assert_eq!(env.processes(), []);
 }
 
 /// Suspends a candidate that has the write lease but is not admitted yet. Returns its deployment's ID.
-fn halt_with_lease(env: &TestEnv) -> String {
+fn suspend_leased_candidate(env: &TestEnv) -> String {
     env.run_ok(&["up", "ledger", "--no-wait"]);
     for _ in 0..100 {
         // The daemon takes one step, and is killed.
-        env.serve_with(&[("IDUNN_CRASH_AT", "written".to_owned())]);
-        eventually_blocking("a step", || if env.daemon_exited() { Ok(()) } else { Err(env.log()) });
-        let deployment = env.state("ledger")["state"]["deployment"].take();
+        env.start_daemon_with(&[("IDUNN_CRASH_AT", "written".to_owned())]);
+        eventually_blocking("a step", || if env.daemon_exited() { Ok(()) } else { Err(env.daemon_log()) });
+        let deployment = env.target_status("ledger")["state"]["deployment"].take();
         if deployment["leased"] == true {
             let instance = deployment["instance"].as_str().unwrap().parse().unwrap();
-            let (_, pid) = env.processes().into_iter().find(|(found, _)| *found == instance).unwrap();
+            let (_, pid) = env.processes().into_iter().find(|(running, _)| *running == instance).unwrap();
             let pid = Pid::from_raw(pid.cast_signed()).unwrap();
             kill_process(pid, Signal::STOP).unwrap();
             return deployment["id"].as_str().unwrap().to_owned();
         }
     }
-    panic!("it never had the lease: {}", env.log());
+    panic!("it never had the lease: {}", env.daemon_log());
 }
 
 #[test]
 fn expiring_a_leased_candidate_requires_accept_writes() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     assert_eq!(env.http("POST", "/entries", "before").unwrap().0, 201);
     let before = env.wait_idle("ledger")["state"]["admitted"].take();
     env.commit_ledger("2");
-    let id = halt_with_lease(&env);
-    env.serve();
+    let id = suspend_leased_candidate(&env);
+    env.start_daemon();
     for (arguments, expected) in [
         (&["cancel", &id][..], format!("`idunn expire {id}`")),
         (&["expire", &id], format!("`idunn expire {id} --accept-writes`")),
     ] {
-        let refused = combined_output(&env.idunn(arguments));
-        assert!(refused.contains(&expected), "{arguments:?}: {refused}");
+        let error = combined_output(&env.idunn(arguments));
+        assert!(error.contains(&expected), "{arguments:?}: {error}");
     }
     env.run_ok(&["expire", &id, "--accept-writes"]);
     assert_eq!(env.wait_idle("ledger")["state"]["admitted"], before);
     let number = eventually_blocking("a write", || match env.http("POST", "/entries", "after") {
         Ok((201, number)) => Ok(number),
-        other => Err(format!("{other:?} {}", env.log())),
+        other => Err(format!("{other:?} {}", env.daemon_log())),
     });
     assert_eq!(number, "2\n");
 }
@@ -133,21 +133,21 @@ fn expiring_a_leased_candidate_requires_accept_writes() {
 #[test]
 fn ctrl_c_does_not_cancel_the_deployment() {
     let env = TestEnv::with_ledger();
-    env.serve();
-    let output = interrupted(&env, "ledger");
+    env.start_daemon();
+    let output = interrupt_up(&env, "ledger");
     assert!(output.contains("continues: see `idunn status`"), "{output}");
     assert!(env.wait_idle("ledger")["state"]["admitted"].is_object());
 }
 
 /// Sends SIGINT to `idunn up` during its first deployment, and returns its stderr.
-pub(crate) fn interrupted(env: &TestEnv, selector: &str) -> String {
+pub(crate) fn interrupt_up(env: &TestEnv, selector: &str) -> String {
     let mut command = env.command(&["up", selector]);
-    let mut up = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
-    BufReader::new(up.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    kill_process(Pid::from_child(&up), Signal::INT).unwrap();
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     let mut output = String::new();
-    up.stderr.take().unwrap().read_to_string(&mut output).unwrap();
-    assert_eq!(up.wait().unwrap().code(), Some(130), "{line}{output}");
+    child.stderr.take().unwrap().read_to_string(&mut output).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(130), "{line}{output}");
     output
 }

@@ -2,23 +2,23 @@
 
 use idunn::workload::Workload;
 use idunn::workload::conformance::{self, Harness};
-use idunn::workload::systemd::{Options, Units};
+use idunn::workload::systemd::{Options, SystemdDriver};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Set when the booted systemd re-executes this test.
-const INSIDE: &str = "IDUNN_TEST_INSIDE_SYSTEMD";
-const TEST: &str = "systemd::systemd_driver_passes_the_conformance_suite";
+const REEXEC_VARIABLE: &str = "IDUNN_TEST_INSIDE_SYSTEMD";
+const TEST_NAME: &str = "systemd::systemd_driver_passes_the_conformance_suite";
 
-struct Host {
+struct DriverHarness {
     state: PathBuf,
     scratch: PathBuf,
 }
 
-impl Harness for Host {
+impl Harness for DriverHarness {
     fn open(&self) -> Box<dyn Workload> {
-        Box::new(Units::open(Options::new(&self.state)).unwrap())
+        Box::new(SystemdDriver::open(Options::new(&self.state)).unwrap())
     }
 
     fn scratch(&self) -> &Path {
@@ -28,19 +28,20 @@ impl Harness for Host {
 
 #[test]
 fn systemd_driver_passes_the_conformance_suite() {
-    if std::env::var_os(INSIDE).is_some() {
+    if std::env::var_os(REEXEC_VARIABLE).is_some() {
         // Avoid `/tmp`, which is private in each unit.
-        let host = Host { state: "/var/lib/idunn-test/state".into(), scratch: "/var/lib/idunn-test/scratch".into() };
-        fs::create_dir_all(&host.scratch).unwrap();
-        eprintln!("driver warnings: {:?}", host.open().check().unwrap());
-        return conformance::run(&host);
+        let harness =
+            DriverHarness { state: "/var/lib/idunn-test/state".into(), scratch: "/var/lib/idunn-test/scratch".into() };
+        fs::create_dir_all(&harness.scratch).unwrap();
+        eprintln!("driver warnings: {:?}", harness.open().check().unwrap());
+        return conformance::run(&harness);
     }
-    run_under_systemd(TEST, "/tmp");
+    run_under_systemd(TEST_NAME, "/tmp");
 }
 
 #[test]
 fn units_enforce_the_lease_and_run_unmodified_programs() {
-    if std::env::var_os(INSIDE).is_none() {
+    if std::env::var_os(REEXEC_VARIABLE).is_none() {
         // The driver mounts state below /tmp differently from state in its usual place.
         return run_under_systemd("systemd::units_enforce_the_lease_and_run_unmodified_programs", "/srv");
     }
@@ -50,31 +51,31 @@ fn units_enforce_the_lease_and_run_unmodified_programs() {
 
 #[test]
 fn units_run_odin_and_migrate_programs() {
-    if std::env::var_os(INSIDE).is_none() {
+    if std::env::var_os(REEXEC_VARIABLE).is_none() {
         return run_under_systemd("systemd::units_run_odin_and_migrate_programs", "/srv");
     }
     crate::managed_odin::check_relay("systemd-transient");
     crate::migrations::check_program_migration("systemd-transient");
 }
 
-fn run_under_systemd(test: &str, temporary: &str) {
+fn run_under_systemd(test: &str, temp_dir: &str) {
     if !rustix::process::geteuid().is_root() {
         println!("skipped: booting systemd needs root");
         return;
     }
     let directory = test_support::tempdir();
-    let shared = directory.path();
-    let this = std::env::current_exe().unwrap();
-    fs::copy(this, shared.join("test")).unwrap();
+    let shared_dir = directory.path();
+    let test_binary = std::env::current_exe().unwrap();
+    fs::copy(test_binary, shared_dir.join("test")).unwrap();
     let program =
-        format!("#!/bin/sh\nTMPDIR={temporary} {INSIDE}=1 exec /run/shared/test --exact {test} --nocapture\n");
-    fs::write(shared.join("program"), program).unwrap();
-    assert!(Command::new("chmod").arg("755").arg(shared.join("program")).status().unwrap().success());
+        format!("#!/bin/sh\nTMPDIR={temp_dir} {REEXEC_VARIABLE}=1 exec /run/shared/test --exact {test} --nocapture\n");
+    fs::write(shared_dir.join("program"), program).unwrap();
+    assert!(Command::new("chmod").arg("755").arg(shared_dir.join("program")).status().unwrap().success());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/systemd-host.sh");
-    let programs = Path::new(crate::test_env::IDUNN).parent().unwrap();
-    let booted = Command::new(script).arg(shared).env("PROGRAMS", programs).status().unwrap();
-    let read = |name| fs::read_to_string(shared.join(name)).unwrap_or_default();
+    let binary_dir = Path::new(crate::test_env::IDUNN).parent().unwrap();
+    let boot_status = Command::new(script).arg(shared_dir).env("PROGRAMS", binary_dir).status().unwrap();
+    let read = |name| fs::read_to_string(shared_dir.join(name)).unwrap_or_default();
     let (output, console) = (read("output"), read("console"));
     println!("{output}");
-    assert_eq!(read("status").trim(), "0", "{booted}; systemd console:\n{console}\ntest output:\n{output}");
+    assert_eq!(read("status").trim(), "0", "{boot_status}; systemd console:\n{console}\ntest output:\n{output}");
 }

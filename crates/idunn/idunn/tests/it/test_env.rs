@@ -19,9 +19,9 @@ use test_support::{ProcessGuard, eventually_blocking};
 pub(crate) const IDUNN: &str = env!("CARGO_BIN_EXE_idunn");
 
 /// The name and GID of the state group. It exists on every Debian system.
-const GROUP: (&str, u32) = ("nogroup", 65534);
+const STATE_GROUP: (&str, u32) = ("nogroup", 65534);
 
-const SERVICE: &str = r#"
+const SERVICE_RECIPE: &str = r#"
 schema = "gamecult.idunn.target_declaration.v1"
 target = "TARGET"
 [[artifacts]]
@@ -53,7 +53,7 @@ recovery = "preserve"
 startup = "create-or-open-after-write-lease"
 "#;
 
-const WORKER: &str = r#"
+const WORKER_RECIPE: &str = r#"
 schema = "gamecult.idunn.target_declaration.v1"
 target = "ticker"
 [[artifacts]]
@@ -79,7 +79,7 @@ recovery = "preserve"
 startup = "create-or-open-after-write-lease"
 "#;
 
-const DATAGRAMS: &str = r#"
+const UDP_RECIPE: &str = r#"
 schema = "gamecult.idunn.target_declaration.v1"
 target = "clock"
 [[artifacts]]
@@ -95,7 +95,7 @@ route_required = true
 health.contract = "clock.health.v1"
 "#;
 
-pub(crate) const SITE: &str = r#"
+pub(crate) const SITE_RECIPE: &str = r#"
 schema = "gamecult.idunn.target_declaration.v1"
 target = "pages"
 [[artifacts]]
@@ -110,6 +110,7 @@ artifact = "pages"
 /// An Idunn host in a temporary directory. Dropping it kills its processes.
 pub(crate) struct TestEnv {
     directory: TempDir,
+    /// The stable endpoint, to which clients of the first service connect.
     pub(crate) stable: SocketAddr,
     daemon: Mutex<Option<ProcessGuard>>,
     /// The variables that point the daemon to the test's nginx.
@@ -117,24 +118,25 @@ pub(crate) struct TestEnv {
 }
 
 /// The ports that this process has already allocated.
-static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+static ALLOCATED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// Allocates `count` consecutive free ports below the ephemeral range, and returns the first.
-pub(crate) fn ports(count: u16) -> u16 {
-    let mut taken = TAKEN.lock().unwrap();
-    let begin = 10_000 + u16::try_from(std::process::id() % 1000).unwrap() * 20;
-    let free = |port: u16| !taken.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let first = (begin..32_000).find(|first| (*first..first + count).all(free)).unwrap();
-    taken.extend(first..first + count);
-    first
+pub(crate) fn allocate_ports(count: u16) -> u16 {
+    let mut allocated = ALLOCATED_PORTS.lock().unwrap();
+    // Offset by the PID, so that concurrent test processes search different ranges.
+    let search_start = 10_000 + u16::try_from(std::process::id() % 1000).unwrap() * 20;
+    let is_free = |port: u16| !allocated.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let first_port = (search_start..32_000).find(|first_port| (*first_port..first_port + count).all(is_free)).unwrap();
+    allocated.extend(first_port..first_port + count);
+    first_port
 }
 
-fn route(scheme: &str, first: u16) -> String {
+fn route_toml(scheme: &str, first_port: u16) -> String {
     format!(
-        "[route]\ndriver = \"l4\"\nstable_endpoint = \"{scheme}://127.0.0.1:{first}\"\nprivate_port_start = {}\n\
+        "[route]\ndriver = \"l4\"\nstable_endpoint = \"{scheme}://127.0.0.1:{first_port}\"\nprivate_port_start = {}\n\
          private_port_end = {}\n",
-        first + 1,
-        first + 3
+        first_port + 1,
+        first_port + 3
     )
 }
 
@@ -146,34 +148,39 @@ impl TestEnv {
 
     /// A host with bindings for services from one repository. The first is at `stable`.
     pub(crate) fn with_services(targets: &[String]) -> Self {
-        let first_ports: Vec<u16> = targets.iter().map(|_| ports(4)).collect();
+        let first_ports: Vec<u16> = targets.iter().map(|_| allocate_ports(4)).collect();
         let env = Self::new(first_ports[0]);
         let origin = env.path("origin");
         fs::create_dir(&origin).unwrap();
         init_repository(&origin);
         for target in targets {
-            fs::write(origin.join(format!("{target}.toml")), SERVICE.replace("TARGET", target)).unwrap();
+            fs::write(origin.join(format!("{target}.toml")), SERVICE_RECIPE.replace("TARGET", target)).unwrap();
         }
         let commit = env.commit_ledger("1");
-        for (target, first) in targets.iter().zip(first_ports) {
-            env.bind_service(target, &commit, &env.with_state(target), &route("http", first));
+        for (target, first_port) in targets.iter().zip(first_ports) {
+            env.bind_service(target, &commit, &env.state_settings(target), &route_toml("http", first_port));
         }
         env
     }
 
     /// A host with a binding for `ticker`, a worker without a route that uses `stop-then-start`.
     pub(crate) fn with_ticker() -> Self {
-        let (env, commit) = Self::with_program("ticker", WORKER, ports(1));
-        let workload = env.with_state("ticker") + "network = \"none\"\n";
+        let (env, commit) = Self::with_program("ticker", WORKER_RECIPE, allocate_ports(1));
+        let workload = env.state_settings("ticker") + "network = \"none\"\n";
         env.bind_service("ticker", &commit, &workload, "strategy = \"stop-then-start\"\n");
         env
     }
 
     /// A host with a binding for the UDP service `clock`.
     pub(crate) fn with_clock() -> Self {
-        let first = ports(4);
-        let (env, commit) = Self::with_program("clock", DATAGRAMS, first);
-        env.bind_service("clock", &commit, "", &(route("udp", first).replace("[route]", "overlap = true\n[route]")));
+        let first_port = allocate_ports(4);
+        let (env, commit) = Self::with_program("clock", UDP_RECIPE, first_port);
+        env.bind_service(
+            "clock",
+            &commit,
+            "",
+            &(route_toml("udp", first_port).replace("[route]", "overlap = true\n[route]")),
+        );
         env
     }
 
@@ -190,19 +197,19 @@ impl TestEnv {
     }
 
     /// Creates a service's state directory and returns the binding lines for it.
-    fn with_state(&self, target: &str) -> String {
-        let state = self.make_state(target, "state");
-        let root = rustix::process::geteuid().is_root();
-        let group = if root { format!("state_group = {:?}\n", GROUP.0) } else { String::new() };
+    fn state_settings(&self, target: &str) -> String {
+        let state = self.create_state_dir(target, "state");
+        let is_root = rustix::process::geteuid().is_root();
+        let group = if is_root { format!("state_group = {:?}\n", STATE_GROUP.0) } else { String::new() };
         format!("state_root = {state:?}\n{group}")
     }
 
     /// Creates a state directory.
-    pub(crate) fn make_state(&self, target: &str, name: &str) -> PathBuf {
+    pub(crate) fn create_state_dir(&self, target: &str, name: &str) -> PathBuf {
         let state = self.path(&format!("srv/{target}/{name}"));
         fs::create_dir_all(&state).unwrap();
         if rustix::process::geteuid().is_root() {
-            chown(&state, None, Some(GROUP.1)).unwrap();
+            chown(&state, None, Some(STATE_GROUP.1)).unwrap();
         }
         fs::set_permissions(&state, Permissions::from_mode(0o2770)).unwrap();
         state
@@ -210,17 +217,17 @@ impl TestEnv {
 
     /// Creates a service's key, trust anchor and binding.
     fn bind_service(&self, target: &str, commit: &str, workload: &str, extra: &str) {
-        let own = self.path(&format!("srv/{target}"));
-        fs::create_dir_all(&own).unwrap();
-        let key = SigningKey::create(&own.join("presence.cc"), Role::Service).unwrap();
+        let target_dir = self.path(&format!("srv/{target}"));
+        fs::create_dir_all(&target_dir).unwrap();
+        let key = SigningKey::create(&target_dir.join("presence.cc"), Role::Service).unwrap();
         let name: Name = target.parse().unwrap();
         let anchor = TrustAnchor::for_presence(name.clone(), name, key.public_key(), unix_millis());
-        let file = cultcache::File::new(own.join("anchor.cc"), cultcache::Options::default());
+        let file = cultcache::File::new(target_dir.join("anchor.cc"), cultcache::Options::default());
         let snapshot = file.read().unwrap();
         let mut change = snapshot.change();
         change.put(&anchor.id, &anchor).unwrap();
         file.commit(change).unwrap();
-        self.bind(
+        self.write_binding(
             target,
             &format!(
                 r#"
@@ -233,14 +240,14 @@ minimum_revision = {commit:?}
 recipe_path = "{target}.toml"
 [workload]
 driver = "process"
-release_root = "{own}/releases"
-runtime_root = "{own}/runtime"
-{workload}secret_files = {{ GAMECULT_RUNTIME_PRESENCE_IDENTITY = "{own}/presence.cc" }}
+release_root = "{target_dir}/releases"
+runtime_root = "{target_dir}/runtime"
+{workload}secret_files = {{ GAMECULT_RUNTIME_PRESENCE_IDENTITY = "{target_dir}/presence.cc" }}
 [runtime_identity]
-trust_anchor_store = "{own}/anchor.cc"
+trust_anchor_store = "{target_dir}/anchor.cc"
 [brakes]
-deployment_store = "{stops}/{target}-deployment.cc"
-lifecycle_store = "{stops}/{target}-lifecycle.cc"
+deployment_store = "{brake_dir}/{target}-deployment.cc"
+lifecycle_store = "{brake_dir}/{target}-lifecycle.cc"
 [deadlines]
 warming = 20
 [rollout]
@@ -248,22 +255,22 @@ drain_seconds = 1
 retain_releases = 2
 {extra}"#,
                 origin = self.path("origin"),
-                own = own.display(),
-                stops = self.path("stops").display(),
+                target_dir = target_dir.display(),
+                brake_dir = self.path("stops").display(),
             ),
         );
     }
 
     /// A host with a binding and one commit for the static site `pages`.
     pub(crate) fn with_pages() -> Self {
-        let env = Self::new(ports(1));
+        let env = Self::new(allocate_ports(1));
         let (path, origin) = (env.path(""), env.path("origin"));
         fs::create_dir_all(origin.join("pages")).unwrap();
         init_repository(&origin);
-        fs::write(origin.join("recipe.toml"), SITE).unwrap();
+        fs::write(origin.join("recipe.toml"), SITE_RECIPE).unwrap();
         let commit = env.commit_pages("one");
         fs::write(env.path("carried"), "of this host").unwrap();
-        env.bind(
+        env.write_binding(
             "pages",
             &format!(
                 r#"
@@ -300,12 +307,12 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
         if name.is_empty() { self.directory.path().to_owned() } else { self.directory.path().join(name) }
     }
 
-    fn bind(&self, target: &str, text: &str) {
+    fn write_binding(&self, target: &str, text: &str) {
         Document::<Binding>::read(target, text.as_bytes()).unwrap_or_else(|problems| panic!("{problems}"));
-        fs::write(self.binding(target), text).unwrap();
+        fs::write(self.binding_path(target), text).unwrap();
     }
 
-    pub(crate) fn binding(&self, target: &str) -> PathBuf {
+    pub(crate) fn binding_path(&self, target: &str) -> PathBuf {
         self.path("etc/idunn/bindings").join(format!("{target}.toml"))
     }
 
@@ -339,13 +346,13 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
     }
 
     /// A host whose service is behind an nginx, and a daemon.
-    pub(crate) fn behind(nginx: &nginx::Host) -> Self {
+    pub(crate) fn behind_nginx(nginx: &nginx::Host) -> Self {
         let mut env = Self::with_ledger();
         env.use_nginx(nginx);
-        let binding = fs::read_to_string(env.binding("ledger")).unwrap();
+        let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
         let route = format!("driver = \"nginx-http\"\nconfig_path = {:?}", nginx.path().join("fragments/ledger.conf"));
-        env.bind("ledger", &binding.replace("driver = \"l4\"", &route));
-        env.serve();
+        env.write_binding("ledger", &binding.replace("driver = \"l4\"", &route));
+        env.start_daemon();
         env
     }
 
@@ -360,16 +367,16 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
     }
 
     /// Starts the daemon, killing any running one first.
-    pub(crate) fn serve(&self) {
-        self.serve_with(&[]);
+    pub(crate) fn start_daemon(&self) {
+        self.start_daemon_with(&[]);
     }
 
     /// Starts the daemon with its default polling interval and limits.
-    pub(crate) fn serve_with_defaults(&self) {
+    pub(crate) fn start_daemon_with_defaults(&self) {
         self.run_daemon(&["serve"], &[]);
     }
 
-    pub(crate) fn serve_with(&self, environment: &[(&str, String)]) {
+    pub(crate) fn start_daemon_with(&self, environment: &[(&str, String)]) {
         self.run_daemon(&["serve", "--notice-millis", "20", "--stop-grace-seconds", "5", "--builds", "2"], environment);
     }
 
@@ -423,47 +430,47 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
 
     /// Runs `idunn`, asserts that it succeeds, and returns its stdout.
     pub(crate) fn run_ok(&self, arguments: &[&str]) -> String {
-        self.succeeded(arguments, self.idunn(arguments))
+        self.assert_success(arguments, self.idunn(arguments))
     }
 
     /// Asserts that a command succeeded and returns its stdout.
-    pub(crate) fn succeeded(&self, arguments: &[&str], output: Output) -> String {
+    pub(crate) fn assert_success(&self, arguments: &[&str], output: Output) -> String {
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(
             output.status.success(),
             "{arguments:?}: {text}{}\n{}",
             String::from_utf8_lossy(&output.stderr),
-            self.log()
+            self.daemon_log()
         );
         text
     }
 
-    pub(crate) fn log(&self) -> String {
+    pub(crate) fn daemon_log(&self) -> String {
         fs::read_to_string(self.path("daemon.log")).unwrap_or_default()
     }
 
     /// Returns the JSON status of a target.
-    pub(crate) fn state(&self, target: &str) -> serde_json::Value {
+    pub(crate) fn target_status(&self, target: &str) -> serde_json::Value {
         let text = self.run_ok(&["status", target, "--output", "json"]);
-        let mut all: serde_json::Value = serde_json::from_str(&text).unwrap();
-        all["targets"][0].take()
+        let mut status: serde_json::Value = serde_json::from_str(&text).unwrap();
+        status["targets"][0].take()
     }
 
     /// Waits until a target has no queued or running transaction, and returns its status.
     pub(crate) fn wait_idle(&self, target: &str) -> serde_json::Value {
         eventually_blocking("the daemon to become idle", || {
-            let status = self.state(target);
+            let status = self.target_status(target);
             let state = &status["state"];
             let is_idle =
                 state["deployment"].is_null() && state["restart"].is_null() && state["queue"] == serde_json::json!([]);
-            if is_idle { Ok(status) } else { Err(format!("{status:#}\n{}", self.log())) }
+            if is_idle { Ok(status) } else { Err(format!("{status:#}\n{}", self.daemon_log())) }
         })
     }
 
     /// Returns the instance ID and PID of each running service.
     pub(crate) fn processes(&self) -> Vec<(Digest, u32)> {
         let entries = fs::read_dir(self.path("var/lib/idunn/processes")).into_iter().flatten();
-        let found = entries.filter_map(|entry| {
+        let running = entries.filter_map(|entry| {
             let path = entry.unwrap().path();
             let instance = format!("sha256-{}", path.file_name()?.to_str()?).parse().ok()?;
             let record: serde_json::Value = serde_json::from_slice(&fs::read(path.join("kept")).ok()?).ok()?;
@@ -471,7 +478,7 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
             os_linux::process::start_ticks(pid).ok()?.filter(|ticks| record["service"][1] == *ticks)?;
             Some((instance, pid))
         });
-        found.collect()
+        running.collect()
     }
 
     /// Sends a request to the stable endpoint and returns the status and body.
@@ -494,10 +501,10 @@ impl Drop for TestEnv {
         let directory = self.directory.path().to_string_lossy().into_owned();
         for entry in fs::read_dir("/proc").unwrap().flatten() {
             let arguments = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-            let ours = String::from_utf8_lossy(&arguments).contains(&directory);
+            let belongs_to_test = String::from_utf8_lossy(&arguments).contains(&directory);
             let pid =
                 entry.file_name().to_str().and_then(|pid| pid.parse().ok()).and_then(rustix::process::Pid::from_raw);
-            if let Some(pid) = pid.filter(|_| ours) {
+            if let Some(pid) = pid.filter(|_| belongs_to_test) {
                 let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             }
         }

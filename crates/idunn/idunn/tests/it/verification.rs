@@ -11,7 +11,7 @@ use test_support::eventually_blocking;
 #[test]
 fn published_identity_matches_source_recipe_artifact_and_process() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     let commit = env.wait_idle("ledger")["commit"].as_str().unwrap().to_owned();
     let [(instance, pid)] = env.processes()[..] else { panic!("{:?}", env.processes()) };
@@ -21,7 +21,7 @@ fn published_identity_matches_source_recipe_artifact_and_process() {
     assert_eq!(expected.recipe, Digest::of(fs::read(env.path("origin/ledger.toml")).unwrap()));
     assert_eq!(expected.artifact, Digest::of(fs::read(env.path("origin/ledger")).unwrap()));
     assert_eq!(expected.artifact, Digest::of(fs::read(format!("/proc/{pid}/exe")).unwrap()));
-    let status = &crate::odin::published(&env, "ledger")[0];
+    let status = &crate::odin::wait_until_published(&env, "ledger")[0];
     assert_eq!(
         (&status["expected"], &status["instance"]),
         (&expected.digest().to_string().into(), &instance.to_string().into())
@@ -39,7 +39,7 @@ fn published_identity_matches_source_recipe_artifact_and_process() {
     eventually_blocking("the legacy record to be removed", || {
         match file.read().unwrap().get::<Expected>("ledger").unwrap() {
             None => Ok(()),
-            Some(_) => Err(env.log()),
+            Some(_) => Err(env.daemon_log()),
         }
     });
 }
@@ -60,31 +60,31 @@ fn commands_in_legacy_records_are_never_executed() {
     let env = TestEnv::with_ledger();
     fs::create_dir_all(env.path("var/lib/idunn")).unwrap();
     let file = cultcache::File::new(env.path("var/lib/idunn/control.cc"), cultcache::Options::default());
-    let executed = env.path("executed");
+    let execution_marker = env.path("executed");
     let snapshot = file.read().unwrap();
     let mut change = snapshot.change();
-    change.put("ledger", &OldTarget { restart_command: format!("touch {}", executed.display()) }).unwrap();
+    change.put("ledger", &OldTarget { restart_command: format!("touch {}", execution_marker.display()) }).unwrap();
     file.commit(change).unwrap();
-    env.serve();
+    env.start_daemon();
     eventually_blocking("the daemon to report the record", || {
-        let log = env.log();
+        let log = env.daemon_log();
         if log.contains("its target is not managed") { Ok(()) } else { Err(log) }
     });
-    let refused = env.idunn(&["up", "ledger"]);
-    assert_eq!(refused.status.code(), Some(1), "{}", String::from_utf8_lossy(&refused.stdout));
-    assert!(file.read().unwrap().get::<OldTarget>("ledger").unwrap().is_some() && !executed.exists());
+    let output = env.idunn(&["up", "ledger"]);
+    assert_eq!(output.status.code(), Some(1), "{}", String::from_utf8_lossy(&output.stdout));
+    assert!(file.read().unwrap().get::<OldTarget>("ledger").unwrap().is_some() && !execution_marker.exists());
 }
 
 #[test]
 fn a_restart_preserves_the_state_and_the_release() {
     let env = TestEnv::with_ledger();
-    env.serve();
+    env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
     for entry in ["one", "two"] {
         assert_eq!(env.http("POST", "/entries", entry).unwrap().0, 201);
     }
-    let journal = || Digest::of(fs::read(env.path("srv/ledger/state/journal")).unwrap());
+    let journal_digest = || Digest::of(fs::read(env.path("srv/ledger/state/journal")).unwrap());
     let identity = || {
         let status = incarnations(&env, "ledger").remove(0);
         (
@@ -93,12 +93,12 @@ fn a_restart_preserves_the_state_and_the_release() {
             status["revision"].clone(),
         )
     };
-    let (before, (old, pid)) = ((journal(), identity()), env.processes()[0]);
+    let (before, (old_instance, pid)) = ((journal_digest(), identity()), env.processes()[0]);
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
     eventually_blocking("another process", || {
         let status = env.wait_idle("ledger");
-        let same = status["state"]["admitted"]["member"]["instance"] == *old.to_string();
-        if same { Err(env.log()) } else { Ok(()) }
+        let is_same_instance = status["state"]["admitted"]["member"]["instance"] == *old_instance.to_string();
+        if is_same_instance { Err(env.daemon_log()) } else { Ok(()) }
     });
-    assert_eq!((journal(), identity()), before);
+    assert_eq!((journal_digest(), identity()), before);
 }

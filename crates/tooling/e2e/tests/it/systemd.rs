@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::idunn::run_systemd_scenario;
 use idunn::workload::Workload;
 use idunn::workload::conformance::{self, Harness};
-use idunn::workload::systemd::{Options, Units};
+use idunn::workload::systemd::{Options, SystemdDriver};
 use microvm::{Extra, Standalone};
 use os_linux::process::{Process, ProcessId, start_ticks};
 use std::fs;
@@ -135,7 +135,7 @@ impl Harness for SystemdHarness {
     fn open(&self) -> Box<dyn Workload> {
         // Allow for slow emulation.
         let options = Options { start_timeout: Duration::from_secs(60), ..Options::new(&self.state_dir) };
-        Box::new(Units::open(options).expect("cannot open the systemd driver"))
+        Box::new(SystemdDriver::open(options).expect("cannot open the systemd driver"))
     }
 
     fn scratch(&self) -> &Path {

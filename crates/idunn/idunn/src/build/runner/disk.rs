@@ -24,45 +24,45 @@ pub(super) fn with_limit<T>(
     cancel: &Cancel,
     work: impl FnOnce(&Cancel) -> T,
 ) -> (T, Option<String>) {
-    let child = cancel.child();
-    let (watched, (done_tx, done_rx)) = (child.clone(), channel::<()>());
+    let step_cancel = cancel.child();
+    let (monitor_cancel, (done_tx, done_rx)) = (step_cancel.clone(), channel::<()>());
     std::thread::scope(|scope| {
-        let watch = scope.spawn(move || {
-            let (mut next, mut failed) = (Instant::now(), 0);
+        let monitor = scope.spawn(move || {
+            let (mut next_scan, mut scan_failures) = (Instant::now(), 0);
             loop {
-                let last = done_rx.recv_timeout(CHECK_INTERVAL) != Err(RecvTimeoutError::Timeout);
+                let is_final_check = done_rx.recv_timeout(CHECK_INTERVAL) != Err(RecvTimeoutError::Timeout);
                 let started = Instant::now();
                 let mut violation =
                     is_low_on_space(paths.workspace).unwrap_or_default().then(|| LOW_SPACE_MESSAGE.to_owned());
-                if violation.is_none() && (last || started >= next) {
-                    let counted = check_usage(runner, paths);
-                    failed = if counted.is_ok() { 0 } else { failed + 1 };
+                if violation.is_none() && (is_final_check || started >= next_scan) {
+                    let scan = check_usage(runner, paths);
+                    scan_failures = if scan.is_ok() { 0 } else { scan_failures + 1 };
                     let reason = || "its disk usage cannot be measured, because its files change too fast".to_owned();
-                    violation = counted.unwrap_or_else(|_| (failed >= MAX_SCAN_FAILURES).then(reason));
-                    next = started + started.elapsed() * SCAN_BACKOFF_FACTOR;
+                    violation = scan.unwrap_or_else(|_| (scan_failures >= MAX_SCAN_FAILURES).then(reason));
+                    next_scan = started + started.elapsed() * SCAN_BACKOFF_FACTOR;
                 }
                 if violation.is_some() {
-                    watched.cancel();
+                    monitor_cancel.cancel();
                 }
-                if last || violation.is_some() {
+                if is_final_check || violation.is_some() {
                     return violation;
                 }
             }
         });
-        let result = work(&child);
+        let result = work(&step_cancel);
         drop(done_tx);
-        (result, watch.join().unwrap_or_default())
+        (result, monitor.join().unwrap_or_default())
     })
 }
 
 /// Measures the step's disk usage, and returns a message if it exceeds the limit.
 fn check_usage(runner: &Runner, paths: StepPaths<'_>) -> io::Result<Option<String>> {
-    let limit = runner.disk_mebibytes;
-    let cache = if paths.cache.exists() { os_linux::tree::size(paths.cache)? } else { 0 };
-    let used = os_linux::tree::size(paths.workspace)? + cache;
+    let limit_mib = runner.disk_mebibytes;
+    let cache_bytes = if paths.cache.exists() { os_linux::tree::size(paths.cache)? } else { 0 };
+    let used_bytes = os_linux::tree::size(paths.workspace)? + cache_bytes;
     let reason = || {
-        let used = used >> 20;
-        format!("its workspace and cache use {used} MiB, but `disk_mebibytes` is {limit}")
+        let used_mib = used_bytes >> 20;
+        format!("its workspace and cache use {used_mib} MiB, but `disk_mebibytes` is {limit_mib}")
     };
-    Ok((used > u64::from(limit) << 20).then(reason))
+    Ok((used_bytes > u64::from(limit_mib) << 20).then(reason))
 }

@@ -1,6 +1,6 @@
 //! The Docker and Podman drivers, which share a command-line syntax.
 
-use super::{CACHE, Driver, Job, SECRETS, WORKSPACE};
+use super::{CACHE_MOUNT, Driver, Job, SECRETS_MOUNT, WORKSPACE_MOUNT};
 use crate::config::binding::Affordance;
 use crate::util::atomic_file::replace_file;
 use std::io;
@@ -14,7 +14,7 @@ impl Driver for Engine {
     fn command(&self, job: &Job<'_>) -> io::Result<Command> {
         let runner = job.runner;
         let image = runner.image.as_ref().ok_or(io::ErrorKind::InvalidInput)?;
-        let mut command = self.client();
+        let mut command = self.client_command();
         command.args(["run", "--rm", "--init", "--pull", "missing", "--name", job.paths.name]);
         command.args(["--network", runner.network_profile.as_ref().map_or("none", |network| network.as_str())]);
         command.args(["--user", runner.user.as_str(), "--cap-drop", "ALL", "--security-opt", "no-new-privileges"]);
@@ -25,37 +25,37 @@ impl Driver for Engine {
         command.arg(format!("--cpus={}.{:02}", runner.cpu_quota_percent / 100, runner.cpu_quota_percent % 100));
         command.arg(format!("--pids-limit={}", runner.pids_limit));
         command.arg(format!("--tmpfs=/tmp:rw,nosuid,nodev,exec,mode=1777,size={}m", runner.tmpfs_mebibytes));
-        command.arg(mount(job.paths.workspace, WORKSPACE, !job.may(Affordance::ArtifactWrite)));
-        if job.may(Affordance::BuildCache) {
-            command.arg(mount(job.paths.cache, CACHE, false));
+        command.arg(mount_argument(job.paths.workspace, WORKSPACE_MOUNT, !job.is_granted(Affordance::ArtifactWrite)));
+        if job.is_granted(Affordance::BuildCache) {
+            command.arg(mount_argument(job.paths.cache, CACHE_MOUNT, false));
         }
         for (name, copy) in &job.secrets {
-            command.arg(mount(copy, &format!("{SECRETS}/{name}"), true));
+            command.arg(mount_argument(copy, &format!("{SECRETS_MOUNT}/{name}"), true));
         }
         // Keep the image's `PATH` unless the binding overrides it.
-        let is_default = job.environment.get("PATH").is_none_or(|path| path == super::DEFAULT_PATH);
+        let has_default_path = job.environment.get("PATH").is_none_or(|path| path == super::DEFAULT_PATH);
         // The client runs as root and obeys variables such as HOME and DOCKER_HOST, so it must not get the job's.
-        let mut lines = String::new();
+        let mut env_lines = String::new();
         for (name, value) in &job.environment {
             match name.as_str() {
-                "PATH" if is_default => {}
+                "PATH" if has_default_path => {}
                 // An env file cannot hold line breaks. Secrets are files, so none appears among the arguments.
                 _ if value.contains(['\n', '\r']) => _ = command.arg("--env").arg(format!("{name}={value}")),
-                _ => lines.extend([name, "=", value, "\n"]),
+                _ => env_lines.extend([name, "=", value, "\n"]),
             }
         }
-        let file = job.paths.scratch.join("job.env");
-        replace_file(&file, 0o600, lines.as_bytes())?;
-        command.arg("--env-file").arg(file);
-        command.args(["--workdir", &job.directory(), "--entrypoint"]);
+        let env_file = job.paths.scratch.join("job.env");
+        replace_file(&env_file, 0o600, env_lines.as_bytes())?;
+        command.arg("--env-file").arg(env_file);
+        command.args(["--workdir", &job.working_directory(), "--entrypoint"]);
         let (program, arguments) = job.step.argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         command.args([program.as_str(), image.as_str()]).args(arguments.iter().map(AsRef::<str>::as_ref));
         Ok(command)
     }
 
     /// A container outlives the client that started it, so it must be removed explicitly.
-    fn clean(&self, job: &Job<'_>) {
-        let mut command = self.client();
+    fn clean_up(&self, job: &Job<'_>) {
+        let mut command = self.client_command();
         command.args(["rm", "--force", job.paths.name]);
         let _ = command.stdout(Stdio::null()).stderr(Stdio::null()).status();
     }
@@ -66,22 +66,23 @@ impl Driver for Engine {
 }
 
 impl Engine {
-    fn client(&self) -> Command {
+    fn client_command(&self) -> Command {
         let mut command = Command::new(self.0);
         command.env_clear().env("PATH", super::DEFAULT_PATH).env("HOME", "/root").stdin(Stdio::null()).current_dir("/");
         command
     }
 }
 
-/// No escaping is needed, because neither binding paths nor generated paths contain commas.
-fn mount(source: &Path, target: &str, read_only: bool) -> String {
+/// Formats a bind mount option. No escaping is needed, because neither configured nor generated paths contain commas.
+fn mount_argument(source: &Path, target: &str, read_only: bool) -> String {
     let access = if read_only { ",readonly" } else { "" };
     format!("--mount=type=bind,source={},target={target}{access}", source.display())
 }
 
 /// Checks that the engine responds.
 pub(super) fn check(program: &'static str) -> Result<(), String> {
-    let result = super::run_check(Engine(program).client().args(["version", "--format", "{{.Server.Version}}"]));
+    let result =
+        super::run_check(Engine(program).client_command().args(["version", "--format", "{{.Server.Version}}"]));
     let (status, stderr) = result.map_err(|error| format!("`{program}` cannot be run: {error}"))?;
     if status.success() { Ok(()) } else { Err(format!("{program} is not responding: {stderr}")) }
 }

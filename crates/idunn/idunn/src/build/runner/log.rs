@@ -29,22 +29,22 @@ impl Log {
         let _ = writeln!(self.0, "==> {text}");
     }
 
-    /// Copies a step's output until EOF. Output beyond `limit` bytes is counted and dropped.
+    /// Copies a step's output until EOF. Output beyond `max_bytes` is counted and dropped.
     ///
     /// # Errors
     /// Fails if the output cannot be read.
-    pub(super) fn copy_from(&mut self, from: &mut impl Read, limit: u64) -> io::Result<()> {
-        let (mut remaining, mut dropped) = (limit, 0);
+    pub(super) fn copy_from(&mut self, output: &mut impl Read, max_bytes: u64) -> io::Result<()> {
+        let (mut remaining, mut dropped) = (max_bytes, 0);
         let mut buffer = [0; 16 * 1024];
         loop {
-            let count = from.read(&mut buffer)?;
-            if count == 0 {
+            let bytes_read = output.read(&mut buffer)?;
+            if bytes_read == 0 {
                 break;
             }
-            let kept = usize::try_from(remaining).unwrap_or(count).min(count);
-            let written = self.0.write_all(&buffer[..kept]).is_ok();
-            remaining -= kept as u64;
-            dropped += if written { count - kept } else { count } as u64;
+            let bytes_to_log = usize::try_from(remaining).unwrap_or(bytes_read).min(bytes_read);
+            let write_succeeded = self.0.write_all(&buffer[..bytes_to_log]).is_ok();
+            remaining -= bytes_to_log as u64;
+            dropped += if write_succeeded { bytes_read - bytes_to_log } else { bytes_read } as u64;
         }
         if dropped > 0 {
             self.write_status(&format!("{dropped} more bytes of output were dropped"));

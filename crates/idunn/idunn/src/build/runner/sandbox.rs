@@ -1,6 +1,6 @@
 //! The bubblewrap driver, which uses the host's programs and needs no container engine.
 
-use super::{CACHE, Driver, Job, SECRETS, WORKSPACE};
+use super::{CACHE_MOUNT, Driver, Job, SECRETS_MOUNT, WORKSPACE_MOUNT};
 use crate::config::binding::{Affordance, Runner};
 use crate::system::command::run_as;
 use std::fs;
@@ -22,23 +22,23 @@ pub(super) struct Bubblewrap;
 impl Driver for Bubblewrap {
     fn command(&self, job: &Job<'_>) -> io::Result<Command> {
         let mut command = base_command(job.runner);
-        let (user, group) = job.runner.user.ids();
+        let (uid, gid) = job.runner.user.ids();
         for (name, line) in
-            [("passwd", format!("build:x:{user}:{group}::/tmp:/bin/sh\n")), ("group", format!("build:x:{group}:\n"))]
+            [("passwd", format!("build:x:{uid}:{gid}::/tmp:/bin/sh\n")), ("group", format!("build:x:{gid}:\n"))]
         {
             let file = job.paths.scratch.join(name);
             fs::write(&file, line)?;
             command.arg("--ro-bind").arg(file).arg(format!("/etc/{name}"));
         }
-        let bind = if job.may(Affordance::ArtifactWrite) { "--bind" } else { "--ro-bind" };
-        command.arg(bind).args([job.paths.workspace, Path::new(WORKSPACE)]);
-        if job.may(Affordance::BuildCache) {
-            command.arg("--bind").args([job.paths.cache, Path::new(CACHE)]);
+        let bind = if job.is_granted(Affordance::ArtifactWrite) { "--bind" } else { "--ro-bind" };
+        command.arg(bind).args([job.paths.workspace, Path::new(WORKSPACE_MOUNT)]);
+        if job.is_granted(Affordance::BuildCache) {
+            command.arg("--bind").args([job.paths.cache, Path::new(CACHE_MOUNT)]);
         }
         for (name, copy) in &job.secrets {
-            command.arg("--ro-bind").arg(copy).arg(format!("{SECRETS}/{name}"));
+            command.arg("--ro-bind").arg(copy).arg(format!("{SECRETS_MOUNT}/{name}"));
         }
-        command.args(["--remount-ro", "/", "--chdir", &job.directory(), "--"]);
+        command.args(["--remount-ro", "/", "--chdir", &job.working_directory(), "--"]);
         command.args(job.step.argv.iter().map(AsRef::<str>::as_ref));
         // Avoid `--setenv`, because every user on the host can read command lines.
         command.env_clear().envs(&job.environment);
@@ -46,7 +46,7 @@ impl Driver for Bubblewrap {
     }
 
     /// Nothing outlives bubblewrap: its exit kills PID 1 of the sandbox, and with it all other processes.
-    fn clean(&self, _: &Job<'_>) {}
+    fn clean_up(&self, _: &Job<'_>) {}
 
     fn enforces_limits(&self) -> bool {
         false
@@ -60,13 +60,13 @@ fn base_command(runner: &Runner) -> Command {
     command.stdin(Stdio::null()).current_dir("/");
     command.args(["--unshare-user", "--disable-userns", "--unshare-pid", "--unshare-ipc", "--unshare-uts"]);
     command.args(["--unshare-cgroup-try", "--hostname", "idunn", "--die-with-parent", "--new-session"]);
-    let online = runner.network_profile.is_some();
-    if !online {
+    let has_network = runner.network_profile.is_some();
+    if !has_network {
         command.arg("--unshare-net");
     }
     // Mount these first, because a `root` directory may be below one of them.
-    let temporary = (u64::from(runner.tmpfs_mebibytes) << 20).to_string();
-    command.args(["--proc", "/proc", "--dev", "/dev", "--size", &temporary, "--tmpfs", "/tmp"]);
+    let tmpfs_bytes = (u64::from(runner.tmpfs_mebibytes) << 20).to_string();
+    command.args(["--proc", "/proc", "--dev", "/dev", "--size", &tmpfs_bytes, "--tmpfs", "/tmp"]);
     for root in &runner.root {
         command.args(["--ro-bind", root.as_str(), root.as_str()]);
     }
@@ -77,9 +77,9 @@ fn base_command(runner: &Runner) -> Command {
             command.args(["--ro-bind", name, name]);
         }
     }
-    let online = NETWORK_ETC_FILES.iter().filter(|_| online);
-    let settings = ETC_FILES.iter().chain(online).map(|name| format!("/etc/{name}"));
-    for path in settings.filter(|path| Path::new(path).exists()) {
+    let network_files = NETWORK_ETC_FILES.iter().filter(|_| has_network);
+    let etc_paths = ETC_FILES.iter().chain(network_files).map(|name| format!("/etc/{name}"));
+    for path in etc_paths.filter(|path| Path::new(path).exists()) {
         command.args(["--ro-bind", &path, &path]);
     }
     command
@@ -96,11 +96,11 @@ pub(super) fn check(runner: &Runner) -> Result<(), String> {
     if status.success() {
         return Ok(());
     }
-    Err(explain(&stderr))
+    Err(explain_failure(&stderr))
 }
 
 /// Adds the fix to an error message of bubblewrap.
-pub(super) fn explain(stderr: &str) -> String {
+pub(super) fn explain_failure(stderr: &str) -> String {
     let mut message = format!("bubblewrap cannot make a sandbox: {stderr}");
     if stderr.contains("Unknown option") {
         message += "\nThe driver `sandbox` needs bubblewrap 0.8 or newer (Debian 12, Ubuntu 24.04): upgrade it, or use \

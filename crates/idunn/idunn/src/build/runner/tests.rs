@@ -1,7 +1,7 @@
 //! The conformance suite for runner drivers, and tests of the container engines' command line.
 
 use super::log::Log;
-use super::{Driver, StepError, StepPaths, check, engine, job, run};
+use super::{Driver, StepError, StepPaths, check, engine, prepare_job, run};
 use crate::config::binding::Runner;
 use crate::config::recipe::Step;
 use crate::system::cgroup::Cgroups;
@@ -75,7 +75,7 @@ impl Fixture {
 }
 
 /// Checks isolation and limits. `driver` is the TOML that selects the driver.
-fn conformance(driver: &str) {
+fn run_conformance_suite(driver: &str) {
     let fixture = Fixture::new(driver);
     // A step is unprivileged, and has no network and its own PID namespace.
     assert_ne!(fixture.output_of("id -u"), "0");
@@ -101,34 +101,34 @@ fn conformance(driver: &str) {
     assert_eq!(fixture.error_of("exit 7"), "it exited with code 7");
     assert!(fixture.error_of("kill -9 $$").contains("was killed"));
 
-    let reader = Fixture::new(&format!("{driver}\naffordances = [\"source-read\"]"));
-    fs::write(reader.path("workspace/file"), "source").unwrap();
-    assert_eq!(reader.output_of("cat file"), "source");
-    reader.error_of("echo x > file");
+    let read_only = Fixture::new(&format!("{driver}\naffordances = [\"source-read\"]"));
+    fs::write(read_only.path("workspace/file"), "source").unwrap();
+    assert_eq!(read_only.output_of("cat file"), "source");
+    read_only.error_of("echo x > file");
 
     let cached = Fixture::new(&format!("{driver}\naffordances = [\"source-read\", \"build-cache\"]"));
     cached.output_of("echo kept > /cache/file");
     assert_eq!(cached.output_of("cat /cache/file"), "kept");
 
-    let secret = Fixture::new("");
-    fs::write(secret.path("secret"), "hidden").unwrap();
-    fs::set_permissions(secret.path("secret"), Permissions::from_mode(0o600)).unwrap();
-    let secret = Fixture {
+    let with_secret = Fixture::new("");
+    fs::write(with_secret.path("secret"), "hidden").unwrap();
+    fs::set_permissions(with_secret.path("secret"), Permissions::from_mode(0o600)).unwrap();
+    let with_secret = Fixture {
         runner: format!(
             "allowed_programs = [\"sh\"]\n{driver}\naffordances = [\"source-read\", \"secret-read\"]\nenvironment = {{ A = \"b c\" }}\nsecret_files = {{ KEY = {:?} }}",
-            secret.path("secret")
+            with_secret.path("secret")
         ),
-        ..secret
+        ..with_secret
     };
-    assert_eq!(secret.output_of("cat $KEY; echo \" $A\""), "hidden b c");
-    assert!(!secret.path("scratch/KEY").exists());
+    assert_eq!(with_secret.output_of("cat $KEY; echo \" $A\""), "hidden b c");
+    assert!(!with_secret.path("scratch/KEY").exists());
 
-    let small = Fixture::new(&format!(
+    let low_limits = Fixture::new(&format!(
         "{driver}\nmemory_mebibytes = 64\ntmpfs_mebibytes = 1\npids_limit = 40\nlog_mebibytes = 1"
     ));
-    small.error_of("head -c 2000000 /dev/zero > /tmp/x");
-    small.error_of("x=$(head -c 100000000 /dev/zero | tr '\\0' x); echo ${#x}");
-    let output = small.output_of("head -c 3000000 /dev/zero | tr '\\0' x");
+    low_limits.error_of("head -c 2000000 /dev/zero > /tmp/x");
+    low_limits.error_of("x=$(head -c 100000000 /dev/zero | tr '\\0' x); echo ${#x}");
+    let output = low_limits.output_of("head -c 3000000 /dev/zero | tr '\\0' x");
     assert!(
         output.len() < 1_100_000 && output.ends_with("==> 1951424 more bytes of output were dropped"),
         "{}",
@@ -136,14 +136,14 @@ fn conformance(driver: &str) {
     );
     // Test this last, because killed processes count against the limit for a moment longer.
     if crate::system::command::is_root() {
-        small.error_of("for i in $(seq 60); do sleep 1000 & done; test $(ls /proc | grep -c '^[0-9]') -gt 55");
+        low_limits.error_of("for i in $(seq 60); do sleep 1000 & done; test $(ls /proc | grep -c '^[0-9]') -gt 55");
     }
 
     let small_disk = Fixture::new(&format!("{driver}\ndisk_mebibytes = 8"));
     small_disk.output_of("head -c 6000000 /dev/zero > file");
-    let excess = "its workspace and cache use 11 MiB, but `disk_mebibytes` is 8";
-    assert_eq!(small_disk.error_of("head -c 6000000 /dev/zero > other"), excess);
-    assert_eq!(small_disk.error_of("sleep 1000"), excess);
+    let disk_error = "its workspace and cache use 11 MiB, but `disk_mebibytes` is 8";
+    assert_eq!(small_disk.error_of("head -c 6000000 /dev/zero > other"), disk_error);
+    assert_eq!(small_disk.error_of("sleep 1000"), disk_error);
 
     let short_timeout = Fixture::new(&format!("{driver}\ntimeout_seconds = 1"));
     assert_eq!(short_timeout.error_of("(setsid sleep 1000 &); sleep 1000"), "it exceeded the runner's timeout of 1 s");
@@ -161,7 +161,7 @@ fn conformance(driver: &str) {
 #[test]
 fn bubblewrap_passes_the_conformance_suite() {
     check(&Fixture::new("").runner()).unwrap();
-    conformance("");
+    run_conformance_suite("");
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn engine_command_has_all_limits_and_no_variable_values() {
         toml::from_str("id = \"a\"\nrunner = \"b\"\nargv = [\"cargo\", \"build\"]\nrequired_environment = [\"MODE\"]")
             .unwrap();
     let (workspace, cache, scratch) = (&*fixture.path("workspace"), &*fixture.path("cache"), &*fixture.path("scratch"));
-    let job = job(&runner, &step, None, StepPaths { name: "idunn-1", workspace, cache, scratch }).unwrap();
+    let job = prepare_job(&runner, &step, None, StepPaths { name: "idunn-1", workspace, cache, scratch }).unwrap();
     let command = engine::Engine("docker").command(&job).unwrap();
     let arguments: Vec<&str> = command.get_args().map(|argument| argument.to_str().unwrap()).collect();
     let arguments = arguments.join(" ").replace(fixture.directory.path().to_str().unwrap(), "");
@@ -185,13 +185,13 @@ fn engine_command_has_all_limits_and_no_variable_values() {
         --mount=type=bind,source=/workspace,target=/workspace --env-file /scratch/job.env --workdir /workspace \
         --entrypoint cargo rust@sha256:";
     assert!(arguments.starts_with(expected) && arguments.ends_with("0 build"), "{arguments}");
-    let client: Vec<_> =
+    let client_environment: Vec<_> =
         command.get_envs().map(|(name, value)| (name.to_str().unwrap(), value.unwrap().to_str().unwrap())).collect();
-    assert_eq!(client, [("HOME", "/root"), ("PATH", super::DEFAULT_PATH)]);
+    assert_eq!(client_environment, [("HOME", "/root"), ("PATH", super::DEFAULT_PATH)]);
     assert_eq!(fs::read_to_string(scratch.join("job.env")).unwrap(), "HOME=/tmp\nLANG=C.UTF-8\nMODE=quiet\n");
 }
 
 #[test]
 fn an_old_bubblewrap_is_named_as_the_cause() {
-    assert!(super::sandbox::explain("bwrap: Unknown option --disable-userns").contains("needs bubblewrap 0.8"));
+    assert!(super::sandbox::explain_failure("bwrap: Unknown option --disable-userns").contains("needs bubblewrap 0.8"));
 }

@@ -1,4 +1,4 @@
-//! Tests of matching recipes against bindings.
+//! Tests of matching recipes (what a repository requests) against bindings (what the operator grants).
 
 use super::admit;
 use crate::config::binding::Binding;
@@ -19,21 +19,21 @@ const GREETER: (&str, &str) = example!("greeter");
 const LEDGER: (&str, &str) = example!("ledger");
 const WEBSITE: (&str, &str) = example!("website");
 
-const INPUT: &str = r#"[[external_inputs]]
+const EXTERNAL_INPUT_TOML: &str = r#"[[external_inputs]]
 id = "a"
 url = "https://example.org/a"
 sha256 = "0000000000000000000000000000000000000000000000000000000000000000"
 runner = "build"
 destination = "a"
 [service]"#;
-const DEPENDENCY: &str = r#"[[dependencies]]
+const DEPENDENCY_TOML: &str = r#"[[dependencies]]
 kind = "external-operator-binding"
 capability = "db"
 schema = "sql"
 compatibility = "1"
 [service]"#;
 
-fn admitted(recipe: &str, binding: &str) -> Result<Plan, Problems> {
+fn parse_and_admit(recipe: &str, binding: &str) -> Result<Plan, Problems> {
     let recipe = Document::<Recipe>::read("recipe.toml", recipe.as_bytes())?;
     admit(&recipe, &Document::<Binding>::read("binding.toml", binding.as_bytes())?)
 }
@@ -41,7 +41,7 @@ fn admitted(recipe: &str, binding: &str) -> Result<Plan, Problems> {
 #[test]
 fn the_examples_are_admitted() {
     for (recipe, binding) in [GREETER, LEDGER, WEBSITE] {
-        admitted(recipe, binding).unwrap();
+        parse_and_admit(recipe, binding).unwrap();
     }
 }
 
@@ -62,8 +62,8 @@ fn rejects_requests_that_the_binding_does_not_grant() {
             "service: asks for `a`",
         ),
         (GREETER, "\n[[steps]]", "required_gitlinks = [\"lib\"]\n[[steps]]", "required_gitlinks: asks for `lib`"),
-        (GREETER, "[service]", INPUT, "external_inputs.0.runner: cannot use external inputs"),
-        (GREETER, "[service]", DEPENDENCY, "dependencies: asks for `db sql 1`"),
+        (GREETER, "[service]", EXTERNAL_INPUT_TOML, "external_inputs.0.runner: cannot use external inputs"),
+        (GREETER, "[service]", DEPENDENCY_TOML, "dependencies: asks for `db sql 1`"),
         (LEDGER, "{ kind = \"binding\", name = \"state_root\" }", "", "service.arguments: must include `state_root`"),
         (
             (GREETER.0, WEBSITE.1),
@@ -74,7 +74,7 @@ fn rejects_requests_that_the_binding_does_not_grant() {
         ((WEBSITE.0, GREETER.1), "target = \"website\"", "target = \"greeter\"", "workload.driver: is for services"),
     ] {
         assert!(recipe.contains(from), "{from}");
-        let error = admitted(&recipe.replace(from, to), binding).unwrap_err().to_string();
+        let error = parse_and_admit(&recipe.replace(from, to), binding).unwrap_err().to_string();
         assert!(error.contains(expected), "{expected}:\n{error}");
     }
 }
@@ -120,7 +120,7 @@ fn rejects_grants_that_the_recipe_does_not_request() {
         (WEBSITE, "\"config.json\"", "\"www\"", "workload.carry.destination: is the name of an artifact"),
     ] {
         assert!(binding.contains(from), "{from}");
-        let error = admitted(recipe, &binding.replace(from, to)).unwrap_err().to_string();
+        let error = parse_and_admit(recipe, &binding.replace(from, to)).unwrap_err().to_string();
         assert!(error.contains(expected), "{expected}:\n{error}");
     }
 }

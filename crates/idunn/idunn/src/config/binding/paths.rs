@@ -1,4 +1,5 @@
-//! The effective paths and names of a target: the binding's values, or their defaults.
+//! The effective paths and names of a target: the values in its binding (the operator's configuration), or their
+//! defaults.
 
 use super::{Binding, RouteDriver};
 use crate::config::document::text::AbsolutePath;

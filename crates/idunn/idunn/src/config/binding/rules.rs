@@ -1,4 +1,4 @@
-//! Validates a binding, and checks the bindings of a host for conflicts.
+//! Validates a binding (the operator's configuration of a target), and checks the bindings of a host for conflicts.
 
 use super::{Affordance, Binding, RouteDriver, Runner, RunnerDriver, Selection, Strategy, WorkloadDriver};
 use crate::config::document::text::{AbsolutePath, EnvironmentName};
@@ -30,9 +30,9 @@ impl Strict for Binding {
                 "requires the driver `static-release`",
             );
         }
-        let units = self.workload.driver == WorkloadDriver::SystemdTransient;
-        let prefix = self.workload.unit_prefix.is_some() && !units;
-        findings.add_if(prefix, &["workload", "unit_prefix"], "requires the driver `systemd-transient`");
+        let uses_systemd = self.workload.driver == WorkloadDriver::SystemdTransient;
+        let has_unused_prefix = self.workload.unit_prefix.is_some() && !uses_systemd;
+        findings.add_if(has_unused_prefix, &["workload", "unit_prefix"], "requires the driver `systemd-transient`");
         self.check_route(findings);
         let stops_first = self.rollout.strategy == Strategy::StopThenStart;
         let path = ["rollout", "strategy"];
@@ -66,24 +66,28 @@ impl Binding {
         let repository = &self.repository;
         let pinned = repository.selection == Selection::PinnedObject;
         let signed = repository.selection == Selection::SignedRelease;
-        for (wanted, is_set, name) in [
+        for (is_required, is_set, name) in [
             (pinned, repository.pinned_revision.is_some(), "pinned_revision"),
             (signed, repository.release_authority_store.is_some(), "release_authority_store"),
         ] {
             let path = ["repository", name];
-            findings.add_if(wanted && !is_set, &path, "is missing, but this `selection` requires it");
-            findings.add_if(!wanted && is_set, &path, "is not used with this `selection`");
+            findings.add_if(is_required && !is_set, &path, "is missing, but this `selection` requires it");
+            findings.add_if(!is_required && is_set, &path, "is not used with this `selection`");
         }
-        let credentials =
+        let has_unused_credentials =
             repository.credentials_file.is_some() && (repository.origin.is_local() || repository.origin.is_ssh());
-        findings.add_if(credentials, &["repository", "credentials_file"], "requires an `https://` origin");
-        let ssh = repository.origin.is_ssh() || repository.gitlinks.values().any(|link| link.origin.is_ssh());
+        findings.add_if(has_unused_credentials, &["repository", "credentials_file"], "requires an `https://` origin");
+        let uses_ssh = repository.origin.is_ssh() || repository.gitlinks.values().any(|link| link.origin.is_ssh());
         let path = ["repository", "ssh_key_file"];
-        findings.add_if(ssh && repository.ssh_key_file.is_none(), &path, "is missing, but an SSH origin requires it");
-        findings.add_if(!ssh && repository.ssh_key_file.is_some(), &path, "requires an SSH origin");
-        let range = 1..=86_400;
         findings.add_if(
-            !range.contains(&repository.timeout_seconds),
+            uses_ssh && repository.ssh_key_file.is_none(),
+            &path,
+            "is missing, but an SSH origin requires it",
+        );
+        findings.add_if(!uses_ssh && repository.ssh_key_file.is_some(), &path, "requires an SSH origin");
+        let valid_timeouts = 1..=86_400;
+        findings.add_if(
+            !valid_timeouts.contains(&repository.timeout_seconds),
             &["repository", "timeout_seconds"],
             "must be from 1 to 86400",
         );
@@ -112,14 +116,14 @@ impl Binding {
         ] {
             findings.add_if(is_set, &["workload", name], "applies only to services, not to static releases");
         }
-        let stops_first = self.rollout.strategy == Strategy::StopThenStart || self.rollout.overlap;
+        let has_service_rollout = self.rollout.strategy == Strategy::StopThenStart || self.rollout.overlap;
         findings.add_if(
-            stops_first,
+            has_service_rollout,
             &["rollout"],
             "`strategy` and `overlap` apply only to services, not to static releases",
         );
-        let inside = overlap(&self.current_link(), &self.release_root());
-        findings.add_if(inside, &["workload", "current_link"], "must be outside `release_root`");
+        let paths_overlap = is_nested(&self.current_link(), &self.release_root());
+        findings.add_if(paths_overlap, &["workload", "current_link"], "must be outside `release_root`");
     }
 
     fn check_route(&self, findings: &mut Findings) {
@@ -137,38 +141,46 @@ impl Binding {
             "must be less than 100 ports from `private_port_start`",
         );
         let (is_http, stable) = route.stable_endpoint.parts();
-        let own = (route.private_port_start..=route.private_port_end).contains(&stable.port());
-        findings.add_if(own, &["route", "stable_endpoint"], "must have a port outside the private ones");
-        let http_only = route.driver == RouteDriver::NginxHttp && !is_http;
+        let stable_port_is_private = (route.private_port_start..=route.private_port_end).contains(&stable.port());
         findings.add_if(
-            http_only,
+            stable_port_is_private,
+            &["route", "stable_endpoint"],
+            "must have a port outside the private ones",
+        );
+        let lacks_http_scheme = route.driver == RouteDriver::NginxHttp && !is_http;
+        findings.add_if(
+            lacks_http_scheme,
             &["route", "stable_endpoint"],
             "must begin with `http://` for the driver `nginx-http`",
         );
         let is_l4 = route.driver == RouteDriver::L4;
-        let datagrams = route.stable_endpoint.takes_datagrams();
+        let is_udp = route.stable_endpoint.is_udp();
         let path = ["route", "stable_endpoint"];
         let message = "UDP requires the driver `l4`, because nginx drops UDP sessions on every reload";
-        findings.add_if(datagrams && !is_l4, &path, message);
-        let any = datagrams && stable.ip().is_unspecified();
-        findings.add_if(any, &path, "must be a specific address of this host, because UDP replies are sent from it");
-        let file = is_l4 && route.config_path.is_some();
-        findings.add_if(file, &["route", "config_path"], "requires an nginx driver");
-        let public = route.public_url.as_ref().map(|url| url.parts());
+        findings.add_if(is_udp && !is_l4, &path, message);
+        let is_wildcard_udp = is_udp && stable.ip().is_unspecified();
+        findings.add_if(
+            is_wildcard_udp,
+            &path,
+            "must be a specific address of this host, because UDP replies are sent from it",
+        );
+        let has_unused_config = is_l4 && route.config_path.is_some();
+        findings.add_if(has_unused_config, &["route", "config_path"], "requires an nginx driver");
+        let public_url = route.public_url.as_ref().map(|url| url.parts());
         let path = ["route", "public_url"];
         findings.add_if(
-            public.is_some() && route.driver != RouteDriver::NginxHttp,
+            public_url.is_some() && route.driver != RouteDriver::NginxHttp,
             &path,
             "needs the driver `nginx-http`",
         );
-        let clash = public.is_some_and(|(_, _, port)| route.uses_port(port));
-        findings.add_if(clash, &path, "must have a port other than the stable and private ones");
+        let port_conflicts = public_url.is_some_and(|(_, _, port)| route.uses_port(port));
+        findings.add_if(port_conflicts, &path, "must have a port other than the stable and private ones");
         findings.add_if(
-            public.is_none() && !route.public_addresses.is_empty(),
+            public_url.is_none() && !route.public_addresses.is_empty(),
             &["route", "public_addresses"],
             "requires `public_url`",
         );
-        let tls = public.is_some_and(|(tls, ..)| tls);
+        let tls = public_url.is_some_and(|(tls, ..)| tls);
         for (file, field) in
             [(&route.tls_certificate_file, "tls_certificate_file"), (&route.tls_key_file, "tls_key_file")]
         {
@@ -186,48 +198,53 @@ impl Binding {
         for (index, (field, path)) in authority_files.iter().enumerate() {
             let duplicate = authority_files[..index].iter().any(|(_, other)| other == path);
             findings.add_if(duplicate, field, "is the path of another authority file");
-            let writable = self.writable().any(|writable| overlap(&writable, path));
+            let writable = self.writable_paths().any(|writable| is_nested(&writable, path));
             findings.add_if(writable, field, "is writable by the service or a runner");
         }
         let previous = self.workload.previous_state_root.as_ref();
-        let inside = previous.is_some_and(|previous| overlap(previous, &self.state_root()));
-        findings.add_if(inside, &["workload", "previous_state_root"], "must be outside `state_root`");
+        let paths_overlap = previous.is_some_and(|previous| is_nested(previous, &self.state_root()));
+        findings.add_if(paths_overlap, &["workload", "previous_state_root"], "must be outside `state_root`");
+        // The steward, an unprivileged user, owns the directory of their brake file and could replace anything in it.
         let Some(steward) = &self.brakes.steward else { return };
         let field = ["brakes", "steward", "store"];
-        let own = parent(&steward.store);
+        let steward_dir = parent(&steward.store);
         let others = authority_files.iter().filter(|(name, _)| **name != field);
-        let shared = own.is_none_or(|own| {
+        let shares_directory = steward_dir.is_none_or(|steward_dir| {
             let mut directories = others.filter_map(|(_, path)| parent(path));
-            directories.any(|other| own.starts_with(other) || other.starts_with(own))
+            directories.any(|other| steward_dir.starts_with(other) || other.starts_with(steward_dir))
         });
-        findings.add_if(shared, &field, "must be in a directory of its own, apart from every other authority file");
+        findings.add_if(
+            shares_directory,
+            &field,
+            "must be in a directory of its own, apart from every other authority file",
+        );
     }
 
     fn authority_files(&self) -> Vec<(&'static [&'static str], AbsolutePath)> {
-        let mut found: Vec<(&'static [&'static str], AbsolutePath)> = vec![
+        let mut files: Vec<(&'static [&'static str], AbsolutePath)> = vec![
             (&["brakes", "deployment_store"], self.deployment_brake()),
             (&["brakes", "lifecycle_store"], self.lifecycle_brake()),
         ];
         if self.workload.driver != WorkloadDriver::StaticRelease {
-            found.push((&["runtime_identity", "trust_anchor_store"], self.trust_anchor()));
-            found.push((&["process_write_lease", "record_path"], self.write_lease_record()));
+            files.push((&["runtime_identity", "trust_anchor_store"], self.trust_anchor()));
+            files.push((&["process_write_lease", "record_path"], self.write_lease_record()));
         }
-        found.extend(
+        files.extend(
             self.repository
                 .release_authority_store
                 .clone()
                 .map(|path| (&["repository", "release_authority_store"][..], path)),
         );
-        found.extend(
+        files.extend(
             self.brakes.steward.as_ref().map(|steward| (&["brakes", "steward", "store"][..], steward.store.clone())),
         );
-        found.extend(self.route_config().map(|path| (&["route", "config_path"][..], path)));
-        found
+        files.extend(self.route_config().map(|path| (&["route", "config_path"][..], path)));
+        files
     }
 
-    fn writable(&self) -> impl Iterator<Item = AbsolutePath> {
-        let service = self.workload.driver != WorkloadDriver::StaticRelease;
-        let state = service.then(|| self.state_root());
+    fn writable_paths(&self) -> impl Iterator<Item = AbsolutePath> {
+        let is_service = self.workload.driver != WorkloadDriver::StaticRelease;
+        let state = is_service.then(|| self.state_root());
         let cached = self.runners.iter().filter(|(_, runner)| runner.affordances.contains(&Affordance::BuildCache));
         let caches: Vec<AbsolutePath> = cached.map(|(name, _)| self.runner_cache(name)).collect();
         state.into_iter().chain(caches).chain(self.workload.read_write_paths.clone())
@@ -252,24 +269,28 @@ impl super::Route {
 
 fn check_runner(name: &str, runner: &Runner, findings: &mut Findings) {
     let field = |field| ["runners", name, field];
-    let own = runner.driver == RunnerDriver::Sandbox;
-    findings.add_if(own && runner.image.is_some(), &field("image"), "requires the driver `docker` or `podman`");
-    findings.add_if(!own && runner.image.is_none(), &field("image"), "is missing, but this driver requires it");
-    findings.add_if(own && runner.root.is_empty(), &field("root"), "name the directories that hold the programs");
+    let is_sandbox = runner.driver == RunnerDriver::Sandbox;
+    findings.add_if(is_sandbox && runner.image.is_some(), &field("image"), "requires the driver `docker` or `podman`");
+    findings.add_if(!is_sandbox && runner.image.is_none(), &field("image"), "is missing, but this driver requires it");
+    findings.add_if(
+        is_sandbox && runner.root.is_empty(),
+        &field("root"),
+        "name the directories that hold the programs",
+    );
     let profile = runner.network_profile.as_ref();
-    let invalid = own && profile.is_some_and(|profile| profile.as_str() != "host");
+    let invalid = is_sandbox && profile.is_some_and(|profile| profile.as_str() != "host");
     findings.add_if(invalid, &field("network_profile"), "must be `host` or absent for the driver `sandbox`");
     findings.add_if(runner.allowed_programs.is_empty(), &field("allowed_programs"), "name at least one program");
     findings.unique(&runner.affordances, |_| field("affordances").map(str::to_owned).to_vec());
-    let cache = runner.affordances.contains(&Affordance::BuildCache);
+    let allows_cache = runner.affordances.contains(&Affordance::BuildCache);
     findings.add_if(
-        runner.cache_root.is_some() && !cache,
+        runner.cache_root.is_some() && !allows_cache,
         &field("cache_root"),
         "requires the affordance `build-cache`",
     );
-    let secrets = runner.affordances.contains(&Affordance::SecretRead);
+    let allows_secrets = runner.affordances.contains(&Affordance::SecretRead);
     findings.add_if(
-        !runner.secret_files.is_empty() && !secrets,
+        !runner.secret_files.is_empty() && !allows_secrets,
         &field("secret_files"),
         "requires the affordance `secret-read`",
     );
@@ -292,7 +313,7 @@ fn check_environment<T>(
         if name.as_str().starts_with(RESERVED_PREFIX) || name.as_str() == PRESENCE_IDENTITY {
             add("environment", name, "is reserved for Idunn: remove it");
         }
-        if SECRET_SUFFIXES.iter().any(|end| name.as_str().to_ascii_uppercase().ends_with(end)) {
+        if SECRET_SUFFIXES.iter().any(|suffix| name.as_str().to_ascii_uppercase().ends_with(suffix)) {
             add("environment", name, "looks like a secret: put the value in a file and list it in `secret_files`");
         }
     }
@@ -306,7 +327,7 @@ fn parent(path: &AbsolutePath) -> Option<&std::path::Path> {
 }
 
 /// Whether one path is the other, or inside it.
-fn overlap(one: &AbsolutePath, other: &AbsolutePath) -> bool {
+fn is_nested(one: &AbsolutePath, other: &AbsolutePath) -> bool {
     one.as_path().starts_with(other.as_path()) || other.as_path().starts_with(one.as_path())
 }
 
@@ -319,53 +340,61 @@ pub fn check_together(bindings: &[&Document<Binding>]) -> Result<(), Problems> {
     for (index, binding) in bindings.iter().enumerate() {
         let mut findings = Findings::default();
         for other in &bindings[..index] {
-            compare(binding, other, &mut findings);
+            check_conflicts(binding, other, &mut findings);
         }
         problems.extend(findings.in_file(binding.name(), binding.text()));
     }
     if problems.is_empty() { Ok(()) } else { Err(Problems(problems)) }
 }
 
-fn compare(binding: &Binding, other: &Binding, findings: &mut Findings) {
+fn check_conflicts(binding: &Binding, other: &Binding, findings: &mut Findings) {
     let other_target = format!("that of the target `{}`", other.target);
-    let mut shared = |invalid: bool, field: &[&str], description: &str| {
+    let mut report_if = |invalid: bool, field: &[&str], description: &str| {
         if invalid {
             findings.add(field, format!("{description} {other_target}"));
         }
     };
-    shared(binding.target == other.target, &["target"], "there are two bindings for one target: the name equals");
+    report_if(binding.target == other.target, &["target"], "there are two bindings for one target: the name equals");
     if binding.workload.driver != WorkloadDriver::StaticRelease
         && other.workload.driver != WorkloadDriver::StaticRelease
     {
-        shared(binding.runtime_id() == other.runtime_id(), &["runtime_identity", "runtime_id"], "equals");
-        shared(overlap(&binding.state_root(), &other.state_root()), &["workload", "state_root"], "overlaps");
+        report_if(binding.runtime_id() == other.runtime_id(), &["runtime_identity", "runtime_id"], "equals");
+        report_if(is_nested(&binding.state_root(), &other.state_root()), &["workload", "state_root"], "overlaps");
     }
-    shared(overlap(&binding.release_root(), &other.release_root()), &["workload", "release_root"], "overlaps");
+    report_if(is_nested(&binding.release_root(), &other.release_root()), &["workload", "release_root"], "overlaps");
     for (field, path) in binding.authority_files() {
-        shared(other.authority_files().iter().any(|(_, taken)| *taken == path), field, "equals");
-        shared(other.writable().any(|writable| overlap(&writable, &path)), field, "is in a writable directory, namely");
+        report_if(other.authority_files().iter().any(|(_, other_path)| *other_path == path), field, "equals");
+        report_if(
+            other.writable_paths().any(|writable| is_nested(&writable, &path)),
+            field,
+            "is in a writable directory, namely",
+        );
     }
     for (_, path) in other.authority_files() {
-        shared(
-            binding.writable().any(|writable| overlap(&writable, &path)),
+        report_if(
+            binding.writable_paths().any(|writable| is_nested(&writable, &path)),
             &["workload"],
             "allows writing an authority file, namely",
         );
     }
-    let (Some(route), Some(taken)) = (&binding.route, &other.route) else { return };
-    shared(binding.route_id() == other.route_id(), &["route", "route_id"], "equals");
-    let ((_, stable), (_, taken_stable)) = (route.stable_endpoint.parts(), taken.stable_endpoint.parts());
+    let (Some(route), Some(other_route)) = (&binding.route, &other.route) else { return };
+    report_if(binding.route_id() == other.route_id(), &["route", "route_id"], "equals");
+    let ((_, stable), (_, other_stable)) = (route.stable_endpoint.parts(), other_route.stable_endpoint.parts());
     let same_address =
-        stable.ip() == taken_stable.ip() || stable.ip().is_unspecified() || taken_stable.ip().is_unspecified();
-    let same_kind = route.stable_endpoint.takes_datagrams() == taken.stable_endpoint.takes_datagrams();
-    let same = same_address && same_kind && stable.port() == taken_stable.port();
-    shared(same, &["route", "stable_endpoint"], "equals");
-    let conflict = route.public_url_conflicts(taken) || taken.public_url_conflicts(route);
-    shared(conflict, &["route", "public_url"], "its host name, port or scheme conflicts with");
+        stable.ip() == other_stable.ip() || stable.ip().is_unspecified() || other_stable.ip().is_unspecified();
+    let same_protocol = route.stable_endpoint.is_udp() == other_route.stable_endpoint.is_udp();
+    let same_endpoint = same_address && same_protocol && stable.port() == other_stable.port();
+    report_if(same_endpoint, &["route", "stable_endpoint"], "equals");
+    let conflict = route.public_url_conflicts(other_route) || other_route.public_url_conflicts(route);
+    report_if(conflict, &["route", "public_url"], "its host name, port or scheme conflicts with");
     let ports = route.private_port_start..=route.private_port_end;
-    let taken_ports = taken.private_port_start..=taken.private_port_end;
-    let common = ports.start() <= taken_ports.end() && taken_ports.start() <= ports.end();
-    shared(common, &["route", "private_port_start"], "the private ports overlap");
-    let crossed = ports.contains(&taken_stable.port()) || taken_ports.contains(&stable.port());
-    shared(crossed, &["route", "stable_endpoint"], "a stable port is in a private port range, either this target's or");
+    let other_ports = other_route.private_port_start..=other_route.private_port_end;
+    let ranges_overlap = ports.start() <= other_ports.end() && other_ports.start() <= ports.end();
+    report_if(ranges_overlap, &["route", "private_port_start"], "the private ports overlap");
+    let stable_in_private_range = ports.contains(&other_stable.port()) || other_ports.contains(&stable.port());
+    report_if(
+        stable_in_private_range,
+        &["route", "stable_endpoint"],
+        "a stable port is in a private port range, either this target's or",
+    );
 }

@@ -1,6 +1,6 @@
-//! The `[runners]` table of a binding: sandboxes for build steps.
+//! The `[runners]` table of a binding (the operator's configuration of a target): sandboxes for build steps.
 
-use super::{half_gibibyte, text, two_gibibytes, unprivileged};
+use super::{default_user, half_gibibyte, parse_default, two_gibibytes};
 use crate::config::document::text::{
     AbsolutePath, EnvironmentName, ImageReference, NameText, Program, UserAndGroup, Word,
 };
@@ -22,7 +22,7 @@ pub struct Runner {
     #[serde(default = "system_root")]
     pub root: Vec<AbsolutePath>,
     /// The `uid:gid` that steps run as.
-    #[serde(default = "unprivileged")]
+    #[serde(default = "default_user")]
     pub user: UserAndGroup,
     /// The permissions of steps.
     #[serde(default = "default_affordances")]
@@ -101,7 +101,7 @@ pub enum Affordance {
 }
 
 fn system_root() -> Vec<AbsolutePath> {
-    vec![text("/usr")]
+    vec![parse_default("/usr")]
 }
 
 fn default_affordances() -> Vec<Affordance> {

@@ -7,13 +7,13 @@ const GREETER: &str = include_str!("../../../examples/greeter/binding.toml");
 const LEDGER: &str = include_str!("../../../examples/ledger/binding.toml");
 const WEBSITE: &str = include_str!("../../../examples/website/binding.toml");
 
-fn read(text: &str) -> Document<Binding> {
+fn parse(text: &str) -> Document<Binding> {
     Document::read("binding.toml", text.as_bytes()).unwrap()
 }
 
 #[test]
 fn rejects_invalid_bindings() {
-    let steward = "/var/lib/gamecult/idunn-steward/ledger/deployment-brake.cc";
+    let steward_brake = "/var/lib/gamecult/idunn-steward/ledger/deployment-brake.cc";
     for (base, from, to, expected) in [
         (LEDGER, "selection = \"signed-release\"\n", "", "release_authority_store: is not used"),
         (LEDGER, "\"signed-release\"", "\"pinned-object\"", "pinned_revision: is missing"),
@@ -29,10 +29,15 @@ fn rejects_invalid_bindings() {
         (LEDGER, "http://127.0.0.1", "udp://0.0.0.0", "route.stable_endpoint: must be a specific address"),
         (LEDGER, "LEDGER_MOTD", "LEDGER_TOKEN", "workload.environment.LEDGER_TOKEN: looks like a secret"),
         (LEDGER, "LEDGER_MOTD", "GAMECULT_IDUNN_X", "is reserved for Idunn"),
-        (LEDGER, steward, "/srv/ledger/state/brake.cc", "brakes.steward.store: is writable by the service or a runner"),
         (
             LEDGER,
-            steward,
+            steward_brake,
+            "/srv/ledger/state/brake.cc",
+            "brakes.steward.store: is writable by the service or a runner",
+        ),
+        (
+            LEDGER,
+            steward_brake,
             "/var/lib/gamecult/idunn-authority/brake.cc",
             "brakes.steward.store: must be in a directory of its own",
         ),
@@ -42,7 +47,12 @@ fn rejects_invalid_bindings() {
             "[workload]\nprevious_state_root = \"/srv/ledger/state/old\"",
             "workload.previous_state_root: must be outside `state_root`",
         ),
-        (LEDGER, steward, "/var/lib/gamecult/brake.cc", "brakes.steward.store: must be in a directory of its own"),
+        (
+            LEDGER,
+            steward_brake,
+            "/var/lib/gamecult/brake.cc",
+            "brakes.steward.store: must be in a directory of its own",
+        ),
         (LEDGER, "\"bookkeeper\"", "\"root\"", "brakes.steward.user: expected a login name other than root"),
         (GREETER, "\"cargo\"]", "\"cargo\"]\nimage = \"x@sha256:0\"", "runners.build.image: expected an image"),
         (GREETER, "\"cargo\"]", "\"cargo\"]\ndriver = \"docker\"", "runners.build.image: is missing"),
@@ -77,16 +87,16 @@ fn rejects_invalid_bindings() {
 
 #[test]
 fn default_paths_use_the_target_name() {
-    let ledger = read(LEDGER);
+    let ledger = parse(LEDGER);
     assert_eq!(ledger.release_root().as_str(), "/srv/ledger/releases");
     assert_eq!(ledger.write_lease_record().as_str(), "/srv/ledger/runtime/write-lease.cc");
     assert_eq!(ledger.route_config(), None);
-    assert_eq!(read(GREETER).route_config().unwrap().as_str(), "/etc/nginx/idunn-routes/http/greeter.conf");
+    assert_eq!(parse(GREETER).route_config().unwrap().as_str(), "/etc/nginx/idunn-routes/http/greeter.conf");
 }
 
 #[test]
 fn rejects_conflicts_between_bindings() {
-    let (greeter, ledger, website) = (read(GREETER), read(LEDGER), read(WEBSITE));
+    let (greeter, ledger, website) = (parse(GREETER), parse(LEDGER), parse(WEBSITE));
     check_together(&[&greeter, &ledger, &website]).unwrap();
     for (from, to, expected) in [
         ("target = \"greeter\"", "target = \"ledger\"", "target: there are two bindings"),
@@ -106,8 +116,8 @@ fn rejects_conflicts_between_bindings() {
             "is in a writable directory",
         ),
     ] {
-        let other = read(&GREETER.replacen(from, to, 1));
-        let found = check_together(&[&ledger, &other]).err().map(|error| error.to_string()).unwrap_or_default();
-        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{expected}: {found}");
+        let other = parse(&GREETER.replacen(from, to, 1));
+        let error = check_together(&[&ledger, &other]).err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(error.contains(expected) && error.is_empty() == expected.is_empty(), "{expected}: {error}");
     }
 }

@@ -60,9 +60,9 @@ fn errors_never_include_values() {
         format!("network = \"{secret}\""),
     ] {
         let text = BINDING.replace("driver = \"systemd-transient\"", &format!("driver = \"process\"\n{broken}"));
-        let found = problems::<Binding>(&text);
-        assert!(!found.is_empty(), "{broken}");
-        let output = found.join("\n").replace(&format!("{secret}-a"), "");
+        let messages = problems::<Binding>(&text);
+        assert!(!messages.is_empty(), "{broken}");
+        let output = messages.join("\n").replace(&format!("{secret}-a"), "");
         assert!(!output.contains(secret), "{broken}: {output}");
     }
 }
@@ -70,17 +70,17 @@ fn errors_never_include_values() {
 #[test]
 fn rejects_malformed_and_oversized_files() {
     assert!(problems::<Recipe>("a = 1\nb = = 2\n")[0].starts_with("f:2:"));
-    let long = vec![b'#'; MAX_BYTES + 1];
-    assert!(Document::<Recipe>::read("f", &long).unwrap_err().to_string().contains("bytes"));
+    let oversized = vec![b'#'; MAX_BYTES + 1];
+    assert!(Document::<Recipe>::read("f", &oversized).unwrap_err().to_string().contains("bytes"));
     assert!(Document::<Recipe>::read("f", b"\xff").unwrap_err().to_string().contains("UTF-8"));
 }
 
 #[test]
 fn the_committed_schemas_are_current() {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("schemas");
-    let renew = std::env::var_os("RENEW_SCHEMAS").is_some();
+    let should_regenerate = std::env::var_os("RENEW_SCHEMAS").is_some();
     for (name, schema) in [("recipe.json", json_schema::<Recipe>()), ("binding.json", json_schema::<Binding>())] {
-        if renew {
+        if should_regenerate {
             std::fs::write(directory.join(name), &schema).unwrap();
         }
         let committed = std::fs::read_to_string(directory.join(name)).unwrap_or_default();
@@ -119,30 +119,30 @@ fn validates_paths_and_urls() {
 
 proptest! {
     #[test]
-    fn parsing_never_panics(text in "[a-z\\[\\]\"= \n.{},0-9é]{0,200}", at in 0..900_usize) {
+    fn parsing_never_panics(text in "[a-z\\[\\]\"= \n.{},0-9é]{0,200}", offset in 0..900_usize) {
         let _ = Document::<Binding>::read("f", text.as_bytes());
-        let mut mixed = BINDING.to_owned();
-        let at = (0..=at.min(mixed.len())).rev().find(|at| mixed.is_char_boundary(*at)).unwrap_or(0);
-        mixed.insert_str(at, &text);
-        let _ = Document::<Binding>::read("f", mixed.as_bytes());
+        let mut mutated = BINDING.to_owned();
+        let offset = (0..=offset.min(mutated.len())).rev().find(|offset| mutated.is_char_boundary(*offset)).unwrap_or(0);
+        mutated.insert_str(offset, &text);
+        let _ = Document::<Binding>::read("f", mutated.as_bytes());
     }
 }
 
 #[test]
 fn the_reference_documents_every_field() {
-    fn check(schema: &serde_json::Value, page: &str) {
+    fn assert_documented(schema: &serde_json::Value, page: &str) {
         for name in schema["properties"].as_object().into_iter().flat_map(|fields| fields.keys()) {
             assert!(
-                ["`", ".", "]"].iter().any(|end| page.contains(&format!("{name}{end}"))),
+                ["`", ".", "]"].iter().any(|delimiter| page.contains(&format!("{name}{delimiter}"))),
                 "docs/idunn lacks `{name}`"
             );
         }
         let values = schema.as_object().into_iter().flat_map(|object| object.values());
-        values.chain(schema.as_array().into_iter().flatten()).for_each(|inner| check(inner, page));
+        values.chain(schema.as_array().into_iter().flatten()).for_each(|inner| assert_documented(inner, page));
     }
     for (page, schema) in [("recipe", json_schema::<Recipe>()), ("binding", json_schema::<Binding>())] {
         let page =
             std::fs::read_to_string(format!("{}/../../../docs/idunn/{page}.md", env!("CARGO_MANIFEST_DIR"))).unwrap();
-        check(&serde_json::from_str(&schema).unwrap(), &page);
+        assert_documented(&serde_json::from_str(&schema).unwrap(), &page);
     }
 }

@@ -15,7 +15,7 @@ use std::str::FromStr;
 #[error("expected {0}")]
 pub struct TextError(&'static str);
 
-macro_rules! texts {
+macro_rules! validated_strings {
     ($($(#[$doc:meta])* $name:ident $format:literal, $is_valid:expr, $expected:literal;)*) => {
         $(
             $(#[$doc])*
@@ -79,7 +79,7 @@ macro_rules! texts {
     };
 }
 
-texts! {
+validated_strings! {
     /// Stands for [`idunn_runtime::Name`] in schemas.
     NameText "name", |text| text.parse::<idunn_runtime::Name>().is_ok(),
         "1 to 96 characters of a-z, 0-9, `-`, `_`, `.` and `:`, beginning with a letter or a digit";
@@ -112,7 +112,7 @@ texts! {
     /// A container image reference, pinned by digest.
     ImageReference "image", is_image, "an image with its digest, as in `docker.io/library/rust@sha256:...`";
     /// A numeric user and group, neither of them root.
-    UserAndGroup "user-and-group", |text| user_and_group(text).is_some(), "`uid:gid` in numbers, neither of them 0";
+    UserAndGroup "user-and-group", |text| parse_user_and_group(text).is_some(), "`uid:gid` in numbers, neither of them 0";
     /// A user's login name, not root's.
     Login "login", |text| is_login(text) && text != "root", "a login name other than root";
     /// The name of a group, not root's.
@@ -123,9 +123,9 @@ texts! {
     UrlPath "url-path", |text| text.len() <= 1024 && text.starts_with('/') && is_alphanumeric_or(text, "-_.~%/=&?,"),
         "a path that begins with `/`, as in `/healthz`";
     /// A scheme, an IPv4 address and a port.
-    Endpoint "endpoint", |text| endpoint(text).is_some(), "`http://`, `tcp://` or `udp://`, an IPv4 address and a port (for a host name or TLS, add `route.public_url`)";
+    Endpoint "endpoint", |text| parse_endpoint(text).is_some(), "`http://`, `tcp://` or `udp://`, an IPv4 address and a port (for a host name or TLS, add `route.public_url`)";
     /// The scheme, host name and optional port of a virtual host.
-    PublicUrl "public-url", |text| public_url(text).is_some(), "`http://` or `https://`, a host name and optionally a port, as in `https://notes.example.org`";
+    PublicUrl "public-url", |text| parse_public_url(text).is_some(), "`http://` or `https://`, a host name and optionally a port, as in `https://notes.example.org`";
     /// An IPv4 or IPv6 address.
     IpAddress "ip-address", |text| text.parse::<std::net::IpAddr>().is_ok(), "an IPv4 or IPv6 address without a port";
 }
@@ -134,7 +134,7 @@ impl UserAndGroup {
     /// User id and group id.
     #[must_use]
     pub fn ids(&self) -> (u32, u32) {
-        user_and_group(&self.0).expect("validated on construction")
+        parse_user_and_group(&self.0).expect("validated on construction")
     }
 }
 
@@ -142,12 +142,12 @@ impl Endpoint {
     /// Returns whether the scheme is `http`, and the socket address.
     #[must_use]
     pub fn parts(&self) -> (bool, SocketAddrV4) {
-        endpoint(&self.0).expect("validated on construction")
+        parse_endpoint(&self.0).expect("validated on construction")
     }
 
     /// Whether the scheme is `udp`.
     #[must_use]
-    pub fn takes_datagrams(&self) -> bool {
+    pub fn is_udp(&self) -> bool {
         self.0.starts_with("udp://")
     }
 }
@@ -164,7 +164,7 @@ impl PublicUrl {
     /// Whether it uses TLS, its host name, and its port.
     #[must_use]
     pub fn parts(&self) -> (bool, &str, u16) {
-        public_url(&self.0).expect("it was validated")
+        parse_public_url(&self.0).expect("it was validated")
     }
 }
 
@@ -200,8 +200,9 @@ fn has_control(text: &str) -> bool {
     text.chars().any(char::is_control)
 }
 
-fn is_alphanumeric_or(text: &str, others: &str) -> bool {
-    !text.is_empty() && text.chars().all(|character| character.is_ascii_alphanumeric() || others.contains(character))
+fn is_alphanumeric_or(text: &str, extra_chars: &str) -> bool {
+    !text.is_empty()
+        && text.chars().all(|character| character.is_ascii_alphanumeric() || extra_chars.contains(character))
 }
 
 fn is_hex(text: &str) -> bool {
@@ -257,10 +258,10 @@ fn is_host(text: &str) -> bool {
         && text.starts_with(|first: char| first.is_ascii_alphanumeric())
 }
 
-fn host_and_port(text: &str, default: u16) -> Option<(&str, u16)> {
+fn parse_host_and_port(text: &str, default_port: u16) -> Option<(&str, u16)> {
     let (host, port) = match text.split_once(':') {
         Some((host, port)) => (host, port.parse().ok()?),
-        None => (text, default),
+        None => (text, default_port),
     };
     (is_host(host) && port != 0).then_some((host, port))
 }
@@ -268,19 +269,19 @@ fn host_and_port(text: &str, default: u16) -> Option<(&str, u16)> {
 fn is_ssh(text: &str) -> bool {
     let parts = text.strip_prefix("ssh://").map_or(text.split_once(':'), |rest| rest.split_once('/'));
     let Some((authority, path)) = parts else { return false };
-    authority.split_once('@').is_some_and(|(user, host)| is_host(user) && host_and_port(host, 22).is_some())
+    authority.split_once('@').is_some_and(|(user, host)| is_host(user) && parse_host_and_port(host, 22).is_some())
         && path.len() <= 1024
         && is_alphanumeric_or(path, "-_.+~/")
         && !path.starts_with('-')
 }
 
-fn public_url(text: &str) -> Option<(bool, &str, u16)> {
+fn parse_public_url(text: &str) -> Option<(bool, &str, u16)> {
     let (tls, rest) = match text.split_once("://")? {
         ("https", rest) => (true, rest),
         ("http", rest) => (false, rest),
         _ => return None,
     };
-    let (host, port) = host_and_port(rest.strip_suffix('/').unwrap_or(rest), if tls { 443 } else { 80 })?;
+    let (host, port) = parse_host_and_port(rest.strip_suffix('/').unwrap_or(rest), if tls { 443 } else { 80 })?;
     Some((tls, host, port))
 }
 
@@ -293,10 +294,10 @@ fn is_image(text: &str) -> bool {
     })
 }
 
-fn user_and_group(text: &str) -> Option<(u32, u32)> {
-    let number = |text: &str| text.parse::<u32>().ok().filter(|id| (1..u32::MAX).contains(id));
+fn parse_user_and_group(text: &str) -> Option<(u32, u32)> {
+    let parse_id = |text: &str| text.parse::<u32>().ok().filter(|id| (1..u32::MAX).contains(id));
     let (user, group) = text.split_once(':')?;
-    Some((number(user)?, number(group)?))
+    Some((parse_id(user)?, parse_id(group)?))
 }
 
 fn is_login(text: &str) -> bool {
@@ -310,7 +311,7 @@ fn is_firewall_set(text: &str) -> bool {
     matches!(parts[..], ["inet" | "ip", table, name] if is_alphanumeric_or(table, "-_") && is_alphanumeric_or(name, "-_"))
 }
 
-fn endpoint(text: &str) -> Option<(bool, SocketAddrV4)> {
+fn parse_endpoint(text: &str) -> Option<(bool, SocketAddrV4)> {
     let (scheme, address) = text.split_once("://")?;
     let address: SocketAddrV4 = address.parse().ok().filter(|address: &SocketAddrV4| address.port() != 0)?;
     match scheme {

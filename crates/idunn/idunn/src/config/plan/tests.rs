@@ -24,8 +24,8 @@ fn round_trips_through_json() {
 #[test]
 fn id_covers_every_byte_but_state_contract_does_not() {
     assert_ne!(plan(RECIPE).id(), plan(&format!("{RECIPE}\n")).id());
-    let journal = RECIPE.replace("relative_path = \"journal\"", "relative_path = \"book\"");
-    assert_ne!(plan(RECIPE).state_contract(), plan(&journal).state_contract());
+    let with_moved_slot = RECIPE.replace("relative_path = \"journal\"", "relative_path = \"book\"");
+    assert_ne!(plan(RECIPE).state_contract(), plan(&with_moved_slot).state_contract());
     assert_eq!(plan(RECIPE).state_contract(), plan(&format!("{RECIPE}\n")).state_contract());
 }
 

@@ -40,7 +40,7 @@ pub struct SupervisedProgram {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub migration: Option<ProgramMigration>,
     /// The protocol on `PORT`: `http`, `tcp`, or `private` for a worker without a route.
-    #[serde(default = "http")]
+    #[serde(default = "default_transport")]
     pub transport: Transport,
     /// The health check. Defaults to a TCP connection to `PORT`; a worker only has to keep running.
     #[serde(default)]
@@ -95,9 +95,9 @@ impl Recipe {
         self.check_program(&program, findings);
         for (index, argv) in program.build.into_iter().enumerate() {
             let step = Step {
-                id: literal(&format!("build-{}", index + 1)),
+                id: parse_literal(&format!("build-{}", index + 1)),
                 phase: StepPhase::Build,
-                runner: literal("build"),
+                runner: parse_literal("build"),
                 argv,
                 working_directory: current_directory(),
                 required_environment: Vec::new(),
@@ -114,18 +114,18 @@ impl Recipe {
             let runner = self.steps.last().map(|step| step.runner.clone());
             let source_kind = if runner.is_some() { SourceKind::RunnerOutput } else { SourceKind::WorktreeTree };
             self.artifacts.push(Artifact {
-                id: literal("app"),
+                id: parse_literal("app"),
                 source_kind,
                 runner,
                 source: current_directory(),
-                destination: literal("app"),
+                destination: parse_literal("app"),
                 expected_sha256: None,
                 executable: false,
             });
         }
         if let Some(generation) = program.state {
             let slot = StateSlot {
-                id: literal("state"),
+                id: parse_literal("state"),
                 relative_path: current_directory(),
                 kind: SlotKind::ExternalFile,
                 schema: generation.clone(),
@@ -139,10 +139,10 @@ impl Recipe {
         self.service = Some(Service {
             executable_artifact: self.artifacts[0].id.clone(),
             required_adjacent_artifacts: Vec::new(),
-            arguments: self.state.iter().map(|_| Argument::Binding { name: literal(STATE_ROOT) }).collect(),
+            arguments: self.state.iter().map(|_| Argument::Binding { name: parse_literal(STATE_ROOT) }).collect(),
             transport: program.transport,
             route_required: program.transport != Transport::Private,
-            health: Health { contract: literal("idunn.supervisor.v1") },
+            health: Health { contract: parse_literal("idunn.supervisor.v1") },
             required_environment: program.required_environment,
             optional_environment: Vec::new(),
         });
@@ -151,42 +151,56 @@ impl Recipe {
     fn expand_migration(&mut self, migration: ProgramMigration, generation: &Name) -> Migration {
         const ARTIFACT: &str = "state-migration";
         self.artifacts.push(Artifact {
-            id: literal(ARTIFACT),
+            id: parse_literal(ARTIFACT),
             source_kind: SourceKind::WorktreeTree,
             runner: None,
             source: migration.script,
-            destination: literal(ARTIFACT),
+            destination: parse_literal(ARTIFACT),
             expected_sha256: None,
             executable: true,
         });
         Migration {
-            executable_artifact: literal(ARTIFACT),
+            executable_artifact: parse_literal(ARTIFACT),
             from_generations: migration.from,
             to_generation: generation.clone(),
-            arguments: [PREVIOUS_STATE_ROOT, STATE_ROOT].map(|name| Argument::Binding { name: literal(name) }).into(),
+            arguments: [PREVIOUS_STATE_ROOT, STATE_ROOT]
+                .map(|name| Argument::Binding { name: parse_literal(name) })
+                .into(),
         }
     }
 
     fn check_program(&self, program: &SupervisedProgram, findings: &mut Findings) {
-        let other = self.service.is_some() || self.static_release.is_some();
-        findings.add_if(other, &["program"], "cannot be combined with `[service]` or `[static_release]`");
-        let mut refuse = |invalid, field, message| findings.add_if(invalid, &["program", field], message);
-        refuse(program.command.is_empty(), "command", "name the program to run");
-        refuse(program.state.is_some() && self.state.is_some(), "state", "cannot be combined with `[state]`");
-        refuse(program.transport == Transport::Udp, "transport", "the supervisor does not proxy UDP: use `[service]`");
+        let has_conflicting_table = self.service.is_some() || self.static_release.is_some();
+        findings.add_if(
+            has_conflicting_table,
+            &["program"],
+            "cannot be combined with `[service]` or `[static_release]`",
+        );
+        let mut reject_if = |invalid, field, message| findings.add_if(invalid, &["program", field], message);
+        reject_if(program.command.is_empty(), "command", "name the program to run");
+        reject_if(program.state.is_some() && self.state.is_some(), "state", "cannot be combined with `[state]`");
+        reject_if(
+            program.transport == Transport::Udp,
+            "transport",
+            "the supervisor does not proxy UDP: use `[service]`",
+        );
         if let Some(ProgramMigration { from, .. }) = &program.migration {
-            let valid = program.state.as_ref().is_some_and(|new| !from.is_empty() && !from.contains(new));
-            refuse(!valid, "migration", "set `state` to the new generation and `migration.from` to the earlier ones");
+            let valid = program.state.as_ref().is_some_and(|generation| !from.is_empty() && !from.contains(generation));
+            reject_if(
+                !valid,
+                "migration",
+                "set `state` to the new generation and `migration.from` to the earlier ones",
+            );
         }
         let health = &program.health;
-        refuse(health.http.is_some() && !health.command.is_empty(), "health", "set `http` or `command`, not both");
+        reject_if(health.http.is_some() && !health.command.is_empty(), "health", "set `http` or `command`, not both");
     }
 }
 
-fn http() -> Transport {
+fn default_transport() -> Transport {
     Transport::Http
 }
 
-fn literal<T: std::str::FromStr>(text: &str) -> T {
+fn parse_literal<T: std::str::FromStr>(text: &str) -> T {
     text.parse().ok().expect("the literal is valid")
 }

@@ -7,7 +7,7 @@ const LEDGER: &str = include_str!("../../../examples/ledger/recipe.toml");
 const WEBSITE: &str = include_str!("../../../examples/website/recipe.toml");
 
 /// Returns a migration table followed by the `[[state.slots]]` header.
-fn migration(program: &str, from: &str, to: &str) -> String {
+fn migration_toml(program: &str, from: &str, to: &str) -> String {
     let argument = |name| format!("{{ kind = \"binding\", name = \"{name}\" }}");
     format!(
         "[state.migration]\nexecutable_artifact = \"{program}\"\nfrom_generations = [\"{from}\"]\n\
@@ -51,20 +51,20 @@ fn rejects_invalid_recipes() {
         (
             LEDGER,
             "[[state.slots]]",
-            &migration("other", "ledger-v0", "ledger-v1"),
+            &migration_toml("other", "ledger-v0", "ledger-v1"),
             "executable_artifact: no `executable`",
         ),
         (
             LEDGER,
             "[[state.slots]]",
-            &migration("ledger", "ledger-v1", "ledger-v1"),
+            &migration_toml("ledger", "ledger-v1", "ledger-v1"),
             "from_generations: must not contain",
         ),
-        (LEDGER, "[[state.slots]]", &migration("ledger", "ledger-v0", "ledger-v2"), "to_generation: must be the"),
+        (LEDGER, "[[state.slots]]", &migration_toml("ledger", "ledger-v0", "ledger-v2"), "to_generation: must be the"),
         (
             LEDGER,
             "[[state.slots]]",
-            &migration("ledger", "ledger-v0", "ledger-v1").replace("previous_", "other_"),
+            &migration_toml("ledger", "ledger-v0", "ledger-v1").replace("previous_", "other_"),
             "arguments: must use the bindings",
         ),
         (LEDGER, "runner = \"build\"\nsource", "source", "artifacts.0.runner: name the runner"),

@@ -4,24 +4,24 @@ use super::*;
 use crate::config::admission::admit;
 use crate::config::document::Document;
 use crate::release::{Manifest, ManifestSchema, Sealed as Artifact};
-use crate::source::Facts;
+use crate::source::SourceCommit;
 use idunn_promotion::State;
 use idunn_runtime::{Role, SigningKey};
 
 macro_rules! example {
     ($name:literal) => {
-        built(
+        built_release(
             include_str!(concat!("../../../examples/", $name, "/recipe.toml")),
             include_str!(concat!("../../../examples/", $name, "/binding.toml")),
         )
     };
 }
 
-fn built(recipe: &str, binding: &str) -> Built {
+fn built_release(recipe: &str, binding: &str) -> BuiltRelease {
     let (recipe, binding) = (Document::read("r", recipe.as_bytes()), Document::read("b", binding.as_bytes()));
     let plan = admit(&recipe.unwrap(), &binding.unwrap()).unwrap();
     let revision: crate::config::document::text::Revision = "1".repeat(40).parse().unwrap();
-    let facts = Facts {
+    let facts = SourceCommit {
         revision: revision.clone(),
         tree: revision.clone(),
         recipe: revision.clone(),
@@ -43,7 +43,7 @@ fn built(recipe: &str, binding: &str) -> Built {
         inputs: Vec::new(),
         artifacts: artifacts.collect(),
     };
-    Built { plan, facts, release: Digest::of("release"), manifest }
+    BuiltRelease { plan, facts, release: Digest::of("release"), manifest }
 }
 
 #[test]
@@ -58,11 +58,11 @@ fn derives_terms_from_recipe_and_binding() {
 fn maps_between_slots_and_addresses() {
     let ledger = example!("ledger");
     let binding = ledger.plan.binding();
-    let second = address(binding, 1).unwrap();
-    assert_eq!(slot(binding, second), Some(1));
+    let second_address = address(binding, 1).unwrap();
+    assert_eq!(slot(binding, second_address), Some(1));
     let signer = SigningKey::from_seed(Role::Service, &[1; 32]).id();
     let identity = expected(&ledger, 1, signer);
-    assert_eq!(identity.route.as_ref().unwrap().candidate_endpoint, format!("http://{second}"));
+    assert_eq!(identity.route.as_ref().unwrap().candidate_endpoint, format!("http://{second_address}"));
     assert_eq!(identity, expected(&ledger, 1, signer));
     assert_ne!(identity.digest(), expected(&ledger, 0, signer).digest());
 }
@@ -105,7 +105,7 @@ fn release_and_state_records_round_trip() {
     releases.put(&ledger).unwrap();
     assert_eq!(*crate::store::Releases::new(directory.path()).get(&name, &ledger.release).unwrap(), ledger);
     assert_eq!(releases.summary(&name, &ledger.release).unwrap().revision, ledger.facts.revision);
-    releases.keep(&name, &[]).unwrap();
+    releases.retain(&name, &[]).unwrap();
     let removed = crate::store::Releases::new(directory.path()).get(&name, &ledger.release);
     assert!(matches!(removed, Err(crate::store::StoreError::NoRelease(_))), "{removed:?}");
 
@@ -118,18 +118,18 @@ fn release_and_state_records_round_trip() {
     second.revision += 1;
     assert!(control.replace(Some(&first), &second).unwrap());
     assert_eq!(crate::store::Control::new(directory.path()).target(&name).unwrap(), Some(second));
-    assert!(!control.is_claimed());
-    let _claim = control.claim().unwrap();
-    assert!(control.is_claimed());
+    assert!(!control.has_daemon());
+    let _daemon_lock = control.lock_for_daemon().unwrap();
+    assert!(control.has_daemon());
 }
 
 #[test]
 fn built_releases_match_the_golden_file() {
-    let small = built(
+    let static_site = built_release(
         "schema = \"gamecult.idunn.target_declaration.v1\"\ntarget = \"pages\"\nstatic_release.artifact = \"www\"\n\
          [[artifacts]]\nid = \"www\"\nsource_kind = \"worktree-tree\"\nsource = \"www\"\ndestination = \"www\"\n",
         "schema = \"gamecult.idunn.operator_binding.v2\"\ntarget = \"pages\"\nworkload.driver = \"static-release\"\n\
          [repository]\norigin = \"/srv/pages.git\"\nminimum_revision = \"1111111111111111111111111111111111111111\"\n",
     );
-    crate::store::golden::check(&[small]);
+    crate::store::golden::check(&[static_site]);
 }

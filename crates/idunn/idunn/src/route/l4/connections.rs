@@ -10,12 +10,12 @@ const TIME_WAIT: &str = "06";
 /// Whether this host has an open TCP connection to `address`.
 pub(super) fn has_connections(address: SocketAddr) -> io::Result<bool> {
     let SocketAddr::V4(address) = address else { return Err(io::ErrorKind::Unsupported.into()) };
-    let wanted = format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port());
+    let remote_address = format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port());
     for line in BufReader::new(File::open("/proc/net/tcp")?).lines() {
         let line = line?;
         // The columns are: index, local address, remote address, state.
         let mut fields = line.split_ascii_whitespace().skip(2);
-        if fields.next() == Some(&wanted) && fields.next() != Some(TIME_WAIT) {
+        if fields.next() == Some(&remote_address) && fields.next() != Some(TIME_WAIT) {
             return Ok(true);
         }
     }

@@ -24,8 +24,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, watch};
 
-/// The subcommand of `idunn-keeper` that runs [`hold`].
-pub const FRONT: &str = "hold-endpoint";
+/// The subcommand of `idunn-keeper` that runs [`run_proxy`].
+pub const PROXY_SUBCOMMAND: &str = "hold-endpoint";
 
 /// The name of the control socket in a proxy's directory.
 pub(super) const CONTROL_SOCKET: &str = "control";
@@ -33,7 +33,7 @@ pub(super) const CONTROL_SOCKET: &str = "control";
 const BACKLOG: i32 = 4096;
 
 /// The UID and GID (`nobody`) that the proxy switches to after binding.
-const NOBODY: u32 = 65534;
+const UNPRIVILEGED_ID: u32 = 65534;
 
 /// Limits on a control request. The daemon sends it immediately unless it has crashed.
 const MAX_REQUEST_BYTES: u64 = 64 << 10;
@@ -85,9 +85,9 @@ pub(super) struct ControlResponse {
     pub(super) membership: Option<Membership>,
 }
 
-/// Runs the proxy with the arguments that follow [`FRONT`]. The process must be single-threaded.
+/// Runs the proxy with the arguments that follow [`PROXY_SUBCOMMAND`]. The process must be single-threaded.
 #[must_use]
-pub fn hold(arguments: &[String]) -> ExitCode {
+pub fn run_proxy(arguments: &[String]) -> ExitCode {
     let result = match arguments {
         [directory] => start(Path::new(directory)),
         _ => Err(Error::Refused("this program is started by idunn only".to_owned())),
@@ -103,7 +103,7 @@ pub fn hold(arguments: &[String]) -> ExitCode {
 }
 
 fn start(directory: &Path) -> Result<(), Error> {
-    let request = helper::request().context(|| "read the start request".to_owned())?;
+    let request = helper::read_request().context(|| "read the start request".to_owned())?;
     let StartRequest { membership, kind, limits } =
         serde_json::from_slice(&request).context(|| "parse the start request".to_owned())?;
     let lock = File::open(directory).context(|| format!("open {}", directory.display()))?;
@@ -118,13 +118,13 @@ fn start(directory: &Path) -> Result<(), Error> {
     let control = UnixListener::bind(&path).context(|| format!("listen at {}", path.display()))?;
     helper::detach().context(|| "leave the daemon's session".to_owned())?;
     // Each connection takes two descriptors.
-    let files = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files })
+    let max_open_files = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: max_open_files, maximum: max_open_files })
         .context(|| "raise the open file limit".to_owned())?;
     match fork().context(|| "fork the proxy".to_owned())? {
         Fork::Parent(_) => Ok(()),
         Fork::Child => {
-            drop_privileges(NOBODY, NOBODY).context(|| "drop privileges".to_owned())?;
+            drop_privileges(UNPRIVILEGED_ID, UNPRIVILEGED_ID).context(|| "drop privileges".to_owned())?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.context(|| "create the async runtime".to_owned())?;
             let proxy = Proxy { endpoint, control, lock, limits };
@@ -148,9 +148,10 @@ impl Proxy {
         let control = tokio::net::UnixListener::from_std(control)?;
         helper::close_stdio()?;
 
-        let (backend, backend_rx) = watch::channel(Backend::to(membership.backend));
+        let (backend_tx, backend_rx) = watch::channel(Backend::to(membership.backend));
         let mut membership = membership;
-        let permits = Arc::new(Semaphore::new(limits.most_connections as usize));
+        let max_connections = limits.most_connections;
+        let permits = Arc::new(Semaphore::new(max_connections as usize));
         let forwarding: Pin<Box<dyn Future<Output = Infallible>>> = match endpoint {
             Endpoint::Connections(listener) => {
                 listener.set_nonblocking(true)?;
@@ -169,10 +170,10 @@ impl Proxy {
                     continue;
                 };
                 // Ignore an incomplete request, because the daemon may have crashed.
-                match tokio::time::timeout(REQUEST_TIMEOUT, read(&mut stream)).await {
+                match tokio::time::timeout(REQUEST_TIMEOUT, read_request(&mut stream)).await {
                     Ok(Ok(ControlRequest::Withdraw)) => return stream,
                     Ok(Ok(ControlRequest::SetBackend(next))) if next.stable == membership.stable => {
-                        backend.send_replace(Backend::to(next.backend));
+                        backend_tx.send_replace(Backend::to(next.backend));
                         membership = next;
                     }
                     Ok(Ok(_)) => {}
@@ -181,16 +182,16 @@ impl Proxy {
                 let _ = respond(&mut stream, Some(&membership)).await;
             }
         };
-        let mut withdrawal = tokio::select! {
+        let mut withdraw_stream = tokio::select! {
             never = forwarding => match never {},
             stream = control_loop => stream,
         };
         // Release everything that a new proxy needs before responding. The endpoint was closed by `select!`.
         drop((control, lock));
-        let _ = respond(&mut withdrawal, None).await;
-        backend.send_replace(Backend::none());
-        let all = permits.acquire_many(limits.most_connections);
-        let _ = tokio::time::timeout(limits.drain, all).await;
+        let _ = respond(&mut withdraw_stream, None).await;
+        backend_tx.send_replace(Backend::none());
+        let all_permits = permits.acquire_many(max_connections);
+        let _ = tokio::time::timeout(limits.drain, all_permits).await;
         Ok(())
     }
 }
@@ -216,7 +217,7 @@ async fn accept(
     }
 }
 
-async fn read(stream: &mut UnixStream) -> io::Result<ControlRequest> {
+async fn read_request(stream: &mut UnixStream) -> io::Result<ControlRequest> {
     let mut line = Vec::new();
     BufReader::new(stream.take(MAX_REQUEST_BYTES)).read_until(b'\n', &mut line).await?;
     Ok(serde_json::from_slice(&line)?)

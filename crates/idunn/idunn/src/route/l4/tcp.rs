@@ -29,40 +29,40 @@ impl Backend {
 }
 
 /// Serves one client.
-pub(super) async fn forward(mut client: TcpStream, mut backend: watch::Receiver<Backend>, limits: Limits) {
-    let Ok(Some((mut instance, address))) = tokio::time::timeout(limits.wait, connect(&mut backend)).await else {
+pub(super) async fn forward(mut client: TcpStream, mut backend_rx: watch::Receiver<Backend>, limits: Limits) {
+    let Ok(Some((mut upstream, address))) = tokio::time::timeout(limits.wait, connect(&mut backend_rx)).await else {
         return;
     };
     // A failure to disable Nagle's algorithm only adds latency.
-    let _ = (client.set_nodelay(true), instance.set_nodelay(true));
+    let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
     tokio::select! {
-        _ = copy_bidirectional(&mut client, &mut instance) => {}
-        () = drain_expired(backend, address, limits.drain) => {}
+        _ = copy_bidirectional(&mut client, &mut upstream) => {}
+        () = drain_expired(backend_rx, address, limits.drain) => {}
     }
 }
 
 /// Connects to the current backend, retrying until it listens.
-async fn connect(backend: &mut watch::Receiver<Backend>) -> Option<(TcpStream, SocketAddr)> {
+async fn connect(backend_rx: &mut watch::Receiver<Backend>) -> Option<(TcpStream, SocketAddr)> {
     loop {
-        let Backend(Some(address)) = *backend.borrow_and_update() else { return None };
+        let Backend(Some(address)) = *backend_rx.borrow_and_update() else { return None };
         tokio::select! {
             connected = TcpStream::connect(address) => match connected {
-                Ok(instance) => return Some((instance, address)),
+                Ok(upstream) => return Some((upstream, address)),
                 Err(_) => tokio::time::sleep(CONNECT_RETRY_INTERVAL).await,
             },
-            changed = backend.changed() => changed.ok()?,
+            changed = backend_rx.changed() => changed.ok()?,
         }
     }
 }
 
-/// Completes once `address` has not been the route's backend for a continuous period of `drain`.
-async fn drain_expired(mut backend: watch::Receiver<Backend>, address: SocketAddr, drain: Duration) {
+/// Completes once `address` has not been the route's backend for a continuous period of `drain_timeout`.
+async fn drain_expired(mut backend_rx: watch::Receiver<Backend>, address: SocketAddr, drain_timeout: Duration) {
     let connected = Backend::to(address);
     loop {
-        if backend.wait_for(|backend| *backend != connected).await.is_err() {
+        if backend_rx.wait_for(|backend| *backend != connected).await.is_err() {
             return; // The proxy is exiting, after its own drain.
         }
-        match tokio::time::timeout(drain, backend.wait_for(|backend| *backend == connected)).await {
+        match tokio::time::timeout(drain_timeout, backend_rx.wait_for(|backend| *backend == connected)).await {
             Ok(Ok(_)) => {}
             _ => return,
         }

@@ -33,10 +33,10 @@ const MAX_RESEND_BYTES: usize = 2048;
 
 /// The association of one client with a backend.
 struct Flow {
-    instance: Arc<UdpSocket>,
-    address: SocketAddr,
+    backend_socket: Arc<UdpSocket>,
+    backend_address: SocketAddr,
     /// Receives the backend's replies. Exits when the backend stops listening.
-    receiver: JoinHandle<()>,
+    reply_task: JoinHandle<()>,
     last_active: Instant,
     /// When the route moved to another backend.
     draining_since: Option<Instant>,
@@ -46,7 +46,7 @@ struct Flow {
 
 impl Drop for Flow {
     fn drop(&mut self) {
-        self.receiver.abort();
+        self.reply_task.abort();
     }
 }
 
@@ -54,39 +54,47 @@ impl Drop for Flow {
 type Reply = (SocketAddr, Option<Vec<u8>>);
 
 impl Flow {
-    async fn open(client: SocketAddr, address: SocketAddr, reply_tx: mpsc::Sender<Reply>) -> io::Result<Self> {
-        let any = if address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
-        let instance = Arc::new(UdpSocket::bind((any, 0)).await?);
-        instance.connect(address).await?;
-        let from = Arc::clone(&instance);
-        let receiver = runtime::spawn(async move {
-            while let Ok(answer) = receive(&from).await {
-                if reply_tx.send((client, Some(answer))).await.is_err() {
+    async fn open(client: SocketAddr, backend_address: SocketAddr, reply_tx: mpsc::Sender<Reply>) -> io::Result<Self> {
+        let unspecified =
+            if backend_address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+        let backend_socket = Arc::new(UdpSocket::bind((unspecified, 0)).await?);
+        backend_socket.connect(backend_address).await?;
+        let task_socket = Arc::clone(&backend_socket);
+        let reply_task = runtime::spawn(async move {
+            while let Ok(datagram) = receive(&task_socket).await {
+                if reply_tx.send((client, Some(datagram))).await.is_err() {
                     return;
                 }
             }
             let _ = reply_tx.send((client, None)).await;
         });
         let unanswered = Vec::new();
-        Ok(Self { instance, address, receiver, last_active: Instant::now(), draining_since: None, unanswered })
+        Ok(Self {
+            backend_socket,
+            backend_address,
+            reply_task,
+            last_active: Instant::now(),
+            draining_since: None,
+            unanswered,
+        })
     }
 
     fn is_expired(&self, limits: Limits) -> bool {
         let drained = self.draining_since.is_some_and(|draining_since| draining_since.elapsed() >= limits.drain);
-        drained || self.receiver.is_finished() || self.last_active.elapsed() >= limits.idle
+        drained || self.reply_task.is_finished() || self.last_active.elapsed() >= limits.idle
     }
 }
 
-async fn receive(instance: &UdpSocket) -> io::Result<Vec<u8>> {
+async fn receive(backend_socket: &UdpSocket) -> io::Result<Vec<u8>> {
     loop {
-        instance.readable().await?;
-        let mut answer = vec![0; MAX_DATAGRAM_BYTES];
-        match instance.try_recv(&mut answer) {
-            Ok(count) => {
-                answer.truncate(count);
+        backend_socket.readable().await?;
+        let mut datagram = vec![0; MAX_DATAGRAM_BYTES];
+        match backend_socket.try_recv(&mut datagram) {
+            Ok(length) => {
+                datagram.truncate(length);
                 // Many replies may be queued, and most are small.
-                answer.shrink_to_fit();
-                return Ok(answer);
+                datagram.shrink_to_fit();
+                return Ok(datagram);
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
@@ -95,40 +103,41 @@ async fn receive(instance: &UdpSocket) -> io::Result<Vec<u8>> {
 }
 
 /// Forwards datagrams forever. Dropping the future closes the endpoint.
-pub(super) async fn relay(endpoint: UdpSocket, mut backend: watch::Receiver<Backend>, limits: Limits) -> Infallible {
+pub(super) async fn relay(endpoint: UdpSocket, mut backend_rx: watch::Receiver<Backend>, limits: Limits) -> Infallible {
     let (reply_tx, mut replies) = mpsc::channel(MAX_QUEUED_REPLIES);
     let mut flows = Flows { by_client: HashMap::new(), reply_tx, limits };
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     // Use an interval, not a sleep, so that flows also expire under constant traffic.
-    let mut sweep = tokio::time::interval((limits.idle / SWEEPS_PER_TIMEOUT).max(ERROR_BACKOFF));
-    sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut sweep_timer = tokio::time::interval((limits.idle / SWEEPS_PER_TIMEOUT).max(ERROR_BACKOFF));
+    sweep_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             received = endpoint.recv_from(&mut buffer) => {
-                let address = backend.borrow().address();
+                let backend_address = backend_rx.borrow().address();
                 match received {
                     // Drop a datagram that cannot be forwarded. The next one selects a backend again.
-                    Ok((count, client)) => _ = flows.forward(client, &buffer[..count], address).await,
+                    Ok((length, client)) => _ = flows.forward(client, &buffer[..length], backend_address).await,
                     Err(_) => tokio::time::sleep(ERROR_BACKOFF).await,
                 }
             }
             Some((client, reply)) = replies.recv() => match reply {
-                Some(answer) => {
+                Some(datagram) => {
                     flows.on_reply(client);
-                    let _ = endpoint.send_to(&answer, client).await;
+                    let _ = endpoint.send_to(&datagram, client).await;
                 }
                 None => {
-                    let address = backend.borrow().address();
-                    flows.on_backend_exit(client, address).await;
+                    let backend_address = backend_rx.borrow().address();
+                    flows.on_backend_exit(client, backend_address).await;
                 }
             },
-            Ok(()) = backend.changed() => {
-                let address = backend.borrow_and_update().address();
+            Ok(()) = backend_rx.changed() => {
+                let backend_address = backend_rx.borrow_and_update().address();
                 for flow in flows.by_client.values_mut() {
-                    flow.draining_since = if Some(flow.address) == address { None } else { flow.draining_since.or(Some(Instant::now())) };
+                    let is_current = Some(flow.backend_address) == backend_address;
+                    flow.draining_since = if is_current { None } else { flow.draining_since.or(Some(Instant::now())) };
                 }
             }
-            _ = sweep.tick(), if !flows.by_client.is_empty() => {
+            _ = sweep_timer.tick(), if !flows.by_client.is_empty() => {
                 flows.by_client.retain(|_, flow| !flow.is_expired(limits));
             }
         }
@@ -146,16 +155,17 @@ impl Flows {
     async fn forward(&mut self, client: SocketAddr, datagram: &[u8], backend: Option<SocketAddr>) -> io::Result<()> {
         if self.by_client.get(&client).is_none_or(|flow| flow.is_expired(self.limits)) {
             self.by_client.remove(&client);
-            let address = backend.ok_or(io::ErrorKind::NotConnected)?;
-            if self.by_client.len() >= self.limits.most_connections as usize {
+            let backend_address = backend.ok_or(io::ErrorKind::NotConnected)?;
+            let max_flows = self.limits.most_connections as usize;
+            if self.by_client.len() >= max_flows {
                 self.evict_oldest();
             }
-            let flow = match Flow::open(client, address, self.reply_tx.clone()).await {
+            let flow = match Flow::open(client, backend_address, self.reply_tx.clone()).await {
                 Ok(flow) => flow,
                 // The process may be out of file descriptors.
                 Err(_) => {
                     self.evict_oldest();
-                    Flow::open(client, address, self.reply_tx.clone()).await?
+                    Flow::open(client, backend_address, self.reply_tx.clone()).await?
                 }
             };
             self.by_client.insert(client, flow);
@@ -166,16 +176,16 @@ impl Flows {
         if datagram.len() <= MAX_RESEND_BYTES {
             flow.unanswered.extend_from_slice(datagram);
         }
-        flow.instance.send(datagram).await.map(drop)
+        flow.backend_socket.send(datagram).await.map(drop)
     }
 
     /// Evicts the least recently active flows, at least one.
     fn evict_oldest(&mut self) {
         let mut last_active: Vec<Instant> = self.by_client.values().map(|flow| flow.last_active).collect();
         if !last_active.is_empty() {
-            let part = last_active.len() / EVICTION_DIVISOR;
-            let (_, newest, _) = last_active.select_nth_unstable(part);
-            self.by_client.retain(|_, flow| flow.last_active > *newest);
+            let cutoff_index = last_active.len() / EVICTION_DIVISOR;
+            let (_, cutoff, _) = last_active.select_nth_unstable(cutoff_index);
+            self.by_client.retain(|_, flow| flow.last_active > *cutoff);
         }
     }
 
@@ -189,10 +199,13 @@ impl Flows {
     /// Resends the client's unanswered datagram to the new backend, if there is one.
     async fn on_backend_exit(&mut self, client: SocketAddr, backend: Option<SocketAddr>) {
         // The client may already have a new flow.
-        if self.by_client.get(&client).is_none_or(|flow| !flow.receiver.is_finished()) {
+        if self.by_client.get(&client).is_none_or(|flow| !flow.reply_task.is_finished()) {
             return;
         }
-        let flow = self.by_client.remove(&client).filter(|flow| backend.is_some_and(|backend| backend != flow.address));
+        let flow = self
+            .by_client
+            .remove(&client)
+            .filter(|flow| backend.is_some_and(|backend| backend != flow.backend_address));
         if let Some(flow) = flow.filter(|flow| !flow.unanswered.is_empty()) {
             let _ = self.forward(client, &flow.unanswered, backend).await;
         }

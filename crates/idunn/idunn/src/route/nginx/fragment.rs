@@ -37,39 +37,41 @@ impl Fragment {
         kind: Kind,
         membership: &Membership,
         host: Option<&VirtualHost>,
-        state: &Path,
+        state_dir: &Path,
         error_log: &Path,
     ) -> Self {
         let Membership { route, stable, instance, backend } = membership;
         let mut marker_text = serde_json::to_string(membership).expect("a membership is serializable");
         marker_text.push('\n');
-        let marker = state.join(format!("{}{}", marker_prefix(route), short(&Digest::of(&marker_text))));
+        let marker = state_dir.join(format!("{}{}", marker_prefix(route), short_hex(&Digest::of(&marker_text))));
         // Hash the name, which may contain characters that are special to nginx.
-        let name = format!("idunn_{}", short(&Digest::of(route.as_str())));
-        let serve = match kind {
-            Kind::Stream => format!("    proxy_connect_timeout 5s;\n    proxy_timeout 1d;\n    proxy_pass {name};\n"),
+        let upstream_name = format!("idunn_{}", short_hex(&Digest::of(route.as_str())));
+        let proxy_directives = match kind {
+            Kind::Stream => {
+                format!("    proxy_connect_timeout 5s;\n    proxy_timeout 1d;\n    proxy_pass {upstream_name};\n")
+            }
             Kind::Http => format!(
-                "    client_max_body_size 0;\n    location / {{\n        proxy_pass http://{name};\n        \
+                "    client_max_body_size 0;\n    location / {{\n        proxy_pass http://{upstream_name};\n        \
                  proxy_request_buffering off;\n        proxy_buffering off;\n        \
                  proxy_read_timeout 1d;\n        proxy_send_timeout 1d;\n        \
                  proxy_http_version 1.1;\n        proxy_set_header Host $http_host;\n        \
-                 proxy_set_header Upgrade $http_upgrade;\n        proxy_set_header Connection ${name};\n        \
+                 proxy_set_header Upgrade $http_upgrade;\n        proxy_set_header Connection ${upstream_name};\n        \
                  proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;\n        \
                  proxy_set_header X-Forwarded-Proto $scheme;\n    }}\n"
             ),
         };
-        let upgrade = match kind {
+        let upgrade_map = match kind {
             Kind::Stream => String::new(),
-            Kind::Http => format!("map $http_upgrade ${name} {{ default upgrade; \"\" \"\"; }}\n"),
+            Kind::Http => format!("map $http_upgrade ${upstream_name} {{ default upgrade; \"\" \"\"; }}\n"),
         };
         let mut body = format!(
-            "upstream {name} {{ server {backend}; }}\n{upgrade}server {{\n    listen {stable};\n    \
+            "upstream {upstream_name} {{ server {backend}; }}\n{upgrade_map}server {{\n    listen {stable};\n    \
              error_log {log};\n    # Never written by nginx: idunn sees by it which workers use this.\n    \
-             error_log {marker} emerg;\n{serve}}}\n",
+             error_log {marker} emerg;\n{proxy_directives}}}\n",
             log = quoted(error_log),
             marker = quoted(&marker),
         );
-        body.extend(host.map(|host| virtual_host(host, error_log, &serve)));
+        body.extend(host.map(|host| virtual_host(host, error_log, &proxy_directives)));
         let text = format!(
             "# {}\n# Route {route} to instance {instance}. Written by idunn: changes are lost.\n{body}",
             Digest::of(&body)
@@ -78,8 +80,8 @@ impl Fragment {
     }
 }
 
-/// The `server` block of a virtual host. It does not expose the presence endpoint.
-fn virtual_host(host: &VirtualHost, error_log: &Path, serve: &str) -> String {
+/// Returns the `server` block of a virtual host. It hides the endpoint on which Idunn probes the service.
+fn virtual_host(host: &VirtualHost, error_log: &Path, proxy_directives: &str) -> String {
     let ssl = if host.tls.is_some() { " ssl" } else { "" };
     let mut lines: Vec<String> = host.addresses.iter().map(|address| format!("listen {address}{ssl};")).collect();
     lines.push(format!("server_name {};", host.name));
@@ -90,7 +92,7 @@ fn virtual_host(host: &VirtualHost, error_log: &Path, serve: &str) -> String {
     }
     lines.push(format!("error_log {};", quoted(error_log)));
     lines.push(format!("location = {} {{ return 404; }}", idunn_runtime::PATH));
-    format!("server {{\n    {}\n{serve}}}\n", lines.join("\n    "))
+    format!("server {{\n    {}\n{proxy_directives}}}\n", lines.join("\n    "))
 }
 
 /// Whether `path` is one of the route's marker files.
@@ -99,10 +101,10 @@ pub(super) fn is_marker(path: &Path, route: &Name) -> bool {
 }
 
 fn marker_prefix(route: &Name) -> String {
-    format!("route-{}-", short(&Digest::of(route.as_str())))
+    format!("route-{}-", short_hex(&Digest::of(route.as_str())))
 }
 
-fn short(digest: &Digest) -> String {
+fn short_hex(digest: &Digest) -> String {
     digest.hex()[..16].to_owned()
 }
 
@@ -130,17 +132,17 @@ mod tests {
     #[test]
     fn fragment_contains_its_digest_addresses_and_marker() {
         for kind in [Kind::Stream, Kind::Http] {
-            let one = fragment(kind, 18840);
-            let body: Vec<&str> = one.text.splitn(3, '\n').collect();
+            let generated = fragment(kind, 18840);
+            let body: Vec<&str> = generated.text.splitn(3, '\n').collect();
             assert_eq!(body[0], format!("# {}", Digest::of(body[2])));
-            for part in ["server 127.0.0.1:18840;", "listen 127.0.0.1:8840;", one.marker.to_str().unwrap()] {
-                assert!(body[2].contains(part), "{part} is missing in {}", one.text);
+            for part in ["server 127.0.0.1:18840;", "listen 127.0.0.1:8840;", generated.marker.to_str().unwrap()] {
+                assert!(body[2].contains(part), "{part} is missing in {}", generated.text);
             }
-            assert_eq!(one, fragment(kind, 18840));
-            assert_ne!(one.marker, fragment(kind, 18841).marker);
-            assert!(is_marker(&one.marker, &one.membership.route));
-            assert!(!is_marker(&one.marker, &"lamp".parse().unwrap()));
-            assert_eq!(serde_json::from_str::<Membership>(&one.marker_text).unwrap(), one.membership);
+            assert_eq!(generated, fragment(kind, 18840));
+            assert_ne!(generated.marker, fragment(kind, 18841).marker);
+            assert!(is_marker(&generated.marker, &generated.membership.route));
+            assert!(!is_marker(&generated.marker, &"lamp".parse().unwrap()));
+            assert_eq!(serde_json::from_str::<Membership>(&generated.marker_text).unwrap(), generated.membership);
         }
     }
 }

@@ -11,19 +11,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 const MAX_MARKER_BYTES: u64 = 4096;
 
-type Served = Arc<Vec<Membership>>;
+type WorkerRoutes = Arc<Vec<Membership>>;
 
 /// Inspects the workers. Results are cached per process, because a worker's configuration never changes.
 #[derive(Debug)]
 pub(super) struct Workers {
     pid_file: PathBuf,
-    state: PathBuf,
-    cache: Mutex<HashMap<(u32, u64), Served>>,
+    marker_dir: PathBuf,
+    /// Keyed by PID and start time.
+    cache: Mutex<HashMap<(u32, u64), WorkerRoutes>>,
 }
 
 impl Workers {
-    pub(super) fn new(pid_file: PathBuf, state: PathBuf) -> Self {
-        Self { pid_file, state, cache: Mutex::default() }
+    pub(super) fn new(pid_file: PathBuf, marker_dir: PathBuf) -> Self {
+        Self { pid_file, marker_dir, cache: Mutex::default() }
     }
 
     /// Finds the master process.
@@ -37,12 +38,12 @@ impl Workers {
         let Some(start_ticks) = start_ticks(pid)? else { return Ok(None) };
         let Some(process) = Process::open(ProcessId { pid, start_ticks })? else { return Ok(None) };
         // Check the title after opening the pidfd, because the PID may have been reused after a crash.
-        Ok(title(pid)?.starts_with("nginx: master process").then_some(process))
+        Ok(process_title(pid)?.starts_with("nginx: master process").then_some(process))
     }
 
     /// Returns the master process, or an error if nginx is not running.
-    pub(super) fn running(&self) -> Result<Process, Error> {
-        let found = self.master().context(|| "look for nginx".to_owned())?;
+    pub(super) fn require_master(&self) -> Result<Process, Error> {
+        let master = self.master().context(|| "look for nginx".to_owned())?;
         // The error is retryable, because nginx may be restarting.
         let not_running = || {
             let file = self.pid_file.display();
@@ -51,47 +52,49 @@ impl Workers {
                 format!("it is not running (no process matches {file}); run `systemctl start nginx`"),
             )
         };
-        found.ok_or_else(not_running).context(|| "use nginx".to_owned())
+        master.ok_or_else(not_running).context(|| "use nginx".to_owned())
     }
 
     /// Whether nginx has a TCP socket on this port, which a virtual host can then share.
     pub(super) fn listens_on(&self, port: u16) -> Result<bool, Error> {
-        let pid = self.running()?.id().pid;
+        let pid = self.require_master()?.id().pid;
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).context(|| "list the sockets of nginx".to_owned())?;
-        let open: Vec<PathBuf> = descriptors.flatten().filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
+        let open_files: Vec<PathBuf> =
+            descriptors.flatten().filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
         // A host without IPv6 has no second table.
         let tables =
             ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default());
         let suffix = format!(":{port:04X}");
         Ok(tables.iter().flat_map(|table| table.lines()).any(|line| {
+            // Column 1 is the local address, and column 9 is the socket's inode.
             let mut fields = line.split_ascii_whitespace();
             fields.nth(1).is_some_and(|local| local.ends_with(&suffix))
-                && fields.nth(7).is_some_and(|inode| open.contains(&format!("socket:[{inode}]").into()))
+                && fields.nth(7).is_some_and(|inode| open_files.contains(&format!("socket:[{inode}]").into()))
         }))
     }
 
     pub(super) fn reload(&self) -> Result<(), Error> {
-        self.running()?.hang_up().context(|| "reload nginx".to_owned())
+        self.require_master()?.hang_up().context(|| "reload nginx".to_owned())
     }
 
     /// Returns the routes of each worker that accepts connections, or `None` while a worker is starting.
-    fn serving(&self) -> io::Result<Option<Vec<Served>>> {
+    fn routes_by_worker(&self) -> io::Result<Option<Vec<WorkerRoutes>>> {
         let Some(master) = self.master()? else { return Ok(Some(Vec::new())) };
         let pid = master.id().pid;
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut serving, mut now) = (Vec::new(), HashMap::new());
+        let (mut workers, mut new_cache) = (Vec::new(), HashMap::new());
         for pid in children.split_ascii_whitespace().filter_map(|pid| pid.parse::<u32>().ok()) {
             let Some(started) = start_ticks(pid)? else { continue };
-            match title(pid)?.as_str() {
+            match process_title(pid)?.as_str() {
                 "nginx: worker process" => {
                     let id = (pid, started);
-                    let served = match cache.get(&id) {
-                        Some(served) => Arc::clone(served),
-                        None => Arc::new(self.served(pid)?),
+                    let routes = match cache.get(&id) {
+                        Some(routes) => Arc::clone(routes),
+                        None => Arc::new(self.read_markers(pid)?),
                     };
-                    now.insert(id, Arc::clone(&served));
-                    serving.push(served);
+                    new_cache.insert(id, Arc::clone(&routes));
+                    workers.push(routes);
                 }
                 // A newly forked child has not set its title yet.
                 title if title.starts_with("nginx: master process") => return Ok(None),
@@ -99,43 +102,44 @@ impl Workers {
                 _ => {}
             }
         }
-        *cache = now;
-        Ok(Some(serving))
+        *cache = new_cache;
+        Ok(Some(workers))
     }
 
-    fn served(&self, pid: u32) -> io::Result<Vec<Membership>> {
-        let mut served = Vec::new();
+    fn read_markers(&self, pid: u32) -> io::Result<Vec<Membership>> {
+        let mut routes = Vec::new();
         let directory = format!("/proc/{pid}/fd");
         let entries = match fs::read_dir(&directory) {
-            Err(error) if is_gone(&error) => return Ok(served),
+            Err(error) if is_gone(&error) => return Ok(routes),
             result => result?,
         };
         for entry in entries {
             let path = entry?.path();
             // A descriptor that closes during the scan was a connection, not a marker.
-            if !fs::read_link(&path).is_ok_and(|target| target.starts_with(&self.state)) {
+            if !fs::read_link(&path).is_ok_and(|target| target.starts_with(&self.marker_dir)) {
                 continue;
             }
             let mut text = String::new();
             fs::File::open(&path)?.take(MAX_MARKER_BYTES).read_to_string(&mut text)?;
-            served.push(serde_json::from_str(text.lines().next().unwrap_or_default())?);
+            routes.push(serde_json::from_str(text.lines().next().unwrap_or_default())?);
         }
-        Ok(served)
+        Ok(routes)
     }
 
     /// Returns the route's backend. Fails if the workers disagree.
     pub(super) fn membership(&self, route: &Name) -> Result<Option<Membership>, Error> {
         let unsettled = || Error::Unsettled(route.clone(), "is being reloaded by nginx".to_owned());
-        let serving = self.serving().context(|| "inspect the nginx workers".to_owned())?.ok_or_else(unsettled)?;
-        let mut found = serving.iter().map(|served| served.iter().find(|membership| membership.route == *route));
-        let first = found.next().flatten();
-        if found.all(|other| other == first) { Ok(first.cloned()) } else { Err(unsettled()) }
+        let workers =
+            self.routes_by_worker().context(|| "inspect the nginx workers".to_owned())?.ok_or_else(unsettled)?;
+        let mut backends = workers.iter().map(|routes| routes.iter().find(|membership| membership.route == *route));
+        let first = backends.next().flatten();
+        if backends.all(|other| other == first) { Ok(first.cloned()) } else { Err(unsettled()) }
     }
 
     /// Whether some worker may use this membership.
     pub(super) fn may_use(&self, membership: &Membership) -> bool {
-        match self.serving() {
-            Ok(Some(serving)) => serving.iter().any(|served| served.contains(membership)),
+        match self.routes_by_worker() {
+            Ok(Some(workers)) => workers.iter().any(|routes| routes.contains(membership)),
             // Assume so if the state is unknown.
             _ => true,
         }
@@ -143,13 +147,13 @@ impl Workers {
 
     /// Every route that some worker serves.
     pub(super) fn routes(&self) -> Result<Vec<Name>, Error> {
-        let serving = self.serving().context(|| "inspect the nginx workers".to_owned())?.unwrap_or_default();
-        Ok(serving.iter().flat_map(|served| served.iter().map(|membership| membership.route.clone())).collect())
+        let workers = self.routes_by_worker().context(|| "inspect the nginx workers".to_owned())?.unwrap_or_default();
+        Ok(workers.iter().flat_map(|routes| routes.iter().map(|membership| membership.route.clone())).collect())
     }
 }
 
 /// Returns the title of a process, or an empty string if it has exited.
-fn title(pid: u32) -> io::Result<String> {
+fn process_title(pid: u32) -> io::Result<String> {
     match fs::read(format!("/proc/{pid}/cmdline")) {
         Ok(text) => Ok(String::from_utf8_lossy(&text).trim_end_matches(['\0', ' ']).to_owned()),
         Err(error) if is_gone(&error) => Ok(String::new()),

@@ -12,13 +12,15 @@ use std::{fs, io};
 pub const SUBCOMMAND: &str = "migrate";
 
 /// Makes `launch` start its script through the launcher.
-pub(crate) fn wrap(launch: &mut Launch, keeper: &Path, output: &Path) -> io::Result<()> {
+pub(crate) fn wrap(launch: &mut Launch, keeper: &Path, output_dir: &Path) -> io::Result<()> {
     let script = std::mem::replace(&mut launch.executable, keeper.canonicalize()?);
     if crate::release::digest(&script)? != launch.executable_digest {
         return Err(io::Error::other(format!("{} was modified after the build", script.display())));
     }
     launch.executable_digest = crate::release::digest(&launch.executable)?;
-    launch.arguments.splice(..0, [SUBCOMMAND.to_owned(), output.display().to_string(), script.display().to_string()]);
+    launch
+        .arguments
+        .splice(..0, [SUBCOMMAND.to_owned(), output_dir.display().to_string(), script.display().to_string()]);
     Ok(())
 }
 
@@ -32,12 +34,12 @@ pub fn main(arguments: &[String]) -> ExitCode {
 }
 
 fn run(arguments: &[String]) -> Result<ExitCode, String> {
-    let [output, script, arguments @ ..] = arguments else {
+    let [output_dir, script, arguments @ ..] = arguments else {
         return Err("expected a directory and a script".to_owned());
     };
-    fs::remove_dir(output)
-        .and_then(|()| fs::create_dir(output))
-        .map_err(|error| format!("cannot recreate {output}: {error}"))?;
+    fs::remove_dir(output_dir)
+        .and_then(|()| fs::create_dir(output_dir))
+        .map_err(|error| format!("cannot recreate {output_dir}: {error}"))?;
     let status = Command::new(script).args(arguments).status();
     let status = status.map_err(|error| format!("cannot run the migration script; check its `#!` line: {error}"))?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());

@@ -1,4 +1,4 @@
-//! The marker file that records the generation of a state directory.
+//! The marker file that records the generation (format version) of a state directory.
 //!
 //! It travels with the state, so it stays correct after a move, a restore from backup or a change of the binding.
 
@@ -16,7 +16,7 @@ pub(super) const MARKER_FILE: &CStr = c".idunn-generation";
 const TEMP_FILE: &CStr = c".idunn-generation.new";
 
 /// A suffix for migrated state that no service has written to yet.
-const UNTOUCHED: &str = " untouched";
+const UNTOUCHED_SUFFIX: &str = " untouched";
 
 const MAX_BYTES: u64 = 256;
 
@@ -52,7 +52,7 @@ impl GenerationMarker {
         let mut text = String::new();
         File::from(file).take(MAX_BYTES).read_to_string(&mut text)?;
         let text = text.trim_end();
-        let generation = text.strip_suffix(UNTOUCHED);
+        let generation = text.strip_suffix(UNTOUCHED_SUFFIX);
         let untouched = generation.is_some();
         let generation = generation.unwrap_or(text).parse().map_err(|_| invalid())?;
         Ok(Some(Self { generation, untouched }))
@@ -63,7 +63,7 @@ impl GenerationMarker {
     /// # Errors
     /// Fails if the file cannot be written.
     pub fn write(&self, root: &Path) -> io::Result<()> {
-        if Self::read(root).is_ok_and(|found| found.as_ref() == Some(self)) {
+        if Self::read(root).is_ok_and(|existing| existing.as_ref() == Some(self)) {
             return Ok(());
         }
         let directory = openat(CWD, root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
@@ -77,7 +77,7 @@ impl GenerationMarker {
         }
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut file = File::from(openat(root, TEMP_FILE, flags, Mode::from_raw_mode(0o644))?);
-        writeln!(file, "{}{}", self.generation, if self.untouched { UNTOUCHED } else { "" })?;
+        writeln!(file, "{}{}", self.generation, if self.untouched { UNTOUCHED_SUFFIX } else { "" })?;
         file.sync_all()?;
         renameat(root, TEMP_FILE, root, MARKER_FILE)?;
         Ok(fsync(root)?)

@@ -50,13 +50,13 @@ impl StagingDir {
     /// # Errors
     /// Fails if it already contains state or is not writable.
     pub fn check(root: &Path) -> io::Result<()> {
-        let (path, open) = (root.display(), open(CWD, root)?);
-        if !is_unused(&open, root)? {
+        let (path, root_fd) = (root.display(), open_directory(CWD, root)?);
+        if !is_unused(&root_fd, root)? {
             return Err(io::Error::other(format!(
                 "{path} already contains state: move it away, or set another `workload.state_root`"
             )));
         }
-        let writable = accessat(&open, c".", Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS);
+        let writable = accessat(&root_fd, c".", Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS);
         writable.map_err(|error| io::Error::new(error.kind(), format!("{path} cannot be written: {error}")))
     }
 
@@ -66,14 +66,15 @@ impl StagingDir {
     /// # Errors
     /// Fails if a file cannot be removed.
     pub fn clear(root: &Path) -> io::Result<()> {
-        let open = open(CWD, root)?;
-        if !is_unused(&open, root)? {
+        let root_fd = open_directory(CWD, root)?;
+        if !is_unused(&root_fd, root)? {
             return Ok(());
         }
         // Remove the marker last. Without it, the remaining files would look like real state.
-        let (marks, others): (Vec<_>, Vec<_>) = names(&open)?.into_iter().partition(|name| **name == *MARKER_FILE);
+        let (markers, others): (Vec<_>, Vec<_>) =
+            entry_names(&root_fd)?.into_iter().partition(|name| **name == *MARKER_FILE);
         let others = others.iter().filter(|name| ***name != *LOST_AND_FOUND);
-        others.chain(&marks).try_for_each(|name| discard(&open, name))
+        others.chain(&markers).try_for_each(|name| remove_entry(&root_fd, name))
     }
 
     /// Creates an empty staging directory with the owner and mode of the state root. Returns false if the root already
@@ -81,16 +82,16 @@ impl StagingDir {
     ///
     /// # Errors
     /// Fails if the state root cannot be read or written.
-    pub fn make(&self) -> io::Result<bool> {
-        let root = open(CWD, &self.root)?;
+    pub fn create(&self) -> io::Result<bool> {
+        let root = open_directory(CWD, &self.root)?;
         if GenerationMarker::read(&self.root)?.is_some() || !is_unused(&root, &self.root)? {
             return Ok(false);
         }
-        for name in names(&root)?.iter().filter(|name| ***name != *LOST_AND_FOUND) {
-            discard(&root, name)?;
+        for name in entry_names(&root)?.iter().filter(|name| ***name != *LOST_AND_FOUND) {
+            remove_entry(&root, name)?;
         }
         mkdirat(&root, &self.name, Mode::RWXU)?;
-        let (staging, root_stat) = (open(&root, &self.name)?, fstat(&root)?);
+        let (staging, root_stat) = (open_directory(&root, &self.name)?, fstat(&root)?);
         fchown(&staging, Some(Uid::from_raw(root_stat.st_uid)), Some(Gid::from_raw(root_stat.st_gid)))?;
         // Set the mode last, because `chown` can clear the setgid bit.
         fchmod(&staging, Mode::from_raw_mode(root_stat.st_mode & 0o7777))?;
@@ -102,7 +103,7 @@ impl StagingDir {
     /// # Errors
     /// Fails if the state root cannot be read.
     pub fn is_complete(&self) -> io::Result<bool> {
-        match open(open(CWD, &self.root)?, self.complete_name()) {
+        match open_directory(open_directory(CWD, &self.root)?, self.complete_name()) {
             Err(Errno::NOENT) => Ok(false),
             result => Ok(result.map(|_| true)?),
         }
@@ -114,10 +115,10 @@ impl StagingDir {
     /// # Errors
     /// Fails if a file cannot be moved.
     pub fn commit(&self, generation: &Name) -> io::Result<bool> {
-        let (root, complete_name) = (open(CWD, &self.root)?, self.complete_name());
+        let (root, complete_name) = (open_directory(CWD, &self.root)?, self.complete_name());
         let marker = GenerationMarker { generation: generation.clone(), untouched: true };
         if !self.is_complete()? {
-            if matches!(open(&root, &self.name), Err(Errno::NOENT))
+            if matches!(open_directory(&root, &self.name), Err(Errno::NOENT))
                 && GenerationMarker::read(&self.root)?.as_ref() == Some(&marker)
             {
                 // An earlier call finished, but its result was not recorded.
@@ -130,11 +131,11 @@ impl StagingDir {
             fsync(&root)?;
         }
         marker.replace(&root)?;
-        let staging = open(&root, &complete_name)?;
-        for name in names(&staging)? {
+        let staging = open_directory(&root, &complete_name)?;
+        for name in entry_names(&staging)? {
             if name.to_bytes().starts_with(RESERVED_PREFIX.as_bytes()) {
                 // The migration copied this entry from the old state root.
-                discard(&staging, &name)?;
+                remove_entry(&staging, &name)?;
                 continue;
             }
             match renameat_with(&staging, &name, &root, &name, RenameFlags::NOREPLACE) {
@@ -170,11 +171,12 @@ fn is_unused(root: &OwnedFd, path: &Path) -> io::Result<bool> {
     if let Some(marker) = GenerationMarker::read(path)? {
         return Ok(marker.untouched);
     }
-    let free = |name: &CString| **name == *LOST_AND_FOUND || name.to_bytes().starts_with(RESERVED_PREFIX.as_bytes());
-    Ok(names(root)?.iter().all(free))
+    let is_ignorable =
+        |name: &CString| **name == *LOST_AND_FOUND || name.to_bytes().starts_with(RESERVED_PREFIX.as_bytes());
+    Ok(entry_names(root)?.iter().all(is_ignorable))
 }
 
-fn discard(directory: &OwnedFd, name: &CStr) -> io::Result<()> {
+fn remove_entry(directory: &OwnedFd, name: &CStr) -> io::Result<()> {
     match unlinkat(directory, name, AtFlags::empty()) {
         Err(Errno::ISDIR) => os_linux::tree::remove_at(directory, name),
         result => Ok(result?),
@@ -183,42 +185,42 @@ fn discard(directory: &OwnedFd, name: &CStr) -> io::Result<()> {
 
 /// Gives the state group access to the output. Many programs create private files, but the service runs as another
 /// user.
-fn grant_group_access(staging: &Path, group: u32) -> io::Result<()> {
+fn grant_group_access(staging: &Path, gid: u32) -> io::Result<()> {
     if !crate::system::command::is_root() {
         return Ok(());
     }
     // Count hard links, to skip files that are also linked from outside the output.
-    let mut names = HashMap::new();
-    os_linux::tree::visit(staging, |_, _, found| {
-        *names.entry((found.st_dev, found.st_ino)).or_insert(0) += found.st_nlink.min(1);
+    let mut link_counts = HashMap::new();
+    os_linux::tree::visit(staging, |_, _, listed| {
+        *link_counts.entry((listed.st_dev, listed.st_ino)).or_insert(0) += listed.st_nlink.min(1);
         Ok(())
     })?;
-    os_linux::tree::visit(staging, |directory, name, found| {
-        let wanted = match FileType::from_raw_mode(found.st_mode) {
+    os_linux::tree::visit(staging, |directory, name, listed| {
+        let required_bits = match FileType::from_raw_mode(listed.st_mode) {
             FileType::Directory => 0o2070,
-            FileType::RegularFile if names[&(found.st_dev, found.st_ino)] == found.st_nlink => 0o060,
+            FileType::RegularFile if link_counts[&(listed.st_dev, listed.st_ino)] == listed.st_nlink => 0o060,
             _ => return Ok(()),
         };
-        if found.st_mode & wanted == wanted && found.st_gid == group {
+        if listed.st_mode & required_bits == required_bits && listed.st_gid == gid {
             return Ok(());
         }
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = openat(directory, name, flags, Mode::empty())?;
         // The entry may have been replaced since it was listed, so check and change it through the descriptor.
-        let now = fstat(&file)?;
-        if (now.st_dev, now.st_ino, now.st_nlink) == (found.st_dev, found.st_ino, found.st_nlink) {
-            fchown(&file, None, Some(Gid::from_raw(group)))?;
-            fchmod(&file, Mode::from_raw_mode(found.st_mode & 0o777 | wanted))?;
+        let opened = fstat(&file)?;
+        if (opened.st_dev, opened.st_ino, opened.st_nlink) == (listed.st_dev, listed.st_ino, listed.st_nlink) {
+            fchown(&file, None, Some(Gid::from_raw(gid)))?;
+            fchmod(&file, Mode::from_raw_mode(listed.st_mode & 0o777 | required_bits))?;
         }
         Ok(())
     })
 }
 
-fn open(parent: impl std::os::fd::AsFd, path: impl rustix::path::Arg) -> Result<OwnedFd, Errno> {
+fn open_directory(parent: impl std::os::fd::AsFd, path: impl rustix::path::Arg) -> Result<OwnedFd, Errno> {
     openat(parent, path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
 
-fn names(directory: &OwnedFd) -> io::Result<Vec<CString>> {
+fn entry_names(directory: &OwnedFd) -> io::Result<Vec<CString>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(directory)? {
         let name = entry?.file_name().to_owned();

@@ -29,7 +29,7 @@ fn plan(generation: &str, directory: &str, source: Option<&str>) -> Plan {
 }
 
 /// Writes a generation marker.
-fn mark(directory: &str, generation: &str, untouched: bool) {
+fn write_marker(directory: &str, generation: &str, untouched: bool) {
     fs::create_dir_all(directory).unwrap();
     GenerationMarker { generation: generation.parse().unwrap(), untouched }.write(directory.as_ref()).unwrap();
 }
@@ -38,39 +38,45 @@ fn mark(directory: &str, generation: &str, untouched: bool) {
 fn checks_the_state_generation() {
     let root = test_support::tempdir();
     let path = |name: &str| root.path().join(name).display().to_string();
-    let [one, two, three, four] = ["one", "two", "three", "four"].map(path);
-    let before = plan("ledger-v1", &one, None);
-    mark(&three, "ledger-v3", false);
-    mark(&four, "ledger-v2", true);
-    for (before, generation, directory, source, expected) in [
-        (Some(&before), "ledger-v1", &one, None, Ok(Succession::Keeps)),
-        (Some(&before), "ledger-v2", &two, Some(&one), Ok(Succession::Migrates)),
-        (Some(&before), "ledger-v2", &two, None, Ok(Succession::Keeps)),
-        (Some(&before), "ledger-v2", &one, None, Err("one has ledger-v1: deploy a compatible release, or")),
-        (Some(&before), "ledger-v2", &two, Some(&three), Err("one, and not in `workload.previous_state_root`")),
+    let [v1_dir, empty_dir, v3_dir, abandoned_dir] = ["one", "two", "three", "four"].map(path);
+    let current = plan("ledger-v1", &v1_dir, None);
+    write_marker(&v3_dir, "ledger-v3", false);
+    write_marker(&abandoned_dir, "ledger-v2", true);
+    for (current, generation, directory, source, expected) in [
+        (Some(&current), "ledger-v1", &v1_dir, None, Ok(Succession::Keeps)),
+        (Some(&current), "ledger-v2", &empty_dir, Some(&v1_dir), Ok(Succession::Migrates)),
+        (Some(&current), "ledger-v2", &empty_dir, None, Ok(Succession::Keeps)),
+        (Some(&current), "ledger-v2", &v1_dir, None, Err("one has ledger-v1: deploy a compatible release, or")),
+        (Some(&current), "ledger-v2", &empty_dir, Some(&v3_dir), Err("one, and not in `workload.previous_state_root`")),
         // An existing directory can be reused only with its own generation.
-        (Some(&before), "ledger-v3", &three, None, Ok(Succession::Keeps)),
-        (Some(&before), "ledger-v2", &three, None, Err("three has ledger-v3")),
+        (Some(&current), "ledger-v3", &v3_dir, None, Ok(Succession::Keeps)),
+        (Some(&current), "ledger-v2", &v3_dir, None, Err("three has ledger-v3")),
         // Unused migration output is migrated again.
-        (Some(&before), "ledger-v2", &four, Some(&one), Ok(Succession::Migrates)),
-        (Some(&before), "ledger-v2", &four, None, Err("four contains the migration output of an abandoned deployment")),
+        (Some(&current), "ledger-v2", &abandoned_dir, Some(&v1_dir), Ok(Succession::Migrates)),
+        (
+            Some(&current),
+            "ledger-v2",
+            &abandoned_dir,
+            None,
+            Err("four contains the migration output of an abandoned deployment"),
+        ),
         // State can remain after its target was removed.
-        (None, "ledger-v3", &three, Some(&one), Ok(Succession::Keeps)),
-        (None, "ledger-v2", &three, None, Err("three has ledger-v3")),
-        (None, "ledger-v1", &one, None, Ok(Succession::Keeps)),
-        (None, "ledger-v2", &two, Some(&one), Err("is unknown: write its name to")),
+        (None, "ledger-v3", &v3_dir, Some(&v1_dir), Ok(Succession::Keeps)),
+        (None, "ledger-v2", &v3_dir, None, Err("three has ledger-v3")),
+        (None, "ledger-v1", &v1_dir, None, Ok(Succession::Keeps)),
+        (None, "ledger-v2", &empty_dir, Some(&v1_dir), Err("is unknown: write its name to")),
         (
             None,
             "ledger-v2",
-            &two,
-            Some(&three),
+            &empty_dir,
+            Some(&v3_dir),
             Err("has generation ledger-v3, but the migration accepts only ledger-v1"),
         ),
     ] {
-        let found = succession(before, &plan(generation, directory, source.map(String::as_str)));
-        match (found, expected) {
+        let result = succession(current, &plan(generation, directory, source.map(String::as_str)));
+        match (result, expected) {
             (Err(error), Err(expected)) => assert!(error.contains(expected), "{error}"),
-            (found, expected) => assert_eq!(found, expected.map_err(str::to_owned), "{generation} in {directory}"),
+            (result, expected) => assert_eq!(result, expected.map_err(str::to_owned), "{generation} in {directory}"),
         }
     }
 }
@@ -102,16 +108,16 @@ fn complete_output_moves_into_the_state_root() {
         (StagingDir::of(root.path(), &Digest::of("1")), StagingDir::of(root.path(), &Digest::of("2")));
     fs::create_dir(file("lost+found")).unwrap();
     StagingDir::check(root.path()).unwrap();
-    assert!(first.make().unwrap());
+    assert!(first.create().unwrap());
     fs::write(first.path().join("journal"), "half").unwrap();
 
     // The next migration discards the partial output.
     StagingDir::clear(root.path()).unwrap();
-    assert!(second.make().unwrap());
+    assert!(second.create().unwrap());
     assert!(!first.path().exists());
     fs::create_dir(second.path().join("more")).unwrap();
     // A migration that copies everything also copies the old marker.
-    mark(&second.path().display().to_string(), "ledger-v1", false);
+    write_marker(&second.path().display().to_string(), "ledger-v1", false);
     fs::write(second.path().join("journal"), "whole").unwrap();
     assert!(!second.is_complete().unwrap());
     fs::rename(second.path(), second.path().with_added_extension("x")).unwrap();
@@ -126,25 +132,25 @@ fn complete_output_moves_into_the_state_root() {
     assert_eq!(GenerationMarker::read(root.path()).unwrap(), Some(marker.clone()));
 
     // The output can be discarded until a service has written to it.
-    assert!(!first.make().unwrap(), "a candidate may have opened the output");
+    assert!(!first.create().unwrap(), "a candidate may have opened the output");
     StagingDir::clear(root.path()).unwrap();
-    assert!(first.make().unwrap());
+    assert!(first.create().unwrap());
     assert!(!file("journal").exists());
     GenerationMarker { untouched: false, ..marker }.write(root.path()).unwrap();
     StagingDir::clear(root.path()).unwrap();
-    assert!(!first.make().unwrap());
+    assert!(!first.create().unwrap());
     assert!(StagingDir::check(root.path()).unwrap_err().to_string().contains("already contains state"));
 }
 
 #[test]
 fn commit_does_not_overwrite_existing_files() {
     let root = test_support::tempdir();
-    let directory = StagingDir::of(root.path(), &Digest::of("1"));
-    assert!(directory.make().unwrap());
-    fs::write(directory.path().join("journal"), "whole").unwrap();
+    let staging = StagingDir::of(root.path(), &Digest::of("1"));
+    assert!(staging.create().unwrap());
+    fs::write(staging.path().join("journal"), "whole").unwrap();
     fs::write(root.path().join("journal"), "early").unwrap();
-    assert!(!directory.commit(&"ledger-v2".parse().unwrap()).unwrap());
+    assert!(!staging.commit(&"ledger-v2".parse().unwrap()).unwrap());
     assert_eq!(fs::read_to_string(root.path().join("journal")).unwrap(), "early");
-    directory.remove().unwrap();
+    staging.remove().unwrap();
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 2, "the journal and the marker remain");
 }

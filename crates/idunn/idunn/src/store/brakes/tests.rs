@@ -1,4 +1,4 @@
-//! Tests of brake files and their ownership checks.
+//! Tests of brake files, which pause deployments and restarts, and of their ownership checks.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -8,21 +8,21 @@ use tempfile::TempDir;
 
 struct Fixture {
     directory: TempDir,
-    stop: StopFile,
+    brake: StopFile,
 }
 
 impl Fixture {
     fn new() -> Self {
         let directory = test_support::tempdir();
-        let stop = StopFile::new(directory.path().join("stop.cc"), Scope::Deployment, "lantern".parse().unwrap());
-        Self { directory, stop }
+        let brake = StopFile::new(directory.path().join("stop.cc"), Scope::Deployment, "lantern".parse().unwrap());
+        Self { directory, brake }
     }
 
     fn read(&self) -> Reading {
-        self.stop.read(&[current_uid()])
+        self.brake.read(&[current_uid()])
     }
 
-    fn unreadable(&self) -> String {
+    fn unreadable_reason(&self) -> String {
         match self.read() {
             Reading::Unreadable(reason) => reason,
             other => panic!("expected an unreadable brake: {other:?}"),
@@ -38,12 +38,12 @@ fn current_uid() -> u32 {
 fn engage_records_the_user_and_reason() {
     let fixture = Fixture::new();
     assert_eq!(fixture.read(), Reading::Absent);
-    fixture.stop.engage("ada", "the disk is being\x1b[2J moved").unwrap();
+    fixture.brake.engage("ada", "the disk is being\x1b[2J moved").unwrap();
     let reading = Reading::Engaged { by: "ada".to_owned(), reason: "the disk is being [2J moved".to_owned() };
     assert_eq!(fixture.read(), reading);
-    fixture.stop.engage("bob", "still").unwrap();
-    assert_eq!(fixture.stop.load(&[current_uid()]).unwrap().unwrap().sequence, 2);
-    assert_eq!(fixture.stop.clear("ada", "").unwrap(), None);
+    fixture.brake.engage("bob", "still").unwrap();
+    assert_eq!(fixture.brake.load(&[current_uid()]).unwrap().unwrap().sequence, 2);
+    assert_eq!(fixture.brake.clear("ada", "").unwrap(), None);
     assert_eq!(fixture.read(), Reading::Clear);
 }
 
@@ -52,7 +52,7 @@ type Damage = (&'static str, fn(&Path));
 
 #[test]
 fn an_invalid_file_counts_as_engaged_until_cleared() {
-    let damages: [Damage; 7] = [
+    let cases: [Damage; 7] = [
         ("cannot be parsed", |path| fs::write(path, "").unwrap()),
         ("cannot be parsed", |path| fs::write(path, "stop!").unwrap()),
         ("is not a file", |path| {
@@ -73,15 +73,15 @@ fn an_invalid_file_counts_as_engaged_until_cleared() {
             StopFile::new(path, Scope::Deployment, "greeter".parse().unwrap()).clear("ada", "").unwrap();
         }),
     ];
-    for (expected, damage) in damages {
+    for (expected, damage) in cases {
         let fixture = Fixture::new();
-        fixture.stop.clear("ada", "").unwrap();
-        damage(&fixture.stop.path);
-        assert!(fixture.unreadable().contains(expected), "{expected}: {}", fixture.unreadable());
-        let refused = fixture.stop.engage("ada", "").unwrap_err().to_string();
-        assert!(refused.contains("clear it first"), "{refused}");
-        let aside = fixture.stop.clear("ada", "").unwrap().unwrap();
-        assert!(fs::symlink_metadata(aside).is_ok(), "the invalid file is kept");
+        fixture.brake.clear("ada", "").unwrap();
+        damage(&fixture.brake.path);
+        assert!(fixture.unreadable_reason().contains(expected), "{expected}: {}", fixture.unreadable_reason());
+        let error = fixture.brake.engage("ada", "").unwrap_err().to_string();
+        assert!(error.contains("clear it first"), "{error}");
+        let backup = fixture.brake.clear("ada", "").unwrap().unwrap();
+        assert!(fs::symlink_metadata(backup).is_ok(), "the invalid file is kept");
         assert_eq!(fixture.read(), Reading::Clear);
     }
 }
@@ -89,20 +89,20 @@ fn an_invalid_file_counts_as_engaged_until_cleared() {
 #[test]
 fn rejects_a_brake_of_another_scope() {
     let fixture = Fixture::new();
-    StopFile { scope: Scope::Restart, ..fixture.stop.clone() }.clear("ada", "").unwrap();
-    assert_eq!(fixture.unreadable(), "it contains another kind of brake");
+    StopFile { scope: Scope::Restart, ..fixture.brake.clone() }.clear("ada", "").unwrap();
+    assert_eq!(fixture.unreadable_reason(), "it contains another kind of brake");
 }
 
 #[test]
 fn rejects_a_missing_or_world_writable_directory() {
     let fixture = Fixture::new();
     fs::set_permissions(fixture.directory.path(), PermissionsExt::from_mode(0o777)).unwrap();
-    assert!(fixture.unreadable().contains("others may write"));
-    assert!(matches!(fixture.stop.clear("ada", ""), Err(StopError::Directory(_))));
+    assert!(fixture.unreadable_reason().contains("others may write"));
+    assert!(matches!(fixture.brake.clear("ada", ""), Err(StopError::Directory(_))));
     fs::remove_dir(fixture.directory.path()).unwrap();
-    assert!(fixture.unreadable().contains("is missing: `idunn-provision target` creates it"));
+    assert!(fixture.unreadable_reason().contains("is missing: `idunn-provision target` creates it"));
     fs::write(fixture.directory.path(), "").unwrap();
-    assert!(fixture.unreadable().contains("is not a directory"));
+    assert!(fixture.unreadable_reason().contains("is not a directory"));
     fs::remove_file(fixture.directory.path()).unwrap();
     fs::create_dir(fixture.directory.path()).unwrap();
 }
@@ -113,14 +113,14 @@ fn trusts_only_the_expected_owner() {
         return; // Only root can change a file's owner.
     }
     let fixture = Fixture::new();
-    fixture.stop.clear("ada", "").unwrap();
-    chown(&fixture.stop.path, Some(65_000), None).unwrap();
-    assert!(fixture.unreadable().contains("belongs to 65000"));
+    fixture.brake.clear("ada", "").unwrap();
+    chown(&fixture.brake.path, Some(65_000), None).unwrap();
+    assert!(fixture.unreadable_reason().contains("belongs to 65000"));
     // In a steward's directory, the steward's file is trusted and root cannot change it.
     chown(fixture.directory.path(), Some(65_000), None).unwrap();
-    assert_eq!(fixture.stop.read(&[65_000]), Reading::Clear);
-    let refused = fixture.stop.clear("root", "").unwrap_err().to_string();
-    assert!(refused.contains("belongs to 65000; only the owner of a brake"), "{refused}");
+    assert_eq!(fixture.brake.read(&[65_000]), Reading::Clear);
+    let error = fixture.brake.clear("root", "").unwrap_err().to_string();
+    assert!(error.contains("belongs to 65000; only the owner of a brake"), "{error}");
 }
 
 #[test]
@@ -135,19 +135,19 @@ fn reads_a_bindings_brakes_with_their_clear_commands() {
     // The steward's directory must be apart from the others.
     let text = text.replace(&format!("{path}/steward"), "/var/lib/steward-of-greeter");
     let binding = Document::<Binding>::read("greeter.toml", text.as_bytes()).unwrap();
-    let file = StopFile { runtime: "greeter".parse().unwrap(), ..fixture.stop.clone() };
+    let file = StopFile { runtime: "greeter".parse().unwrap(), ..fixture.brake.clone() };
     file.engage("ada", "a reason").unwrap();
     let [operator, steward] = &deployment(&binding)[..] else { panic!("two stops") };
     assert_eq!(operator.to_string(), "the operator's stop was engaged by \"ada\": a reason");
     assert_eq!(operator.clear, "idunn-provision deployment-brake-clear greeter");
-    assert!(!steward.admits() && steward.to_string().contains("this host has no user no-such-user"), "{steward}");
-    assert!(lifecycle(&binding).admits());
+    assert!(!steward.is_clear() && steward.to_string().contains("this host has no user no-such-user"), "{steward}");
+    assert!(lifecycle(&binding).is_clear());
     assert!(lifecycle(&binding).clear.starts_with("idunn-provision lifecycle-brake-release"));
 }
 
 #[test]
 fn brakes_match_the_golden_file() {
-    let stop = |scope, engaged| super::Record {
+    let brake = |scope, engaged| super::BrakeRecord {
         scope,
         runtime: "ledger".parse().unwrap(),
         sequence: 2,
@@ -156,5 +156,5 @@ fn brakes_match_the_golden_file() {
         reason: "an audit".to_owned(),
         at: 3,
     };
-    crate::store::golden::check(&[stop(super::Scope::Deployment, true), stop(super::Scope::Restart, false)]);
+    crate::store::golden::check(&[brake(super::Scope::Deployment, true), brake(super::Scope::Restart, false)]);
 }

@@ -1,12 +1,13 @@
-//! The daemon's side of the process driver. It starts keepers and reads their records.
+//! The daemon's side of the process driver. It starts a keeper (a small monitoring process) for each instance, and
+//! reads the keepers' records.
 
-use super::keeper::{CHECK, KEEPER, Request};
+use super::keeper::{CHECK, KEEPER_SUBCOMMAND, Request};
 use super::records::{Directory, Owner, ProcessRecord, StopRequest};
 use super::{output, sandbox};
 use crate::system::cgroup::Cgroups;
 use crate::system::helper;
 use crate::workload::facts::ProcessInspector;
-use crate::workload::{Ending, Error, IoContext, Launch, Observed, StartOptions, Workload, users};
+use crate::workload::{Error, IoContext, Launch, Observed, ProcessExit, StartOptions, Workload, users};
 use idunn_runtime::Digest;
 use os_linux::process::{Process, find_by_argument};
 use rustix::time::{ClockId, clock_gettime};
@@ -26,7 +27,7 @@ const REMOVED_PREFIX: &str = ".removed-";
 pub struct Options {
     /// A dedicated directory for instance records. It must persist across restarts of the daemon.
     pub state: PathBuf,
-    /// Program that calls [`super::keep`] when its first argument is [`KEEPER`].
+    /// Program that calls [`super::run_keeper`] when its first argument is [`KEEPER_SUBCOMMAND`].
     pub keeper: PathBuf,
     /// The mount point of cgroup v2.
     pub cgroups: PathBuf,
@@ -41,9 +42,9 @@ pub struct Options {
 impl Options {
     /// Returns options with the default limits.
     #[must_use]
-    pub fn new(state: impl Into<PathBuf>, keeper: impl Into<PathBuf>) -> Self {
+    pub fn new(state_dir: impl Into<PathBuf>, keeper: impl Into<PathBuf>) -> Self {
         Self {
-            state: state.into(),
+            state: state_dir.into(),
             keeper: keeper.into(),
             cgroups: "/sys/fs/cgroup".into(),
             most_output_bytes: 16 << 20,
@@ -55,25 +56,25 @@ impl Options {
 
 /// The workload driver that runs each service under a keeper process.
 #[derive(Debug)]
-pub struct Processes {
+pub struct ProcessDriver {
     options: Options,
-    facts: ProcessInspector,
+    inspector: ProcessInspector,
     /// Held while a UID is allocated, so that two instances never get the same one.
     uid_lock: Mutex<()>,
     cgroups: Result<Cgroups, String>,
-    root: bool,
+    is_root: bool,
 }
 
-impl Processes {
+impl ProcessDriver {
     /// Opens the driver, creating its directory if necessary.
     ///
     /// # Errors
     /// Fails if the directory cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
-        let state = &options.state;
+        let state_dir = &options.state;
         let prepare = || -> io::Result<()> {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(state)?;
-            for entry in fs::read_dir(state)? {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(state_dir)?;
+            for entry in fs::read_dir(state_dir)? {
                 let entry = entry?;
                 if entry.file_name().as_encoded_bytes().starts_with(REMOVED_PREFIX.as_bytes()) {
                     os_linux::tree::remove(&entry.path())?;
@@ -81,10 +82,10 @@ impl Processes {
             }
             Ok(())
         };
-        prepare().context(|| format!("use the directory of instances {}", state.display()))?;
-        let root = rustix::process::geteuid().is_root();
+        prepare().context(|| format!("use the directory of instances {}", state_dir.display()))?;
+        let is_root = rustix::process::geteuid().is_root();
         let cgroups = Cgroups::open(&options.cgroups, "idunn").map_err(|error| error.to_string());
-        Ok(Self { options, facts: ProcessInspector::default(), uid_lock: Mutex::new(()), cgroups, root })
+        Ok(Self { options, inspector: ProcessInspector::default(), uid_lock: Mutex::new(()), cgroups, is_root })
     }
 
     fn directory(&self, instance: &Digest) -> Directory {
@@ -94,43 +95,43 @@ impl Processes {
     /// Creates the instance's directory and assigns its user.
     fn prepare(&self, launch: &Launch, directory: &Directory) -> Result<Owner, Error> {
         let path = directory.path();
-        let unusable = || format!("use {}", path.display());
+        let action = || format!("use {}", path.display());
         match fs::DirBuilder::new().mode(0o700).create(path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).context(unusable),
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).context(action),
             _ => {}
         }
         let _guard = self.uid_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(owner) = directory.owner().context(unusable)? {
+        if let Some(owner) = directory.owner().context(action)? {
             return Ok(owner);
         }
-        let (uid, gid) = self.user(launch)?;
+        let (uid, gid) = self.select_user(launch)?;
         let owner = Owner { target: launch.target.clone(), uid, gid };
-        directory.set_owner(&owner).context(unusable)?;
+        directory.set_owner(&owner).context(action)?;
         Ok(owner)
     }
 
-    fn user(&self, launch: &Launch) -> Result<(u32, u32), Error> {
+    fn select_user(&self, launch: &Launch) -> Result<(u32, u32), Error> {
         let refused = |text: String| Error::Refused(format!("{} cannot start: {text}", launch.target));
-        let (named, group) = users::named(launch)?;
-        if !self.root {
-            let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-            if named.is_some_and(|(uid, _)| uid != own.0) || group.is_some_and(|gid| gid != own.1) {
+        let (named_user, group) = users::resolve_named(launch)?;
+        if !self.is_root {
+            let daemon_ids = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+            if named_user.is_some_and(|(uid, _)| uid != daemon_ids.0) || group.is_some_and(|gid| gid != daemon_ids.1) {
                 return Err(refused("only root can start it as another user or group".to_owned()));
             }
-            return Ok(own);
+            return Ok(daemon_ids);
         }
-        let (uid, gid) = match named {
-            Some(named) => named,
+        let (uid, gid) = match named_user {
+            Some(named_user) => named_user,
             None => {
-                let mut taken = users::taken().context(|| "read the users of this host".to_owned())?;
+                let mut used_uids = users::used_uids().context(|| "read the users of this host".to_owned())?;
                 for instance in self.instances()? {
                     let owner = self.directory(&instance).owner();
-                    taken.extend(
+                    used_uids.extend(
                         owner.context(|| format!("read the user of instance {instance}"))?.map(|owner| owner.uid),
                     );
                 }
-                let free = users::free(&launch.instance, &taken);
-                let uid = free.ok_or_else(|| refused("all dynamic UIDs are in use".to_owned()))?;
+                let unused = users::find_unused_uid(&launch.instance, &used_uids);
+                let uid = unused.ok_or_else(|| refused("all dynamic UIDs are in use".to_owned()))?;
                 (uid, uid)
             }
         };
@@ -142,13 +143,13 @@ impl Processes {
     }
 
     /// Runs a keeper and returns its error message, which is empty on success.
-    fn keeper(&self, argument: &OsStr, request: &[u8]) -> io::Result<String> {
-        helper::run(&self.options.keeper, KEEPER, argument, request, self.options.start_timeout)
+    fn run_keeper_process(&self, argument: &OsStr, request: &[u8]) -> io::Result<String> {
+        helper::run(&self.options.keeper, KEEPER_SUBCOMMAND, argument, request, self.options.start_timeout)
     }
 
     /// Kills any keeper that is still starting this instance.
     fn kill_starting_keepers(directory: &Directory) -> io::Result<()> {
-        let keepers = find_by_argument(KEEPER)?;
+        let keepers = find_by_argument(KEEPER_SUBCOMMAND)?;
         for id in find_by_argument(&directory.path().to_string_lossy())? {
             if let Some(keeper) = Process::open(id)?.filter(|_| keepers.contains(&id)) {
                 keeper.kill()?;
@@ -163,45 +164,46 @@ impl Processes {
         directory: &Directory,
         record: &ProcessRecord,
     ) -> Result<Observed, Error> {
-        let unreadable = || format!("read {}", directory.path().display());
-        if record.boot_id != self.facts.boot_id()? {
+        let action = || format!("read {}", directory.path().display());
+        if record.boot_id != self.inspector.boot_id()? {
             return Ok(Observed::LostToReboot);
         }
-        if let Some(ending) = directory.exit_status().context(unreadable)? {
-            return Ok(Observed::Exited(ending));
+        if let Some(exit_status) = directory.exit_status().context(action)? {
+            return Ok(Observed::Exited(exit_status));
         }
         let keeper = Process::open(record.keeper.into()).context(|| format!("look for the keeper of {instance}"))?;
         if keeper.is_none() {
             // A keeper records the exit status before it exits, so this second read is final.
-            let ending = directory.exit_status().context(unreadable)?;
-            return Ok(Observed::Exited(ending.unwrap_or(Ending::Unseen)));
+            let exit_status = directory.exit_status().context(action)?;
+            return Ok(Observed::Exited(exit_status.unwrap_or(ProcessExit::Unseen)));
         }
         if !record.begun {
             return Err(Error::Unsettled(*instance, "is being started"));
         }
-        match self.facts.process(record.service.into())? {
+        match self.inspector.process(record.service.into())? {
             Some(process) => Ok(Observed::Running(process)),
             None => Err(Error::Unsettled(*instance, "is exiting")),
         }
     }
 }
 
-impl Workload for Processes {
+impl Workload for ProcessDriver {
     fn check(&self) -> Result<Vec<String>, Error> {
-        let message = self.keeper(CHECK.as_ref(), &[]).context(|| "test the service sandbox".to_owned())?;
+        let message = self.run_keeper_process(CHECK.as_ref(), &[]).context(|| "test the service sandbox".to_owned())?;
         if !message.is_empty() {
             return Err(Error::Refused(format!("no service can run on this host: {message}")));
         }
-        let mut missing = Vec::new();
-        if !self.root {
-            missing.push("services run as the daemon's user and can read its files; run the daemon as root".to_owned());
+        let mut warnings = Vec::new();
+        if !self.is_root {
+            warnings
+                .push("services run as the daemon's user and can read its files; run the daemon as root".to_owned());
         }
         if let Err(error) = &self.cgroups {
-            missing.push(format!(
+            warnings.push(format!(
                 "no cgroups are available, so CPU is not limited and memory is limited only per process ({error})"
             ));
         }
-        Ok(missing)
+        Ok(warnings)
     }
 
     fn start(&self, launch: &Launch) -> Result<(), Error> {
@@ -209,17 +211,17 @@ impl Workload for Processes {
     }
 
     fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
-        launch.check()?;
+        launch.validate()?;
         let directory = self.directory(&launch.instance);
         if !matches!(directory.record(), Ok(None)) {
             return Ok(());
         }
-        self.facts.verify_executable(&launch.executable, &launch.executable_digest)?;
+        self.inspector.verify_executable(&launch.executable, &launch.executable_digest)?;
         let Owner { uid, gid, .. } = self.prepare(launch, &directory)?;
         let cgroup = match &self.cgroups {
             Ok(cgroups) => Some(
                 cgroups
-                    .make(&launch.instance.hex(), &launch.limits)
+                    .create(&launch.instance.hex(), &launch.limits)
                     .context(|| format!("limit {}", launch.instance))?,
             ),
             Err(_) => None,
@@ -236,12 +238,12 @@ impl Workload for Processes {
             gid,
             cgroup,
             open_files: options.open_files,
-            most_output_bytes: self.options.most_output_bytes,
-            most_temporary_bytes: self.options.most_temporary_bytes,
+            max_output_bytes: self.options.most_output_bytes,
+            max_tmpfs_bytes: self.options.most_temporary_bytes,
         };
         let request =
             serde_json::to_vec(&request).context(|| format!("serialize the launch of {}", launch.instance))?;
-        let outcome = self.keeper(directory.path().as_os_str(), &request);
+        let outcome = self.run_keeper_process(directory.path().as_os_str(), &request);
         if outcome.is_err() {
             Self::kill_starting_keepers(&directory).context(|| format!("kill the keeper of {}", launch.instance))?;
         }
@@ -253,7 +255,7 @@ impl Workload for Processes {
 
     fn observe(&self, instance: &Digest) -> Result<Observed, Error> {
         let directory = self.directory(instance);
-        let unreadable = || format!("read {}", directory.path().display());
+        let action = || format!("read {}", directory.path().display());
         let record = match directory.record() {
             Ok(Some(record)) => return self.observe_recorded(instance, &directory, &record),
             other => other,
@@ -261,11 +263,11 @@ impl Workload for Processes {
         // No process is recorded. If the lock is also free, nothing is running.
         match directory.lock() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Observed::Absent),
-            Err(error) => Err(error).context(unreadable),
+            Err(error) => Err(error).context(action),
             Ok(None) => Err(Error::Unsettled(*instance, "is being started")),
             Ok(Some(_lock)) => match record {
                 // A keeper may have written the record just before it released the lock.
-                Ok(_) => match directory.record().context(unreadable)? {
+                Ok(_) => match directory.record().context(action)? {
                     Some(record) => self.observe_recorded(instance, &directory, &record),
                     None => Ok(Observed::Absent),
                 },
@@ -273,47 +275,48 @@ impl Workload for Processes {
                 Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
                     Ok(Observed::LostToReboot)
                 }
-                Err(error) => Err(error).context(unreadable),
+                Err(error) => Err(error).context(action),
             },
         }
     }
 
     fn stop(&self, instance: &Digest, grace: Duration) -> Result<(), Error> {
         let directory = self.directory(instance);
-        let failed = || format!("stop {instance}");
+        let action = || format!("stop {instance}");
         let Observed::Running(running) = (match self.observe(instance) {
-            Err(Error::Unsettled(..)) if !directory.record().context(failed)?.is_some_and(|record| record.begun) => {
-                return Self::kill_starting_keepers(&directory).context(failed);
+            Err(Error::Unsettled(..)) if !directory.record().context(action)?.is_some_and(|record| record.begun) => {
+                return Self::kill_starting_keepers(&directory).context(action);
             }
             Err(Error::Unsettled(..)) => return Ok(()),
             other => other?,
         }) else {
             return Ok(());
         };
-        let Some(process) = Process::open(running.id).context(failed)? else { return Ok(()) };
+        let Some(process) = Process::open(running.id).context(action)? else { return Ok(()) };
         let now = clock_gettime(ClockId::Monotonic).tv_sec;
-        let stop_request = directory.stop_request().context(failed)?;
-        let waited = stop_request.map_or(0, |stop_request| u64::try_from(now - stop_request.seconds).unwrap_or(0));
-        if grace.is_zero() || (stop_request.is_some() && waited >= grace.as_secs()) {
-            return process.kill().context(failed);
+        let stop_request = directory.stop_request().context(action)?;
+        let waited_seconds =
+            stop_request.map_or(0, |stop_request| u64::try_from(now - stop_request.seconds).unwrap_or(0));
+        if grace.is_zero() || (stop_request.is_some() && waited_seconds >= grace.as_secs()) {
+            return process.kill().context(action);
         }
         if stop_request.is_none() {
-            process.terminate().context(failed)?;
-            directory.set_stop_request(StopRequest { seconds: now }).context(failed)?;
+            process.terminate().context(action)?;
+            directory.set_stop_request(StopRequest { seconds: now }).context(action)?;
         }
         Ok(())
     }
 
     fn instances(&self) -> Result<Vec<Digest>, Error> {
         let list = || -> io::Result<Vec<Digest>> {
-            let mut found = Vec::new();
+            let mut instances = Vec::new();
             for entry in fs::read_dir(&self.options.state)? {
-                found.extend(
+                instances.extend(
                     entry?.file_name().to_str().and_then(|name| format!("sha256-{name}").parse::<Digest>().ok()),
                 );
             }
-            found.sort();
-            Ok(found)
+            instances.sort();
+            Ok(instances)
         };
         list().context(|| format!("list the instances in {}", self.options.state.display()))
     }

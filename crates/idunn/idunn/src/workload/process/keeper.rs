@@ -8,7 +8,7 @@ use super::records::{Directory, ProcessRecord};
 use super::sandbox;
 use crate::system::cgroup::Group;
 use crate::system::helper;
-use crate::workload::{Ending, Error, IoContext, Launch};
+use crate::workload::{Error, IoContext, Launch, ProcessExit};
 use os_linux::isolation::{Fork, fork};
 use os_linux::process::{ProcessId, boot_id, start_ticks};
 use rustix::io::Errno;
@@ -26,14 +26,14 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-/// The subcommand of `idunn-keeper` that runs [`keep`].
-pub const KEEPER: &str = "keep-instance";
+/// The subcommand of `idunn-keeper` that runs [`run_keeper`].
+pub const KEEPER_SUBCOMMAND: &str = "keep-instance";
 
 /// An argument, in place of a directory, that only tests whether a sandbox can be created.
 pub(super) const CHECK: &str = "check";
 
 /// The exit code when `exec` fails, as in shells.
-const NOT_STARTED: i32 = 127;
+const EXIT_EXEC_FAILED: i32 = 127;
 
 /// The lock is retried, because observers hold it briefly.
 const LOCK_ATTEMPTS: u32 = 20;
@@ -49,13 +49,15 @@ pub(super) struct Request {
     pub(super) gid: u32,
     pub(super) cgroup: Option<Group>,
     pub(super) open_files: Option<u64>,
-    pub(super) most_output_bytes: u64,
-    pub(super) most_temporary_bytes: u64,
+    #[serde(rename = "most_output_bytes")]
+    pub(super) max_output_bytes: u64,
+    #[serde(rename = "most_temporary_bytes")]
+    pub(super) max_tmpfs_bytes: u64,
 }
 
-/// Runs the keeper with the arguments that follow [`KEEPER`]. The process must be single-threaded.
+/// Runs the keeper with the arguments that follow [`KEEPER_SUBCOMMAND`]. The process must be single-threaded.
 #[must_use]
-pub fn keep(arguments: &[String]) -> ExitCode {
+pub fn run_keeper(arguments: &[String]) -> ExitCode {
     let result = match arguments {
         [check] if check == CHECK => sandbox::check(),
         [directory] => start(&Directory::at(Path::new(directory))),
@@ -72,9 +74,9 @@ pub fn keep(arguments: &[String]) -> ExitCode {
 }
 
 fn start(directory: &Directory) -> Result<(), Error> {
-    let request = helper::request().context(|| "read the start request".to_owned())?;
+    let request = helper::read_request().context(|| "read the start request".to_owned())?;
     let request: Request = serde_json::from_slice(&request).context(|| "parse the start request".to_owned())?;
-    let Some(lock) = lock(directory).context(|| format!("lock {}", directory.path().display()))? else {
+    let Some(lock) = lock_with_retries(directory).context(|| format!("lock {}", directory.path().display()))? else {
         return Ok(()); // Another keeper owns this instance.
     };
     if directory.record().context(|| "read the instance's process record".to_owned())?.is_some() {
@@ -85,14 +87,14 @@ fn start(directory: &Directory) -> Result<(), Error> {
     match fork().context(|| "fork the keeper".to_owned())? {
         Fork::Parent(_) => Ok(()),
         Fork::Child => {
-            let result = serve(directory, &request);
+            let result = run_as_init(directory, &request);
             drop(lock);
             result
         }
     }
 }
 
-fn lock(directory: &Directory) -> io::Result<Option<File>> {
+fn lock_with_retries(directory: &Directory) -> io::Result<Option<File>> {
     for _ in 0..LOCK_ATTEMPTS {
         if let Some(lock) = directory.lock()? {
             return Ok(Some(lock));
@@ -103,50 +105,52 @@ fn lock(directory: &Directory) -> io::Result<Option<File>> {
 }
 
 /// Runs as PID 1 of the new namespace. When it exits, the kernel kills all other processes there.
-fn serve(directory: &Directory, request: &Request) -> Result<(), Error> {
-    let failed = || "fork the service".to_owned();
-    let keeper = own_id().context(failed)?;
-    let (output, child_output) = pipe_with(PipeFlags::CLOEXEC).context(failed)?;
-    let (mut gate, child_gate) = UnixStream::pair().context(failed)?;
-    let service = match fork().context(failed)? {
+fn run_as_init(directory: &Directory, request: &Request) -> Result<(), Error> {
+    let action = || "fork the service".to_owned();
+    let keeper = own_id().context(action)?;
+    let (output, child_output) = pipe_with(PipeFlags::CLOEXEC).context(action)?;
+    let (mut sync_socket, child_sync_socket) = UnixStream::pair().context(action)?;
+    let service = match fork().context(action)? {
         Fork::Parent(pid) => pid,
         Fork::Child => {
-            drop((gate, output));
-            exec_service(request, child_gate, &child_output)
+            drop((sync_socket, output));
+            exec_service(request, child_sync_socket, &child_output)
         }
     };
-    drop((child_gate, child_output));
+    drop((child_sync_socket, child_output));
     let output_file =
-        Output::open(&directory.output(), request.most_output_bytes).context(|| "open its log".to_owned())?;
-    // The service blocks on `gate` until its PID is recorded, so that no untracked service can run.
-    let id = receive_id(&mut gate).context(failed)?;
+        Output::open(&directory.output(), request.max_output_bytes).context(|| "open its log".to_owned())?;
+    // The service blocks on `sync_socket` until its PID is recorded, so that no untracked service can run.
+    let id = receive_id(&mut sync_socket).context(action)?;
     let boot_id = boot_id().context(|| "read the id of this boot".to_owned())?;
     let mut record = ProcessRecord { boot_id, keeper: keeper.into(), service: id.into(), begun: false };
-    let write_failed = || format!("write into {}", directory.path().display());
-    directory.set_record(&record).context(write_failed)?;
-    gate.write_all(&[1]).context(failed)?;
-    // The service's end of `gate` closes on `exec` or exit.
-    gate.read_to_end(&mut Vec::new()).context(failed)?;
+    let write_action = || format!("write into {}", directory.path().display());
+    directory.set_record(&record).context(write_action)?;
+    sync_socket.write_all(&[1]).context(action)?;
+    // The service's end of `sync_socket` closes on `exec` or exit.
+    sync_socket.read_to_end(&mut Vec::new()).context(action)?;
     record.begun = true;
-    directory.set_record(&record).context(write_failed)?;
+    directory.set_record(&record).context(write_action)?;
     // Close stdout, on which the daemon is waiting. The service's copy closes on `exec`.
-    helper::close_stdio().context(failed)?;
+    helper::close_stdio().context(action)?;
     // Prevent a service with the same UID from tracing its keeper.
-    rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).context(failed)?;
+    rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).context(action)?;
     let copier = std::thread::spawn(move || output_file.copy(File::from(output)));
-    let ending = wait(service).context(|| "wait for the service".to_owned())?;
+    let exit_status = wait_for_service(service).context(|| "wait for the service".to_owned())?;
     kill_remaining().context(|| "kill the service's remaining processes".to_owned())?;
     let _ = copier.join();
-    directory.set_exit_status(ending).context(write_failed)
+    directory.set_exit_status(exit_status).context(write_action)
 }
 
 /// Waits for the service to exit. Also reaps orphans, as PID 1 must.
-fn wait(service: Pid) -> io::Result<Ending> {
+fn wait_for_service(service: Pid) -> io::Result<ProcessExit> {
     loop {
         match rustix::process::wait(WaitOptions::empty()) {
             Ok(Some((pid, status))) if pid == service => {
-                let code = status.exit_status().map(Ending::Code);
-                return Ok(code.or_else(|| status.terminating_signal().map(Ending::Signal)).unwrap_or(Ending::Unseen));
+                let code = status.exit_status().map(ProcessExit::Code);
+                return Ok(code
+                    .or_else(|| status.terminating_signal().map(ProcessExit::Signal))
+                    .unwrap_or(ProcessExit::Unseen));
             }
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
@@ -173,16 +177,16 @@ fn kill_remaining() -> io::Result<()> {
 }
 
 /// Enters the sandbox and executes the service. Reports a failure to the daemon and in the service's log.
-fn exec_service(request: &Request, mut gate: UnixStream, output: &OwnedFd) -> ! {
-    let status = rustix::io::fcntl_dupfd_cloexec(io::stdout(), 3);
+fn exec_service(request: &Request, mut sync_socket: UnixStream, output: &OwnedFd) -> ! {
+    let daemon_pipe = rustix::io::fcntl_dupfd_cloexec(io::stdout(), 3);
     let mut attempt = || -> Result<Infallible, Error> {
-        let failed = || "prepare the service's process".to_owned();
-        helper::close_stdio().context(failed)?;
-        rustix::stdio::dup2_stdout(output).context(failed)?;
-        rustix::stdio::dup2_stderr(output).context(failed)?;
-        let id = own_id().context(failed)?;
-        gate.write_all(&id.pid.to_be_bytes()).context(failed)?;
-        gate.read_exact(&mut [0]).context(failed)?;
+        let action = || "prepare the service's process".to_owned();
+        helper::close_stdio().context(action)?;
+        rustix::stdio::dup2_stdout(output).context(action)?;
+        rustix::stdio::dup2_stderr(output).context(action)?;
+        let id = own_id().context(action)?;
+        sync_socket.write_all(&id.pid.to_be_bytes()).context(action)?;
+        sync_socket.read_exact(&mut [0]).context(action)?;
         sandbox::enter(request)?;
         let launch = &request.launch;
         rustix::process::chdir(&launch.working_directory)
@@ -195,8 +199,8 @@ fn exec_service(request: &Request, mut gate: UnixStream, output: &OwnedFd) -> ! 
     let message = runtime::error_chain(&error);
     // If these writes fail, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "idunn: {message}");
-    let _ = status.map(|status| File::from(status).write_all(message.as_bytes()));
-    std::process::exit(NOT_STARTED)
+    let _ = daemon_pipe.map(|daemon_pipe| File::from(daemon_pipe).write_all(message.as_bytes()));
+    std::process::exit(EXIT_EXEC_FAILED)
 }
 
 /// Returns this process's ID on the host. `/proc` is still the host's mount, despite the new PID namespace.
@@ -206,9 +210,9 @@ fn own_id() -> io::Result<ProcessId> {
     identify(pid)
 }
 
-fn receive_id(gate: &mut UnixStream) -> io::Result<ProcessId> {
+fn receive_id(sync_socket: &mut UnixStream) -> io::Result<ProcessId> {
     let mut pid = [0; 4];
-    gate.read_exact(&mut pid)?;
+    sync_socket.read_exact(&mut pid)?;
     identify(u32::from_be_bytes(pid))
 }
 

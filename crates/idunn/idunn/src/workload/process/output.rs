@@ -9,7 +9,7 @@ pub(super) struct Output {
     path: PathBuf,
     file: File,
     length: u64,
-    limit: u64,
+    max_file_bytes: u64,
 }
 
 impl Output {
@@ -17,14 +17,14 @@ impl Output {
     pub(super) fn open(path: &Path, max_bytes: u64) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let length = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, length, limit: (max_bytes / 2).max(1) })
+        Ok(Self { path: path.to_owned(), file, length, max_file_bytes: (max_bytes / 2).max(1) })
     }
 
     /// Copies until EOF. Drops output that cannot be written, as on a full disk, so that the service never blocks.
-    pub(super) fn copy(mut self, mut from: impl Read) {
+    pub(super) fn copy(mut self, mut reader: impl Read) {
         let mut buffer = vec![0; 1 << 14];
         loop {
-            match from.read(&mut buffer) {
+            match reader.read(&mut buffer) {
                 Ok(0) => return,
                 Ok(count) => drop(self.write(&buffer[..count])),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -35,11 +35,11 @@ impl Output {
 
     fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            if self.length >= self.limit {
+            if self.length >= self.max_file_bytes {
                 fs::rename(&self.path, rotated_path(&self.path))?;
-                *self = Self::open(&self.path, self.limit * 2)?;
+                *self = Self::open(&self.path, self.max_file_bytes * 2)?;
             }
-            let count = usize::try_from(self.limit - self.length).unwrap_or(usize::MAX).min(bytes.len());
+            let count = usize::try_from(self.max_file_bytes - self.length).unwrap_or(usize::MAX).min(bytes.len());
             self.file.write_all(&bytes[..count])?;
             self.length += count as u64;
             bytes = &bytes[count..];
@@ -52,24 +52,24 @@ fn rotated_path(path: &Path) -> PathBuf {
     path.with_extension("1")
 }
 
-/// Returns the last `limit` bytes of the log.
-pub(super) fn tail(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
-    let newest = tail_of(path, limit)?;
-    let mut text = tail_of(&rotated_path(path), limit - newest.len())?;
+/// Returns the last `max_bytes` of the log.
+pub(super) fn tail(path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
+    let newest = tail_of(path, max_bytes)?;
+    let mut text = tail_of(&rotated_path(path), max_bytes - newest.len())?;
     text.extend(newest);
     Ok(text)
 }
 
-fn tail_of(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+fn tail_of(path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
     let mut file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
     let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(limit as u64)))?;
+    file.seek(SeekFrom::Start(length.saturating_sub(max_bytes as u64)))?;
     let mut text = Vec::new();
-    file.take(limit as u64).read_to_end(&mut text)?;
+    file.take(max_bytes as u64).read_to_end(&mut text)?;
     Ok(text)
 }
 
@@ -84,25 +84,25 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
         fn keeps_the_latest_output_within_the_limit(
-            pieces in proptest::collection::vec(0usize..40, 0..20),
-            limit in 2u64..64,
+            chunk_sizes in proptest::collection::vec(0usize..40, 0..20),
+            max_bytes in 2u64..64,
             requested in 0usize..80,
         ) {
             let directory = test_support::tempdir();
             let path = directory.path().join("output");
-            let all: Vec<u8> = (0..pieces.iter().sum::<usize>()).map(|index| index as u8).collect();
-            let mut rest = all.as_slice();
-            for length in pieces {
-                let (piece, after) = rest.split_at(length);
+            let written: Vec<u8> = (0..chunk_sizes.iter().sum::<usize>()).map(|index| index as u8).collect();
+            let mut rest = written.as_slice();
+            for length in chunk_sizes {
+                let (chunk, after) = rest.split_at(length);
                 // Reopen each time, as after a restart.
-                Output::open(&path, limit).unwrap().copy(piece);
+                Output::open(&path, max_bytes).unwrap().copy(chunk);
                 rest = after;
             }
-            let kept = tail(&path, usize::MAX).unwrap();
-            prop_assert!(kept.len() as u64 <= limit);
-            prop_assert!(kept.len() as u64 >= (all.len() as u64).min(limit / 2));
-            prop_assert!(all.ends_with(&kept));
-            prop_assert!(kept.ends_with(&tail(&path, requested).unwrap()));
+            let retained = tail(&path, usize::MAX).unwrap();
+            prop_assert!(retained.len() as u64 <= max_bytes);
+            prop_assert!(retained.len() as u64 >= (written.len() as u64).min(max_bytes / 2));
+            prop_assert!(written.ends_with(&retained));
+            prop_assert!(retained.ends_with(&tail(&path, requested).unwrap()));
         }
     }
 }

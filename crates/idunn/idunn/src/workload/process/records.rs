@@ -10,30 +10,37 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::workload::Ending;
+use crate::workload::ProcessExit;
+
+// These file names are part of the on-disk format.
+const PROCESS_FILE: &str = "kept";
+const EXIT_STATUS_FILE: &str = "ended";
+const OWNER_FILE: &str = "owner";
+const STOP_REQUEST_FILE: &str = "asked";
 
 /// The processes of an instance. Written before the service may call `exec`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProcessRecord {
     pub(super) boot_id: String,
-    pub(super) keeper: Id,
-    pub(super) service: Id,
+    /// The process that monitors the service.
+    pub(super) keeper: StoredProcessId,
+    pub(super) service: StoredProcessId,
     /// Whether the service's `exec` has succeeded or failed.
     pub(super) begun: bool,
 }
 
 /// A PID and its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Id(u32, u64);
+pub(super) struct StoredProcessId(u32, u64);
 
-impl From<ProcessId> for Id {
+impl From<ProcessId> for StoredProcessId {
     fn from(id: ProcessId) -> Self {
         Self(id.pid, id.start_ticks)
     }
 }
 
-impl From<Id> for ProcessId {
-    fn from(Id(pid, start_ticks): Id) -> Self {
+impl From<StoredProcessId> for ProcessId {
+    fn from(StoredProcessId(pid, start_ticks): StoredProcessId) -> Self {
         Self { pid, start_ticks }
     }
 }
@@ -57,8 +64,8 @@ pub(super) struct StopRequest {
 pub(super) struct Directory(PathBuf);
 
 impl Directory {
-    pub(super) fn of(state: &Path, instance: &Digest) -> Self {
-        Self(state.join(instance.hex()))
+    pub(super) fn of(state_dir: &Path, instance: &Digest) -> Self {
+        Self(state_dir.join(instance.hex()))
     }
 
     pub(super) fn at(path: &Path) -> Self {
@@ -84,35 +91,35 @@ impl Directory {
     }
 
     pub(super) fn record(&self) -> io::Result<Option<ProcessRecord>> {
-        self.read("kept")
+        self.read(PROCESS_FILE)
     }
 
     pub(super) fn set_record(&self, record: &ProcessRecord) -> io::Result<()> {
-        self.write("kept", record)
+        self.write(PROCESS_FILE, record)
     }
 
-    pub(super) fn exit_status(&self) -> io::Result<Option<Ending>> {
-        self.read("ended")
+    pub(super) fn exit_status(&self) -> io::Result<Option<ProcessExit>> {
+        self.read(EXIT_STATUS_FILE)
     }
 
-    pub(super) fn set_exit_status(&self, ending: Ending) -> io::Result<()> {
-        self.write("ended", &ending)
+    pub(super) fn set_exit_status(&self, exit_status: ProcessExit) -> io::Result<()> {
+        self.write(EXIT_STATUS_FILE, &exit_status)
     }
 
     pub(super) fn owner(&self) -> io::Result<Option<Owner>> {
-        self.read("owner")
+        self.read(OWNER_FILE)
     }
 
     pub(super) fn set_owner(&self, owner: &Owner) -> io::Result<()> {
-        self.write("owner", owner)
+        self.write(OWNER_FILE, owner)
     }
 
     pub(super) fn stop_request(&self) -> io::Result<Option<StopRequest>> {
-        self.read("asked")
+        self.read(STOP_REQUEST_FILE)
     }
 
     pub(super) fn set_stop_request(&self, stop_request: StopRequest) -> io::Result<()> {
-        self.write("asked", &stop_request)
+        self.write(STOP_REQUEST_FILE, &stop_request)
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> io::Result<Option<T>> {

@@ -1,7 +1,7 @@
 //! Sets up a service's namespaces, mounts and resource limits. Runs in the service's process before `exec`.
 
 use super::keeper::Request;
-use crate::workload::{Error, IoContext, Network, OPEN_FILES};
+use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Error, IoContext, Network};
 use os_linux::isolation::{drop_privileges, raise_loopback, set_read_only, unshare};
 use rustix::fs::{CWD, FileType, Gid, Mode, Uid, chown, fstat};
 use rustix::mount::{
@@ -20,10 +20,10 @@ use std::path::{Path, PathBuf};
 pub(super) const CREDENTIALS: &str = "/run/credentials";
 
 /// Shared or personal directories that are replaced with an empty tmpfs. The launch's paths are mounted into them.
-const MASKED: [&str; 5] = ["/tmp", "/var/tmp", "/run", "/home", "/root"];
+const MASKED_DIRECTORIES: [&str; 5] = ["/tmp", "/var/tmp", "/run", "/home", "/root"];
 
-/// The entries of [`MASKED`] that a service may write to.
-const WRITABLE: [&str; 2] = ["/tmp", "/var/tmp"];
+/// The entries of [`MASKED_DIRECTORIES`] that a service may write to.
+const WRITABLE_DIRECTORIES: [&str; 2] = ["/tmp", "/var/tmp"];
 
 /// Devices that every program expects.
 const DEVICES: [&str; 6] = ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
@@ -76,19 +76,19 @@ pub(super) fn enter(request: &Request) -> Result<(), Error> {
 
 fn apply_limits(request: &Request) -> Result<(), Error> {
     let limits = &request.launch.limits;
-    let set = |resource, limit: u64| setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) });
+    let set_limit = |resource, limit: u64| setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) });
     // A core dump would contain secrets.
-    set(Resource::Core, 0).context(|| "forbid core dumps".to_owned())?;
-    let maximum = request.open_files.or(getrlimit(Resource::Nofile).maximum);
-    let files = request.open_files.unwrap_or(OPEN_FILES).min(maximum.unwrap_or(u64::MAX));
-    setrlimit(Resource::Nofile, Rlimit { current: Some(files), maximum })
-        .context(|| format!("allow {files} open files (`workload.open_files`)"))?;
+    set_limit(Resource::Core, 0).context(|| "forbid core dumps".to_owned())?;
+    let hard_limit = request.open_files.or(getrlimit(Resource::Nofile).maximum);
+    let open_files = request.open_files.unwrap_or(DEFAULT_OPEN_FILES_LIMIT).min(hard_limit.unwrap_or(u64::MAX));
+    setrlimit(Resource::Nofile, Rlimit { current: Some(open_files), maximum: hard_limit })
+        .context(|| format!("allow {open_files} open files (`workload.open_files`)"))?;
     match &request.cgroup {
         Some(group) => group.join().context(|| "join its control group".to_owned()),
-        None => set(Resource::Data, limits.memory_bytes)
+        None => set_limit(Resource::Data, limits.memory_bytes)
             // The limit is per UID, so it is meaningful only for a dynamic user.
             .and_then(|()| match request.launch.user {
-                None => set(Resource::Nproc, limits.tasks.into()),
+                None => set_limit(Resource::Nproc, limits.tasks.into()),
                 Some(_) => Ok(()),
             })
             .context(|| "limit memory and processes".to_owned()),
@@ -106,7 +106,7 @@ fn set_up_mounts(request: &Request) -> Result<(), Error> {
     let mut visible: Vec<PathBuf> = DEVICES.iter().map(PathBuf::from).filter(|path| path.exists()).collect();
     visible.extend(launch.read_only.iter().chain(&launch.read_write).chain(&launch.devices).cloned());
     visible.push(launch.executable.clone());
-    visible.extend(resolver(launch.network));
+    visible.extend(resolv_conf_target(launch.network));
     // Sort parents before their children.
     visible.sort();
     visible.dedup();
@@ -119,36 +119,40 @@ fn set_up_mounts(request: &Request) -> Result<(), Error> {
         })
         .collect::<Result<_, Error>>()?;
 
-    let size = request.most_temporary_bytes;
-    for path in MASKED.iter().filter(|path| is_directory(path)) {
-        let mode = if WRITABLE.contains(path) { "1777" } else { "755" };
-        mount_tmpfs(path, &format!("mode={mode},size={size}"))?;
+    let tmpfs_bytes = request.max_tmpfs_bytes;
+    for path in MASKED_DIRECTORIES.iter().filter(|path| is_directory(path)) {
+        let mode = if WRITABLE_DIRECTORIES.contains(path) { "1777" } else { "755" };
+        mount_tmpfs(path, &format!("mode={mode},size={tmpfs_bytes}"))?;
     }
-    devices(size)?;
+    mount_dev(tmpfs_bytes)?;
     for (path, tree) in cloned {
         let attach = || -> io::Result<()> {
-            mount_point(path, FileType::from_raw_mode(fstat(&tree)?.st_mode).is_dir())?;
+            create_mount_point(path, FileType::from_raw_mode(fstat(&tree)?.st_mode).is_dir())?;
             Ok(move_mount(&tree, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
         };
         attach().context(|| format!("mount {} in the sandbox", path.display()))?;
     }
-    credentials(request).context(|| "hand over the credentials".to_owned())?;
+    write_credentials(request).context(|| "hand over the credentials".to_owned())?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount("proc", "/proc", "proc", flags, c"hidepid=2").context(|| "mount the service's own /proc".to_owned())?;
 
     set_read_only(Path::new("/"), true).context(|| "make the file system read-only".to_owned())?;
-    let own =
-        WRITABLE.iter().chain(&["/dev/shm"]).map(Path::new).filter(|path| path.is_dir()).map(|path| (path, false));
+    let scratch_paths = WRITABLE_DIRECTORIES
+        .iter()
+        .chain(&["/dev/shm"])
+        .map(Path::new)
+        .filter(|path| path.is_dir())
+        .map(|path| (path, false));
     // The flag is applied recursively, parents first, so each listed path ends up with its own setting.
-    let named = visible.iter().map(|path| (path.as_path(), !launch.read_write.contains(path)));
-    for (path, read_only) in own.chain(named) {
+    let launch_paths = visible.iter().map(|path| (path.as_path(), !launch.read_write.contains(path)));
+    for (path, read_only) in scratch_paths.chain(launch_paths) {
         set_read_only(path, read_only).context(|| format!("set the access mode of {}", path.display()))?;
     }
     Ok(())
 }
 
 /// Returns the target of `/etc/resolv.conf` if masking `/run` would hide it.
-fn resolver(network: Network) -> Option<PathBuf> {
+fn resolv_conf_target(network: Network) -> Option<PathBuf> {
     let path = fs::canonicalize("/etc/resolv.conf").ok()?;
     (network == Network::Host && path.starts_with("/run")).then_some(path)
 }
@@ -163,30 +167,30 @@ fn mount_tmpfs(path: &str, options: &str) -> Result<(), Error> {
     mount("tmpfs", path, "tmpfs", flags, options.as_c_str()).context(|| format!("create the service's own {path}"))
 }
 
-fn devices(size: u64) -> Result<(), Error> {
+fn mount_dev(tmpfs_bytes: u64) -> Result<(), Error> {
     mount_tmpfs("/dev", "mode=755,size=64k")?;
-    let failed = || "create the service's own /dev".to_owned();
-    fs::create_dir("/dev/shm").context(failed)?;
-    mount_tmpfs("/dev/shm", &format!("mode=1777,size={size}"))?;
-    for (link, to) in [("fd", "fd"), ("stdin", "fd/0"), ("stdout", "fd/1"), ("stderr", "fd/2")] {
-        symlink(format!("/proc/self/{to}"), format!("/dev/{link}")).context(failed)?;
+    let action = || "create the service's own /dev".to_owned();
+    fs::create_dir("/dev/shm").context(action)?;
+    mount_tmpfs("/dev/shm", &format!("mode=1777,size={tmpfs_bytes}"))?;
+    for (link, target) in [("fd", "fd"), ("stdin", "fd/0"), ("stdout", "fd/1"), ("stderr", "fd/2")] {
+        symlink(format!("/proc/self/{target}"), format!("/dev/{link}")).context(action)?;
     }
     Ok(())
 }
 
 /// Creates a mount point. It can be missing only inside a masked directory.
-fn mount_point(path: &Path, directory: bool) -> io::Result<()> {
+fn create_mount_point(path: &Path, is_dir: bool) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    if directory {
+    if is_dir {
         return fs::create_dir_all(path);
     }
     fs::create_dir_all(path.parent().unwrap_or(path))?;
     fs::File::create(path).map(drop)
 }
 
-fn credentials(request: &Request) -> io::Result<()> {
+fn write_credentials(request: &Request) -> io::Result<()> {
     if request.credentials.is_empty() {
         return Ok(());
     }

@@ -1,8 +1,8 @@
 //! The supervised program's process tree and environment.
 
-use super::{Config, FAST_POLL, Result, VARIABLES, poll_until};
+use super::{Config, FAST_POLL_INTERVAL, Result, VARIABLES, poll_until};
 use crate::config::document::text::Word;
-use crate::workload::Ending;
+use crate::workload::ProcessExit;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, wait};
 use std::collections::BTreeMap;
@@ -19,18 +19,18 @@ pub(super) struct Child {
     address: SocketAddr,
     environment: Environment,
     started: Instant,
-    ending: Option<Ending>,
+    exit_status: Option<ProcessExit>,
 }
 
 impl Child {
-    pub(super) fn spawn(config: &Config, state: Option<&Path>) -> Result<Self> {
+    pub(super) fn spawn(config: &Config, state_dir: Option<&Path>) -> Result<Self> {
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        let environment = Environment::new(config, state, address)?;
+        let environment = Environment::new(config, state_dir, address)?;
         let mut command = environment.command(&config.program.command);
         let child = command.process_group(0).spawn().map_err(|error| {
             format!("cannot run {} in {}: {error}", command.get_program().display(), environment.directory.display())
         })?;
-        Ok(Self { pid: Pid::from_child(&child), address, environment, started: Instant::now(), ending: None })
+        Ok(Self { pid: Pid::from_child(&child), address, environment, started: Instant::now(), exit_status: None })
     }
 
     pub(super) fn address(&self) -> SocketAddr {
@@ -42,13 +42,13 @@ impl Child {
     }
 
     /// Builds a command with the program's variables and working directory.
-    pub(super) fn command(&self, words: &[Word]) -> Command {
-        self.environment.command(words)
+    pub(super) fn command(&self, arguments: &[Word]) -> Command {
+        self.environment.command(arguments)
     }
 
     pub(super) fn check_running(&mut self) -> Result<()> {
         self.reap();
-        self.ending.map_or(Ok(()), |ending| Err(format!("the program {ending}").into()))
+        self.exit_status.map_or(Ok(()), |exit_status| Err(format!("the program {exit_status}").into()))
     }
 
     /// Sends SIGTERM to the program's process group, and kills what remains after `timeout`.
@@ -63,8 +63,10 @@ impl Child {
         loop {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((pid, status))) if pid == self.pid => {
-                    self.ending =
-                        status.exit_status().map(Ending::Code).or(status.terminating_signal().map(Ending::Signal));
+                    self.exit_status = status
+                        .exit_status()
+                        .map(ProcessExit::Code)
+                        .or(status.terminating_signal().map(ProcessExit::Signal));
                 }
                 Ok(Some(_)) => {}
                 result => return matches!(result, Err(Errno::CHILD)),
@@ -80,7 +82,7 @@ impl Drop for Child {
             for child in children() {
                 let _ = kill_process(child, Signal::KILL);
             }
-            std::thread::sleep(FAST_POLL);
+            std::thread::sleep(FAST_POLL_INTERVAL);
         }
     }
 }
@@ -100,13 +102,13 @@ struct Environment {
 }
 
 impl Environment {
-    fn new(config: &Config, state: Option<&Path>, address: SocketAddr) -> Result<Self> {
-        let home = state.unwrap_or(Path::new("/tmp")).display().to_string();
+    fn new(config: &Config, state_dir: Option<&Path>, address: SocketAddr) -> Result<Self> {
+        let home = state_dir.unwrap_or(Path::new("/tmp")).display().to_string();
         let values =
             [address.port().to_string(), address.ip().to_string(), config.app.display().to_string(), home.clone()];
         let variables = VARIABLES.into_iter().zip(values).chain([("HOME", home)]);
         let variables = variables.map(|(name, value)| (name.to_owned(), value)).collect();
-        let mut environment = Self { variables, directory: state.unwrap_or(&config.app).to_owned() };
+        let mut environment = Self { variables, directory: state_dir.unwrap_or(&config.app).to_owned() };
         if let Some(directory) = &config.program.directory {
             environment.directory = config.app.join(environment.substitute(directory));
         }
@@ -121,16 +123,16 @@ impl Environment {
         Ok(environment)
     }
 
-    fn substitute(&self, word: &Word) -> String {
+    fn substitute(&self, argument: &Word) -> String {
         VARIABLES
             .iter()
-            .fold(word.to_string(), |text, name| text.replace(&format!("${{{name}}}"), &self.variables[*name]))
+            .fold(argument.to_string(), |text, name| text.replace(&format!("${{{name}}}"), &self.variables[*name]))
     }
 
-    fn command(&self, words: &[Word]) -> Command {
-        let mut words = words.iter().map(|word| self.substitute(word));
-        let mut command = Command::new(words.next().unwrap_or_default());
-        command.args(words).envs(&self.variables).current_dir(&self.directory).stdin(Stdio::null());
+    fn command(&self, arguments: &[Word]) -> Command {
+        let mut arguments = arguments.iter().map(|argument| self.substitute(argument));
+        let mut command = Command::new(arguments.next().unwrap_or_default());
+        command.args(arguments).envs(&self.variables).current_dir(&self.directory).stdin(Stdio::null());
         command
     }
 }

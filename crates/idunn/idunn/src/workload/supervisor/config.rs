@@ -20,27 +20,34 @@ pub(crate) const VARIABLES: [&str; 4] = ["PORT", "HOST", "APP_DIRECTORY", "STATE
 pub(super) struct Config {
     /// The recipe's table, with the binding's variables merged in.
     pub(super) program: SupervisedProgram,
+    /// The directory of the program's files.
     pub(super) app: PathBuf,
+    /// The state directory.
     pub(super) state: Option<PathBuf>,
+    /// Whether the program needs the write lease.
     pub(super) leased: bool,
+    /// Whether to first run the program on an empty state directory, to check that it starts.
     pub(super) trial: bool,
+    /// The directory of the records that identify this instance.
     bundle: PathBuf,
     /// The daemon stops a supervisor that keeps a revoked lease for this long, so draining and stopping must take less.
-    letting_go: Duration,
+    #[serde(rename = "letting_go")]
+    lease_release_timeout: Duration,
 }
 
 impl Config {
+    /// Draining and stopping each get 40% of the time allowed for releasing the lease, which leaves a margin.
     pub(super) fn drain_timeout(&self) -> Duration {
-        self.letting_go * 4 / 10
+        self.lease_release_timeout * 4 / 10
     }
 
     pub(super) fn stop_timeout(&self) -> Duration {
-        self.letting_go * 4 / 10
+        self.lease_release_timeout * 4 / 10
     }
 
     /// The longest time that a request waits for a program.
     pub(super) fn hold_timeout(&self) -> Duration {
-        self.letting_go + Duration::from_secs(self.program.health.start_seconds.into())
+        self.lease_release_timeout + Duration::from_secs(self.program.health.start_seconds.into())
     }
 
     pub(super) fn successor(&self) -> Option<SocketAddr> {
@@ -60,21 +67,21 @@ pub(crate) fn wrap(
     let Some(mut program) = recipe.program.clone() else { return Ok(()) };
     program.environment.retain(|name, _| !binding.workload.secret_files.contains_key(name));
     program.environment.extend(binding.workload.environment.clone());
-    let mut app = launch.working_directory.clone();
-    app.extend(
+    let mut app_dir = launch.working_directory.clone();
+    app_dir.extend(
         recipe.artifacts.iter().find(|artifact| artifact.source.as_str() == ".").map(|tree| tree.destination.as_str()),
     );
     // After a crash there is no old process to protect, and a trial would only prolong the outage.
-    let trial = program.trial.unwrap_or(program.transport != Transport::Private)
+    let needs_trial = program.trial.unwrap_or(program.transport != Transport::Private)
         && transaction.is_some_and(Transaction::is_reversible);
     let config = Config {
         program,
-        app,
+        app: app_dir,
         state: recipe.state.as_ref().map(|_| binding.state_root().as_path().to_owned()),
         leased: recipe.needs_write_lease(),
-        trial,
+        trial: needs_trial,
         bundle: bundle.to_owned(),
-        letting_go: Duration::from_secs(binding.deadlines.letting_go.into()),
+        lease_release_timeout: Duration::from_secs(binding.deadlines.letting_go.into()),
     };
     launch.executable = keeper.canonicalize()?;
     launch.executable_digest = crate::release::digest(&launch.executable)?;

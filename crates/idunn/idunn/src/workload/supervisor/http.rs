@@ -17,7 +17,7 @@ use tokio::sync::watch;
 /// Closes a connection that sends no request header for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long an idle connection stays open after SIGTERM, in case a request is on its way.
-const LINGER: Duration = Duration::from_millis(250);
+const SHUTDOWN_LINGER: Duration = Duration::from_millis(250);
 
 type Response = hyper::Response<BoxBody<Bytes, hyper::Error>>;
 
@@ -28,7 +28,7 @@ pub(super) async fn serve(proxy: Arc<Proxy>, client: TcpStream, mut stopping: wa
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(client), service).with_upgrades());
     let stop = async {
         let _ = stopping.wait_for(|stopping| *stopping).await;
-        tokio::time::sleep(LINGER).await;
+        tokio::time::sleep(SHUTDOWN_LINGER).await;
     };
     tokio::select! {
         _ = &mut connection => return,
@@ -40,11 +40,11 @@ pub(super) async fn serve(proxy: Arc<Proxy>, client: TcpStream, mut stopping: wa
 
 async fn respond(proxy: Arc<Proxy>, request: Request<Incoming>) -> Result<Response, Infallible> {
     if request.method() == Method::POST && request.uri().path() == idunn_runtime::PATH {
-        return Ok(presence(&proxy, request.into_body()).await);
+        return Ok(respond_to_probe(&proxy, request.into_body()).await);
     }
     let mut response = forward(&proxy, request).await.unwrap_or_else(|error| {
         eprintln!("idunn: cannot proxy a request: {}", runtime::error_chain(&error));
-        reply(StatusCode::BAD_GATEWAY, "text/plain", "the service sent no valid response\n")
+        build_response(StatusCode::BAD_GATEWAY, "text/plain", "the service sent no valid response\n")
     });
     if !proxy.keeps_alive() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -52,18 +52,18 @@ async fn respond(proxy: Arc<Proxy>, request: Request<Incoming>) -> Result<Respon
     Ok(response)
 }
 
-async fn presence(proxy: &Proxy, body: Incoming) -> Response {
-    let question = Limited::new(body, idunn_runtime::MAX_REQUEST_BYTES).collect().await;
-    match question.and_then(|question| Ok(proxy.service.answer(&question.to_bytes())?)) {
-        Ok(answer) => reply(StatusCode::OK, idunn_runtime::CONTENT_TYPE, answer),
-        Err(error) => reply(StatusCode::BAD_REQUEST, "text/plain", format!("{error}\n")),
+async fn respond_to_probe(proxy: &Proxy, body: Incoming) -> Response {
+    let request = Limited::new(body, idunn_runtime::MAX_REQUEST_BYTES).collect().await;
+    match request.and_then(|request| Ok(proxy.service.answer(&request.to_bytes())?)) {
+        Ok(response) => build_response(StatusCode::OK, idunn_runtime::CONTENT_TYPE, response),
+        Err(error) => build_response(StatusCode::BAD_REQUEST, "text/plain", format!("{error}\n")),
     }
 }
 
 async fn forward(proxy: &Proxy, mut request: Request<Incoming>) -> hyper::Result<Response> {
-    // A connection per request: a reused one could be closed by the program just as a request is sent on it.
+    // Open a new connection for each request. The program could close a reused one just as a request is sent on it.
     let Some((stream, backend)) = proxy.connect().await else {
-        return Ok(reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "the service is not ready\n"));
+        return Ok(build_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "the service is not ready\n"));
     };
     let (mut sender, connection) =
         client::conn::http1::Builder::new().preserve_header_case(true).handshake(TokioIo::new(stream)).await?;
@@ -81,14 +81,15 @@ async fn forward(proxy: &Proxy, mut request: Request<Incoming>) -> hyper::Result
         response.headers_mut().remove("keep-alive");
     }
     // The request is in flight until its body is dropped. Event streams and tunnels never end, so a drain ignores them.
-    let endless =
+    let is_event_stream =
         response.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"));
-    let in_flight = (!endless).then_some(backend);
-    let hold = move |error| {
+    let in_flight = (!is_event_stream).then_some(backend);
+    // The body owns this closure, so `in_flight` lives as long as the body does.
+    let keep_in_flight = move |error| {
         let _in_flight = &in_flight;
         error
     };
-    Ok(response.map(|body| body.map_err(hold).boxed()))
+    Ok(response.map(|body| body.map_err(keep_in_flight).boxed()))
 }
 
 async fn tunnel(client: OnUpgrade, server: OnUpgrade) {
@@ -97,7 +98,7 @@ async fn tunnel(client: OnUpgrade, server: OnUpgrade) {
     }
 }
 
-fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
+fn build_response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Full::new(body.into()).map_err(|never| match never {}).boxed());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

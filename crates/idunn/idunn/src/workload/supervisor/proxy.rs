@@ -1,6 +1,6 @@
 //! The supervisor's listener: accepts clients, holds them while there is no backend, and counts work in flight.
 
-use super::{Config, FAST_POLL, http, poll_until};
+use super::{Config, FAST_POLL_INTERVAL, http, poll_until};
 use crate::config::recipe::Transport;
 use idunn_runtime::{MAX_REQUEST_BYTES, Service, read_frame, write_frame};
 use std::io;
@@ -15,7 +15,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const BACKLOG: i32 = 4096;
-/// How long to wait for a presence request on a TCP connection. Delays protocols in which the server speaks first.
+/// How long to wait for Idunn's health probe at the start of a TCP connection. This delays protocols in which the
+/// server speaks first.
 const SNIFF_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A backend's address. Each request in flight holds a clone, which [`Proxy::drain`] waits for.
@@ -94,16 +95,16 @@ impl Proxy {
 
     /// Connects to the backend as soon as there is one. Returns `None` after the hold timeout.
     pub(super) async fn connect(&self) -> Option<(TcpStream, Backend)> {
-        let mut backends = self.backend.subscribe();
+        let mut backend_rx = self.backend.subscribe();
         let connect = async {
             loop {
-                let backend = backends.wait_for(Option::is_some).await.ok()?.clone()?;
+                let backend = backend_rx.wait_for(Option::is_some).await.ok()?.clone()?;
                 if let Ok(stream) = TcpStream::connect(*backend).await {
                     let _ = stream.set_nodelay(true);
                     return Some((stream, backend));
                 }
                 drop(backend);
-                sleep(FAST_POLL).await;
+                sleep(FAST_POLL_INTERVAL).await;
             }
         };
         timeout(self.hold_timeout, connect).await.ok()?
@@ -119,7 +120,7 @@ impl Proxy {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             };
             let Ok((client, _)) = accepted else {
-                sleep(FAST_POLL).await;
+                sleep(FAST_POLL_INTERVAL).await;
                 continue;
             };
             let _ = client.set_nodelay(true);
@@ -135,20 +136,20 @@ impl Proxy {
     }
 
     async fn serve_tcp(&self, mut client: TcpStream) -> io::Result<()> {
-        let mut first = Vec::with_capacity(MAX_REQUEST_BYTES);
-        if let Ok(read) = timeout(SNIFF_TIMEOUT, client.read_buf(&mut first)).await {
+        let mut initial_bytes = Vec::with_capacity(MAX_REQUEST_BYTES);
+        if let Ok(read) = timeout(SNIFF_TIMEOUT, client.read_buf(&mut initial_bytes)).await {
             read?;
         }
-        if let Ok(Some(question)) = read_frame(&mut first.as_slice(), MAX_REQUEST_BYTES)
-            && let Ok(answer) = self.service.answer(&question)
+        if let Ok(Some(request)) = read_frame(&mut initial_bytes.as_slice(), MAX_REQUEST_BYTES)
+            && let Ok(response) = self.service.answer(&request)
         {
             let mut frame = Vec::new();
-            write_frame(&mut frame, &answer)?;
+            write_frame(&mut frame, &response)?;
             return client.write_all(&frame).await;
         }
         let (mut server, _in_flight) = self.connect().await.ok_or(io::ErrorKind::TimedOut)?;
-        server.write_all(&first).await?;
-        drop(first);
+        server.write_all(&initial_bytes).await?;
+        drop(initial_bytes);
         copy_bidirectional(&mut client, &mut server).await.map(drop)
     }
 }

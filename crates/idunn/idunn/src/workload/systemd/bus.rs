@@ -1,6 +1,6 @@
 //! A minimal D-Bus client for systemd.
 
-use super::super::{Ending, Error};
+use super::super::{Error, ProcessExit};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::io;
@@ -9,10 +9,10 @@ use std::time::Duration;
 use zbus::blocking::{Connection, connection};
 use zbus::zvariant::{DynamicType, OwnedObjectPath, OwnedValue, Value};
 
-const SYSTEMD: &str = "org.freedesktop.systemd1";
-const MANAGER: &str = "org.freedesktop.systemd1.Manager";
-const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
-const ROOT: &str = "/org/freedesktop/systemd1";
+const BUS_NAME: &str = "org.freedesktop.systemd1";
+const MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
+const PROPERTIES_INTERFACE: &str = "org.freedesktop.DBus.Properties";
+const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 
 /// Connects on first use, and reconnects after an I/O error.
 #[derive(Debug)]
@@ -24,30 +24,31 @@ pub(super) struct Bus {
 /// The state of a unit.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
-    pub(super) active: String,
+    pub(super) active_state: String,
     pub(super) main_pid: u32,
     /// Differs each time that a unit of this name is started.
-    pub(super) invocation: Vec<u8>,
+    pub(super) invocation_id: Vec<u8>,
     /// As in `waitid`: 1 exited, 2 killed, 3 dumped core. 0 while the process is running.
-    end_code: i32,
-    end_status: i32,
+    exec_main_code: i32,
+    exec_main_status: i32,
     /// When it stopped being active, in microseconds of the monotonic clock.
-    inactive_since: u64,
+    inactive_since_micros: u64,
 }
 
 impl State {
-    pub(super) fn ending(&self) -> Ending {
-        match self.end_code {
-            1 => Ending::Code(self.end_status),
-            2 | 3 => Ending::Signal(self.end_status),
-            _ => Ending::Unseen,
+    pub(super) fn exit_status(&self) -> ProcessExit {
+        match self.exec_main_code {
+            1 => ProcessExit::Code(self.exec_main_status),
+            2 | 3 => ProcessExit::Signal(self.exec_main_status),
+            _ => ProcessExit::Unseen,
         }
     }
 
     /// Returns how long the unit has been deactivating.
     pub(super) fn stopping_for(&self) -> Option<Duration> {
         let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).ok()?;
-        (self.active == "deactivating").then(|| now.saturating_sub(Duration::from_micros(self.inactive_since)))
+        (self.active_state == "deactivating")
+            .then(|| now.saturating_sub(Duration::from_micros(self.inactive_since_micros)))
     }
 }
 
@@ -74,7 +75,7 @@ impl Bus {
     {
         let result = self
             .connection()
-            .and_then(|connection| connection.call_method(Some(SYSTEMD), path, Some(interface), method, body))
+            .and_then(|connection| connection.call_method(Some(BUS_NAME), path, Some(interface), method, body))
             .and_then(|reply| reply.body().deserialize());
         if matches!(result, Err(zbus::Error::InputOutput(_))) {
             *self.connection.lock().unwrap_or_else(PoisonError::into_inner) = None;
@@ -82,17 +83,18 @@ impl Bus {
         result
     }
 
-    fn manage<B, R>(&self, method: &str, body: &B) -> zbus::Result<R>
+    fn call_manager<B, R>(&self, method: &str, body: &B) -> zbus::Result<R>
     where
         B: serde::Serialize + DynamicType,
         R: for<'d> zbus::zvariant::DynamicDeserialize<'d>,
     {
-        self.call(ROOT, MANAGER, method, body)
+        self.call(MANAGER_PATH, MANAGER_INTERFACE, method, body)
     }
 
     /// The major version.
     pub(super) fn version(&self) -> Result<u32, Error> {
-        let version: zbus::Result<OwnedValue> = self.call(ROOT, PROPERTIES, "Get", &(MANAGER, "Version"));
+        let version: zbus::Result<OwnedValue> =
+            self.call(MANAGER_PATH, PROPERTIES_INTERFACE, "Get", &(MANAGER_INTERFACE, "Version"));
         let version = version.map_err(|error| {
             Error::Refused(format!("systemd does not answer on this host ({error}); use the workload driver `process`"))
         })?;
@@ -104,58 +106,59 @@ impl Bus {
 
     /// Starts a transient unit.
     pub(super) fn start(&self, unit: &str, properties: Vec<(&str, Value<'_>)>) -> Result<(), Error> {
-        let others: Vec<(&str, Vec<(&str, Value<'_>)>)> = Vec::new();
-        match self.manage("StartTransientUnit", &(unit, "fail", properties, others)) {
+        let auxiliary_units: Vec<(&str, Vec<(&str, Value<'_>)>)> = Vec::new();
+        match self.call_manager("StartTransientUnit", &(unit, "fail", properties, auxiliary_units)) {
             Ok(OwnedObjectPath { .. }) => Ok(()),
             // systemd rejected the request, so a retry would fail too.
             Err(zbus::Error::MethodError(name, text, _)) => {
                 Err(Error::Refused(format!("systemd refuses {unit}: {}", text.unwrap_or_else(|| name.to_string()))))
             }
-            Err(error) => Err(failed(format!("start {unit}"), error)),
+            Err(error) => Err(bus_error(format!("start {unit}"), error)),
         }
     }
 
     /// `None` when systemd has no such unit.
     pub(super) fn state(&self, unit: &str) -> Result<Option<State>, Error> {
         let action = || format!("ask systemd for {unit}");
-        let path: OwnedObjectPath = match self.manage("GetUnit", &unit) {
-            Err(error) if is_unknown(&error) => return Ok(None),
-            result => result.map_err(|error| failed(action(), error))?,
+        let path: OwnedObjectPath = match self.call_manager("GetUnit", &unit) {
+            Err(error) if is_no_such_unit(&error) => return Ok(None),
+            result => result.map_err(|error| bus_error(action(), error))?,
         };
         // An empty interface name selects all interfaces.
-        let all: HashMap<String, OwnedValue> = match self.call(path.as_str(), PROPERTIES, "GetAll", &"") {
-            Err(error) if is_unknown(&error) => return Ok(None),
-            result => result.map_err(|error| failed(action(), error))?,
-        };
-        let mut all = Properties(all);
-        let mut active: String = all.take("ActiveState");
-        if active == "inactive" && all.has_job() {
+        let properties: HashMap<String, OwnedValue> =
+            match self.call(path.as_str(), PROPERTIES_INTERFACE, "GetAll", &"") {
+                Err(error) if is_no_such_unit(&error) => return Ok(None),
+                result => result.map_err(|error| bus_error(action(), error))?,
+            };
+        let mut properties = Properties(properties);
+        let mut active_state: String = properties.take("ActiveState");
+        if active_state == "inactive" && properties.has_job() {
             // The start job is queued but has not run yet.
-            "activating".clone_into(&mut active);
+            "activating".clone_into(&mut active_state);
         }
         Ok(Some(State {
-            active,
-            main_pid: all.take("MainPID"),
-            invocation: all.take("InvocationID"),
-            end_code: all.take("ExecMainCode"),
-            end_status: all.take("ExecMainStatus"),
-            inactive_since: all.take("ActiveExitTimestampMonotonic"),
+            active_state,
+            main_pid: properties.take("MainPID"),
+            invocation_id: properties.take("InvocationID"),
+            exec_main_code: properties.take("ExecMainCode"),
+            exec_main_status: properties.take("ExecMainStatus"),
+            inactive_since_micros: properties.take("ActiveExitTimestampMonotonic"),
         }))
     }
 
     pub(super) fn stop(&self, unit: &str) -> Result<(), Error> {
-        let job: zbus::Result<OwnedObjectPath> = self.manage("StopUnit", &(unit, "replace"));
-        unless_unknown(job.map(drop), || format!("stop {unit}"))
+        let job: zbus::Result<OwnedObjectPath> = self.call_manager("StopUnit", &(unit, "replace"));
+        ignore_no_such_unit(job.map(drop), || format!("stop {unit}"))
     }
 
     /// Sends SIGKILL to every process of a unit.
     pub(super) fn kill(&self, unit: &str) -> Result<(), Error> {
-        unless_unknown(self.manage("KillUnit", &(unit, "all", 9i32)), || format!("kill {unit}"))
+        ignore_no_such_unit(self.call_manager("KillUnit", &(unit, "all", 9i32)), || format!("kill {unit}"))
     }
 
     /// Resets a failed unit, so that systemd unloads it.
     pub(super) fn reset_failed(&self, unit: &str) -> Result<(), Error> {
-        unless_unknown(self.manage("ResetFailedUnit", &unit), || format!("reset {unit}"))
+        ignore_no_such_unit(self.call_manager("ResetFailedUnit", &unit), || format!("reset {unit}"))
     }
 
     /// Lists the loaded units that match `pattern`.
@@ -163,8 +166,8 @@ impl Bus {
         type Unit = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
         let no_states: [&str; 0] = [];
         let units: zbus::Result<Vec<Unit>> =
-            self.manage("ListUnitsByPatterns", &(no_states.as_slice(), [pattern].as_slice()));
-        let units = units.map_err(|error| failed("list the units of systemd".to_owned(), error))?;
+            self.call_manager("ListUnitsByPatterns", &(no_states.as_slice(), [pattern].as_slice()));
+        let units = units.map_err(|error| bus_error("list the units of systemd".to_owned(), error))?;
         Ok(units.into_iter().map(|unit| unit.0).collect())
     }
 }
@@ -186,18 +189,18 @@ impl Properties {
     }
 }
 
-fn is_unknown(error: &zbus::Error) -> bool {
+fn is_no_such_unit(error: &zbus::Error) -> bool {
     let unknown = ["org.freedesktop.systemd1.NoSuchUnit", "org.freedesktop.DBus.Error.UnknownObject"];
     matches!(error, zbus::Error::MethodError(name, _, _) if unknown.contains(&name.as_str()))
 }
 
-fn unless_unknown(result: zbus::Result<()>, action: impl FnOnce() -> String) -> Result<(), Error> {
+fn ignore_no_such_unit(result: zbus::Result<()>, action: impl FnOnce() -> String) -> Result<(), Error> {
     match result {
-        Err(error) if !is_unknown(&error) => Err(failed(action(), error)),
+        Err(error) if !is_no_such_unit(&error) => Err(bus_error(action(), error)),
         _ => Ok(()),
     }
 }
 
-fn failed(action: String, error: zbus::Error) -> Error {
+fn bus_error(action: String, error: zbus::Error) -> Error {
     Error::System { action, source: io::Error::other(error) }
 }

@@ -1,6 +1,6 @@
 //! Converts a launch to the properties of a transient unit.
 
-use crate::workload::{Launch, Network, OPEN_FILES, StartOptions};
+use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Launch, Network, StartOptions};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use zbus::zvariant::Value;
@@ -9,10 +9,10 @@ use zbus::zvariant::Value;
 pub(super) const MIN_VERSION: u32 = 250;
 
 /// Directories that are private or hidden in a unit. Paths below them need bind mounts.
-const HIDDEN: [&str; 5] = ["/tmp", "/var/tmp", "/home", "/root", "/run/user"];
+const HIDDEN_DIRECTORIES: [&str; 5] = ["/tmp", "/var/tmp", "/home", "/root", "/run/user"];
 
-/// `MS_REC`: the bind mount includes submounts.
-const RECURSIVE: u64 = 0x4000;
+/// The flag that makes a bind mount include its submounts.
+const MS_REC: u64 = 0x4000;
 
 /// Whether systemd can limit the memory of a unit as a whole.
 pub(super) fn has_memory_controller() -> bool {
@@ -27,28 +27,29 @@ pub(super) fn has_memory_controller() -> bool {
 pub(super) fn properties(
     launch: &Launch,
     unit: &str,
-    secrets: &Path,
+    secrets_dir: &Path,
     stop_timeout: Duration,
     has_memory_controller: bool,
 ) -> Vec<(&'static str, Value<'static>)> {
-    let text = |path: &Path| path.display().to_string();
-    let (mut hidden_read_only, read_only) = split(&launch.read_only);
-    hidden_read_only.extend(split(std::slice::from_ref(&launch.executable)).0);
-    let (hidden_read_write, read_write) = split(&launch.read_write);
-    let bind = |paths: Vec<PathBuf>| -> Vec<(String, String, bool, u64)> {
-        paths.iter().map(|path| (text(path), text(path), false, RECURSIVE)).collect()
+    let path_string = |path: &Path| path.display().to_string();
+    let (mut hidden_read_only, read_only) = partition_hidden(&launch.read_only);
+    hidden_read_only.extend(partition_hidden(std::slice::from_ref(&launch.executable)).0);
+    let (hidden_read_write, read_write) = partition_hidden(&launch.read_write);
+    let bind_mounts = |paths: Vec<PathBuf>| -> Vec<(String, String, bool, u64)> {
+        paths.iter().map(|path| (path_string(path), path_string(path), false, MS_REC)).collect()
     };
-    let texts = |paths: &[PathBuf]| -> Vec<String> { paths.iter().map(|path| text(path)).collect() };
+    let path_strings = |paths: &[PathBuf]| -> Vec<String> { paths.iter().map(|path| path_string(path)).collect() };
 
-    let program = text(&launch.executable);
+    let program = path_string(&launch.executable);
     let mut command = vec![program.clone()];
     command.extend(launch.arguments.iter().cloned());
     let credentials = PathBuf::from("/run/credentials").join(unit);
     let environment: Vec<String> =
         launch.variables(&credentials).iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let load: Vec<(String, String)> =
-        launch.credentials.keys().map(|name| (name.clone(), text(&secrets.join(name)))).collect();
-    let devices: Vec<(String, String)> = launch.devices.iter().map(|path| (text(path), "rw".to_owned())).collect();
+    let credential_files: Vec<(String, String)> =
+        launch.credentials.keys().map(|name| (name.clone(), path_string(&secrets_dir.join(name)))).collect();
+    let devices: Vec<(String, String)> =
+        launch.devices.iter().map(|path| (path_string(path), "rw".to_owned())).collect();
     let microseconds = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let limits = &launch.limits;
 
@@ -58,8 +59,8 @@ pub(super) fn properties(
         // Pass the arguments literally, without expanding `$NAME`.
         ("ExecStartEx", vec![(program, command, vec!["no-env-expand".to_owned()])].into()),
         ("Environment", environment.into()),
-        ("WorkingDirectory", text(&launch.working_directory).into()),
-        ("LoadCredential", load.into()),
+        ("WorkingDirectory", path_string(&launch.working_directory).into()),
+        ("LoadCredential", credential_files.into()),
         // Stopping.
         ("Restart", "no".into()),
         ("KillMode", "mixed".into()),
@@ -85,10 +86,10 @@ pub(super) fn properties(
         ("PrivateMounts", true.into()),
         ("PrivateTmp", true.into()),
         ("PrivateIPC", true.into()),
-        ("ReadOnlyPaths", texts(&read_only).into()),
-        ("ReadWritePaths", texts(&read_write).into()),
-        ("BindReadOnlyPaths", bind(hidden_read_only).into()),
-        ("BindPaths", bind(hidden_read_write).into()),
+        ("ReadOnlyPaths", path_strings(&read_only).into()),
+        ("ReadWritePaths", path_strings(&read_write).into()),
+        ("BindReadOnlyPaths", bind_mounts(hidden_read_only).into()),
+        ("BindPaths", bind_mounts(hidden_read_write).into()),
         ("PrivateNetwork", (launch.network == Network::None).into()),
         // Resource limits.
         ("MemoryMax", limits.memory_bytes.into()),
@@ -114,19 +115,19 @@ pub(super) fn optional_properties(options: &StartOptions) -> Vec<(&'static str, 
     const SYSTEMD_HARD_LIMIT: u64 = 524_288;
     let mut properties = vec![
         ("LimitNOFILE", options.open_files.unwrap_or(SYSTEMD_HARD_LIMIT).into()),
-        ("LimitNOFILESoft", options.open_files.unwrap_or(OPEN_FILES).into()),
+        ("LimitNOFILESoft", options.open_files.unwrap_or(DEFAULT_OPEN_FILES_LIMIT).into()),
     ];
     // `ReadOnlyPaths` creates no mount under `ProtectSystem=strict`. Hidden paths are bind mounts already.
-    for path in split(options.remountable.as_slice()).1 {
+    for path in partition_hidden(options.remountable.as_slice()).1 {
         let path = path.display().to_string();
-        properties.push(("BindReadOnlyPaths", vec![(path.clone(), path, false, RECURSIVE)].into()));
+        properties.push(("BindReadOnlyPaths", vec![(path.clone(), path, false, MS_REC)].into()));
     }
     properties
 }
 
-/// Splits paths into those below a [`HIDDEN`] directory and the rest.
-fn split(paths: &[PathBuf]) -> (Vec<PathBuf>, Vec<PathBuf>) {
-    paths.iter().cloned().partition(|path| HIDDEN.iter().any(|hidden| path.starts_with(hidden)))
+/// Splits paths into those below one of the [`HIDDEN_DIRECTORIES`] and the rest.
+fn partition_hidden(paths: &[PathBuf]) -> (Vec<PathBuf>, Vec<PathBuf>) {
+    paths.iter().cloned().partition(|path| HIDDEN_DIRECTORIES.iter().any(|hidden| path.starts_with(hidden)))
 }
 
 #[cfg(test)]

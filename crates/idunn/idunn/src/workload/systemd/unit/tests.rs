@@ -27,7 +27,7 @@ fn launch() -> Launch {
     }
 }
 
-fn rendered(launch: &Launch, has_memory_controller: bool) -> BTreeMap<&'static str, String> {
+fn render_properties(launch: &Launch, has_memory_controller: bool) -> BTreeMap<&'static str, String> {
     let secrets = Path::new("/run/idunn/secrets/x");
     let properties = properties(launch, "idunn-x.service", secrets, Duration::from_secs(300), has_memory_controller);
     let count = properties.len();
@@ -38,7 +38,7 @@ fn rendered(launch: &Launch, has_memory_controller: bool) -> BTreeMap<&'static s
 
 #[test]
 fn converts_a_launch_to_unit_properties() {
-    let rendered = rendered(&launch(), true);
+    let rendered = render_properties(&launch(), true);
     let program = "/srv/lantern/releases/one/lanternd";
     for (name, expected) in [
         ("ExecStartEx", format!(r#"[("{program}", ["{program}", "--price", "$5 %n"], ["no-env-expand"])]"#)),
@@ -71,13 +71,13 @@ fn converts_a_launch_to_unit_properties() {
 
 #[test]
 fn applies_user_device_and_network_settings() {
-    let granted = Launch {
+    let customized = Launch {
         user: Some("lantern".to_owned()),
         devices: vec!["/dev/dri/card0".into()],
         network: Network::None,
         ..launch()
     };
-    let rendered = rendered(&granted, false);
+    let rendered = render_properties(&customized, false);
     for (name, expected) in [
         ("DynamicUser", "false"),
         ("User", r#""lantern""#),
