@@ -27,6 +27,7 @@ use controller_runtime::Body;
 use flow_control::is_long_running;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use runtime::Shutdown;
+use std::pin::pin;
 use std::sync::Arc;
 
 /// The origin of a request.
@@ -172,9 +173,17 @@ impl FilterChain {
         audit_details: &mut AuditDetails,
     ) -> Result<Response<Body>, ApiError> {
         let audit_annotations = audit_details.annotations.clone();
-        let context = RequestContext { info, user, create_refusal: None, signer: None, notes: audit_annotations };
+        let mut context = RequestContext { info, user, create_refusal: None, signer: None, notes: audit_annotations };
         if !matches!(caller, Caller::Local(_)) {
-            return self.with_session(caller.peer(), context, request, audit_details).await;
+            let connection = caller.peer().and_then(Peer::sessions);
+            let session = self.session(connection, &context).await?;
+            if let Some(other) = self.impersonated_user(&context, request.headers()).await? {
+                audit_details.impersonated_user = Some(other.clone());
+                context.user = other;
+            }
+            let work = pin!(self.with_flow_control(context, request, audit_details));
+            let response = session.ended.unless_triggered(work).await.ok_or_else(access::interrupted)??;
+            return Ok(access::end_with_session(connection, &session, response));
         }
         let long_running = is_long_running(&context.info);
         let work = self.authorize_and_serve(context, request, audit_details);

@@ -1,62 +1,32 @@
 //! The access filter: refuses revoked certificates, denied accounts and stopped clusters, and ends their open requests.
 
 use super::FilterChain;
-use super::audit::AuditDetails;
-use super::flow_control::is_long_running;
-use crate::auth::authentication::{Peer, certificate};
+use crate::auth::authentication::certificate;
 use crate::concurrency::sessions::{ConnectionSessions, Session};
 use crate::http_util::respond::GuardedBody;
-use crate::request::{ClusterScope, RequestContext};
+use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext};
 use apimachinery::status::ApiError;
 use controller_runtime::Body;
-use http::{Request, Response};
-use std::pin::pin;
+use http::Response;
+use http_body::Body as _;
 use std::sync::Arc;
 
 impl FilterChain {
-    /// Serves a request within a session. `peer` is `None` for the owner transport.
-    pub(super) async fn with_session(
-        &self,
-        peer: Option<&Peer>,
-        mut context: RequestContext,
-        request: Request<Body>,
-        audit_details: &mut AuditDetails,
-    ) -> Result<Response<Body>, ApiError> {
-        let ClusterScope::One(cluster) = &context.info.cluster else { return Err(ApiError::unauthorized()) };
-        let connection = peer.and_then(Peer::sessions);
-        let session = self.session(connection, cluster, certificate::owner_serial(&context.user)).await?;
-        if let Some(other) = self.impersonated_user(&context, request.headers()).await? {
-            audit_details.impersonated_user = Some(other.clone());
-            context.user = other;
-        }
-        // An aggregated API can stream from any path, so the response is checked too.
-        let long_running = is_long_running(&context.info);
-        let work = pin!(self.with_flow_control(context, request, audit_details));
-        let interrupted = || ApiError::unavailable("the cluster was stopped, or access to it was revoked");
-        let response = session.ended.unless_triggered(work).await.ok_or_else(interrupted)??;
-        if !long_running && !is_streamed(&response) {
-            return Ok(response);
-        }
-        let Some(connection) = connection else {
-            return Ok(response.map(|body| GuardedBody::wrap(body, Arc::clone(&session), &session.ended)));
-        };
-        connection.close_with(&session);
-        Ok(response)
-    }
-
-    /// Returns the connection's session, or opens one if the store permits access.
-    async fn session(
+    /// Returns the connection's session, or opens one if the store permits access. The owner transport has no
+    /// `connection`.
+    pub(super) async fn session(
         &self,
         connection: Option<&ConnectionSessions>,
-        cluster: &str,
-        serial: Option<&str>,
+        context: &RequestContext,
     ) -> Result<Arc<Session>, ApiError> {
+        let ClusterScope::One(cluster) = &context.info.cluster else { return Err(ApiError::unauthorized()) };
+        let serial = certificate::owner_serial(&context.user);
         if let Some(session) = connection.and_then(|connection| connection.get(cluster, serial)) {
             return Ok(session);
         }
         let session = self.storage().sessions().register(cluster, serial);
         // Health checks go to `root`, and must be answered even if the store fails.
-        if cluster != crate::request::ROOT_CLUSTER {
+        if cluster != ROOT_CLUSTER {
             self.storage().check_access(cluster, serial).await?;
         }
         if let Some(connection) = connection {
@@ -66,6 +36,23 @@ impl FilterChain {
     }
 }
 
-fn is_streamed(response: &Response<Body>) -> bool {
-    response.status().is_informational() || http_body::Body::size_hint(response.body()).exact().is_none()
+/// Makes a protocol upgrade or a streamed response end with its session.
+pub(super) fn end_with_session(
+    connection: Option<&ConnectionSessions>,
+    session: &Arc<Session>,
+    response: Response<Body>,
+) -> Response<Body> {
+    if !response.status().is_informational() && response.body().size_hint().exact().is_some() {
+        return response;
+    }
+    let Some(connection) = connection else {
+        return response.map(|body| GuardedBody::wrap(body, Arc::clone(session), &session.ended));
+    };
+    connection.close_with(session);
+    response
+}
+
+/// The error for a request whose session ends before it has a response.
+pub(super) fn interrupted() -> ApiError {
+    ApiError::unavailable("the cluster was stopped, or access to it was revoked")
 }
