@@ -1,5 +1,9 @@
 //! The conformance suite for [`NodeProvider`] implementations.
 //!
+//! A provider creates the machines that become a cluster's nodes. To *release* a machine is to destroy it and free its
+//! resources. A machine is *lost* if it has died or never existed. A restarted provider must *adopt* the machines of
+//! its predecessor, that is, manage them without restarting them.
+//!
 //! A provider's tests implement [`Harness`] and call [`run`], which panics at the first contract violation. The suite
 //! starts real machines, at most two at a time.
 
@@ -29,7 +33,8 @@ pub trait Harness: Sync {
     /// Kills the machine without notifying the provider.
     async fn destroy(&self, id: &MachineId);
 
-    /// Lists the resources that exist for a machine, such as processes and files.
+    /// Lists the resources that still exist for a machine, such as processes and files. The suite uses it to find
+    /// leaks.
     async fn traces(&self, id: &MachineId) -> Vec<String>;
 
     /// The timeout for a machine to start, or to be reported lost.
@@ -54,7 +59,7 @@ async fn unknown_ids_are_lost_and_released<H: Harness>(harness: &H) {
     provider.joined(&id).await;
     assert_releases(&provider, &id).await;
     assert_releases(&provider, &id).await;
-    assert_eq!(provider.list().await, Ok(vec![]), "a new provider holds nothing");
+    assert_eq!(provider.list().await, Ok(vec![]), "a new provider should list no machines");
 }
 
 async fn rejected_requests_leak_nothing<H: Harness>(harness: &H) {
@@ -62,11 +67,11 @@ async fn rejected_requests_leak_nothing<H: Harness>(harness: &H) {
     match provider.provision(&harness.bad_request(&id)).await {
         Ok(_) => panic!("a bad request was accepted"),
         Err(ProvisionError::Declined(reason) | ProvisionError::Failed(reason)) => {
-            assert!(!reason.trim().is_empty(), "a rejection has a reason");
+            assert!(!reason.trim().is_empty(), "a rejection should have a reason");
         }
     }
     assert_lost(&provider, &id, "a refused machine").await;
-    assert_eq!(provider.list().await, Ok(vec![]), "a refused machine is not listed");
+    assert_eq!(provider.list().await, Ok(vec![]), "a refused machine should not be listed");
     assert_no_resources_left(harness, &id, "a refusal").await;
 }
 
@@ -78,31 +83,31 @@ async fn provision_is_idempotent_and_survives_restarts<H: Harness>(harness: &H) 
     assert_accepted(first);
     assert_accepted(second);
     assert_accepted(provider.provision(&request).await);
-    assert_eq!(provider.list().await, Ok(vec![id.clone()]), "one id is one machine");
+    assert_eq!(provider.list().await, Ok(vec![id.clone()]), "one id should create one machine");
 
     // Restart the provider while the machine starts, and again while it runs.
     drop(provider);
     let provider = harness.open().await;
-    assert_eq!(provider.list().await, Ok(vec![id.clone()]), "a starting machine is adopted");
+    assert_eq!(provider.list().await, Ok(vec![id.clone()]), "a starting machine should be adopted");
     wait_until_running(harness, &provider, &id).await;
     drop(provider);
-    assert!(!harness.traces(&id).await.is_empty(), "dropping a provider destroys no machine");
+    assert!(!harness.traces(&id).await.is_empty(), "dropping a provider should destroy no machine");
     let provider = harness.open().await;
-    assert_eq!(provider.list().await, Ok(vec![id.clone()]), "a running machine is adopted");
+    assert_eq!(provider.list().await, Ok(vec![id.clone()]), "a running machine should be adopted");
     wait_until_running(harness, &provider, &id).await;
     provider.joined(&id).await;
     provider.joined(&id).await;
     assert_accepted(provider.provision(&request).await);
-    assert_eq!(provider.observe(&id).await, MachineState::Running, "an adopted machine is not started again");
+    assert_eq!(provider.observe(&id).await, MachineState::Running, "an adopted machine should not be restarted");
 
     assert_releases(&provider, &id).await;
     assert_no_resources_left(harness, &id, "release").await;
-    assert_eq!(provider.list().await, Ok(vec![]), "a released machine is not listed");
+    assert_eq!(provider.list().await, Ok(vec![]), "a released machine should not be listed");
     assert_lost(&provider, &id, "a released machine").await;
     assert_releases(&provider, &id).await;
     drop(provider);
     let provider = harness.open().await;
-    assert_eq!(provider.list().await, Ok(vec![]), "a released machine does not come back");
+    assert_eq!(provider.list().await, Ok(vec![]), "a released machine should not come back");
 }
 
 async fn lost_machines_are_listed_until_released<H: Harness>(harness: &H) {
@@ -115,7 +120,7 @@ async fn lost_machines_are_listed_until_released<H: Harness>(harness: &H) {
 
     harness.destroy(&watched).await;
     wait_until_lost(harness, &provider, &watched).await;
-    assert_eq!(provider.observe(&unwatched).await, MachineState::Running, "the other machine is unaffected");
+    assert_eq!(provider.observe(&unwatched).await, MachineState::Running, "the other machine should be unaffected");
     drop(provider);
     harness.destroy(&unwatched).await;
     let provider = harness.open().await;
@@ -124,12 +129,12 @@ async fn lost_machines_are_listed_until_released<H: Harness>(harness: &H) {
 
     let listed: BTreeSet<MachineId> = provider.list().await.expect("the list is readable").into_iter().collect();
     let both = BTreeSet::from([watched.clone(), unwatched.clone()]);
-    assert_eq!(listed, both, "a lost machine is listed until it is released");
+    assert_eq!(listed, both, "a lost machine should be listed until it is released");
     for id in [watched, unwatched] {
         assert_releases(&provider, &id).await;
         assert_no_resources_left(harness, &id, "release of a lost machine").await;
     }
-    assert_eq!(provider.list().await, Ok(vec![]), "nothing is left");
+    assert_eq!(provider.list().await, Ok(vec![]), "no machine should be left");
 }
 
 async fn release_affects_only_one_machine<H: Harness>(harness: &H) {
@@ -139,9 +144,9 @@ async fn release_affects_only_one_machine<H: Harness>(harness: &H) {
     assert_accepted(provider.provision(&harness.request(&removed)).await);
     // Two callers concurrently release a machine that is still starting.
     let (first, second) = tokio::join!(provider.release(&removed), provider.release(&removed));
-    assert_eq!((first, second), (Ok(()), Ok(())), "release is idempotent");
+    assert_eq!((first, second), (Ok(()), Ok(())), "release should be idempotent");
     assert_no_resources_left(harness, &removed, "release of a starting machine").await;
-    assert_eq!(provider.list().await, Ok(vec![kept.clone()]), "the other machine stays");
+    assert_eq!(provider.list().await, Ok(vec![kept.clone()]), "the other machine should remain");
     wait_until_running(harness, &provider, &kept).await;
     assert_releases(&provider, &kept).await;
     assert_no_resources_left(harness, &kept, "release").await;
@@ -158,7 +163,7 @@ fn assert_accepted(result: Result<Accepted, ProvisionError>) {
 }
 
 async fn assert_releases<P: NodeProvider>(provider: &P, id: &MachineId) {
-    assert_eq!(provider.release(id).await, Ok(()), "{id} is released");
+    assert_eq!(provider.release(id).await, Ok(()), "releasing {id} should succeed");
 }
 
 async fn assert_no_resources_left<H: Harness>(harness: &H, id: &MachineId, operation: &str) {
@@ -168,7 +173,7 @@ async fn assert_no_resources_left<H: Harness>(harness: &H, id: &MachineId, opera
 
 async fn assert_lost<P: NodeProvider>(provider: &P, id: &MachineId, description: &str) {
     match provider.observe(id).await {
-        MachineState::Lost { reason } => assert!(!reason.trim().is_empty(), "a lost machine has a reason"),
+        MachineState::Lost { reason } => assert!(!reason.trim().is_empty(), "a lost machine should have a reason"),
         other => panic!("{description} is {other:?}, not Lost"),
     }
 }

@@ -1,4 +1,8 @@
 //! The conformance suite for [`DiskAttacher`] implementations. It uses the [`Harness`] of the provider suite.
+//!
+//! The suite starts two machines and attaches two files to them as disks. It checks that a writable disk is exclusive
+//! and a read-only disk can be shared, that attachments survive a restart of the provider, and that the disks of a dead
+//! machine become available. An attached file must be locked with `flock(2)`.
 
 use crate::DiskAccess::{ReadOnly, ReadWrite};
 use crate::conformance::Harness;
@@ -24,33 +28,39 @@ pub async fn run<H: Harness<Provider: DiskAttacher>>(harness: &H, directory: &Pa
         provider.provision(&harness.request(id)).await.expect("the machine starts");
     }
 
-    let address = provider.attach(&machine_a, &volume, ReadWrite).await.expect("a free disk attaches");
-    assert!(is_locked(&volume), "an attachment holds the lock");
+    let address = provider.attach(&machine_a, &volume, ReadWrite).await.expect("a free disk should attach");
+    assert!(is_locked(&volume), "an attached file should be locked");
     for access in [ReadWrite, ReadOnly] {
         assert_eq!(provider.attach(&machine_b, &volume, access).await, Err(DiskError::InUse));
     }
-    assert_ne!(provider.attach(&machine_a, &image, ReadOnly).await.expect("a second disk attaches"), address);
+    assert_ne!(provider.attach(&machine_a, &image, ReadOnly).await.expect("a second disk should attach"), address);
     assert_eq!(provider.attach(&machine_b, &image, ReadWrite).await, Err(DiskError::InUse));
-    provider.attach(&machine_b, &image, ReadOnly).await.expect("readers share a disk");
+    provider.attach(&machine_b, &image, ReadOnly).await.expect("readers should share a disk");
 
+    // Simulate a restart of the control plane.
     drop(provider);
     let provider = harness.open().await;
-    assert_eq!(provider.attach(&machine_a, &volume, ReadWrite).await, Ok(address), "attachments survive a restart");
-    provider.detach(&machine_b, &volume).await.expect("a disk that is not attached detaches");
+    assert_eq!(
+        provider.attach(&machine_a, &volume, ReadWrite).await,
+        Ok(address),
+        "attachments should survive a restart"
+    );
+    provider.detach(&machine_b, &volume).await.expect("detaching an unattached disk should succeed");
     assert_eq!(provider.attach(&machine_b, &volume, ReadWrite).await, Err(DiskError::InUse));
-    provider.detach(&machine_a, &volume).await.expect("the disk detaches");
-    provider.attach(&machine_b, &volume, ReadWrite).await.expect("a detached disk moves");
+    provider.detach(&machine_a, &volume).await.expect("the disk should detach");
+    provider.attach(&machine_b, &volume, ReadWrite).await.expect("a detached disk should attach to another machine");
 
+    // Kill machine B without telling the provider. Machine A can then attach the volume.
     harness.destroy(&machine_b).await;
     let timeout = harness.patience();
     let deadline = Instant::now() + timeout;
     while let Err(error) = provider.attach(&machine_a, &volume, ReadWrite).await {
-        assert!(Instant::now() < deadline, "the disk of a destroyed machine does not move: {error}");
+        assert!(Instant::now() < deadline, "the disk of a destroyed machine should become available: {error}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     for id in [&machine_a, &machine_b] {
         provider.release(id).await.expect("the machine is released");
-        provider.detach(id, &volume).await.expect("a released machine has no disks");
+        provider.detach(id, &volume).await.expect("detaching from a released machine should succeed");
     }
-    assert!(!is_locked(&volume) && !is_locked(&image), "a release drops the locks");
+    assert!(!is_locked(&volume) && !is_locked(&image), "releasing the machines should unlock the files");
 }

@@ -1,5 +1,8 @@
 //! The `NodeProvider` trait, which provisions machines that join a cluster as nodes. A provider can be backed by local
 //! microVMs or by a compute market.
+//!
+//! The control plane's node autoscaler (the scaler) creates a `NodeClaim` object for each node that a cluster needs,
+//! and a provider supplies the machine for that claim.
 
 pub mod conformance;
 mod disk;
@@ -52,7 +55,7 @@ impl std::fmt::Debug for Secret {
 pub struct NodeRequest {
     /// The idempotency key: requests with the same id refer to the same machine.
     pub id: MachineId,
-    /// The logical cluster the node joins.
+    /// The internal ID of the cluster that the node joins.
     pub cluster: String,
     /// The Node object's name, chosen by the cluster, never by the machine.
     pub node_name: String,

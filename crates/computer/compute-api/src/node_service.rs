@@ -1,4 +1,7 @@
 //! The `NodeService` trait: requests that node agents send to the control plane outside the Kubernetes API.
+//!
+//! The image and volume services implement it. One control plane serves the clusters of many tenants, so it
+//! authenticates the node and tells the service which cluster and machine the request came from.
 
 use crate::MachineId;
 use api_values::status::ApiError;
@@ -8,7 +11,7 @@ use bytes::Bytes;
 /// The authenticated sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallingNode {
-    /// The node's logical cluster.
+    /// The internal ID of the node's cluster.
     pub cluster: String,
     /// The name of its Node object.
     pub name: String,

@@ -1,5 +1,8 @@
 //! Records the images that each cluster has pulled, which proves that the cluster has access to them.
 //!
+//! All tenants' clusters share the host's image cache. The image service gives a cached image to a node only if the
+//! node's cluster has such a record, called a *grant*, so that one tenant cannot use another's private image.
+//!
 //! A grant is the file `<cluster>/images/<hash of the name>`. It holds the `name@digest` that the name resolved to.
 
 use std::fs;
@@ -24,6 +27,7 @@ impl Grants {
         fs::read_to_string(self.path(name)).ok()
     }
 
+    /// Records that `name` resolved to `repo_digest`. The cluster can then request the image by either string.
     pub(crate) fn insert(&self, name: &str, repo_digest: &str) -> io::Result<()> {
         for name in [repo_digest, name] {
             if self.get(name).as_deref() != Some(repo_digest) {

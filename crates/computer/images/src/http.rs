@@ -1,4 +1,8 @@
-//! The host's HTTP transport. It checks the address of every request and connects only to the address it checked.
+//! The HTTP transport with which the control plane pulls images for tenants.
+//!
+//! Tenants choose the registry, so the transport guards against server-side request forgery. It resolves the host of
+//! every request, rejects private and local addresses unless the operator has configured that host, and connects to the
+//! addresses that it checked.
 
 use std::io;
 use std::net::SocketAddr;
@@ -139,7 +143,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn named_hosts_are_exempt_only_in_pulls_from_named_registries() {
+    async fn configured_private_hosts_are_allowed_only_in_pulls_from_configured_registries() {
         let options =
             Options { allowed_hosts: vec!["named.test".into(), "127.0.0.1:5000".into()], ..Options::default() };
         for (registry, url, allowed) in [

@@ -1,4 +1,5 @@
-//! Settings of the image service.
+//! Settings of the image service, which pulls container images on the host on behalf of the node VMs. It builds one
+//! root file system from the layers of each image and caches it for all clusters. Nodes long-poll for the result.
 
 use std::time::Duration;
 

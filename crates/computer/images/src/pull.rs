@@ -1,8 +1,10 @@
-//! Pulls an image into the cache.
+//! Pulls an image into the host's cache, which all tenants' clusters share. A pull downloads the layers and flattens
+//! them into one root file system file.
 //!
-//! Knowing a digest must not give access to content. Cached layers and file systems are therefore keyed by registry,
-//! and a pull reuses them only after that registry has confirmed each layer for the repository being pulled. The same
-//! keys name the locks, so a slow registry delays only the pulls from that registry.
+//! A tenant must not get another tenant's private layer by listing its digest in a manifest. Cached layers and file
+//! systems are therefore keyed by registry, and a pull reuses them only after that registry has confirmed that the
+//! repository being pulled contains each layer. The write locks use the same keys, so a slow registry delays only the
+//! pulls from that registry.
 
 use std::sync::Arc;
 

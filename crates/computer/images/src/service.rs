@@ -1,4 +1,9 @@
-//! Answers the image requests of nodes. Pulls run as background tasks that nodes long-poll.
+//! Handles the image requests that node agents send to the host.
+//!
+//! A node first asks the host to pull an image, and long-polls while a background task does so. A successful pull
+//! records a *grant*: the permission for the node's cluster to use that image from the shared cache. The node then asks
+//! the host to attach the image's root file system to its VM as a read-only disk. If the host may not contact the
+//! registry or the image does not fit in the cache, the host tells the node to pull *directly*, that is, by itself.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -69,6 +74,8 @@ impl ImageService {
         Self { store, clusters_dir, disks, puller, jobs: Arc::default() }
     }
 
+    /// Attaches an image to the node's VM. Returns `None` unless the operator has imported the image, or it is cached
+    /// and the cluster has a grant for it.
     async fn attach(&self, node: &CallingNode, reference: &str) -> Result<Option<Attached>, ApiError> {
         let Ok(name) = full_name(reference) else { return Ok(None) };
         let (store, grants) = (self.store.clone(), self.grants(node));
@@ -125,6 +132,8 @@ impl ImageService {
         Ok(status)
     }
 
+    /// Returns the status channel of a pull. Spawns a job unless the cluster has an identical one that `can_reuse`
+    /// accepts.
     fn subscribe(
         &self,
         cluster: &str,

@@ -1,4 +1,8 @@
 //! The image files of a host. All state is on disk, so the command line can change it while the server runs.
+//!
+//! The store has two parts: container images that the operator has imported from archives, and a cache of images pulled
+//! from registries. Each image has one root file system file, which node VMs use as a disk. A file that is in use is
+//! *pinned* by a shared file lock, which prevents its removal.
 
 pub(crate) mod cache;
 pub(crate) mod files;

@@ -1,4 +1,8 @@
 //! The files and QEMU configuration of a node's VM.
+//!
+//! The host keeps each VM (a *machine*) in its own directory, with its saved state (`record.json`), drives and logs.
+//! The guest reads its boot configuration from the *seed* drive, and a single-use token for joining its cluster from
+//! the *join* drive.
 
 use crate::acceleration::TRANSLATION_CACHE_MIB;
 use crate::prepared::BootFiles;

@@ -1,4 +1,9 @@
 //! Creates a machine: its files, its network links and its QEMU process.
+//!
+//! A machine is the VM of one node. It either boots or is restored from a *template*, a snapshot of a booted VM. Its
+//! seed image holds the boot configuration, and its join drive holds the token for joining the cluster. Its network
+//! cards are sockets to the *network process*, a helper that acts as the cluster's switch and NAT. The `Record` is the
+//! state file from which a restarted control plane finds both processes.
 
 use crate::guest::{self, Hardware, RECORD_FILE};
 use crate::machine::now_ms;

@@ -1,4 +1,9 @@
-//! Starts, adopts, observes and releases one machine.
+//! Manages one machine, the QEMU VM of a node, for the provider.
+//!
+//! QEMU outlives the control plane, so each machine has a *record*: a JSON file that identifies its process. After a
+//! restart, the provider *adopts* the machine by reopening that process. A machine is *lost* once QEMU exits, the guest
+//! reports a fatal error, or the helper process that carries its cluster's network exits. Its files remain until it is
+//! *released*, which stops QEMU and deletes them.
 
 use crate::console::{ConsoleScanner, ConsoleStatus};
 use crate::guest::{CONSOLE_FILE, JOIN_FILE, QEMU_LOG_FILE, RECORD_FILE, process_name};
@@ -169,7 +174,8 @@ impl Machine {
                     self.scan_console(state);
                     let ready = state.scanner.status.ready;
                     match &mut state.record {
-                        // The restore may never have completed. Only a ready message proves that it did.
+                        // The previous provider died while starting this VM, possibly before it had loaded the
+                        // snapshot. Only the guest's ready message proves that the VM runs.
                         Some(record) if record.from_snapshot && !ready => VmmState::Lost(START_INTERRUPTED.to_owned()),
                         record => {
                             if let Some(record) = record {

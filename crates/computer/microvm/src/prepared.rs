@@ -1,4 +1,6 @@
-//! Prepares the boot files that all machines share.
+//! Fills the host's cache with the files that all node VMs need: the guest kernel, the initramfs with the node agent,
+//! and the result of probing KVM. Without KVM, the cache also holds a snapshot of a booted VM (a *template*), from
+//! which VMs start faster than by booting.
 
 use crate::guest::Hardware;
 use crate::{Acceleration, Error, HostOptions, Size, acceleration, files, initramfs, kernel, template};

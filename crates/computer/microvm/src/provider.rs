@@ -1,4 +1,8 @@
 //! The host's [`NodeProvider`]. It tracks the machines and serializes the operations on each.
+//!
+//! A machine is the QEMU VM of one node. It boots, or is restored from a *template*, which is a cached snapshot of a
+//! booted VM. Machines outlive this process, and the next provider takes over (*adopts*) those in the state directory.
+//! A machine that has died is *lost*, and stays listed until `release` deletes it.
 
 use crate::guest::Hardware;
 use crate::launch::LaunchSpec;

@@ -1,4 +1,7 @@
-//! The persistent record of a machine, and the decision whether to adopt it after a restart.
+//! The state file (*record*) of a node's VM, and the decision how to recover the VM from it.
+//!
+//! QEMU keeps running when the control plane restarts. The new control plane reads the record, and either *adopts* the
+//! process, that is, resumes managing it, or reports the machine as *lost*, that is, permanently gone.
 
 #[cfg(test)]
 mod tests;
@@ -31,7 +34,7 @@ pub(crate) struct Record {
     pub from_snapshot: bool,
     /// The QEMU process, once started.
     pub process: Option<RecordedProcess>,
-    /// The network process of its cluster. Machines of release 0.1.0 have none.
+    /// The helper process that carries its cluster's network. Machines of release 0.1.0 have none.
     #[serde(default, rename = "network", skip_serializing_if = "Option::is_none")]
     pub network_process: Option<RecordedProcess>,
     pub timings: Timings,

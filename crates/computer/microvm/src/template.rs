@@ -1,8 +1,9 @@
 //! Templates: snapshots of booted VMs. Emulated machines are restored from one, because the kernel boot would dominate
 //! their start time.
 //!
-//! A template has no identity. Its agent waits for a join secret (`node_api::join_drive`), which each restored VM gets
-//! on its own drive.
+//! A template belongs to no cluster. It is taken while the node agent in the guest polls a blank drive for the token
+//! with which to join one (`node_api::join_drive`). Each restored VM gets its own drive with a token, and continues
+//! from there.
 
 use crate::console::ConsoleScanner;
 use crate::guest::{self, Hardware};

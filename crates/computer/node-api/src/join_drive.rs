@@ -1,6 +1,7 @@
 //! The drive that delivers a machine's [`JoinSecret`]: random bytes, the secret as JSON, and zero padding to [`SIZE`].
 //!
-//! An all-zero drive marks a template VM, which waits to be snapshotted.
+//! The host writes the drive, and the node agent reads it at boot to join its cluster. An all-zero drive tells the
+//! agent to wait instead, so that the host can snapshot the booted VM as a template for later nodes.
 
 use crate::JoinSecret;
 

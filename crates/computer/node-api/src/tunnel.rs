@@ -1,4 +1,6 @@
-//! The tunnel: after the upgrade the API server is the HTTP/2 client and the agent the server.
+//! The protocol of the tunnel through which the API server reaches a node, in place of the kubelet API. The node agent
+//! connects to the API server and requests an HTTP upgrade. The roles are then reversed: the API server is the HTTP/2
+//! client on that connection, and the agent is the server.
 //!
 //! | Request | Response |
 //! | --- | --- |

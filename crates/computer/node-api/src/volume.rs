@@ -1,15 +1,19 @@
-//! Requests with which a node attaches the persistent volumes of its Pods.
+//! The requests that a node agent sends to the control plane to use persistent volumes.
+//!
+//! A volume is a disk image on the host, which the control plane attaches to the node's VM as a disk. To expand a
+//! volume, the host grows the image. The node learns the new size from `ReportSize`, sends `Attach` again, and grows
+//! the file system.
 
 use crate::disk::DiskAddress;
 use serde::{Deserialize, Serialize};
 
-/// The name of the node service.
+/// The last segment of the URL path to which nodes post these requests.
 pub const SERVICE: &str = "volumes";
 
 /// The provisioner of the default StorageClass, and `spec.csi.driver` of its volumes.
 pub const DRIVER: &str = "disk.socialweb.computer";
 
-/// A request of a node. `handle` is the `spec.csi.volumeHandle` of a PersistentVolume.
+/// A request from a node to the control plane. `handle` is the `spec.csi.volumeHandle` of a PersistentVolume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Request {

@@ -1,4 +1,8 @@
 //! The agent process: joins the cluster, registers the Node and runs the node's tasks.
+//!
+//! The agent runs in the node's VM, and does the work of the kubelet, kube-proxy and cluster DNS. It reads its
+//! configuration from the *seed* drive (`cidata`), and exchanges the single-use secret on the *join* drive for a client
+//! certificate.
 
 use crate::boot::modules::Modules;
 use crate::boot::{console, drives, init, template};
@@ -95,7 +99,8 @@ async fn run_tasks(options: AgentOptions) -> Result<std::convert::Infallible, Bo
     let secret = match drives::read_join_secret(drive_path("join")?)? {
         Some((_, secret)) => secret,
         None => {
-            // Do the work that all machines share before the snapshot is taken.
+            // A blank join drive means that the host will snapshot this VM as a template for later nodes. Do the work
+            // that all of them share, then wait to be restored with a secret.
             import_all(images.clone(), std::mem::take(&mut archives)).await;
             ["pod", "nft", "nft-filter"].into_iter().try_for_each(|module_set| Modules::system().load(module_set))?;
             template::wait_for_restore(drive_path("join")?).await?

@@ -1,4 +1,8 @@
 //! Messages between a node agent and its host's image service.
+//!
+//! A node is a VM. Its host pulls container images into a cache that all clusters share, and flattens each image into
+//! an EROFS file system. A node sends `Pull`, repeats `Poll` until the pull ends, and then sends `Attach` to get the
+//! file system as a disk.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +12,21 @@ use serde::{Deserialize, Serialize};
 use crate::registry::Proxy;
 use crate::{Digest, ImageConfig, RegistryAuth};
 
-/// The name of the service.
+/// The last segment of the URL path to which nodes post these requests.
 pub const SERVICE: &str = "images";
 
 /// Maximum number of credentials that one pull tries.
 pub const MAX_CREDENTIALS: usize = 16;
 
-/// A request of a node.
+/// A request from a node to the host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Request {
-    /// Attaches the image of this name, if it was imported or this cluster has pulled it. The response is an
-    /// `Option<`[`Attached`]`>`.
+    /// Attaches the named image to the node's VM as a read-only disk. The response is an optional [`Attached`], which
+    /// is `None` unless the operator has imported the image, or the node's cluster has pulled it and it is still
+    /// cached.
     Attach(String),
-    /// Starts or joins a pull. The response is a [`PullStatus`].
+    /// Starts a pull on the host, or waits for an identical one that is running. The response is a [`PullStatus`].
     Pull(Pull),
     /// Waits for the next [`PullStatus`] of a pull that was pending.
     Poll(Pull),
@@ -37,7 +42,7 @@ pub struct Pull {
     pub reference: String,
     /// Credentials to try in order.
     pub credentials: Vec<RegistryAuth>,
-    /// Whether the registry's address is valid only in the node's networks.
+    /// Whether only the node can reach the registry's address, such as a Service IP. The node must then pull by itself.
     pub in_cluster: bool,
 }
 
@@ -47,7 +52,7 @@ pub struct Pull {
 pub enum PullStatus {
     /// The pull is running. The text, if any, describes the latest failure that is being retried.
     Pending(Option<String>),
-    /// The cluster may attach the image by this `name@digest`.
+    /// The pull has succeeded. The node can pass this `name@digest` to `Attach`.
     Pulled(String),
     /// The pull failed with this message.
     Failed(String),

@@ -1,4 +1,9 @@
-//! The volume limit that all clusters of an account share.
+//! Looks up the limit on total volume capacity that all clusters of an account share, for the volume provisioner.
+//!
+//! An account is a tenant. A *logical cluster* is a separate set of API objects in the shared API server, identified by
+//! an ID. The operator's logical cluster, `root`, has a `Workspace` object with the limits of each account. The
+//! Workspace's `spec.cluster` is the account's ID, and names the logical cluster that holds the account's `Cluster`
+//! objects. Each `Cluster` in turn has a logical cluster for its own claims and volumes.
 
 use crate::Options;
 use crate::files::ImageFiles;
@@ -31,7 +36,7 @@ impl Accounts {
         Self { workspaces, clusters: informers.of().store().clone(), default_limits }
     }
 
-    /// Returns `None` if the account's Workspace is not cached yet.
+    /// Returns the account's limit in bytes, or `None` if its Workspace is not cached yet.
     pub(crate) fn limit(&self, account: &str) -> Option<u64> {
         let (_, workspace) = self.workspaces.indexed(ACCOUNT_INDEX, &ROOT.into(), account).pop()?;
         Some(workspace.limits(self.default_limits).volume_bytes)
@@ -42,8 +47,8 @@ impl Accounts {
     }
 }
 
-/// Returns the work queue key for a logical cluster. All clusters of an account share one key, and a cluster in `root`
-/// has its own. This serializes provisioning, so that concurrent claims cannot exceed a limit.
+/// Returns the work queue key for a logical cluster. All clusters of an account share one key, so they are reconciled
+/// one at a time and concurrent claims cannot exceed the account's limit. A cluster without an account has its own key.
 pub(crate) fn queue_key(logical_cluster: &str) -> ObjectKey {
     ObjectKey::new(account_of(logical_cluster).unwrap_or(logical_cluster), "", "")
 }

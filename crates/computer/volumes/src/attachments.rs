@@ -1,4 +1,7 @@
-//! Serves the volume requests of nodes.
+//! Handles the requests that node agents send to attach, detach and resize persistent volumes.
+//!
+//! A volume is a disk image on the host, named by its *handle* (`spec.csi.volumeHandle`). Attaching it adds it to the
+//! calling node's VM as a writable disk.
 
 use crate::Options;
 use crate::controller::patch_claim_status;
@@ -35,6 +38,7 @@ impl NodeService for Attachments {
         let response = match request {
             Request::Attach { .. } => {
                 self.authorize(node, handle).await?;
+                // A new image may still be marked as pending. Make it permanent before a node can write to it.
                 let bytes = files.run_blocking(handle, ImageFiles::commit).await.map_err(to_api_error)?;
                 let address = self.attacher.attach(&node.machine, &path, DiskAccess::ReadWrite).await;
                 json!(Attachment { address: address.map_err(disk_error)?, bytes })
@@ -82,6 +86,8 @@ impl Attachments {
         Err(ApiError::forbidden("", "persistentvolumes", handle, "no Pod on this node uses the volume"))
     }
 
+    /// Updates the capacity of the volume's claims and clears their resize condition, after the node has grown the file
+    /// system to `bytes`.
     async fn finish_resize(&self, node: &CallingNode, handle: &str, bytes: u64) -> Result<(), ApiError> {
         let client = self.client.cluster(node.cluster.as_str());
         for claim in self.claims_of(&node.cluster, handle).iter().filter(|claim| objects::is_resize_pending(claim)) {

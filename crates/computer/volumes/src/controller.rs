@@ -1,4 +1,9 @@
 //! The volume provisioner: computes the [`plan`] for each cluster and executes its steps.
+//!
+//! A volume is a disk image on the host. A new image is *pending*, and is *committed* (made permanent) once its
+//! PersistentVolume exists. One provisioner serves all clusters, and identifies each by its *logical cluster* ID. The
+//! clusters of an *account* (a tenant) share a capacity limit, so a queue key names either a whole account or one
+//! cluster that has no account.
 
 use crate::Options;
 use crate::accounts::{Accounts, Budget, queue_key, used_bytes};
@@ -26,7 +31,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct StorageLimits(Arc<Mutex<BTreeMap<String, u64>>>);
 
 impl StorageLimits {
-    /// Records the limit of a `Cluster`, and returns its queue key if its limit or its account's clusters have changed.
+    /// Records the limit of a changed `Cluster`. Returns the key to reconcile if the limit has changed, or if the
+    /// cluster was added to or removed from an account.
     pub(crate) fn apply(&self, change: &Change<Cluster>) -> Option<ObjectKey> {
         let logical_cluster = change.object().status.logical_cluster.as_deref()?;
         let limit = change.after.as_ref().and_then(|cluster| cluster.spec.storage.limit_mi_b);
@@ -68,6 +74,7 @@ impl Reconciler for Provisioner {
 }
 
 impl Provisioner {
+    /// Reconciles an account's clusters in turn, each against the capacity that the others leave free.
     async fn reconcile_account(&self, account: &str) -> Result<Action, BoxError> {
         let Some(limit) = self.accounts.limit(account) else { return Ok(Action::Done) };
         let clusters = self.accounts.logical_clusters(account);

@@ -1,8 +1,9 @@
 //! Notifies tenants when the host's disk is full.
 //!
-//! Images are sparse, so a guest's write can find the disk full. The VMM then pauses the node, which can no longer
-//! report anything. Storing the Events needs disk space too. The monitor therefore keeps a reserve file while there are
-//! nodes, and deletes it before it records them.
+//! The disk images of node VMs are sparse files, so a guest's write can fail because the host's disk is full. QEMU then
+//! pauses the VM, which cannot report the problem itself. This monitor records a warning Event on every unfinished Pod
+//! instead. Storing those Events needs disk space too, so the monitor keeps a reserve file while any node exists (each
+//! has a `NodeClaim`), and deletes the file when the disk fills up.
 
 use crate::files::free_bytes;
 use api::NodeClaim;
@@ -50,6 +51,7 @@ impl Monitor {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let has_nodes = !self.node_claims.is_empty();
+            // Without nodes, run only once more, to delete the reserve file.
             if !std::mem::replace(&mut had_nodes, has_nodes) && !has_nodes {
                 continue;
             }

@@ -1,7 +1,9 @@
-//! The image files of one cluster. Every method blocks.
+//! The ext4 disk images on the host that back one cluster's persistent volumes. Each is named by its *handle*, the
+//! `spec.csi.volumeHandle` of its PersistentVolume. The file operations block.
 //!
-//! An image is `<handle>.pending` until its PersistentVolume exists, and `<handle>.img` afterwards. A pending image has
-//! never been attached, so it may be removed. Any other is removed only by the reclaim policy or with its cluster.
+//! An image is `<handle>.pending` until its PersistentVolume exists, and is then *committed* by renaming it to
+//! `<handle>.img`. A pending image has never been attached to a node, so it holds no data and may be removed. A
+//! committed image is removed only by the reclaim policy or with its cluster.
 
 use crate::Options;
 use os_linux::ext4::{self, Durability};

@@ -1,4 +1,8 @@
 //! Decides which volumes of a cluster to create, expand and delete. Performs no I/O.
+//!
+//! A volume's data is a disk *image* on the host, named by its *handle* (`spec.csi.volumeHandle`). A new image is
+//! *pending*, and is *committed* (made permanent) once its PersistentVolume exists. Capacity is limited per cluster and
+//! per *account*, the tenant that owns the cluster. The volume controller executes the returned steps.
 
 #[cfg(test)]
 mod tests;
@@ -27,11 +31,11 @@ pub(crate) const RESIZE_FAILED: &str = "VolumeResizeFailed";
 pub(crate) struct Snapshot {
     pub claims: Vec<Arc<PersistentVolumeClaim>>,
     pub volumes: Vec<Arc<PersistentVolume>>,
-    /// Images by handle. The limits count images, because tenants can edit the objects.
+    /// Images by handle. Usage is computed from these files, because tenants can edit the sizes in API objects.
     pub images: BTreeMap<String, Image>,
     pub max_bytes: u64,
     pub max_volumes: usize,
-    /// `None` for a cluster in `root`.
+    /// The account's limit and the usage of its other clusters. `None` if the cluster belongs to no account.
     pub account: Option<Budget>,
 }
 
@@ -55,6 +59,7 @@ pub(crate) enum Step<'a> {
     Delete(&'a PersistentVolume),
 }
 
+/// Returns the steps that finish interrupted provisioning, apply reclaim policies and satisfy claims, in that order.
 pub(crate) fn plan(snapshot: &Snapshot) -> Vec<Step<'_>> {
     let mut steps = Vec::new();
     for (handle, _) in snapshot.images.iter().filter(|(_, image)| image.pending) {
@@ -145,7 +150,7 @@ fn plan_reclaim<'a>(snapshot: &Snapshot, volume: &'a PersistentVolume) -> Option
     }
     let deletes_data = volume.spec.as_ref()?.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-    // The phase lags behind a user who removes claimRef to reuse the volume.
+    // If a user removes claimRef to reuse the volume, the phase stays Released for a moment, so check both.
     let released = phase == Some("Released") && claim_ref(volume).is_some_and(|claim| claim.uid.is_some());
     if phase == Some("Bound") || !(deleting || released && deletes_data) {
         return None;
@@ -164,6 +169,8 @@ struct Usage {
 }
 
 impl Usage {
+    /// Adds `bytes` of capacity and a count of `volumes` to the usage. If that would exceed a limit, returns the
+    /// message for the claim's Event instead.
     fn try_reserve(&mut self, snapshot: &Snapshot, bytes: u64, volumes: usize) -> Result<(), String> {
         let mut message = if self.volumes + volumes > snapshot.max_volumes {
             format!("the cluster has the maximum of {} volumes; delete one", snapshot.max_volumes)

@@ -1,4 +1,8 @@
 //! Starts the volume controller and the disk monitor.
+//!
+//! The controller provisions the persistent volumes of all clusters as disk images on the host, and the monitor warns
+//! when the host's disk is full. Capacity is limited per `Cluster` and per *account* (tenant). An account's limits are
+//! in its `Workspace` object, so the controller watches both kinds.
 
 use crate::accounts::{Accounts, queue_key};
 use crate::attachments::Attachments;
@@ -19,7 +23,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// The state directory. Images are in `clusters/<logical cluster>/volumes` below it.
+    /// The state directory. Images are in `clusters/<cluster ID>/volumes` below it.
     pub state_dir: PathBuf,
     /// Maximum total capacity of one cluster's volumes. A `Cluster` may set a lower limit.
     pub max_cluster_bytes: u64,
@@ -45,7 +49,8 @@ impl Options {
     }
 }
 
-/// Starts the tasks and returns the node service for [`node_api::volume::SERVICE`]. The caller starts the informers.
+/// Starts the tasks and returns the handler for the requests that nodes send to [`node_api::volume::SERVICE`]. The
+/// caller starts the informers.
 pub fn start(
     client: &Client,
     informers: &Informers,

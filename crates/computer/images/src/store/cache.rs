@@ -1,4 +1,6 @@
-//! The bounded cache of pulled images. Any file that is not pinned can be evicted on its own.
+//! The size-limited cache of the container images that the host has pulled. A file is *pinned* while a pull or a node's
+//! VM holds a shared lock on it. Unpinned files are evicted one by one, least recently used first, so an image may be
+//! only partly present.
 //!
 //! | File | Content |
 //! | --- | --- |
@@ -34,7 +36,8 @@ pub(crate) const WRITE_CONTEXT: &str = "write to the host's image cache";
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) image: Image,
-    /// The names by which it was pulled. Only listings use them; clusters resolve names through their grants.
+    /// The names by which it was pulled. Only listings use them, because each cluster keeps its own map from names to
+    /// digests.
     pub(super) names: BTreeSet<String>,
     pub(super) layers: Vec<Digest>,
 }
@@ -56,6 +59,7 @@ impl Cache {
         let Some(Record { image, .. }) = read_record(&path) else { return Ok(None) };
         let rootfs = self.rootfs_path(&image.rootfs);
         let pinned = PinnedImage::open(image, rootfs)?;
+        // Pinning the record briefly marks it as recently used.
         files::pin_existing(&path)?;
         Ok(pinned)
     }

@@ -95,13 +95,15 @@ impl Imported {
         self.remove_unreferenced().map(|()| true)
     }
 
-    /// Deletes files that were in use when their image was removed, unless an import is running.
+    /// Deletes the files of removed images that could not be deleted earlier because a node was using them. Does
+    /// nothing while another writer holds the directory lock.
     pub(crate) fn clean(&self) -> Result<(), Error> {
         let lock =
             File::open(&self.directory).map(files::LockedFile).ok().filter(|directory| directory.try_lock().is_ok());
         if lock.is_some() { self.remove_unreferenced() } else { Ok(()) }
     }
 
+    /// Returns the images of an earlier import of the same archive, if none has since been replaced or removed.
     fn find_previous_import(&self, fingerprint: &str) -> Result<Option<Images>, Error> {
         let mut index = self.read_index()?;
         let take_if_current = |(name, id)| {

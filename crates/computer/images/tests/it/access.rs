@@ -1,4 +1,9 @@
-//! Isolation between tenants, and the address guard.
+//! Tests that the host's shared image cache isolates tenants, and that pulls cannot reach private addresses.
+//!
+//! The first argument of `host.pull` and `host.attach` names the calling cluster, and the last argument of `pull` lists
+//! its registry tokens. `attach` requests a cached image as a disk, and returns `None` if the cluster may not use it.
+//! The fake registry requires `TOKEN` for the repository `private`. An error that starts with `direct:` means that the
+//! host declined the pull and told the node to pull by itself. `restart` reopens the service with edited options.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
-//! The limits of the cache.
+//! Tests of the size limits and eviction of the host's image cache.
+//!
+//! The first argument of `host.pull` and `host.attach` names the calling cluster. `attach` gives a cached image to a
+//! node as a disk, which protects it from eviction, and returns `None` if the image is gone. `restart` reopens the same
+//! directory with edited options and limits. An error that starts with `direct:` tells the node to pull by itself.
 
 use crate::fixtures::{Mount, docker_archive, layer};
 use crate::host::{TestHost, assert_fails};
@@ -47,6 +51,7 @@ fn a_full_disk_fails_an_import_and_keeps_the_previous_image() {
     let before = host.import(&docker_archive(&["app"], &[&layer("a", 1)])).unwrap();
     assert_fails(host.import(&docker_archive(&["app"], &[&layer("a", 3 * MIB)])), "No space left on device");
     assert_eq!(host.store.list().unwrap()[0].id, before[0].id);
+    // Only the index and the first image's file system remain.
     assert_eq!(host.files("imported", "").len(), 2);
 }
 

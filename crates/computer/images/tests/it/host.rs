@@ -1,4 +1,5 @@
-//! An image service in a temporary directory, called as nodes call it.
+//! `TestHost`, a fixture that runs the host's image service in a temporary directory. Its methods send the requests
+//! that a node of the given cluster would send: to pull an image into the cache, or to attach it as a disk.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,7 +16,7 @@ use oci::protocol::{Attached, Image, Pull, PullStatus, Request};
 
 use crate::registry::Registry;
 
-/// Holds the locks that a VMM would hold.
+/// Stands in for QEMU. Attaching a file only takes the shared lock that protects it from eviction.
 #[derive(Default)]
 struct FakeDiskAttacher(Mutex<BTreeMap<(MachineId, PathBuf), File>>);
 
@@ -46,6 +47,7 @@ pub(crate) struct TestHost {
 }
 
 impl TestHost {
+    /// Creates a host that may pull from these loopback registries over plain HTTP.
     pub(crate) fn new(registries: &[&Registry]) -> Self {
         let mut options = Options::default();
         options.registries.insecure_registries = registries.iter().map(|registry| registry.address.clone()).collect();
@@ -53,6 +55,7 @@ impl TestHost {
         Self::open(tempfile::tempdir().unwrap(), options, CacheLimits::default())
     }
 
+    /// Reopens the service on the same directory. `configure` edits the current options and the default cache limits.
     pub(crate) fn restart(mut self, configure: impl FnOnce(&mut Options, &mut CacheLimits)) -> Self {
         let mut limits = CacheLimits::default();
         configure(&mut self.options, &mut limits);

@@ -1,4 +1,5 @@
-//! Importing and removing archives.
+//! Tests of importing image archives into the host's store, and of removing the imported images. The store keeps each
+//! image as an `.erofs` file. `host.attach(cluster, image)` simulates a node that uses that file as a disk.
 
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
@@ -22,6 +23,7 @@ fn compressed_archives_are_imported_and_unchanged_ones_are_skipped() {
     let import = || {
         host.store.import(&file, None).map(|_| host.files("imported", "index")[0].metadata().unwrap().ino()).unwrap()
     };
+    // The second import of an unchanged archive should leave the index alone.
     assert_eq!(import(), import());
     host.store.remove("app").unwrap();
     import();

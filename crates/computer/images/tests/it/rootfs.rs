@@ -1,4 +1,5 @@
-//! The built file systems, as `fsck.erofs` and the kernel read them.
+//! Tests of flattening an image's layers into one EROFS file system. Each test imports layers, lowest first, and the
+//! result is read back with `fsck.erofs` or, where the test may mount it, through the kernel.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -36,6 +37,7 @@ fn regular_files(root: &Path) -> String {
     paths.join(" ")
 }
 
+/// Builds a layer from space-separated paths. Each file contains its own path.
 fn layer_with_files(paths: &str) -> TarBuilder {
     paths.split(' ').fold(TarBuilder::new(), |tar, path| tar.file(path, path))
 }

@@ -1,4 +1,8 @@
-//! Sharing, retrying and resuming downloads.
+//! Tests that the host shares, retries and resumes layer downloads.
+//!
+//! `host.pull(cluster, image, tokens)` pulls into the host's cache for a cluster, and `host.attach` returns the image
+//! that the cluster's nodes get for a name. Each `inject_fault` affects one request: the next that contains the given
+//! text. A download is attempted three times, so three faults fail a pull.
 
 use std::time::{Duration, Instant};
 

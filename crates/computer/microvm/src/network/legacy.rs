@@ -1,7 +1,8 @@
 //! The loopback multicast group that connects machines started by release 0.1.0.
 //!
-//! Such machines keep running across an upgrade. If a cluster has one, its network process joins the group, so that old
-//! and new nodes reach each other.
+//! Such VMs keep running across an upgrade. Newer VMs are connected through their cluster's *network process*, a QEMU
+//! without a guest that acts as a switch. If a cluster still has an old VM, that process joins the multicast group, so
+//! that old and new nodes reach each other.
 
 use crate::HostOptions;
 use crate::guest::RECORD_FILE;

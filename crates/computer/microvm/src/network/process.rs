@@ -1,4 +1,8 @@
-//! Starts, adopts and stops the network process of a cluster.
+//! Starts and stops a cluster's *network process*: a QEMU without a guest that acts as the switch and NAT for the
+//! cluster's VMs.
+//!
+//! The process outlives the control plane. Its ID is saved in a `Record`, the same state file that VMs use, so that a
+//! restarted control plane can reuse (adopt) it.
 
 use super::{CLUSTER_HUB_ID, legacy};
 use crate::guest::{QEMU_LOG_FILE, process_name};
@@ -23,6 +27,7 @@ pub(super) fn ensure_running(dir: &Path, cluster: &str, options: &HostOptions) -
     {
         return Ok(id);
     }
+    // A log without a live recorded process remains from a crash or an interrupted start. Clean up first.
     if dir.join(QEMU_LOG_FILE).exists() {
         stop(dir, options)?;
     }
@@ -49,6 +54,7 @@ fn start(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, 
     command.args(["-name", &qemu::name_argument(&name), "-M", "none", "-accel", "tcg,tb-size=1"]);
     command.args(qemu::COMMON_ARGUMENTS).args(qemu::monitor_arguments(listener.as_raw_fd()));
     command.args(["-netdev", &format!("hubport,id=sink,hubid={CLUSTER_HUB_ID}")]);
+    // VMs started by release 0.1.0 communicate over a multicast group. Join it if the cluster still has any.
     let legacy_netdev = legacy::MulticastGroup::new(&options.state_dir, cluster).netdev_argument();
     if legacy::is_in_use(options, &legacy_netdev) {
         command.args([

@@ -1,4 +1,8 @@
 //! Tests of machine records and recovery decisions.
+//!
+//! A record is the state file of a VM. From it and the host's boot ID, a restarted control plane decides to take over
+//! the recorded QEMU process (`Adopt`), look for it by name (`Search`), report the VM as gone (`Lost`), or try again
+//! later (`Unknown`).
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,4 +1,6 @@
-//! Tests of the seed image and the join drive.
+//! Tests of the two drives that configure a node's VM. The seed image holds the boot configuration, which is not
+//! secret. The join drive holds random bytes for the guest and the secret token with which the node joins its cluster.
+//! A guest reaches the host's loopback interface at 10.0.2.2.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

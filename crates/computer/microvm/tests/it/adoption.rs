@@ -1,4 +1,7 @@
-//! Machines survive when the control plane is killed.
+//! Tests that a VM survives when the control plane is killed, and that the next provider takes it over (adopts it).
+//!
+//! The provider finds QEMU through the PID in the VM's `record.json`, or by process name if no PID was saved. The VM is
+//! restored from a snapshot, and its guest prints a ready message on the console.
 
 use crate::host;
 use compute_api::{MachineState, NodeProvider};
@@ -33,15 +36,15 @@ async fn a_machine_survives_kill_9_of_its_provider() {
     let mut provider_process = ProcessGuard::spawn(&mut command);
     let output = BufReader::new(provider_process.child().stdout.take().unwrap());
     let started = output.lines().map_while(Result::ok).any(|line| line.contains(STARTED_MARKER));
-    assert!(started, "the child exited before starting a machine");
+    assert!(started, "the child should have started a machine");
     provider_process.kill();
 
     let pids = host::vmm_pids(&state_dir);
-    assert_eq!(pids.len(), 1, "the machine is still running");
+    assert_eq!(pids.len(), 1, "the machine should still be running");
     let provider = HostProvider::open(host::emulated_options(&state_dir)).await.unwrap();
     assert_eq!(provider.list().await.unwrap(), std::slice::from_ref(&machine));
     host::wait_until_running(&provider, &machine).await;
-    assert_eq!(host::vmm_pids(&state_dir), pids, "the process is unchanged");
+    assert_eq!(host::vmm_pids(&state_dir), pids, "the process should be unchanged");
     let timings = provider.timings(&machine).unwrap();
     assert!(timings.started_ms.unwrap() >= timings.requested_ms);
     assert!(timings.ready_ms.unwrap() >= timings.started_ms.unwrap());
@@ -49,7 +52,7 @@ async fn a_machine_survives_kill_9_of_its_provider() {
     drop(provider);
     let provider = HostProvider::open(host::emulated_options(&state_dir)).await.unwrap();
     assert_eq!(provider.observe(&machine).await, MachineState::Running);
-    assert_eq!(provider.timings(&machine), Some(timings), "timings are persisted");
+    assert_eq!(provider.timings(&machine), Some(timings), "timings should be persisted");
 
     // Simulate a crash between starting QEMU and recording its PID.
     drop(provider);
@@ -58,7 +61,7 @@ async fn a_machine_survives_kill_9_of_its_provider() {
     json["process"] = serde_json::Value::Null;
     std::fs::write(&record_path, json.to_string()).unwrap();
     let provider = HostProvider::open(host::emulated_options(&state_dir)).await.unwrap();
-    assert_eq!(provider.observe(&machine).await, MachineState::Running, "found by its name");
+    assert_eq!(provider.observe(&machine).await, MachineState::Running, "QEMU should be found by its name");
 
     // The same crash with an empty console: the restore may never have completed, so the machine is lost.
     drop(provider);
@@ -74,5 +77,5 @@ async fn a_machine_survives_kill_9_of_its_provider() {
     let provider = HostProvider::open(host::emulated_options(&state_dir)).await.unwrap();
     assert!(matches!(provider.observe(&machine).await, MachineState::Unknown { .. }));
     provider.release(&machine).await.unwrap();
-    assert!(host::vmm_pids(&state_dir).is_empty(), "nothing runs");
+    assert!(host::vmm_pids(&state_dir).is_empty(), "QEMU should have exited");
 }

@@ -1,5 +1,8 @@
-//! A stand-in for the node agent, which the tests compile as a static executable. It reports its drives on the console,
-//! then runs the scenario named in its seed.
+//! A stand-in for the node agent, which the tests compile as a static executable and run as PID 1 of a VM.
+//!
+//! It reports its drives on the console, then runs the scenario named by the label `test` in the boot configuration,
+//! which is on the `cidata` (seed) drive. The `join` drive holds the secret for joining a cluster. If that drive is
+//! blank, the VM is a *template*: it waits for the host to snapshot it and restore it with a real secret.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_char, c_int, c_long, c_ulong, c_void};

@@ -1,4 +1,8 @@
-//! Failed machines and unsuitable hosts report their cause.
+//! Tests that the provider reports the cause when a VM dies (is *lost*) or cannot be started.
+//!
+//! The second argument of `host::request` tells the test guest what to do: report that it is `ready`, report a `fatal`
+//! error, or cause a kernel `panic`. A cluster's *network process* is an extra QEMU, run with `-M none`, that acts as
+//! the switch for its VMs.
 
 use crate::host;
 use compute_api::{NodeProvider, NodeRequest, ProvisionError};
@@ -22,7 +26,7 @@ async fn lost_guest_reports_its_fatal_error() {
     assert_eq!(
         host::wait_until_lost(&provider, &fatal).await,
         "socialweb-node: fatal: told to fail",
-        "the reason is persisted"
+        "the reason should be persisted"
     );
     assert_eq!(host::wait_until_lost(&provider, &panic).await, message);
     for id in [fatal, panic] {
@@ -65,13 +69,14 @@ async fn a_machine_is_lost_with_its_network_process_and_the_next_gets_a_new_one(
     host::wait_until_running(&provider, &second).await;
 }
 
+/// Provisions a request that `configure` has edited, checks that no machine remains, and returns the error.
 async fn provision_error(options: HostOptions, configure: impl Fn(&mut NodeRequest)) -> ProvisionError {
     let provider = HostProvider::open(options).await.unwrap();
     let machine = host::id("refused");
     let mut request = host::request(&machine, "ready");
     configure(&mut request);
     let error = provider.provision(&request).await.unwrap_err();
-    assert_eq!(provider.list().await.unwrap(), [], "nothing is left");
+    assert_eq!(provider.list().await.unwrap(), [], "no machine should be left");
     error
 }
 
@@ -140,14 +145,14 @@ async fn damaged_cache_is_rebuilt() {
     let provider = HostProvider::open(options()).await.unwrap();
     provider.prepare(host::MACHINE_SIZE).await.unwrap();
     assert_eq!(fs::metadata(&initramfs).unwrap().len(), length);
-    assert!(!cache.join("kernels/.unfinished-1-1").exists(), "stale temporary files are removed");
+    assert!(!cache.join("kernels/.unfinished-1-1").exists(), "stale temporary files should be removed");
 }
 
 /// Copies a prepared cache.
 async fn copy_cache(from: &Path, to: &Path) {
     let dir = host::StateDir::new();
     HostProvider::open(host::options(dir.path())).await.unwrap().prepare(host::MACHINE_SIZE).await.unwrap();
-    assert!(from.join("acceleration.json").exists(), "the probe result is cached");
+    assert!(from.join("acceleration.json").exists(), "the probe result should be cached");
     fs::create_dir(to).unwrap();
     let status = std::process::Command::new("cp").arg("-r").args([&from.join("kernels"), to]).status().unwrap();
     assert!(status.success());

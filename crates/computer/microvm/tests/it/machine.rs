@@ -1,4 +1,8 @@
 //! Tests of a guest's devices, secrets and cleanup.
+//!
+//! The VMs run a test agent that prints its findings on the console as `test:` lines. The second argument of
+//! `host::request` selects its scenario. `join.img` is the drive with the secret token for joining a cluster, and the
+//! provider must delete it once the node is ready or has joined.
 
 use crate::host::{self, JOIN_TOKEN};
 use compute_api::NodeProvider;
@@ -48,7 +52,7 @@ async fn a_guest_finds_its_drives_modules_and_network() {
         assert!(console.contains(line), "{line} in {console}");
     }
     assert!(!console.contains(JOIN_TOKEN));
-    assert!(!join_drive.exists(), "the secret is gone once the machine is ready");
+    assert!(!join_drive.exists(), "the secret should be gone once the machine is ready");
     provider.joined(&machine).await;
     for entry in fs::read_dir(&machine_dir).unwrap() {
         let path = entry.unwrap().path();

@@ -1,4 +1,7 @@
 //! Finds the machine's drives by serial number, and reads the boot configuration and join secret.
+//!
+//! The host gives the node's VM a *seed* drive (serial number `cidata`) with the configuration, and a *join* drive with
+//! the single-use token for joining the cluster.
 
 use super::iso;
 use node_api::{BootConfig, JoinSecret, USER_DATA_HEADER, join_drive};
@@ -57,7 +60,8 @@ pub(crate) fn parse_user_data(data: &[u8]) -> io::Result<BootConfig> {
     serde_json::from_str(body).map_err(|error| invalid(error.to_string()))
 }
 
-/// Reads the host's entropy and the join secret. Returns `None` in a template VM, whose drive is blank.
+/// Reads the host's entropy and the join secret. Returns `None` if the drive is blank, which means that the host has
+/// booted this VM only to snapshot it.
 pub(crate) fn read_join_secret(drive: &Path) -> io::Result<Option<([u8; join_drive::ENTROPY], JoinSecret)>> {
     let mut data = [0; join_drive::SIZE];
     File::open(drive)?.read_exact(&mut data)?;

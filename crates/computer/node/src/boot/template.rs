@@ -1,5 +1,8 @@
-//! The guest side of VM snapshots. A machine without a join secret is a template: the host snapshots it while it waits,
-//! and each restored VM finds its own secret on the join drive.
+//! The guest side of VM snapshots, which let nodes start without booting.
+//!
+//! The host passes a node its *join secret*, the token for joining a cluster, on a small drive. To make a snapshot (a
+//! *template*), the host boots a VM with that drive blank, and saves the VM while the agent polls the drive here. Each
+//! VM that is restored from the snapshot resumes polling and finds its own secret.
 
 use super::modules::Modules;
 use super::{clock, console, drives};

@@ -1,4 +1,7 @@
 //! Starts a shim and connects to the standard streams of its child process.
+//!
+//! A shim is a single-threaded helper process that forks one container process and reports its start and exit over a
+//! Unix socket. A *job* names one run of the shim: `run` for a new container, or a number for an exec.
 
 use std::io;
 use std::os::fd::OwnedFd;

@@ -1,4 +1,7 @@
 //! Validates a container spec and converts it to the shim's configuration. Does no I/O.
+//!
+//! That configuration is called the *plan*. The shim is the helper process that carries it out, as runc does with an
+//! OCI runtime spec.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};

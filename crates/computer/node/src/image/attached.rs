@@ -1,4 +1,7 @@
-//! Mounts the image file systems that the host attaches, and releases the unused ones.
+//! Mounts container images from the cache of the host that runs this node's VM.
+//!
+//! The host flattens each image into one EROFS file system. At the node's request, the control plane *attaches* that
+//! file to the VM as a read-only disk, which becomes the only lower layer of a container's overlay.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -40,8 +43,9 @@ impl AttachedImages {
         Self { control_plane, mount_root, disks: HashMap::new(), images_by_name: HashMap::new() }
     }
 
-    /// Mounts the host's image `reference` and caches it under `name`. Returns `None` if the host lacks it. Not cancel
-    /// safe.
+    /// Asks the host to attach the image `reference`, mounts it, and remembers it under `name`, the name in the Pod
+    /// spec. If the host does not supply it, falls back to the image remembered for `reference`. Returns `None` if
+    /// neither has the image. Not cancel safe.
     pub(super) async fn attach(&mut self, reference: String, name: String) -> Result<Option<PreparedImage>, BoxError> {
         let cached = self.images_by_name.get(&reference).cloned();
         let request = Request::Attach(reference);

@@ -1,4 +1,7 @@
-//! Decides which registries only the node can reach, and how the node reaches registries.
+//! Settings for *direct* pulls, in which the node contacts a registry itself.
+//!
+//! Normally the host of the node's VM pulls images for it. The host cannot do so if, for example, the registry runs
+//! inside the cluster. This module recognizes such registries and builds the options for the node's registry client.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,7 +29,8 @@ pub(super) fn is_in_cluster(config: &BootConfig, registry: &str) -> bool {
 /// Combines the boot configuration with the settings that the host sent for a pull from `registry`.
 pub(super) fn pull_options(config: &BootConfig, registry: &str, settings: DirectPull) -> ImageOptions {
     let DirectPull { mut mirrors, authorities, proxy, .. } = settings;
-    // An entry that only translates a loopback address is an alias, not a mirror, so it gets the credentials.
+    // `registry_mirrors` holds real mirrors, and aliases that map a registry on the host's loopback interface to
+    // `HOST_IP`. Separate them, because credentials are never sent to a mirror but must be sent to an alias.
     let (aliases, boot_mirrors): (BTreeMap<_, _>, BTreeMap<_, _>) =
         config.registry_mirrors.clone().into_iter().partition(|(name, target)| address_from_node(name) == *target);
     let registry_addresses =

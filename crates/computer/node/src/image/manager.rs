@@ -1,4 +1,8 @@
-//! Gets a Pod's images from the host's cache or by a direct pull, and collects unused images.
+//! Gets the container images of Pods, and garbage-collects unused images.
+//!
+//! Normally the host of this node's VM pulls an image and provides it as a read-only disk: an *attached* image. If the
+//! host declines or has no image service, the node pulls *directly* from the registry and extracts the layers to its
+//! own disk: an *unpacked* image.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Stores the images that the node unpacks itself.
+//!
+//! These come from preloaded archives, or from registries that the node pulls from without the host's image cache. Each
+//! layer is a directory for overlayfs, and the index of names and images is kept only in memory.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
@@ -162,7 +165,7 @@ impl Images {
         min_age: Duration,
         has_pressure: impl Fn() -> bool,
     ) -> Result<(), Error> {
-        // The layers of a running pull belong to no image yet.
+        // Layers that a running pull has unpacked belong to no image yet, and must not be removed as orphans.
         let Ok(_write_guard) = self.inner.write_lock.try_lock() else { return Ok(()) };
         while has_pressure() {
             let removed = self.index().remove_oldest(in_use, min_age);

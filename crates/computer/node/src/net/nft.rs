@@ -1,6 +1,9 @@
 //! The node's nftables rules. They DNAT Service addresses to endpoints, reject Services without endpoints, masquerade
 //! outgoing Pod traffic, and block Pods from the host's registries.
 //!
+//! The node is a VM, and the *host* is the machine that runs it and the API server. The *cluster link* is the interface
+//! that connects the node to the other nodes.
+//!
 //! The table is replaced in one transaction. It uses the `inet` family, because nodes ship only its reject module.
 
 mod constants;

@@ -1,5 +1,8 @@
 //! Attaches and mounts the persistent volumes of this node's Pods.
 //!
+//! A volume is an ext4 image on the host. At the node's request, the control plane attaches it to the node's VM as a
+//! disk.
+//!
 //! A volume is mounted once, however many Pods use it. After the last one has stopped, the node unmounts and detaches
 //! the volume, so that another node can have it.
 
@@ -78,13 +81,13 @@ impl PersistentVolumes {
             return blocking(move || mounted.data_directory()).await;
         }
         state.may_be_attached = true;
-        // The control plane accepts only handles that are plain file names.
+        // The attach fails unless the handle is a plain file name, so the handle is safe in the path below.
         let Attachment { address, bytes } = self.attach(handle).await?;
         let mount_point = Path::new(MOUNT_ROOT).join(handle);
         // The closure owns the lock, so the state stays correct if the caller is cancelled.
         blocking(move || {
             let mounted = FileSystem::mount(address, mount_point, &options)?;
-            // The next sync retries and reports a failure.
+            // If growing fails, record size 0, so that the next sync tries again and reports the error.
             state.size_bytes = mounted.grow(bytes).map_or(0, |()| bytes);
             state.file_system.insert(mounted).data_directory()
         })
@@ -131,7 +134,8 @@ impl PersistentVolumes {
 
     async fn detach(&self, handle: &str, state: &mut VolumeState) -> Result<(), BoxError> {
         if let Some(mounted) = state.file_system.clone() {
-            // A short-lived Pod may have completed an expansion between two syncs.
+            // The file system may have been grown at mount time for a Pod that ended before the next sync. Report the
+            // size now, so that the claim's resize completes.
             self.report_size(handle, state.size_bytes).await;
             blocking(move || mounted.unmount()).await?;
             state.file_system = None;
@@ -147,6 +151,7 @@ impl PersistentVolumes {
         Ok(())
     }
 
+    /// Grows the file system if the host has enlarged the volume. Attaching again makes the new size visible to the VM.
     async fn expand(&self, handle: &str, state: &mut VolumeState) -> Result<(), BoxError> {
         let Some(mounted) = state.file_system.clone() else { return Ok(()) };
         if self.report_size(handle, state.size_bytes).await > Some(state.size_bytes) {

@@ -1,4 +1,7 @@
 //! Tests of Pod plans, statuses, environments and volumes.
+//!
+//! A *plan* is the list of actions, such as starting or stopping a container, that the node agent derives from a Pod's
+//! spec, its observed state and the current time.
 
 use super::env::{ReferencedObjects, RuntimeInfo, build_environment, expand, service_variables};
 use super::model::{ContainerState, Phase, PodState, SandboxPhase, Terminated};

@@ -23,7 +23,8 @@ pub(super) fn mount(dir: &Path, bytes: i64) -> io::Result<()> {
     Ok(rustix::mount::mount("tmpfs", dir, "tmpfs", MountFlags::empty(), options.as_c_str())?)
 }
 
-/// Unmounts the volumes in a Pod's `volumes` directory. The links to claims are not followed.
+/// Unmounts the volumes in a Pod's `volumes` directory. A PersistentVolumeClaim appears there as a symlink to storage
+/// that other Pods may share, so symlinks are not followed.
 pub(super) fn unmount_all(volumes_dir: &Path) {
     for entry in fs::read_dir(volumes_dir).into_iter().flatten().flatten() {
         let _ = rustix::mount::unmount(entry.path(), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);

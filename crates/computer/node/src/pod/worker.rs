@@ -1,4 +1,8 @@
 //! The worker of one Pod: executes its plan, handles the reports of its tasks and writes its status.
+//!
+//! A *plan* is the list of next actions that a pure function derives from the Pod's spec and observed state. Slow
+//! actions, such as starting a container, run as tasks that send their results back as *reports*. The worker applies
+//! each report to the state and plans again.
 
 mod reports;
 

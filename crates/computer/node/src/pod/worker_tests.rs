@@ -1,4 +1,7 @@
 //! Tests the Pod lifecycle against a fake engine and a fake API server.
+//!
+//! Each test runs a *worker*, the node agent's task that reconciles one Pod. The *engine* is the worker's interface to
+//! images and containers, like the kubelet's CRI.
 
 use super::context::{Context, PodOptions};
 use super::engine::Engine;

@@ -64,6 +64,7 @@ impl Remote<'_> {
         }
     }
 
+    /// Writes a response body to `target`: from `offset` for a partial response, and otherwise from the start.
     async fn receive(
         &self,
         mut response: Response,
@@ -76,10 +77,11 @@ impl Remote<'_> {
         let max_bytes = if layer.size == 0 { self.session.client.options.max_layer_bytes } else { layer.size };
         let mut buffer = Vec::new();
         loop {
+            // `None` continues the transfer. `Some` ends it with that result, after the buffer has been written.
             let outcome = match self.session.next_chunk(&mut response).await {
                 Ok(Some(chunk)) => {
                     buffer.extend_from_slice(&chunk);
-                    // Verification rejects a body that is cut off here.
+                    // Stop reading an oversized body. The caller's digest check then rejects it.
                     (offset + buffer.len() as u64 > max_bytes).then_some(Ok(()))
                 }
                 outcome => Some(outcome.map(drop)),

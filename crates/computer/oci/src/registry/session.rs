@@ -55,7 +55,8 @@ impl<'a> Session<'a> {
                     return Err(Error::NotFound { reference: format!("{}{}", self.name, blob.unwrap_or_default()) });
                 }
                 StatusCode::UNAUTHORIZED if !logged_in => {
-                    // The target of a redirect must not choose where the password goes.
+                    // After a redirect to another host, log in without the credential, because that host's challenge
+                    // would choose the token service that receives the password.
                     let credential = self.credential.filter(|_| final_url.is_on(self.base_url.host()));
                     let challenge = auth::preferred_challenge(response.headers());
                     self.authorization = Some(self.log_in(challenge, credential).await?);

@@ -1,4 +1,8 @@
 //! Tests of provisioning, expansion and reclaim decisions.
+//!
+//! A volume's data is a disk image on the host. It is *pending* until its PersistentVolume exists, and *committed*
+//! afterwards. The test cluster is limited to 3 GiB and three volumes, and has at most one existing image: the 1 GiB
+//! `pvc-a` of claim `a`.
 
 use super::*;
 use serde_json::{Value, json};
@@ -8,6 +12,7 @@ fn claim(uid: &str, size: &str) -> Value {
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}})
 }
 
+/// Returns claim `a`, which is bound to 1 GiB and now requests `size`.
 fn bound_claim(size: &str) -> Value {
     let mut claim = claim("a", size);
     claim["spec"]["volumeName"] = "pvc-a".into();
@@ -24,10 +29,12 @@ fn volume(policy: &str, phase: &str) -> Value {
 const COMMITTED: Option<Image> = Some(Image { bytes: 1 << 30, pending: false });
 const PENDING: Option<Image> = Some(Image { bytes: 1 << 30, pending: true });
 
+/// Runs the planner and describes each step as text. A rejected claim appears as its error message.
 fn steps(claims: &[Value], volumes: &[Value], image: Option<Image>) -> Vec<String> {
     steps_in_account(None, claims, volumes, image)
 }
 
+/// Like `steps`, with a limit that the cluster shares with the other clusters of its tenant (account).
 fn steps_in_account(account: Option<Budget>, claims: &[Value], volumes: &[Value], image: Option<Image>) -> Vec<String> {
     let snapshot = Snapshot {
         claims: claims.iter().map(|claim| Arc::new(test_support::from_value(claim.clone()).unwrap())).collect(),
@@ -102,11 +109,18 @@ fn data_is_deleted_only_by_the_delete_policy_and_only_when_unused() {
         assert_eq!(steps(&[], &[volume], COMMITTED).concat(), expected, "{policy} {phase} {deleting}");
     }
     let released = || volume("Delete", "Released");
-    assert_eq!(steps(&[], &[released(), volume("Retain", "Bound")], COMMITTED), ["retain"], "a shared handle");
-    assert!(steps(&[bound_claim("1Gi")], &[released()], COMMITTED).is_empty(), "bound again");
+    assert_eq!(
+        steps(&[], &[released(), volume("Retain", "Bound")], COMMITTED),
+        ["retain"],
+        "an image that another volume uses should be kept"
+    );
+    assert!(
+        steps(&[bound_claim("1Gi")], &[released()], COMMITTED).is_empty(),
+        "a volume that was bound again should be kept"
+    );
     let mut reused = released();
     reused["spec"]["claimRef"] = Value::Null;
-    assert!(steps(&[], &[reused], COMMITTED).is_empty(), "the phase is stale");
+    assert!(steps(&[], &[reused], COMMITTED).is_empty(), "a volume whose claimRef was removed should be kept");
 }
 
 #[test]

@@ -1,4 +1,7 @@
 //! Applies the reports of a Pod's tasks to the worker's state.
+//!
+//! Each Pod has a worker, which runs sandbox setup, container starts and probes as background tasks. A *report* is the
+//! message in which such a task returns its result.
 
 use super::{ProbeKind, Report, Worker, to_signed};
 use crate::container::ExitStatus;
@@ -88,7 +91,8 @@ impl Worker {
             let message =
                 stop::read_termination_message(&message_path, context.options.max_termination_message_bytes).await;
             context.engine.remove(&id).await;
-            // The node may be released as soon as the Pod is reported finished.
+            // Flush the volumes before reporting the exit, because the autoscaler may destroy this node as soon as the
+            // Pod is reported finished.
             if let Some(persistent) = &context.persistent_volumes {
                 persistent.flush(&uid).await;
             }
