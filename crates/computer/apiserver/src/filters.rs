@@ -2,6 +2,8 @@
 //!
 //! They run in this order: authentication, audit, access, impersonation, flow control with the request deadline, and
 //! authorization. Requests from in-process controllers pass only audit and authorization.
+//!
+//! The access filter refuses revoked certificates, suspended user accounts and stopped clusters.
 
 mod access;
 pub mod audit;
@@ -33,8 +35,9 @@ use std::sync::Arc;
 /// The origin of a request.
 #[derive(Clone, Copy)]
 pub(crate) enum Caller<'a> {
+    /// A trusted in-process client, such as a controller.
     Local(&'a UserInfo),
-    /// An in-process client that is restricted like a network client.
+    /// An in-process client that acts for the user who owns a cluster. It is restricted like a network client.
     Owner(&'a Identity),
     Network(&'a Peer),
 }

@@ -1,4 +1,5 @@
-//! An embeddable Kubernetes API server for many logical clusters.
+//! An embeddable Kubernetes API server for many logical clusters: isolated Kubernetes APIs that share one process and
+//! one store. Each starts with the *base layer*, a set of default objects that are served from memory.
 //!
 //! Start with [`ServerBuilder`]. One generic code path serves every kind from its `ResourceDefinition`. To extend it,
 //! implement [`registry::Strategy`] for kind-specific write logic, or [`connect::ConnectHandler`] for a subresource

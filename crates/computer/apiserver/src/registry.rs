@@ -2,6 +2,9 @@
 //!
 //! This layer works on decoded objects and does not use HTTP. Kind-specific write logic is in implementations of
 //! [`Strategy`], which the generic code calls at fixed points.
+//!
+//! The registry serves many *logical clusters*: isolated Kubernetes APIs that share one store. Each starts with the
+//! *base layer*, a set of default objects that are served from memory until a client changes them.
 
 mod accounts;
 pub(crate) mod apply;

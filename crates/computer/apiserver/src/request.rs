@@ -1,4 +1,7 @@
 //! The parsed attributes of a request, which all layers share.
+//!
+//! The server hosts many *logical clusters*: isolated Kubernetes APIs that a URL selects with `/clusters/<name>`. The
+//! *root workspace* is the one through which the operator manages the others.
 
 mod annotations;
 mod parse;
@@ -28,7 +31,8 @@ pub(crate) fn media_type(headers: &HeaderMap) -> String {
 pub enum ClusterScope {
     /// One cluster, by name.
     One(String),
-    /// All clusters (`/clusters/*`). Supports only list and watch, and omits base objects.
+    /// All clusters (`/clusters/*`). Supports only list and watch, and omits the default objects that clusters serve
+    /// without storing them.
     Every,
 }
 

@@ -5,6 +5,9 @@
 //!
 //! An idle logical cluster uses no memory here. Its record and its custom kinds are loaded on demand and evicted
 //! when unused.
+//!
+//! A *logical cluster* is one of the isolated Kubernetes APIs that share the store, and its *record* holds its UID and
+//! CA. The *base layer* is the set of default objects that each of them serves from memory.
 
 pub(crate) mod base;
 pub(crate) mod conversion;

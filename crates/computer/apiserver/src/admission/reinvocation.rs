@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn if_needed_plugins_run_again_after_later_changes() {
         assert_eq!(reinvoked_plugins("", &json!(1)), [""; 0], "nothing changed");
-        assert_eq!(reinvoked_plugins("a", &json!(1)), [""; 0], "its own change");
+        assert_eq!(reinvoked_plugins("a", &json!(1)), [""; 0], "a plugin's own change should not rerun it");
         assert_eq!(reinvoked_plugins("b", &json!(1)), ["a"]);
         assert_eq!(reinvoked_plugins("c", &json!(1)), ["a"]);
         assert_eq!(reinvoked_plugins("a", &json!(2)), ["a", "c"], "defaulting changed the object between the rounds");

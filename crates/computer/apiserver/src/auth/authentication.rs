@@ -1,6 +1,9 @@
 //! Authenticates client certificates and bearer tokens.
 //!
 //! A credential is valid in exactly one logical cluster, and becomes invalid when that cluster is purged.
+//!
+//! A logical cluster is one of the isolated Kubernetes APIs that the server hosts, and purging deletes it for good. A
+//! *join token* is the single-use token with which a new node requests its client certificate.
 
 mod bootstrap;
 pub(crate) mod certificate;

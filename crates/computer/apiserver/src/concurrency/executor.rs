@@ -56,8 +56,8 @@ mod tests {
         let long_job = executor.run("a", 11, move || released.recv().is_ok());
         let others = async {
             // These run while the long job is blocked, although the runtime has only one thread.
-            assert_eq!(executor.run("a", 10, || 1).await, Ok(1), "small work does not wait");
-            assert_eq!(executor.run("b", 11, || 2).await, Ok(2), "nor does another cluster");
+            assert_eq!(executor.run("a", 10, || 1).await, Ok(1), "a small job should not wait");
+            assert_eq!(executor.run("b", 11, || 2).await, Ok(2), "another cluster's job should not wait");
             assert_eq!(executor.run("a", 11, || 3).await.unwrap_err().code, 429);
             release.send(()).unwrap();
         };

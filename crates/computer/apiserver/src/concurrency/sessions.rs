@@ -1,7 +1,11 @@
-//! Tracks which connections use which clusters, so that a revocation can end their requests.
+//! Tracks which connections use which clusters, so that their open requests can be ended when access is revoked.
+//!
+//! A *session* is one connection's access to one of the hosted (logical) clusters. Access is revoked when a user
+//! account is suspended, a cluster is stopped or deleted, or a client certificate of the cluster's owner is revoked.
 //!
 //! A connection registers a session *before* it checks its access in the store, and a revocation ends sessions *after*
-//! it commits. A session that has not ended therefore needs no further checks.
+//! it commits. Either the check sees the revocation, or the revocation sees the session. A session that has not ended
+//! therefore needs no further checks.
 
 use super::socket::CloseHandle;
 use runtime::Shutdown;
@@ -19,7 +23,7 @@ pub(crate) enum Revocation {
     Certificate(String),
 }
 
-/// All open sessions, by address. Clones share the same state.
+/// All open sessions, keyed by their memory address. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sessions(Arc<Mutex<BTreeMap<usize, Weak<Session>>>>);
 
@@ -28,8 +32,10 @@ pub(crate) struct Sessions(Arc<Mutex<BTreeMap<usize, Weak<Session>>>>);
 pub(crate) struct Session {
     pub(crate) ended: Shutdown,
     cluster: String,
+    /// The serial number of the client certificate, if it was issued to the cluster's owner.
     serial: Option<String>,
-    /// Set once the session has served a watch or a stream. Other connections stay open and get an error response.
+    /// The socket to close when the session ends. It is set once the session has served a watch or a stream. Without
+    /// it, the connection stays open and its requests get an error response.
     socket: Mutex<Option<CloseHandle>>,
     sessions: Sessions,
 }

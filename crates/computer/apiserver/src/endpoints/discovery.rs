@@ -2,6 +2,9 @@
 //!
 //! Two document sets are built at startup: one for all workspaces and one for all clusters. A cluster with CRDs gets
 //! its set on demand. Clusters with identical CRDs share a set, and unused sets are evicted.
+//!
+//! A *workspace* is an API endpoint through which clusters are managed. It needs its own documents because it serves
+//! kinds, such as Cluster, that ordinary clusters do not.
 
 mod documents;
 #[cfg(test)]

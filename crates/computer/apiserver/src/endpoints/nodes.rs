@@ -1,4 +1,7 @@
 //! The join endpoint, which issues and renews the client certificates of nodes.
+//!
+//! A node agent sends a certificate request. A new node authenticates with a single-use *join token*, which is bound to
+//! its cluster and name. For a renewal, it authenticates with its current certificate.
 
 use crate::auth::authentication::tokens::Claims;
 use crate::auth::authentication::{Authenticator, Peer, bearer_token};

@@ -1,4 +1,7 @@
-//! The access filter: refuses revoked certificates, denied accounts and stopped clusters, and ends their open requests.
+//! The access filter: refuses requests with a revoked certificate, or to a stopped cluster or a suspended account.
+//!
+//! It runs after authentication. A successful check is cached on the connection as a *session*. Revoking access later
+//! ends the session, which cancels its requests in progress and closes its watches and streams.
 
 use super::FilterChain;
 use crate::auth::authentication::certificate;
@@ -12,8 +15,8 @@ use http_body::Body as _;
 use std::sync::Arc;
 
 impl FilterChain {
-    /// Returns the connection's session, or opens one if the store permits access. The owner transport has no
-    /// `connection`.
+    /// Returns the connection's session, or opens one if access has not been revoked. `connection` is `None` for an
+    /// in-process request on behalf of the cluster's owner.
     pub(super) async fn session(
         &self,
         connection: Option<&ConnectionSessions>,
@@ -25,7 +28,7 @@ impl FilterChain {
             return Ok(session);
         }
         let session = self.storage().sessions().register(cluster, serial);
-        // Health checks go to `root`, and must be answered even if the store fails.
+        // Health checks go to the operator's cluster `root`, and must be answered even if the store fails.
         if cluster != ROOT_CLUSTER {
             self.storage().check_access(cluster, serial).await?;
         }

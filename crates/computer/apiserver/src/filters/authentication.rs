@@ -1,4 +1,8 @@
 //! The authentication filter: identifies the user and checks that the credential is valid in the target cluster.
+//!
+//! The server hosts many logical clusters (isolated Kubernetes APIs), which URLs select with `/clusters/<name>`. A
+//! *workspace* is a logical cluster that holds Cluster objects: `root` is the operator's, and each user account has
+//! one.
 
 use super::FilterChain;
 use crate::auth::authentication::{Identity, Peer};
@@ -33,7 +37,7 @@ impl FilterChain {
         parsed: ParsedRequest,
     ) -> (Result<UserInfo, ApiError>, RequestInfo) {
         let mut info = parsed.resolve(identity.as_ref().map_or(ROOT_CLUSTER, |identity| &identity.cluster));
-        // Paths can be guessed, so anonymous clients must not learn which of them exist.
+        // Workspace paths can be guessed. They are not resolved for anonymous clients, who must not learn which exist.
         let resolved = if identity.is_some() { self.resolve_path(&mut info).await } else { Ok(()) };
         (resolved.and_then(|()| check_cluster(identity, &info)), info)
     }

@@ -1,4 +1,7 @@
 //! The flow control filter: limits concurrency so that one cluster or user cannot starve the others.
+//!
+//! As in Kubernetes API Priority and Fairness, a request needs a *seat* to run, and is queued by its *flow* (its
+//! cluster and user). Watches and streams hold a permit from a separate limiter for as long as they are open.
 
 use super::audit::AuditDetails;
 use super::{FilterChain, deadline};
@@ -50,7 +53,8 @@ impl FilterChain {
     }
 }
 
-/// Health checks and administrators of the root workspace bypass the queue. Administrators of other clusters do not.
+/// Whether a request bypasses the queue. Health checks do, and so do the server's operators, who are the administrators
+/// of the cluster `root`. Administrators of other clusters do not.
 fn is_exempt(info: &RequestInfo, user: &UserInfo) -> bool {
     let is_operator = info.cluster == ClusterScope::One(ROOT_CLUSTER.to_owned()) && user.in_group(GROUP_MASTERS);
     is_operator || paths::is_health(&info.path)

@@ -1,4 +1,8 @@
 //! Authentication and flow control for `/clusters/<cluster>/nodes/<node>/...`, which is outside the Kubernetes API.
+//!
+//! Node agents call these endpoints. `join` exchanges a single-use token, or the node's current certificate, for a new
+//! client certificate. `tunnel` opens the connection through which the server reaches the node. All other paths go to a
+//! handler that the embedding program registers. `check_access` refuses stopped clusters and suspended accounts.
 
 use super::audit::AuditAnnotations;
 use super::{FilterChain, deadline};
@@ -28,7 +32,8 @@ impl FilterChain {
             "join" if request.method() == http::Method::POST => {
                 let headers = request.headers().clone();
                 let work = async {
-                    // All unauthenticated clients share this seat, so it must not be held while the body arrives.
+                    // All unauthenticated clients share one quota of seats (concurrent requests). Release the seat
+                    // before reading the body, so that a slow upload cannot block the others.
                     let seat = self.request_limiter.acquire(FlowKey::anonymous()).await?;
                     let joining_node =
                         JoiningNode::authenticate(&self.authenticator, cluster, &path.node, peer, &headers).await?;
@@ -89,7 +94,8 @@ impl FilterChain {
     ) -> Result<Response<Body>, ApiError> {
         let handler = self.endpoints.tunnel.as_ref().ok_or_else(ApiError::no_such_path)?;
         let user = self.authenticate_node(peer, cluster, node).await?;
-        // The nodes of a stopped cluster need their tunnel until they are released, to flush their volumes.
+        // Nodes that have joined skip the access check. After their cluster is stopped, the server still needs the
+        // tunnel to make them flush their volumes before they are removed.
         if !self.storage().joined_nodes(cluster).await?.names.contains(node) {
             self.storage().check_access(cluster, None).await?;
         }

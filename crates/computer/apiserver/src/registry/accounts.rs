@@ -1,4 +1,8 @@
 //! Reads the usage of accounts and applies their limits to writes.
+//!
+//! An account is a user who owns clusters. Its Cluster objects and NodeClaims (one per requested node) are stored in
+//! its *workspace*, an isolated API (logical cluster) whose name is the account ID. The limits cover the number of
+//! those objects and the bytes stored in all of the account's clusters. A *denied* account is suspended.
 
 use super::{Registry, Transaction};
 use crate::storage::kinds::is_core;
@@ -15,7 +19,7 @@ use store::KeyRange;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Writer {
     Client,
-    /// The server computed the change for a client, as for a binding or an eviction.
+    /// The server computed the change for a client, as when it binds a Pod to a node or evicts it.
     Server,
     /// An in-process controller, and no webhook or policy could have changed the object.
     Controller,
@@ -52,8 +56,10 @@ impl Registry {
     }
 }
 
-/// Checks that an account may have one more object of the transaction's kind. Returns false if the object is not in an
-/// account's workspace.
+/// Fails with 403 unless the account may create one more object of the transaction's kind. `select_limit` picks the
+/// limit for that kind, and `noun` names the kind in the error.
+///
+/// Returns whether the object belongs to an account. If it does not, no limit applies.
 pub(super) async fn admit_one_more(
     transaction: &mut Transaction<'_>,
     noun: &str,
@@ -74,6 +80,7 @@ pub(super) async fn admit_one_more(
     if terminating {
         return Err(forbidden("the account is being deleted"));
     }
+    // Every such create locks and rewrites this key, so no other object is added between the count and the commit.
     let ledger = Key::Ledger { account };
     transaction.lock_key(ledger.bytes()).await?;
     transaction.txn.ops.push(ledger.put(&())?);
@@ -91,12 +98,14 @@ pub(super) async fn admit_one_more(
     Ok(true)
 }
 
-/// Decides how far a write may exceed the limit on stored bytes. A full account must still be able to run its existing
-/// workloads, see why new ones fail, and delete objects.
+/// Decides how far a write may exceed the limit on stored bytes. An account at its limit must still be able to run its
+/// existing workloads, get Events that explain failures, and delete objects. Such writes are therefore exempt, or may
+/// use the reserve, which is extra space above the limit.
 pub(super) fn allowance(target: &Target<'_>, writer: Writer, old: Option<&Value>, new: Option<&Value>) -> Allowance {
     let Some(new) = new else { return Allowance::Unlimited };
     let resource = target.kind.storage_resource();
     let starts_deletion = meta::is_deleting(new) && !old.is_some_and(meta::is_deleting);
+    // Whether the write updates a terminating object or changes a status.
     let is_progress = old.is_some_and(|old| meta::is_deleting(old) || old["status"] != new["status"]);
     let is_node_lease = resource.resource == "leases" && target.namespace == Some("kube-node-lease");
     if starts_deletion || is_progress && writer == Writer::Controller {

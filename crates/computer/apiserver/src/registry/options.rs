@@ -1,4 +1,7 @@
 //! Registry configuration.
+//!
+//! One registry serves many logical clusters (isolated Kubernetes APIs). A workspace is a logical cluster that holds
+//! the Cluster objects of the operator or of one user account.
 
 use super::Strategy;
 use crate::backends::tunnel::TunnelHub;

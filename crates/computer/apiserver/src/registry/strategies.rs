@@ -1,4 +1,6 @@
 //! The built-in strategies and the table that registers them.
+//!
+//! A strategy is a set of hooks that the registry calls when it writes objects of particular kinds.
 
 mod admission_configuration;
 pub(crate) mod api_services;

@@ -1,4 +1,7 @@
 //! Commits the write of one object together with the keys that its strategies add.
+//!
+//! A strategy is a set of kind-specific write hooks. For example, the one for Services adds a key that allocates the
+//! cluster IP, so that the Service and its allocation are committed atomically.
 
 use super::accounts::{Writer, allowance};
 use super::{Extensions, Registry};
@@ -26,7 +29,8 @@ pub struct Transaction<'a> {
     pub extensions: Extensions,
     pub(super) registry: &'a Registry,
     pub(super) writer: Writer,
-    /// The sessions to end after the commit.
+    /// Set if the write revokes access, for example by stopping a cluster. It selects the open requests to end after
+    /// the commit.
     pub(super) revocation: Option<Revocation>,
     locks: Vec<KeyedGuard>,
     conflict_errors: Vec<(Bytes, ApiError)>,

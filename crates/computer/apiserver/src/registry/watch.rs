@@ -1,4 +1,7 @@
 //! Translates changes in the store to watch events for the selected objects.
+//!
+//! A watch covers one of the server's clusters or all of them. *Base objects* are defaults, such as the system
+//! Namespaces, that a cluster serves without storing them. The store has no previous value for the first change to one.
 
 use super::Registry;
 use super::events::{self, EventFormat};

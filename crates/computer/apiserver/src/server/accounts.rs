@@ -1,4 +1,9 @@
-//! Account management, for a gateway in the same process.
+//! Account management, for the HTTP gateway that signs users in and runs in the same process.
+//!
+//! A user is identified by a DID (an AT Protocol decentralized identifier) and may have a handle, which is a readable
+//! user name. The account is stored as a Workspace object in `root`, the operator's top-level cluster. To *deny* an
+//! account is to suspend it: an annotation on the Workspace records the reason, and the account's clusters refuse
+//! requests until the denial is lifted.
 
 mod certificates;
 
@@ -17,9 +22,10 @@ use std::sync::Arc;
 
 const MAX_UPDATE_ATTEMPTS: usize = 8;
 
-/// Creates and denies accounts, and issues their credentials. Clones share the same state.
+/// Creates and suspends accounts, and issues their credentials. Clones share the same state.
 ///
-/// The methods do no authorization, and all fail if the store does. A `cluster` is the name of a logical cluster.
+/// The methods do no authorization, and all fail if the store does. A `cluster` argument is the server-wide name of a
+/// cluster, from `status.logicalCluster` of its Cluster object.
 #[derive(Clone)]
 pub struct Accounts {
     filters: Arc<FilterChain>,
@@ -65,10 +71,11 @@ impl Accounts {
         self.filters.storage().denial(&workspace_name(did)).await
     }
 
-    /// Denies an account and revokes its certificates in one transaction, then ends the open requests to its clusters.
-    /// [`Denial::User`] never replaces another reason.
+    /// Suspends an account and revokes its certificates in one transaction, then ends the open requests to its
+    /// clusters. [`Denial::User`], with which users revoke their own access, never replaces an existing reason.
     pub async fn deny(&self, did: &str, reason: Denial) -> Result<(), ApiError> {
-        // Recreating a deleted Workspace restores its denial, which the edit must see.
+        // If a suspended account's Workspace was deleted, the server restores the denial annotation when it is created
+        // again. Create it first, so that `edit` finds that earlier reason.
         self.ensure(did, None).await?;
         let edit = |annotations: &mut BTreeMap<String, String>| {
             if reason != Denial::User || !annotations.contains_key(DENIED_ANNOTATION) {
@@ -90,7 +97,8 @@ impl Accounts {
         self.annotate(did, edit).await.map(drop)
     }
 
-    /// Returns a cluster's node history. Unless it is empty, its last sample and its total are for the current time.
+    /// Returns a cluster's node count over time. If the cluster has ever had a node, a sample for the current time is
+    /// appended, so that the total of node-seconds includes the time since the last change.
     pub async fn node_history(&self, cluster: &str) -> Result<NodeHistory, ApiError> {
         let mut history = self.filters.storage().joined_nodes(cluster).await?.history;
         if let Some(last) = history.samples.last() {

@@ -1,4 +1,8 @@
 //! Administration of logical clusters, for the program that embeds the server.
+//!
+//! A logical cluster is one of the isolated Kubernetes APIs that this server hosts. Controllers use this handle to
+//! delete all of its data (purge), to issue client certificates from its CA, and to issue the single-use join token
+//! that a new node exchanges for a certificate.
 
 use crate::auth::authentication::tokens::{self, Claims, JOIN_AUDIENCE};
 use crate::auth::authorization::node;

@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(
             step,
             crate::storage::expire::Step { removed: 2, is_last: true, oldest: None },
-            "from the beginning"
+            "a new sweep should start at the first key"
         );
     }
 

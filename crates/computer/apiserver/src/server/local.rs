@@ -1,4 +1,7 @@
 //! The transports for in-process clients, which have a fixed identity and need no connection.
+//!
+//! Controllers use `LocalTransport`. `OwnerTransport` sends requests on behalf of the signed-in user who owns a
+//! cluster. Its Kubernetes user name is that user's DID (decentralized identifier).
 
 use crate::auth::authentication::Identity;
 use crate::filters::{Caller, FilterChain};
@@ -39,7 +42,7 @@ impl Transport for LocalTransport {
 /// A [`Transport`] that acts as the owner of one cluster. Paths may omit `/clusters/<name>`.
 ///
 /// Like a network client, it cannot reach other clusters, is subject to flow control, and is refused while the cluster
-/// is stopped or the account is denied.
+/// is stopped or the owner's account is suspended.
 #[derive(Clone)]
 pub struct OwnerTransport {
     filters: Arc<FilterChain>,

@@ -1,6 +1,8 @@
-//! The base layer: objects that exist in every cluster without being stored.
+//! The base layer: default objects, such as the system Namespaces, that every cluster serves without storing them.
 //!
-//! A stored object or a tombstone with the same key hides the base object.
+//! The server hosts many clusters and keeps one template of each object in memory. When a client modifies a base
+//! object, the result is stored. When a client deletes one, a tombstone is stored. Either hides the template in that
+//! cluster.
 
 use super::encoding::Object;
 use super::kinds::{Definitions, Kind};

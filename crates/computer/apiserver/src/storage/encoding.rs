@@ -28,7 +28,7 @@ const HEADER_BYTES: usize = 9;
 #[derive(Clone, Debug)]
 pub(crate) enum Stored {
     Object(Object),
-    /// Marks a base object as deleted.
+    /// Marks the deletion of a default object that the cluster would otherwise serve from memory.
     Tombstone,
 }
 

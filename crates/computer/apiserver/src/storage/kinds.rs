@@ -1,4 +1,8 @@
 //! Resource definitions, with the derived data needed to store and serve their objects.
+//!
+//! A *registered* kind is passed to the server at startup, and a *custom* kind comes from a CRD. Some registered kinds
+//! are served only in workspaces, the API endpoints through which clusters are managed. They include Workspace itself,
+//! whose API group comes from the kcp project.
 
 use super::OpenError;
 use super::conversion::Converter;

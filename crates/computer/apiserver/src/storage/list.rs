@@ -1,4 +1,7 @@
 //! Lists objects at a consistent revision, merging stored objects with the base layer.
+//!
+//! The base layer is the set of default objects, such as the system Namespaces, that every hosted cluster serves from
+//! memory until a client modifies or deletes them.
 
 use super::base::instantiate;
 use super::encoding::{Object, Stored};

@@ -1,4 +1,8 @@
 //! Creates, reads and purges logical clusters.
+//!
+//! A logical cluster is an isolated Kubernetes API with its own objects and client CA. All of them share one store, in
+//! which each has a *record* with its UID and CA. Purging deletes the record and all data, and leaves a marker that
+//! prevents reuse of the name.
 
 use super::tenancy::{Key, decode};
 use super::{Storage, keys, store_error};
@@ -39,7 +43,8 @@ pub struct LogicalClusterRecord {
     pub kind: LogicalClusterKind,
     /// The CA that signs its client certificates.
     pub authority: Authority,
-    /// The resource version of its base objects.
+    /// The store revision of this record. It is also the resource version of the default objects, such as the `default`
+    /// Namespace, that the cluster serves without storing them.
     #[serde(skip)]
     pub revision: u64,
 }
@@ -153,6 +158,7 @@ impl Storage {
         } else if self.store().get(&purged_key, None).await.map_err(store_error)?.is_none() {
             return Ok(());
         }
+        // Subtract all of the cluster's bytes from its account's storage usage.
         self.refund(name, u64::MAX, self.store().revision()).await;
         for range in self.object_ranges(name).await?.into_iter().chain(other_keys) {
             self.remove_range(range).await?;

@@ -1,4 +1,7 @@
 //! Reads single objects together with their preconditions, and commits transactions to a logical cluster.
+//!
+//! A logical cluster is one of the isolated Kubernetes APIs that share the store. If it has nothing stored under a key,
+//! a read falls back to the *base layer*: in-memory default objects, such as the `default` Namespace.
 
 use super::encoding::{Object, Stored, tombstone};
 use super::kinds::Kind;
@@ -208,8 +211,9 @@ impl Storage {
         Op::Put { key, value: recreated.map_or_else(tombstone, |object| object.bytes()) }
     }
 
-    /// Like [`Self::commit`], but meters the write if it has an `allowance`, and ends the sessions of `revocation`. It
-    /// runs in a task of its own, so that a cancelled request cannot skip these steps.
+    /// Like [`Self::commit`], with two optional steps. With an `allowance`, the write counts toward the storage limit
+    /// of the account that owns the cluster. With a `revocation`, the open requests that it selects are ended after the
+    /// commit. A separate task does this work, so that a cancelled request cannot skip these steps.
     pub(crate) async fn commit_detached(
         &self,
         cluster_record: &LogicalClusterRecord,

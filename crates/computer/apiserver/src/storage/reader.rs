@@ -1,4 +1,7 @@
 //! The read-only view of storage that authentication, authorization, admission and strategies use.
+//!
+//! Lookups name a logical cluster, which is one of the isolated Kubernetes APIs on this server, or pass its *record*
+//! (its stored metadata). Results include the *base layer*: default objects that are served without being stored.
 
 use super::encoding::Stored;
 use super::kinds::Kind;

@@ -1,6 +1,11 @@
-//! The records of accounts, stopped clusters, owner certificates and node history. All values are JSON.
+//! The store keys, other than API objects, that describe user accounts and control access to their clusters.
 //!
-//! Strategies derive most records from Workspaces, Clusters and NodeClaims, in the transaction that writes the object.
+//! An account is a Workspace object, and owns Cluster objects. Each of these has a logical cluster, which is an
+//! isolated Kubernetes API. The name of the Workspace's logical cluster serves as the account ID. A *denied* account is
+//! suspended, and an *owner certificate* is a client certificate issued to the account's user.
+//!
+//! All values are JSON. The registry derives most of them from Workspaces, Clusters and NodeClaims (requests for a
+//! node), in the transaction that writes the object.
 
 use super::{Storage, store_error};
 use api::account::{CertificateRecord, Denial, NodeHistory, Resources, account_of, parse_path};
@@ -12,22 +17,25 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Entry, KeyRange, Op, RangeOptions};
 
-/// The key of a record. `account` is an account ID, and `cluster` is the name of a logical cluster.
+/// The key of a record. Each variant documents the value stored under it. `workspace` is the name of a Workspace,
+/// `account` is an account ID, and `cluster` is the name of a logical cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Key<'a> {
     /// The account ID of a Workspace.
     AccountId { workspace: &'a str },
-    /// A [`Denial`]. It outlives the Workspace.
+    /// The reason for a suspension, as a [`Denial`]. It is kept when the Workspace is deleted, so that recreating the
+    /// account does not lift the suspension.
     Denial { workspace: &'a str },
     /// An [`Account`].
     Account { account: &'a str },
-    /// The logical cluster of a Cluster.
+    /// The name of the logical cluster that belongs to the account's Cluster object `name`.
     Cluster { account: &'a str, name: &'a str },
-    /// The time of the last denial, which revoked all certificates with an older revision.
+    /// The time of the last suspension. Certificates that were stored before this key was written count as revoked.
     LastDenied { account: &'a str },
-    /// Serializes the creation of Clusters and NodeClaims.
+    /// No data. Each creation of a Cluster or NodeClaim rewrites this key, so that concurrent creations cannot together
+    /// exceed the account's limit.
     Ledger { account: &'a str },
-    /// A [`Closed`] state.
+    /// A [`Closed`] value, present only while the cluster is stopped or being deleted.
     Closed { cluster: &'a str },
     /// A [`CertificateRecord`].
     Certificate { cluster: &'a str, serial: &'a str },
@@ -68,6 +76,7 @@ impl Key<'_> {
 /// The parts of a Workspace that requests to its clusters need.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Account {
+    /// The annotations that can override the account's limits.
     pub(crate) annotations: BTreeMap<String, String>,
     pub(crate) denied: bool,
     pub(crate) terminating: bool,
@@ -112,7 +121,8 @@ impl Storage {
         Ok(self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?.entries)
     }
 
-    /// Returns the logical cluster at a path such as `root:<workspace>:<name>:clusters`.
+    /// Returns the name of the logical cluster that a URL addresses by path: `root:<workspace>` for a Workspace, or
+    /// `root:<workspace>:<name>:clusters` for one of its Clusters.
     pub(crate) async fn resolve_path(&self, path: &str) -> Result<Option<String>, ApiError> {
         let Some((workspace, name)) = parse_path(path) else { return Ok(None) };
         match (self.tenancy_record::<String>(Key::AccountId { workspace }).await?, name) {
@@ -181,6 +191,7 @@ impl Storage {
     }
 }
 
+/// Decodes a certificate record, and marks it as revoked if the account was suspended after the record was created.
 fn decode_certificate(entry: &Entry, last_denied: Option<&Entry>) -> Result<CertificateRecord, ApiError> {
     let record: CertificateRecord = decode(entry)?;
     let denied_at =

@@ -2,6 +2,9 @@
 //!
 //! The count is not persisted, because a shared counter key would serialize all writes of an account. An account's
 //! first write scans its objects, later writes update the result, and an idle account's count is evicted.
+//!
+//! An account is a user who can own several clusters, and its in-memory count is called a *meter*. The *reserve* is
+//! extra space above the limit. It is available to writes that keep existing workloads running, such as status updates.
 
 use super::custom_kinds::is_custom;
 use super::objects::CommitResult;
@@ -18,8 +21,9 @@ use store::{Entry, KeyRange, Op, RangeOptions, Revision, Txn};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
+/// How long the meter of an inactive account stays in memory.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Small, because each entry can have several megabytes.
+/// The number of entries per read during a scan. It is small, because each entry can have several megabytes.
 const SCAN_PAGE_ENTRIES: usize = 64;
 /// The reserve is a quarter of the limit, but at least this size.
 const MIN_RESERVE_BYTES: u64 = 1 << 20;
@@ -54,7 +58,8 @@ type SharedMeter = Arc<OnceCell<Meter>>;
 pub(super) struct Meters(Mutex<BTreeMap<String, (SharedMeter, Instant)>>);
 
 impl Meters {
-    /// Returns an account's meter. Holding it prevents its eviction, so no scan overlaps a write.
+    /// Returns an account's meter, which is not evicted while the caller holds it. Otherwise, a second scan could start
+    /// during the caller's write and miss that write.
     fn acquire(&self, account: &str) -> SharedMeter {
         let (mut meters, now) = (lock(&self.0), Instant::now());
         let (meter, last_used) = meters.entry(account.to_owned()).or_insert_with(|| (Arc::default(), now));
@@ -68,6 +73,7 @@ impl Meters {
 }
 
 struct Meter {
+    /// The store revision at which the initial scan counted the objects.
     scanned_at: Revision,
     /// Bytes per logical cluster, including the growth of writes in flight.
     clusters: Mutex<BTreeMap<String, u64>>,
@@ -117,6 +123,7 @@ impl Storage {
         meter.charge(&record.name, growth, allowance.ceiling(limit)).map_err(|used| exceeded(growth, used, limit))?;
         let result = self.commit(record, txn).await;
         let committed = matches!(result, Ok(CommitResult::Done(_)));
+        // After a commit, subtract the bytes that the write freed. After a failure, undo the charge above.
         meter.refund(&record.name, if committed { before.saturating_sub(after) } else { growth });
         result
     }
@@ -151,8 +158,8 @@ impl Storage {
         Ok((before, after))
     }
 
-    /// Adds a [`Key::CustomKind`] record to the first write of a custom kind, and returns the record's size. Otherwise,
-    /// force-deleting a CRD would hide its objects from the scan.
+    /// If `txn` writes the cluster's first object of a custom kind, adds a [`Key::CustomKind`] entry with the kind's
+    /// key prefix. Scans use it to find the objects even after their CRD was force-deleted. Returns the bytes added.
     async fn record_custom_kind(&self, cluster: &str, txn: &mut Txn) -> Result<u64, ApiError> {
         let prefix = txn.ops.iter().find_map(|op| match op {
             Op::Put { key, .. } if is_custom(self.definitions(), key) => Some(keys::cluster_prefix_of(key)),

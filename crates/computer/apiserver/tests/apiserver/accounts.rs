@@ -1,4 +1,8 @@
-//! Accounts: Workspaces, limits and revocation.
+//! Helpers for the tests of user accounts.
+//!
+//! A user is identified by a DID (decentralized identifier), and the account is a Workspace object. The account's
+//! Cluster objects are served under that workspace's URL. Each Cluster is backed by a *logical cluster*, an isolated
+//! Kubernetes API with a generated name. No controllers run in these tests.
 
 mod limits;
 mod revocation;
@@ -19,8 +23,10 @@ const WORKSPACES: &str = "/apis/tenancy.kcp.io/v1alpha1/workspaces";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
+/// Returns a builder for a server that also has the Workspace, Cluster and NodeClaim kinds.
 async fn builder(store: Arc<dyn store::Store>, options: Options) -> ServerBuilder {
     let definitions = [apimachinery::builtin::definitions(), api::definitions()].concat();
+    // `hosts` names the resource whose objects each get a logical cluster.
     let hosts = Some(GroupResource { group: api::GROUP.into(), resource: "clusters".into() });
     builder_on(store, definitions, options, registry::Options { hosts, ..registry::Options::default() }).await
 }
@@ -36,6 +42,7 @@ async fn restart(env: TestServer) -> TestServer {
     start_with(builder(store, Options::default()).await).await
 }
 
+/// Returns an in-process client with the privileges of a controller, which can reach every cluster.
 fn controller(env: &TestServer) -> impl Transport {
     env.local(&[GROUP_MASTERS, GROUP_CONTROLLERS])
 }
@@ -72,12 +79,13 @@ async fn create_cluster(env: &TestServer, did: &str, name: &str) -> String {
     cluster["status"]["logicalCluster"].as_str().unwrap().to_owned()
 }
 
-/// Returns a client with a new owner certificate, and the serial number.
+/// Issues a certificate that makes `did` the administrator of `cluster`. Returns a client and the serial number.
 async fn owner(env: &TestServer, did: &str, cluster: &str) -> (HttpTransport, String) {
     let (credential, record) = env.server.accounts().issue_certificate(cluster, did, None, "test").await.unwrap();
     (env.with_certificate(&credential), record.serial)
 }
 
+/// Sets an annotation on the account's Workspace.
 async fn annotate(env: &TestServer, did: &str, key: &str, value: &str) -> TestResponse {
     send(&controller(env), "PATCH", &workspace_url(did), json!({"metadata": {"annotations": {key: value}}})).await
 }

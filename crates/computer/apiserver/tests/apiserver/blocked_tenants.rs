@@ -23,7 +23,8 @@ async fn create_tenant(env: &TestServer, cluster: &str) -> HttpTransport {
     env.user(cluster, "owner", &[]).await
 }
 
-/// Blocks a create in more clusters than there are seats, then creates the same object in another cluster.
+/// Makes a create hang on a webhook in four clusters, although the server runs only two requests at a time. Then checks
+/// that the same create succeeds in a fifth cluster. `prefix` is the API path of `resource`.
 async fn create_while_others_are_blocked(prefix: &str, resource: &str) {
     let env = start_with(builder(Options { max_requests_in_flight: 2, ..Options::default() }).await).await;
     let webhook = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -45,7 +46,7 @@ async fn create_while_others_are_blocked(prefix: &str, resource: &str) {
         connections.push(tokio::time::timeout(TIMEOUT, webhook.accept()).await.unwrap().unwrap());
     }
     assert_eq!(create(create_tenant(&env, "healthy").await).await, 201);
-    assert!(blocked.try_join_next().is_none(), "a request waited for another cluster's webhook to time out");
+    assert!(blocked.try_join_next().is_none(), "the other clusters' requests should still be blocked");
     drop(connections);
     assert_eq!(blocked.join_all().await, [500; 4]);
 }

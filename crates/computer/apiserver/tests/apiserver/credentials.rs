@@ -23,7 +23,7 @@ async fn a_certificate_is_valid_in_its_cluster_only() {
     env.create_cluster("b").await;
     let admin = env.admin("a").await;
     assert_eq!(get(&admin, &format!("/clusters/a{PODS}")).await.status, 200);
-    assert_eq!(get(&admin, PODS).await.status, 200, "without prefix it is the credential's cluster");
+    assert_eq!(get(&admin, PODS).await.status, 200, "the path should default to the credential's cluster");
     for other_cluster in ["b", "root", "none"] {
         assert_eq!(get(&admin, &format!("/clusters/{other_cluster}{PODS}")).await.status, 401, "{other_cluster}");
     }
@@ -139,7 +139,11 @@ async fn service_account_tokens_are_bound_to_their_cluster_and_audience() {
     let client = env.with_token(&bearer);
     let review = post(&client, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.json();
     assert_eq!(review["status"]["userInfo"]["username"], "system:serviceaccount:default:default");
-    assert_eq!(get(&client, "/api/v1/namespaces/default/pods").await.status, 403, "it has no rights of its own");
+    assert_eq!(
+        get(&client, "/api/v1/namespaces/default/pods").await.status,
+        403,
+        "the ServiceAccount should have no permissions"
+    );
     for other_cluster in ["b", "root"] {
         assert_eq!(get(&client, &format!("/clusters/{other_cluster}/version")).await.status, 401);
     }
@@ -153,12 +157,12 @@ async fn service_account_tokens_are_bound_to_their_cluster_and_audience() {
         assert_eq!(post(&admin, path, invalid_request.clone()).await.status, 400, "{invalid_request}");
     }
     let other = request_token(&admin, "a", json!({"audiences": ["vault"]})).await;
-    assert_eq!(get(&env.with_token(&other), "/version").await.status, 401, "for another audience");
+    assert_eq!(get(&env.with_token(&other), "/version").await.status, 401, "a token for another audience should fail");
     let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
     let review = post(&admin, reviews, json!({"spec": {"token": other, "audiences": ["vault", "x"]}})).await.json();
     assert_eq!((&review["status"]["authenticated"], &review["status"]["audiences"]), (&json!(true), &json!(["vault"])));
     let review = post(&env.admin("b").await, reviews, json!({"spec": {"token": bearer}})).await.json();
-    assert_eq!(review["status"]["authenticated"], json!(false), "of another cluster");
+    assert_eq!(review["status"]["authenticated"], json!(false), "another cluster's token should fail");
     let too_short = json!({"spec": {"expirationSeconds": 5}});
     let rejected = post(&admin, "/api/v1/namespaces/default/serviceaccounts/default/token", too_short).await;
     assert_eq!(rejected.status, 422, "{}", rejected.text());

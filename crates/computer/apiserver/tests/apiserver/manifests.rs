@@ -1,4 +1,7 @@
-//! Public manifests get the status code that kube-apiserver returned for them.
+//! Tests that real-world manifests get the same status code as from kube-apiserver.
+//!
+//! The first test replays a recording that is kept outside the repository. Each line has an object from a public
+//! project and the status code with which kube-apiserver answered its creation.
 
 use crate::support::{get, post, start};
 use apimachinery::auth::GROUP_MASTERS;
@@ -34,7 +37,7 @@ async fn every_recorded_manifest_gets_the_recorded_status() {
             "v1" => "/api/v1".to_owned(),
             version => format!("/apis/{version}"),
         };
-        // All CRDs come first in the file, so a cached document is complete.
+        // All CRDs come first in the file, so a cached discovery document already lists every custom kind.
         if !discovery.contains_key(&prefix) {
             discovery.insert(prefix.clone(), get(&client, &prefix).await.json());
         }

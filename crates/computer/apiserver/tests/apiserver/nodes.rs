@@ -1,4 +1,6 @@
 //! Node join, certificate renewal and node authorization.
+//!
+//! A node joins a cluster by exchanging a single-use token and a CSR for a client certificate.
 
 use crate::support::{TestResponse, TestServer, get, post, send, start};
 use controller_runtime::{ClientCredential, LogicalClusters as _, Transport};
@@ -36,14 +38,18 @@ async fn join_token_is_single_use_and_bound_to_one_node() {
     env.create_cluster("b").await;
     let (_, csr) = generate_csr();
     let token = env.with_token(&join_token(&env, "a", "n1").await);
-    assert_eq!(join(&token, "a", "n2", &csr).await.status, 401, "another node");
-    assert_eq!(join(&token, "b", "n1", &csr).await.status, 401, "another cluster");
-    assert_eq!(get(&token, "/clusters/a/version").await.status, 401, "no other use");
+    assert_eq!(join(&token, "a", "n2", &csr).await.status, 401, "the token should fail for another node");
+    assert_eq!(join(&token, "b", "n1", &csr).await.status, 401, "the token should fail in another cluster");
+    assert_eq!(get(&token, "/clusters/a/version").await.status, 401, "the token should work only for joining");
     assert_eq!(join(&token, "a", "n1", "invalid").await.status, 400, "an invalid CSR keeps the token valid");
     assert_eq!(join(&token, "a", "n1", &csr).await.status, 201);
     assert_eq!(join(&token, "a", "n1", &csr).await.status, 401, "used");
     assert_eq!(join(&env.anonymous(), "a", "n1", &csr).await.status, 401);
-    assert_eq!(join(&env.admin("a").await, "a", "n1", &csr).await.status, 401, "not even an administrator");
+    assert_eq!(
+        join(&env.admin("a").await, "a", "n1", &csr).await.status,
+        401,
+        "an administrator should not be able to join"
+    );
 }
 
 #[tokio::test]

@@ -1,4 +1,7 @@
 //! The base layer: default objects that every cluster serves without storing them.
+//!
+//! The harness has the clusters `a` and `b`. The cluster name `*` reads across all clusters, and sees only stored
+//! objects.
 
 use crate::support::*;
 use serde_json::{Value, json};

@@ -1,4 +1,7 @@
 //! Creating and purging logical clusters.
+//!
+//! A logical cluster is the isolated Kubernetes API behind a Cluster object. The harness starts with `a`, `b` and
+//! `root`, which holds the Cluster objects. Purging deletes all data of a logical cluster.
 
 use crate::support::*;
 use apiserver::pki;
@@ -8,6 +11,7 @@ use store::{KeyRange, RangeOptions, Store as _};
 
 const CLUSTERS: &str = "/apis/socialweb.computer/v1alpha1/clusters";
 
+/// Creates a Cluster with a client-chosen `status.logicalCluster`, which the server should ignore.
 async fn create(harness: &Harness, name: &str) -> Value {
     let cluster = json!({"metadata": {"name": name}, "spec": {}, "status": {"logicalCluster": "chosen"}});
     harness.call("root", &format!("create {CLUSTERS}"), cluster).await.expect(201)
@@ -18,7 +22,7 @@ async fn cluster_object_creates_its_logical_cluster() {
     let harness = Harness::new().await;
     let initial_revision = harness.store.revision().0;
     let created = create(&harness, "demo").await;
-    assert_eq!(harness.store.revision().0, initial_revision + 1, "one transaction");
+    assert_eq!(harness.store.revision().0, initial_revision + 1, "the create should take one transaction");
     assert_eq!(created["metadata"]["finalizers"], json!([api::CLUSTER_FINALIZER]));
     let logical_name = created["status"]["logicalCluster"].as_str().unwrap().to_owned();
     let suffix = logical_name.strip_prefix("demo-").unwrap();
@@ -76,6 +80,7 @@ async fn purge_removes_all_data_and_prevents_name_reuse() {
         .map(|entry| String::from_utf8_lossy(&entry.key).into_owned())
         .filter(|key| key.contains(&logical_name))
         .collect();
+    // Only the marker that prevents reuse of the name remains.
     assert_eq!(remaining_keys, [format!("deny/{logical_name}")]);
     let other_objects = harness.call(&other, &format!("list {CONFIG_MAPS}"), Value::Null).await.expect(200);
     assert_eq!(other_objects["items"].as_array().unwrap().len(), 11);

@@ -1,4 +1,7 @@
 //! Isolation between clusters, and wildcard reads across all clusters.
+//!
+//! The harness has the tenant clusters `a` and `b`, and the *workspace* `root`, which serves management kinds such as
+//! Cluster. The *base layer* is the default objects that each cluster serves without storing them.
 
 use crate::support::*;
 use serde_json::{Value, json};

@@ -122,7 +122,7 @@ async fn pages_share_one_revision() {
     for page_entries in [1, 2, 1000] {
         let options = apiserver::registry::Options { page_entries, ..options() };
         let harness = Harness::with(options, store::memory::Options::default()).await;
-        // These names sort on both sides of the base layer's ConfigMap.
+        // These names sort on both sides of `kube-root-ca.crt`, which is served from memory and merged into the pages.
         for name in ["b", "c", "kube", "kube-root-ca.crt2", "z"] {
             harness.call("a", &format!("create {CONFIG_MAPS}"), config_map(name)).await.expect(201);
         }

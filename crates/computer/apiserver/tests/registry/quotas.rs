@@ -1,4 +1,7 @@
 //! ResourceQuota enforcement and usage tracking.
+//!
+//! Unlike in Kubernetes, usage is updated in the transaction of each write. A namespace with quotas has a *ledger*, a
+//! store key that serializes those writes.
 
 use crate::support::*;
 use serde_json::{Value, json};
@@ -32,7 +35,7 @@ async fn usage_is_updated_with_every_write() {
         json!({"pods": "3", "requests.cpu": "1", "count/pods": "9", "count/configmaps": "9", "resourcequotas": "2"});
     let quota = create_quota(&harness, "q", hard.clone()).await;
     assert_eq!(quota["status"]["hard"], hard);
-    // The base layer provides one ConfigMap.
+    // The namespace already contains the ConfigMap `kube-root-ca.crt`.
     let initial =
         json!({"pods": "1", "requests.cpu": "100m", "count/pods": "1", "count/configmaps": "1", "resourcequotas": "1"});
     assert_eq!(quota["status"]["used"], initial);

@@ -104,7 +104,8 @@ async fn watch_timeout_and_invalid_parameters() {
     assert_eq!(future.unwrap_err().code, 504);
 }
 
-/// A watch that starts before the cluster's creation gets `ADDED` events for its base layer objects.
+/// A watch that starts before the cluster's creation gets `ADDED` events for the default (base) objects, although they
+/// are not stored.
 #[tokio::test]
 async fn watch_from_before_cluster_creation_gets_base_objects() {
     let harness = Harness::new().await;

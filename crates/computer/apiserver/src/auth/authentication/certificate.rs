@@ -1,4 +1,8 @@
 //! Verifies X.509 client certificates.
+//!
+//! Each hosted (logical) cluster has its own client CA, whose name identifies the cluster. An *owner certificate* is
+//! one that the server issued to the user who owns the cluster. It names the owners group and is revocable by serial
+//! number.
 
 use super::CREDENTIAL_ID_KEY;
 use crate::pki::CLIENT_AUTHORITY_ORGANISATION;
@@ -52,8 +56,9 @@ pub(crate) fn verify(der: &[u8], authority: &[u8], now: i64) -> Option<UserInfo>
     Some(UserInfo { name, groups, extra, ..UserInfo::default() })
 }
 
-/// Makes the user of an owner certificate an administrator. The access filter then requires a record of its serial
-/// number, so a certificate from a CSR cannot claim the group.
+/// If the certificate names the owners group, adds the user to `system:masters` and notes the serial number. A later
+/// filter rejects serial numbers that the server has not recorded as owner certificates, so naming the group in a
+/// CertificateSigningRequest grants nothing.
 pub(super) fn promote_owner(user: &mut UserInfo, der: &[u8]) {
     if user.in_group(api::account::OWNERS_GROUP)
         && let Some((serial, _)) = serial_and_expiry(der)

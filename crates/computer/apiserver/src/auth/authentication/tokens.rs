@@ -1,4 +1,6 @@
 //! ES256 JSON Web Tokens, signed by the server's own key: ServiceAccount and join tokens.
+//!
+//! A new node presents a join token once, to obtain its client certificate.
 
 use crate::pki::SigningKey;
 use crate::storage::meta;

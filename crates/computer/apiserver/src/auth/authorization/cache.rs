@@ -160,7 +160,7 @@ mod tests {
         wait_until_invalidated(&cache, &store, "a").await;
         assert!(cache.get("b").is_some());
         cache.insert("a", &rules, cache.epoch() - 1);
-        assert!(cache.get("a").is_none(), "read before a change");
+        assert!(cache.get("a").is_none(), "rules read before a change should not be cached");
     }
 
     /// Events, for example from a purge, must not accumulate in the watch while no requests arrive.

@@ -3,6 +3,9 @@
 //!
 //! The purpose of seats is to share CPU time. If waiting requests kept theirs, a dozen clusters with unresponsive
 //! webhooks would hold all seats.
+//!
+//! A *seat* is the right to run one request, as in Kubernetes API Priority and Fairness. A *tenant* is the owner of one
+//! of the clusters that share this server.
 
 use super::{ConcurrencyLimiter, FlowKey, Permit};
 use apimachinery::status::ApiError;
@@ -53,6 +56,8 @@ pub(crate) async fn run_seated<T>(
     let mut request = pin!(BLOCKED_WAITS.scope(wait_counter, request));
     let mut is_blocked = false;
     loop {
+        // Poll until the request finishes (`Some`), or becomes blocked or unblocked (`None`). The task-local holds one
+        // reference to the counter, so any further reference is a blocked wait.
         let finished = poll_fn(|context| match request.as_mut().poll(context) {
             Poll::Pending if (observer.strong_count() > 1) != is_blocked => Poll::Ready(None),
             poll => poll.map(Some),
@@ -89,7 +94,7 @@ mod tests {
                 Ok(seat_limiter.queue().is_idle())
             };
             let result = run_seated(&seat_limiter, &blocked_limiter, FlowKey::cluster(cluster), request).await;
-            result.map(|(idle, _)| assert!(!idle, "{cluster} runs without a seat")).map_err(|error| error.code)
+            result.map(|(idle, _)| assert!(!idle, "{cluster} should hold a seat")).map_err(|error| error.code)
         };
         let results = tokio::join!(
             run("blocked", Duration::ZERO, 10 * SECOND),

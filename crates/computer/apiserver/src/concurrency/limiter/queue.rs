@@ -3,6 +3,10 @@
 //! The next seat goes to the cluster that has used the least seat time, and within it to the user who has used the
 //! least. Long requests therefore cost more. A flow gets a seat or a queue slot only while more are free than it
 //! already holds, so capacity remains for new flows.
+//!
+//! A *seat* is the right to run one request, and *seat time* is the total time for which seats were held. A *flow* is
+//! the requests of one user in one cluster. A cluster's *demand* is its recent peak of running and queued requests, and
+//! a cluster is *flooding* if its demand is several times that of another active cluster.
 
 mod demand;
 

@@ -1,4 +1,6 @@
 //! Tests queueing, timeouts and cancellation in the limiter.
+//!
+//! The limiter grants *seats*, each the right to run one request, and shares them fairly between clusters.
 
 use super::*;
 

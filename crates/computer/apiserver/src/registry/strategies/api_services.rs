@@ -39,7 +39,8 @@ pub(crate) async fn get(
     Ok(registry.storage().read_state(&target).await?.value)
 }
 
-/// Lists a cluster's stored APIServices. Those of the base layer are skipped, because they are all local.
+/// Lists a cluster's stored APIServices. The built-in ones, which are served from memory, are skipped because none of
+/// them refers to an extension API server.
 pub(crate) async fn list_stored(
     registry: &Registry,
     cluster_record: &LogicalClusterRecord,

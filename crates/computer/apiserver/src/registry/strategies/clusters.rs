@@ -1,4 +1,8 @@
-//! `Cluster` objects: creates, stops and starts the logical cluster in the transaction that writes the object.
+//! Write hooks for `Cluster` objects, which create, stop and start a cluster in the transaction that writes the object.
+//!
+//! Each Cluster is backed by a *logical cluster*: an isolated Kubernetes API on this server. The Cluster object itself
+//! is stored in a *workspace*, either that of a user's account or the operator's workspace `root`. Stopping a cluster
+//! writes its `Closed` key, which makes the server refuse new requests, and ends the open ones.
 
 use crate::concurrency::sessions::Revocation;
 use crate::registry::accounts::admit_one_more;
@@ -37,6 +41,7 @@ impl Strategy for Clusters {
             return Ok(());
         }
         let Target { record: cluster_record, name, .. } = transaction.target;
+        // Enforce the account's cluster limit. The result is false in `root`, which belongs to no account.
         let in_account = admit_one_more(transaction, "cluster", |limits| limits.clusters).await?;
         let account = in_account.then_some(cluster_record.name.as_str());
         // If the name was ever used, the transaction conflicts and the registry retries with a new UID.

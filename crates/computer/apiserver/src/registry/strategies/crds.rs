@@ -69,8 +69,9 @@ impl Strategy for Crds {
     }
 }
 
-/// Rejects a `spec.group` that equals, or is a subdomain of, a group that only workspaces serve. Clusters may use
-/// kcp's groups, because the server stores those kinds under other keys.
+/// Rejects a `spec.group` that equals, or is a subdomain of, a group of the server's management API (the kinds that
+/// only workspaces serve). Groups borrowed from the kcp project are allowed in clusters, because the server stores its
+/// own kinds of those groups under other keys.
 pub(super) fn check_group_not_reserved(context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
     let group = meta::string_field(&object["spec"], "group");
     let is_reserved = context

@@ -1,4 +1,8 @@
 //! NodeClaims: enforces an account's node limit, and records the node history of each cluster.
+//!
+//! A NodeClaim requests one node for the cluster in `spec.logicalCluster`. Creating one counts toward the limit of the
+//! user account that owns it. When a claim enters or leaves the phase `Joined`, the same transaction updates the
+//! cluster's set of node names and appends the new node count to its history.
 
 use crate::registry::accounts::admit_one_more;
 use crate::registry::{Strategy, Transaction};

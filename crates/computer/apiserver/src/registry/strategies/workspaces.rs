@@ -1,4 +1,8 @@
-//! Workspaces: creates the logical cluster of an account, and keeps its tenancy records in step with the object.
+//! Write hooks for Workspace objects, each of which represents a user account.
+//!
+//! Creating a Workspace creates a logical cluster (an isolated API) that holds the account's Cluster objects. Its name
+//! is the account ID, and is stored in `spec.cluster`. Every write also copies the account's limits and its *denial* to
+//! separate store keys, which access and limit checks read. A denial is a suspension, set through an annotation.
 
 use crate::concurrency::sessions::Revocation;
 use crate::registry::{Strategy, Transaction, WriteContext};
@@ -66,6 +70,7 @@ impl Strategy for Workspaces {
         let account = new.or(old).map_or("", |object| meta::string_field(&object["spec"], "cluster"));
         let ops = &mut transaction.txn.ops;
         let Some(new) = new else {
+            // `Key::Denial` is kept, so that deleting and recreating the Workspace does not lift a suspension.
             ops.extend(
                 [Key::AccountId { workspace }, Key::Account { account }, Key::LastDenied { account }].map(Key::delete),
             );
@@ -78,6 +83,7 @@ impl Strategy for Workspaces {
         };
         ops.push(Key::Denial { workspace }.put(&reason)?);
         if old.and_then(denial).is_none() {
+            // The account has just been suspended. Revoke its existing certificates and end its open requests.
             ops.push(Key::LastDenied { account }.put(&meta::now())?);
             transaction.revocation = Some(Revocation::Account(account.to_owned()));
         }
@@ -89,7 +95,8 @@ impl Strategy for Workspaces {
     }
 }
 
-/// Creates the logical cluster, and restores the denial of an earlier Workspace with the same name.
+/// Creates the logical cluster of a new Workspace. If an earlier Workspace with the same name was deleted while
+/// suspended, the new one is suspended too.
 async fn initialize(transaction: &mut Transaction<'_>, object: &mut Value) -> Result<(), ApiError> {
     let (workspace, account) = (transaction.target.name, new_account_id(meta::field(object, "uid")));
     transaction.create_logical_cluster(&account, LogicalClusterKind::Workspace)?;

@@ -1,6 +1,8 @@
-//! Issues, lists and revokes the certificates of cluster owners.
+//! Issues, lists and revokes owner certificates: the client certificates with which users administer their clusters.
 //!
-//! An owner certificate is valid only while it has a record, so the record of a revoked one can be dropped safely.
+//! The common name is the user's DID (decentralized identifier). The store has a record for each certificate, and the
+//! server rejects an owner certificate without one. Deleting the record of a revoked certificate therefore does not
+//! make it valid again. Suspending (denying) an account revokes all certificates issued until then.
 
 use super::{Accounts, MAX_UPDATE_ATTEMPTS, concurrent_update};
 use crate::auth::authentication::certificate;
@@ -34,9 +36,9 @@ impl Accounts {
     ) -> Result<(ClientCredential, CertificateRecord), ApiError> {
         let (storage, not_found) = (self.filters.storage(), || no_such_cluster(cluster));
         let account = account_of(cluster).ok_or_else(not_found)?;
-        let logical = storage.logical_cluster(cluster).await?.ok_or_else(not_found)?;
+        let cluster_record = storage.logical_cluster(cluster).await?.ok_or_else(not_found)?;
         let now = meta::now();
-        let (_, ca_expiry) = describe(&logical.authority.certificate())?;
+        let (_, ca_expiry) = describe(&cluster_record.authority.certificate())?;
         let max_lifetime = Duration::try_from(ca_expiry.duration_since(now)).unwrap_or_default();
         let leaf = Leaf {
             common_name: did,
@@ -45,7 +47,7 @@ impl Accounts {
             addresses: &[],
             lifetime: lifetime.unwrap_or(Duration::MAX).min(max_lifetime),
         };
-        let (der, key) = logical.authority.issue(&leaf).map_err(ApiError::internal)?;
+        let (der, key) = cluster_record.authority.issue(&leaf).map_err(ApiError::internal)?;
         let credential = ClientCredential { certificate: pki::certificate_pem(&der), key: pki::key_pem(&key) };
         let (serial, not_after) = describe(&der)?;
         let record = CertificateRecord {
@@ -66,9 +68,10 @@ impl Accounts {
             if decode::<Account>(&entry)?.denied {
                 return Err(account_denied());
             }
-            // A certificate that is committed after a denial would not be revoked by it.
+            // A suspension revokes only the certificates that were stored before it. Commit only if the account is
+            // unchanged since the check above, so that a concurrent suspension cannot miss this certificate.
             let txn = Txn { conditions: vec![(entry.key, Condition::ModifiedAt(entry.modified))], ops: ops.clone() };
-            if let CommitResult::Done(_) = storage.commit(&logical, txn).await? {
+            if let CommitResult::Done(_) = storage.commit(&cluster_record, txn).await? {
                 return Ok((credential, record));
             }
         }
@@ -85,21 +88,23 @@ impl Accounts {
     /// Revokes a certificate, then ends its open requests. Idempotent. Returns false if the cluster has no such record.
     pub async fn revoke_certificate(&self, cluster: &str, serial: &str) -> Result<bool, ApiError> {
         let (storage, serial) = (self.filters.storage(), serial.to_ascii_lowercase());
-        let Some(logical) = storage.logical_cluster(cluster).await? else { return Ok(false) };
+        let Some(cluster_record) = storage.logical_cluster(cluster).await? else { return Ok(false) };
         let Some(mut record) = storage.certificate(cluster, &serial).await? else { return Ok(false) };
         record.revoked_at.get_or_insert_with(meta::now);
         let txn =
             Txn { conditions: Vec::new(), ops: vec![Key::Certificate { cluster, serial: &serial }.put(&record)?] };
-        storage.commit_detached(&logical, txn, None, Some(Revocation::Certificate(serial))).await?;
+        storage.commit_detached(&cluster_record, txn, None, Some(Revocation::Certificate(serial))).await?;
         Ok(true)
     }
 }
 
+/// Returns the serial number and the expiry of a certificate.
 fn describe(der: &[u8]) -> Result<(String, Timestamp), ApiError> {
     certificate::serial_and_expiry(der).ok_or_else(|| ApiError::internal("a certificate cannot be parsed"))
 }
 
-/// Selects the serial numbers to drop before a record is added: all expired ones, and if necessary the oldest revoked.
+/// Returns the serial numbers of the records to delete before one is added: all expired ones and, if the cluster is
+/// still at its limit, the oldest revoked one. Fails with 429 if that frees no space.
 fn make_room(records: &[CertificateRecord], now: Timestamp) -> Result<Vec<&str>, ApiError> {
     let (mut dropped, kept): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.not_after < now);
     if kept.len() >= MAX_RECORDS {

@@ -1,4 +1,8 @@
-//! Per-account limits and node history.
+//! Tests an account's limits on clusters, nodes and stored bytes, and the history of a cluster's node count.
+//!
+//! `annotate` sets a limit on the account's Workspace object. Nodes are counted by their NodeClaims, each of which
+//! requests one node. Essential writes may exceed the byte limit by a *reserve*, which is 1 MiB here. Events may use
+//! half of it. `owner` issues a certificate to the cluster's owner, and returns a client and the serial number.
 
 use super::*;
 use crate::support::TIMEOUT;
@@ -15,6 +19,7 @@ fn config_map(name: &str, bytes: usize) -> Value {
     json!({"metadata": {"name": name}, "data": {"value": "x".repeat(bytes)}})
 }
 
+/// Returns the bytes stored in all clusters of the account that owns `cluster`.
 async fn stored_bytes(env: &TestServer, cluster: &str) -> u64 {
     env.server.registry().account_usage(account_of(cluster).unwrap()).await.unwrap().usage.stored_bytes
 }
@@ -70,7 +75,7 @@ async fn stored_bytes_are_shared_by_an_accounts_clusters() {
 
     let counted = stored_bytes(&env, &first).await;
     let env = restart(env).await;
-    assert_eq!(stored_bytes(&env, &first).await, counted, "a scan agrees with the running count");
+    assert_eq!(stored_bytes(&env, &first).await, counted, "the recount after a restart should match");
     let path = format!("/clusters/{second}{CONFIG_MAPS}");
     post(&controller(&env), &path, large("more")).await.expect_error(403, "limit of 1Mi");
     env.server.registry().purge_logical_cluster(&first).await.unwrap();
@@ -94,6 +99,8 @@ async fn an_account_far_over_its_limit_can_delete_and_renew_leases() {
     post(&client, "/api/v1/nodes", named("node")).await.expect(201);
     annotate(&env, ALICE, MAX_STORED_BYTES_ANNOTATION, "0").await.expect(200);
 
+    // Usage now exceeds even the reserve. Only deletions, writes that add no bytes, and status updates from controllers
+    // should succeed.
     post(&client, CONFIG_MAPS, named("small")).await.expect_error(403, "limit of 0");
     send(&client, "PATCH", &format!("{leases}/node"), lease("2026-01-01T00:00:10.123456Z")).await.expect(200);
     let status = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
@@ -107,6 +114,7 @@ async fn an_account_far_over_its_limit_can_delete_and_renew_leases() {
         send(&client, "PATCH", &format!("{path}?fieldManager=other"), patch).await.expect(200);
         remove_finalizers(&client, &path).await;
     }
+    // The deletions have freed the reserve, which Nodes may use.
     post(&client, "/api/v1/nodes", named("uses-the-reserve")).await.expect(201);
 }
 
@@ -121,7 +129,11 @@ async fn events_count_until_they_expire() {
             "involvedObject": {"kind": "Pod", "name": "web", "namespace": "default"}})
     };
     let path = format!("/clusters/{cluster}/api/v1/namespaces/default/events");
-    assert_eq!(create_concurrently(&controller(&env), &path, event, "limit of 0").await, 5, "half of the reserve");
+    assert_eq!(
+        create_concurrently(&controller(&env), &path, event, "limit of 0").await,
+        5,
+        "five Events should fit in half of the reserve"
+    );
     let refunded = async {
         while stored_bytes(&env, &cluster).await > 0 {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -146,6 +158,7 @@ async fn node_history_follows_joined_claims_and_survives_a_restart() {
     let env = restart(env).await;
     delete(&controller(&env), &claims).await;
     let history = env.server.accounts().node_history(&cluster).await.unwrap();
+    // Two nodes joined and were deleted. Reading the history appends a sample for the current time.
     assert_eq!(history.samples.iter().map(|sample| sample.nodes).collect::<Vec<_>>(), [1, 2, 1, 0, 0]);
     assert_eq!(env.server.accounts().node_history(&other).await.unwrap().samples, []);
 }

@@ -1,4 +1,8 @@
-//! Revoked certificates, denied accounts and stopped clusters.
+//! Tests that revoking a certificate, suspending (denying) an account or stopping a cluster rejects new requests and
+//! ends open watches.
+//!
+//! The user who owns a cluster gets *owner certificates*, which the server records by serial number. The helper `owner`
+//! issues one, and returns a client and the serial number. `owner_transport` is an in-process client for the same user.
 
 use super::*;
 use crate::support::{TIMEOUT, get};
@@ -16,15 +20,17 @@ async fn watch(client: &impl Transport) -> Body {
 
 async fn wait_for_end(watch: Body) {
     // A closed connection ends the body with an error.
-    let _ = tokio::time::timeout(TIMEOUT, watch.collect()).await.expect("the watch is still open");
+    let _ = tokio::time::timeout(TIMEOUT, watch.collect()).await.expect("the watch should end");
 }
 
+/// Asserts that a watch on Secrets still delivers events, by creating a Secret.
 async fn assert_open(client: &impl Transport, mut watch: Body) {
     post(client, "/api/v1/namespaces/default/secrets", named("new")).await.expect(201);
     let frame = tokio::time::timeout(TIMEOUT, watch.frame()).await.unwrap().unwrap().unwrap();
     assert!(String::from_utf8_lossy(frame.data_ref().unwrap()).contains("ADDED"));
 }
 
+/// Makes the default ServiceAccount a cluster administrator, and returns a token for it.
 async fn service_account_token(client: &impl Transport) -> String {
     let binding = json!({"metadata": {"name": "default-admin"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
@@ -44,6 +50,7 @@ async fn revoking_a_certificate_affects_only_its_connections_and_is_durable() {
     get(&idle, CONFIG_MAPS).await.expect(200);
     let (revoked_watch, other_watch) = (watch(&watching).await, watch(&other).await);
 
+    // Revoking returns false in another cluster. In the right one, it is idempotent and ignores the serial's case.
     assert!(!accounts.revoke_certificate(&create_cluster(&env, BOB, "ci").await, &record.serial).await.unwrap());
     for _ in 0..2 {
         assert!(accounts.revoke_certificate(&cluster, &record.serial.to_uppercase()).await.unwrap());
@@ -79,6 +86,8 @@ async fn a_watch_ends_within_100_ms_of_the_revocation() {
 async fn an_owner_certificate_without_a_record_is_refused() {
     let env = start().await;
     let cluster = create_cluster(&env, ALICE, "ci").await;
+    // These certificates name the owners group, but the server has not recorded them. In `root`, which no account owns,
+    // the group has no meaning, so the user is authenticated but has no permissions.
     get(&env.user(&cluster, ALICE, &[OWNERS_GROUP]).await, CONFIG_MAPS).await.expect(401);
     get(&env.user("root", ALICE, &[OWNERS_GROUP]).await, CONFIG_MAPS).await.expect(403);
 }
@@ -110,6 +119,7 @@ async fn a_denial_blocks_every_credential_of_the_account() {
     get(&accounts.owner_transport(&cluster, ALICE), CONFIG_MAPS).await.expect_error(403, "access is revoked");
     assert_eq!(accounts.issue_certificate(&cluster, ALICE, None, "").await.unwrap_err().code, 403);
 
+    // After the suspension is lifted, tokens and new certificates work, but old certificates stay revoked.
     accounts.lift_denial(ALICE, Denial::User).await.unwrap();
     get(&env.with_certificate(&certificate), CONFIG_MAPS).await.expect(401);
     get(&env.with_token(&token), CONFIG_MAPS).await.expect(200);
@@ -137,7 +147,7 @@ async fn a_stopped_cluster_refuses_clients_and_keeps_its_objects() {
 }
 
 #[tokio::test]
-async fn deleting_a_cluster_revokes_its_certificates_before_it_is_drained() {
+async fn deleting_a_cluster_revokes_its_certificates_immediately() {
     let env = start().await;
     let (client, _) = owner(&env, ALICE, &create_cluster(&env, ALICE, "ci").await).await;
     get(&client, CONFIG_MAPS).await.expect(200);

@@ -1,4 +1,8 @@
-//! Workspaces and their paths.
+//! Tests the isolation, validation and deletion of Workspaces.
+//!
+//! A Workspace object represents the account of one user, who is identified by a DID (decentralized identifier). URLs
+//! can address a cluster by a path made of its workspace and its name. A *denial* is a suspension of the account. The
+//! helper `owner` issues a certificate to a cluster's owner, and returns a client and the serial number.
 
 use super::*;
 use crate::support::get;
@@ -24,6 +28,7 @@ async fn two_accounts_can_use_the_same_cluster_name() {
 
 #[tokio::test]
 async fn a_path_does_not_reveal_another_accounts_clusters() {
+    /// Asserts that `client` gets the same responses for Bob's cluster as for missing ones, and cannot list Clusters.
     async fn check(client: &impl Transport) {
         for path in ["/version", "/readyz", "/apis", "/openid/v1/jwks", "/nodes/a/tunnel", CONFIG_MAPS] {
             let existing = get(client, &cluster_url(BOB, "ci", path)).await;
@@ -67,14 +72,16 @@ async fn invalid_workspaces_are_rejected() {
 }
 
 #[tokio::test]
-async fn only_the_denial_outlives_a_workspace() {
+async fn deleting_a_workspace_removes_its_records_but_keeps_its_suspension() {
     let env = start().await;
     let (accounts, registry, client) = (env.server.accounts(), env.server.registry(), controller(&env));
     let cluster = create_cluster(&env, ALICE, "ci").await;
+    // Issue a certificate, so that there is a certificate record to clean up.
     owner(&env, ALICE, &cluster).await;
     delete(&client, &workspace_url(ALICE)).await;
     post(&client, &in_workspace(ALICE, "clusters"), named("late")).await.expect_error(403, "being deleted");
     accounts.deny(ALICE, Denial::Operator).await.unwrap();
+    // No controllers run here, so do their work: delete the data and finalizers of the Cluster, then of the Workspace.
     for (logical, url) in
         [(&*cluster, in_workspace(ALICE, "clusters/ci")), (account_of(&cluster).unwrap(), workspace_url(ALICE))]
     {
@@ -83,22 +90,24 @@ async fn only_the_denial_outlives_a_workspace() {
         remove_finalizers(&client, &url).await;
     }
     let remaining = registry.store().range(&KeyRange::prefix("tenancy/"), RangeOptions::default()).await.unwrap();
-    assert_eq!(remaining.entries.len(), 1, "{remaining:?}");
+    assert_eq!(remaining.entries.len(), 1, "only the suspension should remain: {remaining:?}");
 
+    // The recreated account is still suspended by the operator. The user can neither replace nor lift that suspension.
     accounts.deny(ALICE, Denial::User).await.unwrap();
     accounts.lift_denial(ALICE, Denial::User).await.unwrap();
     assert_eq!(accounts.ensure(ALICE, None).await.unwrap().denial(), Some(Denial::Operator));
 }
 
 #[tokio::test]
-async fn a_tenants_own_workspace_crd_keeps_working() {
-    // This server has no Workspace kind, like earlier versions.
+async fn a_tenants_workspace_crd_keeps_working_after_an_upgrade() {
+    // Start without the built-in Workspace kind, like an earlier release. A tenant installs a CRD with the same name.
     let env = crate::support::start().await;
     env.create_cluster("old").await;
     let admin = env.admin("old").await;
     post(&admin, CRDS, workspace_crd()).await.expect(201);
     let stored = post(&admin, WORKSPACES, json!({"metadata": {"name": "a"}, "spec": {"size": 3}})).await.expect(201);
 
+    // Simulate an upgrade: the restarted server has the built-in Workspace kind.
     let env = restart(env).await;
     assert_eq!(get(&env.admin("old").await, &format!("{WORKSPACES}/a")).await.expect(200), stored);
     env.create_cluster("new").await;

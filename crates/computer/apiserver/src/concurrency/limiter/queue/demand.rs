@@ -2,6 +2,8 @@
 //!
 //! Saturated CPUs increase latency for all clusters. While a cluster with low demand is active, clusters with higher
 //! demand are therefore limited to a similar concurrency. A cluster that is alone is not throttled.
+//!
+//! The request queue uses this to decide how many *seats* (concurrently running requests) a cluster gets.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -50,8 +52,9 @@ impl DemandTracker {
 
     /// The seat limit for a cluster with `requests` running and queued requests, or `None` if it is not throttled.
     pub(super) fn seat_limit(&self, cluster: &str, requests: usize, min_seats: usize) -> Option<usize> {
+        // `min_seats` is a floor below which no cluster is throttled.
         let other_demand = self.lowest_other_demand(cluster)?;
-        // A cluster with at least twice the other's demand gets only half as many seats.
+        // The limit is the other cluster's demand, or half of it if this cluster asks for at least twice as much.
         let limit = if requests < 2 * other_demand { other_demand } else { other_demand / 2 };
         (other_demand < requests).then(|| min_seats.max(limit))
     }

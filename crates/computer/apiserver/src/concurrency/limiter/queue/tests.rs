@@ -1,4 +1,8 @@
 //! Tests the fairness and throttling of the queue.
+//!
+//! A *seat* is the right to run one request, and a *flow* is the requests of one user in one cluster. The queue prefers
+//! flows that have held seats for the least time. It also throttles a cluster whose *demand* (running plus queued
+//! requests) exceeds that of another active cluster. A request that runs for long counts as *stalled* on I/O.
 
 use super::*;
 
@@ -77,7 +81,7 @@ fn long_requests_cost_more() {
         seated = queue.next(Instant::now()).unwrap();
         short_dispatches += usize::from(seated == "short");
     }
-    assert!((39..=41).contains(&short_dispatches), "ten short ones for each long one: {short_dispatches}");
+    assert!((39..=41).contains(&short_dispatches), "ten short requests should run per long one: {short_dispatches}");
 }
 
 #[test]
@@ -102,7 +106,7 @@ fn a_new_flow_starts_at_the_current_virtual_time() {
         seated = queue.next(Instant::now()).unwrap();
         new_dispatches += usize::from(seated == "new");
     }
-    assert!((5..=6).contains(&new_dispatches), "they take turns: {new_dispatches}");
+    assert!((5..=6).contains(&new_dispatches), "the flows should take turns: {new_dispatches}");
 }
 
 #[test]
@@ -116,7 +120,7 @@ fn idle_flows_leave_no_state() {
     assert!(!queue.leave(&a, first) && !queue.leave(&b, second));
     queue.finish(&a, SECOND);
     assert_eq!(queue.next(Instant::now()), Some("a2"));
-    assert!(!queue.leave(&a, second), "it has a seat");
+    assert!(!queue.leave(&a, second), "the request should already have a seat");
     queue.finish(&a, SECOND);
     assert!(queue.is_idle());
     assert_eq!((queue.free_seats, queue.free_queue_slots), (2, 1000));

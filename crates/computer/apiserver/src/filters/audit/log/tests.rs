@@ -35,7 +35,7 @@ async fn rotates_full_files_and_deletes_the_oldest() {
     let log = Log::open(&options(directory.path())).unwrap();
     log.try_write(b"more\n".to_vec());
     log.flush().await;
-    assert_eq!(read(&directory.path().join("audit.log")), "more\n", "the full one was renamed");
+    assert_eq!(read(&directory.path().join("audit.log")), "more\n", "the full file should be rotated");
 }
 
 #[tokio::test]
