@@ -1,5 +1,8 @@
 //! Builds or downloads the artifacts of the demo and the end-to-end tests: the program, the node agent, a container
 //! image and kubectl.
+//!
+//! *The program* is `socialweb-computer`, the cluster server and CLI. The *node agent* is the static executable that
+//! runs in each node's VM. Idunn is the workspace's separate deployment tool.
 
 use crate::step::{cache_directory, cargo, run_step, target_directory, workspace_root};
 use anyhow::{Context, Result, ensure};

@@ -1,4 +1,4 @@
-//! `cargo xtask e2e systemd`: tests Idunn in a Debian VM that runs systemd.
+//! `cargo xtask e2e systemd`: tests Idunn, the deployment daemon, in a Debian VM that runs systemd.
 
 use crate::clients::create_if_missing;
 use crate::host;

@@ -1,4 +1,7 @@
 //! Installs and checks the TypeScript package in `tests/interop`.
+//!
+//! That package tests this project against the official AT Protocol libraries and account server (the *reference PDS*),
+//! and drives the web console in a browser.
 
 use crate::clients::{create_if_missing, pip_install, replace_symlink};
 use crate::step::{run_step, target_directory, workspace_root};

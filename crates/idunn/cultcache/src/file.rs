@@ -1,4 +1,8 @@
 //! Access to a file of records. Reads take no lock; writes replace the whole file under a lock.
+//!
+//! A *record* is a typed struct stored under a key, and CultCache is the name of the file format. A caller reads a
+//! `Snapshot`, builds a `Change` from it and commits that change. Each write creates a new *generation* (version) of
+//! the file and keeps the previous one as a backup.
 
 use crate::change::Change;
 use crate::format::{Contents, FormatError, Id};

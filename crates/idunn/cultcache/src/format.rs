@@ -1,4 +1,7 @@
 //! The file format: a MessagePack array of a magic string, a sorted catalogue of schemas and the sorted records.
+//!
+//! CultCache is a small store of typed structs, called *records*. A *schema* is one version of a record type. Each
+//! stored record names only its schema, and the catalogue maps that schema to the type.
 
 #[cfg(test)]
 mod tests;

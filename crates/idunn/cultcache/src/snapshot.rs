@@ -1,4 +1,6 @@
-//! Point-in-time views of a file.
+//! An in-memory copy of a CultCache file, which stores typed structs (*records*) by type and key.
+//!
+//! `File::read` returns a snapshot. Records are decoded on access, so one undecodable record does not hide the others.
 
 use crate::change::Change;
 use crate::format::{Contents, FormatError, Id};

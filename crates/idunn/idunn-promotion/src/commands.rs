@@ -1,4 +1,11 @@
-//! Operator commands. Each returns either a new state to store by compare-and-swap, or an error with a suggested fix.
+//! Submits, cancels and expires operator commands for one target (a service or static site). Each operation returns a
+//! new state to store by compare-and-swap, or an error with a suggested fix.
+//!
+//! A command is a `Request` while queued and a `Transaction` while running. A deployment starts a new process, the
+//! *candidate*, to replace the *admitted* one, which is in service. It can be *cancelled* until it takes over the
+//! target (`tx.taken`), which means that the old process must stop writing. After that it can only be *expired*:
+//! aborted as if it had timed out. `tx.leased` means that the candidate was given the right to write the service's
+//! data.
 
 use super::transaction::abort;
 use super::{Failure, Kind, Outcome, Phase, Request, State, Time, Transaction};
@@ -123,7 +130,7 @@ impl State {
         }
         let tx = self.find_abortable(id)?;
         if tx.kind == Kind::Remove {
-            // Resources may remain, so the target does not count as removed. `expire` forces that.
+            // Some resources may not be deleted yet. Clear `down`, so that the target is not reported as removed.
             return Ok(Self { down: None, ..self.force_complete(operator, now) });
         }
         if tx.taken.is_some() && tx.kind != Kind::Down {

@@ -1,5 +1,9 @@
 //! Crash recovery ("continuity"): restarts the admitted release (the one in service) when its process exits or fails
 //! its liveness probes. An operator can block these restarts with the lifecycle brake.
+//!
+//! A restart is a `Transaction` that goes through the same phases as a deployment. The functions here perform no I/O:
+//! they read a `View` (the stored state, observations of the host and the time) and return the daemon's next `Step`. A
+//! *challenge* is a liveness probe, and a `Membership` is a process with its private address.
 
 use super::view::{POLL_INTERVAL, Status, View};
 use super::{
@@ -28,8 +32,8 @@ const PROBE_RETRY_PERIOD: Duration = Duration::from_secs(30);
 /// Consecutive failed probes before a restart. They span at least two minutes, so a brief stall is tolerated.
 const PROBE_FAILURE_THRESHOLD: u32 = 5;
 
-/// Begins a restart if the admitted process has exited or is unresponsive, unless a transaction owns the target or the
-/// target is down.
+/// Begins a restart if the process in service has exited or is unresponsive. Does nothing if that process is already
+/// being replaced, or if an operator took the service down.
 pub(super) fn begin_restart(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     let admitted = state.admitted?;

@@ -1,4 +1,8 @@
-//! Opens and closes incidents, which alert the operator.
+//! Opens and closes incidents: entries in a service's stored state that alert the operator.
+//!
+//! A crash loop (`ContinuityExhausted`) and a hung process (`Unresponsive`) close once the service has run stably
+//! again. `OperatorRequired` reports a stuck transaction, such as a deployment, and closes when it completes. Crash
+//! loops are detected from `restarts.charged`, the times of the latest restarts.
 
 use super::transaction::is_overdue;
 use super::view::View;
@@ -7,7 +11,7 @@ use std::time::Duration;
 
 const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(3600);
 
-/// Opens and closes incidents.
+/// Returns a step that closes one resolved incident or opens one new incident, or else waits for one to resolve.
 pub(super) fn reconcile(view: &View<'_>) -> Option<Step> {
     let is_open = |condition: &Condition| view.state.incidents.iter().any(|incident| incident.condition == *condition);
     let resolved_index = view.state.incidents.iter().position(|incident| is_resolved(view, &incident.condition));
@@ -34,8 +38,11 @@ fn is_crash_looping(view: &View<'_>) -> bool {
     restart_times.len() >= continuity::CRASH_LOOP_THRESHOLD && view.now.since(&restart_times[0]) < CRASH_LOOP_WINDOW
 }
 
-/// Returns whether a transaction that cannot be aborted automatically is stuck: it is past its deadlines, or its
-/// candidate crashed after it may have written.
+/// Returns whether a transaction is stuck and cannot be aborted automatically: it is past its deadlines, or its new
+/// process crashed after it may have written data.
+///
+/// A transaction that has not yet taken over from the old process (`tx.taken`) aborts itself on timeout, so it counts
+/// as stuck only if that abort is overdue.
 fn needs_operator(view: &View<'_>, tx: &Transaction) -> bool {
     let (Some(taken_over_at), Some(sealed)) = (tx.taken, tx.sealed) else {
         return tx.phase == Phase::Aborting && is_overdue(view, tx);

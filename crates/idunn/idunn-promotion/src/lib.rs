@@ -1,15 +1,16 @@
 //! Idunn's deployment state machine: a pure function from a target's durable state, observations and the time to the
 //! next step.
 //!
-//! The daemon calls [`next`], executes the step, observes again and repeats. The same loop resumes after a crash,
-//! because:
+//! Idunn is a daemon that deploys services on one host. It calls [`next`], executes the step, observes the host again
+//! and repeats. The same loop resumes after a crash, because:
 //! - The durable state alone determines which process may run, write and receive traffic. Effects only reconcile the
 //!   host with it.
 //! - Within one state revision, effects are idempotent and never undo each other, and observations from earlier
 //!   revisions are ignored. Late, duplicate and lost observations are therefore harmless.
 //!
-//! There is never more than one writer. The holder of the write lease is removed from the state before its lease is
-//! revoked, and the next holder is recorded only after the lease is observed to be absent and its lock free.
+//! Only the holder of the *write lease* may write a service's data, so there is never more than one writer. The holder
+//! is removed from the state before its lease is revoked, and the next holder is recorded only after the lease file is
+//! observed to be absent and its lock free.
 //!
 //! # Terms
 //!

@@ -1,4 +1,9 @@
-//! Observations of the host, each tagged with a state revision so that stale ones can be ignored.
+//! The deployment daemon's observations of one target (a service or static site), which are the input of its state
+//! machine. Each is tagged with the revision of the stored state, so that stale ones can be ignored.
+//!
+//! The *candidate* is the new process that a deployment starts. A *challenge* is a health probe with a signed response.
+//! The *write lease* is the exclusive right to write the service's data. An *effect* is an action on the host, such as
+//! starting a process. *Odin* is the discovery service, which checks processes independently of the daemon.
 
 use super::{Effect, Grant, Membership, Sealed, Stop, Time};
 use idunn_runtime::{Digest, Name};
@@ -35,11 +40,11 @@ pub struct Observed {
     pub releases: Fact<Vec<Digest>>,
     /// The status of the candidate's data migration.
     pub migration: Fact<Migration>,
-    /// Whether the candidate writes to a migrated copy of the data, leaving the incumbent's data untouched.
+    /// Whether the candidate writes to a migrated copy of the data, leaving the old process's data untouched.
     pub apart: Fact<bool>,
     /// The transactions that have a source tree or staged files.
     pub workspaces: Fact<Vec<Name>>,
-    /// The projection last published for Odin, as read back.
+    /// The list of expected processes that was last published for Odin.
     pub projection: Fact<Vec<super::Projected>>,
     /// The draining process, once all of its clients have disconnected.
     pub left: Fact<Digest>,
@@ -48,26 +53,26 @@ pub struct Observed {
     pub answers: Vec<Seen<ProbeResult>>,
     /// The latest route preflight per process.
     pub preflights: Vec<Seen<Preflight>>,
-    /// The deployment stops configured in the binding.
+    /// The switches with which a person can block deployments of this target.
     pub stops: Fact<Vec<Stop>>,
-    /// The lifecycle brake.
+    /// The switch with which an operator can block automatic restarts.
     pub lifecycle: Fact<Stop>,
-    /// The sealed release's unmet dependencies on other targets.
+    /// The new release's unmet dependencies on other targets.
     pub missing: Fact<Vec<Missing>>,
-    /// A managed Odin's verdict on the deployment's candidate. `None` if the deployment does not need one.
+    /// Odin's verdict on the candidate. `None` if the deployment does not need one.
     pub odin: Option<Seen<Verdict>>,
     /// The effects attempted since the last state change.
     pub tried: Vec<Seen<Tried>>,
 }
 
-/// A managed Odin's view of a candidate.
+/// Odin's assessment of a candidate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Odin gave no valid report.
     Unavailable(Missing),
-    /// The candidate is not present or lacks a provider, for this reason.
+    /// Odin cannot confirm that the candidate is running with its dependencies met, for this reason.
     Disputed(String),
-    /// The candidate is present and has its providers, but is not ready, for this reason.
+    /// The candidate is running and its dependencies are met, but it is not ready, for this reason.
     Present(String),
     /// The candidate is ready.
     Ready,
@@ -85,7 +90,7 @@ pub struct Process {
 /// The observed write lease, which consists of a record and a lock held by the writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteLease {
-    /// There is no record, and the lock was found free **afterwards**, so no process can write.
+    /// The lease record is absent, and a later check found the lock free, so no process can write.
     Free,
     /// There is no record, but a process still holds the lock.
     Locked,
@@ -120,7 +125,7 @@ pub enum Progress {
     Running,
     /// The build failed with this message.
     Failed(String),
-    /// The release is built and sealed.
+    /// The build produced this immutable release.
     Sealed(Sealed),
 }
 
@@ -154,7 +159,7 @@ impl ProbeResult {
 pub enum Via {
     /// Its private address.
     Private,
-    /// The stable endpoint.
+    /// The proxy address that clients use.
     Route,
 }
 

@@ -1,5 +1,9 @@
-//! Gates a deployment on the verdict of Odin, the discovery service, when Odin runs as a target that Idunn manages.
-//! Also defines how a deployment behaves while Odin is unavailable.
+//! Makes a deployment wait until Odin, the discovery service, confirms its new process. This applies only when the
+//! Idunn daemon also manages Odin.
+//!
+//! Odin's verdict is `Disputed` (not confirmed), `Present` (running but not ready) or `Ready`. While the release is
+//! installed (`Sealing`) no new process exists, so Odin only has to respond. Later phases need `Present`, and
+//! `AwaitingReady` needs `Ready`. Automatic restarts never wait for Odin.
 
 use super::transaction::{
     abort_step, can_abort_safely, enforce_deadline, extend_deadline, is_overdue, truncate_message,
@@ -10,13 +14,14 @@ use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a phase waits for Odin while the incumbent is fenced and can be restored. Covers one restart of Odin.
+/// How long a phase waits for Odin before it aborts, once the old process has had to stop writing. This is long enough
+/// for Odin to restart.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Checks that Odin's verdict lets the transaction leave its phase.
+/// Returns `Ok` if Odin's verdict lets the transaction leave its phase, and otherwise a step that waits or aborts.
 ///
-/// The last check happens just before [`Phase::Routing`]. Reaching that phase therefore records durably that Odin
-/// reported `tx.instance` as ready, because any other instance starts again at [`Phase::Starting`].
+/// The verdict need not be stored. A transaction reaches [`Phase::Routing`] only after Odin reported its process as
+/// ready, and it goes back to [`Phase::Starting`] if that process is replaced.
 pub(super) fn check_verdict(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
     if tx.kind == Kind::Restart || view.observed.odin.is_none() {
         return Ok(());

@@ -1,11 +1,17 @@
-//! Reconciles processes, the write lease, the route and the projection with the durable state. The projection is the
-//! list of expected processes that Idunn publishes for Odin, the discovery service.
+//! Compares a service's stored state with observations of the host (both in a `View`) and returns the step that
+//! corrects a difference. It covers the running processes, the *write lease* (the exclusive right to write the
+//! service's data), the *route* (the proxy's backend) and the *projection* (the list of expected processes published
+//! for Odin, the discovery service).
+//!
+//! The *admitted* process, or *incumbent*, is the one in service, and a *candidate* is one started to replace it. The
+//! *owner* is the deployment or restart that has taken control from the incumbent. `sealed.terms` are a release's
+//! rollout settings.
 
 use super::view::{POLL_INTERVAL, View};
 use super::{Effect, Kind, Membership, Outcome, Phase, Projected, Rollout, State, Step, Wait, WaitReason, WriteLease};
 use idunn_runtime::Digest;
 
-/// Whether a process may run.
+/// Returns whether a process may run: it is in service, is a candidate, or was just replaced and is draining.
 pub(super) fn may_run(state: &State, instance: Digest) -> bool {
     let is_serving =
         || state.admitted.is_some_and(|admitted| admitted.member.instance == instance) && !incumbent_must_stop(state);
@@ -38,7 +44,7 @@ fn incumbent_must_stop(state: &State) -> bool {
 pub(super) fn clean_up_processes(view: &View<'_>) -> Option<Step> {
     let processes = view.fresh(&view.observed.processes)?;
     let admitted = view.state.admitted.map(|admitted| admitted.member.instance);
-    // A process's records locate its route, so keep them until the route points elsewhere.
+    // The daemon needs a process's files to find the route to it, so keep them until the route points elsewhere.
     let routed = view.fresh(&view.observed.route).copied().flatten().map(|member| member.instance);
     let must_keep_records = |instance: Digest| Some(instance) == admitted || Some(instance) == routed;
     let cleanup_effect = |process: &super::Process| match process.runs {

@@ -1,4 +1,8 @@
 //! Disk retention: keeps releases in use, a few recent ones, and the source tree of the current build.
+//!
+//! A *workspace* is the source tree of one build, which is needed only during the build phase (`Sealing`). A release is
+//! in use if a deployment is rolling it out, the service runs it (`admitted`), or it is a static site's current or
+//! previous release. `sealed` holds a release's digest and settings.
 
 use super::reconcile::first_runnable;
 use super::view::View;
@@ -18,6 +22,7 @@ fn remove_unused_workspaces(view: &View<'_>) -> Option<Step> {
     first_runnable(view, unused.cloned().map(Effect::RemoveWorkspace))
 }
 
+/// Removes an unused release beyond the retention count. The observed list has the releases to retain first.
 fn prune_old_releases(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     let releases_in_use = || {

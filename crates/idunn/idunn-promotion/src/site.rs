@@ -1,6 +1,10 @@
 //! Deployment and rollback of static targets, by switching a symlink between releases.
 //!
 //! [`Site::shown`] is the current release, and [`Site::before`] is the one that a rollback returns to.
+//!
+//! `Sealed` is the built release to switch to. The functions perform no I/O: they read the stored state and the
+//! observed symlink from a `View` and return the daemon's next `Step`. An `Err` also carries a step, so that `?` can
+//! return it early.
 
 use super::transaction::{abort_step, enforce_deadline, enter_phase, take_over_target};
 use super::view::{POLL_INTERVAL, View};
@@ -55,6 +59,8 @@ pub(super) fn advance_aborting(view: &View<'_>, tx: &Transaction, sealed: Sealed
     }
 }
 
+/// Completes the transaction successfully and records `sealed` as the current release. Redeploying the current release
+/// keeps the existing rollback target.
 fn commit(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Step {
     view.write_transaction(tx, |state, tx| {
         enter_phase(view, tx, Phase::Complete);

@@ -1,4 +1,13 @@
-//! The durable state of one target (a service or static site). The crate documentation defines the terms used here.
+//! The state that Idunn, the deployment daemon, stores on disk for one *target*: a service or a static site.
+//!
+//! An operator's command waits in a queue as a `Request` and then runs as a `Transaction`, which moves through phases.
+//! A deployment first builds a *sealed* release, meaning an immutable one that is identified by its digest. It starts a
+//! new process, the *candidate*, on a private address. Next it *takes over* the target: the old process loses the
+//! *write lease*, the exclusive right to write the service's data, and the candidate gets it. Finally the *stable
+//! endpoint*, the proxy address that clients use, is pointed at the candidate, and the candidate is *admitted*:
+//! recorded as the process in service.
+//!
+//! A static site has no process. Deploying it only switches a symlink to the new release.
 
 use super::Time;
 use cultcache::Record;
@@ -9,19 +18,19 @@ use std::time::Duration;
 /// All durable state of one target. It is replaced atomically, by compare-and-swap on `revision`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct State {
-    /// The target.
+    /// The target's name.
     pub target: Name,
-    /// Incremented on every change, which invalidates earlier observations.
+    /// Incremented on every change. Observations of the host that were made at an earlier revision are ignored.
     pub revision: u64,
     /// Commands that have not started, oldest first.
     pub queue: Vec<Request>,
-    /// The operator command in progress.
+    /// The operator command in progress, of any kind.
     pub deployment: Option<Transaction>,
     /// The automatic restart in progress.
     pub restart: Option<Transaction>,
-    /// The service generation that is admitted to serve. It is restarted if it exits.
+    /// The process in service and its release. The daemon restarts that release if the process exits.
     pub admitted: Option<Generation>,
-    /// When an operator took the target down. While this is set, the admitted generation is not restarted.
+    /// When an operator took the target down. While this is set, the service is not restarted.
     pub down: Option<Time>,
     /// The current release of a static target.
     pub site: Option<Site>,
@@ -57,13 +66,14 @@ impl State {
         }
     }
 
-    /// Returns the transaction that has taken over the target. There is at most one.
+    /// Returns the transaction that has taken over the target and so controls its lease and route. There is at most
+    /// one.
     #[must_use]
     pub fn owner(&self) -> Option<&Transaction> {
         self.transactions().find(|tx| tx.taken.is_some() && tx.phase.is_advancing())
     }
 
-    /// Returns the admitted generation, unless the target is down.
+    /// Returns the process in service and its release, unless the target is down.
     #[must_use]
     pub fn serving(&self) -> Option<Generation> {
         self.admitted.filter(|_| self.down.is_none())
@@ -81,7 +91,7 @@ impl State {
 
     /// Returns whether the target has been removed and no command has been submitted since.
     ///
-    /// The record itself is retained, so that instance IDs and lease epochs are never reused.
+    /// This state stays on disk after a removal, so that instance IDs and lease epochs are never reused.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         let has_no_release = self.admitted.is_none() && self.site.is_none();
@@ -138,9 +148,10 @@ pub enum Kind {
     Deploy,
     /// Build and deploy a new release, even if its inputs are unchanged.
     Redeploy,
-    /// Return to the previous release. For a service, the build step supplies that release.
+    /// Return to the previous release. A service goes through the phases of a deployment with that release.
     Rollback,
-    /// Start the admitted release again. A request of this kind becomes a `Redeploy` that skips the build.
+    /// Start the current release again. Only automatic restarts run as this kind: an operator's restart command is
+    /// converted to a `Redeploy` that skips the build.
     Restart,
     /// Stop the service until the next deployment.
     Down,
@@ -156,9 +167,9 @@ pub enum Phase {
     Sealing,
     /// The candidate starts on a private address. For a static target, the symlink is switched.
     Starting,
-    /// The candidate proves its identity.
+    /// The candidate must answer a probe with a signed response, which proves that it is the expected process.
     Warming,
-    /// The incumbent's write lease is revoked.
+    /// The old process is kept from writing: its write lease is revoked, or it is stopped.
     Fencing,
     /// The candidate gets the write lease.
     Leasing,
@@ -188,7 +199,7 @@ impl Phase {
     }
 }
 
-/// A deployment, rollback or restart.
+/// An operator command or automatic restart that is in progress.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Transaction {
     /// The command's id.
@@ -205,15 +216,15 @@ pub struct Transaction {
     pub sealed: Option<Sealed>,
     /// The number of the current start attempt, from 1.
     pub attempt: u32,
-    /// The candidate's instance ID.
+    /// The candidate's instance ID, which identifies one process and is never reused.
     pub instance: Digest,
     /// The index of the candidate's private address.
     pub slot: Option<u8>,
     /// Backoff: the delay after `since` before the candidate may start.
     pub pause: Duration,
-    /// When the transaction took over the target from the admitted generation.
+    /// When the transaction took over the target. While this is `None`, the old process is unaffected.
     pub taken: Option<Time>,
-    /// Whether any of its candidates has been recorded as lease holder, and so may have written.
+    /// Whether the candidate of any attempt was assigned the write lease, and so may have written data.
     pub leased: bool,
     /// The replaced process, which is allowed to drain.
     pub replaced: Option<Membership>,
@@ -240,25 +251,26 @@ impl Transaction {
         self.kind != Kind::Restart && self.leased && self.phase.is_advancing() && !self.pause.is_zero()
     }
 
-    /// Returns whether an abort would leave the incumbent's data unaffected.
+    /// Returns whether the transaction can be undone safely, because no candidate has had the write lease. An automatic
+    /// restart cannot be undone, because there is no working process to return to.
     #[must_use]
     pub fn is_reversible(&self) -> bool {
         self.kind != Kind::Restart && !self.leased
     }
 }
 
-/// A finished, immutable release, with the plan that it was built from and that plan's rollout parameters.
+/// A finished, immutable release, with the settings for rolling it out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed {
-    /// The release.
+    /// The digest of the release.
     pub release: Digest,
-    /// The plan.
+    /// The digest of the deployment plan, which describes how to build and run the release.
     pub plan: Digest,
     /// The plan's rollout parameters.
     pub terms: Terms,
 }
 
-/// The parameters of a plan that affect the state machine.
+/// The rollout settings of a release, copied from its deployment plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
     /// The type of target.
@@ -336,7 +348,7 @@ impl Default for Deadlines {
     }
 }
 
-/// A generation of a service that was admitted.
+/// The process that is in service, and the release that it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
     /// Its process and address.
@@ -358,10 +370,10 @@ pub struct Site {
     pub since: Time,
 }
 
-/// A process and its address, as a backend of the stable endpoint.
+/// A proxy backend: one process and the private address on which it listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The process.
+    /// The process's instance ID.
     pub instance: Digest,
     /// The index of its private address.
     pub slot: u8,
@@ -370,7 +382,8 @@ pub struct Membership {
 /// The desired state of the write lease. The holder is recorded before a grant and cleared before a revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// The epoch of the latest lease, from 1.
+    /// The number of the latest lease. It is incremented each time a holder is recorded, so the first lease has epoch
+    /// 1.
     pub epoch: u64,
     /// The process that may write.
     pub holder: Option<Digest>,
@@ -431,9 +444,9 @@ pub enum Outcome {
     Admitted,
     /// The target was already in the requested state.
     Unchanged,
-    /// It was aborted without affecting the admitted generation.
+    /// It was aborted before taking over the target, so the old process was unaffected.
     FailedBeforeFencing(Failure),
-    /// It was aborted after taking over the target, and the admitted generation is restored.
+    /// It was aborted after taking over the target. The old release is put back in service.
     FailedAfterFencing(Failure),
 }
 
@@ -458,7 +471,7 @@ pub enum Failure {
     /// The phase timed out, and the last check of the candidate failed for this reason.
     #[error("timed out while {activity}: {why}", activity = .0.activity(), why = .1)]
     Unproven(Phase, String),
-    /// The route driver rejected the candidate.
+    /// The dry run of routing traffic to the candidate failed for this reason.
     #[error("the route would be refused: {0}")]
     Route(String),
     /// The previous release is unavailable, or the symlink was changed externally.

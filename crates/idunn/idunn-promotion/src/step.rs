@@ -1,4 +1,9 @@
 //! The output of the state machine: write a new state, run an effect, or wait.
+//!
+//! The deployment daemon executes these steps for one service or static site. A *transaction* is a command or restart
+//! in progress, and its *candidate* is the new process, which is *admitted* when it replaces the old one. The *write
+//! lease* is the exclusive right to write the service's data, and the *stable endpoint* is the proxy address that
+//! clients use.
 
 use super::{Grant, Kind, Membership, Missing, Phase, State, Stop, Via};
 use idunn_runtime::{Digest, Name};
@@ -17,12 +22,12 @@ pub enum Step {
     Wait(Wait),
 }
 
-/// An action for a driver. Every effect is idempotent and fully determined by the durable state.
+/// An action on the host. Every effect is idempotent and fully determined by the durable state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Start building a transaction's release in the background, unless the build is already running.
     Build(Name),
-    /// Install a sealed release.
+    /// Install a built release.
     Install(Digest),
     /// Remove an installed release.
     Prune(Digest),
@@ -58,7 +63,7 @@ pub enum Effect {
     Route(Membership),
     /// Remove the stable endpoint's backend.
     Withdraw,
-    /// Copy the operator's file next to a release, and switch the static target's symlink to that release.
+    /// Switch a static site's symlink to this release, after copying any operator-supplied file next to it.
     Flip(Digest),
     /// Replace the projection published for Odin.
     Publish(Vec<Projected>),
@@ -71,7 +76,7 @@ pub struct Projected {
     pub release: Digest,
     /// Its process.
     pub instance: Digest,
-    /// Whether the workload driver has observed the process. Its activation is published only after that.
+    /// Whether the process has been seen running. The signed record of its start is published only after that.
     pub activated: bool,
     /// The epoch of its write lease, if it holds one.
     pub epoch: Option<u64>,
@@ -114,9 +119,9 @@ pub enum WaitReason {
     Unproven(Kind, Phase, String),
     /// A process must exit first.
     Ending,
-    /// A stop (a brake that an operator or steward engaged) blocks the deployment.
+    /// A person has engaged this switch to block deployments.
     Stopped(Stop),
-    /// The lifecycle brake blocks a restart.
+    /// An operator has engaged this switch to block automatic restarts.
     Braked(Stop),
     /// The release has an unmet dependency.
     Missing(Missing),

@@ -1,12 +1,14 @@
-//! Stops (brakes): switches that block deployments or restarts. Each belongs to the host's operator or to a steward, an
-//! unprivileged user who is responsible for one target.
+//! A *stop*, also called a brake, is a switch with which a person blocks a service's deployments or restarts.
+//!
+//! It is stored as a record in a file, and these types hold the result of reading that file. Each stop belongs to the
+//! host's operator or to a *steward*, an unprivileged user who is responsible for one service.
 
 use std::fmt;
 
 /// The observed state of a stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stop {
-    /// Its owner according to the binding. The record's own claim is not trusted.
+    /// Its owner according to the operator's configuration. The owner named in the record is not trusted.
     pub owner: Owner,
     /// Its state.
     pub reading: Reading,

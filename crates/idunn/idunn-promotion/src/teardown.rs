@@ -1,4 +1,9 @@
 //! The `Down` and `Remove` transactions, which stop a service and delete a target's remaining resources.
+//!
+//! `Down` goes through the phases `Draining` and `Ending`, and `Remove` has the single phase `Removing`. These
+//! functions only update the stored state and wait; other reconcilers stop the processes and remove the proxy route.
+//! `state.admitted` is the process in service and `sealed` is its release. Taking over the target revokes that
+//! process's write lease, its right to write data.
 
 use super::reconcile::has_lease;
 use super::transaction::{enter_phase, is_overdue, take_over_target};
@@ -56,7 +61,7 @@ pub(super) fn begin_removal(view: &View<'_>, state: &mut State, tx: &mut Transac
         tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::Up));
         return;
     }
-    // Keep the plan, which drivers need to locate the processes, the lease and the route.
+    // Keep the release's description in the transaction: the daemon needs it to find the processes, lease and route.
     tx.sealed = state.admitted.map(|admitted| admitted.sealed).or(state.site.map(|site| site.shown));
     tx.phase = Phase::Removing;
     take_over_target(view, state, tx);
@@ -75,6 +80,7 @@ pub(super) fn advance_removing(view: &View<'_>, tx: &Transaction) -> Step {
     if all_removed { finish(view, tx) } else { Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL) }
 }
 
+/// Completes the transaction. `Outcome::Admitted` means success for every kind of transaction.
 fn finish(view: &View<'_>, tx: &Transaction) -> Step {
     view.write_transaction(tx, |_, tx| {
         enter_phase(view, tx, Phase::Complete);

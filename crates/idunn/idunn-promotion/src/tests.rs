@@ -1,4 +1,9 @@
-//! Unit tests of time, backoff, stops and operator commands.
+//! Unit tests of the deployment state machine: elapsed time, restart backoff, stops (switches that block deployments)
+//! and operator commands.
+//!
+//! `submit` queues a command, and its second argument is the queue's capacity. `next` returns the state machine's next
+//! step. A deployment can be cancelled until it has taken over from the old process (`taken`); after that, only
+//! `expire` aborts it. `leased` means that its new process may have written data.
 
 use super::*;
 use idunn_runtime::{Digest, Name};
@@ -160,6 +165,6 @@ fn the_state_is_stored_as_a_positional_array() {
     let state = state.submit(request("up-2", Kind::Deploy), 1).unwrap();
     let state = state.cancel(&name("up-1"), "ann", now).unwrap();
     let bytes = rmp_serde::to_vec(&state).unwrap();
-    assert_eq!(bytes[0], 0x9b, "an array of eleven");
+    assert_eq!(bytes[0], 0x9b, "the state should be a MessagePack array of 11 fields");
     assert_eq!(rmp_serde::from_slice::<State>(&bytes).unwrap(), state);
 }

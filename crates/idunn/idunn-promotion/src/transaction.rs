@@ -1,6 +1,11 @@
-//! The phases of a deployment or restart: the conditions that each waits for, and its state transition.
+//! The phases of a *transaction*, which is a deployment, restart or other command in progress. Each `advance_*`
+//! function reads a `View` (the stored state and observations of the host) and returns the daemon's next step in one
+//! phase.
 //!
-//! `tx.taken` is set once the transaction has taken over the target from the incumbent (the process in service).
+//! A deployment builds an immutable (*sealed*) release and starts a new process, the *candidate*. It then *takes over*
+//! (`tx.taken`) from the process in service, called the *incumbent* or the *admitted* process. The *write lease*, the
+//! exclusive right to write the service's data, moves to the candidate, and then so does the proxy's route. `Terms` are
+//! the release's rollout settings. Odin is the discovery service, which may have to confirm the candidate.
 
 use super::reconcile::{self, find_free_slot};
 use super::view::{POLL_INTERVAL, Status, View};
@@ -137,6 +142,7 @@ fn is_deployed(state: &State, release: Digest) -> bool {
     admitted.or(state.site.map(|site| site.shown)).is_some_and(|sealed| sealed.release == release)
 }
 
+/// Installs the built release and waits until nothing blocks its start.
 fn advance_sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
     let Some(releases) = view.fresh(&view.observed.releases) else { return wait_for_observation(view, tx, "releases") };
     if tx.kind == Kind::Rollback && sealed.terms.product == Product::Site {
@@ -158,6 +164,7 @@ fn advance_sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseRe
     }))
 }
 
+/// Waits out any restart backoff, chooses a private address and starts the candidate.
 fn advance_starting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
     match view.status(tx.instance) {
         None => return wait_for_observation(view, tx, "processes"),
@@ -185,13 +192,14 @@ fn advance_starting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseR
         };
         return Ok(view.write_transaction(tx, |_, tx| tx.slot = Some(slot)));
     };
-    // Publish only now, because the projection includes the candidate's address.
+    // The list of processes published for Odin includes their addresses, so wait for it only after choosing one.
     if tx.kind != Kind::Restart && reconcile::is_published(view) != Some(true) {
         return enforce_deadline(view, tx, Wait::on(WaitReason::Projection, POLL_INTERVAL));
     }
     enforce_deadline(view, tx, Step::Do(Effect::Start { member, release: sealed.release }))
 }
 
+/// Waits for the candidate to answer a probe, then takes over from the incumbent.
 fn advance_warming(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     if tx.taken.is_none() {
         check_blockers(view, tx, |_| true)?;
@@ -212,6 +220,7 @@ fn advance_warming(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResu
     }))
 }
 
+/// Waits until no other process can write, migrates the data if needed, and assigns the lease to the candidate.
 fn advance_fencing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     match view.stray_process() {
         None => return wait_for_observation(view, tx, "processes"),
@@ -259,6 +268,7 @@ fn check_migration(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
     }
 }
 
+/// Waits until the lease on disk names the candidate.
 fn advance_leasing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     let granted = view.state.lease.grant().map(WriteLease::Granted);
     if terms.leased && view.fresh(&view.observed.lease).copied() != granted {
@@ -278,6 +288,7 @@ fn advance_routing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResu
     Ok(view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::Committing)))
 }
 
+/// Checks the candidate once more and records it as the process in service.
 fn advance_committing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
     check_serving(view, tx, sealed.terms)?;
     let Some(member) = tx.membership() else { return Ok(on_candidate_exit(view, tx)) };
@@ -309,6 +320,7 @@ fn advance_aborting(view: &View<'_>, tx: &Transaction) -> PhaseResult {
     })
 }
 
+/// Waits for the replaced process to drain, then removes the transaction from the state.
 fn advance_complete(view: &View<'_>, tx: &Transaction) -> PhaseResult {
     let old = tx.replaced.filter(|_| tx.outcome == Some(Outcome::Admitted)).map(|old| old.instance);
     let old = old.filter(|old| matches!(view.status(*old), None | Some(Status::Running)));
@@ -351,7 +363,7 @@ fn check_no_committing_restart(view: &View<'_>) -> Result<(), Step> {
     }
 }
 
-/// Waits for external blockers: deployment stops and unmet dependencies.
+/// Waits while a person has blocked deployments with a stop, or a dependency selected by `is_required` is unmet.
 fn check_blockers(view: &View<'_>, tx: &Transaction, is_required: impl Fn(&Missing) -> bool) -> Result<(), Step> {
     let blocked = check_stops(view).and_then(|()| check_capabilities(view, is_required));
     blocked.map_err(|blocked| extend_deadline(view, tx, blocked))
@@ -388,6 +400,7 @@ fn block_on_any(blockers: impl Iterator<Item = WaitReason>) -> Result<(), Step> 
     if reasons.is_empty() { Ok(()) } else { Err(Step::Wait(Wait { wake: Some(POLL_INTERVAL), on: reasons })) }
 }
 
+/// Checks with a dry run that the proxy would accept the candidate as its backend.
 fn check_route(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
     let Some(member) = tx.membership() else { return Err(on_candidate_exit(view, tx)) };
     let preflights = view.observed.preflights.iter().filter(|preflight| preflight.revision == view.state.revision);

@@ -1,4 +1,8 @@
-//! The inputs of a decision (state, observations and time), with the queries shared by all reconcilers.
+//! The inputs from which the deployment state machine decides its next step for one service: the stored state,
+//! observations of the host, and the time. This module has the queries that all reconcilers share.
+//!
+//! A `Fact` is an optional observation, tagged with the state revision at which it was made. An `Effect` is an action
+//! on the host, such as starting a process, and a `Transaction` is a deployment or other command in progress.
 
 use super::{Effect, Fact, Observed, State, Step, Time, Transaction, Tried, Wait, WaitReason, reconcile};
 use idunn_runtime::Digest;
@@ -99,7 +103,8 @@ impl<'a> View<'a> {
         attempts.map(|attempts| &attempts.fact).find(|attempts| attempts.effect == *effect)
     }
 
-    /// Returns the remaining backoff of an effect that was already attempted. A completed challenge has no backoff.
+    /// Returns the remaining backoff of an effect that was already attempted. A health probe (`Challenge`) that ran
+    /// without an error may be repeated immediately.
     pub(super) fn backoff(&self, effect: &Effect) -> Option<Wait> {
         let attempts = self.attempts(effect)?;
         if attempts.error.is_none() && matches!(effect, Effect::Challenge { .. }) {

@@ -1,6 +1,9 @@
 //! A stateless UDP service that replies to every datagram with the time.
 //!
 //! `clock --alone 127.0.0.1:8080` runs it without Idunn.
+//!
+//! Idunn is the deployment daemon. It assigns the listening address, and it probes the service on the same socket for
+//! its *presence*, a signed health report.
 
 use idunn_runtime::{Health, Service, Termination, unix_millis};
 use std::error::Error;

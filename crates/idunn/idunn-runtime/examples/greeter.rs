@@ -1,6 +1,9 @@
 //! A stateless HTTP service. `GET /` returns a greeting.
 //!
 //! `greeter --alone 127.0.0.1:8080` runs it without Idunn.
+//!
+//! Idunn is the deployment daemon. It builds the service from a *recipe* file, assigns the listening address, and posts
+//! health probes to `PATH`, which `Service::answer` handles.
 
 mod http;
 

@@ -1,6 +1,9 @@
 //! A worker without a network endpoint. While it holds the write lease, it appends the time to a file every second.
 //!
 //! `ticker <directory> --alone` runs it without Idunn.
+//!
+//! Idunn is the deployment daemon. It grants the *write lease* to one process at a time, so that an old and a new
+//! release never write together. It probes the worker's health over a Unix socket, the *presence socket*.
 
 use idunn_runtime::{Health, Service, Termination, unix_millis};
 use std::error::Error;

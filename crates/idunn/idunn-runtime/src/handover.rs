@@ -1,4 +1,9 @@
 //! The startup configuration that Idunn passes to a process: identity records, keys and a listening address.
+//!
+//! Idunn, the deployment daemon, writes the records before it starts a service, and the service loads them through the
+//! environment variables below. The service signs its answers to health probes (*presence requests*) with two keys: its
+//! long-lived key and the *activation key*, which is unique to this process. A *routed* service receives traffic
+//! through Idunn's proxy. The *write lease* names the one process that may write the service's data.
 
 use crate::records::{Activation, Expected};
 use crate::signing::{KeyFileError, Role, SigningKey};

@@ -1,5 +1,9 @@
 //! The service's side of the write lease. The lease is acquired when Idunn grants it, and released when Idunn has
 //! revoked it and all in-flight writes have finished.
+//!
+//! The lease keeps the old and new processes of a service (a *target*) from writing its data at the same time. Idunn,
+//! the deployment daemon, grants it by writing a record file that names one process, and revokes it by deleting that
+//! file.
 
 mod file;
 mod lock;
@@ -69,7 +73,8 @@ fn standalone_lease() -> Digest {
     Digest::of("alone")
 }
 
-/// This process's identity, which the lease record must match.
+/// This process's identity, which the lease record must match. `expected` and `activation` are the digests of the
+/// records that describe its release and this particular start.
 #[derive(Debug)]
 struct Identity {
     target: Name,

@@ -1,4 +1,4 @@
-//! The library for services that run under Idunn, and the records that they exchange with it.
+//! The library for services that run under Idunn, the deployment daemon, and the records that they exchange with it.
 //!
 //! A service creates a [`Service`], listens on its address, reports its health, and responds to Idunn's challenges with
 //! a *presence*: a signed statement of its identity and health. It holds a [`WriteGuard`] during each write:

@@ -1,5 +1,9 @@
 //! Verifies that a presence (a service's signed statement of identity and health) is fresh and comes from the expected
 //! process.
+//!
+//! The verifier sends a `Challenge`, collects the values that it expects in an `Evidence`, and compares the response
+//! with them. A presence has two signatures: one by the service's long-lived key, which the *trust anchor* record
+//! names, and one by a key unique to the process, which the *activation* record names.
 
 use crate::Digest;
 use crate::records::{Activation, Capability, Expected, Presence, TrustAnchor};
@@ -46,13 +50,14 @@ impl Default for Limits {
 /// The expected values against which a presence is verified.
 #[derive(Clone, Copy, Debug)]
 pub struct Evidence<'a> {
-    /// The sealed incarnation.
+    /// The release and configuration that the process should be running.
     pub expected: &'a Expected,
-    /// The expected instance.
+    /// The record that was issued when the process was started.
     pub activation: &'a Activation,
     /// The trusted service key.
     pub anchor: &'a TrustAnchor,
-    /// The lease that the process must hold, or `None` if it must hold none.
+    /// The digest of the write lease (the right to write data) that the process must hold, or `None` if it must hold
+    /// none.
     pub lease: Option<Digest>,
     /// The challenge that was sent. Passive observers pass `None`, which skips the nonce check.
     pub challenge: Option<&'a Challenge>,

@@ -2,6 +2,10 @@
 //!
 //! An *incarnation* is one release with its configuration, an *activation* is one start of an incarnation, and a
 //! *presence* is the running process's signed statement of its identity and health.
+//!
+//! Idunn is the deployment daemon, and a *target* is a service that it manages. The *recipe* is the file in the
+//! service's repository that says how to build and run it. The *plan* combines the recipe with the host's configuration
+//! for one deployment. A service's *state* is its persistent data.
 
 use crate::signing::{IdentityId, PublicKey, Role, SigningKey};
 use crate::{Digest, Name};
@@ -159,13 +163,13 @@ pub struct Route {
     pub route: Name,
     /// The network protocol.
     pub transport: Transport,
-    /// The endpoint for clients, which forwards to the admitted process.
+    /// The endpoint for clients, which forwards to the process currently in service.
     pub stable_endpoint: String,
     /// Where this incarnation listens.
     pub candidate_endpoint: String,
 }
 
-/// `idunn.expected_incarnation`: the public description of a sealed incarnation.
+/// `idunn.expected_incarnation`: the release and configuration that a process is expected to run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expected {
     /// The target.
@@ -174,13 +178,13 @@ pub struct Expected {
     pub plan: Digest,
     /// The incarnation.
     pub incarnation: Digest,
-    /// The sealed release.
+    /// Digest of the release.
     pub release: Digest,
     /// The source repository.
     pub source_repository: String,
     /// The exact commit.
     pub source_revision: String,
-    /// The recipe.
+    /// Digest of the recipe.
     pub recipe: Digest,
     /// The runtime ID, which names the service on its host.
     pub runtime: Name,
@@ -188,11 +192,11 @@ pub struct Expected {
     pub signer: IdentityId,
     /// The contract that defines its health states.
     pub health_contract: Name,
-    /// The program.
+    /// Digest of the executable.
     pub artifact: Digest,
-    /// The generation of its state's schema, if it has state.
+    /// The version of its state's schema, if it has state.
     pub state_generation: Option<Name>,
-    /// The contract of its state, if it has state.
+    /// Digest of the recipe's declaration of its state, if it has state.
     pub state_contract: Option<Digest>,
     /// Whether it may write only with a lease.
     pub needs_write_lease: bool,
@@ -301,7 +305,7 @@ pub struct Lease {
     pub target: Name,
     /// Digest of the [`Expected`] record.
     pub expected: Digest,
-    /// The plan.
+    /// Digest of the deployment plan.
     pub plan: Digest,
     /// The incarnation.
     pub incarnation: Digest,
@@ -309,9 +313,9 @@ pub struct Lease {
     pub release: Digest,
     /// Digest of the [`Activation`] record.
     pub activation: Digest,
-    /// The generation of the state's schema.
+    /// The version of the state's schema.
     pub state_generation: Option<Name>,
-    /// The contract of the state.
+    /// Digest of the recipe's declaration of the state.
     pub state_contract: Option<Digest>,
     /// The runtime ID, which names the service on its host.
     pub runtime: Name,
@@ -389,7 +393,7 @@ impl TrustAnchor {
         format!("root/{target}/runtime-presence")
     }
 
-    /// Binds a service's key to its presence.
+    /// Creates an anchor that trusts `key` to sign the presence of `target`.
     #[must_use]
     pub fn for_presence(target: Name, runtime: Name, key: PublicKey, bound_at: u64) -> Self {
         Self {
@@ -431,7 +435,7 @@ pub struct Presence {
     pub target: Name,
     /// Digest of the [`Expected`] record.
     pub expected: Digest,
-    /// The plan.
+    /// Digest of the deployment plan.
     pub plan: Digest,
     /// The incarnation.
     pub incarnation: Digest,
@@ -439,9 +443,9 @@ pub struct Presence {
     pub release: Digest,
     /// Digest of the [`Activation`] record.
     pub activation: Digest,
-    /// The generation of the state's schema.
+    /// The version of the state's schema.
     pub state_generation: Option<Name>,
-    /// The contract of the state.
+    /// Digest of the recipe's declaration of the state.
     pub state_contract: Option<Digest>,
     /// The runtime ID, which names the service on its host.
     pub runtime: Name,

@@ -1,5 +1,9 @@
 //! The main API for services: identity, health reporting, the write lease, and responses to Idunn's requests for a
 //! presence (a signed statement of identity and health).
+//!
+//! Idunn is the deployment daemon. It starts the process with a `Handover`: the keys, the listening address, and
+//! records that describe the release (`expected`) and this particular start (`activation`). It grants the write lease,
+//! the right to write the service's data, to one process at a time.
 
 use crate::handover::{Bundle, Handover, HandoverError};
 use crate::lease::WriteLease;

@@ -1,4 +1,7 @@
 //! `density`: measures the resource usage of idle clusters.
+//!
+//! One server process hosts many virtual Kubernetes clusters, each defined by a `Cluster` object. An idle cluster has
+//! no nodes, so the benchmark samples only the server process.
 
 use crate::server::{Server, Usage};
 use anyhow::{Context, Result, ensure};

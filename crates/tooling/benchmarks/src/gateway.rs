@@ -1,6 +1,10 @@
 //! `gateway`: time to a usable cluster, revocation latency and memory per idle account.
 //!
 //! The atproto network runs in this process, so the server's memory does not include it.
+//!
+//! The gateway is the HTTP API through which users manage their clusters. Users have AT Protocol (atproto) identities:
+//! a *DID* is a user's permanent ID, and a *service token* is a short-lived JWT that authorizes one API method. The
+//! gateway creates an account for a DID on first use. `revokeIdentity` revokes all of a user's credentials.
 
 use crate::server::{self, Server, Usage};
 use anyhow::{Context, Result, bail, ensure};
@@ -170,7 +174,8 @@ async fn call(client: &xrpc::Client, method: &str, input: Value) -> Result<Value
     client.call(&Call::procedure(method).json(&input)).await
 }
 
-/// Gets a kubeconfig and makes one request on a new TLS connection. Returns the client and its serial number.
+/// Gets a kubeconfig and makes one request on a new TLS connection. Returns the client and its certificate's serial
+/// number.
 async fn connect(issuer: &xrpc::Client) -> Result<(Client, Value)> {
     let started = Instant::now();
     let issued = loop {

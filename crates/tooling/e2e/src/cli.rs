@@ -1,4 +1,7 @@
-//! Runs the CLI as a user with an empty home directory.
+//! Runs the `socialweb-computer` CLI in tests, as a user with an empty home directory.
+//!
+//! A test may run `dev up`, which starts a local development server in the background. `dev down` stops that server and
+//! its VMs.
 
 use crate::{Artifacts, CommandOutput, Kubectl, Machine, Streaming, machines, program};
 use anyhow::Result;

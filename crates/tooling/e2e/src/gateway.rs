@@ -1,4 +1,9 @@
-//! A server with a gateway, a local atproto network for it, and a blocking client.
+//! Test harness for the gateway, the HTTP API through which users sign in and manage their clusters. It starts the
+//! server and an in-process AT Protocol (atproto) network, and provides a blocking client.
+//!
+//! In atproto, a user has a permanent ID (*DID*) and a readable name (*handle*). The *PLC directory* resolves DIDs, and
+//! the *PDS* hosts accounts and their OAuth sign-in. A *service token* is a short-lived JWT that is signed with the
+//! user's key. Each API method has a full name (*NSID*) and a JSON schema (*lexicon*).
 
 use crate::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, server};
 use anyhow::{Context, Result, ensure};

@@ -1,4 +1,5 @@
-//! End-to-end scenarios for Idunn, with real repositories, nginx, and a client that generates continuous load.
+//! End-to-end scenarios for Idunn, the daemon that builds and deploys services from Git. They use real repositories,
+//! nginx, and a client that generates continuous load.
 //!
 //! [`run_scenario`] runs the full scenario in a temporary directory, for both the demo and a test.
 //! [`run_systemd_scenario`] is shorter and needs a dedicated Debian machine.

@@ -1,4 +1,7 @@
 //! Runs the TypeScript scripts of `tests/interop`, and the reference AT Protocol servers from npm.
+//!
+//! Tests use them to check compatibility with the official implementation. The *PDS* is the server that hosts accounts.
+//! An account has a readable name (*handle*) and a permanent ID (*DID*), which is registered in the *PLC directory*.
 
 mod sign_in;
 
@@ -109,7 +112,7 @@ impl ReferenceNetwork {
         xrpc::Client::new(http_client(), self.pds_url.clone()).with_bearer(account.access_jwt.clone())
     }
 
-    /// Tombstones a DID in the PLC directory.
+    /// Permanently deactivates a DID in the PLC directory.
     pub fn tombstone(&mut self, did: &Did) -> Result<()> {
         self.process.write_stdin(&format!("tombstone {did}\n"))?;
         self.process.wait_for_output(&format!("tombstoned {did}"), REQUEST_TIMEOUT).map(drop)

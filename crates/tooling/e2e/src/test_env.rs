@@ -1,4 +1,8 @@
 //! The environment of one test: a server in a temporary directory.
+//!
+//! The server is `socialweb-computer serve`, which hosts many Kubernetes clusters and runs their nodes as VMs
+//! (*machines*). The *agent* is the program that runs inside each VM. `Artifacts` holds the paths of the built
+//! programs.
 
 use crate::artifacts::Artifacts;
 use crate::kubectl::Kubectl;
@@ -147,7 +151,7 @@ impl TestEnv {
         Ok(Kubectl::new(&self.artifacts.kubectl, self.directory(), kubeconfig))
     }
 
-    /// A kubectl for the root workspace, which holds the Cluster and NodeClaim objects.
+    /// A kubectl for the server's management API (the root workspace), which holds the Cluster and NodeClaim objects.
     #[must_use]
     pub fn root_kubectl(&self) -> Kubectl {
         Kubectl::new(

@@ -34,7 +34,7 @@ fn writer_process() {
 }
 
 #[test]
-fn a_writer_killed_at_any_moment_leaves_the_old_generation_or_the_new() {
+fn killed_writer_leaves_either_the_old_or_the_new_contents() {
     let rounds = std::env::var(ROUNDS_VARIABLE).map_or(200, |rounds| rounds.parse().unwrap());
     let directory = tempfile::tempdir().unwrap();
     let file = state_file(&directory);
@@ -55,7 +55,11 @@ fn a_writer_killed_at_any_moment_leaves_the_old_generation_or_the_new() {
             numbers[0]
         );
         file.read_previous().unwrap();
-        assert!(file_names(&directory).len() <= 5, "leftovers do not grow: {:?}", file_names(&directory));
+        assert!(
+            file_names(&directory).len() <= 5,
+            "temporary files should not accumulate: {:?}",
+            file_names(&directory)
+        );
         total_commits = numbers[0];
     }
     assert!(total_commits >= u64::from(rounds));
@@ -85,6 +89,6 @@ fn run_and_kill(file: &File, commits_to_skip: u32, delay: Duration) -> u64 {
         }
     }
     let status = child.wait().unwrap();
-    assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9), "not killed by us");
+    assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9), "the writer should die from SIGKILL");
     acknowledged
 }

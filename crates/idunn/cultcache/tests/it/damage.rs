@@ -1,4 +1,7 @@
-//! Corrupt files, special files, size limits and permissions.
+//! Tests how the single-file record store handles corrupt files, special files, size limits and permissions.
+//!
+//! `Lamp` is a sample record type, and `put` commits one record. Each commit keeps the file's old contents, the
+//! *previous generation*, as a backup. A snapshot's `owner()` is `None` if the file does not exist.
 
 use crate::records::{Lamp, file_names, lamp, put, state_file};
 use cultcache::{CommitError, File, LockError, Options, ReadError};
@@ -16,7 +19,7 @@ fn corrupt_file_is_not_treated_as_empty() {
         let mut change = before.change();
         change.put("b", &lamp(2)).unwrap();
         assert!(matches!(file.commit(change), Err(CommitError::Read(ReadError::Malformed { .. }))));
-        assert_eq!(fs::read(file.path()).unwrap(), corrupt_bytes, "the corrupt file is not overwritten");
+        assert_eq!(fs::read(file.path()).unwrap(), corrupt_bytes, "the corrupt file should not be overwritten");
     }
 }
 
@@ -26,7 +29,7 @@ fn recovery_restores_the_previous_generation() {
     let file = state_file(&directory);
     put(&file, "a", &lamp(1));
     put(&file, "a", &lamp(2));
-    assert_eq!(file.recover().unwrap(), None, "nothing is wrong");
+    assert_eq!(file.recover().unwrap(), None, "a valid file should need no recovery");
     assert_eq!(file.read_previous().unwrap().get::<Lamp>("a").unwrap(), Some(lamp(1)));
 
     fs::write(file.path(), b"damage").unwrap();
@@ -48,7 +51,7 @@ fn recovery_without_a_previous_generation_starts_empty() {
     let recovery = file.recover().unwrap().unwrap();
     assert!(!recovery.restored_previous);
     assert_eq!(file.read().unwrap().owner(), None);
-    assert_eq!(file_names(&directory).len(), 2, "the lock file and the renamed corrupt file");
+    assert_eq!(file_names(&directory).len(), 2, "only the lock file and the renamed corrupt file should remain");
 }
 
 #[test]

@@ -31,7 +31,11 @@ fn commit_on_a_full_disk_fails_cleanly() {
     let mut change = snapshot.change();
     change.put("one", &Counter { number: 3, padding: String::new() }).unwrap();
     file.commit(change).unwrap();
-    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 3, "the file, its lock and the generation before");
+    assert_eq!(
+        fs::read_dir(directory.path()).unwrap().count(),
+        3,
+        "only the file, its lock and its backup should exist"
+    );
 }
 
 struct UnmountOnDrop<'a>(&'a std::path::Path);

@@ -1,4 +1,7 @@
 //! One file shared by several programs and schema versions.
+//!
+//! `LampV1` and `Lamp` are the old and new versions of a sample record type, and `put` commits one record and returns
+//! the new snapshot. A snapshot's `owner()` is the file's UID, or `None` if the file does not exist.
 
 use crate::records::{Counter, Lamp, LampV1, lamp, put, state_file};
 use cultcache::{ChangeError, CommitError};
@@ -34,7 +37,7 @@ fn change_conflicts_only_on_the_records_it_refers_to() {
     with_precondition.put("c", &lamp(3)).unwrap();
     with_precondition.expect::<Lamp>("b");
     assert!(matches!(file.commit(with_precondition), Err(CommitError::Conflict(id)) if id.key == "b"));
-    assert_eq!(file.read().unwrap().list::<Lamp>().records.len(), 2, "a refused change does nothing");
+    assert_eq!(file.read().unwrap().list::<Lamp>().records.len(), 2, "rejected changes should write nothing");
 
     let mut unrelated = old.change();
     unrelated.put("c", &lamp(3)).unwrap();

@@ -1,4 +1,9 @@
 //! Exhaustive fault injection: runs each scenario with a fault at every step, and at every pair of steps.
+//!
+//! The scenarios drive the state machine of Idunn, the deployment daemon, on a simulated host that fails the run if two
+//! processes can write at once. The *admitted* process is the one in service, and the *candidate* is its replacement.
+//! The *fence* is the point at which the old process must stop writing. `Terms` are rollout settings, and `kill(0)`
+//! kills the oldest process.
 
 use crate::schedule::{Fault, Simulation};
 use crate::world::{Behavior, DriverBug, terms};
@@ -209,6 +214,7 @@ const SCENARIOS: [Scenario; 20] = [
     },
 ];
 
+/// Aborts the deployment as an operator would. `writes` says whether to do so even if the candidate may have written.
 fn expire(sim: &mut Simulation, writes: Writes) {
     let world = &mut sim.world;
     let id = &world.candidate().unwrap().id;
@@ -271,6 +277,7 @@ fn run_scenario(scenario: &Scenario, events: &[(usize, Event)], trace: bool) -> 
     (result, sim.trace.unwrap_or_default())
 }
 
+/// Applies a host event immediately, or returns a daemon fault for the simulation to apply to the current step.
 fn inject(sim: &mut Simulation, event: Event) -> Fault {
     sim.log(|_| format!("{event:?}"));
     let instance = match event {
@@ -288,6 +295,7 @@ fn inject(sim: &mut Simulation, event: Event) -> Fault {
     Fault::None
 }
 
+/// Runs a scenario and returns its number of steps. On failure, prints a trace and panics.
 fn assert_passes(scenario: &Scenario, events: &[(usize, Event)]) -> usize {
     run_scenario(scenario, events, false).0.unwrap_or_else(|error| {
         println!("{}", run_scenario(scenario, events, true).1.join("\n"));
@@ -296,7 +304,7 @@ fn assert_passes(scenario: &Scenario, events: &[(usize, Event)]) -> usize {
 }
 
 #[test]
-fn idunn_death_during_every_promotion_phase_resumes_or_fails_closed_without_a_second_writer() {
+fn every_scenario_survives_faults_at_any_step_without_a_second_writer() {
     for scenario in &SCENARIOS {
         let steps = assert_passes(scenario, &[]);
         println!("{}: {steps} steps", scenario.name);

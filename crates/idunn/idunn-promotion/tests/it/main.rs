@@ -1,5 +1,8 @@
 //! Deterministic simulation of the state machine under faults. Checks that there is at most one writer, that no
 //! acknowledged write is lost, and that traffic never reaches an unverified process.
+//!
+//! A *schedule* is a random sequence of deployments, other operator commands and faults, generated from a seed and run
+//! on a simulated host. A `DriverBug` breaks that host deliberately, to show that the checks can fail.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,9 @@
 //! Deployments during which Odin, the discovery service, is unavailable or rejects the candidate, in each phase.
+//!
+//! The *candidate* is the process of the new release (index 1), and the *admitted* process is the one in service
+//! (release 0). The old process loses the right to write in the `Fencing` phase, and the candidate gets it in
+//! `Leasing`. From then on the candidate may have written data, so only an operator can roll back. The verdict
+//! `Disputed` means not confirmed, and `Present` means running but not ready.
 
 use crate::schedule::{Fault, Simulation};
 use crate::verification::{candidate, deploy, run_until_phase, unmet_dependency, with_deployed_release};

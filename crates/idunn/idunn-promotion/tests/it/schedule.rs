@@ -1,4 +1,9 @@
 //! Simulates the daemon's loop around the state machine, with fault injection.
+//!
+//! Each iteration observes the simulated host (`World`), asks the deployment state machine for the next step and
+//! executes it. A *schedule* is a sequence of operator commands and faults generated from a seed. `Terms` are a
+//! release's rollout settings, a *brake* or *stop* blocks deployments or restarts, and `Outcome::Admitted` means
+//! success.
 
 use crate::random::Random;
 use crate::world::{DaemonMemory, DriverBug, World, operator_stop, record_attempt, terms};
@@ -41,6 +46,7 @@ impl Stats {
         self.steps += other.steps;
     }
 
+    /// Counts the transactions that finished between the two states.
     fn record_outcomes(&mut self, old: &State, new: &State) {
         for (old, new) in [(&old.deployment, &new.deployment), (&old.restart, &new.restart)] {
             let Some(tx) = old.as_ref().filter(|_| new.is_none()) else { continue };
@@ -113,7 +119,8 @@ impl Simulation {
         }
     }
 
-    /// Runs one iteration of the daemon's loop and returns its step.
+    /// Runs one iteration of the daemon's loop and returns its step. `fault` chooses a fault for that step. If
+    /// `unreliable` is set, observations may be lost or stale.
     pub(super) fn step_once(
         &mut self,
         fault: impl FnOnce(&mut Self, &Step) -> Fault,
@@ -201,6 +208,7 @@ impl Simulation {
         panic!("the condition was never met: {:?}", self.world.store);
     }
 
+    /// Acts as the operator when an incident reports a stuck transaction, by forcing it to abort.
     fn simulate_operator(&mut self) {
         let stuck_transaction = self.world.store.incidents.iter().find_map(|incident| match &incident.condition {
             Condition::OperatorRequired(id) => Some(id.clone()),

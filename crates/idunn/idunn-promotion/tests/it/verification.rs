@@ -1,4 +1,9 @@
 //! Scenario tests of the state machine's safety and liveness guarantees, one per guarantee.
+//!
+//! Each test deploys a service on a simulated host. The *admitted* process is the one in service, and the *candidate*
+//! is its replacement. The *lease* is the exclusive right to write data, and the *route* is the proxy's backend. A
+//! *brake*, or *stop*, is an operator's switch: the deployment brake blocks deployments, and the lifecycle brake blocks
+//! automatic restarts. The *projection* is the list of processes published for Odin, the discovery service.
 
 use crate::schedule::{Fault, Simulation};
 use crate::world::{Behavior, DriverBug, operator_stop, terms};
@@ -8,7 +13,7 @@ use idunn_promotion::{
 };
 use std::time::Duration;
 
-/// A target whose first release is admitted.
+/// Returns a simulation in which a first release, with the rollout settings `terms`, is in service.
 pub(super) fn with_deployed_release(terms: Terms) -> Simulation {
     let mut sim = Simulation::new(1, DriverBug::None, false);
     deploy(&mut sim, Behavior::Good, terms);
@@ -16,11 +21,13 @@ pub(super) fn with_deployed_release(terms: Terms) -> Simulation {
     sim
 }
 
+/// Queues the deployment of a new release, without running it.
 pub(super) fn deploy(sim: &mut Simulation, behavior: Behavior, terms: Terms) {
     sim.world.add_release(terms, behavior);
     sim.submit(Kind::Deploy);
 }
 
+/// Returns the deployment in progress.
 pub(super) fn candidate(sim: &Simulation) -> &Transaction {
     sim.world.store.deployment.as_ref().unwrap()
 }
@@ -49,7 +56,7 @@ fn decide(sim: &mut Simulation) -> Step {
 fn wait_reasons(step: Step) -> Vec<WaitReason> {
     match step {
         Step::Wait(wait) => wait.on,
-        step => panic!("it does not wait: {step:?}"),
+        step => panic!("the daemon should wait: {step:?}"),
     }
 }
 
@@ -60,7 +67,7 @@ fn run_until_waiting(sim: &mut Simulation) -> Vec<WaitReason> {
             return reasons;
         }
     }
-    panic!("it never waits")
+    panic!("the daemon should wait within 100 steps")
 }
 
 #[test]
@@ -86,7 +93,7 @@ fn activation_is_published_only_after_the_process_is_observed() {
 }
 
 #[test]
-fn replayed_or_stale_signed_health_cannot_satisfy_present_or_ready() {
+fn stale_or_mismatched_probe_results_do_not_count_as_ready() {
     let mut sim = with_deployed_release(terms());
     deploy(&mut sim, Behavior::Good, terms());
     run_until_phase(&mut sim, Phase::AwaitingReady);
@@ -210,7 +217,7 @@ fn process_does_not_start_until_bootstrap_dependencies_are_met() {
 }
 
 #[test]
-fn proxy_driver_lag_remains_visible_and_cannot_be_mistaken_for_route_admission() {
+fn deployment_waits_for_a_lagging_proxy_and_reports_it() {
     let mut sim = with_deployed_release(terms());
     let old = sim.world.route;
     deploy(&mut sim, Behavior::Good, terms());
@@ -281,7 +288,7 @@ fn same_release_crash_recovery_works_while_the_deployment_brake_is_engaged() {
 }
 
 #[test]
-fn the_lifecycle_brake_can_stop_continuity_without_admitting_a_deployment() {
+fn unreadable_brakes_block_restarts_and_deployments() {
     let mut sim = with_deployed_release(terms());
     sim.world.lifecycle_brake = operator_stop(Reading::Unreadable("it is empty".to_owned()));
     sim.world.deployment_brake = Some(operator_stop(Reading::Unreadable("it is a link".to_owned())));
@@ -299,7 +306,7 @@ fn the_lifecycle_brake_can_stop_continuity_without_admitting_a_deployment() {
 }
 
 #[test]
-fn odin_loss_preserves_current_continuity_and_routes_and_blocks_graph_changes() {
+fn odin_outage_blocks_deployments_but_not_restarts() {
     let mut sim = with_deployed_release(terms());
     sim.world.odin_reachable = false;
     let old = sim.world.store.admitted.unwrap().member;
@@ -313,7 +320,7 @@ fn odin_loss_preserves_current_continuity_and_routes_and_blocks_graph_changes() 
 }
 
 #[test]
-fn the_incumbent_remains_routed_until_the_candidate_has_signed_active_health() {
+fn old_process_keeps_the_route_until_the_candidate_is_ready() {
     let mut sim = with_deployed_release(terms());
     let old = sim.world.route;
     deploy(&mut sim, Behavior::NeverReady, terms());
@@ -437,7 +444,7 @@ fn hung_service_is_restarted_but_a_brief_stall_is_tolerated() {
     run_for_minutes(&mut sim, 10);
     let reasons = run_until_waiting(&mut sim);
     assert!(reasons.iter().any(|reason| matches!(reason, WaitReason::Braked(_))), "{reasons:?}");
-    assert!(sim.world.is_running(old.member.instance), "the process was stopped while the brake blocked its restart");
+    assert!(sim.world.is_running(old.member.instance), "the process should keep running while the brake is engaged");
 
     sim.world.lifecycle_brake = operator_stop(Reading::Clear);
     sim.run_until(|world| world.store.restart.is_some());

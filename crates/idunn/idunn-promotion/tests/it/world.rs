@@ -1,4 +1,10 @@
 //! A simulated host with processes, locks, files and a proxy. It is cheap enough for 100,000 runs per test.
+//!
+//! It executes the steps of the deployment state machine and returns an error when a safety invariant is violated. The
+//! simulated service appends to a journal while it holds the *write lease*, which consists of a record that names the
+//! writer and a lock that the writer takes. The *admitted* process is the one in service, and a *candidate* is its
+//! replacement. `Sealed` is a built release, `Terms` are its rollout settings, and a `Membership` is a process with its
+//! address. A *brake* or *stop* blocks deployments or restarts, and Odin is the discovery service.
 
 use crate::random::Random;
 use idunn_promotion::{
@@ -30,7 +36,8 @@ pub(super) enum Behavior {
     CannotMigrate,
     /// Migrates successfully but then reports failure.
     FailsAfterMigration,
-    /// An unmodified program: not warm during its trial run, and started only once its supervisor holds the lock.
+    /// A program run through a supervisor. It answers no probes for a few ticks after starting or taking the lock, and
+    /// none after losing the lock.
     Supervised,
     /// Writes whenever its state is mounted writable, without taking the lock first.
     WritesEarly,
@@ -614,6 +621,7 @@ impl World {
         self.built_releases.iter().find(|built| built.sealed.release == release).unwrap().sealed.terms
     }
 
+    /// Points the proxy at `member`. Fails if an old process that had to stop first is still running.
     fn set_route(&mut self, member: Membership) -> Result<(), String> {
         self.route = Some(member);
         self.routed_transactions
@@ -630,6 +638,7 @@ impl World {
         Ok(())
     }
 
+    /// Returns a process's response to a health probe, or `None` if it does not respond.
     fn probe(&mut self, member: Membership, via: Via) -> Option<Presence> {
         let slot = match via {
             Via::Private => member.slot,

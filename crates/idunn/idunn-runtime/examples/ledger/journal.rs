@@ -1,4 +1,7 @@
 //! An append-only file of lines. Each entry is fsynced before it is acknowledged.
+//!
+//! During a deployment, the old and the new process both read this file, but only the holder of the *write lease* may
+//! append to it. A `WriteGuard` proves that this process holds the lease.
 
 use idunn_runtime::{Digest, WriteGuard};
 use std::fs::{File, OpenOptions};

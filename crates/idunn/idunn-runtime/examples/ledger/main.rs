@@ -5,6 +5,9 @@
 //! with `Retry-After`.
 //!
 //! `ledger <directory> --alone 127.0.0.1:8080` runs it without Idunn.
+//!
+//! Idunn is the deployment daemon. It grants the *write lease* to one process at a time, so that an old and a new
+//! release never write together. It posts health probes to `PATH`, which `Service::answer` handles.
 
 #[path = "../http/mod.rs"]
 mod http;

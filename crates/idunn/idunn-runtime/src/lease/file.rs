@@ -1,4 +1,7 @@
 //! Idunn's side of the write lease: granting it, revoking it, and checking that the holder has stopped writing.
+//!
+//! The lease is the exclusive right to write the data of one service (a *target*). Idunn, the deployment daemon, moves
+//! it from the old process to the new one during a deployment.
 
 use crate::Name;
 use crate::lease::lock;
@@ -49,7 +52,7 @@ impl LeaseFile {
     /// # Errors
     /// If the file cannot be accessed.
     pub fn current(&self) -> Result<Option<Lease>, ReadError> {
-        // A record that this version cannot decode does not belong to an instance that it started.
+        // Treat an undecodable record as no lease: it cannot name a process that this version of Idunn started.
         Ok(self.file.read()?.get(self.target.as_str()).ok().flatten())
     }
 

@@ -1,4 +1,7 @@
-//! The lock file of a lease record.
+//! `flock` helpers for the write lease, which lets one process at a time write a service's data.
+//!
+//! The lease holder keeps a shared lock. Idunn, the deployment daemon, takes the lock exclusively to confirm that the
+//! previous holder has stopped writing.
 
 use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::Errno;
@@ -20,7 +23,8 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(flags).open(name)
 }
 
-/// Tries to lock without blocking. The lock lasts until [`unlock`] or until all copies of the descriptor are closed.
+/// Tries to lock without blocking, and returns whether it succeeded. The lock lasts until [`unlock`] or until all
+/// copies of the descriptor are closed.
 pub(crate) fn try_lock(file: &File, kind: Kind) -> io::Result<bool> {
     let operation = match kind {
         Kind::Shared => FlockOperation::NonBlockingLockShared,

@@ -1,4 +1,7 @@
-//! A background thread that detects grants and revocations with inotify.
+//! A background thread in a service that watches its write lease file with inotify.
+//!
+//! The file names the one process that may write the service's data. Idunn, the deployment daemon, creates it to grant
+//! the lease and deletes it to revoke the lease. `Shared::refresh` then acquires or releases the lease to match.
 
 use super::Shared;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

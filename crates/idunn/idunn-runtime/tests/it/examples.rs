@@ -1,4 +1,8 @@
 //! Runs the example services as processes, with the environment that Idunn would provide.
+//!
+//! The tests play the part of Idunn, the deployment daemon. They give each process its keys and identity records (a
+//! `Bundle`), probe it for its *presence* (a signed health report), and move the *write lease* (the exclusive right to
+//! write data) between processes. `ledger` is a stateful journal, and `greeter` is a stateless HTTP service.
 
 use crate::samples::{activation_key, anchor, expected, idunn_key, name};
 use idunn_runtime::{
@@ -58,7 +62,7 @@ impl Instance {
         let Bundle { expected, activation } = &self.bundle;
         let anchor =
             idunn_runtime::TrustAnchor { public_key: service_key.public_key(), signer: service_key.id(), ..anchor() };
-        eventually_blocking("the proof", || {
+        eventually_blocking("a valid presence", || {
             let challenge = Challenge::new("test", unix_millis()).unwrap();
             let presence =
                 request_presence(&format!("http://{}", self.address), &expected.target, &challenge, WAIT_TIMEOUT);

@@ -1,4 +1,7 @@
-//! Writing and reading the bundle of identity records.
+//! Tests of the `Bundle`, the two records that the deployment daemon writes for a process before starting it.
+//!
+//! `expected` describes the release and its configuration. `activation` describes one start, and must contain the
+//! digest of `expected`.
 
 use crate::samples::{activate, activation, expected};
 use idunn_runtime::{Bundle, HandoverError};

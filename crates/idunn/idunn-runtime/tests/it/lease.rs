@@ -1,4 +1,7 @@
-//! The write lease allows at most one writer at a time.
+//! Tests that the write lease lets at most one process write a service's data at a time.
+//!
+//! The tests grant and revoke the lease through a `LeaseFile`, as the deployment daemon Idunn does. Each `WriteLease`
+//! stands for one process: the *incumbent* is the old one, and the *candidate* is its replacement.
 
 use crate::samples::{activate, expected, handover, lease, name, presence};
 use idunn_runtime::{Digest, GrantError, Lease, LeaseFile, Service, WriteLease};
@@ -13,6 +16,7 @@ struct Target {
     lease_file: LeaseFile,
 }
 
+/// Creates a temporary directory for one service's lease file. No lease is granted yet.
 fn target() -> Target {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("write-lease.cc");
@@ -21,11 +25,13 @@ fn target() -> Target {
 }
 
 impl Target {
+    /// Simulates starting the process `instance`, and returns its handle to the lease.
     fn start(&self, instance: &str) -> WriteLease {
         Service::new(handover(instance, &self.path)).unwrap().lease().clone()
     }
 }
 
+/// Returns a lease record that names `instance`. `epoch` is the grant's sequence number.
 fn lease_of(instance: &str, epoch: u64) -> Lease {
     Lease::issue(&expected(), &activate(&expected(), instance), &presence(), epoch, 0)
 }
@@ -70,7 +76,7 @@ fn revoked_lease_is_released_when_the_last_write_finishes() {
     assert!(!target.lease_file.is_free().unwrap());
     target.lease_file.revoke().unwrap();
     assert_eq!(incumbent.changed(Some(lease_of("incumbent", 1).digest()), WAIT_TIMEOUT), None);
-    assert!(incumbent.write().unwrap_err().to_string().contains("revoked"), "no new write begins");
+    assert!(incumbent.write().unwrap_err().to_string().contains("revoked"), "new writes should be rejected");
     let next = lease_of("candidate", 2);
     for write in writes {
         assert!(!target.lease_file.is_free().unwrap());
@@ -137,7 +143,11 @@ fn two_instances_never_write_at_the_same_time() {
                     };
                     active_writers[instance_index].fetch_add(1, Ordering::SeqCst);
                     std::thread::yield_now();
-                    assert_eq!(active_writers[1 - instance_index].load(Ordering::SeqCst), 0, "the other writes too");
+                    assert_eq!(
+                        active_writers[1 - instance_index].load(Ordering::SeqCst),
+                        0,
+                        "only one instance should write"
+                    );
                     active_writers[instance_index].fetch_sub(1, Ordering::SeqCst);
                     writes.fetch_add(1, Ordering::SeqCst);
                     drop(guard);

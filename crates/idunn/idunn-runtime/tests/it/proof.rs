@@ -1,4 +1,8 @@
 //! Tests of verifying a presence, the signed statement of a service's identity and health.
+//!
+//! A presence is signed twice: with the service's long-lived key, which the *trust anchor* names, and with a
+//! per-process key, which the *activation* names. Idunn, the deployment daemon, issues an activation each time it
+//! starts a process. The sample presence has sequence number 1 and was made at `BASE_TIME_MILLIS + 1000`.
 
 use crate::samples::{
     BASE_TIME_MILLIS, NONCE, activate, activation, activation_key, anchor, expected, idunn_key, name, presence,
@@ -9,6 +13,7 @@ use idunn_runtime::{
 };
 use std::time::Duration;
 
+/// The verifier's expectations. The defaults accept the sample presence.
 struct Case {
     expected: Expected,
     activation: Activation,
@@ -85,7 +90,7 @@ fn every_field_is_checked() {
         assert_eq!(
             Case::default().failed_checks(&forged),
             failed_checks_of_forgery(code),
-            "changed after it was signed"
+            "a change after signing should also invalidate both signatures"
         );
     }
 }

@@ -1,4 +1,7 @@
 //! Sample keys and records for a service named `ledger`.
+//!
+//! These are the records that Idunn, the deployment daemon, exchanges with a service. The values are fixed because
+//! tests compare their encodings with golden files.
 
 use idunn_runtime::{
     Activation, Algorithm, Bundle, Capability, Dependency, DependencyKind, Digest, Expected, Handover, Health, Lease,
@@ -25,6 +28,7 @@ pub(crate) fn idunn_key() -> SigningKey {
     SigningKey::from_seed(Role::Idunn, &[3; 32])
 }
 
+/// Returns the description of the release and configuration that the process should run.
 pub(crate) fn expected() -> Expected {
     Expected {
         target: name("ledger"),
@@ -74,10 +78,12 @@ pub(crate) fn activation() -> Activation {
     activate(&expected(), "instance")
 }
 
+/// Returns Idunn's signed record of starting the process `instance`.
 pub(crate) fn activate(expected: &Expected, instance: &str) -> Activation {
     Activation::issue(expected, Digest::of(instance), activation_key().public_key(), BASE_TIME_MILLIS, &idunn_key())
 }
 
+/// Returns the record that marks the service's key as trusted.
 pub(crate) fn anchor() -> TrustAnchor {
     TrustAnchor::for_presence(name("ledger"), name("ledger-host-a"), service_key().public_key(), BASE_TIME_MILLIS)
 }
@@ -111,10 +117,12 @@ pub(crate) fn unsigned_presence() -> Presence {
     }
 }
 
+/// Returns the process's signed report of its identity and health.
 pub(crate) fn presence() -> Presence {
     unsigned_presence().signed(&service_key(), &activation_key())
 }
 
+/// Returns the record that gives the process the exclusive right to write the service's data.
 pub(crate) fn lease() -> Lease {
     Lease::issue(&expected(), &activation(), &presence(), 1, BASE_TIME_MILLIS + 2000)
 }

@@ -1,4 +1,8 @@
 //! Tests of requesting a service's presence (its signed status) over each transport.
+//!
+//! A `Handover` is the startup configuration that the deployment daemon gives a service. A `Challenge` holds the nonce
+//! of a request, and `Evidence` holds the values against which the response is verified. The *lease* is the exclusive
+//! right to write the service's data.
 
 use crate::samples::{activate, activation_key, anchor, handover, lease, name, service_key};
 use idunn_runtime::{
@@ -109,7 +113,11 @@ fn udp_requests_are_retransmitted_and_never_amplified() {
     let (service, socket) = (service(&directory), UdpSocket::bind("127.0.0.1:0").unwrap());
     let endpoint = format!("udp://{}", socket.local_addr().unwrap());
     assert_eq!(service.answer_datagram(b"application data"), None);
-    assert_eq!(service.answer_datagram(&request("q", &name("ledger"))), None, "an unpadded request gets no response");
+    assert_eq!(
+        service.answer_datagram(&request("q", &name("ledger"))),
+        None,
+        "an unpadded request should get no response"
+    );
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut datagram = vec![0; 1 << 16];

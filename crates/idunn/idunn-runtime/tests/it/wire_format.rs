@@ -1,4 +1,6 @@
 //! Checks the example in `docs/idunn-wire-format.md` against the implementation.
+//!
+//! The example shows, in hexadecimal, a health probe and the service's signed response (its *presence*).
 
 use crate::samples::{NONCE, activation, activation_key, expected, name, presence, service_key, unsigned_presence};
 use idunn_runtime::{parse_response, request};

@@ -1,4 +1,9 @@
 //! A deployment scenario on Debian with Idunn's default paths. The daemon, nginx and the service run as systemd units.
+//!
+//! Idunn builds and deploys services from Git, and a *binding* is the operator's configuration file for one service. A
+//! deployment moves the *route* (nginx's backend) and the *write lease* (the exclusive right to write the service's
+//! data) to a new process, which is then *admitted*: recorded as the one in service. The lease's *epoch* increases with
+//! each grant. The two releases differ only in a greeting, which the `sed` script in the file `edition` patches in.
 
 use super::client::{Client, http_request};
 use super::repository::Repository;

@@ -1,5 +1,9 @@
 //! An Idunn host in a temporary directory, with its own nginx and daemon. It deploys two targets: the stateful service
 //! `ledger` and the static site `pages`.
+//!
+//! Idunn is the daemon that builds and deploys services from Git. A *binding* is the operator's configuration file for
+//! one target. Each process of the service listens on a *private port*, and a proxy forwards the *stable endpoint* to
+//! the *admitted* process, which is the one in service.
 
 use super::repository::Repository;
 use crate::program;
@@ -376,7 +380,7 @@ fn clean_up(directory: &Path) -> Result<()> {
 fn list_processes() -> Result<Vec<(u32, String)>> {
     let mut processes = Vec::new();
     for entry in fs::read_dir("/proc")? {
-        let Some(pid) = entry?.file_name().to_str().and_then(|directory_text| directory_text.parse().ok()) else {
+        let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else {
             continue;
         };
         // The process may have exited since the listing.

@@ -1,5 +1,8 @@
 //! Creates the Git repositories that the scenarios deploy (the service `ledger` and the static site `pages`), and a
 //! Rust toolchain for building them offline.
+//!
+//! Each repository contains a *recipe*, whose schema is named `target_declaration`. This TOML file tells Idunn, the
+//! deployment daemon, how to build and run the repository's contents.
 
 use crate::program;
 use anyhow::{Context, Result};

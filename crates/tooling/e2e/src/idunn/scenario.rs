@@ -1,4 +1,9 @@
 //! The main Idunn scenario. It deploys a service and a site, and prints and checks each step.
+//!
+//! Idunn is the daemon that builds and deploys services from Git. A *recipe* in the repository says how to build a
+//! service, and the operator's *binding* configures it for this host. The *admitted* instance is the process in
+//! service, and the *deployment brake* is a switch that pauses deployments. `ledger` appends its clients' writes to a
+//! journal file.
 
 use super::client::{Client, http_request};
 use super::host::{Host, block_if_interrupted};

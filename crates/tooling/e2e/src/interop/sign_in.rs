@@ -1,4 +1,6 @@
 //! Signs in on the reference PDS without a browser, by sending the requests that its sign-in page sends.
+//!
+//! The reference PDS is the official AT Protocol account server. It acts as the OAuth authorization server in tests.
 
 use super::{ReferenceAccount, ReferenceNetwork, http_client};
 use anyhow::{Context, Result, ensure};

@@ -1,4 +1,9 @@
-//! Accounts: shared limits, stopped clusters and revocation.
+//! Tests the limits that an account's clusters share, stopping a cluster, and revoking access.
+//!
+//! An account is a `Workspace` object in the server's management API (`root`). It has its own API endpoint, which holds
+//! its `Cluster` objects. The operator changes its limits with annotations, and suspends it with the `denied`
+//! annotation. The *gateway* is the HTTP API through which users get and revoke kubeconfigs; `revokeIdentity` revokes
+//! all of a user's credentials.
 
 use crate::volumes::{claim, pod, shell, start};
 use anyhow::{Context, Result, ensure};

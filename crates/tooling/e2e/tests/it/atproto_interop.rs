@@ -1,4 +1,9 @@
 //! Tests this project's AT Protocol client and servers against the reference implementation from npm.
+//!
+//! A *PDS* hosts accounts and their repositories of signed JSON records. The *PLC directory* resolves permanent account
+//! IDs (*DIDs*), and a *tombstone* deactivates one. A *relay* verifies the commits of a PDS and republishes them on an
+//! event stream, the *firehose*. `LocalNetwork` runs this project's servers, and `ReferenceNetwork` runs the official
+//! ones.
 
 use anyhow::{Result, bail};
 use atproto::event_stream::{Frame, Subscription};
@@ -67,7 +72,8 @@ async fn the_client_signs_in_on_the_reference_pds() -> Result<()> {
     let verifier = Verifier::new(resolver.clone(), VerifierOptions::new(vec!["did:web:service.test".into()]));
     assert_eq!(verifier.verify(token.expose(), "com.example.ping").await?.iss, *did);
 
-    // Restoring the session locally shows that the server has revoked it too.
+    // Revoke the session, then put it back in the local store. The next call can then fail only if the server has
+    // revoked it too.
     client.revoke(did).await?;
     store.save(&session).await.unwrap();
     assert_eq!(

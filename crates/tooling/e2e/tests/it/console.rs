@@ -1,4 +1,7 @@
 //! The web console in headless Chromium. The scenarios and their assertions are in `tests/interop/console`.
+//!
+//! The *gateway* is the HTTP server that serves the console. Users sign in with OAuth at a *PDS*, an AT Protocol
+//! account server. The *local* PDS is this project's implementation, and the *reference* PDS is the official one.
 
 use anyhow::Result;
 use e2e::gateway::{GatewayEnv, PASSWORD, User, local_network};

@@ -1,4 +1,8 @@
-//! The `dev` commands.
+//! Tests the CLI's `dev` commands, which manage a local development environment.
+//!
+//! `dev up` starts a background daemon with the cluster server, its user-facing API (the *gateway*) and sample
+//! accounts. Flags after `--` are passed to the server. `dev down` stops the daemon and its VMs but keeps their data.
+//! `dev status` exits with code 3 if the daemon is not running.
 
 use crate::volumes;
 use anyhow::{Context, Result, ensure};
@@ -9,6 +13,7 @@ use serde_json::Value;
 use std::process::Command;
 use std::time::Duration;
 
+/// Opens the daemon's process, given the JSON output of `dev up`.
 fn daemon(status: &Value) -> Result<Process> {
     let pid = serde_json::from_value(status["pid"].clone())?;
     let start_ticks = start_ticks(pid)?.context("the daemon has exited")?;
@@ -50,7 +55,7 @@ fn up_is_idempotent_and_a_restart_keeps_addresses_accounts_and_logins() -> Resul
     cli.output("cluster create kept")?;
     cli.output("cluster stop kept")?;
 
-    // A copy of the files does not identify the original's process.
+    // Running `dev down` on a copy of the state files must not stop the original daemon.
     let (process, copy) = (daemon(&first)?, cli.home().join("copy/dev"));
     std::fs::create_dir_all(&copy)?;
     for file in ["dev.json", "daemon.lock", "admin.kubeconfig"] {

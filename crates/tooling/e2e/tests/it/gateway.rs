@@ -1,4 +1,8 @@
-//! The gateway of a real `serve`.
+//! Shared helpers for the tests of the gateway, the HTTP API through which users sign in and manage their clusters.
+//!
+//! Each test runs a real server process. Its users are AT Protocol accounts on an in-process `LocalNetwork`, each with
+//! a name (*handle*) and a permanent ID (*DID*). A *service token* is a short-lived JWT that is signed with a user's
+//! key.
 
 mod accounts;
 mod credentials;
@@ -27,6 +31,7 @@ fn open_gateway(flags: &[&str]) -> Result<(LocalNetwork, GatewayEnv, User)> {
     Ok((network, gateway, user))
 }
 
+/// Opens the WebSocket stream of changes to the caller's clusters.
 fn subscribe(gateway: &GatewayEnv, credential: &Credential) -> Result<Subscription> {
     let client = xrpc::Client::new(http_client(), gateway.url.clone());
     let client = match credential {

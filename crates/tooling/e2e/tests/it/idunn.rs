@@ -1,4 +1,5 @@
-//! Runs the end-to-end Idunn scenario.
+//! Runs the end-to-end scenario of Idunn, the deployment daemon. It deploys, upgrades and kills a stateful service on a
+//! temporary host while a client writes to it.
 
 use anyhow::Result;
 use e2e::idunn::{Host, Programs, run_scenario};

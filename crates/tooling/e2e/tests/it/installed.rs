@@ -1,4 +1,7 @@
-//! An installed build runs nodes outside the checkout and without `--agent`.
+//! Tests that the packaged server works outside the source checkout, and under a low open file limit.
+//!
+//! The other tests pass `--agent` with the path of the node agent, the program that runs in each node's VM. An
+//! installed server must find the agent on its own.
 
 use anyhow::{Result, ensure};
 use e2e::{Artifacts, IMAGE, PackageFormat, TestEnv};

@@ -1,4 +1,9 @@
 //! `login`, `logout`, `whoami`, and the `cluster` commands on a gateway.
+//!
+//! A *gateway* is a server's user-facing HTTP API. The CLI manages clusters either through a gateway that it is logged
+//! in to, or *locally* through a server's state directory. `login` prints a code that the user approves in a browser.
+//! Names such as `first.test` are AT Protocol user names (*handles*), and a *DID* is a user's permanent ID. An *exec
+//! kubeconfig* runs the CLI as a kubectl credential plugin.
 
 use anyhow::{Context, Result, ensure};
 use atproto::http::origin;
@@ -47,6 +52,7 @@ fn user_code(login: &Streaming) -> Result<String> {
     Ok(prompt.lines().find_map(|line| line.split_once("the code ")).context("the prompt has no code")?.1.to_owned())
 }
 
+/// Sends one request to find out whether the kubeconfig is accepted.
 fn probe(kubectl: &Kubectl) -> Result<e2e::CommandOutput> {
     kubectl.run(&["get", "namespaces"])
 }

@@ -1,4 +1,8 @@
 //! Tests Idunn under systemd in a Debian VM. Only `cargo xtask e2e systemd` runs it.
+//!
+//! Idunn is the deployment daemon, and its systemd *workload driver* runs services as units. On the host, the test
+//! boots a VM that contains this test binary and watches the console for a success marker. Inside the VM, the same test
+//! runs the driver's conformance suite and deploys the example service `ledger`.
 
 use anyhow::{Context, Result, ensure};
 use e2e::idunn::run_systemd_scenario;

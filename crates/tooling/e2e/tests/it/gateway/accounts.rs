@@ -1,4 +1,9 @@
-//! The sign-in policy, the `account` commands and the tombstone sweep.
+//! Tests which users may sign in to the gateway (the user-facing HTTP API), and the operator's `account` commands.
+//!
+//! Users have an AT Protocol name (*handle*) and permanent ID (*DID*). The operator can allow them directly, or allow
+//! those for whom a trusted user has published an endorsement (*vouch*). A DID is *tombstoned* when it is permanently
+//! deactivated in its registry, the *PLC directory*. The gateway periodically *sweeps* its accounts for such DIDs. With
+//! `revokeIdentity`, users revoke all of their own credentials.
 
 use super::*;
 use atproto::Url;
@@ -10,8 +15,8 @@ use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Returns the outcomes of a service token, an OAuth sign-in and a device login.
-fn admission(gateway: &GatewayEnv, user: &User) -> Result<[String; 3]> {
+/// Tries a service token (a JWT signed with the user's key), an OAuth sign-in and a device login. Returns each status.
+fn try_each_sign_in(gateway: &GatewayEnv, user: &User) -> Result<[String; 3]> {
     let login = json!({"handle": user.did});
     Ok([
         gateway.outcome(&user.tokens(), "listClusters", &json!({}))?,
@@ -20,10 +25,11 @@ fn admission(gateway: &GatewayEnv, user: &User) -> Result<[String; 3]> {
     ])
 }
 
-fn account(gateway: &GatewayEnv, arguments: &[&str]) -> Result<Value> {
+fn run_account_command(gateway: &GatewayEnv, arguments: &[&str]) -> Result<Value> {
     Ok(serde_json::from_str(&gateway.env.run(&[&["account", "-o=json"], arguments].concat())?)?)
 }
 
+/// Publishes `author`'s opinion of `subject`, replacing any earlier one. `kind` is `vouch` or `denounce`.
 fn put_vouch(network: &LocalNetwork, author: &User, subject: &User, kind: &str) -> Result<()> {
     const COLLECTION: &str = "sh.tangled.graph.vouch";
     let pds = xrpc::Client::new(http_client(), network.pds_url().clone());
@@ -41,9 +47,9 @@ fn put_vouch(network: &LocalNetwork, author: &User, subject: &User, kind: &str) 
 fn the_gateway_is_closed_by_default() -> Result<()> {
     let network = local_network()?;
     let (gateway, user) = (GatewayEnv::new(&network, &[])?, User::create(&network, HANDLE)?);
-    assert_eq!(admission(&gateway, &user)?, ["403 Forbidden"; 3]);
+    assert_eq!(try_each_sign_in(&gateway, &user)?, ["403 Forbidden"; 3]);
     assert_eq!(gateway.outcome(&user.tokens(), "revokeIdentity", &json!({}))?, "403 Forbidden");
-    assert_eq!(account(&gateway, &["list"])?, json!([]));
+    assert_eq!(run_account_command(&gateway, &["list"])?, json!([]));
     gateway.env.teardown()
 }
 
@@ -59,9 +65,9 @@ fn listed_and_vouched_accounts_are_admitted() -> Result<()> {
     let list = format!("--allow-account=@Listed.Test,{}", by_did.did);
     let gateway = GatewayEnv::new(&network, &[&list, "--allow-vouched-by=voucher.test"])?;
     for user in [&by_handle, &by_did, &voucher, &vouched] {
-        assert_eq!(admission(&gateway, user)?, ["200"; 3]);
+        assert_eq!(try_each_sign_in(&gateway, user)?, ["200"; 3]);
     }
-    assert_eq!(admission(&gateway, &indirect)?, ["403 Forbidden"; 3]);
+    assert_eq!(try_each_sign_in(&gateway, &indirect)?, ["403 Forbidden"; 3]);
 
     let session = gateway.sign_in("vouched.test")?;
     put_vouch(&network, &voucher, &vouched, "denounce")?;
@@ -81,32 +87,37 @@ fn the_operator_limits_suspends_resumes_and_deletes_an_account() -> Result<()> {
     assert_eq!(gateway.outcome(&above_limit.tokens(), "listClusters", &json!({}))?, "403 Forbidden");
     assert!(gateway.env.run(&["account", "list"])?.contains(&format!("{HANDLE}   {}   Active", user.did)));
 
-    account(&gateway, &["set-limits", "@First.Test", "--clusters=1", "--volume-size=2Gi"])?;
+    run_account_command(&gateway, &["set-limits", "@First.Test", "--clusters=1", "--volume-size=2Gi"])?;
     assert!(gateway.env.run(&["account", "get", HANDLE])?.contains("1 of 1\n  ci (Ready)"));
     assert_eq!(gateway.outcome(&session, "createCluster", &json!({"name": "second"}))?, "403 Forbidden");
-    account(&gateway, &["set-limits", HANDLE, "--reset=clusters"])?;
+    run_account_command(&gateway, &["set-limits", HANDLE, "--reset=clusters"])?;
     gateway.call(&session, "createCluster", &json!({"name": "second"}))?;
     assert_eq!(gateway.call(&session, "getSession", &json!({}))?["limits"]["volumeBytes"], 2_u64 << 30);
 
     let (browser, callback) = gateway.authorize(HANDLE)?;
-    assert_eq!(account(&gateway, &["suspend", user.did.as_str()])?["state"], "Suspended");
+    assert_eq!(run_account_command(&gateway, &["suspend", user.did.as_str()])?["state"], "Suspended");
     expect_revoked(&kubectl)?;
     // Neither a self-revocation nor a sign-in that was already in progress lifts the suspension.
     gateway.call(&user.tokens(), "revokeIdentity", &json!({}))?;
     assert_eq!(gateway.get(&browser, callback.as_str())?.header("location"), Some("/?error=IdentityRevoked"));
-    assert_eq!(admission(&gateway, &user)?, ["403 IdentityRevoked"; 3]);
-    assert_eq!(account(&gateway, &["resume", HANDLE])?["state"], "Active");
+    assert_eq!(try_each_sign_in(&gateway, &user)?, ["403 IdentityRevoked"; 3]);
+    assert_eq!(run_account_command(&gateway, &["resume", HANDLE])?["state"], "Active");
     expect_revoked(&kubectl)?;
 
     for commands in [&["suspend", "resume"][..], &["delete"]] {
         let session = gateway.sign_in(HANDLE)?;
         expect_accepted(&gateway.cluster(&session, "ci")?.0)?;
         for command in commands {
-            account(&gateway, &[command, HANDLE])?;
+            run_account_command(&gateway, &[command, HANDLE])?;
         }
         assert_eq!(gateway.outcome(&session, "listClusters", &json!({}))?, "401 Unauthorized");
     }
-    assert!(account(&gateway, &["get", HANDLE]).unwrap_err().to_string().contains("there is no account first.test"));
+    assert!(
+        run_account_command(&gateway, &["get", HANDLE])
+            .unwrap_err()
+            .to_string()
+            .contains("there is no account first.test")
+    );
     gateway.env.teardown()
 }
 
@@ -153,7 +164,7 @@ fn the_sweep_revokes_a_tombstoned_did_but_nothing_during_an_outage() -> Result<(
     until("the revocation", WAIT_TIMEOUT, || {
         Ok(gateway.outcome(&session, "getSession", &json!({}))? == "401 Unauthorized")
     })?;
-    assert_eq!(account(&gateway, &["get", "deleted.test"])?["state"], "Tombstoned");
+    assert_eq!(run_account_command(&gateway, &["get", "deleted.test"])?["state"], "Tombstoned");
     assert_eq!(gateway.outcome(&deleted.tokens(), "listClusters", &json!({}))?, "403 IdentityRevoked");
     expect_revoked(&deleted_kubectl)?;
     expect_accepted(&kept_kubectl)?;

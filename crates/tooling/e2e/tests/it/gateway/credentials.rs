@@ -1,4 +1,8 @@
 //! Invalid service tokens, OAuth callbacks and cross-site requests are refused.
+//!
+//! The gateway is the user-facing HTTP API. A *service token* is a JWT that is signed with a user's AT Protocol key:
+//! `iss` is the user's ID (a DID), `aud` is the gateway's, and `lxm` names the one method that it may call.
+//! `gateway.authorize` runs an OAuth sign-in up to the redirect, and returns the browser's cookie and the callback URL.
 
 use super::*;
 use atproto::http::{Request, origin};

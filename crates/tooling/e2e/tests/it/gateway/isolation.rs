@@ -1,4 +1,10 @@
-//! Every route requires a credential and serves only its own account, or is public by design.
+//! Tests that every route of the gateway (the user-facing HTTP API) is either listed as public, or requires a
+//! credential and serves only the caller's account.
+//!
+//! Two users each own a cluster named `ci`, and `other` also owns one named `private`. The first user calls every
+//! method, passing the other's cluster names, certificate serial number and login code. No successful response may
+//! contain the other's data, and the other's clusters must be unchanged at the end. `tokens` (signed JWTs) and
+//! `session` (a cookie) both authenticate the first user.
 
 use super::*;
 use ::gateway::ROUTES;

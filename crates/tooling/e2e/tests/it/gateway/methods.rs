@@ -1,4 +1,8 @@
-//! The results, errors and input limits of the XRPC methods.
+//! Tests the results, errors and input limits of the gateway, the API through which users manage their clusters.
+//!
+//! Its methods use XRPC, the JSON-over-HTTP convention of AT Protocol. The *reference* client and PDS (account server)
+//! are that protocol's official implementations. A cluster is *draining* while it is being deleted, and its *instance*
+//! ID distinguishes it from a later cluster with the same name.
 
 use super::*;
 use e2e::gateway::{cookie, outcome, output, string};
@@ -19,7 +23,7 @@ fn the_reference_client_calls_every_method_with_tokens_from_the_reference_pds() 
     methods.sort_unstable();
     assert_eq!(called, methods);
 
-    // The script ends with revokeIdentity, which an OAuth sign-in lifts.
+    // The script's last call, revokeIdentity, locks the account. A new OAuth sign-in must unlock it.
     let started = gateway.request_sign_in(&json!({"handle": " @Account1.Test "}))?;
     let callback = block_on(account.approve(&string(&output(&started)?["url"])?.parse()?))?;
     let session = cookie(&gateway.get(&cookie(&started)?, callback.as_str())?)?;
@@ -76,6 +80,7 @@ fn a_draining_cluster_cannot_be_used_and_its_successor_is_a_new_instance() -> Re
     let (tokens, name) = (user.tokens(), json!({"name": "ci"}));
     let (kubectl, _) = gateway.cluster(&tokens, "ci")?;
     let listed = gateway.call(&tokens, "listClusters", &json!({}))?["clusters"][0].take();
+    // The Cluster object is served at its account's URL. A finalizer on it keeps the deletion from finishing.
     let workspace = format!("--server={}", string(&listed["server"])?.trim_end_matches(":ci:clusters"));
     let patch = |operation: Value| {
         gateway.env.root_kubectl().run_ok(&[

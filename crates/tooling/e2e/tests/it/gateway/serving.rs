@@ -1,4 +1,8 @@
-//! TLS, configuration errors and the limits on clients.
+//! Tests TLS, flag validation, and rate and connection limits of the gateway, the user-facing HTTP API.
+//!
+//! Users sign in with OAuth at an in-process AT Protocol network, which has an account server (PDS) and an identity
+//! directory (PLC). A *subscription* is a WebSocket stream of cluster changes. The tests exceed the limits of 8
+//! subscriptions and 256 connections.
 
 use super::*;
 use anyhow::Context;

@@ -1,4 +1,9 @@
-//! Sign-in, device login and sign-out, across crashes.
+//! Tests the sessions of the gateway, the user-facing HTTP API, including across server crashes.
+//!
+//! A browser signs in with OAuth and gets a cookie. The CLI uses a *device login*: the user approves a code, and the
+//! CLI gets a bearer token. `deleteSession` signs out and revokes the kubeconfigs that the session issued.
+//! `revokeIdentity` revokes all of the user's credentials and locks the account until the next sign-in.
+//! `gateway.cluster` creates a cluster if needed and issues a new kubeconfig for it.
 
 use super::*;
 use data_encoding::BASE64;
@@ -81,9 +86,9 @@ fn no_token_or_key_is_readable_in_the_store_or_the_log() -> Result<()> {
     for (name, text) in
         [("store", read_all(&gateway.env.directory().join("state/store"))?), ("log", server_log(&gateway.env)?)]
     {
-        assert!(text.contains(user.did.as_str()), "the search cannot find plain text in the {name}");
+        assert!(text.contains(user.did.as_str()), "the search should find the user's ID in the {name}");
         for secret in &secrets {
-            assert!(!text.contains(secret), "the {name} contains {secret}");
+            assert!(!text.contains(secret), "the {name} should not contain {secret}");
         }
     }
     gateway.env.start()?;
@@ -126,6 +131,7 @@ fn stalled_calls_neither_block_nor_outlive_a_sign_out() -> Result<()> {
     let Credential::Bearer(token) = &session else { bail!("a device login returns a bearer token") };
     let (host, body) = (gateway.url.authority(), r#"{"name": "ci"}"#);
     let mut stalled = Vec::new();
+    // Reach the limit on concurrent calls with requests that withhold their bodies.
     for _ in 0..32 {
         let mut stream = TcpStream::connect(host)?;
         stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
