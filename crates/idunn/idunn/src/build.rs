@@ -1,4 +1,8 @@
 //! The build queue. Background threads turn a target's source into a sealed (finished and immutable) release.
+//!
+//! The daemon requests one build per transaction (one deployment of a target, that is, of a service or site). The
+//! repository's recipe lists the steps, and the operator's binding configures the source and the sandboxes (runners).
+//! The admitted release is the one that is currently deployed.
 
 pub mod input;
 pub mod runner;

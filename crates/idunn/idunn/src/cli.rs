@@ -1,4 +1,7 @@
 //! The `idunn` command line.
+//!
+//! This module dispatches the subcommands. Most concern a target, which is one service or static site. They do not
+//! connect to the daemon: they read and update its files on disk.
 
 pub mod arguments;
 mod diagnostics;
@@ -79,7 +82,7 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
     let nginx = NginxOptions { configuration: "".into(), pid_file: "".into(), error_log: "".into() };
     let ctx = Context {
         release_store: Releases::new(&paths.state),
-        // Commands only observe services, which needs neither the keeper nor nginx.
+        // These drivers only inspect services, so the paths of the `idunn-keeper` helper and of nginx are left empty.
         drivers: Drivers::new(paths.clone(), "".into(), nginx),
         control: Control::new(&paths.state),
         history: History::new(&paths.state, usize::MAX),

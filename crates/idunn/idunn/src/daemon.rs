@@ -2,6 +2,10 @@
 //!
 //! The daemon keeps no essential state in memory, so it can be killed at any time. Services and proxies keep running,
 //! and the next daemon adopts them.
+//!
+//! A target is one service or static site, and `idunn-promotion` is the state machine that decides how to deploy and
+//! restart it. The CLI submits requests by updating the target's `State` in the `Control` store. Other threads serve
+//! metrics, send incident notifications, and relay the probes of Odin, the discovery service.
 
 mod drivers;
 mod effects;

@@ -17,6 +17,9 @@
 //!
 //! The [`daemon`] drives these stages, following the decisions of `idunn-promotion`. The [`cli`] sends it requests
 //! through the [`store`].
+//!
+//! Each service or site is a *target*. Its *recipe*, in the repository, says how to build and run it, and its *binding*
+//! is the operator's configuration on the host. *Sealing* a release fixes its content under a digest.
 
 pub mod build;
 pub mod cli;

@@ -5,6 +5,10 @@
 //! signed status (presence) that each process returns. It makes no decisions. The daemon verifies candidates and
 //! restarts services itself, and consults Odin only before it changes the dependency graph. Odin can also run as a
 //! managed service, which then has to confirm every deployment.
+//!
+//! A target is a service. Its admitted incarnation is the deployed one, and an activation is the record of one process
+//! start. External providers (`outside`) are dependencies that Idunn does not run; the binding, the operator's
+//! configuration, gives their addresses.
 
 pub(crate) mod client;
 mod correlation;

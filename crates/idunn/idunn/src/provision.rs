@@ -3,6 +3,10 @@
 //!
 //! Provisioning creates missing resources but never changes existing ones. For those, it suggests a fix to the
 //! operator. Resources are removed only on request, and only while the target is down.
+//!
+//! A target is a service or static site. Its brakes are files that pause deployments or restarts, and a steward is a
+//! non-root user with a brake of their own. Its trust anchor is the public half of its signing key, and its write lease
+//! is the file that names the one process that may write its data.
 
 pub mod command;
 mod directory;

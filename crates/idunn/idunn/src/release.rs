@@ -1,4 +1,8 @@
 //! Content-addressed releases: sealing, atomic read-only installation, verification and removal.
+//!
+//! A release is the build output of a service or site (target). Sealing writes a manifest with the digest of each
+//! artifact. The recipe is the repository's build instructions, a plan is a recipe with the operator's configuration,
+//! and a transaction is one deployment.
 
 mod content;
 pub mod incarnation;
@@ -198,7 +202,7 @@ impl Releases {
             let entry = entry?;
             let id = entry.file_name().to_str().and_then(|name| format!("sha256-{name}").parse::<Digest>().ok());
             if let Some(id) = id {
-                // Use the manifest's mtime, because copying a carried file changes the directory's.
+                // Use the manifest's mtime. The directory's changes when a host-specific file is copied into it.
                 let sealed_at = entry.path().join(MANIFEST).metadata().and_then(|metadata| metadata.modified());
                 releases.push((sealed_at.unwrap_or(std::time::UNIX_EPOCH), id));
             }

@@ -2,6 +2,9 @@
 //!
 //! Every call is idempotent. A driver reports the proxy's actual state, not the requested one, and an error means that
 //! the state is unknown. Proxies outlive the daemon.
+//!
+//! The stable endpoint is the fixed address that clients use, and an instance is one process of the service on a
+//! private port. The operator configures both in the service's binding file.
 
 pub mod conformance;
 pub mod firewall;

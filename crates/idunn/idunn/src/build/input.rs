@@ -1,4 +1,7 @@
 //! Downloads external build inputs as an unprivileged user and verifies their digests.
+//!
+//! An input is a file that the repository's build instructions (the recipe) list by URL and SHA-256. `Bounds` carries
+//! the deadline and cancellation token of the download.
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,8 @@
 //! Runs a build step in a sandbox, with only the permissions (affordances) that the binding grants. The binding is the
 //! operator's configuration of the target.
+//!
+//! A `Runner` is one sandbox configuration in the binding: its user, its limits and its driver (bubblewrap, Docker or
+//! Podman).
 
 mod disk;
 mod engine;
@@ -196,6 +199,7 @@ fn rlimits(runner: &Runner) -> ChildLimits {
     }
 }
 
+/// Resolves the step's variables, copies its secrets to the scratch directory, and creates the build cache if allowed.
 fn prepare_job<'a>(
     runner: &'a Runner,
     step: &'a Step,

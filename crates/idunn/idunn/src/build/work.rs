@@ -2,6 +2,10 @@
 //! operator's configuration), unpacks the source, runs the steps, and seals the release.
 //!
 //! The selection and the result are persisted, so that they survive a crash of the daemon.
+//!
+//! Sealing writes the manifest whose digest becomes the release's ID. A transaction is one deployment, a runner is a
+//! build sandbox, and a plan is a recipe paired with its binding. `admitted` is the currently deployed release, which
+//! is reused if nothing has changed. Fields named `facts` describe the selected commit.
 
 use super::{BuildRequest, BuiltRelease, Options, prune_logs};
 use crate::build::runner::{self, StepPaths, log::Log, set_owner};

@@ -1,4 +1,9 @@
 //! The arguments of `idunn`.
+//!
+//! A target is a service or static site. Its recipe, in the repository, says how to build and run it; its binding is
+//! the operator's configuration on this host. The write lease lets one process at a time write the service's data, and
+//! a state generation is a version of that data's format. A carried file is a host file that is copied into a static
+//! site. Odin is the discovery service, which reports readiness.
 
 pub use super::init::Init;
 use super::{CommandError, Result};

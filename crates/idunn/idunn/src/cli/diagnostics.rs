@@ -1,6 +1,9 @@
-//! Diagnoses problems that a target's records do not show.
+//! Diagnoses problems of a target (a service or static site) that its stored `State` does not show. The CLI checks
+//! these itself, because the daemon cannot report them if it is stopped or its disk is full.
 //!
-//! The CLI checks these itself, because the daemon cannot report them if it is stopped or its disk is full.
+//! A transaction is a deployment or restart, and its candidate is the new process. The write lease lets one process at
+//! a time write the service's data. In `State`, `sealed` identifies a built release, `member` its process, and
+//! `site.shown` the published release of a static site.
 
 use super::Context;
 use crate::config::bindings::BindingError;

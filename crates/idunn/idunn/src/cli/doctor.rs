@@ -1,4 +1,8 @@
 //! `idunn doctor`: diagnoses problems on this host and suggests fixes.
+//!
+//! It checks the host, the stored `State` of each target (a service or site), and each binding (the operator's
+//! configuration file for a target). It also reports engaged brakes, the switches that pause deployments or restarts.
+//! "Admitted" means currently deployed.
 
 use super::arguments::Host;
 use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, print, status};
@@ -157,6 +161,8 @@ fn check_targets(ctx: &Context, findings: &mut Findings) {
     }
 }
 
+/// Reports a target's incidents, recent restarts, blocked work and readiness. `correlations` holds the results of
+/// probing each process, and their `disagreements` say why one is not ready.
 fn check_target(ctx: &Context, state: &State, correlations: &[Correlation], findings: &mut Findings) {
     let target = &state.target;
     for incident in &state.incidents {

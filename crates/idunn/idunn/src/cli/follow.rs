@@ -1,4 +1,11 @@
 //! Prints the progress of deployments until they finish.
+//!
+//! `idunn up` and similar commands poll the daemon's record of each deployment, a `Transaction`. A deployment starts a
+//! new process (the candidate), revokes the old one's write access (fencing), and gives the candidate the write lease,
+//! the exclusive right to write the service's data. It ends as "admitted" if it succeeds.
+//!
+//! In a `Transaction`, `sealed` is the built release, `slot` is the candidate's port index, `taken` is set once the
+//! takeover from the old process has begun, and `leased` once the candidate has been given the lease.
 
 use super::{Context, EXIT_FAILURE, EXIT_IN_PROGRESS, Result, diagnostics, print};
 use crate::daemon::{LiveStatus, Waiting};

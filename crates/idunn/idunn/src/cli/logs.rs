@@ -1,4 +1,7 @@
 //! `idunn logs`: prints the logs of a target's last build and of its service.
+//!
+//! A target is a deployed service or site, and an instance is one start of its process. The instance's bundle (its
+//! identity files) names its release, whose configuration (binding) selects the driver that holds the output.
 
 use super::arguments::Logs;
 use super::{CommandError, Context, Result, parse_name, print};

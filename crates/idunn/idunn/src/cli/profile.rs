@@ -69,6 +69,7 @@ pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], 
     Ok(follow::exit_code(&outcomes))
 }
 
+/// Returns the capabilities and dependencies of the services that are currently deployed.
 fn admitted_members(ctx: &Context, states: &BTreeMap<String, State>) -> Vec<Member> {
     let mut deployed = Vec::new();
     for state in states.values() {

@@ -1,4 +1,8 @@
 //! Commands that change a target. Each updates the target's record, which the daemon polls.
+//!
+//! A target is a service or static site, and its binding is the operator's configuration file for it. `up`, `down`,
+//! `restart` and `rollback` queue a request and normally wait for the result; `cancel` and `expire` abandon one.
+//! "Admitted" means successfully deployed. Each command returns its exit code.
 
 use super::arguments::{Change, Expire, Order, Up};
 use super::follow::{self, InterruptHandler};
@@ -15,6 +19,8 @@ const MAX_QUEUED_REQUESTS: usize = 8;
 
 const PROFILE_PREFIX: &str = "profile:";
 
+/// Deploys a target or a profile (a named group of targets). Unless `--no-wait` is set, first deploys the prerequisites
+/// that were never deployed: Odin, the discovery service, and the services that the target depends on.
 pub(super) fn up(ctx: &Context, options: &Up) -> Result<u8> {
     let interrupt = InterruptHandler::install()?;
     let targets = select_targets(ctx, &options.selector)?;
@@ -77,6 +83,9 @@ pub(super) fn request_change(kind: Kind, ctx: &Context, options: &Change) -> Res
 
 /// Rejects a rollback while a deployment is pending. If that deployment failed, the rollback would go back one release
 /// too far.
+///
+/// The suggested command depends on whether the new process has begun to take over (`taken`), and whether it was
+/// already allowed to write data (`leased`).
 fn check_idle(state: &State) -> Result<()> {
     let command = match (state.deployment.as_ref().filter(|tx| tx.phase.is_advancing()), state.queue.first()) {
         (Some(tx), _) if tx.leased => format!("expire {} --accept-writes", tx.id),
@@ -117,6 +126,7 @@ pub(super) fn cancel(ctx: &Context, options: &Order) -> Result<u8> {
     Ok(0)
 }
 
+/// Abandons a deployment, even one that is too far along to be cancelled.
 pub(super) fn expire(ctx: &Context, options: &Expire) -> Result<u8> {
     let (id, requested_by) =
         (resolve_deployment_id(ctx, &options.order.deployment)?, requester(options.order.requested_by.as_deref()));
@@ -162,6 +172,7 @@ fn select_targets(ctx: &Context, selector: &str) -> Result<Vec<Name>> {
     Ok(targets)
 }
 
+/// Queues a request for the daemon and returns its ID.
 pub(super) fn submit(ctx: &Context, target: &Name, kind: Kind, requested_by: &str) -> Result<Name> {
     let id = new_request_id(target)?;
     update_state(ctx, target, |state| {

@@ -1,4 +1,9 @@
 //! `idunn status` and `idunn incidents`.
+//!
+//! The status of a target (a service or static site) combines its stored `State`, the daemon's `LiveStatus`, and
+//! readiness probes, whose results are `Correlation`s. The admitted release is the deployed one; for a site it is
+//! called `shown`. `Sealed` identifies a built release, a transaction is a deployment or restart, and a binding is the
+//! operator's configuration file.
 
 use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, follow, format_age, parse_name, print};
 use crate::daemon::{LiveStatus, now};
@@ -102,7 +107,7 @@ pub(super) fn correlate<'a>(
 ) -> Result<Vec<Correlation>> {
     let published = File::new(ctx.paths.topology(), cultcache::Options::default()).read();
     let published = published.map_err(StoreError::from)?;
-    // The projection is empty until a daemon has run.
+    // The daemon publishes its key and the expected processes in this file, which is empty until it has run.
     let Some(Issuer { public_key }) = published.get(Issuer::KEY).map_err(StoreError::from)? else {
         return Ok(Vec::new());
     };
@@ -239,9 +244,9 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
     Ok(())
 }
 
-pub(super) fn print_incidents(ctx: &Context, host_status: bool, as_json: bool) -> Result<u8> {
+pub(super) fn print_incidents(ctx: &Context, include_closed: bool, as_json: bool) -> Result<u8> {
     let mut records = ctx.incidents.list()?;
-    records.retain(|record| host_status || record.closed_at.is_none());
+    records.retain(|record| include_closed || record.closed_at.is_none());
     if as_json {
         print(&(serde_json::to_string_pretty(&records).map_err(std::io::Error::from)? + "\n"))?;
         return Ok(0);

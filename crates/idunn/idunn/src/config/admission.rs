@@ -1,5 +1,8 @@
 //! Checks that a binding (the operator's configuration) grants exactly what a recipe (the repository's build
 //! instructions) requests. Any mismatch rejects the recipe.
+//!
+//! This check, called admission, runs before each build and in `idunn validate`. It covers build sandboxes (runners)
+//! and their permissions (affordances), variables, state, routes and external dependencies.
 
 #[cfg(test)]
 mod tests;
@@ -44,6 +47,8 @@ pub fn admit_commit(revision: &Revision, recipe: &[u8], binding: &Document<Bindi
 }
 
 impl Binding {
+    /// Whether the state directory is mounted read-only until a process gets the write lease (the exclusive right to
+    /// write).
     pub(crate) fn enforces_lease(&self, recipe: &Recipe) -> bool {
         recipe.needs_write_lease() && (self.workload.enforce_lease || recipe.program.is_some())
     }

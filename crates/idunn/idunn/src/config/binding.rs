@@ -1,4 +1,8 @@
 //! The operator binding: a root-owned file that grants one target its resources and permissions on a host.
+//!
+//! A target is a service or static site. Its repository has a recipe, which says how to build and run it and requests
+//! these resources. A process proves its identity by signing its replies to health probes (presence responses), and the
+//! trust anchor is the public key that verifies them. A brake is a file that acts as a pause switch.
 
 mod paths;
 mod rules;

@@ -1,5 +1,8 @@
 //! The plan: an immutable pair of a recipe (the repository's build instructions) and the binding (the operator's
 //! configuration) that admitted it.
+//!
+//! "Admitted" means that the binding was checked to grant everything that the recipe requests. Each release stores its
+//! plan, from which the daemon derives the service's executable, arguments and secrets.
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,9 @@
-//! The recipe: a file in the repository that declares how a target is built, started and checked.
+//! The recipe: a file in the repository that declares how a target (a service or static site) is built, started and
+//! checked. Its schema name calls it a target declaration.
 //!
-//! A recipe only makes requests. The host's binding must grant them.
+//! A recipe only makes requests. The binding, which is the operator's configuration file on the host, must grant them,
+//! and defines the runners (build sandboxes). The write lease lets one process at a time write the service's state.
+//! Presence requests are Idunn's health probes. A new process is promoted when it takes over from the old one.
 
 mod program;
 mod rules;

@@ -1,5 +1,8 @@
 //! Selects the workload and route drivers for a binding (the operator's configuration of a target). Each driver is
 //! opened on first use.
+//!
+//! A workload driver runs processes, directly or through systemd. A route driver forwards client traffic to them,
+//! through nginx or the built-in proxy. `keeper` is the path of the helper executable `idunn-keeper`.
 
 use super::host::BoxError;
 use crate::config::binding::{Binding, RouteDriver, WorkloadDriver};
@@ -71,7 +74,7 @@ impl Drivers {
         Ok(driver)
     }
 
-    /// Connects to the presence socket of an instance without a route.
+    /// Connects to the Unix socket on which a process without a route answers health probes (presence requests).
     pub(crate) fn connect_presence_socket(&self, binding: &Binding, instance: &Digest) -> Result<UnixStream, BoxError> {
         let Observed::Running(running) = self.workload(binding)?.observe(instance)? else {
             return Err("the process is not running".into());

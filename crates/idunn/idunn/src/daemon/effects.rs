@@ -1,7 +1,13 @@
-//! Performs the effects that the promotion state machine requests. Every effect is idempotent.
+//! Performs the effects (actions on the host) that the deployment state machine requests for a target, which is a
+//! service or static site. Every effect is idempotent.
 //!
-//! A *challenge* is a health probe, and a *presence* is the process's signed response. An instance's *bundle* holds the
-//! records that identify it.
+//! - An *instance* is one start of a process, and its *bundle* holds the records that identify it. `Membership` pairs
+//!   an instance with its `slot`, the index of its private port.
+//! - A *challenge* is a health probe, and a *presence* is the response. It is signed with the service's key, whose
+//!   public half is the *trust anchor*, and with an *activation* key that is generated for each start.
+//! - The *write lease* lets one instance at a time write the service's data. Its epoch numbers the grants.
+//! - The *recipe* is the repository's build and run instructions, and the *binding* is the operator's configuration.
+//! - A *sealed* release is completely built, and the *admitted* one is currently deployed.
 
 use super::handover::allow_reading;
 use super::host::{BoxError, Host, create_traversable_directory, lease_file};
@@ -206,6 +212,7 @@ impl Host {
         Ok(fs::rename(staged, directory)?)
     }
 
+    /// Checks that the route could be pointed at `member`, without changing it.
     fn preflight(&self, state: &State, member: Membership) -> Result<Preflight, BoxError> {
         let built = self.release_of(state, &member.instance)?;
         let binding = built.plan.binding();
@@ -220,6 +227,7 @@ impl Host {
         }
     }
 
+    /// Points the route at `member`, updates the firewall, and removes any other routes of the target.
     fn set_route(&self, state: &State, member: Membership) -> Result<(), BoxError> {
         let built = self.release_of(state, &member.instance)?;
         let binding = built.plan.binding();
@@ -263,6 +271,7 @@ impl Host {
         Ok(self.firewall.is_allowed(set, id, &route.stable_endpoint)?)
     }
 
+    /// Verifies the process's identity, gives it write access to the state directory, and writes the lease record.
     fn grant_lease(&self, state: &State, grant: Grant) -> Result<(), BoxError> {
         let bundle = Bundle::read(&self.options.paths.instance(&state.target, &grant.instance))?;
         let built = self.release_store.get(&state.target, &bundle.expected.release)?;

@@ -1,5 +1,10 @@
 //! Hands write access to the state directory, and any buffered client requests, from one process to the next. Also
 //! detects when a handover can proceed.
+//!
+//! During a deployment, the write lease (the exclusive right to write the service's data) moves from the old process to
+//! the new one, the candidate. An ordinary program runs behind a supervisor, which buffers requests in the meantime. A
+//! presence is a process's signed reply to a health probe. A release's plan holds its recipe (from the repository) and
+//! its binding (the operator's configuration).
 
 use super::host::{BoxError, Host};
 use crate::build::BuiltRelease;

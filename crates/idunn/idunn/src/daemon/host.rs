@@ -1,4 +1,10 @@
 //! The stores, drivers and build queue that all targets share, and queries on them.
+//!
+//! A target is a service or static site, and `State` is its stored deployment state. There, `admitted` is the deployed
+//! service, `site.shown` and `site.before` are a site's current and previous releases, and `sealed` identifies a built
+//! release. Each release keeps the recipe (build instructions) and binding (operator's configuration) that it was built
+//! with, so the releases of one target can name different paths. A lease file names the process that may write the
+//! service's data. Odin is the discovery service.
 
 use super::drivers::Drivers;
 use super::metrics::Counters;

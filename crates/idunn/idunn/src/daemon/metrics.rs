@@ -1,4 +1,7 @@
 //! The daemon's HTTP endpoints: health, metrics and the catalogue, which lists each running release and its readiness.
+//!
+//! Gauges are labelled by target (a service or site), and "admitted" means deployed. The counters track the reconcile
+//! loops: an observation reads a target's actual state, and an effect is an action such as starting a process.
 
 use super::host::{BoxError, Host};
 use crate::odin::{self, Prober};

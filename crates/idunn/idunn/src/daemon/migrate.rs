@@ -1,6 +1,11 @@
-//! Runs a release's state migration while writes are paused.
+//! Runs the program that converts a service's data to a new format version (generation) during a deployment.
 //!
-//! The migration can be restarted from scratch until the candidate gets the write lease.
+//! The migration runs in the `Fencing` phase, after the deployed (admitted) release has lost write access. It fills a
+//! staging directory, whose content then becomes the data of the new process, the candidate. It can be restarted from
+//! scratch until the candidate gets the write lease, the exclusive right to write that data.
+//!
+//! `State` is the daemon's record of the service, not the service's data. The recipe in the repository declares the
+//! migration, and the binding (the operator's configuration) names the directories.
 
 use super::host::{BoxError, Host};
 use crate::build::BuiltRelease;
@@ -83,8 +88,8 @@ impl Host {
             // Remove the output first. It may fill the disk on which the result has to be recorded.
             job.staging.remove()?;
         }
-        // Record the result before removing the instance. With neither, a restarted daemon would migrate again while
-        // the candidate may have the output open.
+        // Record the result before removing the migration's process record. A restarted daemon that found neither would
+        // migrate again, although the candidate may already have the output open.
         replace_file(&result_path, 0o600, failure.unwrap_or_default().as_bytes())?;
         Ok(driver.remove(&instance)?)
     }

@@ -1,6 +1,16 @@
 //! Observes a target's processes, lease, route and files.
 //!
 //! Every fact is read again on each pass. A fact that cannot be read is reported as unknown, never guessed.
+//!
+//! The result is the input of the deployment state machine for one target (a service or static site). `Seen` tags each
+//! fact with the revision of the stored `State` for which it was read.
+//!
+//! - The *lease* lets one process at a time write the service's data.
+//! - The *projection* is the published list of expected processes, which Odin, the discovery service, checks.
+//! - *Brakes* are switches that pause deployments (`stops`) or restarts (`lifecycle`).
+//! - A *binding* is the operator's configuration, and a `Membership` is a process with its port index (`slot`).
+//! - A *sealed* release is completely built, and the *admitted* one is deployed. A deployment's `taken` is set once it
+//!   begins to take over from the old process.
 
 use super::host::{BoxError, Host, referenced_ids};
 use crate::build::{BuiltRelease, Progress as BuildProgress};
@@ -30,6 +40,7 @@ pub(super) struct Observation {
 }
 
 impl Observation {
+    /// Wraps a successful observation. For a failed one, saves the error under `subject` and returns `None`.
     fn record<T>(&mut self, revision: u64, subject: &str, fact: Result<T, BoxError>) -> Fact<T> {
         match fact {
             Ok(fact) => Some(Seen { revision, fact }),

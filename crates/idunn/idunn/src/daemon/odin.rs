@@ -1,5 +1,8 @@
 //! The daemon's interface to Odin, the discovery service, when Odin runs as a managed target. Fetches Odin's verdicts
 //! on candidates, and relays its health probes to services that have no route.
+//!
+//! A managed target is a service that Idunn itself deploys. A candidate is the new process of a deployment, and the
+//! verdict says whether Odin could verify it and finds it ready.
 
 use super::host::{BoxError, Host};
 use crate::odin::{CAPABILITY, client, relay};
@@ -7,7 +10,8 @@ use crate::workload::Observed;
 use idunn_promotion::{Missing, Phase, Product, State, Verdict};
 
 impl Host {
-    /// Returns `None` if the target has no deployment that needs a verdict now.
+    /// Asks Odin about the target's candidate. Returns `None` if no verdict is needed: no new service release is in a
+    /// phase that waits for one, the host has no managed Odin, or the target is Odin itself.
     pub(super) fn odin_verdict(&self, state: &State) -> Option<Verdict> {
         let tx = state.deployment.as_ref()?;
         let sealed = tx.sealed.filter(|sealed| sealed.terms.product == Product::Service)?;
@@ -50,6 +54,7 @@ impl Host {
         }
     }
 
+    /// Whether one of Odin's running processes has this user ID.
     fn is_odin(&self, uid: u32) -> Result<bool, BoxError> {
         let Some(odin) = client::configured_target(&self.options.paths)? else { return Ok(false) };
         for (instance, built) in self.instances(&odin)? {

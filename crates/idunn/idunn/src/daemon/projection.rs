@@ -1,5 +1,10 @@
 //! Publishes the projection: a world-readable file that lists the expected incarnations (releases with their
 //! configuration), their activations (process starts) and their write leases.
+//!
+//! The daemon writes it for each target (service). `idunn status` and Odin, the discovery service, compare it with the
+//! signed health reports (presence responses) of the running processes, using each service's public key (trust anchor).
+//! A write lease lets one process write the service's data, and its epoch numbers the grants. The admitted instance is
+//! the deployed process, and a candidate is its intended replacement.
 
 use super::host::{BoxError, Host, lease_file};
 use crate::build::BuiltRelease;
@@ -124,6 +129,8 @@ impl Host {
         }
     }
 
+    /// Collects the records to publish for one incarnation. They come from the process's identity files (`Bundle`), or
+    /// are derived from the release if the process has not been started yet.
     fn records_of(&self, state: &State, projected: Projected) -> Result<IncarnationRecords, BoxError> {
         let Projected { release, instance, activated, epoch } = projected;
         let built = self.release_store.get(&state.target, &release)?;

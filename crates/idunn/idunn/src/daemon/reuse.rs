@@ -1,4 +1,8 @@
 //! Decides whether an existing release or process can be reused: for a rollback, or because its secrets are unchanged.
+//!
+//! A release is "admitted" once it has been deployed successfully, and `sealed` holds its ID. Its plan is the
+//! configuration that it was built with: the repository's recipe and the operator's binding. A state generation is a
+//! version of the service's data format.
 
 use super::host::{BoxError, Host};
 use crate::build::BuiltRelease;
@@ -19,8 +23,10 @@ const FINGERPRINT_FILE: &str = "secrets";
 type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;
 
 impl Host {
-    /// Returns the last admitted service release other than `current`. Skips builds of the same commit and plan, which a
-    /// changed secret causes, unless an operator asked for the rebuild with `--again`.
+    /// Returns the release that a rollback from `current` should restore: the last other one that was admitted.
+    ///
+    /// Changing a secret creates a new release of the same commit and plan. Such duplicates of `current` are skipped,
+    /// unless the operator created `current` deliberately with `idunn up --again`.
     pub(super) fn previous_release(&self, state: &State, current: &Digest) -> Result<Option<Digest>, BoxError> {
         let history = self.history.list()?.into_iter().filter(|past| past.target == state.target);
         let admitted: Vec<(Kind, Digest)> = history

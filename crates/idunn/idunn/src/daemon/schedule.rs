@@ -1,4 +1,8 @@
 //! Scheduled deployment: polls a target's repository and requests a deployment when a new commit is selected.
+//!
+//! The reconcile loop of each target (a service or site) calls `Schedule::tick`. The interval is `poll_seconds` in the
+//! binding (the operator's configuration) of the deployed release, which is `admitted.sealed` for a service and
+//! `site.shown` for a site.
 
 use super::host::{BoxError, Host, now};
 use crate::release::incarnation::new_request_id;

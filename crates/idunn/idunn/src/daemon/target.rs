@@ -1,4 +1,9 @@
 //! The reconcile loop of one target: observe, ask the state machine for the next step, perform it, and repeat.
+//!
+//! A target is a service or static site. A step either stores a new `State`, performs an `Effect` (an action such as
+//! starting a process), or waits. The state machine is a pure function, so this loop remembers recent results and
+//! passes them back: attempts (`Tried`), health probes (challenges), and dry runs of route changes (preflights). `Seen`
+//! tags each with the revision of the `State` that it belongs to.
 
 use super::effects::EffectOutput;
 use super::handover::AwaitedEvent;
@@ -140,6 +145,7 @@ impl Target {
         observed.preflights.clone_from(&self.preflights);
     }
 
+    /// Moves finished transactions (deployments and restarts) to the history, and stores `new` by compare-and-swap.
     fn commit_state(&mut self, old: &State, new: &State) -> Result<(), BoxError> {
         let has_finished = |tx: &&idunn_promotion::Transaction| !new.transactions().any(|other| other.id == tx.id);
         let mut finished = false;
@@ -177,8 +183,8 @@ impl Target {
     }
 
     fn perform(&mut self, state: &State, effect: Effect, now: Time) {
-        // Keep the more useful status: a process's last response over a new challenge, and a running effect over a
-        // queued one.
+        // Show this effect in `idunn status`, unless that would hide something more useful. A new probe would hide the
+        // process's last response, and a queued effect would hide the one that is running.
         let is_queued = self.background.as_ref().is_some_and(|background| background.effect != effect);
         if !is_queued && !matches!(effect, Effect::Challenge { .. }) {
             self.status_writer.update(
@@ -225,6 +231,8 @@ impl Target {
         self.record_attempt(state, Tried { effect, times: attempt_count, last: attempted_at, error });
     }
 
+    /// Starts a slow effect on a thread, unless one is already running. Records a high attempt count meanwhile, so that
+    /// the state machine waits instead of requesting the effect again. The thread wakes this loop when it finishes.
     fn perform_in_background(&mut self, state: &State, effect: Effect, now: Time) {
         let attempt_count = match &self.background {
             None => {

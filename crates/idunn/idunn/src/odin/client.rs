@@ -1,4 +1,7 @@
 //! The client for Odin, the discovery service: finds the target that runs it on this host and fetches its reports.
+//!
+//! Odin is deployed like any other service (target). The daemon asks it whether a new process is ready before a
+//! deployment proceeds. Without `odin.toml`, the daemon relies on its own checks ("built-in correlation").
 
 use super::report::Report;
 use crate::store::Control;
@@ -56,7 +59,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Fetches a report on `target` from the admitted instance of `odin`.
+    /// Fetches a readiness report on `target` from the currently deployed process of the target `odin`.
     pub(crate) fn report(
         &self,
         paths: &Paths,
@@ -84,6 +87,8 @@ impl Client {
     }
 }
 
+/// Requests a report with a random nonce in its path, and verifies the signature. Odin's address and public key come
+/// from its identity files in `bundle_dir`.
 fn fetch(bundle_dir: &Path, target: &Name) -> http::Result<Report> {
     let Bundle { expected, activation } = Bundle::read(bundle_dir)?;
     let address = expected.route.as_ref().and_then(|route| route.candidate_endpoint.strip_prefix("http://"));

@@ -2,6 +2,10 @@
 //!
 //! An incarnation is *expected* once the daemon publishes it, *present* once its process proves its identity, and
 //! *ready* once it is healthy and its required dependencies are ready.
+//!
+//! A process proves its identity with a *presence*, a signed reply to a probe (challenge). The reply must match the
+//! *activation*, the daemon's record of that process start, and each mismatch is a *disagreement*. *Admitted* means
+//! currently deployed. The *write lease* lets one process at a time write a service's data.
 
 use super::providers::{Offer, UnresolvedReason, is_required, providers};
 use crate::store::brakes::sanitize;

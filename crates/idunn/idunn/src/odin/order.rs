@@ -1,4 +1,8 @@
 //! Sorts targets so that providers start first, and skips redundant providers of shared infrastructure.
+//!
+//! `idunn up` uses this to deploy several services (targets), such as a named group (profile). Each declares in its
+//! build instructions (recipe) the capabilities, or named interfaces, that it provides and needs. The `admitted`
+//! targets are already deployed, so their capabilities are available from the start.
 
 use super::providers::{is_required, satisfies};
 use idunn_runtime::{Capability, Dependency, DependencyKind, Name};

@@ -1,4 +1,7 @@
 //! Matches dependencies to providers by interface, never by target name.
+//!
+//! A target is a service, and "admitted" means currently deployed. An interface consists of a capability's name, schema
+//! and version. Consumers share a provider unless their dependency is `private`.
 
 use idunn_runtime::{Capability, Dependency, DependencyKind, Name};
 use serde::{Serialize, Serializer};
@@ -104,7 +107,8 @@ pub fn providers<'a>(
     if ready_providers.is_empty() {
         return Err(reason);
     }
-    // Providers are not assigned to consumers, so availability is decided by counting.
+    // Providers are not assigned to consumers, so count how many the other consumers occupy: one for each private
+    // dependency, and one for all shared dependencies together.
     let others = admitted.iter().filter(|offer| offer.target != consumer);
     let (mut dedicated_count, mut shared_count) = (0, 0);
     for other in others {

@@ -1,5 +1,9 @@
 //! The signed readiness report that Odin, the discovery service, returns for one target. It consists of a line with the
 //! signature, followed by JSON.
+//!
+//! The daemon requests it while it deploys a service (target), to learn whether the new process (the candidate) is
+//! ready. The JSON, also called the catalogue, has one entry (incarnation) for each process in the projection, the
+//! daemon's list of expected processes. Odin signs with the activation key that the daemon issued when it started Odin.
 
 use super::Correlation;
 use crate::store::brakes::sanitize;
@@ -42,6 +46,8 @@ impl Report {
         Ok(serde_json::from_str(json)?)
     }
 
+    /// Judges one process: `Disputed` if it is unlisted, has not proved its identity (`present`) or lacks a dependency;
+    /// otherwise `Ready`, or `Present` if it is not ready yet. `disagreements` are the checks that failed.
     pub(crate) fn verdict(&self, instance: &Digest) -> Verdict {
         let Some(entry) = self.incarnations.iter().find(|entry| entry.instance.as_ref() == Some(instance)) else {
             return Verdict::Disputed("Odin does not see the candidate in the projection".to_owned());

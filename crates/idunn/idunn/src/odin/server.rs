@@ -1,6 +1,10 @@
 //! `idunn odin`: the HTTP server of Odin, the discovery service. It reads the daemon's list of expected processes (the
 //! projection), probes them and reports their readiness. It is unprivileged and stateless, and runs under the
 //! supervisor.
+//!
+//! `/catalogue` lists the readiness of all processes. `/report/TARGET/NONCE` probes one service afresh and signs the
+//! result. `Handover` holds the identity and keys that the daemon gave this process; it is used to sign reports and to
+//! check that the projection comes from the same daemon.
 
 use super::{Prober, Topology, WorkerAccess, catalogue, read_incarnations, report};
 use crate::store::CachedFile;

@@ -1,4 +1,9 @@
 //! Tests of correlation, dependency resolution and start order.
+//!
+//! Correlation compares an *incarnation*, the daemon's description of a release that should be running, with the
+//! process's *presence*, its signed reply to a probe. The *activation* is the daemon's signed record of the process
+//! start. A process is *present* if its identity is proved, and *ready* if no check fails; each failed check is a
+//! *disagreement*. *Admitted* means deployed, and the *lease* is the exclusive right to write a service's data.
 
 use super::*;
 use idunn_runtime::{
@@ -358,6 +363,7 @@ fn member(target: &str, provides: &[&str], needs: &[(DependencyKind, &str)]) -> 
     }
 }
 
+/// Formats the start order. Spaces separate targets that start together, and commas separate successive rounds.
 fn format_start_order(members: &[Member], admitted: &[Member]) -> Result<String, String> {
     let order = order(members, admitted).map_err(|error| error.to_string())?;
     let round = |round: &Vec<Start>| round.iter().map(|start| start.target.as_str()).collect::<Vec<_>>().join(" ");

@@ -1,5 +1,9 @@
 //! The `idunn-provision` command line. It runs with the permissions of the caller: the operator, or a steward (an
 //! unprivileged user who may pause one target's deployments).
+//!
+//! A target is a service or static site, and its binding is the operator's configuration file. A brake is a file that
+//! pauses deployments or, for the lifecycle brake, automatic restarts; the types `Stop` and `StopFile` represent
+//! brakes. The subcommands return `Ok(true)` for exit code 0 and `Ok(false)` for exit code 1.
 
 use super::{Requirement, RequirementStatus, drivers, identity, removal, requirements};
 use crate::cli::arguments::Host;

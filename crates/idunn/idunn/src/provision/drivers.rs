@@ -1,4 +1,7 @@
 //! Runs the self-checks of a target's drivers. The operator must fix any problem that they find.
+//!
+//! The binding (the operator's configuration of a service or site) selects the drivers: runners sandbox the build, the
+//! workload driver runs the process, and the route driver forwards client traffic.
 
 use super::{Requirement, RequirementStatus};
 use crate::build::runner;
@@ -37,7 +40,8 @@ pub(super) fn requirements(binding: &Binding, drivers: &Drivers) -> Vec<Requirem
     requirements
 }
 
-/// Checks that the route could be set up.
+/// Checks that the route could be set up, by a dry run with a placeholder backend (`Membership`) on the first private
+/// port.
 fn check_route(binding: &Binding, drivers: &Drivers) -> Result<(), route::Error> {
     route::firewall::check(binding)?;
     let placeholder = Membership { instance: Digest::of("preflight"), slot: 0 };

@@ -1,4 +1,8 @@
 //! Lists and removes the files of a stopped target.
+//!
+//! `idunn-provision remove` calls this. A target is a service or static site, and the paths come from its binding, the
+//! operator's configuration file. The record files are the write lease (which names the process that may write data),
+//! the signing key, its anchor (public key), and the brakes (pause switches).
 
 use super::Identity;
 use crate::config::binding::{Binding, WorkloadDriver};

@@ -1,4 +1,8 @@
 //! Tests of provisioning in a temporary directory.
+//!
+//! Provisioning checks and creates the host resources that a binding, the operator's configuration of a service, needs.
+//! These include a signing key, its anchor (a file with the public key), and the directory `stops` for brakes, the
+//! files that pause deployments and restarts. A lease file names the process that may write the service's data.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -22,6 +26,7 @@ fn binding(directory: &Path, extra: &str) -> Document<Binding> {
     Document::read("lantern.toml", text.as_bytes()).unwrap_or_else(|problems| panic!("{problems}"))
 }
 
+/// Checks a requirement and returns its error or warning. Panics if there is none.
 fn problem(requirement: &Requirement) -> String {
     match requirement.check() {
         RequirementStatus::Invalid(reason) | RequirementStatus::Warning(reason) => reason,
@@ -97,7 +102,7 @@ fn key_and_anchor_must_match() {
     idunn_runtime::SigningKey::create(&key, idunn_runtime::Role::Service).unwrap();
     assert!(problem(&requirement).contains("is for another key"));
     fs::remove_file(&anchor).unwrap();
-    assert_eq!(requirement.check(), RequirementStatus::Missing, "the anchor alone can be made again");
+    assert_eq!(requirement.check(), RequirementStatus::Missing, "a deleted anchor should be recreatable from the key");
     requirement.create().unwrap();
     assert_eq!(requirement.check(), RequirementStatus::Present);
     fs::set_permissions(&key, Permissions::from_mode(0o644)).unwrap();
@@ -172,7 +177,7 @@ fn cli_provisions_a_target_and_manages_its_brakes() {
     fs::write(bindings.join("lantern.toml"), binding(directory.path(), state_group_setting()).text()).unwrap();
     let run = |line: &str| {
         let root = directory.path().to_str().unwrap();
-        // `/bin/true` stands in for a keeper whose self-check passes.
+        // `/bin/true` replaces the helper `idunn-keeper`, so that the sandbox self-check passes.
         let line = line.replace("target lantern", "target lantern --keeper /bin/true");
         let arguments = ["idunn-provision", "--root", root].into_iter().chain(line.split(' '));
         command::dispatch(&clap::Parser::parse_from(arguments)).map_err(|error| error.to_string())

@@ -1,5 +1,10 @@
 //! Derives an incarnation, a built release as it runs on this host: its rollout parameters, expected identity and
 //! launch settings. A *slot* is an index into the target's range of private ports.
+//!
+//! The inputs are the release's recipe (from the repository) and binding (the operator's configuration), which together
+//! form its plan. `sealed` produces the input of the deployment state machine. `expected` produces the identity that
+//! the process must report in its signed health responses (presence). `launch` produces its command and sandbox. A
+//! `Membership` is a process's instance ID with its slot, and the write lease is the exclusive right to write state.
 
 #[cfg(test)]
 mod tests;

@@ -216,9 +216,9 @@ mod tests {
         assert_eq!(
             fs::read_to_string(to_first.releases.join("one/config.json")).unwrap(),
             "first",
-            "a release changed"
+            "the first release should be unchanged"
         );
-        assert_eq!(to_second.apply().unwrap(), Some(Digest::of("second")), "a switch is idempotent");
+        assert_eq!(to_second.apply().unwrap(), Some(Digest::of("second")), "a switch should be idempotent");
         assert_eq!(fs::read_dir(&to_first.releases).unwrap().count(), 2);
     }
 
@@ -243,7 +243,7 @@ mod tests {
                 fs::remove_file(&switch.current).unwrap();
             }
         }
-        assert!(!switch.releases.join("one/config.json").exists(), "the release was modified");
+        assert!(!switch.releases.join("one/config.json").exists(), "the release should be unchanged");
     }
 
     #[test]

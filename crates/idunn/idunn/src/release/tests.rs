@@ -28,6 +28,8 @@ fn manifest(transaction: &str, artifacts: Vec<super::Sealed>) -> Manifest {
     }
 }
 
+/// Collects two artifacts into `directory/transaction`, seals them by writing their manifest, and returns the release
+/// ID. The manifest includes `transaction`, the deployment's ID, so each one yields a different release.
 fn build_release(directory: &Path, transaction: &str) -> Digest {
     let (tree, release) = (directory.join("tree"), directory.join(transaction));
     fs::create_dir_all(tree.join("www/deep")).unwrap();

@@ -2,6 +2,9 @@
 //!
 //! A driver's tests implement [`Harness`] and call [`run`]. The backends are threads that answer datagrams or HTTP/1.0,
 //! which both TCP and HTTP proxies can forward.
+//!
+//! A route forwards a fixed (`stable`) address to one backend, and a `Membership` is that assignment. `preflight` is a
+//! dry run of `set`, and `withdraw` removes the route.
 
 use super::{Changed, Error, Membership, Route};
 use idunn_runtime::{Digest, Name};
@@ -61,6 +64,7 @@ struct Fixture<'a> {
 }
 
 impl Fixture<'_> {
+    /// Returns an assignment of `route` to the backend "old" (index 0) or "new" (index 1).
     fn membership(&self, route: &str, index: usize) -> Membership {
         let Instance { name, address, .. } = &self.instances[index];
         let route = route.parse().expect("the name is valid");
@@ -258,7 +262,7 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
     assert_eq!(expect_ok("request", send_request(fixture.stable)), "new");
 
     let driver = &*fixture.harness.open();
-    assert_eq!(observe_settled(driver, route).as_ref(), Some(&second), "the route is forgotten after a restart");
+    assert_eq!(observe_settled(driver, route).as_ref(), Some(&second), "the route should survive a restart");
     assert_eq!(expect_ok("the same after a restart", driver.set(&second)), Changed::No);
     assert_eq!(expect_ok("list", driver.routes()), std::slice::from_ref(route));
 
@@ -277,7 +281,7 @@ fn test_preflight(fixture: &Fixture<'_>) {
     let (driver, membership) = (&*fixture.driver, fixture.membership("preflight", 0));
     expect_ok("a preflight", driver.preflight(&membership));
     assert_eq!(observe_settled(driver, &membership.route), None);
-    assert!(expect_ok("list", driver.routes()).is_empty(), "a preflight left something");
+    assert!(expect_ok("list", driver.routes()).is_empty(), "a preflight should create no route");
 
     let occupant = expect_ok("bind", fixture.protocol.occupy(fixture.stable));
     let refused = driver.preflight(&membership);
@@ -288,7 +292,7 @@ fn test_preflight(fixture: &Fixture<'_>) {
     expect_ok("set", driver.set(&membership));
     let next = fixture.membership("preflight", 1);
     expect_ok("a preflight of a switch", driver.preflight(&next));
-    assert_eq!(observe_settled(driver, &membership.route), Some(membership), "a preflight changed the route");
+    assert_eq!(observe_settled(driver, &membership.route), Some(membership), "a preflight should not change the route");
     expect_ok("withdraw", driver.withdraw(&next.route));
 }
 
@@ -315,7 +319,7 @@ fn test_repeated_switches(fixture: &Fixture<'_>) {
                 let membership = fixture.membership("switches", switch % 2);
                 assert_eq!(expect_ok("switch", driver.set(&membership)), Changed::Yes);
                 let response = expect_ok("request", fixture.protocol.send_request(stable));
-                assert_eq!(response, fixture.instances[switch % 2].name, "the switch was not applied");
+                assert_eq!(response, fixture.instances[switch % 2].name, "the new backend should respond");
             }
         }));
         stop.store(true, Ordering::SeqCst);

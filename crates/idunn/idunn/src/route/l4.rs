@@ -6,6 +6,9 @@
 //!
 //! UDP clients also stay on their backend, because a proxy is never reloaded. nginx would drop the sessions of all
 //! routes whenever one route changes.
+//!
+//! A stable endpoint is the fixed address that a service's clients use. A `Membership` names a route, its stable
+//! endpoint and its current backend. The binding is the operator's configuration of the service.
 
 mod connections;
 mod process;

@@ -3,6 +3,8 @@
 //! Each fragment makes nginx hold open a marker file that describes the route's backend. The driver finds these files
 //! in `/proc` to learn which configuration the workers really use. It tests each fragment before installing it, and
 //! reloads nginx only after a change. Old workers finish their open connections.
+//!
+//! A `Membership` names a route, the fixed (`stable`) address that its clients use, and its current backend.
 
 mod fragment;
 mod workers;
@@ -249,7 +251,7 @@ impl Route for Nginx {
             }
         }
         self.test_configuration(route, Some(&self.fragment(membership, host)))?;
-        // Fail now if nginx is down, before the old instance is fenced.
+        // Fail now if nginx is down, before the deployment revokes the old process's write access.
         self.workers.require_master().map(drop)
     }
 

@@ -1,4 +1,8 @@
 //! Tests of selecting and unpacking commits, with real repositories.
+//!
+//! `Repository` is part of the binding, the operator's configuration. It names the branch that may be deployed (the
+//! admitted branch) and the oldest acceptable commit. `select` returns the chosen commit and the content of its
+//! `recipe.toml`, which these tests use as a version marker.
 
 use super::{SourceCommit, SourceError, Sources};
 use crate::config::binding::Repository;

@@ -1,4 +1,7 @@
 //! Controls a process's access to its state directory: the mount's read-only flag, and the ownership of the files.
+//!
+//! Only the process that holds a service's write lease may write its data. The daemon calls this module when it moves
+//! the lease to a new process. `keeper` is the path of the helper executable `idunn-keeper`.
 
 use crate::system::command::is_root;
 use crate::system::helper;

@@ -1,5 +1,9 @@
 //! Decides whether a new release keeps the existing state or must migrate it. A *generation* is a version of the
 //! state's format.
+//!
+//! A release's `Plan` has two parts. The recipe, from the repository, declares the generation that the release needs
+//! and those that it can migrate from. The binding, from the operator, names the data directory (`state_root`) and
+//! allows a migration by naming the old one (`previous_state_root`).
 
 pub mod launcher;
 mod marker;
@@ -72,7 +76,8 @@ pub fn succession(current_plan: Option<&Plan>, new_plan: &Plan) -> Result<Succes
     }
 }
 
-/// Returns the generation of a state directory, from its marker or else from the admitted release that uses it.
+/// Returns the generation of a state directory, from its marker file or else from the deployed release that uses it.
+/// Returns `None` for migration output that no service has written to (`untouched`), because that can be discarded.
 fn state_generation(current_plan: Option<&Plan>, root: &AbsolutePath) -> Result<Option<Name>, String> {
     let marker = GenerationMarker::read(root.as_path())
         .map_err(|error| format!("cannot determine the generation of the state in {root}: {error}"))?;

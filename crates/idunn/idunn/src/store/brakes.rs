@@ -3,6 +3,9 @@
 //!
 //! A brake's authority comes from the owner of its file, not from its content. A missing file means that the brake is
 //! off. A file that cannot be verified counts as engaged until its owner clears it.
+//!
+//! The paths come from the binding, the operator's configuration of a service or site (target). Each file records the
+//! target's unique name (`runtime`), so that it cannot be mistaken for another target's brake.
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,7 @@
 //! A bounded log of finished transactions.
+//!
+//! A transaction is one deployment, restart or other operation on a service or site (target). The daemon appends to the
+//! log; `idunn status` and rollbacks read it.
 
 use super::StoreError;
 use cultcache::{CommitError, File, Record};

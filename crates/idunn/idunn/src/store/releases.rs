@@ -1,4 +1,7 @@
 //! Build records: one file per release, with its plan and provenance.
+//!
+//! The plan is the configuration that the release was built with, and `facts` describes its source commit. The daemon
+//! reads these records to restart or roll back a service (target) without depending on the current configuration files.
 
 use super::StoreError;
 use crate::build::BuiltRelease;

@@ -1,4 +1,9 @@
 //! Checks that the encoding of stored records stays compatible across versions.
+//!
+//! Each test encodes sample records and compares the bytes with a file in `tests/golden`. The values are arbitrary and
+//! serve only to cover fields and enum variants. `State` is the deployment state of one service or site, a
+//! `Transaction` is one deployment or restart, `Sealed` describes a built release, and `Membership` identifies a
+//! process.
 
 use super::{HistoryEntry, IncidentRecord, Summary};
 use crate::store::golden;

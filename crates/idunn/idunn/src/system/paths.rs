@@ -1,4 +1,7 @@
 //! The locations of Idunn's configuration, state and runtime files.
+//!
+//! A target is a service or static site, and an instance is one start of its process. A runtime bundle is the directory
+//! of files that tell an instance its identity.
 
 use idunn_runtime::{Digest, Name};
 use rustix::fs::FallocateFlags;

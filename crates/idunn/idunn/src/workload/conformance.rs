@@ -2,6 +2,9 @@
 //!
 //! A driver's tests implement [`Harness`] and call [`run`]. The services are shell scripts, so the driver must be able
 //! to run services on the test host.
+//!
+//! A workload driver starts, observes and stops sandboxed processes. A `Launch` describes one such process, an
+//! instance.
 
 use super::{Error, Launch, Limits, Network, Observed, Process, ProcessExit, Secret, Workload};
 use idunn_runtime::Digest;
@@ -170,23 +173,23 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
     let driver = fixture.harness.open();
     expect_ok("start", driver.start(&launch));
     let process = expect_running(&*driver, &instance);
-    assert_eq!(process.executable, launch.executable_digest, "it runs another program");
+    assert_eq!(process.executable, launch.executable_digest, "the service should run the launched executable");
     wait_for_output(&*driver, &instance, "at 127.0.0.1:18840\n");
 
     expect_ok("a second start", driver.start(&launch));
     drop(driver);
     let driver = fixture.harness.open();
     expect_ok("a start after a restart", driver.start(&launch));
-    assert_eq!(expect_running(&*driver, &instance), process, "it is another process");
+    assert_eq!(expect_running(&*driver, &instance), process, "the same process should still be running");
     assert_eq!(expect_ok("list", driver.instances()), [instance]);
-    assert!(matches!(driver.remove(&instance), Err(Error::Running(_))), "a running instance was removed");
+    assert!(matches!(driver.remove(&instance), Err(Error::Running(_))), "removing a running instance should fail");
 
     expect_ok("stop", driver.stop(&instance, LONG_GRACE));
     assert_eq!(wait_for_exit(&*driver, &instance), ProcessExit::Code(0));
     expect_ok("a stop after the end", driver.stop(&instance, LONG_GRACE));
     wait_for_output(&*driver, &instance, "bye\n");
     expect_ok("a start after the end", driver.start(&launch));
-    assert_eq!(wait_for_exit(&*driver, &instance), ProcessExit::Code(0), "it started twice");
+    assert_eq!(wait_for_exit(&*driver, &instance), ProcessExit::Code(0), "an exited instance should not start again");
     expect_ok("remove", driver.remove(&instance));
     assert_eq!(observe_settled(&*driver, &instance), Observed::Absent);
 }
@@ -226,7 +229,7 @@ fn test_descendants(fixture: &Fixture<'_>) {
     wait_until("its processes", || (expect_ok("processes", find_by_argument(&marker)).len() == 2).then_some(()));
     expect_ok("stop", driver.stop(&launch.instance, Duration::ZERO));
     wait_for_exit(&*driver, &launch.instance);
-    assert_eq!(expect_ok("processes", find_by_argument(&marker)), [], "it left processes");
+    assert_eq!(expect_ok("processes", find_by_argument(&marker)), [], "no descendant should remain");
     expect_ok("remove", driver.remove(&launch.instance));
 }
 
@@ -237,7 +240,7 @@ fn test_credentials(fixture: &Fixture<'_>) {
     );
     launch.credentials.insert("PRESENCE_KEY".to_owned(), Secret::new(SECRET));
     launch.credentials.insert("activation-key".to_owned(), Secret::new([0, 255]));
-    assert!(!format!("{launch:?}").contains(SECRET), "a launch shows its secrets");
+    assert!(!format!("{launch:?}").contains(SECRET), "Debug output should hide secrets");
     let driver = fixture.harness.open();
     expect_ok("start", driver.start(&launch));
     wait_for_output(&*driver, &launch.instance, "ready");
@@ -246,7 +249,7 @@ fn test_credentials(fixture: &Fixture<'_>) {
     let pid = expect_running(&*driver, &launch.instance).id.pid;
     for file in ["environ", "cmdline"] {
         let text = expect_ok("a process", fs::read(format!("/proc/{pid}/{file}")));
-        assert!(!String::from_utf8_lossy(&text).contains(SECRET), "{file} shows a secret");
+        assert!(!String::from_utf8_lossy(&text).contains(SECRET), "{file} should not contain the secret");
     }
     expect_ok("stop", driver.stop(&launch.instance, LONG_GRACE));
     assert_eq!(wait_for_exit(&*driver, &launch.instance), ProcessExit::Code(0));
@@ -282,8 +285,11 @@ fn test_isolation(fixture: &Fixture<'_>) {
     assert_eq!((wrote, tmp_content, exit_status), ("wrote", "own", ProcessExit::Code(0)), "{output}");
     assert_eq!((effective, bounding), (&*format!("CapEff:{no_capabilities}"), &*format!("CapBnd:{no_capabilities}")));
     assert_eq!(privileges, "NoNewPrivs:1");
-    assert!(processes.parse::<u32>().is_ok_and(|count| count < 8), "it sees {processes} processes");
-    assert_ne!(uid, "0", "it is root");
+    assert!(
+        processes.parse::<u32>().is_ok_and(|count| count < 8),
+        "the service should see only its own processes, but sees {processes}"
+    );
+    assert_ne!(uid, "0", "the service should not run as root");
     assert_eq!(expect_ok("its file", fs::read_to_string(writable.join("file"))), "mine\n");
 }
 
@@ -352,7 +358,7 @@ fn test_start_errors(fixture: &Fixture<'_>) {
                 String::from_utf8_lossy(&expect_ok("read logs", driver.logs(&launch.instance, 1 << 16))).into_owned()
             }
         };
-        assert!(output.contains(expected_cause), "it does not name the {expected_cause}: {output}");
+        assert!(output.contains(expected_cause), "the error should mention {expected_cause:?}: {output}");
         assert!(!matches!(observe_settled(&*driver, &launch.instance), Observed::Running(_)));
         expect_ok("remove", driver.remove(&launch.instance));
     }

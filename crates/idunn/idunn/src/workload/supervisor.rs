@@ -3,6 +3,9 @@
 //! The supervisor answers Idunn's health probes (presence requests), proxies traffic and holds the write lease. A
 //! program with state runs only while the supervisor holds the lease's lock. Requests that arrive while no program runs
 //! are held, and are then passed to the restarted program or to the instance that the route has moved to.
+//!
+//! The write lease is the daemon's permission for one process at a time to write the service's data. During a
+//! deployment, the new supervisor reports `Warming` to say that it is ready to receive the lease.
 
 mod child;
 mod config;
@@ -138,6 +141,8 @@ impl Supervisor {
         Ok(false)
     }
 
+    /// Runs periodic health checks until the lease changes or the supervisor is told to stop. Fails if the program
+    /// exits.
     fn monitor(&self, child: &mut Child, lease: Option<Digest>) -> Result<()> {
         let (mut last_check, mut failures) = (Instant::now(), 0);
         while self.may_continue(lease, SLOW_POLL_INTERVAL) {

@@ -1,4 +1,7 @@
 //! Fixtures for programs that know nothing of Idunn, set up with `idunn init` as the target `app`.
+//!
+//! `idunn init` writes the recipe (build and run instructions) into the test repository `origin`, and the binding (the
+//! operator's configuration) into the host's directory. Clients reach the program at the address `stable`.
 
 use crate::test_env::{TestEnv, allocate_ports, init_repository};
 use std::fs;
@@ -130,6 +133,7 @@ impl TestEnv {
         assert!(result.0 == code && result.1.contains(text), "{arguments:?}: {result:?}");
     }
 
+    /// Repeats an `idunn` command until its output contains `text`.
     pub(crate) fn wait_for(&self, arguments: &[&str], text: &str) {
         test_support::eventually_blocking(text, || {
             let (_, output) = self.run(arguments);

@@ -1,4 +1,8 @@
 //! Bad input and host failures produce a clear error or wait reason, and do not affect the running service.
+//!
+//! The tests use `ledger`, a sample HTTP service that stores entries, and break one thing at a time: its recipe (build
+//! instructions), its binding (the operator's configuration), its trust anchor (public key), a brake (a file that
+//! pauses deployments), the disk or nginx. "Admitted" means deployed.
 
 use crate::nginx;
 use crate::test_env::TestEnv;
@@ -156,9 +160,9 @@ fn invalid_brake_files_pause_deployments() {
     baseline.env.commit_ledger("2");
     let brake_file = baseline.env.path("stops/ledger-deployment.cc");
     let cases: [Damage; 3] = [
-        ("a symlinked authority file", "is not a file", |brake_file| symlink("/dev/null", brake_file).unwrap()),
-        ("a malformed authority file", "cannot be parsed", |brake_file| fs::write(brake_file, "stop!").unwrap()),
-        ("an authority file of another user", "belongs to", |brake_file| {
+        ("a symlinked brake file", "is not a file", |brake_file| symlink("/dev/null", brake_file).unwrap()),
+        ("a malformed brake file", "cannot be parsed", |brake_file| fs::write(brake_file, "stop!").unwrap()),
+        ("a brake file of another user", "belongs to", |brake_file| {
             fs::write(brake_file, "").unwrap();
             chown(brake_file, Some(65_000), None).unwrap();
         }),
@@ -251,7 +255,7 @@ fn a_full_or_read_only_disk_loses_no_data() {
 }
 
 #[test]
-fn deployment_fails_before_fencing_if_nginx_is_down() {
+fn deployment_fails_without_affecting_the_service_if_nginx_is_down() {
     let mut nginx = nginx::Host::http();
     let baseline = Baseline::deploy(TestEnv::behind_nginx(&nginx));
     baseline.env.commit_ledger("2");
@@ -281,7 +285,7 @@ fn secrets_appear_in_no_output_record_or_command_line() {
     env.wait_idle("ledger");
     let service_pid = env.processes()[0].1;
     let environment = fs::read_to_string(format!("/proc/{service_pid}/environ")).unwrap();
-    assert!(environment.contains("API_TOKEN=/run/credentials/API_TOKEN"), "the variable holds the secret's path");
+    assert!(environment.contains("API_TOKEN=/run/credentials/API_TOKEN"), "the variable should hold the secret's path");
     env.commit_broken();
     let mut output = combined_output(&env.idunn(&["up", "ledger"]));
     // The operator pastes the secret where its path belongs.
@@ -304,13 +308,13 @@ fn secrets_appear_in_no_output_record_or_command_line() {
     assert!(!output.contains(SECRET), "{output}");
     assert!(!env.daemon_log().contains(SECRET), "{}", env.daemon_log());
     for path in files_below(&env.path("var")).into_iter().chain(files_below(&env.path("run"))) {
-        assert!(!file_contains(&path, SECRET), "{} holds the secret", path.display());
+        assert!(!file_contains(&path, SECRET), "{} should not contain the secret", path.display());
     }
     for process in fs::read_dir("/proc").unwrap().flatten().filter(|entry| entry.path().join("environ").exists()) {
         for file in ["environ", "cmdline"] {
             assert!(
                 !file_contains(&process.path().join(file), SECRET),
-                "{:?} shows the secret",
+                "{:?} should not contain the secret",
                 process.path().join(file)
             );
         }

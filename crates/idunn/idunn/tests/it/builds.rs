@@ -1,4 +1,8 @@
 //! Tests of the build queue, from a commit to an installed release.
+//!
+//! The recipe lists the build steps, and the binding is the operator's configuration. Each build is named after its
+//! deployment (transaction) and is `Sealed` once it has succeeded. The queue here runs one build (`at_once`) and holds
+//! one more (`waiting`). The arguments `None, false` of `start` mean no deployed release and no forced rebuild.
 
 use idunn::build::input::Inputs;
 use idunn::build::{Builds, Options, Progress};

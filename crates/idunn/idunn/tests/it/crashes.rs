@@ -1,6 +1,9 @@
 //! Kills the daemon at the crash points of a deployment, and checks that the next daemon completes it.
 //!
 //! `IDUNN_CRASHES=1` tests every crash point, which takes minutes. By default, a few are sampled.
+//!
+//! Crash points lie before and after each state update and each action of the daemon. `IDUNN_CRASH_AT=N` makes it kill
+//! itself at the Nth. Meanwhile a client writes to the sample service `ledger`, and no acknowledged write may be lost.
 
 use crate::daemon::{assert_no_lost_writes, run_client};
 use crate::nginx;

@@ -1,4 +1,9 @@
 //! Tests of the daemon and the CLI, with real repositories, processes and endpoints.
+//!
+//! The sample targets are `ledger` (an HTTP service that stores numbered entries), `ticker` (a worker that appends to a
+//! file), `clock` (a UDP service) and `pages` (a static site). A binding is the operator's configuration of a target. A
+//! new process, the candidate, must prove its identity in a signed health response before it is "admitted", that is,
+//! deployed. `start_daemon` kills any running daemon first.
 
 use crate::test_env::{SITE_RECIPE, TestEnv};
 use rustix::process::{Pid, Signal, kill_process};
@@ -198,7 +203,7 @@ fn a_udp_service_is_replaced_without_a_lost_reply() {
 }
 
 #[test]
-fn a_candidate_without_a_valid_presence_times_out() {
+fn a_new_process_that_cannot_prove_its_identity_times_out() {
     let env = TestEnv::with_ledger();
     let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
     fs::write(env.binding_path("ledger"), binding.replace("warming = 20", "warming = 2")).unwrap();

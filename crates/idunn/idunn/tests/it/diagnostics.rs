@@ -1,4 +1,8 @@
 //! Tests that `status`, `doctor` and `logs` report problems with a host or a target.
+//!
+//! The targets are the sample HTTP service `ledger` and the static site `pages`. A binding is the operator's
+//! configuration file for a target, the admitted release is the deployed one, and the lease record is the file that
+//! permits a process to write. `doctor` prefixes errors with "wrong".
 
 use crate::bad_input::{SmallDisk, combined_output};
 use crate::odin::{http_get, incarnations};

@@ -1,4 +1,8 @@
 //! `idunn init`, and the validation of the files that it writes.
+//!
+//! It writes a recipe (build and run instructions) into the repository and a binding (the operator's configuration) on
+//! the host. `validate` prints "admitted" if they match. `assert_output` takes the arguments, the expected exit code,
+//! and text that the output must contain.
 
 use crate::app::{BINDING, RECIPE};
 use crate::test_env::TestEnv;
@@ -27,7 +31,7 @@ fn init_detects_the_kind_of_repository() {
             0,
             "admitted",
         );
-        // The paths below `srv` are written only because of `--root`.
+        // The generated files should be short. Paths below `srv` do not count, because only `--root` adds them.
         let line_count = text.lines().filter(|line| !line.contains("/srv/app/")).count();
         assert!(line_count <= 20 || files[0].0 == "Cargo.toml", "{text}");
     }

@@ -1,4 +1,7 @@
 //! Tests of the L4 route driver, with real proxy processes.
+//!
+//! A `Membership` tells the driver to forward a client-facing (`stable`) address to a backend, and `withdraw` removes
+//! that route. The proxies are run by the helper executable `idunn-keeper`.
 
 use idunn::route::conformance::{self, Harness, free_address};
 use idunn::route::l4::{Kind, L4ProxyDriver, Limits, Options};
@@ -95,7 +98,7 @@ fn a_killed_proxy_is_detected_and_restarted() {
     proxy.kill().unwrap();
     assert!(proxy.wait_ended(test_support::WAIT_TIMEOUT).unwrap());
     assert_eq!(driver.observe(&route).unwrap(), None);
-    assert_eq!(driver.routes().unwrap(), std::slice::from_ref(&route), "the dead proxy's route is still listed");
+    assert_eq!(driver.routes().unwrap(), std::slice::from_ref(&route), "the dead proxy's route should still be listed");
     assert_eq!(driver.set(&membership).unwrap(), Changed::Yes);
     assert_eq!(driver.observe(&route).unwrap(), Some(membership));
     driver.withdraw(&route).unwrap();

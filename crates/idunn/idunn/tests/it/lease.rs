@@ -1,4 +1,9 @@
 //! Tests that read-only mounts enforce the write lease for services that implement Idunn's protocol themselves.
+//!
+//! The write lease lets one process at a time write a service's data. With `enforce_lease` in the binding (the
+//! operator's configuration), a process sees the data read-only until it gets the lease. The sample service `ledger`
+//! answers a write with 201, or with 503 while it has no lease. The number passed to `assert_output` is the expected
+//! exit code.
 
 use crate::test_env::TestEnv;
 use std::fs::{self, File};
@@ -6,11 +11,13 @@ use std::time::{Duration, Instant};
 
 const BINDING: &str = "etc/idunn/bindings/ledger.toml";
 
+/// Replaces the service with a script that writes to the data directory without waiting for the lease, and then exits.
 fn commit_early_writer(env: &TestEnv) {
     fs::write(env.path("origin/ledger"), "#!/bin/sh\necho early >>\"$1/journal\"\nsleep 1\n").unwrap();
     env.commit();
 }
 
+/// Checks that, under this workload driver, the lease holder can write and a new process without the lease cannot.
 pub(crate) fn check_enforcement(driver: &str) {
     let env = TestEnv::with_ledger();
     env.edit(BINDING, "driver = \"process\"", &format!("driver = {driver:?}\nenforce_lease = true"));

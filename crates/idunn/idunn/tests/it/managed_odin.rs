@@ -1,5 +1,9 @@
 //! Tests of Odin, the discovery service, as a target that Idunn manages: its setup, its readiness reports and its
 //! outages.
+//!
+//! Once `odin.toml` names such a target (service), deployments wait for Odin to confirm their new process. Odin's
+//! catalogue lists the readiness of all processes, which `idunn status --incarnations` also computes on its own. The
+//! admitted instance is a service's deployed process. `ledger` and `ticker` are sample services.
 
 use crate::odin::{dependency_toml, env_with_recipes, http_get, provides_toml, wait_until_blocked};
 use crate::test_env::{TestEnv, allocate_ports, git, init_repository};
@@ -50,7 +54,7 @@ fn signal_target(env: &TestEnv, target: &str, signal: Signal) -> Value {
 }
 
 #[test]
-fn odin_is_deployed_first_and_agrees_with_built_in_correlation() {
+fn odin_is_deployed_first_and_agrees_with_idunn_status() {
     let app = dependency_toml("required", "sql") + &dependency_toml("external-operator-binding", "mail");
     let env = env_with_recipes(&[("app", &app), ("db", &provides_toml("sql"))]);
     let mail = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -71,7 +75,7 @@ fn odin_is_deployed_first_and_agrees_with_built_in_correlation() {
 }
 
 #[test]
-fn a_hung_odin_holds_deployments_but_not_routes_or_crash_recovery() {
+fn a_hung_odin_blocks_deployments_but_not_routes_or_crash_recovery() {
     let env = TestEnv::with_ledger();
     set_up_odin(&env);
     deploy(&env, "ledger");
@@ -94,7 +98,7 @@ fn a_hung_odin_holds_deployments_but_not_routes_or_crash_recovery() {
 }
 
 #[test]
-fn a_stopped_odin_holds_deployments_until_it_is_unconfigured() {
+fn a_stopped_odin_blocks_deployments_until_it_is_unconfigured() {
     let env = TestEnv::with_ledger();
     set_up_odin(&env);
     deploy(&env, "profile:all");
@@ -115,6 +119,8 @@ fn only_odin_reaches_workers_through_the_relay() {
     check_relay("process");
 }
 
+/// Checks that Odin can probe a worker without a network through the daemon's relay socket, and that other users
+/// cannot.
 pub(crate) fn check_relay(driver: &str) {
     let env = TestEnv::with_ticker();
     let odin_address = set_up_odin_with(&env, driver);
@@ -123,7 +129,7 @@ pub(crate) fn check_relay(driver: &str) {
     deploy(&env, "ticker");
     assert_eq!(http_get(odin_address, "/catalogue").matches("expected, present and ready").count(), 2);
 
-    // Without root, this test has the same user ID as Odin.
+    // Without root, this test has the same user ID as Odin. Unconfigure Odin, so that the relay rejects that ID.
     if !rustix::process::geteuid().is_root() {
         fs::remove_file(env.path(ODIN_CONFIG)).unwrap();
     }

@@ -1,4 +1,9 @@
 //! Tests of state migrations, and of rejecting releases whose state generation does not match.
+//!
+//! A generation is a version of a service's data format. The recipe, in the repository, declares it and the migration
+//! script, which gets the old directory as `$1` and the output directory as `$2`. The binding, the operator's
+//! configuration, names the directories. `idunn expire` abandons a deployment, and `start_daemon` replaces any running
+//! daemon.
 
 use crate::app::{BINDING, PYTHON_APP, RECIPE};
 use crate::bad_input::{SmallDisk, combined_output};
@@ -99,14 +104,14 @@ fn state_is_migrated_while_writes_are_paused() {
     });
     assert_eq!(env.wait_idle("ledger")["commit"], commit);
     println!("{} writes, {} refused, longest pause {:?}", stats.acknowledged.len(), stats.refused, stats.longest_pause);
-    assert!(stats.refused > 0, "writes were not paused");
+    assert!(stats.refused > 0, "writes should have been paused");
     assert_no_lost_writes(&env, &stats);
     assert_eq!(env.http("GET", "/entries/1", "").unwrap().1, "the first\n");
     let (old_journal, new_journal) =
         (fs::read(old_root.join("journal")).unwrap(), fs::read(new_root.join("journal")).unwrap());
     assert!(new_journal.starts_with(&old_journal));
     assert_eq!(env.http("POST", "/entries", "the last").unwrap().0, 201);
-    assert_eq!(fs::read(old_root.join("journal")).unwrap(), old_journal, "the old state was modified");
+    assert_eq!(fs::read(old_root.join("journal")).unwrap(), old_journal, "the old state should be unchanged");
 
     // The old directory's marker prevents the new release from using it.
     let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
@@ -158,7 +163,7 @@ fn a_migration_survives_a_daemon_restart_and_stops_on_expire() {
     env.start_daemon();
     env.wait_idle("ledger");
     assert_eq!(env.http("GET", "/entries/1", "").unwrap().1, "kept\n");
-    assert_eq!(fs::read_to_string(new_root.join("begun")).unwrap(), "x\n", "it ran once");
+    assert_eq!(fs::read_to_string(new_root.join("begun")).unwrap(), "x\n", "the migration should have run once");
 }
 
 const SQLITE_MIGRATION: &str = r#"#!/usr/bin/env python3
@@ -174,6 +179,8 @@ fn a_supervised_program_is_migrated_without_a_failed_request_or_a_lost_write() {
     check_program_migration("process");
 }
 
+/// Renames a SQLite table by migration while clients write. Several attempts fail before one succeeds, and the
+/// acknowledged row numbers must have no gaps or repeats.
 pub(crate) fn check_program_migration(driver: &str) {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("migrate.py", SQLITE_MIGRATION)], &["--driver", driver]);
     env.edit("origin/app.py", "# startup", "sql('pragma journal_mode=wal')\n# startup");
@@ -201,7 +208,8 @@ pub(crate) fn check_program_migration(driver: &str) {
         }
         env.assert_output(&["up", "app"], 1, "exited with code 1: unfinished");
 
-        // The migration succeeds, but the new release crashes on its result.
+        // The migration succeeds, but the new release crashes on its result. The assertion passes only during the trial
+        // run, which uses an empty temporary directory.
         let crash = "assert 'trial' in os.getcwd(), 'unreadable'";
         env.edit("origin/migrate.py", "\"unfinished\"", "0");
         env.edit("origin/app.py", "# startup", crash);

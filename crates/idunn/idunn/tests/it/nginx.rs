@@ -103,6 +103,7 @@ impl Host {
         fs::read_to_string(self.path().join("error.log")).unwrap().matches(": reconfiguring").count()
     }
 
+    /// Returns a route from a free client-facing (`stable`) address to a backend on which nothing listens.
     fn membership(&self) -> Membership {
         let route = "lantern".parse().unwrap();
         Membership { route, stable: free_address(), instance: Digest::of("one"), backend: free_address() }

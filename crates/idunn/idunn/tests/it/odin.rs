@@ -1,4 +1,9 @@
 //! Tests of readiness, dependencies and profiles, with real processes.
+//!
+//! Each target (service) declares in its recipe the capabilities that it provides and needs. A profile is a named group
+//! of targets, and "admitted" means deployed. The daemon publishes the expected processes (incarnations) in a file, the
+//! projection. The catalogue reports whether each has proved its identity ("present") and is ready, and lists failed
+//! checks as `disagreements`. Promotion is the step in which a new process takes over.
 
 use crate::stopping::interrupt_up;
 use crate::test_env::TestEnv;
@@ -63,6 +68,7 @@ pub(crate) fn http_get(address: SocketAddr, path: &str) -> String {
     response.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
+/// Waits until the target's status gives `reason` as a cause of waiting or as a failed observation (`unseen`).
 pub(crate) fn wait_until_blocked(env: &TestEnv, target: &str, reason: &str) {
     eventually_blocking("the wait", || {
         let status = env.target_status(target);

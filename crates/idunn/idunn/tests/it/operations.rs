@@ -1,4 +1,9 @@
-//! Rollback, secrets, scheduled deployment, Git LFS and proxies.
+//! Tests of rollback, secrets, scheduled deployment, Git LFS and HTTP proxies.
+//!
+//! `RECIPE` is the repository's build and run instructions, and `BINDING` is the operator's configuration. `PYTHON_APP`
+//! returns its version or a variable on GET, and a persistent counter on POST. A new release first has a trial run in
+//! an empty directory, and then gets the write lease, which gives it the real data. A state generation is a version of
+//! the data's format. The number passed to `assert_output` is the expected exit code.
 
 use crate::app::{BINDING, PYTHON_APP, RECIPE};
 use crate::test_env::{TestEnv, git};
@@ -138,7 +143,7 @@ fn a_rollback_is_not_queued_behind_a_crashing_deployment() {
 }
 
 #[test]
-fn a_binding_that_sorts_first_cannot_take_a_running_services_resources() {
+fn a_target_cannot_use_or_remove_another_services_state_directory() {
     let env = TestEnv::with_services(&["zoo".to_owned(), "app".to_owned()]);
     env.start_daemon();
     env.run_ok(&["up", "zoo"]);

@@ -1,4 +1,7 @@
 //! Tests of the process driver on the host's kernel.
+//!
+//! The driver runs each service under a keeper, a small monitoring process that records its exit status. If the keeper
+//! is killed, that status is unknown (`Unseen`).
 
 use idunn::workload::conformance::{self, Harness, script};
 use idunn::workload::process::{Options, ProcessDriver};
@@ -51,7 +54,7 @@ fn killing_the_keeper_kills_the_service() {
         other => Err(other),
     });
     assert_eq!(exit_status, ProcessExit::Unseen);
-    assert_eq!(find_by_argument(&marker).unwrap(), [], "a process outlived its keeper");
+    assert_eq!(find_by_argument(&marker).unwrap(), [], "no process should outlive its keeper");
     driver.remove(&launch.instance).unwrap();
 }
 
@@ -95,6 +98,6 @@ fn cgroup_limits_apply_to_the_whole_service() {
             other => Err(other),
         });
         driver.remove(&launch.instance).unwrap();
-        assert!(!cgroup.exists(), "the cgroup was not removed");
+        assert!(!cgroup.exists(), "the cgroup should be removed");
     }
 }

@@ -1,4 +1,9 @@
-//! Unmodified programs under the supervisor.
+//! Tests of ordinary programs that run under Idunn's supervisor, which proxies their traffic and checks their health.
+//!
+//! A new release with state first has a trial run in an empty directory, and then gets the write lease, the exclusive
+//! right to write the real data. `RECIPE` is the repository's run instructions, and `BINDING` is the operator's
+//! configuration. `start_daemon` kills any running daemon first, and `idunn expire` abandons a deployment. The number
+//! passed to `assert_output` is the expected exit code.
 
 use crate::app::{BINDING, NODE_APP, PYTHON_APP, RECIPE, exchange};
 use crate::nginx;
@@ -10,6 +15,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use test_support::eventually_blocking;
 
+/// The sample programs answer each write with a counter. Asserts that the values have no gaps or repeats.
 fn assert_consecutive(writes: &[(u64, Instant)]) {
     println!("longest time between responses: {:?}", writes.windows(2).map(|pair| pair[1].1 - pair[0].1).max());
     let numbers: Vec<u64> = writes.iter().map(|(number, _)| *number).collect();
@@ -37,6 +43,8 @@ fn ten_redeployments_with_daemon_kills_fail_no_request_and_lose_no_write() {
     assert_eq!(env.read("srv/app/state/count"), writes.len().to_string());
 }
 
+/// Checks that files that only their owner can access stay writable after a restart, which may change the service's
+/// user. Also checks that the configured file limit and variables reach the program.
 pub(crate) fn check_private_state(driver: &str) {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &["--driver", driver]);
     env.append(BINDING, "workload.open_files = 777\nworkload.environment.TEXT = \"a\\nb $c\"");
@@ -103,7 +111,7 @@ fn a_stateless_program_is_replaced_without_a_failed_request() {
         env.run_ok(&["restart", "app"]);
         env.wait_idle("app");
     });
-    assert_eq!(writes.iter().filter(|(number, _)| *number == 1).count(), 2, "each process counts from 1");
+    assert_eq!(writes.iter().filter(|(number, _)| *number == 1).count(), 2, "each process should count from 1");
 }
 
 #[test]
@@ -144,7 +152,7 @@ fn nginx_serves_a_program_by_host_name_over_tls_and_passes_upgrades() {
 
     let connect = || BufReader::new(TcpStream::connect(env.stable).unwrap());
     let partial = "POST / HTTP/1.1\r\nHost: app\r\nContent-Length: 9999999\r\n\r\nstart";
-    assert!(exchange(&mut connect(), partial).starts_with("http/1.1 201"), "request bodies are streamed");
+    assert!(exchange(&mut connect(), partial).starts_with("http/1.1 201"), "request bodies should be streamed");
     let mut socket = connect();
     let upgrade = "GET / HTTP/1.1\r\nHost: app\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     assert!(exchange(&mut socket, upgrade).starts_with("http/1.1 101"));

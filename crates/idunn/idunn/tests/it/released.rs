@@ -1,4 +1,8 @@
 //! Compatibility with the records in `golden/released-host`, which release 45c3fca wrote when it deployed a service.
+//!
+//! The current code must read those records and derive the same values from them: the summary of the deployed
+//! (`admitted`) release (`sealed`), the identity that its process must report (`expected`), and the ID of its plan. The
+//! plan consists of the repository's recipe and the operator's binding, which must still pass validation (`admit`).
 
 use crate::test_env::{TestEnv, allocate_ports};
 use idunn::config::admission::admit;

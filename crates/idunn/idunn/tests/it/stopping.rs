@@ -1,4 +1,8 @@
 //! Tests of `down`, `remove`, `expire` and Ctrl-C.
+//!
+//! They use the sample HTTP service `ledger`, whose binding is the operator's configuration file. In its status,
+//! `admitted` is the deployed release and process. `expire` abandons a deployment. It needs `--accept-writes` once the
+//! new process (the candidate) has the write lease, because that process may have changed the data.
 
 use crate::test_env::TestEnv;
 use rustix::process::{Pid, Signal, kill_process};

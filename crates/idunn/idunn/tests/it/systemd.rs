@@ -1,4 +1,7 @@
 //! Tests of the systemd driver. Each boots the host's systemd in private namespaces.
+//!
+//! Besides the driver's conformance suite, they repeat scenarios from other test modules with systemd units: the write
+//! lease (one writer at a time), ordinary programs, data migration, and the discovery service Odin.
 
 use idunn::workload::Workload;
 use idunn::workload::conformance::{self, Harness};
@@ -58,6 +61,7 @@ fn units_run_odin_and_migrate_programs() {
     crate::migrations::check_program_migration("systemd-transient");
 }
 
+/// Boots systemd, runs the named test again inside it with `TMPDIR` set to `temp_dir`, and asserts that it passes.
 fn run_under_systemd(test: &str, temp_dir: &str) {
     if !rustix::process::geteuid().is_root() {
         println!("skipped: booting systemd needs root");

@@ -1,4 +1,9 @@
 //! An isolated test environment with its own repository, bindings and daemon.
+//!
+//! Each sample service or site (target) has a recipe, its build and run instructions in the repository `origin`, and a
+//! binding, the operator's configuration. A service also has a signing key (`presence.cc`) and its public half, the
+//! trust anchor. The directory `stops` is for brakes, the files that pause deployments and restarts. The main sample,
+//! `ledger`, is an HTTP service that stores numbered entries.
 
 use crate::nginx;
 use idunn::config::binding::Binding;
@@ -215,7 +220,8 @@ impl TestEnv {
         state
     }
 
-    /// Creates a service's key, trust anchor and binding.
+    /// Creates a service's key, trust anchor and binding. The TOML in `workload` goes into the `[workload]` table, and
+    /// `extra` is appended after the last table, `[rollout]`.
     fn bind_service(&self, target: &str, commit: &str, workload: &str, extra: &str) {
         let target_dir = self.path(&format!("srv/{target}"));
         fs::create_dir_all(&target_dir).unwrap();
@@ -497,7 +503,7 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
 impl Drop for TestEnv {
     fn drop(&mut self) {
         self.kill_daemon();
-        // Kill the keepers and proxies, which outlive the daemon.
+        // Kill the helper processes that monitor services and proxy traffic, because they outlive the daemon.
         let directory = self.directory.path().to_string_lossy().into_owned();
         for entry in fs::read_dir("/proc").unwrap().flatten() {
             let arguments = fs::read(entry.path().join("cmdline")).unwrap_or_default();

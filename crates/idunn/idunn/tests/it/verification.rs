@@ -1,4 +1,8 @@
 //! Tests of provenance, of records in earlier formats, and of identity across restarts.
+//!
+//! For each process, the daemon publishes an `Expected` record in `topology.cc`, with the commit and the digests of the
+//! recipe (build instructions) and executable. `incarnations` returns the status of those records. In the status of the
+//! sample service `ledger`, `admitted.sealed` is the deployed release and `admitted.member` is its process.
 
 use crate::odin::incarnations;
 use crate::test_env::TestEnv;

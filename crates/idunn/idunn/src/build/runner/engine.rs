@@ -1,4 +1,7 @@
 //! The Docker and Podman drivers, which share a command-line syntax.
+//!
+//! They run each build step in a new container. The image, limits and permissions (`Affordance`) come from the `runner`
+//! settings in the binding, the operator's configuration file.
 
 use super::{CACHE_MOUNT, Driver, Job, SECRETS_MOUNT, WORKSPACE_MOUNT};
 use crate::config::binding::Affordance;

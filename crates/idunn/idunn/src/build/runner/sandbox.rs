@@ -1,4 +1,7 @@
 //! The bubblewrap driver, which uses the host's programs and needs no container engine.
+//!
+//! It runs each build step in new namespaces. `Runner` holds the operator's sandbox settings: the user, the host
+//! directories to mount (`root`), and the step's permissions (`Affordance`).
 
 use super::{CACHE_MOUNT, Driver, Job, SECRETS_MOUNT, WORKSPACE_MOUNT};
 use crate::config::binding::{Affordance, Runner};

@@ -1,4 +1,6 @@
 //! The conformance suite for runner drivers, and tests of the container engines' command line.
+//!
+//! A runner is the sandbox in which build steps run, and its affordances are the permissions that they get.
 
 use super::log::Log;
 use super::{Driver, StepError, StepPaths, check, engine, prepare_job, run};

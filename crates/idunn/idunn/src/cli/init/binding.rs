@@ -1,5 +1,9 @@
 //! Generates a binding (the operator's configuration of a target) for a recipe. The output uses dotted TOML keys, so
 //! that any setting can be appended as one line.
+//!
+//! `idunn init` calls this. The recipe is the repository's build and run instructions, and the binding grants what they
+//! need: build sandboxes (runners), a state directory and a route. Clients connect to the route's stable port, which is
+//! forwarded to the private port of the current process.
 
 use super::{CommandError, Init, Result, git, toml_array, toml_string};
 use crate::config::binding::{Binding, PRESENCE_IDENTITY};

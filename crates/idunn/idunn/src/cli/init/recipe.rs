@@ -1,4 +1,7 @@
 //! Detects the kind of a repository and generates its recipe.
+//!
+//! `idunn init` calls this for Rust, Python and Node projects and static sites. The recipe is the TOML file that says
+//! how to build and start the project. `--odin` selects a fixed recipe for Odin, Idunn's discovery service.
 
 use super::{CommandError, Init, Result, toml_array, toml_string};
 use idunn_runtime::Name;
@@ -9,7 +12,8 @@ const PYTHON_ENTRY_POINTS: [&str; 3] = ["app.py", "main.py", "server.py"];
 const NODE_ENTRY_POINTS: [&str; 5] = ["server.js", "server.mjs", "index.js", "index.mjs", "app.js"];
 const SITE_ROOTS: [&str; 6] = ["public", "dist", "site", "www", "docs", "."];
 
-/// The release is read-only, so Python caches bytecode in `/tmp`, where the trial run prepares it for the real start.
+/// The release is read-only, so Python caches bytecode in `/tmp`. If the program gets a test run before its real start,
+/// that run fills the cache.
 const PYTHON_ENVIRONMENT: &str = r#"PYTHONPATH = "${APP_DIRECTORY}:${APP_DIRECTORY}/vendor", PYTHONUNBUFFERED = "1", PYTHONPYCACHEPREFIX = "/tmp/pyc""#;
 
 const ODIN_RECIPE: &str = r#"[program]

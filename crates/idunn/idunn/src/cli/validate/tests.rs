@@ -1,4 +1,7 @@
 //! Tests of `idunn validate`.
+//!
+//! The command checks recipes (a repository's build instructions) and bindings (the operator's configuration). Each
+//! matching pair counts as one plan.
 
 use super::{Format, validate};
 use std::os::unix::fs::PermissionsExt;

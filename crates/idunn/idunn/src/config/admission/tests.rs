@@ -1,4 +1,7 @@
 //! Tests of matching recipes (what a repository requests) against bindings (what the operator grants).
+//!
+//! A pair that matches is "admitted". Each table row takes a valid example pair, replaces `from` with `to` in one file,
+//! and names the expected error.
 
 use super::admit;
 use crate::config::binding::Binding;

@@ -1,4 +1,7 @@
 //! Validates a binding (the operator's configuration of a target), and checks the bindings of a host for conflicts.
+//!
+//! A target is a service or static site. A runner is a build sandbox, and its affordances are its permissions. A route
+//! forwards one stable endpoint, which clients use, to a process on one of the private ports.
 
 use super::{Affordance, Binding, RouteDriver, Runner, RunnerDriver, Selection, Strategy, WorkloadDriver};
 use crate::config::document::text::{AbsolutePath, EnvironmentName};
@@ -220,6 +223,9 @@ impl Binding {
         );
     }
 
+    /// Lists the files whose content Idunn trusts, each with the field that configures it. They include the brakes
+    /// (pause switches), the trust anchor (the service's public key) and the write lease (which names the process that
+    /// may write).
     fn authority_files(&self) -> Vec<(&'static [&'static str], AbsolutePath)> {
         let mut files: Vec<(&'static [&'static str], AbsolutePath)> = vec![
             (&["brakes", "deployment_store"], self.deployment_brake()),

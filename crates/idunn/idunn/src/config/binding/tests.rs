@@ -1,4 +1,8 @@
 //! Tests of binding validation and of conflicts between bindings.
+//!
+//! A binding is the operator's TOML configuration of one service or site. Each table row replaces `from` with `to` in a
+//! valid example and names the expected error; an empty string means no error. Authority files are those that Idunn
+//! trusts, such as keys and brakes (pause switches). A steward is a non-root user with a brake of their own.
 
 use super::{Binding, check_together};
 use crate::config::document::Document;

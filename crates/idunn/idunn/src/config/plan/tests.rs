@@ -1,4 +1,7 @@
 //! Tests of plan serialization and derived values.
+//!
+//! A plan pairs a recipe (the repository's build instructions) with a binding (the operator's configuration). Its ID is
+//! a digest of both files. Its state contract is a digest of only the recipe's declaration of data files (slots).
 
 use super::Plan;
 use crate::config::admission::admit;

@@ -1,4 +1,9 @@
 //! The `[program]` table of a recipe, and its expansion into steps, artifacts, state and a service.
+//!
+//! A recipe is a repository's build and run instructions. `[program]` is its shorthand for an ordinary program, which
+//! runs under Idunn's supervisor. The supervisor answers health probes and holds the write lease (the exclusive right
+//! to write state) for it. The binding is the operator's configuration, and a generation is a version of the state's
+//! format.
 
 use super::{
     Argument, Artifact, Health, Migration, PREVIOUS_STATE_ROOT, Recipe, Recovery, STATE_ROOT, Service, SlotKind,

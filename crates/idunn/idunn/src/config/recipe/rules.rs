@@ -1,4 +1,8 @@
-//! Semantic validation of a recipe.
+//! Semantic validation of a recipe, the TOML file in which a repository says how it is built and run.
+//!
+//! These checks run after parsing and add each error to `Findings` under its field path. A runner is a build sandbox. A
+//! slot is one file or directory of a service's data, and a generation is a version of that data's format. A service
+//! may open a writable slot only after it gets the write lease, which one process holds at a time.
 
 use super::{
     Argument, DependencyKind, DependencyStartup, Migration, PREVIOUS_STATE_ROOT, Recipe, STATE_ROOT, SlotStartup,

@@ -1,4 +1,7 @@
 //! Tests of recipe validation.
+//!
+//! A recipe is the TOML file in which a repository says how it is built and run. Each table row replaces `from` with
+//! `to` in a valid example (the service `ledger` or a static website) and names the expected error.
 
 use super::Recipe;
 use crate::config::document::Document;

@@ -1,4 +1,9 @@
 //! Tests of the descriptions derived from a release, and of its stored records.
+//!
+//! The releases are made from the example recipes (build instructions) and bindings (operator's configuration):
+//! `ledger` is a stateful service, `greeter` a stateless one, and `website` a static site. `terms` are the rollout
+//! parameters; `leased` and `Fenced` mean that only one process may write at a time. A slot is an index into the
+//! private ports.
 
 use super::*;
 use crate::config::admission::admit;

@@ -1,4 +1,8 @@
 //! The proxy process. It listens on one endpoint and receives backend changes on a control socket.
+//!
+//! The daemon starts one for each route, and it keeps running when the daemon exits. A `Membership` holds the route's
+//! client-facing (`stable`) address and its current backend. `Withdraw` closes the endpoint, drains open connections
+//! and ends the process.
 
 use super::tcp::{Backend, forward};
 use super::udp::relay;

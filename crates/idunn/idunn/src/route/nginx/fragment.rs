@@ -1,4 +1,8 @@
 //! Generates the nginx configuration for one route.
+//!
+//! A `Membership` names the route, its client-facing (`stable`) address and its backend. It is also saved as JSON in a
+//! marker file, which the configuration declares as an extra error log. nginx therefore keeps the marker open, and
+//! Idunn can tell from `/proc` which backend each worker uses.
 
 use crate::route::{Membership, VirtualHost};
 use idunn_runtime::{Digest, Name};

@@ -1,4 +1,7 @@
 //! Determines which routes the nginx workers serve, from the marker files that they hold open.
+//!
+//! Each route's configuration declares its marker file as an extra log, so workers that have loaded the configuration
+//! keep it open. The file contains a `Membership` as JSON: the route's name, listening address and backend.
 
 use crate::route::{Error, IoContext, Membership};
 use idunn_runtime::Name;

@@ -2,6 +2,9 @@
 //!
 //! A candidate that reads its state too early therefore never sees partial output. Members of the state group can
 //! rename entries at any time, so symlinks are never followed.
+//!
+//! The state root is a service's data directory, and the candidate is the new process that will use it. A marker file
+//! records the data's generation (format version), and says `untouched` until a service is allowed to write there.
 
 use super::GenerationMarker;
 use super::marker::MARKER_FILE;

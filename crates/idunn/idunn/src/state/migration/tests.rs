@@ -1,4 +1,8 @@
 //! Tests of state generations and of the migration staging directory.
+//!
+//! A generation is a version of a service's data format, recorded in a marker file in the data directory (state root).
+//! `untouched` marks migration output that no service has written to. `succession` compares the configurations (plans)
+//! of the deployed and the new release, and decides whether the new one keeps or migrates the data.
 
 use super::{GenerationMarker, StagingDir, Succession, succession};
 use crate::config::admission::admit;
@@ -125,14 +129,14 @@ fn complete_output_moves_into_the_state_root() {
     fs::rename(second.path().with_added_extension("x"), interrupted).unwrap();
     assert!(second.is_complete().unwrap());
     assert!(second.commit(&generation).unwrap());
-    assert!(second.commit(&generation).unwrap(), "committing is idempotent");
+    assert!(second.commit(&generation).unwrap(), "committing should be idempotent");
     assert_eq!(fs::read_to_string(file("journal")).unwrap(), "whole");
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 4);
     let marker = GenerationMarker { generation, untouched: true };
     assert_eq!(GenerationMarker::read(root.path()).unwrap(), Some(marker.clone()));
 
     // The output can be discarded until a service has written to it.
-    assert!(!first.create().unwrap(), "a candidate may have opened the output");
+    assert!(!first.create().unwrap(), "committed output should stay until it is cleared");
     StagingDir::clear(root.path()).unwrap();
     assert!(first.create().unwrap());
     assert!(!file("journal").exists());
@@ -152,5 +156,5 @@ fn commit_does_not_overwrite_existing_files() {
     assert!(!staging.commit(&"ledger-v2".parse().unwrap()).unwrap());
     assert_eq!(fs::read_to_string(root.path().join("journal")).unwrap(), "early");
     staging.remove().unwrap();
-    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 2, "the journal and the marker remain");
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 2, "the journal and the marker should remain");
 }

@@ -1,4 +1,8 @@
 //! Tests of brake files, which pause deployments and restarts, and of their ownership checks.
+//!
+//! Types and messages also call a brake a "stop". The operator's configuration (binding) names a deployment brake, a
+//! lifecycle brake for restarts, and optionally the brake of a steward, a non-root user. `runtime` is the name of the
+//! service that a brake belongs to.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -81,7 +85,7 @@ fn an_invalid_file_counts_as_engaged_until_cleared() {
         let error = fixture.brake.engage("ada", "").unwrap_err().to_string();
         assert!(error.contains("clear it first"), "{error}");
         let backup = fixture.brake.clear("ada", "").unwrap().unwrap();
-        assert!(fs::symlink_metadata(backup).is_ok(), "the invalid file is kept");
+        assert!(fs::symlink_metadata(backup).is_ok(), "the invalid file should be kept");
         assert_eq!(fixture.read(), Reading::Clear);
     }
 }
@@ -137,7 +141,7 @@ fn reads_a_bindings_brakes_with_their_clear_commands() {
     let binding = Document::<Binding>::read("greeter.toml", text.as_bytes()).unwrap();
     let file = StopFile { runtime: "greeter".parse().unwrap(), ..fixture.brake.clone() };
     file.engage("ada", "a reason").unwrap();
-    let [operator, steward] = &deployment(&binding)[..] else { panic!("two stops") };
+    let [operator, steward] = &deployment(&binding)[..] else { panic!("there should be two brakes") };
     assert_eq!(operator.to_string(), "the operator's stop was engaged by \"ada\": a reason");
     assert_eq!(operator.clear, "idunn-provision deployment-brake-clear greeter");
     assert!(!steward.is_clear() && steward.to_string().contains("this host has no user no-such-user"), "{steward}");

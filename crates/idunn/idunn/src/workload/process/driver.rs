@@ -1,5 +1,9 @@
 //! The daemon's side of the process driver. It starts a keeper (a small monitoring process) for each instance, and
 //! reads the keepers' records.
+//!
+//! An instance is one start of a service and has its own directory. Its keeper locks that directory and records the
+//! PIDs there, then sets `begun` after the service's `exec`, and finally records the exit status. `Error::Unsettled`
+//! means that an instance is between these states and the caller should retry.
 
 use super::keeper::{CHECK, KEEPER_SUBCOMMAND, Request};
 use super::records::{Directory, Owner, ProcessRecord, StopRequest};

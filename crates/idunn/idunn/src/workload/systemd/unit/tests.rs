@@ -66,7 +66,7 @@ fn converts_a_launch_to_unit_properties() {
         assert!(environment.contains(variable), "{variable} is missing in {environment}");
     }
     assert!(!rendered.contains_key("User") && !rendered.contains_key("LimitDATA"));
-    assert!(rendered.values().all(|value| !value.contains("hidden")), "a secret is shown");
+    assert!(rendered.values().all(|value| !value.contains("hidden")), "no property should contain the secret");
 }
 
 #[test]
