@@ -1,4 +1,8 @@
-//! Compact JWTs signed with ES256 or ES256K. General-purpose JWT crates lack ES256K.
+//! Compact JWTs signed with ES256 or ES256K.
+//!
+//! This module only encodes and decodes tokens; the `p256` and `k256` crates sign and verify them. `jsonwebtoken`
+//! lacks ES256K, and `josekit` needs OpenSSL. `jwt-compact`, `jaws` and `jwt-simple` can provide ES256K, but they
+//! enable additional features in dependencies of the API server (`zeroize`, `getrandom`).
 
 use crate::keys::Jwk;
 use crate::{PublicKey, Secret, SigningKey};
