@@ -3,6 +3,7 @@
 pub use ipld_core::cid::Cid;
 pub use ipld_core::ipld::Ipld;
 
+use crate::CidString;
 use data_encoding::BASE64_NOPAD;
 use ipld_core::cid::multihash::Multihash;
 use serde::Serialize;
@@ -14,7 +15,6 @@ use std::collections::BTreeMap;
 const MAX_DEPTH: usize = 32;
 /// The largest integer that JavaScript peers represent exactly.
 const MAX_INTEGER: f64 = 9_007_199_254_740_991.0;
-const MAX_CID_LEN: usize = 256;
 
 // Multicodec codes.
 const DAG_CBOR: u64 = 0x71;
@@ -83,8 +83,8 @@ fn convert_object(object: &Map<String, Value>, depth: usize) -> Result<Ipld, Err
     if let Some(link) = object.get("$link") {
         let cid = link
             .as_str()
-            .filter(|text| object.len() == 1 && text.len() <= MAX_CID_LEN)
-            .and_then(|text| text.parse().ok());
+            .filter(|_| object.len() == 1)
+            .and_then(|text| text.parse::<CidString>().ok()?.as_str().parse().ok());
         return cid.map(Ipld::Link).ok_or_else(|| invalid("$link must be a CID and the only field of its object"));
     }
     if let Some(bytes) = object.get("$bytes") {

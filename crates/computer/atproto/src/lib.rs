@@ -4,6 +4,7 @@
 //! The crate has no default servers: a [`Resolver`] needs the URL of a PLC directory.
 
 pub mod data;
+pub mod datetime;
 pub mod event_stream;
 pub mod http;
 pub mod identity;
@@ -20,5 +21,5 @@ pub use address_guard::Network;
 pub use identity::{DidDocument, HandleResolution, Identity, ResolveError, Resolver, ResolverOptions};
 pub use keys::{Curve, PublicKey, SigningKey};
 pub use secret::{Secret, random_bytes, random_token, sha256, sha256_base64url};
-pub use syntax::{AtIdentifier, AtUri, Did, Handle, Nsid, RecordKey, SyntaxError, Tid};
+pub use syntax::{AtIdentifier, AtUri, CidString, Did, Handle, Nsid, RecordKey, SyntaxError, Tid};
 pub use url::Url;

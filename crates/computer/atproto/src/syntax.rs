@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 const TID_ALPHABET: &str = "234567abcdefghijklmnopqrstuvwxyz";
 
-/// The text is not a valid identifier.
+/// The text is not a valid identifier or datetime.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not {expected}")]
 pub struct SyntaxError {
@@ -16,7 +16,7 @@ pub struct SyntaxError {
 }
 
 impl SyntaxError {
-    fn new(text: &str, expected: &'static str) -> Self {
+    pub(crate) fn new(text: &str, expected: &'static str) -> Self {
         Self { text: text.chars().take(100).collect(), expected }
     }
 }
@@ -94,6 +94,10 @@ identifier! {
     /// A timestamp identifier. TIDs sort in time order.
     Tid, is_tid, str::to_owned, "a TID such as 3kaaaaaaaaa2a"
 }
+identifier! {
+    /// A content identifier in the Lexicon `cid` string format. The syntax is checked, but the hash is not decoded.
+    CidString, is_cid, str::to_owned, "a version 1 CID"
+}
 
 fn is_alphanumeric_or(text: &str, punctuation: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
@@ -105,6 +109,11 @@ fn starts_with_letter(text: &str) -> bool {
 
 fn is_dns_label(label: &str) -> bool {
     label.len() <= 63 && is_alphanumeric_or(label, "-") && !label.starts_with('-') && !label.ends_with('-')
+}
+
+fn is_cid(text: &str) -> bool {
+    let is_version_0 = text.starts_with("Qm");
+    (8..=256).contains(&text.len()) && is_alphanumeric_or(text, "+=") && !is_version_0
 }
 
 fn is_did(text: &str) -> bool {

@@ -2,7 +2,9 @@
 #![cfg(test)]
 
 use atproto::identity::VerificationMethod;
-use atproto::{AtIdentifier, AtUri, Curve, Did, Handle, Nsid, PublicKey, RecordKey, SigningKey, Tid, data};
+use atproto::{
+    AtIdentifier, AtUri, CidString, Curve, Did, Handle, Nsid, PublicKey, RecordKey, SigningKey, Tid, data, datetime,
+};
 use data_encoding::{BASE64_NOPAD, HEXLOWER};
 use ipld_core::cid::multibase::Base;
 use serde_json::{Value, json};
@@ -22,6 +24,11 @@ fn cases(name: &str) -> Vec<Value> {
     read(name).map(|text| serde_json::from_str(&text).unwrap()).unwrap_or_default()
 }
 
+fn syntax_cases(name: &str) -> Vec<String> {
+    let text = read(&format!("syntax/{name}.txt")).unwrap_or_default();
+    text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(String::from).collect()
+}
+
 fn text(value: &Value) -> &str {
     value.as_str().unwrap()
 }
@@ -32,8 +39,7 @@ fn base64(value: &Value) -> Vec<u8> {
 
 fn check_syntax<T: std::str::FromStr + ToString>(name: &str) {
     for (suffix, is_valid) in [("valid", true), ("invalid", false)] {
-        let lines = read(&format!("syntax/{name}_syntax_{suffix}.txt")).unwrap_or_default();
-        for line in lines.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        for line in syntax_cases(&format!("{name}_syntax_{suffix}")) {
             let parsed = line.parse::<T>().ok().map(|value| value.to_string().to_lowercase());
             assert_eq!(parsed, is_valid.then(|| line.to_lowercase()), "{name}");
         }
@@ -44,11 +50,30 @@ fn check_syntax<T: std::str::FromStr + ToString>(name: &str) {
 fn identifier_syntax() {
     check_syntax::<AtIdentifier>("atidentifier");
     check_syntax::<AtUri>("aturi");
+    check_syntax::<CidString>("cid");
     check_syntax::<Did>("did");
     check_syntax::<Handle>("handle");
     check_syntax::<Nsid>("nsid");
     check_syntax::<RecordKey>("recordkey");
     check_syntax::<Tid>("tid");
+}
+
+#[test]
+fn datetime_syntax_and_ranges() {
+    for line in syntax_cases("datetime_syntax_valid") {
+        datetime::parse(&line).unwrap();
+    }
+    for line in ["datetime_syntax_invalid", "datetime_parse_invalid"].into_iter().flat_map(syntax_cases) {
+        assert!(datetime::parse(&line).expect_err(&line).to_string().contains("is not a datetime"));
+    }
+}
+
+#[test]
+fn links_reject_invalid_cids() {
+    for line in syntax_cases("cid_syntax_invalid") {
+        let error = data::from_json(&json!({"field": {"$link": line}})).expect_err(&line);
+        assert!(error.to_string().contains("$link must be a CID"));
+    }
 }
 
 #[test]

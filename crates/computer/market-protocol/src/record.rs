@@ -2,14 +2,12 @@
 
 use crate::error::{Error, Result, ensure, invalid};
 use crate::records::Policy;
-use atproto::{Did, Nsid, RecordKey, data};
+use atproto::{CidString, Did, Nsid, RecordKey, data, datetime};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fmt;
-
-const MAX_CID_LEN: usize = 128;
 
 /// The typed fields of a record, without `$type`, `createdAt` and `signatures`.
 pub trait RecordType: Serialize + DeserializeOwned {
@@ -93,9 +91,7 @@ pub struct StrongRef {
 }
 
 fn deserialize_cid<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    let cid = String::deserialize(deserializer)?;
-    let is_valid = (8..=MAX_CID_LEN).contains(&cid.len()) && cid.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    if is_valid { Ok(cid) } else { Err(serde::de::Error::custom("cid is not a valid CID")) }
+    CidString::deserialize(deserializer).map(String::from)
 }
 
 /// A record in the form that `com.atproto.repo.getRecord` returns.
@@ -147,7 +143,7 @@ impl Record {
 
     /// Returns `createdAt`, or else the time encoded in the record key if that is a TID.
     pub fn created_at(&self) -> Option<Timestamp> {
-        let declared = self.value["createdAt"].as_str().and_then(|text| text.parse().ok());
+        let declared = self.value["createdAt"].as_str().and_then(|text| datetime::parse(text).ok());
         declared.or_else(|| crate::rkey::tid_time(&self.uri.rkey))
     }
 

@@ -6,9 +6,9 @@ use super::repository::repo_prefix;
 use crate::db::{Batch, Db};
 use crate::error::{Error, Result};
 use crate::web::{DidParam, JsonResult, Page, Params, too_large};
-use atproto::Did;
 use atproto::data::{self, Cid, Ipld};
 use atproto::oauth::scope::Permission;
+use atproto::{CidString, Did};
 use axum::Json;
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
@@ -49,10 +49,11 @@ pub(super) async fn upload(pds: PdsState, caller: Caller, headers: HeaderMap, bo
 #[derive(serde::Deserialize)]
 pub(super) struct BlobParams {
     did: Did,
-    cid: String,
+    cid: CidString,
 }
 
 pub(super) async fn download(pds: PdsState, Params(BlobParams { did, cid }): Params<BlobParams>) -> Result<Response> {
+    let cid = String::from(cid);
     let media_type: String = pds.db.get(&media_type_key(&did, &cid)).await?.ok_or_else(|| not_found(&cid))?;
     let content = pds.db.get_bytes(&content_key(&did, &cid)).await?.ok_or_else(|| not_found(&cid))?;
     Ok(([(header::CONTENT_TYPE, media_type)], content).into_response())

@@ -6,7 +6,7 @@ use super::repository::Snapshot;
 use crate::error::{Error, Result};
 use crate::repo::{Blocks, collection_of, tree};
 use crate::web::{DidParam, JsonResult, Page, Params};
-use atproto::{AtIdentifier, Nsid, RecordKey, data};
+use atproto::{AtIdentifier, CidString, Nsid, RecordKey, data};
 use axum::Json;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -20,7 +20,7 @@ pub(super) struct RecordParams {
     repo: AtIdentifier,
     collection: Nsid,
     rkey: RecordKey,
-    cid: Option<String>,
+    cid: Option<CidString>,
 }
 
 impl RecordParams {
@@ -40,7 +40,7 @@ async fn record_output(repo: &Snapshot, path: &str) -> Result<Value> {
 
 pub(super) async fn get_record(pds: PdsState, Params(params): Params<RecordParams>) -> JsonResult {
     let output = record_output(&pds.snapshot(&params.repo).await?, &params.path()).await?;
-    if params.cid.is_some_and(|cid| output["cid"] != cid) {
+    if params.cid.is_some_and(|cid| output["cid"] != cid.as_str()) {
         return Err(Error::bad_request("RecordNotFound", "the record has a different CID"));
     }
     Ok(Json(output))

@@ -6,7 +6,7 @@ use crate::db::{Batch, Db};
 use crate::error::{Error, Result};
 use crate::repo::{Blocks, Commit, Nodes, RecordOp, tree};
 use atproto::data::{Cid, block_cid};
-use atproto::{AtIdentifier, Did};
+use atproto::{AtIdentifier, CidString, Did};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -91,13 +91,18 @@ impl Pds {
     }
 
     /// Applies all writes in one signed commit. Returns `None` if they change nothing.
-    pub(super) async fn write(&self, did: &Did, writes: &[Write], swap_commit: Option<&str>) -> Result<Option<Commit>> {
+    pub(super) async fn write(
+        &self,
+        did: &Did,
+        writes: &[Write],
+        swap_commit: Option<&CidString>,
+    ) -> Result<Option<Commit>> {
         let _lock = self.write_lock.lock().await;
         let mut batch = Batch::default();
         let account: Option<StoredAccount> = self.db.get_for_update(&mut batch, &account_key(did)).await?;
         let mut account = account.filter(|account| account.active).ok_or_else(|| Error::repo_not_found(did))?;
         let parent = account.head;
-        if swap_commit.is_some_and(|expected| expected != parent.cid().to_string()) {
+        if swap_commit.is_some_and(|expected| expected.as_str() != parent.cid().to_string()) {
             return Err(Error::bad_request("InvalidSwap", format!("the latest commit is {}", parent.cid())));
         }
         let (ops, mut blocks) = self.write_records(&mut batch, did, writes).await?;

@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 use crate::repo::{Commit, MAX_COMMIT_OPS};
 use crate::web::{Input, JsonResult};
 use atproto::oauth::scope::Permission;
-use atproto::{AtIdentifier, Did, Nsid, RecordKey, Tid, data};
+use atproto::{AtIdentifier, CidString, Did, Nsid, RecordKey, Tid, data};
 use axum::Json;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer};
@@ -21,7 +21,7 @@ const MAX_PATH_BYTES: usize = 256;
 #[serde(rename_all = "camelCase")]
 pub(super) struct WriteInput<T> {
     repo: AtIdentifier,
-    swap_commit: Option<String>,
+    swap_commit: Option<CidString>,
     validate: Option<bool>,
     #[serde(flatten)]
     rest: T,
@@ -39,10 +39,10 @@ pub(super) struct RecordInput {
     record: Value,
     /// An explicit `null` requires that the record is absent.
     #[serde(default, deserialize_with = "nullable")]
-    swap_record: Option<Option<String>>,
+    swap_record: Option<Option<CidString>>,
 }
 
-fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Option<Option<String>>, D::Error> {
+fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Option<Option<CidString>>, D::Error> {
     Option::deserialize(deserializer).map(Some)
 }
 
@@ -116,7 +116,7 @@ pub(super) async fn apply_writes(
         results.push(result);
         writes.push(write);
     }
-    let commit = pds.write(&caller.did, &writes, input.swap_commit.as_deref()).await?;
+    let commit = pds.write(&caller.did, &writes, input.swap_commit.as_ref()).await?;
     Ok(with_commit(json!({"results": results}), commit))
 }
 
@@ -124,12 +124,12 @@ async fn write_one(pds: &Pds, caller: &Caller, action: Action, input: WriteInput
     input.check(caller)?;
     let write = prepare(pds, caller, action, input.rest).await?;
     let result = write_result(&caller.did, &write);
-    Ok(with_commit(result, pds.write(&caller.did, &[write], input.swap_commit.as_deref()).await?))
+    Ok(with_commit(result, pds.write(&caller.did, &[write], input.swap_commit.as_ref()).await?))
 }
 
 /// Authorizes and validates one write.
 async fn prepare(pds: &Pds, caller: &Caller, action: Action, input: RecordInput) -> Result<Write> {
-    let swap = input.swap_record.map_or(Precondition::Any, Precondition::Swap);
+    let swap = input.swap_record.map_or(Precondition::Any, |cid| Precondition::Swap(cid.map(String::from)));
     let (required_actions, precondition): (&[&str], _) = match action {
         Action::Create => (&["create"], Precondition::Absent),
         Action::Update => (&["update"], Precondition::Present),

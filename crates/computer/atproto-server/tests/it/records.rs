@@ -53,6 +53,8 @@ async fn invalid_writes_are_refused() {
         (json!({"rkey": "../a"}), "not a record key"),
         (json!({"rkey": "a".repeat(300)}), "at most 256 bytes"),
         (json!({"collection": "notes"}), "not an NSID"),
+        (json!({"swapCommit": "latest"}), "not a version 1 CID"),
+        (json!({"swapRecord": "latest"}), "not a version 1 CID"),
         (json!({"validate": true}), "does not validate"),
         (json!({"record": {"$type": "com.example.other"}}), "$type must be"),
         (json!({"record": {"n": 0.5}}), "53-bit integer"),
@@ -64,6 +66,15 @@ async fn invalid_writes_are_refused() {
     }
     assert_error(procedure(&client(fixture.network.pds_url()), "repo.createRecord", json!({})).await, "AuthMissing");
     assert!(list_rkeys(&fixture, &[]).await.is_empty());
+}
+
+#[tokio::test]
+async fn malformed_cid_parameters_are_refused() {
+    let fixture = Fixture::new().await;
+    let params = [("did", fixture.did.as_str()), ("collection", NOTES), ("rkey", "a"), ("cid", "latest")];
+    for method in ["repo.getRecord", "sync.getBlob"] {
+        assert_error(query(&fixture.pds, method, &params).await, "not a version 1 CID");
+    }
 }
 
 #[tokio::test]

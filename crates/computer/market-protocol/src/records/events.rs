@@ -100,6 +100,7 @@ pub struct HostKeys {
     /// One key per algorithm, including `ssh-ed25519`.
     pub keys: Vec<HostKey>,
     /// The time at which the guest reported the keys.
+    #[serde(deserialize_with = "atproto::datetime::deserialize")]
     pub observed_at: Timestamp,
 }
 
@@ -154,6 +155,7 @@ pub struct Terminated {
     /// The cause.
     pub reason: TerminationReason,
     /// The time at which the bidder observed the cause.
+    #[serde(deserialize_with = "atproto::datetime::deserialize")]
     pub observed_at: Timestamp,
     /// The exit code of the VMM.
     pub exit_code: Option<i32>,

@@ -22,8 +22,10 @@ pub struct Offering {
     /// The maximum memory of one VM, such as `16G`.
     pub max_mem: Option<String>,
     /// The time of the last update.
+    #[serde(default, deserialize_with = "atproto::datetime::deserialize_option")]
     pub refreshed_at: Option<Timestamp>,
     /// The time at which the bidder stopped bidding.
+    #[serde(default, deserialize_with = "atproto::datetime::deserialize_option")]
     pub withdrawn_at: Option<Timestamp>,
 }
 

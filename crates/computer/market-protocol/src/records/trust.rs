@@ -47,6 +47,7 @@ pub struct Association {
     /// The agent.
     pub agent: Did,
     /// The expiry time. Required if `contract` is set.
+    #[serde(default, deserialize_with = "atproto::datetime::deserialize_option")]
     pub expires_at: Option<Timestamp>,
     /// The accept of a contract that limits the association's lifetime.
     pub contract: Option<StrongRef>,

@@ -70,6 +70,19 @@ fn unknown_fields_nulls_and_unknown_reasons_are_tolerated() {
 }
 
 #[test]
+fn datetimes_and_cids_must_have_the_lexicon_syntax() {
+    let uri = format!("at://did:plc:bidder/{}/self", Terminated::NSID);
+    let time = "2026-01-31 12:00Z";
+    let value = json!({"$type": Terminated::NSID, "reason": "migrated", "observedAt": time, "createdAt": time});
+    let mut record = Record::from_value(uri.clone().try_into().unwrap(), value).unwrap();
+    assert_eq!(record.created_at(), None);
+    assert_error(record.parse::<Terminated>(), InvalidRequest, "is not a datetime");
+    record.value["observedAt"] = json!(START);
+    record.value["request"] = json!({"uri": uri, "cid": format!("Qm{}", "a".repeat(44))});
+    assert_error(record.parse::<Terminated>(), InvalidRequest, "is not a version 1 CID");
+}
+
+#[test]
 fn did_web_cannot_obtain_the_token_subject_of_a_did_plc() {
     let identity = WorkloadIdentity::new(&did("bidder"), "https://bidder.test");
     let lookalike = "did:web:other.test:owner".parse().unwrap();

@@ -7,13 +7,17 @@ use serde_json::Value;
 
 const ORACLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../shared/oracle/atproto");
 
-fn vectors(name: &str) -> Vec<Value> {
+fn read_oracle(name: &str) -> Option<String> {
     if !std::path::Path::new(ORACLE).exists() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "{ORACLE} is required in CI");
         eprintln!("skipped: {ORACLE} is absent");
-        return Vec::new();
+        return None;
     }
-    serde_json::from_slice(&std::fs::read(format!("{ORACLE}/{name}")).unwrap()).unwrap()
+    Some(std::fs::read_to_string(format!("{ORACLE}/{name}")).unwrap())
+}
+
+fn vectors(name: &str) -> Vec<Value> {
+    read_oracle(name).map(|text| serde_json::from_str(&text).unwrap()).unwrap_or_default()
 }
 
 #[derive(Debug, PartialEq)]
@@ -65,6 +69,10 @@ async fn commit_proofs_match_the_interop_vectors() {
 fn key_heights_and_prefixes_match_the_interop_vectors() {
     for case in vectors("mst/key_heights.json") {
         assert_eq!(case["height"], layer_for_key(case["key"].as_str().unwrap()));
+    }
+    // The second character of an example key is its height.
+    for key in read_oracle("mst/example_keys.txt").unwrap_or_default().lines() {
+        assert_eq!(layer_for_key(key).to_string(), key[1..2], "{key}");
     }
     for case in vectors("mst/common_prefix.json") {
         assert_eq!(case["len"], common_prefix_len(case["left"].as_str().unwrap(), case["right"].as_str().unwrap()));
