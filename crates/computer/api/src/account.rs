@@ -1,4 +1,8 @@
 //! Accounts: their names, paths, limits and usage. An account is a [`Workspace`](crate::Workspace) in `root`.
+//!
+//! `root` is the operator's top-level workspace. The owner of an account is an AT Protocol user, who has a permanent ID
+//! (a DID) and a changeable user name (a handle). A *denied* account is blocked: its certificates are revoked and its
+//! nodes are released, but its data is kept.
 
 mod history;
 mod limits;

@@ -1,4 +1,8 @@
 //! Resource definitions for this API group: schemas generated from the Rust types, printer columns and validation.
+//!
+//! The API server registers these like built-in kinds. A Cluster is a tenant's virtual cluster, a NodeClaim requests a
+//! machine for one of its nodes, and a Workspace is a user's account. They are served only in the management APIs
+//! (`Audience::Workspaces`), not inside tenants' clusters.
 
 use crate::account::{DID_ANNOTATION, HANDLE_ANNOTATION};
 use crate::{Cluster, GROUP, NodeClaim, TENANCY_GROUP, VERSION, Workspace, rules};

@@ -1,4 +1,9 @@
 //! The types of the `socialweb.computer` API group, and the Workspaces that represent accounts.
+//!
+//! One API server hosts many *logical clusters*, which are isolated sets of API objects, as in kcp. Each `Cluster` has
+//! one. The `Cluster` object itself and its `NodeClaim`s are stored in the owner's *workspace*, which is another
+//! logical cluster. A *provider* supplies the machines (VMs) for nodes. A *denied* account is one whose access is
+//! blocked.
 
 pub mod account;
 mod definitions;

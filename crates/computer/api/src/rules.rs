@@ -1,4 +1,8 @@
 //! Preparation and validation that the schemas cannot express.
+//!
+//! The API server calls these hooks when it writes a Cluster (a virtual cluster), a NodeClaim (a request for a node's
+//! machine) or a Workspace (a user's account). `old` is `None` on create. `logicalCluster` is the unique name under
+//! which the server stores a cluster's objects.
 
 use crate::account::{DENIED_ANNOTATION, DID_ANNOTATION, Denial, LIMIT_ANNOTATIONS, parse_limit, workspace_name};
 use apimachinery::definition::Rules;
@@ -84,6 +88,8 @@ fn validate_node_claim(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
+/// Checks the name, and the annotations for the owner's DID (AT Protocol user ID), the reason why the account is
+/// blocked, and its limits.
 fn validate_workspace(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = validate_name(new);
     for (key, value) in new["metadata"]["annotations"].as_object().into_iter().flatten() {

@@ -1,4 +1,8 @@
 //! The `Workspace` kind of kcp's `tenancy.kcp.io` API group.
+//!
+//! Each user account is one Workspace. Its *logical cluster* is the isolated set of API objects that holds the
+//! account's Clusters. The owner is an AT Protocol user with a permanent ID (DID) and a user name (handle). An account
+//! is *denied*, or blocked, when the operator suspends it, the owner revokes their access, or the DID is deleted.
 
 use crate::account::{DENIED_ANNOTATION, DID_ANNOTATION, Denial, HANDLE_ANNOTATION, Resources, workspace_name};
 use k8s_openapi::Resource as _;

@@ -1,6 +1,10 @@
-//! Looks up in the informer caches whether an account is denied, and how many nodes it may have.
+//! Looks up in the informer caches whether a user's account is denied (blocked), and how many nodes it may have.
 //!
 //! The API server enforces both when a NodeClaim is created, so a stale cache only causes a retry.
+//!
+//! A Workspace object represents an account. The account's Clusters and NodeClaims (one per node) are stored in a
+//! separate partition of the API server, whose name is the account ID. The `cluster` field of their `ObjectKey` is
+//! therefore that ID, as is the Workspace's `spec.cluster`.
 
 use api::account::{ROOT, Resources, is_account_id};
 use api::{Cluster, NodeClaim, Workspace};
@@ -17,6 +21,7 @@ pub(crate) struct NodeBudget {
 }
 
 impl NodeBudget {
+    /// Whether the account has no room for another node when this cluster has `node_count` nodes.
     pub(crate) fn is_exhausted_by(self, node_count: usize) -> bool {
         (self.used_elsewhere + node_count) as u64 >= self.limit
     }
@@ -46,7 +51,7 @@ impl Accounts {
         self.workspace(account).is_some_and(|(_, workspace)| workspace.denial().is_some())
     }
 
-    /// Returns `None` for a Cluster in `root`.
+    /// Returns the node budget of a Cluster, or `None` if the Cluster belongs to the operator and not to an account.
     pub(crate) fn node_budget(&self, cluster: &ObjectKey) -> Option<NodeBudget> {
         let (account, defaults) = (&cluster.cluster, self.default_limits);
         is_account_id(account).then(|| {

@@ -1,4 +1,9 @@
 //! The NodeClaim controller: provisions, monitors and releases the machine of each claim.
+//!
+//! As in Karpenter, a NodeClaim requests one machine (a VM from the `NodeProvider`) that joins a cluster as a Node. The
+//! autoscaler creates and deletes the claims. The API server hosts many isolated *logical clusters*, and this
+//! controller uses two per claim: `workspace` holds the NodeClaim, and `tenant` is the user's cluster, which holds the
+//! Node.
 
 use crate::conditions;
 use crate::observe::{is_ready, node_size};
@@ -218,6 +223,8 @@ impl NodeClaimReconciler {
         self.nodes.store().get(&key)
     }
 
+    /// Sets the phase to Failed. `declined` means that the provider refused the request, as opposed to a machine
+    /// failure.
     async fn mark_failed(
         &self,
         workspace: &Client,

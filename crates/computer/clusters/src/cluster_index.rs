@@ -1,4 +1,8 @@
 //! Maps logical clusters to their `Cluster` objects.
+//!
+//! A logical cluster is the partition of the API server that holds one tenant cluster's Pods, Nodes and other objects.
+//! The `Cluster` object that describes it is stored outside of it. Controllers use this index to find the `Cluster` to
+//! reconcile when an object in the partition changes.
 
 use api::Cluster;
 use controller_runtime::{Change, Informer, ObjectKey};

@@ -1,4 +1,9 @@
 //! The Cluster lifecycle controller: moves a cluster through Initializing, Ready and Draining, and stops it.
+//!
+//! A Cluster object and its NodeClaims (one per machine) are stored in the owner's `workspace`. The cluster's own
+//! objects are in its *logical cluster*, an isolated partition of the API server. A cluster that is stopped, or whose
+//! owner's account is denied (blocked), loses its nodes but keeps its objects. Draining means that the Cluster is being
+//! deleted, which removes both.
 
 use crate::accounts::Accounts;
 use crate::conditions;
@@ -101,6 +106,8 @@ impl LifecycleReconciler {
         }
         let to_delete: Vec<_> = claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()).collect();
         let observed: Vec<_> = to_delete.iter().map(|claim| crate::observe::summarize_claim(claim)).collect();
+        // A provider may lend a machine for a limited time. The release is refused if that time is unknown or has
+        // passed.
         let expiry_check = check_teardown(earliest_expiry(&observed), jiff::Timestamp::now().as_second());
         let (reason, message) = match &expiry_check {
             Ok(()) => (reason, "releasing nodes"),

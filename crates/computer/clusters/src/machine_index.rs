@@ -1,4 +1,7 @@
 //! Maps a node to the machine that runs it.
+//!
+//! The server uses this to find the VM of a node that calls it, for example to attach a disk. A `NodeClaim` is the
+//! request for one VM, and its UID is the VM's ID. A logical cluster is one tenant's cluster in the shared API server.
 
 use api::NodeClaim;
 use compute_api::MachineId;

@@ -1,4 +1,8 @@
 //! Reads the input of a scaling decision. All lists are taken at the same revision.
+//!
+//! The node autoscaler calls this at the start of each reconcile. The `tenant` client reads the cluster that is being
+//! scaled. The `workspace` client reads the owner's management API, which holds the NodeClaims (one request per
+//! machine). Both are backed by the same store, so a resource version from one is valid in the other.
 
 mod convert;
 #[cfg(test)]
@@ -60,6 +64,7 @@ pub(crate) async fn observe(
     if view.nodes.len() > 1 {
         view.budgets = list(tenant, "", at_revision).await?.0;
     }
+    // Find the nodes that must stay until the logs of their finished Pods have been copied to the server.
     finished.retain(|pod| view.node(node_of(pod)).is_some());
     if let Some(archive) = options.logs.clone().filter(|_| !finished.is_empty()) {
         let logical_cluster = tenant.cluster_name().clone();

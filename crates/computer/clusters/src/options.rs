@@ -1,4 +1,7 @@
 //! Configuration of the cluster controllers.
+//!
+//! These controllers start and remove the nodes of tenants' clusters. For each node, they create a *claim* (a NodeClaim
+//! object), and a *provider* starts a machine (a VM) for it.
 
 use crate::{LogArchive, scale};
 use api::account::Resources;
@@ -53,7 +56,8 @@ pub struct Options {
     pub volume_flusher: Option<std::sync::Arc<dyn crate::VolumeFlusher>>,
     /// Timeout for `volume_flusher`.
     pub flush_timeout: Duration,
-    /// Retry interval for a teardown that the node expiry check blocked.
+    /// How often to retry stopping or deleting a cluster when that was refused because the expiry time of its machines
+    /// is unknown or has passed.
     pub gate_interval: Duration,
     /// Maximum concurrent reconciles per controller.
     pub workers: usize,

@@ -7,6 +7,10 @@
 //! [`decide`] estimates the number of nodes from Pod counts and requests. It first checks whether there is any work, so
 //! that a wrong estimate cannot prevent scaling to zero. It reads the node count from each observation; [`State`] holds
 //! only idle timers and the backoff. Callers save the new state only after executing the decision.
+//!
+//! A *claim* is a request for one machine. It is `Coming` while the machine starts, and `Declined` if it could not be
+//! started. The *hold time* is how long an idle node is kept. The *baseline* is the set of built-in workloads, which do
+//! not justify a node by themselves. A `closed` node is unschedulable.
 
 mod backoff;
 mod baseline;
@@ -229,6 +233,7 @@ fn next_loss_deadline(observation: &Observation, options: &Options) -> Option<i6
     Some(since + options.loss_grace)
 }
 
+/// Decides for a cluster that has no work: starts its idle timer, and releases all machines after the hold time.
 fn scale_to_zero(
     observation: &Observation,
     mut next_state: State,

@@ -1,4 +1,9 @@
 //! The scaler: observes a cluster, decides which nodes it needs, and creates or deletes NodeClaims accordingly.
+//!
+//! This is the node autoscaler for all tenant clusters. As in Karpenter, a NodeClaim requests one machine. The `tenant`
+//! client accesses the cluster that is being scaled (its *logical cluster* in the shared API server). The `workspace`
+//! client accesses the owner's management API, which holds the Cluster and its NodeClaims. Clusters that are stopped,
+//! being deleted or owned by a denied (blocked) account are skipped.
 
 mod consolidation;
 mod decide;
@@ -38,6 +43,7 @@ pub(crate) struct Scaler {
     accounts: Accounts,
     options: Arc<Options>,
     events: EventRecorder,
+    /// For each cluster, the timers of the last decision, and the reasons for pending Pods that Events have reported.
     states: StateMap<(State, ReportedObstacles)>,
 }
 

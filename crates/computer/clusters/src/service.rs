@@ -1,4 +1,8 @@
 //! Starts the cluster controllers and connects them to their informers.
+//!
+//! The API server hosts many *logical clusters*, which are isolated sets of objects, and `key.cluster` names the one
+//! that an object is in. A user's account (a Workspace) has one for its Clusters and NodeClaims (requests for
+//! machines). Each Cluster has another for its Pods and Nodes. One instance of each controller serves all of them.
 
 use crate::accounts::Accounts;
 use crate::claims::NodeClaimReconciler;
@@ -44,7 +48,8 @@ impl Clusters {
         let cluster_index = ClusterIndex::new(&clusters);
         let workspaces = self.informers.of::<Workspace>();
         let accounts = Accounts::new(&self.informers, options.account_limits);
-        // The keys of many tenants can be in one workspace, so a limit per cluster would let tenants block each other.
+        // By default, the queue limits concurrent reconciles per logical cluster. Here, many Clusters share one logical
+        // cluster, so that limit would let them block each other.
         let queue = QueueOptions { per_cluster: usize::MAX, ..QueueOptions::default() };
         let controller_options = ControllerOptions { workers: options.workers, queue, ..ControllerOptions::default() };
 

@@ -24,7 +24,7 @@ pub(crate) struct Settings {
     pub(crate) backoff_cap: i64,
     /// The sizes that a new node can have, in ascending order. Never empty.
     pub(crate) sizes: Vec<NodeSize>,
-    /// `None` for a cluster in `root`.
+    /// The node quota of the user account that owns the cluster, or `None` if the operator owns it.
     pub(crate) account_budget: Option<NodeBudget>,
 }
 

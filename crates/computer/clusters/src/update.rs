@@ -1,4 +1,5 @@
-//! Read-modify-write updates of workspace objects.
+//! Read-modify-write updates of cluster-scoped management objects, such as Clusters and NodeClaims. `workspace` is the
+//! client for the API in which the object is stored.
 
 use controller_runtime::{ApiResource, BoxError, Client};
 
@@ -44,7 +45,7 @@ mod tests {
         let read = async || workspace.get::<Cluster>("", "dev").await.unwrap().unwrap();
 
         update_object::<Cluster>(&workspace, "dev", uid, |_| ()).await.unwrap();
-        assert_eq!(read().await, created, "nothing to write");
+        assert_eq!(read().await, created, "an unchanged object should not be written");
         update_object::<Cluster>(&workspace, "dev", uid, |cluster| cluster.status.phase = ClusterPhase::Ready)
             .await
             .unwrap();

@@ -1,4 +1,8 @@
 //! The workspace controller: deletes the Clusters of a deleted Workspace, and then purges its logical cluster.
+//!
+//! A Workspace represents a user's account. Its *logical cluster*, named by `spec.cluster`, is the isolated partition
+//! of the API server that holds the account's Cluster objects. A finalizer keeps the Workspace until that partition is
+//! erased. The removal of each Cluster triggers another reconcile.
 
 use crate::update::update_object;
 use api::{Cluster, WORKSPACE_FINALIZER, Workspace};

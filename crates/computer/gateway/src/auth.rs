@@ -1,4 +1,9 @@
 //! Authenticates a request by its service token, session token or session cookie, and authorizes the account.
+//!
+//! Users are AT Protocol accounts, which have a permanent ID (DID) and a user name (handle). A *service token* is a
+//! short-lived JWT that the user's own server signs for one API method, whose name is the `nsid`. Sessions are issued
+//! by this gateway at sign-in. An account must be allowed by the operator's sign-in policy and must not be *denied*
+//! (blocked). `Denial::User` means that the user blocked it themselves by calling `revokeIdentity`.
 
 use crate::service::Gateway;
 use crate::sessions::{Session, SessionKind, TOKEN_PREFIX};
@@ -11,7 +16,8 @@ use http::{Method, header};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often an open stream checks for changes that it is not notified of, such as a withdrawn vouch.
+/// How often an open stream checks for changes that it is not notified of, such as the sign-in policy no longer
+/// allowing the account.
 const REVALIDATION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The requirement that a method places on the account.
@@ -90,6 +96,7 @@ impl Caller {
     }
 }
 
+/// Verifies the request's credential. Returns the user's DID, and the session unless it is a service token.
 async fn identify(gateway: &Gateway, parts: &Parts, nsid: Option<&str>) -> Result<(Did, Option<Session>)> {
     let (token, kind) = match bearer_token(parts)? {
         Some(token) if token.starts_with(TOKEN_PREFIX) => (token.to_owned(), SessionKind::Cli),
@@ -127,7 +134,8 @@ fn session_cookie(gateway: &Gateway, parts: &Parts) -> Result<String> {
     Ok(token)
 }
 
-/// Returns `None` if the DID has no account yet and may create one.
+/// Checks that the user has `access`, and returns their account. Returns `None` if they have none yet and may create
+/// one.
 async fn authorize(gateway: &Gateway, did: &Did, session: Option<&Session>, access: Access) -> Result<Option<Account>> {
     let account = gateway.control_plane.account(did).await?;
     if session.is_some_and(|session| !account.as_ref().is_some_and(|account| session.is_valid_for(account))) {

@@ -1,4 +1,7 @@
 //! Looks up a caller's clusters, and derives their phase.
+//!
+//! The handlers of the gateway's HTTP API (XRPC) share these helpers. A `Caller` is an authenticated user, and their
+//! *workspace* is the Kubernetes-style API that holds their Cluster objects.
 
 use crate::auth::Caller;
 use crate::{Error, ErrorKind, Result};
@@ -41,7 +44,7 @@ impl std::ops::Deref for ClusterName {
 /// The phase that the XRPC API reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) enum Phase {
-    /// The cluster is stopped, or its account is denied.
+    /// The cluster is stopped, or its owner's account is blocked.
     Unavailable,
     Initializing,
     Ready,

@@ -1,4 +1,8 @@
 //! The gateway's interface to the control plane.
+//!
+//! The gateway is the public API through which users manage their clusters. A user has a permanent AT Protocol ID (DID)
+//! and a user name (handle). To *deny* an account is to block it. The `Denial` records the cause: the user revoked
+//! their own access, the operator suspended the account, or the DID was deleted.
 
 use crate::Result;
 use api::Cluster;

@@ -1,4 +1,8 @@
 //! Applies the checks that all requests share, and calls the route's handler.
+//!
+//! API methods follow XRPC, the AT Protocol's HTTP convention: they are served at `/xrpc/NSID`, where the NSID is the
+//! method's name. Concurrent calls are counted per user ID (`Did`) in `Leases`. Methods with `Access::Revoke` revoke
+//! credentials, and must work even when the account is at its limit for other calls.
 
 use crate::auth::{Access, Caller};
 use crate::limits::{Leases, address_key};

@@ -1,4 +1,5 @@
-//! XRPC errors and startup errors.
+//! The errors of the gateway's API, in the JSON format of XRPC (the AT Protocol's HTTP convention), and its startup
+//! errors.
 
 use apimachinery::status::ApiError;
 use axum::Json;
@@ -31,7 +32,7 @@ pub enum ErrorKind {
     TokenExpired,
     /// The sign-in policy, a quota or the Origin check rejected the request.
     Forbidden,
-    /// The account is denied.
+    /// The account is blocked: the operator suspended it, or its owner revoked their access or deleted their identity.
     IdentityRevoked,
     /// The user declined a device login.
     LoginDeclined,

@@ -1,4 +1,5 @@
-//! The XRPC cluster API and the web console.
+//! The gateway: the public API and web console through which users manage their Kubernetes clusters. Users sign in with
+//! an AT Protocol account, and the API follows XRPC, that protocol's convention for JSON over HTTP.
 //!
 //! A request passes through `listener` (connections and TLS), `dispatch` (rate limit, Host and Origin checks), `auth`
 //! (credentials and sign-in policy) and a handler from the table in `routes`. The gateway stores sessions in a

@@ -1,4 +1,7 @@
 //! The XRPC queries and procedures, and their input and output conventions.
+//!
+//! XRPC is the AT Protocol's HTTP convention. A *query* is a GET with URL parameters, a *procedure* is a POST with a
+//! JSON body, and a *lexicon* is a method's schema.
 
 pub(crate) mod account;
 pub(crate) mod clusters;

@@ -1,4 +1,8 @@
 //! The gateway's configuration.
+//!
+//! The gateway is the public API and web console for managing clusters. Users sign in with an AT Protocol (atproto)
+//! identity, which has a permanent ID (DID) and a user name (handle). Programs can instead send a *service token*, a
+//! JWT that the user's atproto server signs. `/k8s` is the console's read-only proxy to a cluster.
 
 use crate::{SignInPolicy, TlsFiles};
 use atproto::{HttpOptions, ResolverOptions, Url};
@@ -71,7 +75,7 @@ pub struct Limits {
     pub stream_lifetime: Duration,
     /// Pending OAuth sign-ins, and pending device logins.
     pub pending_logins: usize,
-    /// The same for one address. A further login replaces its oldest.
+    /// Pending logins from one address. A further login replaces the oldest one from that address.
     pub pending_logins_per_address: usize,
     /// An account's sessions. A further session replaces its oldest.
     pub sessions_per_account: usize,

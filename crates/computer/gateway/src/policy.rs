@@ -1,4 +1,8 @@
 //! Decides which accounts may use the gateway.
+//!
+//! The operator lists AT Protocol accounts by permanent ID (DID) or by user name (handle), and can also name
+//! *vouchers*, who may invite others. A voucher *vouches* for a user by publishing a record on the voucher's own data
+//! server (PDS). The gateway fetches that record and briefly caches the result.
 
 use crate::limits::lock;
 use crate::{ErrorKind, Result};
@@ -67,6 +71,7 @@ impl PolicyChecker {
         })
     }
 
+    /// Whether the DID claims a handle that the policy lists, and that handle resolves back to the DID.
     async fn has_listed_handle(&self, did: &Did) -> Result<bool, ResolveError> {
         if !self.policy.listed().any(|listed| matches!(listed, AtIdentifier::Handle(_))) {
             return Ok(false);

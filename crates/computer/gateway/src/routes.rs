@@ -1,4 +1,9 @@
 //! The table of all routes.
+//!
+//! API methods follow XRPC, the AT Protocol's HTTP convention. Each has a reverse-DNS name (NSID) and a schema file
+//! (lexicon), and is a query (GET) or a procedure (POST). The table gives each an access level. `Full` needs an account
+//! in good standing, `Cleanup` also accepts a user who has revoked their own access, and `Revoke` accepts every
+//! existing account.
 
 use crate::Result;
 use crate::auth::Access;

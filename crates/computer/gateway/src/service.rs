@@ -1,4 +1,8 @@
 //! The gateway's shared state and its tasks.
+//!
+//! The gateway is the public API and web console for managing clusters. Accounts are keyed by DID, the user's permanent
+//! AT Protocol ID. Each `Leases` map counts an account's concurrent uses of something, and can hold a value that they
+//! share. The entry is removed when the last use ends.
 
 use crate::limits::{Lease, Leases, RateLimiter};
 use crate::methods::device_login::DeviceLogin;
@@ -142,6 +146,7 @@ impl Gateway {
         self.control_plane.ensure_account(did, handle).await
     }
 
+    /// Counts one new account against the limit. Deletions are not tracked, so the accounts are recounted at the limit.
     async fn reserve_account(&self) -> Result<()> {
         let limit = self.options.limits.accounts;
         let mut cached = self.account_count.lock().await;
@@ -159,7 +164,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// Denies an account, revokes its certificates and ends its sessions and streams.
+    /// Blocks an account, revokes its certificates and ends its sessions and streams.
     pub(crate) async fn revoke_account(&self, did: &Did, reason: Denial) -> Result<()> {
         let _lock = self.lock_account(did).await;
         self.control_plane.deny(did, reason).await?;

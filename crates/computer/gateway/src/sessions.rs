@@ -1,6 +1,9 @@
 //! Stores sessions, OAuth tokens and the OAuth client key in the vault.
 //!
 //! A session token is `swc_<account key>_<random>`. Only its hash is stored, as the last segment of the session's path.
+//!
+//! The vault is the server's encrypted key-value store. The account key is a hash of the user's DID (AT Protocol user
+//! ID), so an account's sessions share a path prefix.
 
 use crate::{Account, Error, Limits, Result};
 use async_trait::async_trait;
@@ -31,7 +34,8 @@ pub(crate) struct Session {
     #[serde(skip)]
     pub(crate) path: String,
     pub(crate) did: Did,
-    /// The account's `session_epoch` at sign-in.
+    /// The account's `session_epoch` at sign-in. Suspending or recreating the account changes its epoch, which
+    /// invalidates this session.
     session_epoch: String,
     pub(crate) kind: SessionKind,
     created_at: Timestamp,

@@ -1,4 +1,8 @@
 //! Signs a browser in with atproto OAuth.
+//!
+//! The user enters their AT Protocol user name (handle) or permanent ID (DID). `start` sends them to their own
+//! authorization server, and `callback` creates a session when they return. A *denial* blocks an account. If users
+//! blocked themselves by revoking their credentials (`Denial::User`), signing in again lifts the block.
 
 use crate::auth::{check_not_deleting, denied};
 use crate::limits::address_key;
@@ -50,6 +54,7 @@ pub(crate) async fn resolve_login(gateway: &Gateway, address: IpAddr, input: &st
     Ok(identity)
 }
 
+/// Fails unless the operator's policy allows the user, and the account is unblocked or blocked only by its owner.
 async fn check_admitted(gateway: &Gateway, did: &Did, handle: Option<&Handle>) -> Result<()> {
     match gateway.control_plane.denial(did).await? {
         None | Some(Denial::User) => gateway.policy.check(did, handle).await,
@@ -115,6 +120,7 @@ pub(crate) async fn callback(gateway: &Gateway, parts: &Parts) -> Response {
     }
 }
 
+/// Verifies the OAuth callback, and returns the new session's token and the page to open.
 async fn complete(gateway: &Gateway, parts: &Parts) -> Result<(Secret, Url)> {
     let unknown = || ErrorKind::LoginNotFound.with("this browser has no such pending sign-in");
     let params = CallbackParams::from_query(parts.uri.query().unwrap_or_default()).map_err(|_| unknown())?;

@@ -1,4 +1,7 @@
 //! The gateway's public identity: its origin, DID, cookies and security headers.
+//!
+//! In the AT Protocol, a service is identified by a DID (decentralized identifier). The gateway's is `did:web:HOST`,
+//! and clients use it as the audience of the JWTs that they send.
 
 use crate::{ErrorKind, Result};
 use atproto::Url;

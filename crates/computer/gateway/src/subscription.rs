@@ -1,4 +1,8 @@
 //! `subscribeClusters`: a snapshot of an account's clusters and node claims, followed by their changes.
+//!
+//! This API method streams events over a WebSocket, in the AT Protocol's frame format. It lists and watches the
+//! caller's Cluster objects and NodeClaims (one per node's machine). `nsid` is the method's full name, which a caller's
+//! JWT must be issued for.
 
 use crate::auth::{Access, Caller};
 use crate::cluster::{ClusterName, Phase, name_of, ready_condition};
@@ -72,6 +76,7 @@ impl Subscriber {
 
         let (queue, mut changes) = mpsc::channel(MAX_QUEUED_EVENTS);
         let messages = stream::iter(snapshot).chain(stream::poll_fn(move |context| changes.poll_recv(context)));
+        // This future runs the watches that fill the queue. It completes only with the error that ends the stream.
         let failure = Box::pin(async move {
             let on_cluster = |cluster: &Cluster, change| enqueue(&queue, self.cluster_events(cluster, change));
             let on_claim = |claim: &NodeClaim, change| enqueue(&queue, self.claim_event(claim, change));
@@ -94,7 +99,7 @@ impl Subscriber {
         fields["reason"] = json!(reason);
         fields["message"] = json!(ready.map(|ready| &ready.message));
         fields["nodes"] = cluster.status.nodes.unwrap_or(0).into();
-        // The shared API server is the only member of a cluster's control plane.
+        // The protocol reports each control plane component as a `#member`. Here, the API server is the only one.
         let member =
             json!({"cluster": name_of(cluster), "member": "apiserver", "phase": Phase::of(cluster), "reason": reason});
         vec![event("#cluster", fields, change), event("#member", member, change)]

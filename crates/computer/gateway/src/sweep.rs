@@ -1,4 +1,8 @@
 //! Periodically revokes the accounts of deleted DIDs, and deletes expired sessions.
+//!
+//! A DID is a user's permanent AT Protocol ID. Those that start with `did:plc:` are registered in a public service, the
+//! PLC directory, which reports a deleted one as *tombstoned*. The gateway is not notified of that, so it polls the
+//! directory for each account. `Denial::Tombstone` marks an account that is already blocked for this reason.
 
 use crate::Result;
 use crate::service::Gateway;

@@ -130,7 +130,7 @@ mod tests {
         assert_ne!(write("b"), first_inode);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         write("b");
-        assert!(is_private(&path), "the file is still world-readable");
+        assert!(is_private(&path), "the file should be private again");
     }
 
     #[test]

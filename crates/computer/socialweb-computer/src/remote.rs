@@ -1,4 +1,6 @@
 //! The CLI's access to gateways: their URLs, the saved logins and the XRPC client.
+//!
+//! A gateway is the public API of a remote server. It speaks XRPC, the AT Protocol's convention for JSON over HTTP.
 
 mod client;
 mod logins;

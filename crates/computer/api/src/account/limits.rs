@@ -1,4 +1,7 @@
 //! Per-account limits. Annotations on a Workspace override the server's defaults.
+//!
+//! An account is one user of the service and can own several clusters. Its Workspace is the API object that represents
+//! it.
 
 use apimachinery::quantity::Quantity;
 use serde::{Deserialize, Serialize};

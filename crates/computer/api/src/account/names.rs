@@ -1,7 +1,12 @@
 //! The names and paths of accounts and their logical clusters.
 //!
-//! An *account ID* is the name of a Workspace's logical cluster. The logical cluster of each Cluster in that Workspace
-//! ends with the ID, so components can find a cluster's account without a lookup.
+//! As in kcp, a *logical cluster* is an isolated set of API objects in the shared API server. They form three levels.
+//! `root` contains one Workspace object per account, which is named after the owner's DID (AT Protocol user ID). Each
+//! Workspace has a logical cluster for the account's Cluster objects, and each Cluster has one for its Pods and other
+//! objects. The operator's own Clusters are directly in `root`.
+//!
+//! An *account ID* is the name of a Workspace's logical cluster. The name of each of its Clusters' logical clusters
+//! ends with that ID, so components can find a cluster's account without a lookup.
 
 use std::fmt::Write as _;
 
@@ -9,7 +14,8 @@ use std::fmt::Write as _;
 pub const ROOT: &str = "root";
 
 const ACCOUNT_ID_DIGITS: usize = 16;
-/// Differs from [`ACCOUNT_ID_DIGITS`], so the logical name of a cluster in `root` never ends with an account ID.
+/// The length of the UID hash that distinguishes a recreated Cluster from its predecessor. It differs from
+/// [`ACCOUNT_ID_DIGITS`], so that this hash is never mistaken for an account ID.
 const INSTANCE_DIGITS: usize = 8;
 const WORKSPACE_NAME_DIGITS: usize = 32;
 const MAX_LOGICAL_NAME: usize = 49;

@@ -1,3 +1,6 @@
+//! Tests the schemas, validation and printer columns of Cluster (a tenant's virtual cluster) and NodeClaim (a request
+//! for a node's machine). `logicalCluster` is the unique name under which the server stores a cluster's objects.
+
 use super::*;
 use crate::MAX_CLUSTER_NAME;
 use apimachinery::table::{IncludeObject, render};

@@ -1,4 +1,8 @@
-//! The controller that copies the logs of finished Pods into the archive. Its key is a logical cluster.
+//! The controller that copies the logs of finished Pods from their nodes into an archive on the server's disk, so that
+//! `kubectl logs` still works after a node is removed. It also deletes the archived logs of deleted Pods.
+//!
+//! One controller serves all tenant clusters. Its queue key is a cluster's name, and a reconcile covers all Pods of
+//! that cluster.
 
 use super::archive::{ArchivedLog, LogArchive, file_name};
 use super::text::{PREFIX_BYTES, keep_tail};
@@ -45,6 +49,7 @@ pub(crate) fn spawn(
     controller.spawn(tasks, Arc::new(Collector { client: client.clone(), pods, nodes, archive, events }));
 }
 
+/// Returns the object's cluster as the key to enqueue, if the change altered the value of `property`.
 fn cluster_if_changed<K, T: PartialEq>(change: &Change<K>, property: fn(&K) -> Option<T>) -> Vec<Arc<str>> {
     let changed = change.before.as_deref().and_then(property) != change.after.as_deref().and_then(property);
     if changed { vec![change.key.cluster.clone()] } else { Vec::new() }
@@ -108,6 +113,7 @@ impl Collector {
                 encode(namespace(&pod.metadata)),
                 encode(name(&pod.metadata)),
                 encode(container),
+                // Each line has a timestamp of `PREFIX_BYTES`, so this many lines are enough to exceed `max_bytes`.
                 max_bytes / PREFIX_BYTES + 1,
             );
             logs.extend(fetch_log(&client, &path, max_bytes).await?.map(|log| (file_name(container, previous), log)));

@@ -1,4 +1,5 @@
-//! Selection, truncation and the limits of the archive.
+//! Tests of the on-disk archive of finished Pods' logs: filtering by the options of `kubectl logs`, truncation, and
+//! eviction at the size limit.
 
 use super::text::{keep_tail, select};
 use super::*;
@@ -44,6 +45,7 @@ fn truncation_keeps_the_newest_lines_with_their_timestamps() {
 fn oldest_logs_are_evicted_and_deleted_pods_are_removed() {
     let state_dir = tempfile::tempdir().unwrap();
     let mut archive = LogArchive::new(state_dir.path());
+    // Each file counts as one block of 4096 bytes, so a cluster has room for two logs.
     archive.max_cluster_bytes = 8192;
     for (cluster, uid) in [("other", "z"), ("dev", "c"), ("dev", "b"), ("dev", "a")] {
         let log = ArchivedLog { text: line(1, uid).into_bytes(), truncated: uid == "a" };
@@ -53,7 +55,7 @@ fn oldest_logs_are_evicted_and_deleted_pods_are_removed() {
     assert_eq!(read("dev", "a").unwrap(), Some(ArchivedLog { text: b"a".to_vec(), truncated: true }));
     assert!(read("dev", "b").unwrap().is_some() && read("other", "z").unwrap().is_some());
     assert_eq!(read("dev", "c").unwrap(), None);
-    assert!(archive.archived_pod_uids("dev").unwrap().contains("c"), "its logs are not copied again");
+    assert!(archive.archived_pod_uids("dev").unwrap().contains("c"), "an evicted Pod should stay marked as archived");
     assert_eq!(read("dev", "../../other/logs/z").unwrap_err().kind(), std::io::ErrorKind::InvalidInput);
     std::fs::write(state_dir.path().join("clusters/dev/logs/b/main.log"), "pod-log/2\n").unwrap();
     assert!(read("dev", "b").unwrap_err().to_string().contains("unknown format"));

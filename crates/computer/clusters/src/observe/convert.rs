@@ -1,4 +1,8 @@
-//! Converts NodeClaims for the scaler.
+//! Converts NodeClaims, the API objects that each request one machine, into the node autoscaler's input.
+//!
+//! `ClaimState::Coming` means that the machine is starting. A failed claim is `Declined` if the provider refused it or
+//! its node never joined, and the autoscaler then backs off. It is `Failed` if a working machine was lost, which is
+//! replaced without a delay.
 
 use crate::scale::{self, ClaimState};
 use api::{NodeClaim, NodeClaimPhase, NodeClaimSpec};

@@ -1,4 +1,7 @@
 //! Tests for converting NodeClaims to claim states.
+//!
+//! A NodeClaim requests a machine for a node. The autoscaler distinguishes a machine that never started (`Declined`,
+//! retried with a backoff) from one that was lost later (`Failed`). `pod_range` is the third octet of the Pod CIDR.
 
 use super::convert;
 use crate::scale::ClaimState;

@@ -1,4 +1,7 @@
 //! The objects of one cluster at one revision of the store.
+//!
+//! The node autoscaler decides from this snapshot. A *machine* is a VM that it has requested with a NodeClaim object.
+//! The claim is `Coming` while the VM starts, and `Joined` once its Node has become Ready.
 
 use crate::scale::{Claim, ClaimState};
 use k8s_openapi::api::apps::v1::DaemonSet;

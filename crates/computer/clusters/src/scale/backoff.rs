@@ -1,4 +1,5 @@
-//! Exponential backoff after the provider declines a claim.
+//! The node autoscaler's exponential backoff after a *decline*: a request for a new machine that the VM provider
+//! refused or failed to start.
 
 /// The backoff state of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,13 +1,17 @@
 //! Excludes built-in workloads from the demand for nodes. Part of the legacy algorithm.
 //!
 //! A workload is excluded only while its spec matches the recorded hash. If the tenant changes it, it counts as demand.
+//!
+//! The *baseline* is the set of those built-in workloads, and the *demand* is everything else that needs a node. A Pod
+//! or workload is *pinned* if it can run only on the existing nodes in its `only_on` list. `wants` is a desired Pod
+//! count, and `follows_node` marks DaemonSet and static Pods.
 
 use super::Options;
 use super::observation::{Observation, Workload, WorkloadKey};
 use super::resources::Resources;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The workloads that the base layer holds, with the hashes of their specs.
+/// The workloads that every cluster starts with, and the hashes of their specs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Baseline(BTreeMap<WorkloadKey, [u8; 32]>);
 
@@ -44,7 +48,7 @@ impl<'a> Demand<'a> {
         }
     }
 
-    /// The number of schedulable nodes that the rest of the demand is pinned to.
+    /// The number of schedulable nodes that at least one Pod or workload is pinned to.
     pub(super) fn pinned_nodes(&self) -> usize {
         let workload_pins =
             self.workloads.iter().filter(|(_, desired_pods)| *desired_pods > 0).map(|(workload, _)| &workload.only_on);

@@ -1,4 +1,8 @@
 //! Converts Pod counts and requests into a number of nodes. Part of the legacy algorithm.
+//!
+//! A `Demand` lists the workloads that need nodes, with their desired Pod counts, and the bare Pods, which belong to no
+//! workload. A *pinned* Pod can run only on particular existing nodes, so a new node does not help it. `workload.each`
+//! is the requests of one Pod, and `options.node` is the capacity of one node.
 
 use super::Options;
 use super::baseline::Demand;

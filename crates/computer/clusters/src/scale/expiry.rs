@@ -1,4 +1,8 @@
 //! Blocks a teardown if the nodes would expire before it ends, or if their expiry is unknown.
+//!
+//! A provider may lend a machine for a limited time, and reports that *expiry* in the machine's claim (its NodeClaim
+//! object). A *teardown* is the orderly release of all nodes when a cluster is stopped or deleted. The lifecycle
+//! controller runs this check first, and retries later if it fails.
 
 use super::observation::{Claim, ClaimState};
 use compute_api::NodeExpiry;

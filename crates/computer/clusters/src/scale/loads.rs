@@ -1,4 +1,7 @@
 //! Counts the Pods of each node, for scale-in. Part of the legacy algorithm.
+//!
+//! The *baseline* is the set of built-in workloads, whose Pods do not keep a node alive. `names_node` is the node that
+//! an unbound Pod targets by nomination, selector or affinity. `hold_seconds` is how long an idle node is kept.
 
 use super::baseline::Baseline;
 use super::observation::{Observation, Pod};

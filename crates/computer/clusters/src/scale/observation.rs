@@ -1,4 +1,7 @@
 //! The input of the legacy scaling algorithm. The server's scaler uses only [`Claim`] and [`ClaimState`].
+//!
+//! These types reduce API objects to the fields that node autoscaling needs. A *claim* is a NodeClaim object, which
+//! asks a VM provider for one machine that joins the cluster as a node.
 
 use crate::scale::resources::Resources;
 use compute_api::NodeExpiry;
@@ -100,9 +103,9 @@ pub struct Workload {
     pub wants: u32,
     /// The requests of each Pod.
     pub each: Resources,
-    /// The eligible nodes, if a new node would not be eligible.
+    /// The existing nodes that its Pods are restricted to, or `None` if they could also run on a new node.
     pub only_on: Option<Vec<String>>,
-    /// SHA-256 of its spec as it is stored, for the baseline.
+    /// SHA-256 of its stored spec, which reveals whether the tenant has changed a built-in workload.
     pub spec_hash: [u8; 32],
 }
 
@@ -133,6 +136,6 @@ pub struct Pod {
     pub created: Option<i64>,
     /// Its resource requests.
     pub requests: Resources,
-    /// The eligible nodes, if a new node would not be eligible.
+    /// The existing nodes that it is restricted to, or `None` if it could also run on a new node.
     pub only_on: Option<Vec<String>>,
 }

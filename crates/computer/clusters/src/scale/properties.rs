@@ -1,4 +1,10 @@
 //! Property tests for the legacy scaling algorithm.
+//!
+//! Each test generates a cluster snapshot (`Observation`) and checks the node autoscaler's decision for it. A *claim*
+//! is a request for one machine. `GiveUp` deletes failed claims, `Release` removes one idle node, and `Teardown`
+//! removes all nodes. In the input, `closed` means unschedulable, `wants` is a replica count, `each` is the requests
+//! per Pod, `only_on` restricts Pods to the listed nodes, `names_node` is the node that a pending Pod targets, and
+//! `follows_node` marks a DaemonSet or static Pod.
 
 use super::*;
 use proptest::prelude::*;
@@ -75,6 +81,7 @@ prop_compose! {
     }
 }
 
+/// Makes one decision with the default options at Unix time `now`.
 fn step(observation: &Observation, state: &State, now: i64) -> Decision {
     decide(observation, state, &Baseline::default(), now, &Options::default())
 }

@@ -1,4 +1,11 @@
-//! Tests for the legacy scaling algorithm. The hold time is 120 seconds and the loss grace period 60 seconds.
+//! Tests for the legacy node autoscaling algorithm. An idle node is kept for 120 seconds (the *hold time*), and a node
+//! that is not Ready for 60. A *claim* is a request for one machine: it is `Coming` while the machine starts, and
+//! `Declined` if it could not start. `GiveUp` deletes failed claims, and `Teardown` removes all nodes. The *baseline*
+//! is the set of built-in workloads, which need no node.
+//!
+//! A node is `closed` if it is unschedulable, and `offers` its allocatable resources. A workload `wants` a number of
+//! Pods that request `each`, and `only_on` restricts them to the listed nodes. A Pod is `going` if it is terminating,
+//! `follows_node` if it belongs to a DaemonSet, and `names_node` if it is pending for a particular node.
 
 use super::*;
 
@@ -260,7 +267,7 @@ fn deleting_a_node_releases_its_machine() {
         observation.claims[0].state = state;
         assert!(
             !matches!(decide_now(&observation, &State::default()).action, Action::GiveUp(_)),
-            "it has no Node yet, or is releasing"
+            "a starting or releasing claim should not need a Node"
         );
     }
 }

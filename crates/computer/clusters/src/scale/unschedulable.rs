@@ -1,5 +1,8 @@
 //! Accounts for cordoned, tainted and terminating nodes. Their Pods need no other node, but they accept no new Pods.
 //! Part of the legacy algorithm.
+//!
+//! The autoscaler's `Demand` lists the Pods that need a node: a count per workload, and bare Pods that have no
+//! workload. `closed` marks an unschedulable node, and `terminal` a finished Pod.
 
 use super::baseline::Demand;
 use super::observation::{Observation, Pod, WorkloadKey};

@@ -1,4 +1,8 @@
 //! Helpers for reporting on unschedulable Pods. Part of the legacy algorithm.
+//!
+//! An `Observation` is the node autoscaler's snapshot of a cluster. It has one claim per requested machine, which is
+//! `Coming` until its node has joined. `options.machine` is the total size of a new machine, and `options.node` is the
+//! minimum that is allocatable on it.
 
 use super::observation::{ClaimState, Observation, Pod};
 use super::resources::Resources;

@@ -1,4 +1,7 @@
 //! Decides whether the Pods of a node can move to the other nodes, and which to evict next.
+//!
+//! The node autoscaler uses this to remove underused nodes. A `View` is its snapshot of the cluster's objects and of
+//! the machines that it has requested. `now` is a Unix time in seconds.
 
 use super::simulation::Simulation;
 use crate::observe::{View, is_ready};

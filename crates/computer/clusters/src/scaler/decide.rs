@@ -1,6 +1,11 @@
 //! The scaling decision: a pure function of one view of the cluster, the previous state and the time.
 //!
 //! Times are Unix times, and durations are in seconds.
+//!
+//! The node autoscaler passes in a snapshot of the cluster's objects (`View`) and executes the returned steps. Each
+//! machine has a *claim* (a NodeClaim object), which is `Declined` if the machine never started. `hold_seconds` is how
+//! long an unneeded node is kept. The *Pod limit* is a soft maximum of Pods per node, which the scheduler reads from a
+//! node label. A *blocked* Pod is a pending Pod for which no node can be started, and its `Obstacle` is the reason.
 
 use super::consolidation::{self, is_protected, pods_to_move};
 use super::explain::Obstacle;
@@ -84,6 +89,7 @@ pub(super) struct Decision {
     pub(super) wake_at: Option<i64>,
 }
 
+/// Plans the next steps. If any machine has failed, the decision only removes the failed machines.
 pub(super) fn decide(view: &View, state: &State, settings: &Settings, now: i64) -> Decision {
     let mut planner =
         Planner { view, settings, now, decision: Decision { state: state.clone(), ..Decision::default() } };
@@ -166,6 +172,7 @@ impl Planner<'_> {
         }
     }
 
+    /// For each node that is being drained, evicts the next Pod, or cancels the drain if it should not finish.
     fn continue_drains(&mut self) {
         let (view, now) = (self.view, self.now);
         for node in view.active_machines().filter_map(|machine| view.node(&machine.claim.node)) {
@@ -203,6 +210,7 @@ impl Planner<'_> {
         self.decision.state.no_drain_until = Some(self.now + DRAIN_COOLDOWN_SECONDS);
     }
 
+    /// Turns the scale-out plan into steps, and schedules decisions for when backoffs and Pod terminations end.
     fn scale_out(&mut self) {
         let Decision { steps, state, scale_out: plan, .. } = &mut self.decision;
         steps.extend(plan.nominations.iter().cloned().map(|(pod, node)| Step::Nominate(pod, node)));
@@ -228,6 +236,8 @@ impl Planner<'_> {
         }
     }
 
+    /// Releases the nodes that have been empty for `hold_seconds`. The wait is skipped for a drained node, and when a
+    /// limit on the node count prevents starting a node of another size. DaemonSet Pods with PVCs are stopped first.
     fn release_empty_nodes(&mut self) {
         let (view, now) = (self.view, self.now);
         let previous = std::mem::take(&mut self.decision.state.empty_since);
@@ -310,6 +320,7 @@ impl Planner<'_> {
         self.decision.steps.extend(outdated.map(|node| Step::SetPodLimit(name(&node.metadata).to_owned())));
     }
 
+    /// Sets the status if no earlier phase has, and drops the blocked Pods that are too new to get an Event.
     fn summarize(&mut self) {
         let mut blocked = std::mem::take(&mut self.decision.scale_out.blocked);
         if let Some((pod, obstacle)) = blocked.first() {

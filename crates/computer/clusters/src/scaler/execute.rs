@@ -1,4 +1,8 @@
 //! Carries out the steps of a scaling decision.
+//!
+//! The node autoscaler starts a machine by creating a NodeClaim, and destroys it by deleting the claim. Claims are
+//! written through `workspace`, the client for the owner's management API. Nodes and Pods are written through `tenant`,
+//! the client for the cluster itself. `view` is the snapshot of the cluster on which the decision was based.
 
 use super::decide::{Step, keeps_node_in_use};
 use super::plan;
@@ -25,6 +29,7 @@ pub(super) struct Executor<'a> {
 }
 
 impl Executor<'_> {
+    /// Makes the API calls for one step. An object that no longer exists is not an error.
     pub(super) async fn execute(&self, step: &Step) -> Result<(), BoxError> {
         let cluster = name(&self.cluster.metadata);
         let result = match step {

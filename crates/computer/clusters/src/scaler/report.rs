@@ -1,4 +1,8 @@
 //! Reports a scaling decision in the Cluster's status, and in Events like those of the cluster autoscaler.
+//!
+//! A pending Pod is *waiting* if a node is starting for it, and *blocked* if none can be started. The reason for that
+//! is its *obstacle*. Events about Pods go to the scaled cluster (`tenant`). Events about the Cluster object go to the
+//! owner's management API (`workspace`), where that object is stored.
 
 use super::decide::{Decision, Status, Step};
 use crate::conditions;
@@ -36,6 +40,7 @@ impl Report<'_> {
         previous: ReportedObstacles,
     ) -> ReportedObstacles {
         let Decision { steps, status, scale_out, .. } = self.decision;
+        // A decision that removes failed machines has not looked at the pending Pods, so their states stay as they are.
         if matches!(steps.first(), Some(Step::Abandon(_))) {
             events.warning(workspace, self.cluster, status.reason, &status.message);
             return previous;
@@ -76,6 +81,7 @@ impl Report<'_> {
     /// Writes the scaler's part of the Cluster's status, if it has changed.
     pub(super) async fn write_status(&self, workspace: &Client) -> Result<(), BoxError> {
         let Status { is_scaling, reason, message } = &self.decision.status;
+        // The earliest time at which the VM provider takes a machine back. Zero means never.
         let expiry =
             earliest_expiry(self.view.machines.iter().map(|machine| &machine.claim)).map(|expiry| match expiry {
                 NodeExpiry::Unlimited => 0,

@@ -1,4 +1,9 @@
 //! Finds the nodes that pending Pods need, by adding one simulated node at a time.
+//!
+//! The node autoscaler calls `plan` with a snapshot of the cluster (`View`) and its recent launch failures (`State`).
+//! To choose a size for a Pod, it tests the Pod against a *trial node*, a hypothetical empty node of each size. Pods
+//! with the same scheduling constraints form a *class* and are tested once. The *Pod limit* is a soft maximum of Pods
+//! per node: it is exceeded only for Pods that cannot get a new node.
 
 use super::decide::State;
 use super::explain::{self, Obstacle};
@@ -21,7 +26,7 @@ pub(super) struct ScaleOut {
     pub(super) sizes_to_launch: Vec<NodeSize>,
     /// Pods that will run on a node that is starting or is in `sizes_to_launch`.
     pub(super) waiting_pods: Vec<Arc<Pod>>,
-    /// Pods that no new node can run, and that fit an existing node above its Pod limit.
+    /// Pods that cannot get a new node, each with an existing node that can run it if the Pod limit is ignored.
     pub(super) nominations: Vec<(Arc<Pod>, String)>,
     /// Pods that stay pending.
     pub(super) blocked: Vec<(Arc<Pod>, Obstacle)>,
@@ -29,6 +34,7 @@ pub(super) struct ScaleOut {
     pub(super) receiving_nodes: BTreeSet<String>,
 }
 
+/// Adds simulated nodes until every pending Pod is placed or has an `Obstacle`, the reason why it cannot get a node.
 pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) -> ScaleOut {
     let mut plan = ScaleOut::default();
     let mut simulation = Simulation::new(view, now);
@@ -129,6 +135,7 @@ impl Trials {
         Self(trials.into_iter().map(|(_, size, snapshot)| (size, snapshot)).collect())
     }
 
+    /// Returns the first size whose trial node has `requested` free and passes the scheduler's filters for the Pod.
     fn size_for(&self, pod: &Pod, requested: &Resources, view: &View) -> Result<NodeSize, Obstacle> {
         let mut reasons = None;
         for (size, snapshot) in &self.0 {

@@ -1,4 +1,8 @@
 //! Runs the scheduler on a copy of a cluster, to which nodes can be added.
+//!
+//! The node autoscaler uses this to predict where pending Pods would run. The input `View` holds the cluster's objects
+//! and its machines (the VMs that were requested for nodes). `Snapshot` is the scheduler's model of the nodes, and
+//! `Daemons` reserves room on them for DaemonSet Pods that do not exist yet.
 
 use crate::observe::{View, is_ready};
 use crate::scale::ClaimState;
@@ -92,6 +96,7 @@ impl Simulation {
         loop {
             let pending_before = self.pending.len();
             self.pending.retain(|PendingPod { pod, class }| {
+                // Skip the Pod if an equivalent one has failed to fit since the last placement.
                 if !unschedulable.insert(*class) {
                     return true;
                 }

@@ -1,4 +1,7 @@
-//! Tests for building claims and for per-cluster state.
+//! Tests of how the node autoscaler builds NodeClaims (requests for machines) and stores its per-cluster timers.
+//!
+//! Each claim needs a free *range*, the N of the Pod CIDR `10.244.N.0/24`, and the cluster's *identity*, which is its
+//! names and UID. The last argument of `build_claims` is the number of Pods per node.
 
 use super::{StateMap, plan};
 use crate::observe::{Machine, View};

@@ -1,4 +1,7 @@
 //! The methods that describe the caller's account and sign it out.
+//!
+//! Each function handles one method of the gateway's HTTP API. An account is identified by its owner's DID (AT Protocol
+//! user ID).
 
 use super::{Call, datetime, kubeconfigs, omit_nulls};
 use crate::cluster::{ClusterName, name_of};
@@ -24,7 +27,8 @@ fn resources(amounts: Resources) -> Value {
     json!({"clusters": amounts.clusters, "nodes": amounts.nodes, "volumeBytes": amounts.volume_bytes, "apiBytes": amounts.stored_bytes})
 }
 
-/// `deleteSession`. The session is deleted last, so that the client can retry after a failure.
+/// `deleteSession`: signs out, and revokes the kubeconfigs that this session requested. The session is deleted last, so
+/// that the client can retry after a failure.
 pub(crate) async fn delete_session(Call { caller, .. }: Call) -> Result<Value> {
     let (gateway, did) = (&caller.gateway, &caller.account.did);
     let _lock = gateway.lock_account(did).await;
@@ -40,7 +44,8 @@ pub(crate) async fn delete_session(Call { caller, .. }: Call) -> Result<Value> {
     Ok(json!({"revokedKubeconfigs": revoked}))
 }
 
-/// `revokeIdentity`.
+/// `revokeIdentity`: revokes all of the caller's sessions and kubeconfigs, and blocks the account until they sign in
+/// again in a browser. `name` only selects the cluster that the response lists.
 pub(crate) async fn revoke_identity(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
     struct Revocation {
@@ -51,7 +56,7 @@ pub(crate) async fn revoke_identity(Call { caller, input }: Call) -> Result<Valu
     if did.is_some_and(|did| did != caller.account.did) {
         return Err(ErrorKind::Forbidden.with("an account can revoke only its own identity"));
     }
-    // The denial comes first, so it also takes effect if `name` does not exist.
+    // Revoke before looking up the cluster, so that a wrong `name` cannot leave the credentials valid.
     caller.gateway.revoke_account(&caller.account.did, Denial::User).await?;
     let clusters = match name {
         Some(name) => vec![caller.cluster(&name).await?],

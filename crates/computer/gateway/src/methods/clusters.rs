@@ -1,4 +1,8 @@
 //! The methods that create, read, change and delete clusters.
+//!
+//! Each handler serves the method of the gateway's HTTP API that its comment names. It acts on the Cluster objects in
+//! the authenticated caller's *workspace*, the Kubernetes-style API of their account. A `Draining` cluster is being
+//! deleted.
 
 use super::{Call, datetime, kubeconfigs};
 use crate::auth::Caller;

@@ -1,4 +1,7 @@
 //! The methods that issue, list and revoke kubeconfigs.
+//!
+//! Each kubeconfig contains a client certificate for one of the caller's clusters. The control plane records the
+//! certificate's serial number and the session that requested it, so that it can be revoked singly or at sign-out.
 
 use super::{Call, datetime, omit_nulls};
 use crate::auth::Caller;
@@ -41,7 +44,8 @@ impl KubeconfigRequest {
     }
 }
 
-/// `getKubeconfig`.
+/// `getKubeconfig`: issues a new kubeconfig for a Ready cluster. A missing cluster is created in the stopped state, and
+/// the call then fails until the user starts it.
 pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     let request: KubeconfigRequest = input.parse()?;
     let (gateway, name, lifetime) = (&caller.gateway, &*request.name, request.lifetime()?);

@@ -1,4 +1,8 @@
 //! The `serve` flags that configure the gateway.
+//!
+//! The gateway is the public API (XRPC, which is JSON over HTTP) and web console. Users sign in with an AT Protocol
+//! (atproto) account, which has a permanent ID (DID), a user name (handle) and a home server (PDS). The PLC directory
+//! is the public registry of DIDs. One account *vouches* for another by publishing a record that names it.
 
 use super::{existing_file, units};
 use atproto::{AtIdentifier, Network, Url};

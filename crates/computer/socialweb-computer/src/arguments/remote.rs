@@ -1,4 +1,7 @@
 //! Arguments that select a gateway, and those of `login` and `logout`.
+//!
+//! A gateway is the public API of a remote server. Users log in to it with their AT Protocol user name (handle) or
+//! permanent ID (DID).
 
 use super::existing_file;
 use crate::remote::{GatewayUrl, LoginStore};
@@ -30,7 +33,8 @@ pub(crate) struct RemoteFlags {
 }
 
 impl RemoteFlags {
-    /// The flag's value, or else the variable's. Clap does not read the variable, because other flags override it too.
+    /// Returns `--gateway`, or else `SOCIALWEB_GATEWAY`. The variable is read here and not by clap, so that `--local`
+    /// and `--state` can override it instead of conflicting with it.
     pub(crate) fn selected_gateway(&self) -> Result<Option<GatewayUrl>> {
         match std::env::var_os("SOCIALWEB_GATEWAY") {
             Some(text) if self.gateway.is_none() && !text.is_empty() => {

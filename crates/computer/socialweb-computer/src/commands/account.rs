@@ -1,4 +1,9 @@
 //! `account list | get | set-limits | suspend | resume | delete`: the operator's view of the gateway's accounts.
+//!
+//! Each user who signs in to the gateway (the public API) has a Workspace object, which these commands read and
+//! annotate. A user is named by their permanent AT Protocol ID (DID) or their user name (handle). A `Denial` annotation
+//! blocks the account, because the operator suspended it, the user revoked their own access, or the DID was deleted
+//! (tombstoned).
 
 use crate::arguments::account::{AccountCommand, Limit, LimitOverrides};
 use crate::output::{Format, Progress, table};

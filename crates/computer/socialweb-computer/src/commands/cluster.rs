@@ -1,4 +1,7 @@
 //! The `cluster` commands, for the local server and for gateways.
+//!
+//! A gateway is the public API of a remote server that the user has logged in to. `Backend` hides the difference. Most
+//! commands change a Cluster object and then poll its status until the change has taken effect.
 
 mod backend;
 mod exec_plugin;

@@ -1,4 +1,8 @@
 //! The `dev` commands: a local atproto network, a gateway and sample accounts in one background process.
+//!
+//! The gateway is the product's public API and web console. Its users sign in with AT Protocol (atproto) accounts, so
+//! the environment runs its own account server (PDS). The *record* is the file `dev.json`, in which the background
+//! process saves its addresses, flags and sample password.
 
 mod daemon;
 mod environment;
@@ -41,6 +45,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: DevCommand) -> R
     }
 }
 
+/// Imports the images, starts the daemon unless it is running, and waits until it is ready.
 async fn up(environment: &Environment, archives: &[PathBuf], serve_flags: &[String]) -> Result<()> {
     // Report usage errors here, not in the daemon's log.
     daemon::parse_serve_flags(serve_flags).unwrap_or_else(|error| error.exit());
@@ -108,7 +113,8 @@ async fn down(environment: &Environment, output: Format) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the device flow, and approves it with a service token instead of a browser.
+/// Logs the CLI in with the device flow. Instead of a user in a browser, a JWT from the sample account's PDS (a service
+/// token) approves the login.
 async fn login(
     environment: &Environment,
     paths: &Paths,

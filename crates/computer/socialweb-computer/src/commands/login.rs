@@ -1,4 +1,8 @@
 //! `login`, `logout` and `whoami`.
+//!
+//! These commands manage the CLI's session on a gateway, the public API of a remote server. Login works like the OAuth
+//! device flow: the CLI shows a code and polls until the user approves it in a browser. A user has an AT Protocol user
+//! name (handle) and a permanent ID (DID). `gateway_nsid` builds the full name of an API method.
 
 use super::cluster::has_local_server;
 use crate::arguments::remote::{LoginOptions, LogoutOptions, RemoteFlags};

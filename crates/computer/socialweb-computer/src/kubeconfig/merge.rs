@@ -12,7 +12,8 @@ use std::path::Path;
 const MAX_FILE_BYTES: u64 = 16 << 20;
 /// Each list of a kubeconfig, and the key under which its entries have their settings.
 const LISTS: [(&str, &str); 3] = [("clusters", "cluster"), ("users", "user"), ("contexts", "context")];
-/// A merge removes the old ones, because kubectl prefers even an expired certificate to an exec plugin.
+/// The fields that hold a user's credential. A merge removes those that the new entry lacks, because kubectl prefers
+/// even an expired certificate to an exec plugin.
 const CREDENTIAL_FIELDS: [&str; 3] = ["client-certificate-data", "client-key-data", "exec"];
 
 /// Adds the cluster, user and context of `generated` to a file and makes the context current. Returns the context's
@@ -46,6 +47,7 @@ pub(crate) fn merge_into_file(path: &Path, generated: &str) -> Result<String> {
     Ok(context)
 }
 
+/// Returns the merged YAML and the name of its current context.
 fn merge(existing: &[u8], generated: &str) -> Result<(String, String)> {
     let (mut config, mut new) = (parse(&decode(existing)?)?, parse(generated)?);
     if conflicts(&config, &new) {
@@ -132,8 +134,9 @@ fn conflicts(config: &Value, new: &Value) -> bool {
         || (existing("users").is_some() && existing("clusters").is_none())
 }
 
-/// Renames the entries after the logical cluster, whose name has a random suffix. An account's cluster has the
-/// same path on every gateway, so it is named after the server instead.
+/// Renames the new entries to avoid a conflict. The URL of an operator's cluster ends with a unique name such as
+/// `dev-0123abcd`, which is used. The URL of a user's cluster (`/clusters/root:...`) has the same path on every server,
+/// so its entries are named `CONTEXT@HOST`.
 fn use_unique_name(new: &mut Value) {
     let server = new["clusters"][0]["cluster"]["server"].as_str().unwrap_or_default();
     let name = match server.trim_start_matches("https://").split_once("/clusters/root:") {

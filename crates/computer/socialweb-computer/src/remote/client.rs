@@ -1,4 +1,7 @@
 //! The XRPC client for a gateway. It follows no redirects and uses no proxy, so a token reaches only that gateway.
+//!
+//! A gateway is the public API of a remote server. XRPC is the AT Protocol's convention for JSON over HTTP, in which
+//! each method has a reverse-DNS name (NSID).
 
 use super::{GatewayUrl, Login};
 use anyhow::{Context, Result};

@@ -1,4 +1,7 @@
 //! Stores one login per gateway in the user's configuration directory.
+//!
+//! A gateway is the public API of a remote server. A login holds its session token, and the user's permanent AT
+//! Protocol ID (DID) and user name (handle).
 
 use super::GatewayUrl;
 use crate::paths::{private_directory, write_private};

@@ -1,4 +1,7 @@
 //! Reports the limits and usage of accounts, and serves them as the `usage` subresource of a Workspace.
+//!
+//! A Workspace is the API object that represents one user's account. Usage is summed over all of the account's
+//! clusters.
 
 use api::Workspace;
 use api::account::AccountUsage;
@@ -22,7 +25,7 @@ pub(super) struct UsageReader {
 
 impl UsageReader {
     pub(super) async fn read(&self, workspace: &Workspace) -> Result<AccountUsage, ApiError> {
-        // The Workspace's logical cluster identifies the account.
+        // `spec.cluster` names the API server's partition for this account, and serves as the account's ID.
         let account = workspace.spec.cluster.as_deref().unwrap_or_default();
         let mut report = self.registry.account_usage(account).await?;
         let clusters = self.registry.account_clusters(account).await?;

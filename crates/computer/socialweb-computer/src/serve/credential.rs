@@ -1,4 +1,7 @@
 //! Issues kubeconfigs: the operator's `admin.kubeconfig`, and those for tenant clusters.
+//!
+//! The API server hosts many isolated *logical clusters*, each at `/clusters/NAME`. Every tenant cluster is one. So is
+//! the workspace `root`, in which the operator manages Cluster objects.
 
 use crate::kubeconfig;
 use crate::paths::write_private;

@@ -1,4 +1,8 @@
 //! Routes the requests of node agents to the [`NodeService`] that the path names.
+//!
+//! The agent in each node's VM calls the API server when it needs the host to attach a volume or an image. The services
+//! need to know which VM is calling. `MachineIndex` finds it from the node's NodeClaim, the object that requested the
+//! VM.
 
 use apimachinery::status::ApiError;
 use apiserver::connect::NodeRequestHandler;

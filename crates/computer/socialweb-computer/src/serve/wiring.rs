@@ -1,4 +1,8 @@
 //! Creates the components of the control plane and connects them.
+//!
+//! One API server hosts every tenant cluster as an isolated *logical cluster*, and one set of controllers serves them
+//! all. Nodes are QEMU VMs on this host. Each keeps a *tunnel* open to the API server for logs, exec and port
+//! forwarding. The optional *gateway* is the public API and web console for users.
 
 use super::accounts::UsageReader;
 use super::cluster_files::ClusterFileCleanup;
@@ -201,6 +205,7 @@ async fn build_server(
         ..apiserver::registry::Options::default()
     };
     let service_network = registry_options.service_network;
+    // The objects that every cluster starts with, such as the `kubernetes` Service.
     let base_objects = |ca_pem: &str| {
         base::objects(&BaseParams {
             root_ca_pem: ca_pem.to_owned(),

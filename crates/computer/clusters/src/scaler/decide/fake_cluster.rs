@@ -1,4 +1,8 @@
-//! A model cluster for tests. It executes the scaler's steps and runs its own scheduling loop, without `Simulation`.
+//! An in-memory cluster for tests of the node autoscaler. It applies the autoscaler's steps to a `View` (the cluster's
+//! objects) and binds Pods with its own scheduling loop, so that tests do not rely on the autoscaler's prediction.
+//!
+//! A launched machine has a claim in the state `Coming` until `join_node` creates its Node. `State` holds the
+//! autoscaler's timers between decisions.
 
 use super::*;
 use crate::scaler::simulation::new_node;
@@ -7,6 +11,7 @@ use scheduling::pods::{is_pending, node_of, queue_key};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+/// The default time for which an empty node is kept.
 pub(super) const HOLD_SECONDS: i64 = 120;
 pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -101,6 +106,7 @@ impl FakeCluster {
         self.view.nodes.iter().map(|node| pods_to_move(&self.view, name(&node.metadata)).count()).collect()
     }
 
+    /// Binds pending Pods and marks them Ready, until no further Pod fits.
     pub(super) fn schedule(&mut self) {
         let mut snapshot = Snapshot::new(self.view.nodes.clone());
         snapshot.set_storage(self.view.storage.clone());
@@ -121,7 +127,8 @@ impl FakeCluster {
         }
     }
 
-    /// Registers the node of one of the starting machines and creates its DaemonSet Pod.
+    /// Registers the node of a starting machine and creates its DaemonSet Pod. `choice` is the machine's index, modulo
+    /// the number of starting machines. Returns `false` if none is starting.
     pub(super) fn join_node(&mut self, choice: usize) -> bool {
         let mut starting: Vec<_> =
             self.view.machines.iter_mut().filter(|machine| machine.claim.state == ClaimState::Coming).collect();

@@ -1,5 +1,9 @@
 //! Property tests that check that the scaler and the scheduler agree, for generated Pod constraints and cluster
 //! settings.
+//!
+//! The scaler is the node autoscaler. On the in-memory `FakeCluster`, `step` runs the scheduler and one scaling
+//! decision, `join_node(i)` makes the i-th starting machine a Ready node (or returns `false` if there is none), and
+//! `settle` repeats both until nothing changes.
 
 use super::fake_cluster::*;
 use super::*;
@@ -79,7 +83,7 @@ fn build_cluster(case: &Case) -> FakeCluster {
     cluster
 }
 
-/// Adds a node of each size to a copy of the cluster and runs the scheduler.
+/// Whether one more node of any allowed size would let the scheduler bind a Pod that is now pending.
 fn one_more_node_helps(cluster: &FakeCluster) -> bool {
     cluster.view.machines.len() < cluster.settings.max_nodes
         && cluster.settings.sizes.iter().any(|size| {
@@ -101,8 +105,8 @@ proptest! {
             cluster.step();
         }
         cluster.schedule();
-        prop_assert_eq!(cluster.launched.len(), planned.len(), "the first decision launches all nodes");
-        prop_assert!(!cluster.pods_per_node().contains(&0), "a node is unused: {:?}", cluster.pods_per_node());
+        prop_assert_eq!(cluster.launched.len(), planned.len(), "the first decision should launch all nodes");
+        prop_assert!(!cluster.pods_per_node().contains(&0), "every node should have a Pod: {:?}", cluster.pods_per_node());
         prop_assert!(!one_more_node_helps(&cluster));
     }
 
@@ -119,13 +123,14 @@ proptest! {
                 cluster.step();
             }
         }
+        // Keep all Pods in the first round, delete a random subset in the second, and delete the rest in the third.
         for survivors in [vec![true; 16], survivors, Vec::new()] {
             let mut survives = survivors.into_iter();
             cluster.view.pods.retain(|pod| is_daemon(pod) || survives.next() == Some(true));
             let decision = cluster.settle();
-            prop_assert!(!cluster.pods_per_node().contains(&0), "an empty node stays: {:?}", cluster.pods_per_node());
+            prop_assert!(!cluster.pods_per_node().contains(&0), "empty nodes should be removed: {:?}", cluster.pods_per_node());
             prop_assert!(!one_more_node_helps(&cluster));
-            prop_assert_eq!(decision.scale_out.blocked.len(), cluster.pending_pod_count(), "every pending Pod has an explanation");
+            prop_assert_eq!(decision.scale_out.blocked.len(), cluster.pending_pod_count(), "every pending Pod should have an explanation");
         }
         prop_assert!(cluster.view.machines.is_empty());
         prop_assert_eq!(cluster.state, State::default());

@@ -1,4 +1,9 @@
-//! Examples of scaling decisions.
+//! Tests of the node autoscaler's decisions, on an in-memory `FakeCluster`.
+//!
+//! `step` runs the scheduler and one decision. `settle` repeats that, joining nodes and advancing the clock, until
+//! nothing changes. `spec` builds a Pod spec from millicores, MiB and extra fields. Nodes are named `n00`, `n01` and so
+//! on, and their size labels list CPUs, memory and disk. A 512 MiB node has 421 MiB allocatable. The *hold* is how long
+//! an empty node is kept, and a *declined* machine is one that could not be started.
 
 use super::fake_cluster::*;
 use super::*;
@@ -9,6 +14,7 @@ fn spec_requesting(cpu_milli: u32, memory_mib: u32) -> Value {
     spec(cpu_milli, memory_mib, json!({}))
 }
 
+/// Creates a cluster with the settings `nodes`, deploys the workload `web`, and scales until nothing changes.
 fn settled_cluster(nodes: Value, replicas: usize, spec: &Value) -> FakeCluster {
     let mut cluster = FakeCluster::new(nodes);
     cluster.deploy("web", replicas, spec);
@@ -40,7 +46,7 @@ fn exactly_the_needed_nodes_start() {
 }
 
 #[test]
-fn a_node_has_room_for_the_pods_that_share_a_claim_and_for_a_rolling_update() {
+fn a_node_has_room_for_the_pods_that_share_a_pvc_and_for_a_rolling_update() {
     for (nodes, replicas, size) in [
         (json!({}), 1, "1cpu-1024Mi-20480Mi"),
         (json!({}), 4, "2cpu-2048Mi-20480Mi"),
@@ -142,7 +148,7 @@ fn an_empty_node_waits_for_the_hold_and_a_limited_time_for_logs() {
 }
 
 #[test]
-fn a_daemon_with_a_claim_is_stopped_before_its_node() {
+fn a_daemon_pod_with_a_pvc_is_stopped_before_its_node() {
     let mut cluster = FakeCluster::new(json!({}));
     cluster.add_daemon_set(&spec(0, 0, pvc_volume("disk")));
     cluster.deploy("web", 1, &spec_requesting(0, 0));

@@ -1,4 +1,8 @@
 //! Operations on clusters, through the local server's API or a gateway.
+//!
+//! The `cluster` commands call these. Locally, they edit Cluster objects in the *root workspace*, the operator's
+//! Kubernetes-style management API. A gateway is the public API of a remote server. It has queries (GET) and procedures
+//! (POST), whose full names (NSIDs) the `*_nsid` functions build.
 
 use crate::kubeconfig::{self, Access};
 use crate::output::Progress;

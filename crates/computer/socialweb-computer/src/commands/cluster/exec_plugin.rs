@@ -1,7 +1,8 @@
 //! `cluster credential`: the exec credential plugin that kubectl runs to get a client certificate.
 //!
-//! A gateway records every certificate and limits their number, so its certificates are cached. The local server's are
-//! issued anew for each run.
+//! Certificates come from the server on this host or from a gateway, the public API of a remote server. A gateway
+//! limits their number, so its certificates are cached per cluster and user ID (DID). The local server issues a new one
+//! for each run.
 
 use super::backend::{Backend, Issued};
 use crate::arguments::CredentialOptions;

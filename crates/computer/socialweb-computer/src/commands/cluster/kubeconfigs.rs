@@ -1,4 +1,7 @@
 //! `cluster kubeconfig | list-kubeconfigs | revoke-kubeconfig`.
+//!
+//! The `Backend` that issues the client certificate is either the server on this host or a gateway, the public API of a
+//! remote server. Only a gateway can list and revoke certificates.
 
 use super::backend::{Backend, KubeconfigRecord};
 use super::exec_plugin;

@@ -1,4 +1,7 @@
 //! Decides whether a `cluster` command uses the local server or a gateway. `docs/remote.md` states the rules.
+//!
+//! A gateway is the public API of a remote server. Flags take precedence over environment variables. With neither, the
+//! local server is used, unless it has never run and the user is logged in to a gateway.
 
 use super::backend::Backend;
 use crate::arguments::remote::RemoteFlags;
@@ -8,7 +11,8 @@ use anyhow::{Result, bail, ensure};
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// How long the first `serve &` on a host gets to create its store before a gateway is used instead.
+/// How long to wait before concluding that there is no local server. A script may have just started its first `serve`
+/// in the background.
 const FIRST_START_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) enum Target {
@@ -27,6 +31,7 @@ pub(crate) fn has_local_server(paths: &Paths) -> bool {
 /// Selects the target of a command that has no `--local` flag.
 pub(super) async fn select(paths: &Paths, flags: &RemoteFlags) -> Result<Target> {
     let state = paths.explicit_state();
+    // Clap merges the flag and the variable, so a value that differs from the variable must come from the flag.
     let has_state_flag =
         state.is_some_and(|state| std::env::var_os("SOCIALWEB_STATE").is_none_or(|value| value != state));
     if has_state_flag {

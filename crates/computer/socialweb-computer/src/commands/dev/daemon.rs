@@ -1,4 +1,8 @@
 //! The background process: the local atproto network, and a server whose gateway uses it.
+//!
+//! `dev up` starts this process so that developers can sign in to the gateway (the public API and web console) offline.
+//! The AT Protocol network consists of an identity directory (PLC), an account server (PDS) and an event relay. The
+//! `Record` is the file `dev.json`, which keeps their ports and the sample accounts across restarts.
 
 use super::environment::{Environment, Record};
 use super::process;
@@ -44,6 +48,7 @@ pub(super) async fn run(environment: &Environment, serve_flags: Vec<String>) -> 
     flags.extend(record.serve_flags);
     let mut options = parse_serve_flags(&flags)?;
     let gateway = &mut options.gateway;
+    // Unless the flags set a sign-in policy, allow the local network's accounts.
     if !gateway.allow_anyone && gateway.allowed_accounts.is_empty() && gateway.vouchers.is_empty() {
         gateway.allowed_accounts = record.accounts.into_iter().map(|account| account.did.into()).collect();
     }

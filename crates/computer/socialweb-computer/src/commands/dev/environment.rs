@@ -1,4 +1,8 @@
 //! The files of a development environment.
+//!
+//! `dev up` starts a daemon that runs a server, its gateway (the public API) and local AT Protocol services for
+//! sign-in: an identity directory (PLC), an account server (PDS) and a relay. The other `dev` commands find them
+//! through these files.
 
 use crate::kubeconfig;
 use crate::paths::{Paths, write_private};

@@ -1,4 +1,8 @@
 //! Releases the environment's VMs at `dev down`, and resumes their clusters at `dev up`.
+//!
+//! VMs normally outlive the server, so the development environment must stop them explicitly. Each VM has a NodeClaim
+//! object. Clusters and NodeClaims are stored in *workspaces*, which are separate management APIs: one per user
+//! account, and `root` for the operator.
 
 use super::POLL_INTERVAL;
 use super::environment::Environment;

@@ -1,4 +1,8 @@
 //! `dev status` and `dev env`.
+//!
+//! Both print the addresses of the development environment: its gateway (the public API and web console) and its AT
+//! Protocol identity directory (PLC), account server (PDS) and relay. The `Record` is the file `dev.json`, which the
+//! environment's daemon writes.
 
 use super::environment::{Environment, Record};
 use super::process;

@@ -1,4 +1,8 @@
 //! Implements the gateway's control plane with the API server in this process.
+//!
+//! The gateway is the public API for users. Each account is stored as a Workspace object and identified by its owner's
+//! DID (AT Protocol user ID). To *deny* an account is to block it. A *logical cluster* is the API server's partition
+//! for one tenant cluster, and its name is the key for that cluster's certificates and history.
 
 use crate::commands::account::SUSPENDED_AT_ANNOTATION;
 use crate::kubeconfig;
