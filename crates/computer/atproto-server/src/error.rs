@@ -1,4 +1,5 @@
-//! The error type of all three services.
+//! The error type of the embedded AT Protocol servers. It becomes a JSON response in the format of OAuth or of XRPC,
+//! the protocol's HTTP API convention.
 
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};

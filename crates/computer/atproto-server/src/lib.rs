@@ -1,4 +1,5 @@
-//! An embedded AT Protocol network: PLC directory, PDS and relay.
+//! An embedded AT Protocol network for development and tests. The PLC directory registers account IDs, the personal
+//! data server (PDS) hosts accounts and their records, and the relay aggregates their changes into one stream.
 //!
 //! [`LocalNetwork`] runs all three on one [`store::Store`]. See `docs/local-network.md` for methods and limits.
 

@@ -1,4 +1,5 @@
-//! The OAuth client: PAR, PKCE, DPoP and token refresh.
+//! The AT Protocol's OAuth client, with pushed authorization requests (PAR), PKCE, key-bound tokens (DPoP) and token
+//! refresh. Each account (DID) has its own data server (PDS), which names the authorization server to use.
 //!
 //! 1. [`Client::authorize`] returns a URL for the browser and a [`PendingAuthorization`]. The caller stores the latter
 //!    under its `state` and binds it to the browser, for example with a cookie.

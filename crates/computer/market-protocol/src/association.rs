@@ -2,6 +2,10 @@
 //!
 //! A link needs the consent of both sides. The agent's DID document names the principal, and the principal's repository
 //! holds an [`Endorsement`] and an [`Association`] for the agent.
+//!
+//! Trust policies in the VM market use this to treat a service account (the *agent*) like the account that it acts for
+//! (the *principal*). An AT Protocol account has an ID (DID), a public identity document and a *repository* of public
+//! records, which `Facts` reads. A link can be limited to the duration of one VM rental, or *contract*.
 
 use crate::error::ensure;
 use crate::records::{Accept, Association, Endorsement, Event, Receipt};
@@ -69,6 +73,7 @@ fn is_confirmed(facts: &dyn Facts, agent: &Did, principal: &Did, now: Timestamp)
     }
 }
 
+/// Whether a rental is still running: the renter's `accept` record exists, and the host has published no termination.
 fn is_contract_active(facts: &dyn Facts, accept: &StrongRef) -> Result<bool> {
     let record = facts.record(&accept.uri)?.filter(|record| record.cid == accept.cid);
     let Some(Accept { bid, .. }) = record.and_then(|record| record.parse().ok()) else { return Ok(false) };

@@ -1,6 +1,12 @@
 //! Inline record signatures (`network.attested.signature`), key bindings and receipt bindings.
 //!
-//! A signature covers the record and the DID of its repository, so a copy in another repository does not verify.
+//! Participants in the VM market publish JSON records in their AT Protocol repositories, which `Facts` reads. A
+//! signature covers the record's content hash (CID) and its repository's account ID (DID), so a copy in another
+//! repository does not verify. A key is *bound* if the signature's issuer lists it in its DID document, or the
+//! repository has a `KeyBinding` record for it.
+//!
+//! A renter chooses a bid with an *accept* record, and the host confirms with a *receipt*. The *receipt binding* is a
+//! hash in the receipt that ties it to the exact content of that accept.
 
 use crate::error::{ensure, invalid};
 use crate::record::compute_cid;
@@ -153,6 +159,7 @@ fn receipt_binding(receipt: &Record, accept: &Record) -> Result<String> {
     Ok(attested_cid(accept, without_fields(&receipt.value, &["cid", "signatures"])?)?.to_string())
 }
 
+/// Computes the hash that is signed: that of the record with `metadata` and its repository in place of its signatures.
 fn attested_cid(record: &Record, mut metadata: Value) -> Result<Cid> {
     metadata["repository"] = json!(record.uri.repo);
     let mut content = without_fields(&record.value, &["signatures"])?;

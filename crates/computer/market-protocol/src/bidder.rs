@@ -1,4 +1,9 @@
 //! The bidder's state machine. There is one [`Bid`] per RFP, stored under the name [`rkey::bid`].
+//!
+//! A *bidder* is a host that rents out VMs. A *requester* publishes a request for proposals (RFP), the bidder answers
+//! with a bid, the requester chooses it with an *accept*, and the bidder confirms with a *receipt*, which forms the
+//! *contract*. Each of these is a signed record in its author's public AT Protocol repository. This code does no I/O:
+//! it reads records through `facts`, and queues writes and calls in the outbox for its caller to perform.
 
 mod context;
 mod lifecycle;
@@ -101,6 +106,7 @@ pub fn receive(context: &Context<'_>, bid: &mut Option<Bid>, message: &Message) 
 }
 
 impl Bid {
+    /// Verifies the referenced RFP, checks the policies and the capacity, and queues the records of a free bid.
     fn new(context: &Context<'_>, reference: &StrongRef) -> Result<Self> {
         let Context { facts, signer, options, now, .. } = *context;
         let (requester, bidder) = (&reference.uri.repo, &signer.did);
@@ -176,6 +182,7 @@ impl Bid {
         Ok(())
     }
 
+    /// Verifies an accept, checks the policies and the capacity again, and queues the receipt.
     fn receive_accept(&mut self, context: &Context<'_>, message: &Message) -> Result<()> {
         let reference = &message.reference;
         ensure!(reference.uri.repo == self.rfp.uri.repo, Forbidden, "only the author of the RFP can accept a bid");

@@ -1,4 +1,7 @@
 //! The protocol's errors and their XRPC form.
+//!
+//! In the VM market, a requester publishes a request for proposals (RFP), and hosts (bidders) bid on it. They call each
+//! other over XRPC, the AT Protocol's convention for JSON over HTTP.
 
 use serde::{Deserialize, Serialize};
 

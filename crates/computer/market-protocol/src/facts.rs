@@ -1,4 +1,8 @@
 //! Read access to repositories and DID documents.
+//!
+//! The state machines of the VM market do no I/O, so they read all external data through the `Facts` trait. In the AT
+//! Protocol, an account has an ID (DID), a document with its keys, and a *repository* of public records on its server
+//! (PDS). A CID is a record's content hash. The *runtime* is the caller that performs the network reads.
 
 use crate::error::{ensure, invalid};
 use crate::{ErrorKind, Record, RecordType, RecordUri, Result, StrongRef};
@@ -12,7 +16,7 @@ const MAX_QUERIES: usize = 1024;
 /// The public data that decisions depend on.
 ///
 /// `Ok(None)` means that the authoritative server confirmed the absence. Every other failure must be
-/// [`ErrorKind::Unavailable`], because a bidder destroys a VM whose accept is absent.
+/// [`ErrorKind::Unavailable`], because a host destroys a VM when the record with which it was rented is absent.
 pub trait Facts {
     /// Returns the current version of a record from its author's PDS.
     fn record(&self, uri: &RecordUri) -> Result<Option<Record>>;

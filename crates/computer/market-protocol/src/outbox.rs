@@ -2,6 +2,10 @@
 //!
 //! The outbox is part of the state, so one write commits a decision together with its effects. The runtime performs
 //! only stored entries, and repeats an entry if it crashes before storing the result.
+//!
+//! Both parties to a VM rental use an outbox, and the *runtime* is the program that drives them. They communicate by
+//! writing records to their own public repository on an AT Protocol server (PDS), and by notifying the peer over HTTP
+//! (XRPC). A DID is an account ID, and a CID is a content hash.
 
 use crate::{Error, Message, MessageKind, Record, RecordUri, Result};
 use atproto::Did;

@@ -1,6 +1,10 @@
 //! The policy engine. A policy is a gha-lite workflow: a subset of GitHub Actions whose steps are built-in actions.
 //!
 //! Bidders evaluate workflows that requesters wrote, so a workflow cannot run code and its cost is bounded.
+//!
+//! A policy decides whether a *requester*, who wants a VM, and a *bidder*, who hosts VMs, may trade. It sees their
+//! account IDs (DIDs) and the records exchanged so far: the request for proposals (RFP), the bid and its acceptance.
+//! `Facts` reads other public records, such as a *vouch*, in which one account declares its trust in another.
 
 mod actions;
 mod expression;

@@ -1,4 +1,5 @@
-//! The record types. Their schemas are in `lexicons/` at the repository root.
+//! The types of the JSON records that participants in the VM market publish in their AT Protocol repositories. Their
+//! schemas are in `lexicons/` at the root of the source tree.
 
 mod compute;
 mod events;

@@ -1,4 +1,9 @@
 //! The requester's state machine. There is one [`Contract`] per rented VM.
+//!
+//! The *requester* publishes a request for proposals (RFP), and hosts (*bidders*) answer with bids. It chooses one with
+//! an *accept*, and the winner confirms with a *receipt* and starts the VM. The contract is `Held` while the VM is
+//! ready for use. Each message is a record in its author's public AT Protocol repository. This code reads them through
+//! `facts`, and queues writes and calls in the outbox for its caller, the *runtime*, to perform.
 
 mod auction;
 mod context;

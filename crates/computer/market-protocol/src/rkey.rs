@@ -1,4 +1,9 @@
 //! Record keys. Peers compute a key and fetch the record instead of listing a collection.
+//!
+//! An AT Protocol record is addressed by its author's ID (DID), its type (collection) and a key. A VM rental is a chain
+//! of records: request for proposals (RFP), bid, accept, receipt and events. Most keys are hashes of the preceding
+//! record's URI or content hash (CID), and must match those of other implementations. A TID is a key that encodes a
+//! timestamp.
 
 use crate::{RecordUri, StrongRef};
 use atproto::{Did, PublicKey, RecordKey, Tid, sha256};

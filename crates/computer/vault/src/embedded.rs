@@ -1,4 +1,7 @@
 //! The default driver, which keeps secrets in a [`Store`].
+//!
+//! A vault holds small secrets, such as sessions, by path. This implementation maps each path to a key in the server's
+//! etcd-like store, and each precondition to a transaction condition.
 
 use crate::{Error, Expected, Vault, Versioned, validate_path, validate_value};
 use async_trait::async_trait;

@@ -1,7 +1,8 @@
 //! Encryption at rest for the embedded store: opening, migration and key rotation.
 //!
-//! One key encrypts the whole store, and the store's label names it. The last key of the key file is the *primary* key.
-//! Migration and rotation both take two atomic steps:
+//! One key encrypts the whole store. The store's *label*, a small header in its data file, names that key. The last key
+//! of the key file is the *primary* key. Migration (encrypting a plaintext store) and rotation both take two atomic
+//! steps:
 //!
 //! 1. A new primary key is written to the key file, which keeps its other keys.
 //! 2. The store is rewritten with the primary key.

@@ -1,4 +1,7 @@
 //! The `com.atproto.server` and `com.atproto.identity` methods.
+//!
+//! These handlers of the account server (PDS) cover registration, password sessions, and resolving a user name (handle)
+//! to an account ID (DID).
 
 use super::accounts::StoredAccount;
 use super::auth::{self, Caller};
@@ -111,6 +114,7 @@ pub(super) struct ServiceAuthParams {
     exp: Option<i64>,
 }
 
+/// Signs a JWT with the caller's key, with which they can call the method `lxm` of the service `aud`.
 pub(super) async fn get_service_auth(
     pds: PdsState,
     caller: Caller,

@@ -1,4 +1,9 @@
 //! The rules for appending to the log of a DID. No I/O.
+//!
+//! A DID (account ID) is defined by a chain of signed operations, and is the hash of the first one, the *genesis*. Each
+//! operation names its predecessor's hash (CID) in `prev`, and must be signed by one of the predecessor's *rotation
+//! keys*, which are listed highest priority first. A *recovery* forks from an earlier operation with a higher-priority
+//! key, and undoes the later ones. A *tombstone* deletes the DID.
 
 use super::Operation;
 use crate::error::{Error, Result};

@@ -1,4 +1,7 @@
 //! Follows the event stream of one host. The cursor is committed with each event, so a restart repeats and loses none.
+//!
+//! The relay runs one such task per *host*, an AT Protocol account server (PDS). It verifies each event, which may need
+//! the account's identity (DID) document or a download of its records, and appends it to the relay's own stream.
 
 use super::{Relay, verify};
 use crate::db::Batch;
@@ -64,6 +67,7 @@ async fn follow(relay: &Relay, host: &mut Host) -> Result<()> {
     Ok(())
 }
 
+/// Verifies and forwards one event, and advances the cursor. An invalid event is skipped. A local failure is returned.
 async fn process(relay: &Relay, host: &mut Host, kind: &str, body: &Ipld) -> Result<()> {
     let Ok(Some(&Ipld::Integer(seq))) = body.get("seq") else { return Ok(()) };
     let Some(cursor) = u64::try_from(seq).ok().filter(|seq| *seq > host.cursor) else { return Ok(()) };

@@ -1,4 +1,9 @@
 //! The relay's state of each repository, and the index by collection. The relay stores no records.
+//!
+//! Each AT Protocol account (DID) has a repository of records, grouped by type into *collections*. The relay counts the
+//! records per collection as commits arrive, so that it can list the accounts that have any. A commit has a
+//! time-ordered revision (`Tid`) and a root hash (`data`). In a `RecordOp`, `prev` and `cid` are the record's hashes
+//! before and after, or `None` if it is absent.
 
 use crate::db::Batch;
 use crate::error::{Error, Result};

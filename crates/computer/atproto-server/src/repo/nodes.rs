@@ -1,4 +1,8 @@
 //! The source of tree nodes for `jacquard_repo`.
+//!
+//! That crate implements the Merkle tree of an AT Protocol repository. It reads and writes encoded nodes (blocks) by
+//! content hash (CID) through its `BlockStore` trait, which this file implements for the account server (PDS) and the
+//! relay.
 
 use super::Blocks;
 use crate::db::Db;

@@ -1,6 +1,10 @@
 //! Operations on a repository's Merkle search tree (MST).
 //!
 //! `jacquard_repo` edits the tree. This module adds proofs, garbage collection and validation of untrusted nodes.
+//!
+//! The tree maps the paths of an AT Protocol account's records to their content hashes (CIDs). Its nodes are stored as
+//! *blocks*, also by hash. A *proof* is the subset of nodes with which a reader can undo a commit's changes and arrive
+//! at the previous root, without having the whole tree.
 
 #[cfg(test)]
 mod tests;
@@ -62,6 +66,7 @@ pub(crate) struct Update {
 /// Applies `ops`. `nodes` must contain exactly the tree at `old_root`.
 pub(crate) async fn update(nodes: Nodes, old_root: Cid, ops: &[RecordOp]) -> Result<Update> {
     let (root, added) = apply(&nodes, old_root, ops).await?.collect_blocks_sequential().await?;
+    // The new tree consists of the added nodes and the old subtrees that they point to. Other old nodes are garbage.
     let mut reachable = BTreeSet::from([root]);
     for block in added.values() {
         reachable.extend(Node::parse(block.clone())?.children.into_iter().flatten());

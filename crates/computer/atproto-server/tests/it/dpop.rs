@@ -1,4 +1,5 @@
-//! The PDS's checks of DPoP proofs.
+//! Tests that the account server (PDS) accepts an OAuth token only with a valid DPoP proof (RFC 9449), a single-use JWT
+//! that is signed with the session's key.
 
 use crate::*;
 use atproto::jwt::{self, Header};
@@ -18,6 +19,7 @@ async fn an_access_token_needs_a_fresh_proof_from_its_key() {
     let request =
         atproto::http::Request::get(url.clone()).header(header::AUTHORIZATION, format!("DPoP {}", token.expose()));
     let challenge = http_client().send(request.clone()).await.unwrap();
+    // Each case has the signing key, the key in the JWT header, one claim to override, and the expected error.
     for (signer, claimed_key, claim, value, expected) in [
         (&key, &key, "jti", json!("once"), None),
         (&key, &key, "jti", json!("once"), Some("invalid_dpop_proof")),

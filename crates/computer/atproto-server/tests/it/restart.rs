@@ -1,4 +1,7 @@
 //! Durability and the stored format.
+//!
+//! The local AT Protocol network has an account server (PDS) and a relay that forwards its numbered events. Creating
+//! the fixture's account emits events 1 to 3, and each record write emits a `#commit`.
 
 use crate::*;
 use atproto_server::{Listener, Listeners, SECRET_KEY_PREFIX};
@@ -32,6 +35,7 @@ async fn accounts_sessions_records_and_cursors_survive_restarts() {
     oauth::write(&oauth_client, &fixture.did, "createRecord", NOTES).await.unwrap();
     fixture.network.shutdown().await;
 
+    // Restart on another port. The account keeps its ID (DID), and an `#identity` event announces the new address.
     let moved = Fixture::with_network(start(directory.path(), &other_socket).await).await;
     assert_eq!(moved.did, fixture.did);
     let document = moved.network.resolver().resolve_did(&moved.did).await.unwrap();

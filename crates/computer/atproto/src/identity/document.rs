@@ -1,4 +1,7 @@
 //! DID documents.
+//!
+//! A DID is an account's permanent ID. It resolves to this W3C document, which lists the account's user name (handle),
+//! its public signing key, and the personal data server (PDS) that hosts it.
 
 use crate::keys::decode_multibase;
 use crate::{Curve, Did, Handle, PublicKey};

@@ -1,4 +1,8 @@
 //! Uncached lookups of DID documents and handles.
+//!
+//! A handle is an account's domain name. It resolves to the account's permanent ID (DID) through DNS or HTTPS. The
+//! DID's document, which lists its keys and server, comes from the PLC directory (a registry) for a `did:plc`, and from
+//! the named host for a `did:web`. A *tombstoned* DID has been deleted.
 
 use super::{DidDocument, HandleResolution, ResolveError, ResolverOptions};
 use crate::http::{ErrorKind, Request, append_path};

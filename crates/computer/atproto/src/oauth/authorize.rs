@@ -1,4 +1,8 @@
 //! The authorization code flow.
+//!
+//! In the AT Protocol, the authorization server depends on the account. The client resolves the user's name (handle) or
+//! ID (DID) to their data server (PDS), which names it, and pushes the request there (PAR, RFC 9126). A `Binding` holds
+//! that server, the client ID and the proof-of-possession (DPoP) key, which stay fixed for the session.
 
 use super::discovery::discover;
 use super::session::Binding;

@@ -1,4 +1,7 @@
 //! Finds the authorization server of an account.
+//!
+//! The account's identity (DID) document names its personal data server (PDS). The PDS's metadata names the OAuth
+//! issuer, whose own metadata lists the endpoints. The user controls these URLs, so each step is validated.
 
 use super::Error;
 use crate::http::{Request, append_path, origin};

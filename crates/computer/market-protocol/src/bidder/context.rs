@@ -1,4 +1,8 @@
 //! The bidder's configuration and capacity checks.
+//!
+//! A *bidder* is a host that rents out VMs. It advertises itself with an *offering*, bids on requests for proposals
+//! (RFPs), and starts a VM when the requester publishes an *accept* record for its bid. The *runtime* is the caller
+//! that stores the bidder's state and performs its I/O.
 
 use super::{Bid, Phase};
 use crate::error::ensure;
@@ -84,7 +88,7 @@ impl Usage {
 /// The inputs of a bidder's state transition.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
-    /// The public data.
+    /// Read access to the records and identity documents that accounts have published.
     pub facts: &'a dyn Facts,
     /// The bidder's identity.
     pub signer: &'a Signer,

@@ -1,4 +1,9 @@
 //! The transitions after a bid is placed: expiry, VM start, guest reports and termination.
+//!
+//! This is the host's (bidder's) side of a VM rental. The renter (requester) chooses a bid on its request (RFP) by
+//! publishing an *accept* record, and the host confirms with a *receipt*. The renter ends the rental with a delete
+//! event or by removing its accept. `facts` reads records from each party's public repository. Side effects are queued
+//! in the outbox, and the caller (the runtime) reports their results to `complete`.
 
 use super::{Bid, Context, Phase};
 use crate::attestation::verify;
@@ -136,6 +141,7 @@ impl Bid {
         Ok(())
     }
 
+    /// Queues the records of an event and a call to notify the requester, unless the event was already published.
     fn publish<T: RecordType>(
         &mut self,
         context: &Context<'_>,

@@ -1,4 +1,9 @@
 //! The built-in actions, which implement the named policies.
+//!
+//! A policy decides whether two accounts (DIDs) may enter a VM rental. It is written like a GitHub Actions workflow,
+//! whose steps can use only these actions. An account's *association chain* is the account and all that it acts for,
+//! and the ends of the chain are its *operators*. Accounts with a common operator always trust each other. Otherwise,
+//! trust needs a *vouch* (a published statement of trust) or mutual follows, which `Facts` looks up.
 
 use super::Request;
 use super::expression::to_text;

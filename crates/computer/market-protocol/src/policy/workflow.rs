@@ -1,4 +1,8 @@
 //! Parses and runs a workflow.
+//!
+//! A workflow is a policy that allows or denies a VM rental (`Request`), written in a subset of the GitHub Actions
+//! syntax. Each step runs a built-in check, which may read public records through `Facts`, and outputs `allow` and a
+//! list of `violations`.
 
 use super::actions::Action;
 use super::expression::Scope;

@@ -1,4 +1,8 @@
 //! The records that describe a VM and its workload identity.
+//!
+//! In the VM market, a renter (requester) publishes a `Vm` record, and a host (bidder) attaches a `WorkloadIdentity` to
+//! its bid. The latter tells software in the VM how to get OIDC tokens from the host's token server, the *guest control
+//! plane*. The protocol fixes the field names. `NSID` is a record's type name, and a DID is an account ID.
 
 use crate::error::{ensure, invalid};
 use crate::{RecordType, Result};

@@ -1,4 +1,9 @@
 //! The transitions up to the accept: inviting bidders, verifying bids and selecting a winner.
+//!
+//! To rent a VM, the requester publishes a request for proposals (RFP) and invites hosts (bidders), which are
+//! identified by account ID (DID). It chooses a bid by publishing an *accept* record, and replaces the winner if no
+//! confirmation (*receipt*) follows. `declined` lists the bidders that refused the RFP, and `denied` those whose bid
+//! the requester refused. `facts` reads the peers' public records, and the outbox queues this side's writes and calls.
 
 use super::{Candidate, Context, Contract, Outcome, Step, Winner};
 use crate::attestation::{read_payload, verify};
@@ -16,6 +21,7 @@ const MAX_BIDDERS: usize = 32;
 const MAX_REASONS_IN_MESSAGE: usize = 4;
 
 impl Contract {
+    /// Starts a round of bidding: replaces the records of any earlier round with a new RFP, and queues the invitations.
     pub(super) fn open_rfp(&mut self, context: &Context<'_>) -> Result<()> {
         let Context { signer, now, .. } = *context;
         let key = rkey::tid(now, &format!("{}/{}", self.spec.name, self.replaced.len()));
@@ -163,9 +169,10 @@ impl Contract {
         }
     }
 
+    /// Makes `bid` the winner. If the VM needs OIDC tokens, also publishes a `Grant` that lets the bidder issue them.
     fn accept(&mut self, context: &Context<'_>, bid: &Candidate) -> Result<()> {
         let Context { signer, now, .. } = *context;
-        // A vouch may have been withdrawn since the bid arrived.
+        // Check again, because the trust records that the policy reads may have changed since the bid arrived.
         self.check_policy(context, bid)?;
         let fields = Accept {
             rfp: self.current_rfp()?.clone(),

@@ -1,4 +1,8 @@
 //! The requester's configuration and the specification of a contract.
+//!
+//! A *contract* is the rental of one VM. The requester publishes a request for proposals (RFP), hosts (bidders) bid,
+//! the requester publishes an *accept*, and the winner confirms with a *receipt*. The VM is *held* from when it is
+//! ready until it is released. Parties are identified by their AT Protocol account ID (DID).
 
 use crate::policy::Perspective;
 use crate::records::{Policy, Vm};
@@ -86,13 +90,13 @@ impl Spec {
 /// The inputs of a requester's state transition.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
-    /// The public data.
+    /// Read access to the records and identity documents that accounts have published.
     pub facts: &'a dyn Facts,
     /// The requester's identity.
     pub signer: &'a Signer,
     /// The configuration.
     pub options: &'a Options,
-    /// The accounts that have an offering according to the relays.
+    /// The accounts that advertise VMs, according to the network's indexing services (relays).
     pub discovered_bidders: &'a [Did],
     /// The current time.
     pub now: Timestamp,

@@ -1,4 +1,9 @@
 //! The transitions after the accept: the receipt, the bidder's events and the release.
+//!
+//! This is the renter's side of a VM rental (contract), after it has chosen a host (bidder) with an *accept* record.
+//! The host confirms with a *receipt*, and then publishes events with the VM's address, SSH host keys and termination.
+//! Notifications can be lost, so the renter also polls for these records through `facts`, at the keys that `rkey`
+//! computes.
 
 use super::{Context, Contract, Outcome, Step, Winner};
 use crate::attestation::{read_payload, verify, verify_receipt_binding};

@@ -1,4 +1,8 @@
 //! The stored state of a contract.
+//!
+//! A contract is one VM rental, seen by the renter (requester). It publishes a request for proposals (RFP), collects
+//! bids from hosts, chooses one with an *accept*, and gets a *receipt* as confirmation. These are public AT Protocol
+//! records. A `StrongRef` is a record's URI and content hash, and a `Did` is an account ID.
 
 use super::Spec;
 use crate::outbox::Outbox;
@@ -100,7 +104,7 @@ pub enum Outcome {
 pub struct Candidate {
     /// The bid record, in the bidder's repository.
     pub reference: StrongRef,
-    /// The NSID of the price.
+    /// The type name of the bid's price record, which is either free or paid.
     pub payload_type: String,
     /// The price. Zero for a free bid.
     pub cost: u64,
@@ -135,7 +139,7 @@ pub struct Winner {
 }
 
 impl Winner {
-    /// Returns the guest's untagged iroh address.
+    /// Returns the guest's main address, a ticket for the peer-to-peer transport iroh. Additional addresses have tags.
     pub fn address(&self) -> Option<&str> {
         self.addresses.iter().find(|report| report.tag.is_none()).map(|report| report.address.as_str())
     }

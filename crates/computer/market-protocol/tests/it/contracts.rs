@@ -1,4 +1,10 @@
 //! The contract flow and its outcomes.
+//!
+//! A contract is a VM rental: a requester publishes a request (RFP), a host bids, the requester accepts, and the host
+//! issues a receipt and starts the VM. Each `Fixture` constructor stops at one stage, and `held` means that the VM is
+//! ready. `advance(n)` moves the clock by n seconds and runs both parties. `network` holds the records that they
+//! publish, and `offline` simulates an outage of an account's server (PDS). A `Grant` lets the host issue OIDC tokens
+//! to the VM.
 
 pub(crate) mod fixture;
 mod rejections;
@@ -33,7 +39,7 @@ fn contract_is_held_and_released() {
     assert!(terminated.request.unwrap().uri.is::<Delete>());
     let output = json!([fixture.actions, fixture.contract, fixture.bid]).to_string();
     for signer in [fixture.env.requester, fixture.env.bidder] {
-        assert!(!output.contains(json!(signer.key).as_str().unwrap()), "a private key was stored");
+        assert!(!output.contains(json!(signer.key).as_str().unwrap()), "no private key should be stored");
     }
 }
 
@@ -49,6 +55,7 @@ fn grant_covers_only_the_contracts_guest() {
 
 #[test]
 fn stale_and_small_bidders_are_not_invited() {
+    // A heartbeat is stale after 300 seconds, and the bidder has 2 CPUs.
     for (age, cpus) in [(301, 2), (0, 3)] {
         let mut fixture = Fixture::requested();
         fixture.env.now += seconds(age);
@@ -80,6 +87,7 @@ fn cheapest_paid_bid_wins_and_the_next_replaces_it() {
         let bid = Bid { rfp: network.first::<Rfp>().reference(), payload, config: None, submit_accept: None };
         fixture.send_to_requester(bidder.sign(rkey::singleton(), &bid, START).unwrap()).unwrap();
     }
+    // Bidding closes after 30 seconds. No winner sends a receipt, so each is replaced after 300 seconds.
     for (elapsed, cost) in [(29, None), (1, Some(1)), (300, Some(5)), (300, Some(9)), (300, None), (30, None)] {
         fixture.advance(elapsed);
         assert_eq!(fixture.contract.winner.as_ref().map(|winner| winner.bid.cost), cost);

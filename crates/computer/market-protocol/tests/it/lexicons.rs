@@ -1,4 +1,7 @@
 //! Checks that the lexicons declare the fields that the state machines write.
+//!
+//! A lexicon is the AT Protocol schema of a record type or HTTP method, and an NSID is its name. The test runs one VM
+//! rental until the VM is ready (`held`), releases it, and checks every record and call of both parties.
 
 use crate::contracts::fixture::Fixture;
 use market_protocol::outbox::Action;

@@ -1,4 +1,8 @@
 //! Named policies, association chains and workflows.
+//!
+//! A policy is a workflow in GitHub Actions syntax that decides whether a host (bidder) and a renter (requester) may
+//! trade. A *vouch* is one account's published trust in another. An *association* lets an agent account act for a
+//! principal, and the last principal in such a chain is the *operator*. `Network` holds these records in memory.
 
 use crate::support::*;
 use market_protocol::ErrorKind::{Forbidden, Unavailable};
@@ -7,6 +11,7 @@ use market_protocol::records::*;
 use market_protocol::{Record, RecordType, RecordUri, Result, StrongRef, association, rkey};
 use serde_json::{Value, json};
 
+/// An arbitrary record reference, for fields whose value does not matter.
 fn reference() -> StrongRef {
     Record::new(&did("bidder"), rkey::singleton(), &vm(), START).unwrap().reference()
 }
@@ -24,6 +29,7 @@ fn evaluate(network: &Network, policy: &Policy) -> Result<()> {
     policy.evaluate(network, &request)
 }
 
+/// Evaluates the built-in policy `name`.
 fn named(network: &Network, name: &str) -> Result<()> {
     evaluate(network, &Policy::named(name).unwrap())
 }
@@ -32,6 +38,7 @@ fn run(workflow: impl Into<Value>) -> Result<()> {
     evaluate(&Network::default(), &Policy { workflow: workflow.into(), ..Policy::named("open").unwrap() })
 }
 
+/// Publishes all three parts of a link from `agent` to `principal`.
 fn associate(network: &mut Network, agent: &str, principal: &str) {
     let (agent, principal) = (did(agent), did(principal));
     network.document_mut(&agent).also_known_as.push(format!("{}{principal}", association::AGENT_OF_PREFIX));

@@ -1,6 +1,10 @@
 //! A seeded simulation of one requester and two bidders with crashes, PDS outages and an unreliable network.
 //!
 //! `MARKET_SEEDS=100..200` selects other seeds for the random schedules.
+//!
+//! The requester rents VMs, one per *contract*, from two hosts (bidders) that each have room for one. A PDS is the
+//! server that stores a party's records. A *durable step* is a state write or a side effect. `World::run` fails if an
+//! invariant is violated, and `started_accepts` has one entry per started VM.
 
 mod runtime;
 mod world;

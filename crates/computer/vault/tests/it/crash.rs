@@ -1,4 +1,5 @@
-//! SIGKILL during migration, rotation and retirement loses nothing.
+//! Kills a process while it encrypts a plaintext store (migration), switches to a new key (rotation) and deletes the
+//! old key (retirement). The store must then open with all its data, encrypted with the newest key.
 
 use crate::fixture::{Fixture, SECRET, settings};
 use std::io::{BufRead as _, BufReader};
@@ -42,7 +43,7 @@ async fn sigkill_during_a_key_change_loses_nothing() {
         assert!(BufReader::new(child.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap().ends_with("ready")));
         std::thread::sleep(duration * round / ROUNDS);
         child.kill().unwrap();
-        assert!(matches!(child.wait().unwrap().code(), None | Some(0)), "the child failed");
+        assert!(matches!(child.wait().unwrap().code(), None | Some(0)), "the child should succeed or be killed");
 
         fixture.open_and_verify().await;
         assert_eq!(fixture.store_key(), fixture.keys().pop());

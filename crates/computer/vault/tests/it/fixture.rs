@@ -1,4 +1,7 @@
 //! An unencrypted store with secrets in its live data, history, free pages and journal.
+//!
+//! The tests of encryption at rest start from this etcd-like store. The first `Encryption::open` generates a key file
+//! and encrypts the values under `secret/`. `snapshots` holds the original content at each revision, for comparison.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use std::collections::BTreeMap;
@@ -37,7 +40,10 @@ impl Fixture {
 
     /// Opens the store, and checks its values and revisions at every retained revision.
     pub(crate) async fn open_and_verify(&self) {
-        assert!(snapshots(&*self.encryption.open().unwrap()).await == self.snapshots, "the content has changed");
+        assert!(
+            snapshots(&*self.encryption.open().unwrap()).await == self.snapshots,
+            "the content should be unchanged"
+        );
     }
 
     /// Returns the content of the store's files and of the key file.
@@ -57,6 +63,7 @@ impl Fixture {
         fs::write(path, fs::read_to_string(path).unwrap() + &BASE64_STANDARD.encode([7; KEY_BYTES])).unwrap();
     }
 
+    /// The ID of the encryption key that the store uses, or `None` while it is not encrypted.
     pub(crate) fn store_key(&self) -> Option<String> {
         self.encryption.status().unwrap().store_key
     }

@@ -1,4 +1,8 @@
 //! A full disk postpones migration and rotation, but the store still opens. Needs root to mount a tmpfs.
+//!
+//! Migration (the first encryption of a plaintext store) and key rotation both write a new copy of the store.
+//! `open_and_verify` attempts any pending rewrite and checks the content. `store_key` is the ID of the encryption key
+//! in use, or `None` for plaintext.
 
 use crate::fixture::{Fixture, SECRET};
 use std::fs::File;

@@ -1,4 +1,7 @@
-//! Key files, rotation and retirement.
+//! Tests of the key file for encryption at rest, of rotating to a new key, and of retiring (deleting) an old one.
+//!
+//! The fixture starts as a plaintext store. `open_and_verify` encrypts it, generating a key file if needed, and checks
+//! its content. `store_key` is the ID of the key in use, and `append_key` simulates an interrupted rotation.
 
 use crate::fixture::{Fixture, settings};
 use std::fs::{self, Permissions};
@@ -18,7 +21,7 @@ async fn an_unusable_key_file_changes_nothing() {
             let error = result.unwrap_err().to_string();
             assert!(error.contains(message), "{error}");
         }
-        assert!(fixture.files() == before, "a file has changed");
+        assert!(fixture.files() == before, "no file should change");
     };
     let path = &encryption.key_file;
     let original = fs::read(path).unwrap();
@@ -64,7 +67,7 @@ async fn a_key_can_be_retired_only_after_its_rotation() {
     assert!(matches!(encryption.retire(&old), Err(Error::RotationPending)));
     encryption.rotate().unwrap();
     encryption.retire(&old).unwrap();
-    assert_eq!(fixture.keys(), [fixture.store_key().unwrap()], "finishing a rotation adds no further key");
+    assert_eq!(fixture.keys(), [fixture.store_key().unwrap()], "finishing a rotation should add no further key");
     fixture.open_and_verify().await;
 }
 

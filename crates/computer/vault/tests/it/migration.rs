@@ -1,4 +1,8 @@
 //! Encrypting an existing store.
+//!
+//! The fixture is a plaintext store with `SECRET` in its values under `secret/`. `open_and_verify` opens it with
+//! encryption, which rewrites the data file if needed, and checks that the content is unchanged. The *label* is the
+//! file header that describes the encryption.
 
 use crate::fixture::{Fixture, SECRET, put};
 use futures_util::StreamExt as _;
@@ -15,7 +19,7 @@ async fn migration_keeps_the_content_and_leaves_no_plaintext() {
     fixture.open_and_verify().await;
     let data_file = File::open(fixture.encryption.directory.join("store.redb")).unwrap();
     put(&*fixture.encryption.open().unwrap(), "secret/new", SECRET).await;
-    assert_eq!(data_file.metadata().unwrap().nlink(), 1, "the second open does not rewrite the store");
+    assert_eq!(data_file.metadata().unwrap().nlink(), 1, "the second open should not rewrite the store");
     assert!(!fixture.files_contain(SECRET));
     assert!(fixture.files_contain("public-value"));
 }

@@ -1,4 +1,8 @@
 //! Loads the metadata of OAuth clients and authenticates them.
+//!
+//! AT Protocol clients do not register with the account server (`Pds`). A client's ID is the HTTPS URL of its metadata,
+//! or `http://localhost` for a *loopback client* on the user's machine. The resulting `ClientBinding` holds the ID and
+//! keys that later requests of the same session must present.
 
 use super::Form;
 use crate::error::{Error, Result};

@@ -1,4 +1,9 @@
 //! Messages that a party must reject.
+//!
+//! A VM rental is a sequence of signed records: the requester's request (RFP), a host's bid, the requester's accept and
+//! the host's receipt. Each `Fixture` constructor stops at one stage: `accepted` before the host has seen the accept,
+//! and `held` when the VM is ready. `deliver` notifies the host of an existing record, and `send_to_*` publishes a
+//! record first. By default, each party requires its own *vouch* (statement of trust) for the other.
 
 use super::assert_outcome;
 use super::fixture::Fixture;
@@ -10,6 +15,7 @@ use market_protocol::requester::{Outcome, Step};
 use market_protocol::{MAX_BODY_BYTES, Message, MessageKind, Record, rkey};
 use serde_json::json;
 
+/// Tampers with a record: adds a field of `size` bytes and updates the content hash (CID), but not the signature.
 fn with_extra_field(mut record: Record, size: usize) -> Record {
     record.value["extra"] = json!("x".repeat(size));
     Record::from_value(record.uri, record.value).unwrap()

@@ -1,4 +1,8 @@
 //! A minimal runtime for both roles: it processes the inbox, reconciles, commits and drains the outbox.
+//!
+//! The VM market's state machines do no I/O, and this code drives them in the simulation. The renter (requester) has a
+//! `Contract` per VM, and each host (bidder) has a `Bid` per request (RFP). `party` is an index into the participants.
+//! `crash_point` may end a party's turn before a write or side effect, and `fault` returns true at random.
 
 use super::world::{Crash, Defect, REQUESTER, World};
 use crate::support::*;
@@ -56,6 +60,7 @@ impl World {
         names.iter().try_for_each(|name| self.run_bid(party, name))
     }
 
+    /// Passes a message to the state machine for its RFP. The inner result is that machine's answer.
     fn dispatch(&mut self, party: usize, message: &Message) -> Result<Result<()>, Crash> {
         let rfp = match message.rfp(&self.network) {
             Ok(rfp) => rfp,
@@ -93,6 +98,7 @@ impl World {
         Ok(())
     }
 
+    /// Reports the VM's state (`true` while it runs) to one bid, reconciles the bid, and performs its queued actions.
     fn run_bid(&mut self, party: usize, name: &RecordKey) -> Result<(), Crash> {
         let mut bid = self.parties[party].bids[name].clone();
         let context = self.bidder_context(party);
