@@ -1,4 +1,6 @@
 //! `Client`: typed and dynamic access to the objects of one logical cluster.
+//!
+//! One API server hosts many isolated Kubernetes clusters, called logical clusters, each under its own URL prefix.
 
 mod error;
 mod options;

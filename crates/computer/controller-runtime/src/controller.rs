@@ -1,4 +1,8 @@
 //! `Controller`: workers that reconcile keys, fed by informers.
+//!
+//! One controller serves the clusters of all tenants, so each key names its cluster. A slow reconcile is detached
+//! (moved to its own task) to free the worker for other tenants. The work queue is bounded. After it has dropped keys,
+//! the controller resyncs: it walks the informers' caches and enqueues their keys again.
 
 use crate::{ApiResource, BoxError, Change, Informer, Key, ObjectKey, Outcome, Queue, QueueOptions};
 use async_trait::async_trait;

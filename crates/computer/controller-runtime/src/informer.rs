@@ -1,4 +1,7 @@
 //! Shared informers: one list and watch per kind over every logical cluster.
+//!
+//! A logical cluster is one of the many isolated Kubernetes clusters that a single API server hosts. The cluster name
+//! `*` addresses all of them.
 
 mod objects;
 mod reflector;

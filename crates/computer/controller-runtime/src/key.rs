@@ -1,4 +1,7 @@
 //! Keys that identify objects across logical clusters.
+//!
+//! A logical cluster is one of the many isolated Kubernetes clusters that a single API server hosts. Each controller
+//! serves all of them, so a namespace and a name alone do not identify an object.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::fmt;

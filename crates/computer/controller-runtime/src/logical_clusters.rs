@@ -1,4 +1,7 @@
 //! Operations on logical clusters that the lifecycle controllers need and the Kubernetes API does not offer.
+//!
+//! A logical cluster is one of the many isolated Kubernetes clusters that a single API server hosts. Each has its own
+//! objects and its own client CA. The lifecycle controllers are those that create and delete clusters and their nodes.
 
 use async_trait::async_trait;
 

@@ -51,7 +51,7 @@ impl Reconciler for AggregationReconciler {
 }
 
 async fn aggregate_all(client: &Client) -> Result<(), ClientError> {
-    // List from the API, because informers do not see the built-in roles of the base layer.
+    // List from the API: unmodified built-in roles are served without being stored, so informers do not see them.
     let all_roles: Vec<ClusterRole> = client.list("", &ListOptions::default()).await?;
     for role in
         all_roles.iter().filter(|role| role.aggregation_rule.is_some() && role.metadata.deletion_timestamp.is_none())

@@ -1,5 +1,7 @@
 //! The standard Kubernetes controllers. Each serves all logical clusters, and consists of a pure decision function over
 //! the informer caches and a reconciler that applies the result.
+//!
+//! A logical cluster is one of the many isolated Kubernetes clusters that a single API server hosts.
 
 mod autoscaler;
 mod cluster_roles;
@@ -40,7 +42,7 @@ use std::sync::Arc;
 /// components have registered theirs.
 pub fn run(client: &Client, informers: &Arc<Informers>, options: Options, tasks: &mut TaskSet) {
     let context = Context { client: client.clone(), informers: informers.clone(), options };
-    // Start this first, because it configures which caches are trimmed.
+    // Start the garbage collector first, because it configures which fields the shared informer caches drop.
     garbage::start(&context, tasks);
     custom_resources::start(&context, tasks);
     namespaces::start(&context, tasks);

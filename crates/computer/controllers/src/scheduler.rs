@@ -1,8 +1,9 @@
 //! The scheduler: assigns Pods to nodes.
 //!
-//! The queue key is a logical cluster. A reconcile takes a snapshot of the cluster and binds its pending Pods in order
-//! of priority and age. A Pod with `WaitForFirstConsumer` claims reserves its node, and is bound after its claims. Any
-//! change that can affect placement requeues the cluster.
+//! One scheduler serves all tenant clusters, and its queue key is a cluster's name. A reconcile takes a snapshot of the
+//! cluster and binds its pending Pods in order of priority and age. A Pod with `WaitForFirstConsumer` claims reserves
+//! capacity on its node, and is bound only after its claims are bound. Any change that can affect placement requeues
+//! the cluster.
 
 mod controller;
 mod deprecated;

@@ -124,7 +124,7 @@ impl TokenReconciler {
     ) -> Result<Action, ClientError> {
         let is_cached =
             self.accounts.get(&key.sibling(account)).is_some_and(|existing| belongs_to(&secret.metadata, &existing));
-        // Confirm a cache miss: the account may be in the base layer, or the cache may be stale.
+        // Confirm a cache miss with the API server: informers do not see unmodified built-in accounts, and may lag.
         let exists = is_cached
             || client
                 .get::<ServiceAccount>(&key.namespace, account)

@@ -1,7 +1,8 @@
 //! Creates the `default` ServiceAccount and the `kube-root-ca.crt` ConfigMap in each namespace.
 //!
-//! The base layer provides both for the built-in namespaces. This controller sees only namespaces that a user created
-//! or modified.
+//! The built-in namespaces get both from the base layer: default objects that the API server serves in every cluster
+//! without storing them. Informers do not see those objects, so this controller handles only namespaces that a user
+//! created or modified.
 
 use crate::context::Context;
 use async_trait::async_trait;

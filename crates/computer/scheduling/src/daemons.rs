@@ -56,6 +56,8 @@ fn daemon_set_uid(pod: &Pod) -> Option<&str> {
     controller_of(&pod.metadata).filter(|_| is_daemon(pod)).map(|owner| owner.uid.as_str())
 }
 
+/// Builds a stand-in for the DaemonSet's next Pod. It copies the spec of an up-to-date Pod if there is one. Otherwise
+/// it uses the template, and fills in missing requests from the container's limits and then from LimitRange defaults.
 fn placeholder(set: &DaemonSet, limit_ranges: &[Arc<LimitRange>], pods: &[Arc<Pod>]) -> Option<Pod> {
     let template = &set.spec.as_ref()?.template;
     let mut spec = template.spec.clone()?;

@@ -93,6 +93,7 @@ struct Filters<'a> {
     spec: &'a PodSpec,
     claims: Claims<'a>,
     has_claim_conflict: bool,
+    /// The nodes on which other Pods use this Pod's disk volumes. A disk attaches to one node at a time.
     disk_nodes: Vec<&'a str>,
     affinity: PodAffinity,
     spread: Spread,
@@ -107,6 +108,7 @@ impl<'a> Filters<'a> {
         Ok(Self { snapshot, pod, spec, claims, has_claim_conflict, disk_nodes, affinity, spread })
     }
 
+    /// Returns the reasons why the Pod does not fit the node. The result is empty if it fits.
     fn apply(&self, node: &NodeState) -> Vec<String> {
         let volume_reasons = || {
             if self.has_claim_conflict {
@@ -121,6 +123,8 @@ impl<'a> Filters<'a> {
         if reasons.is_empty() && self.exceeds_pod_limit(node) { vec!["Too many pods".to_owned()] } else { reasons }
     }
 
+    /// Whether the node has reached the Pod limit in its `pods-per-node` label. DaemonSet Pods and a Pod that is
+    /// nominated for this node are exempt.
     fn exceeds_pod_limit(&self, node: &NodeState) -> bool {
         let counted = node.pods.iter().filter(|pod| !is_daemon(pod) && !is_terminating(pod));
         !is_daemon(self.pod)

@@ -1,6 +1,7 @@
 //! Pod placement without I/O: the filters and scores of the scheduler.
 //!
-//! The scheduler applies them to the nodes that exist. The scaler applies them to nodes that it could start or remove.
+//! The scheduler applies them to the nodes that exist. The scaler (the node autoscaler) applies them to nodes that it
+//! could start or remove.
 
 mod affinity;
 pub mod daemons;

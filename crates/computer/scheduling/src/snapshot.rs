@@ -1,4 +1,7 @@
 //! A point-in-time view of one cluster's nodes and their Pods.
+//!
+//! Callers fill a `Snapshot` and then schedule pending Pods against it one at a time. Each placement updates only the
+//! snapshot, so that later decisions account for it.
 
 use super::matching::{Labels, label};
 use super::resources::{Resources, requests, requests_with_defaults};
@@ -40,6 +43,7 @@ pub(super) struct NodeState {
     pub(super) requests_with_defaults: Resources,
     pub(super) ports: Vec<HostPort>,
     pub(super) pods: Vec<Arc<Pod>>,
+    /// The maximum number of Pods from the node's `POD_LIMIT_LABEL`, which applies in addition to `allocatable`.
     pub(super) pod_limit: Option<usize>,
 }
 

@@ -1,4 +1,7 @@
 //! Volume binding: restricts a Pod to nodes that can use its claims, and plans how to bind or provision them.
+//!
+//! This corresponds to kube-scheduler's VolumeBinding plugin, with one addition. A "disk" is a volume from this
+//! project's built-in provisioner. It attaches to one node at a time, so Pods that share a disk must share a node.
 
 use super::snapshot::{NodeState, Snapshot};
 use crate::meta::{annotation, name, namespace, uid};

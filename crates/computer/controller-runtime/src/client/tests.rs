@@ -1,3 +1,5 @@
+//! Tests of the API client's requests and errors, against a mock transport. The client addresses the cluster `c1`.
+
 use super::*;
 use async_trait::async_trait;
 use http_body_util::Full;

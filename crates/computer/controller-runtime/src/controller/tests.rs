@@ -1,3 +1,6 @@
+//! Tests of a controller's retries, and of the isolation between the tenant clusters that share its workers. A
+//! reconcile that blocks is "detached": it moves to its own task, which frees the worker.
+
 use super::*;
 use crate::{Body, Client, InformerOptions, Informers, Transport};
 use bytes::Bytes;
@@ -133,6 +136,7 @@ async fn blocked_clusters_release_their_workers_up_to_a_limit() {
     let controller = Controller::<ObjectKey>::new("blocked", options);
     let (queue, blocked) = (controller.queue().clone(), Arc::new(Blocked::default()));
     controller.spawn(&mut tasks, blocked.clone());
+    // Enqueues ten keys for each of `clusters`, waits, and returns the reconciles started so far in every cluster.
     let started_within = async |clusters: std::ops::Range<usize>, duration| {
         for cluster in clusters {
             assert!((0..10).all(|name| queue.add(ObjectKey::new(cluster.to_string(), "n", name.to_string()))));

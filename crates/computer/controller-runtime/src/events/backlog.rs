@@ -1,4 +1,7 @@
 //! Per-cluster queues of events that wait for an earlier write to the same cluster.
+//!
+//! One recorder writes the Kubernetes Events of all tenant clusters. It allows one API request in flight per cluster,
+//! so each cluster's events stay in order and a slow cluster does not delay the others.
 
 use super::NewEvent;
 use runtime::Shrink as _;

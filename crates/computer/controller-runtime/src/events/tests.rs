@@ -1,3 +1,6 @@
+//! Tests of the Kubernetes Event recorder, which serves many tenant clusters. Its `Correlator` deduplicates and
+//! rate-limits events, as in client-go. `remembered_for` and `max_remembered` are the TTL and size of its cache.
+
 use super::*;
 use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The objects of a `FakeApi`.
+//! The objects and watch history of `FakeApi`, the in-memory API server for controller tests. It holds several
+//! clusters, and the cluster name `*` selects all of them.
 
 use crate::CLUSTER_ANNOTATION;
 use api_values::status::ApiError;

@@ -1,4 +1,8 @@
 //! The type-erased cache behind `Store<K>`. It is not generic, so it is compiled once instead of once per kind.
+//!
+//! An informer fills the cache from one watch over all logical clusters (the tenant clusters that share an API server).
+//! Controllers also insert the results of their own writes, so the cache can be ahead of the watch. Resource versions
+//! are compared as numbers to keep an older watch event from overwriting such a write.
 
 use crate::{ApiResource, ObjectKey};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -82,6 +86,7 @@ impl Objects {
         state.indexers.push((name, indexer));
     }
 
+    /// Sets the function that strips unneeded fields from objects before they are cached.
     pub(super) fn trim(&self, trim: Trim) {
         self.write().trim = Some(trim);
     }
@@ -133,7 +138,7 @@ impl Objects {
         (state.objects.len(), state.index.capacity() + state.pending_deletions.capacity())
     }
 
-    /// See [`super::Store::observe`].
+    /// Caches the object that a controller's write returned, unless the watch has already reached its version.
     pub(super) fn observe(&self, cluster: &Arc<str>, object: &dyn AnyObject) {
         let handlers = self.handlers();
         let watch_version = self.read().watch_version;
@@ -142,7 +147,7 @@ impl Objects {
         }
     }
 
-    /// See [`super::Store::assume_deleting`].
+    /// Marks a cached object as terminating after a successful delete request, until the watch catches up.
     pub(super) fn assume_deleting(&self, key: &ObjectKey, uid: &str) {
         let handlers = self.handlers();
         let Some(object) = self.get(key) else { return };

@@ -1,4 +1,4 @@
-//! An indexed cache of one kind across all logical clusters.
+//! An informer's indexed cache of one kind, across all logical clusters (the tenant clusters that share an API server).
 //!
 //! A controller also records its own writes here ([`Store::observe`], [`Store::assume_deleting`]), so that the next
 //! reconcile sees them even if the watch lags.

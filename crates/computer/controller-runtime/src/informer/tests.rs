@@ -1,3 +1,7 @@
+//! Tests of informers and their caches, which span all clusters of an API server. On a `Store`, `apply` and `remove`
+//! handle watch events, `replace` handles a list, and `observe` and `assume_deleting` record a controller's own write
+//! before the watch delivers it.
+
 use super::*;
 use crate::{Body, BoxError, ObjectKey, Transport};
 use async_trait::async_trait;
@@ -24,6 +28,7 @@ fn config_map(name: &str, version: u64, uid: &str) -> ConfigMap {
     test_support::from_value(value).unwrap()
 }
 
+/// Formats each cached object as `cluster|namespace/name@resourceVersion`.
 fn contents(store: &Store<ConfigMap>) -> Vec<String> {
     let version = |map: &ConfigMap| map.metadata.resource_version.clone().unwrap_or_default();
     store.all().into_iter().map(|(key, map)| format!("{key}@{}", version(&map))).collect()
@@ -133,7 +138,7 @@ fn own_writes_are_visible_and_not_overwritten_by_stale_events() {
     assert!(store.is_empty(), "the watch has already delivered the deletion");
     store.observe(&cluster, &config_map("two", 16, "u2"));
     store.objects().replace("15", Vec::new());
-    assert_eq!(contents(&store), ["c|default/two@16"], "newer than the list");
+    assert_eq!(contents(&store), ["c|default/two@16"], "an object newer than the list should be kept");
     store.objects().replace("17", Vec::new());
     assert!(store.is_empty());
 }
@@ -147,12 +152,12 @@ fn assumed_deletion_lasts_until_the_watch_catches_up() {
     let is_terminating =
         |store: &Store<ConfigMap>| store.get(&key).is_some_and(|map| map.metadata.deletion_timestamp.is_some());
     store.assume_deleting(&key, "other");
-    assert!(!is_terminating(&store), "another object of that name");
+    assert!(!is_terminating(&store), "a deletion with another uid should be ignored");
     store.assume_deleting(&key, "u1");
     store.apply(&cluster, config_map("one", 2, "u1"));
-    assert!(is_terminating(&store), "a change from before the deletion");
+    assert!(is_terminating(&store), "an older change should not undo the deletion");
     store.apply(&cluster, config_map("one", 4, "u2"));
-    assert!(!is_terminating(&store), "the recreated object");
+    assert!(!is_terminating(&store), "the recreated object should not be terminating");
     store.remove(&cluster, &config_map("one", 3, "u1"));
     assert_eq!(store.len(), 1, "the recreated object stays");
 }

@@ -1,9 +1,12 @@
+//! Tests of the controllers' work queue: deduplication, backoff, overflow, and the limit on how many keys of one tenant
+//! cluster are processed at a time.
+
 use super::*;
 use futures_util::FutureExt as _;
 use proptest::prelude::*;
 use std::sync::LazyLock;
 
-/// A thousand keys belong to each cluster.
+/// Test keys are numbers: 0 to 999 belong to cluster 0, 1000 to 1999 to cluster 1, and so on.
 impl Key for u32 {
     fn cluster(&self) -> &Arc<str> {
         static CLUSTERS: LazyLock<Vec<Arc<str>>> = LazyLock::new(|| (0..10).map(|n| n.to_string().into()).collect());

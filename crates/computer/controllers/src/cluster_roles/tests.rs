@@ -1,6 +1,10 @@
+//! Tests of ClusterRole aggregation.
+
 use super::*;
 use serde_json::Value;
 
+/// A role with the label `part-of: part_of` that may get `resources`. If `aggregates` is set, the role aggregates all
+/// roles whose `part-of` label has that value.
 fn role(name: &str, part_of: &str, aggregates: Option<&str>, resources: &[&str]) -> ClusterRole {
     let rules: Vec<Value> = resources
         .iter()

@@ -1,3 +1,6 @@
+//! Tests of the DaemonSet controller's plans and status. `"h"`, `"old"` and `"new"` are template hashes. A test Pod is
+//! named after its node and hash, such as `a-old`.
+
 use super::*;
 use k8s_openapi::api::apps::v1::DaemonSetSpec;
 use serde_json::{Value, json};

@@ -1,3 +1,5 @@
+//! Tests of the Deployment controller's rollout steps, revision history and status.
+
 use super::rollout::{Scale, rolling_update_step, scale_proportionally};
 use super::*;
 use serde_json::{Value, json};
@@ -18,7 +20,8 @@ fn spec(deployment: &Deployment) -> &DeploymentSpec {
     deployment.spec.as_ref().unwrap()
 }
 
-/// A ReplicaSet for `image`, with the given spec, status and available replica counts.
+/// A ReplicaSet named after `image`, with the given spec, status and available replica counts. `recorded_replicas` is
+/// the Deployment's `spec.replicas` when it last scaled this ReplicaSet.
 fn replica_set(
     image: &str,
     (spec_replicas, status_replicas, available): (i32, i32, i32),

@@ -1,4 +1,7 @@
 //! The garbage collector's cache of custom resources: one store for all kinds and clusters.
+//!
+//! Instead of starting an informer per CRD, the collector watches `customobjects`. This is a project-specific resource
+//! through which the API server lists the metadata of every custom resource, together with its real kind.
 
 use controller_runtime::{ApiKind, Informers, ObjectKey, Store};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

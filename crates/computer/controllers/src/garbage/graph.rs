@@ -1,4 +1,7 @@
 //! The ownership graph, backed by the informers of built-in kinds and custom resources.
+//!
+//! The garbage collector uses it to find owners and dependents. It stores no edges of its own: each lookup reads the
+//! informer caches, which index objects by the uids in their `ownerReferences`.
 
 use super::custom::{self, CustomObject, by_uid};
 use super::partial::PartialObjectMetadata;

@@ -1,3 +1,6 @@
+//! Tests of the garbage collector's decisions and ownership graph. An owner is `Waiting` during its foreground
+//! deletion. The tests call `apply` and `remove` on the informer caches to simulate watch events.
+
 use super::*;
 use controller_runtime::{ControllerOptions, InformerOptions, Informers};
 use serde_json::{Value, json};

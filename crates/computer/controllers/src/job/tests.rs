@@ -1,3 +1,7 @@
+//! Tests of the Job controller's `plan` function. Times are in seconds. As upstream, a finished Pod is first "recorded"
+//! in `status.uncountedTerminatedPods`, then loses its tracking finalizer (it is "untracked" or "released"), and is
+//! finally "counted" in `status.succeeded` or `status.failed`.
+
 use super::*;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::JobStatus;

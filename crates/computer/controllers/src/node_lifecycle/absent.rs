@@ -1,4 +1,7 @@
 //! Decides when to delete Pods that are bound to a node that does not exist.
+//!
+//! The node lifecycle controller gives such a node a grace period (the quarantine) in which to register. It also keeps
+//! a limited number of finished Pods after their node is gone, so that their status stays readable.
 
 use k8s_openapi::api::core::v1::Pod;
 use std::sync::Arc;

@@ -238,6 +238,8 @@ impl NodeReconciler {
         self.patch_status(&key, &pod, json!({"conditions": [condition]})).await
     }
 
+    /// Force-deletes the Pods of a node that does not exist, except retained Pods within the limit and Pods that still
+    /// wait for the node to join. For the empty node name, it deletes terminating Pods that were never bound.
     async fn reconcile_missing_node(&self, key: &ObjectKey, quarantine: Duration) -> Result<Action, BoxError> {
         let mut pods = self.pods_on_node(key);
         if key.name.is_empty() {
@@ -271,6 +273,7 @@ impl NodeReconciler {
         Ok(requeue_after.map_or(Action::Done, Action::After))
     }
 
+    /// Updates the node's conditions and taints. Returns the updated node and the time until its heartbeat is overdue.
     async fn sync_node(
         &self,
         key: &ObjectKey,

@@ -1,3 +1,6 @@
+//! Tests of the ReplicaSet controller's decisions and status. The last argument of `decide` limits the number of Pods
+//! that one reconcile creates or deletes.
+
 use super::*;
 use serde_json::json;
 

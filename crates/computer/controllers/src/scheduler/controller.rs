@@ -1,4 +1,8 @@
 //! Binds the pending Pods of each cluster, and reports those that are unschedulable.
+//!
+//! One scheduler serves all tenant clusters, and one reconcile handles a whole cluster. As in kube-scheduler, a Pod is
+//! "assumed" from the moment its node is chosen until the cache shows it as bound, and uses that node's capacity
+//! meanwhile. A "reservation" is an assumed Pod whose volumes must be bound or provisioned first.
 
 use super::prepare::VolumePreparer;
 use crate::node_lifecycle::taints_by_state;

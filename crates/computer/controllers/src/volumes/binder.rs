@@ -85,7 +85,7 @@ impl Binder {
     ) -> Result<(), ClientError> {
         let mut observed = self.observe(key, &claim);
         if observed.class.is_none() && volume_of(&claim).is_empty() {
-            // The built-in class is in the base layer, which informers do not see.
+            // The built-in StorageClass is served without being stored, so informers do not see it. List from the API.
             let classes: Vec<StorageClass> = client.list("", &ListOptions::default()).await?;
             let classes: Vec<_> = classes.into_iter().map(Arc::new).collect();
             observed.default_class = observed.default_class.or_else(|| default_class(&classes));

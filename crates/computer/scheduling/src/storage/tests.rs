@@ -1,4 +1,7 @@
 //! Tests for scheduling Pods that use PersistentVolumeClaims.
+//!
+//! Every snapshot has the nodes `n1` and `n2`. `placement` returns the selected node's name or the scheduling error. A
+//! "disk" is a volume from the built-in provisioner, which attaches to one node at a time.
 
 use super::super::tests::{node, placement, pod, pod_with_app_label};
 use super::*;

@@ -1,4 +1,8 @@
 //! Write requests, and the results of one group commit.
+//!
+//! The embedded store commits several requests with one fsync, normally to the journal (its write-ahead log). A
+//! `CommitBatch` collects one outcome per request, in request order, so that callers and watchers are notified only
+//! after that fsync. "History" is the old values that the store keeps for reads and watches at past revisions.
 
 use super::journal::Transactions;
 use super::schema::{State, corrupt};
@@ -59,7 +63,8 @@ impl CommitBatch {
         shared.hub.publish(self.events, || replies.for_each(|(request, outcome)| request.reply(Ok(outcome))));
     }
 
-    /// Applies the transaction of a request.
+    /// Runs `apply` on the request's transaction and records the outcome. If the transaction changed data, also adds it
+    /// to the journal record and to the watch events.
     pub(super) fn apply(
         &mut self,
         request: &Request,

@@ -1,5 +1,9 @@
 //! The checkpointer thread: flushes the memtable to the data file and fsyncs it, concurrently with new writes.
 //!
+//! The embedded store first appends each write to the journal, a write-ahead log with two alternating segments, and
+//! keeps it in memory in the memtable. The data file is the redb database. Each flush also trims history, which means
+//! that it removes old values that exceed the retention limits.
+//!
 //! A redb commit costs as much as several journal appends, so one flush covers many writes. Writers do not wait for it:
 //! their changes are durable in the journal and readable from the memtable. A checkpoint (a flush with fsync) runs when
 //! the journal switches segments, so that the previous segment can be reused, and when writes have stopped.
@@ -159,7 +163,8 @@ impl DataFileWriter {
         if self.dirty_since.take().is_some() { file.write_dirty_pages() } else { Ok(()) }
     }
 
-    /// Removes a bounded number of history records that exceed `retention`.
+    /// Removes history records that exceed `retention`, and sets `trim_pending` if more may remain. One call removes at
+    /// most `min_records` or twice `change_count` (the number of changes just written), whichever is larger.
     pub(super) fn trim(
         &mut self,
         write_txn: &mut WriteTxn,

@@ -1,4 +1,8 @@
 //! Commits a batch to the journal (write-ahead log) or, if the journal cannot accept it, directly to the data file.
+//!
+//! A journaled write is also added to the in-memory memtable, and a background thread later flushes it to the data
+//! file, which is a redb database. A checkpoint is a flush with an fsync, after which journal space can be reused. A
+//! direct commit also trims history: it removes old values that exceed the retention limits.
 
 use super::Options;
 use super::batch::{CommitBatch, CommitMode, Request};
@@ -18,6 +22,7 @@ const EMERGENCY_TRIM_RECORDS: usize = 16;
 /// Number of bytes that may be journaled between two checks of free disk space.
 const SPACE_CHECK_INTERVAL_BYTES: usize = 64 << 10;
 
+/// Owns the journal. Only the thread that holds the store's write lock uses it.
 pub(super) struct Committer {
     pub(super) journal: Journal,
     /// Bytes that may still be journaled before the next check of free disk space.
@@ -109,12 +114,15 @@ impl Committer {
             batch.apply(request, |txn| staging.apply(txn))?;
         }
         let Some(newest) = batch.last_revision else { return Ok(()) };
+        // `append` returns `true` if the journal switched to its other segment. The full one needs a checkpoint.
         if self.journal.append(base_revision.0, &batch.transactions).map_err(redb::Error::Io)? {
             shared.checkpoints.request_checkpoint(base_revision.0);
         }
         let Options { draft_time: flush_interval, draft_bytes: flush_bytes, history_revisions, .. } = shared.options;
         let (bytes_before, bytes_after) = shared.memtable.add(&batch.events);
         shared.advance_compacted(newest.saturating_sub(history_revisions));
+        // Flush immediately if the memtable has just reached its size threshold. Otherwise, the first write to an empty
+        // memtable starts the flush timer.
         if bytes_after >= flush_bytes && bytes_before < flush_bytes {
             shared.checkpoints.wake_after(Default::default());
         } else if bytes_before == 0 {

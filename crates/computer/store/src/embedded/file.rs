@@ -1,4 +1,8 @@
 //! The store's directory, its lock file, and the storage backend through which redb accesses the data file.
+//!
+//! The directory holds the data file (a redb database) and the journal (a write-ahead log). The data file may start
+//! with a header that holds a label: opaque bytes with which the store's user describes how values are encoded. The
+//! backend hides that header from redb, and preallocates disk blocks so that a full disk is detected early.
 
 use super::Options;
 use super::header::{self, HEADER_BYTES};
@@ -230,8 +234,8 @@ impl OpenFile {
         self.file.allow_sparse.store(allocation == Allocation::AllowSparse, Ordering::Relaxed);
     }
 
-    /// Returns whether at least `DELETION_RESERVE_BYTES` is free, on disk or inside the file given `content_bytes` of
-    /// data.
+    /// Returns whether at least `DELETION_RESERVE_BYTES` is free, either on the disk or inside the file. Free space
+    /// inside the file is estimated from `content_bytes`, the size of the data that it holds.
     pub(super) fn has_reserve(&self, content_bytes: u64) -> bool {
         let (allocated, free) = self.disk_usage();
         // Values leave up to half of their pages empty.

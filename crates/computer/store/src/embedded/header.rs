@@ -1,4 +1,5 @@
-//! The optional header of the data file, which holds the store's label.
+//! The optional header of the embedded store's data file. It holds the label: opaque bytes with which the store's user
+//! describes how the stored values are encoded.
 //!
 //! Format 1 is a plain redb file. Format 2 puts one block in front of it: a magic string, the format version, the
 //! label's length, its CRC-32 and the label. The block is written once, when the file is created, so it can be read

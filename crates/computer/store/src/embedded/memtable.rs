@@ -1,4 +1,9 @@
 //! The memtable: writes that are durable in the journal but not yet flushed to the data file.
+//!
+//! The journal is the embedded store's write-ahead log, and the data file is its redb database, whose "live table"
+//! holds the current value of each key. A point read checks the read cache, the memtable and the live table, in that
+//! order. A cache miss returns an epoch (an invalidation counter), with which the cache later rejects a result that a
+//! concurrent write has made stale.
 
 use super::file::OpenFile;
 use super::read::{ReadError, Snapshot};
@@ -91,8 +96,8 @@ impl Memtable {
         drop((evicted, flushed, live_table));
     }
 
-    /// Runs `swap_file` and clears the memtable, blocking new reads meanwhile. The new file must contain all of its
-    /// writes.
+    /// Runs `swap_file`, which replaces the open data file, and clears the memtable, blocking new reads meanwhile. The
+    /// new file must already contain every write in the memtable.
     pub(super) fn clear_after<T>(&self, swap_file: impl FnOnce() -> T) -> T {
         let mut state = self.write();
         let result = swap_file();

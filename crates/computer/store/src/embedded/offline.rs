@@ -1,4 +1,7 @@
 //! Maintenance of a store that is not serving: rewriting all values into a new data file.
+//!
+//! A rewrite changes the encoding of the stored values, for example to encrypt them. The caller describes the new
+//! encoding in a label, which is stored in the data file's header. The journal is the store's write-ahead log.
 
 use super::file::{self, Directory, OpenFile, store_error};
 use super::schema::{HISTORY, LIVE, LOG, META, Record, State, decode_live, encode_live, history_cost, live_cost};
@@ -78,6 +81,8 @@ impl Offline {
     }
 }
 
+/// Copies all tables to `new_file`, transforming the current values in `LIVE` and the replaced values in `LOG`, and
+/// recomputes the size totals in `state`. `HISTORY` is only an index of `LOG`, so it is copied unchanged.
 fn copy(
     old_file: &OpenFile,
     new_file: &OpenFile,

@@ -1,4 +1,8 @@
 //! Configuration of the embedded driver.
+//!
+//! The driver appends each write to the journal (a write-ahead log) and keeps it in memory in the memtable. A flush
+//! applies the memtable to the data file (a redb database), and a checkpoint is a flush followed by an fsync. In the
+//! field names, `draft` refers to the memtable, `familiar` to the point-read cache, and `quiet` to an idle store.
 
 use super::write::Retention;
 use crate::WatchOptions;
@@ -21,8 +25,8 @@ pub struct Options {
     pub queue_bytes: usize,
     /// Maximum number of transactions in one group commit.
     pub group_transactions: usize,
-    /// Latency threshold for inline commits. If the previous one was faster, the next one blocks its tokio worker
-    /// thread; otherwise it uses `block_in_place`.
+    /// Latency threshold for uncontended commits, which run on the caller's thread. If the previous such commit took
+    /// less than this, the next one blocks its tokio worker thread; otherwise it uses `block_in_place`.
     pub quick_step: Duration,
     /// Flush interval: how long writes accumulate in the memtable before they are applied to the data file. A read that
     /// needs a flush triggers one immediately.

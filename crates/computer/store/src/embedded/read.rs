@@ -1,4 +1,10 @@
 //! Snapshot reads, at the current or at a past revision.
+//!
+//! The embedded store's redb file has three data tables. `LIVE` holds the current entry of each key. `LOG` is an undo
+//! log: it maps (revision, position in the transaction) to the entry that the change replaced. `HISTORY` indexes that
+//! log by (key, revision). A key's value at a past revision is therefore the entry that its next change replaced, or
+//! the live entry if it has not changed since. A range read at the current revision also merges in an overlay of the
+//! writes that have not been flushed to the file yet.
 
 use super::file::{OpenFile, ReaderGuard};
 use super::memtable::Writes;
@@ -187,6 +193,7 @@ pub(super) struct Scan {
     _reader: ReaderGuard,
 }
 
+/// Iterates over the history index alongside the live table, to undo the changes made after revision `at`.
 struct HistoryCursor {
     at: u64,
     /// The changes of each key, oldest first.
@@ -222,6 +229,7 @@ impl Scan {
         Ok(count)
     }
 
+    /// Returns the next entry. At a past revision, this merges the live table with the history index in key order.
     fn next_entry(&mut self) -> Result<Option<Entry>, ReadError> {
         loop {
             let Some(history_cursor) = &mut self.history_cursor else { return self.next_newest() };
@@ -253,6 +261,7 @@ impl Scan {
         }
     }
 
+    /// Returns the next entry at the current revision, by merging the overlay with the live table.
     fn next_newest(&mut self) -> Result<Option<Entry>, ReadError> {
         while let Some((key, _)) = self.overlay.front() {
             match self.live.peek() {
@@ -276,8 +285,8 @@ impl Scan {
 }
 
 impl HistoryCursor {
-    /// Consumes all changes to `key`. If any is newer than `self.at`, returns the key's state before the first of
-    /// those.
+    /// Consumes all changes to `key`. Returns `None` if the key has not changed since revision `self.at`. Otherwise
+    /// returns its state at that revision, where `Some(None)` means that it did not exist.
     fn undo(&mut self, key: &[u8]) -> Result<Option<Option<Entry>>, ReadError> {
         let mut past_state = None;
         while let Some(item) =

@@ -1,8 +1,9 @@
 //! A cache for point reads, so that hot keys are not looked up in the data file on every request.
 //!
-//! A cached entry is never stale. Writers invalidate their keys before acknowledging, and a reader fills the cache only
-//! if the epoch has not changed since its read began. The same rule covers a cached handle to the data file's live
-//! table, which saves opening a read transaction on each miss.
+//! A cached entry is never stale. Writers invalidate their keys before acknowledging, which increments a counter called
+//! the epoch. A reader fills the cache only if the epoch has not changed since its read began. The same rule covers a
+//! cached handle to the live table (the redb table of current values), which saves opening a read transaction on each
+//! miss.
 
 use super::read::LiveTable;
 use crate::Entry;

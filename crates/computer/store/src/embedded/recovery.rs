@@ -1,4 +1,8 @@
 //! Crash recovery: opens the data file and replays the journal into it.
+//!
+//! The data file is the embedded store's redb database, and the journal is its write-ahead log. If the disk is too full
+//! for the replay, recovery retries without recording history (the old values kept for reads at past revisions), and
+//! finally lets the data file grow as a sparse file.
 
 use super::Options;
 use super::file::{Allocation, Directory, OpenFile, store_error};

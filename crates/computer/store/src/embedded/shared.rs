@@ -1,4 +1,8 @@
 //! State shared by readers, watches and background threads, and the read path built on it.
+//!
+//! The embedded store keeps recent writes in memory, in the memtable, until they are flushed to the data file (a redb
+//! database). Reads of the current state consult both. Reads at an explicit revision wait for a flush and use only the
+//! file. The writer thread reopens the file after an I/O error, and reads that this interrupts are retried.
 
 use super::checkpointer::CheckpointControl;
 use super::file::{OpenFile, store_error};
@@ -18,6 +22,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub(super) struct Shared {
     pub(super) options: Options,
+    /// Delivers committed transactions to watchers.
     pub(super) hub: Arc<Hub>,
     pub(super) memtable: Memtable,
     pub(super) checkpoints: CheckpointControl,
@@ -181,7 +186,8 @@ impl Shared {
         let mut attempt = 1;
         loop {
             let open = || {
-                // Hold the lock until the snapshot is taken, so that every write is in at least one of the two.
+                // Hold the memtable's lock until the snapshot is taken, so that a concurrent flush cannot leave a write
+                // missing from both the memtable and the snapshot.
                 let memtable = self.memtable.read();
                 let file = self.file()?;
                 let snapshot = match options.at {
@@ -244,6 +250,7 @@ struct PartialRange {
     rest: Option<Scan>,
 }
 
+/// Reads up to `INLINE_ENTRIES` entries on the calling thread. `read_rest` continues on a blocking thread.
 fn read_inline(
     snapshot: &Snapshot,
     range: &KeyRange,

@@ -1,4 +1,7 @@
 //! Stages the uncommitted changes of a batch, so that each transaction sees the effects of the earlier ones.
+//!
+//! The embedded store commits a batch of transactions with one fsync. Until then, a lookup checks the staged changes,
+//! then the memtable (committed writes that are not yet in the data file), and then the redb data file.
 
 use super::evaluate::{StateView, evaluate};
 use super::file::OpenFile;

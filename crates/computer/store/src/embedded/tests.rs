@@ -1,4 +1,7 @@
 //! Tests of the embedded driver's encoding, recovery and idle behavior.
+//!
+//! The driver appends writes to a journal (write-ahead log) and later checkpoints them into a redb data file. Among its
+//! options, `draft_time` is the flush interval, `settle` the delay before a checkpoint, and `quiet` the idle timeout.
 #![allow(clippy::unwrap_used)]
 
 use super::file::Directory;
@@ -46,7 +49,7 @@ async fn put(store: &Embedded, value: &'static str) -> Result<Commit, Error> {
     store.commit(Txn { conditions: vec![], ops: vec![op] }).await
 }
 
-/// Retiring the handle simulates an I/O error.
+/// Disabling writes on the open file handle simulates an I/O error.
 #[tokio::test]
 async fn data_file_is_reopened_after_an_io_error() {
     let directory = tempfile::tempdir().unwrap();
@@ -224,7 +227,7 @@ async fn idle_store_frees_memory() {
     let cached = io_bytes();
     assert!(cached > options.quiet_cache_bytes as u64);
     assert_eq!(snapshot.get(&key(7), None).ok().unwrap().unwrap().value.len(), 8 << 10);
-    assert!(io_bytes() >= cached, "the file that is being read was not opened again");
+    assert!(io_bytes() >= cached, "the file should not be reopened during a read");
     drop(snapshot);
     eventually("the cache is emptied", || io_bytes() < cached).await;
     assert_eq!(store.get(b"key", None).await.unwrap().unwrap().value, "kept");

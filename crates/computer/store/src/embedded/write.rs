@@ -1,4 +1,8 @@
 //! Writes to the tables of one redb transaction.
+//!
+//! The embedded store keeps the current entry of each key in `live`. For every change, it adds the replaced entry to
+//! the undo log, `log`, under (revision, position in the transaction). `history` indexes that log by key. The last two
+//! tables serve reads at past revisions, back to `state.compacted`, the oldest readable revision.
 
 use super::evaluate::{StateView, evaluate};
 use super::schema::{HISTORY, LIVE, LOG, Record, State, decode_live, encode_live, history_cost, live_cost};

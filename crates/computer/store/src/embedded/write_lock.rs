@@ -1,4 +1,7 @@
 //! The store's single write lock, and the fast path that commits on the caller's thread when it is uncontended.
+//!
+//! Such an "inline" commit appends only to the journal (the write-ahead log), never to the redb data file. All other
+//! requests are queued for the writer thread, which commits them in batches and also recovers from I/O errors.
 
 use super::batch::{CommitBatch, Request};
 use super::committer::Committer;

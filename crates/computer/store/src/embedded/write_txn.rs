@@ -1,4 +1,6 @@
 //! An uncommitted redb write transaction, together with the store metadata that it will write.
+//!
+//! The metadata (`State`) holds the store's current revision, its oldest readable revision and its size totals.
 
 use super::file::OpenFile;
 use super::schema::{META, State};
@@ -29,6 +31,7 @@ impl WriteTxn {
         Ok(result)
     }
 
+    /// Returns whether there is nothing to commit. Every change to the data also changes the metadata.
     pub(super) fn is_empty(&self) -> bool {
         self.state == self.initial
     }

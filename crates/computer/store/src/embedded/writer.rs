@@ -1,4 +1,9 @@
 //! The writer thread: group commit of queued requests, recovery from I/O errors, and maintenance when idle.
+//!
+//! A commit normally goes to the journal (the write-ahead log), and the checkpointer thread later flushes it to the
+//! data file (a redb database). An uncontended caller commits "inline", on its own thread, but leaves any failure for
+//! this thread to resolve. After an I/O error, this thread reopens the data file and replays the journal to learn
+//! whether the commit took effect. On a full disk it discards history, the old values kept for past revisions.
 
 use super::batch::{CommitBatch, CommitMode, Request};
 use super::checkpointer::{self, DataFileWriter};
@@ -62,6 +67,7 @@ impl Writer {
         self.shared.close();
     }
 
+    /// Handles requests, failures reported by other threads and the idle timeout, until the queue is closed.
     async fn serve(&mut self) {
         let mut batch = Vec::new();
         let max_batch_len = self.shared.options.group_transactions.max(1);
@@ -92,6 +98,7 @@ impl Writer {
             }
             wait_timeout = idle_timeout;
             match wakeup {
+                // The queue is closed and empty.
                 Ok(Some(0)) => {
                     self.checkpoint(writer_state).await;
                     return;
@@ -228,7 +235,8 @@ impl Writer {
                 // An earlier attempt to open the file failed; this one may succeed.
                 Err(_) => self.reopen(writer_state).await.and_then(|_| self.shared.file())?,
             };
-            // Journaled writes need allocated blocks when they are flushed, and only deletions may use the reserve.
+            // A journaled write is acknowledged before it is flushed, so the data file's blocks must already be
+            // allocated. Some disk space is reserved for deletions, and other writes must leave it free.
             let has_space = match mode {
                 CommitMode::Normal | CommitMode::Checkpoint => file.ensure_allocated(),
                 CommitMode::DiskFull => {
@@ -319,6 +327,7 @@ impl Writer {
         caught_up
     }
 
+    /// Publishes to watchers the transactions that are in the data file but have not been published yet.
     async fn catch_up(&self) -> Result<State, Error> {
         let state = self.shared.read(|snapshot| Ok(snapshot.state)).await?;
         while self.shared.hub.revision().0 < state.revision {

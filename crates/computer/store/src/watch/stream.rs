@@ -1,4 +1,8 @@
 //! A watch stream: replays the change log until it reaches the hub's ring buffer, then subscribes to the hub.
+//!
+//! The hub delivers newly committed transactions to watchers, and keeps the most recent ones in a ring buffer. The
+//! change log is the longer history that a store driver retains. A progress item tells the consumer that it has
+//! received every change up to a revision.
 
 use super::Event;
 use super::hub::{Attach, Hub, Subscriber};
@@ -114,7 +118,8 @@ impl Watch {
         Phase::Reading(Box::pin(async move { log.read_after(after).await }))
     }
 
-    /// Reports progress if it is due, now or by the timer.
+    /// Returns a progress item once one is due. `Ready(None)` means that the caller must poll the subscriber's queue
+    /// first.
     fn poll_progress(&mut self, subscriber: &Subscriber, cx: &mut Context<'_>) -> Poll<Option<WatchItem>> {
         if !self.progress_due {
             ready!(self.progress_timer.as_mut().poll(cx));

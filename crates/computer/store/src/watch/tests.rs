@@ -1,4 +1,7 @@
 //! Tests of watch catch-up, buffering and progress notifications.
+//!
+//! The `Hub` delivers published transactions to watches and keeps the latest ones in a ring buffer. A watch that starts
+//! before the ring first reads the store's change log, which `FakeLog` replaces here.
 #![allow(clippy::unwrap_used)]
 
 use super::{ChangeLog, Chunk, Event, Hub, Watch, WatchOptions};
@@ -45,11 +48,12 @@ fn options() -> WatchOptions {
     }
 }
 
+/// Starts a watch after revision `after`, backed by a log that holds revisions 1 to 10.
 fn watch(hub: &Arc<Hub>, range: KeyRange, after: u64) -> Watch {
     Watch::new(hub.clone(), Arc::new(FakeLog { retained: 10, last: 10 }), range, Revision(after))
 }
 
-/// Drains the items that are ready without waiting.
+/// Drains the items that are ready without waiting. Returns the revision of each change, and skips progress items.
 fn drain_ready(watch: &mut Watch) -> Vec<Result<u64, Error>> {
     let mut seen = Vec::new();
     while let Some(Some(item)) = watch.next().now_or_never() {

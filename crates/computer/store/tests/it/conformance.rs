@@ -1,4 +1,4 @@
-//! Runs the suite against both drivers.
+//! Runs the `Store` conformance suite against the in-memory driver and the embedded (on-disk) driver.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -96,6 +96,7 @@ async fn write(store: Arc<Embedded>, writer: u64, seed: u64) {
     }
 }
 
+/// A transaction that the child reported as committed. `token` is the random value that it wrote to its atomic keys.
 struct Acknowledged {
     revision: u64,
     token: u64,
@@ -112,8 +113,8 @@ fn start_writer(directory: &Path, rng: &mut StdRng) -> Child {
         .unwrap()
 }
 
-/// Starts a writer, kills it at a random moment, and returns the newest acknowledged transaction
-/// of each of its tasks, and how many there were.
+/// Starts the child process and kills it at a random moment. Returns the newest acknowledged transaction of each writer
+/// task, and the total number of acknowledged transactions.
 fn run_and_kill(directory: &Path, rng: &mut StdRng) -> (BTreeMap<u64, Acknowledged>, usize) {
     let mut child = start_writer(directory, rng);
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();

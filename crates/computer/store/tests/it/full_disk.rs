@@ -1,4 +1,7 @@
 //! On a full disk the store rejects writes, keeps serving reads, and recovers when space is freed.
+//!
+//! Each test runs on a small tmpfs, and is skipped if it cannot mount one. "History" is the old values that the store
+//! keeps for reads at past revisions.
 
 use bytes::Bytes;
 use std::path::Path;
@@ -49,6 +52,7 @@ async fn assert_writable(store: &Embedded, count: usize) {
     assert_eq!(store.get(b"later", None).await.unwrap().unwrap().value.len(), 1 << 20);
 }
 
+/// Deletes half of the `count` keys that `fill_disk` wrote, and checks that new writes then succeed.
 async fn delete_half(store: &Embedded, count: usize) {
     for number in 0..count / 2 {
         let op = Op::Delete { key: format!("k/{number:05}").into() };

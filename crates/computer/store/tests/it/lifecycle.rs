@@ -1,4 +1,5 @@
-//! Opening, locking, closing, trimming and shrinking.
+//! Tests of the embedded store's lifecycle: opening, locking and closing it, trimming its history of old values, and
+//! shrinking its data file. The store shrinks the file after it has been idle for the duration of the `quiet` option.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -10,6 +11,7 @@ use store::{Embedded, Error, KeyRange, Op, RangeOptions, Revision, Store, Txn, W
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Writes the numbered keys in one transaction, each with a value of `bytes` bytes.
 async fn put_all(store: &Embedded, keys: std::ops::Range<usize>, bytes: usize) {
     let value = Bytes::from(vec![b'v'; bytes]);
     let ops = keys.map(|number| Op::Put { key: format!("k/{number:07}").into(), value: value.clone() }).collect();

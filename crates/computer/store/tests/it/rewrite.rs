@@ -1,4 +1,5 @@
-//! Offline rewriting and the store's label.
+//! Tests of `Offline::rewrite`, which re-encodes every current and past value of a closed store into a new data file.
+//! It also stores a label in the file's header: opaque bytes that name the new encoding.
 
 use bytes::Bytes;
 use std::fs;
@@ -21,6 +22,7 @@ async fn snapshots(store: &Embedded) -> Vec<Vec<Entry>> {
     snapshots
 }
 
+/// Creates a store with one current value and two past values, closes it, and returns its content at each revision.
 async fn populate(path: &Path) -> Vec<Vec<Entry>> {
     let store = Embedded::open(path, Options::default()).unwrap();
     for (key, value) in [("a", "value-1"), ("b", "value-2"), ("a", "value-3")] {
@@ -47,6 +49,7 @@ async fn rewriting_changes_all_values_and_keeps_revisions() {
     assert_eq!(snapshots(&store).await, expected);
     assert_eq!(read_label(&directory), Ok(Some(b"upper".to_vec())));
     let after = store.content_bytes().await.unwrap();
+    // `uppercase` adds one byte to each value.
     assert_eq!((after.live, after.history), (before.live + 1, before.history + 2));
 }
 
@@ -83,6 +86,7 @@ async fn shrinking_keeps_the_label() {
 
     let directory = tempfile::tempdir().unwrap();
     populate(directory.path()).await;
+    // `quiet` is the idle timeout, after which the store replaces its data file with a compact copy.
     let options = Options { quiet: Duration::from_millis(10), shrink_min_bytes: 0, ..Options::default() };
     let mut offline = Offline::lock(&directory, options).unwrap();
     offline.rewrite(b"upper", uppercase).unwrap();
