@@ -1,4 +1,8 @@
 //! The AT Protocol data model: conversion between JSON and DAG-CBOR, and content identifiers.
+//!
+//! Records are JSON in the HTTP API, but are stored and hashed as DAG-CBOR, a canonical subset of CBOR. `Ipld` is a
+//! decoded value, a *block* is an encoded one, and a *blob* is an uploaded file. A content identifier (CID) is a hash
+//! with a prefix that names the format.
 
 pub use ipld_core::cid::Cid;
 pub use ipld_core::ipld::Ipld;

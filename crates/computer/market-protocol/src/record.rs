@@ -1,4 +1,8 @@
 //! Untyped records, their addresses, and conversion to and from the types in [`crate::records`].
+//!
+//! Participants in the VM market communicate by publishing JSON records in their repositories on AT Protocol servers
+//! (PDSes). A record's address consists of its author's permanent ID (DID), its collection and a key. The collection is
+//! the record's reverse-DNS type name (NSID). A CID is the content hash of one version.
 
 use crate::error::{Error, Result, ensure, invalid};
 use crate::records::Policy;

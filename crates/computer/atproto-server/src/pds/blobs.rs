@@ -1,4 +1,7 @@
 //! Blobs. A blob is public once it is uploaded, and is kept until its account is tombstoned.
+//!
+//! A blob is a file that an AT Protocol account uploads to its server (PDS), so that its JSON records can refer to it.
+//! It is stored by account ID (DID) and content hash (CID). A *tombstoned* account is a deleted one.
 
 use super::PdsState;
 use super::auth::Caller;

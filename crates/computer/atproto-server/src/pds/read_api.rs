@@ -1,4 +1,8 @@
 //! The public `com.atproto.repo` and `com.atproto.sync` methods that read repositories.
+//!
+//! Each account (DID) on this server (PDS) has a *repository*: a signed Merkle tree of JSON records. A record's path is
+//! its type (collection) and its key (`rkey`), and a CID is a content hash. The `sync` methods export records and tree
+//! nodes in a CAR archive, so that the client can verify them.
 
 use super::PdsState;
 use super::accounts::{ACCOUNTS, StoredAccount, account_key};

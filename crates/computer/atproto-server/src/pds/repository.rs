@@ -1,4 +1,8 @@
 //! Stores repositories. Only the latest tree is kept, so readers use a snapshot of the store.
+//!
+//! An AT Protocol repository holds the records of one account (DID) in a Merkle tree, whose nodes and records are
+//! identified by content hash (CID). The account's `head` is the latest signed commit, and its `data` is the tree's
+//! root. `swapRecord` and `swap_commit` are compare-and-swap preconditions on a record's or the head's hash.
 
 use super::Pds;
 use super::accounts::{StoredAccount, account_key};

@@ -1,4 +1,9 @@
 //! The records that advertise a bidder and form a contract.
+//!
+//! A *contract* is a VM rental. The requester publishes a request for proposals (RFP), hosts (bidders) publish bids,
+//! the requester publishes an *accept* for one, and the winner confirms with a *receipt*. Records refer to each other
+//! by URI and content hash (`StrongRef`). An NSID is a type name, a DID is an account ID, and XRPC is the parties' HTTP
+//! API.
 
 use crate::error::ensure;
 use crate::{RecordType, RecordUri, Result, StrongRef};

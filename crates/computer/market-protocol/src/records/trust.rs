@@ -1,4 +1,9 @@
 //! The records that express trust: key bindings, associations, vouches, policies and grants.
+//!
+//! Hosts (bidders) and renters (requesters) of VMs publish these in their AT Protocol repositories. A DID is an
+//! account's ID, and its DID document lists its keys. An *agent* is an account that acts for another, its *principal*.
+//! A *contract* is one rental, identified by the record that accepted the bid. gha-lite is a subset of the GitHub
+//! Actions syntax.
 
 use crate::{RecordType, StrongRef};
 use atproto::Did;

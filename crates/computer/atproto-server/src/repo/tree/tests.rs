@@ -1,4 +1,7 @@
 //! Tests of tree updates and proofs. Those that read `../shared/oracle` are skipped without it, except in CI.
+//!
+//! The tree is a Merkle search tree from record paths to content hashes (CIDs). A commit's *proof* is the set of nodes
+//! (blocks) needed to undo it. `RecordOp::new` takes a path and the hashes before and after, with `None` for absent.
 
 use super::*;
 use ipld_core::ipld;
