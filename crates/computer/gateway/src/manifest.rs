@@ -2,15 +2,20 @@
 
 use crate::{Error, Result};
 use apimachinery::parse;
+use saphyr_parser::{Event, Parser};
 use serde_json::Value;
 
 const MAX_OBJECTS: usize = 256;
 
 /// Returns the objects in order. Skips empty documents and expands lists.
 pub(crate) fn parse(text: &str) -> Result<Vec<Value>> {
-    let mut objects = Vec::new();
+    // Concatenated Windows files have a byte order mark at the start of each part.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n");
+    let (mut objects, mut preceding_lines) = (Vec::new(), 0);
     for (index, document) in split(text.trim_start_matches('\u{feff}')).into_iter().enumerate() {
-        let parsed = parse_document(document);
+        // After an error, parse again with padding, so that line numbers count from the start of the manifest.
+        let parsed = parse_document(document).or_else(|_| parse_document(&("\n".repeat(preceding_lines) + document)));
+        preceding_lines += document.lines().count();
         objects.extend(parsed.map_err(|reason| Error::invalid(format!("document {}: {reason}", index + 1)))?);
         if objects.len() > MAX_OBJECTS || index >= 2 * MAX_OBJECTS {
             return Err(Error::invalid(format!("a manifest can have at most {MAX_OBJECTS} objects; split it")));
@@ -40,13 +45,16 @@ fn parse_document(document: &str) -> Result<Vec<Value>, String> {
     let mut json_values = serde_json::Deserializer::from_str(document).into_iter::<serde_json::Map<String, Value>>();
     let (mut value, duplicates) = match json_values.next() {
         Some(Ok(_)) => parse::value(document.as_bytes())?,
-        _ => parse::value(parse::yaml::to_json(document.as_bytes())?.as_bytes())?,
+        _ => parse::value(yaml_to_json(document)?.as_bytes())?,
     };
     if let Some(field) = duplicates.first() {
         return Err(format!("duplicate field {field:?}; separate objects with a line of ---"));
     }
     if value.is_null() {
         return Ok(Vec::new());
+    }
+    if value["kind"] == "Config" && value["apiVersion"] == "v1" {
+        return Err("this is a kubeconfig, not a manifest".to_owned());
     }
     let is_list = value["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
     let objects = match value.get_mut("items") {
@@ -58,6 +66,25 @@ fn parse_document(document: &str) -> Result<Vec<Value>, String> {
     } else {
         Err("expected a Kubernetes object with apiVersion and kind".to_owned())
     }
+}
+
+/// Converts one YAML document, and rejects any content after its end, which the converter would ignore.
+fn yaml_to_json(document: &str) -> Result<String, String> {
+    let hint = if document.contains("{{") { "; if this is a template, render it first" } else { "" };
+    let json = parse::yaml::to_json(document.as_bytes()).map_err(|reason| reason + hint)?;
+    let mut has_ended = false;
+    for event in Parser::new_from_str(document) {
+        let line = match event {
+            Ok((Event::DocumentStart(_), span)) if has_ended => span.start.line(),
+            Err(error) => error.marker().line(),
+            Ok((event, _)) => {
+                has_ended |= matches!(event, Event::DocumentEnd);
+                continue;
+            }
+        };
+        return Err(format!("line {line}: unexpected content after the object; check the indentation"));
+    }
+    Ok(json)
 }
 
 #[cfg(test)]
@@ -74,11 +101,25 @@ mod tests {
     }
 
     #[test]
-    fn invalid_manifests_are_explained() {
+    fn byte_order_marks_and_line_endings_drop_no_object() {
+        for separator in ["---\n", "---\n\u{feff}", "\u{feff}---\n"] {
+            for line_ending in ["\n", "\r\n", "\r"] {
+                let text = ["apiVersion: v1\nkind: A\n"; 3].join(separator).replace('\n', line_ending);
+                assert_eq!(parse(&text).unwrap().len(), 3, "{text:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn errors_name_the_document_and_the_cause() {
         let object = "apiVersion: v1\nkind: A\n";
         for (text, expected) in [
             ("# comment".to_owned(), "contains no objects"),
             (format!("{object}---\n- 1"), "document 2: expected a Kubernetes object"),
+            (format!("{object}\u{feff}{object}"), "duplicate field"),
+            (format!("{object}---\n  apiVersion: v1\n  kind: B\ndata: x"), "document 2: line 6: unexpected content"),
+            ("apiVersion: v1\nkind: Config".to_owned(), "is a kubeconfig"),
+            ("name: {{ .Name }}".to_owned(), "render it first"),
             (object.repeat(2), "duplicate field"),
             (r#"{"apiVersion": "v1", "kind": "A"}"#.repeat(2), "document 1: invalid character"),
             (format!("{object}---\n").repeat(MAX_OBJECTS + 1), "at most 256 objects"),
