@@ -19,7 +19,9 @@ use crate::serve::images;
 use anyhow::{Context, Result, bail, ensure};
 use atproto::xrpc::{self, Call};
 use atproto::{Handle, HttpClient, HttpOptions, Secret};
+use controller_runtime::Client;
 use environment::Environment;
+use os_linux::process::Process;
 use serde_json::{Value, json};
 use status::Status;
 use std::path::PathBuf;
@@ -67,22 +69,7 @@ async fn up(environment: &Environment, archives: &[PathBuf], serve_flags: &[Stri
         }
         None => process::spawn(environment, serve_flags)?,
     };
-    let started = Instant::now();
-    let client = loop {
-        if daemon.wait_ended(Duration::ZERO)? {
-            bail!("the environment failed to start. {}", environment.log_tail());
-        }
-        if let Ok(client) = environment.connect().await {
-            break client;
-        }
-        ensure!(
-            started.elapsed() < START_TIMEOUT,
-            "the environment is not ready after {START_TIMEOUT:?}; `dev down` stops it. {}",
-            environment.log_tail()
-        );
-        progress.update("starting the development environment");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    };
+    let client = wait_until_ready(environment, &daemon, &mut progress).await?;
     drop(progress);
     let network_changed = previous.zip(environment.read_record()?).is_some_and(|(old, new)| old.network != new.network);
     if network_changed || previous_gateway.zip(environment.gateway_url().ok()).is_some_and(|(old, new)| old != new) {
@@ -91,15 +78,49 @@ async fn up(environment: &Environment, archives: &[PathBuf], serve_flags: &[Stri
     nodes::resume_clusters(&client).await.context("cannot start the clusters that `dev down` stopped")
 }
 
+/// Waits until the daemon's server responds, and returns the operator's client.
+async fn wait_until_ready(environment: &Environment, daemon: &Process, progress: &mut Progress) -> Result<Client> {
+    let started = Instant::now();
+    loop {
+        if daemon.wait_ended(Duration::ZERO)? {
+            bail!("the environment failed to start. {}", environment.log_tail());
+        }
+        if let Ok(client) = environment.connect().await {
+            return Ok(client);
+        }
+        ensure!(
+            started.elapsed() < START_TIMEOUT,
+            "the environment is not ready after {START_TIMEOUT:?}; `dev down` stops it. {}",
+            environment.log_tail()
+        );
+        progress.update("starting the development environment");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Restarts a crashed daemon that has left VMs behind, because only its server can flush their volumes.
+async fn restart_if_machines_remain(environment: &Environment) -> Result<()> {
+    if process::find(environment)?.is_none()
+        && let Some(record) = environment.read_record()?
+        && nodes::has_machines(environment).await?
+    {
+        let daemon = process::spawn(environment, &record.serve_flags)?;
+        wait_until_ready(environment, &daemon, &mut Progress::new()).await?;
+    }
+    Ok(())
+}
+
 async fn down(environment: &Environment, output: Format) -> Result<ExitCode> {
     if environment.directory.try_exists()? {
         let _lock = environment.lock()?;
+        let warn = |error: anyhow::Error| {
+            eprintln!("warning: any remaining VMs are killed without flushing their volumes: {error:#}");
+        };
+        restart_if_machines_remain(environment).await.unwrap_or_else(warn);
         if let Some(daemon) = process::find(environment)? {
             let mut progress = Progress::new();
             progress.update("stopping the development environment");
-            if let Err(error) = nodes::stop_clusters(environment).await {
-                eprintln!("warning: any remaining VMs are killed without flushing their volumes: {error:#}");
-            }
+            nodes::stop_clusters(environment).await.unwrap_or_else(warn);
             process::stop(&daemon)?;
         }
         // Without a record, the directory may belong to something other than `dev`.

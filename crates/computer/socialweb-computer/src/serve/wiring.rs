@@ -142,7 +142,7 @@ pub(super) async fn start(
             url: url.clone(),
             node_url,
             logs: Some(logs),
-            volume_flusher: Some(Arc::new(TunnelFlusher(tunnel_hub))),
+            volume_flusher: Some(Arc::new(TunnelFlusher::new(tunnel_hub))),
             max_node_cpus: options.node_limits.max_node_cpus,
             max_node_memory_mib: options.node_limits.max_node_memory,
             max_node_disk_mib: options.node_limits.max_node_disk,

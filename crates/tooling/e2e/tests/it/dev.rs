@@ -97,9 +97,14 @@ fn down_flushes_volumes_and_leaves_no_vm_even_after_a_crash() -> Result<()> {
     volumes::start(&kubectl, &volumes::pod("reader", "data"))?;
     ensure!(volumes::shell(&kubectl, "reader", "cat /data/file")? == "unsynced");
     let vm = vm_process(&cli)?;
+    volumes::shell(&kubectl, "reader", "echo before-crash > /data/second")?;
     process.kill()?;
     ensure!(process.wait_ended(WAIT_TIMEOUT)?);
     cli.output("dev down")?;
     ensure!(vm.wait_ended(Duration::ZERO)? && cli.dev_machines()?.is_empty());
-    Ok(())
+
+    cli.output("dev up")?;
+    volumes::start(&kubectl, &volumes::pod("second-reader", "data"))?;
+    ensure!(volumes::shell(&kubectl, "second-reader", "cat /data/second")? == "before-crash");
+    cli.output("dev down").map(drop)
 }

@@ -8,7 +8,7 @@ use super::POLL_INTERVAL;
 use super::environment::Environment;
 use anyhow::{Context, Result, anyhow};
 use api::{Cluster, NodeClaim, Workspace};
-use compute_api::NodeProvider;
+use compute_api::{MachineId, NodeProvider};
 use controller_runtime::{Client, ListOptions, Patch};
 use microvm::{HostOptions, HostProvider};
 use serde_json::json;
@@ -68,12 +68,24 @@ async fn workspaces(root: &Client) -> Result<Vec<Client>> {
 
 /// Destroys the VMs that are left after the daemon has exited, for example after a crash.
 pub(super) async fn destroy_machines(environment: &Environment) -> Result<()> {
+    let (provider, ids) = list_machines(environment).await?;
+    for id in ids {
+        provider.release(&id).await.map_err(|error| anyhow!("cannot destroy VM {id}: {error}"))?;
+    }
+    Ok(())
+}
+
+/// Whether VMs are left after the daemon has exited.
+pub(super) async fn has_machines(environment: &Environment) -> Result<bool> {
+    let (_, ids) = list_machines(environment).await?;
+    Ok(!ids.is_empty())
+}
+
+async fn list_machines(environment: &Environment) -> Result<(HostProvider, Vec<MachineId>)> {
     // This provider starts no VM, so it never reads the agent.
     let agent = PathBuf::from("/dev/null");
     let options = HostOptions::new(&environment.directory, environment.server_paths.cache()?, agent);
     let provider = HostProvider::open(options).await.context("cannot check for remaining VMs")?;
-    for id in provider.list().await.map_err(|error| anyhow!("cannot list the VMs: {error}"))? {
-        provider.release(&id).await.map_err(|error| anyhow!("cannot destroy VM {id}: {error}"))?;
-    }
-    Ok(())
+    let ids = provider.list().await.map_err(|error| anyhow!("cannot list the VMs: {error}"))?;
+    Ok((provider, ids))
 }
