@@ -172,6 +172,7 @@ async function checkDeviceLogin(): Promise<void> {
   assert.equal((await call("getDeviceLogin", { userCode })).handle, handle);
   await call("approveDeviceLogin", { userCode });
   assert.equal((await call("pollDeviceLogin", { deviceCode })).did, pds.did);
+  assert.deepEqual(await call("deleteOtherSessions"), { revokedKubeconfigs: 0 });
   assert.deepEqual(await call("deleteSession"), { revokedKubeconfigs: 0 });
 }
 

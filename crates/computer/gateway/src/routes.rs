@@ -93,6 +93,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(GET, "computer.socialweb.k8s.getJob", Full, jobs::get),
     xrpc!(GET, "computer.socialweb.gateway.getSession", Full, account::get_session),
     xrpc!(POST, "computer.socialweb.gateway.deleteSession", Revoke, account::delete_session),
+    xrpc!(POST, "computer.socialweb.gateway.deleteOtherSessions", Revoke, account::delete_other_sessions),
     xrpc!(GET, "computer.socialweb.gateway.getCluster", Cleanup, clusters::get),
     xrpc!(GET, "computer.socialweb.gateway.listClusterDetails", Cleanup, clusters::list_details),
     xrpc!(POST, "computer.socialweb.gateway.updateCluster", Full, clusters::update),

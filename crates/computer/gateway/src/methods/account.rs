@@ -4,7 +4,9 @@
 //! user ID).
 
 use super::{Call, datetime, kubeconfigs, omit_nulls};
+use crate::auth::Caller;
 use crate::cluster::{ClusterName, name_of};
+use crate::sessions::Session;
 use crate::{ErrorKind, Result};
 use api::account::{Denial, Resources};
 use atproto::Did;
@@ -27,20 +29,33 @@ fn resources(amounts: Resources) -> Value {
     json!({"clusters": amounts.clusters, "nodes": amounts.nodes, "volumeBytes": amounts.volume_bytes, "apiBytes": amounts.stored_bytes})
 }
 
-/// `deleteSession`: signs out, and revokes the kubeconfigs that this session requested. The session is deleted last, so
-/// that the client can retry after a failure.
+/// `deleteSession`: signs the caller out.
 pub(crate) async fn delete_session(Call { caller, .. }: Call) -> Result<Value> {
+    let _lock = caller.gateway.lock_account(&caller.account.did).await;
+    end_sessions(&caller, caller.session.as_slice()).await
+}
+
+/// `deleteOtherSessions`: signs out the account's other browsers and CLIs, for example on a lost device.
+pub(crate) async fn delete_other_sessions(Call { caller, .. }: Call) -> Result<Value> {
+    let _lock = caller.gateway.lock_account(&caller.account.did).await;
+    let mut sessions = caller.gateway.sessions.list(&caller.account.did).await?;
+    sessions.retain(|session| caller.session.as_ref().is_none_or(|own| own.id() != session.id()));
+    end_sessions(&caller, &sessions).await
+}
+
+/// Revokes the kubeconfigs that the sessions requested. Each session is deleted afterwards, so that the client can
+/// retry after a failure. The account's lock must be held.
+async fn end_sessions(caller: &Caller, sessions: &[Session]) -> Result<Value> {
     let (gateway, did) = (&caller.gateway, &caller.account.did);
-    let _lock = gateway.lock_account(did).await;
     let mut revoked = 0;
-    if let Some(session) = &caller.session {
+    for session in sessions {
         for cluster in caller.clusters().await? {
-            revoked += kubeconfigs::revoke_all(&caller, &cluster, Some(session)).await?;
+            revoked += kubeconfigs::revoke_all(caller, &cluster, Some(session)).await?;
         }
         gateway.sessions.delete(session).await?;
         gateway.finish_sign_out(did).await?;
-        tracing::info!(%did, revoked, "signed out");
     }
+    tracing::info!(%did, sessions = sessions.len(), revoked, "signed out");
     Ok(json!({"revokedKubeconfigs": revoked}))
 }
 

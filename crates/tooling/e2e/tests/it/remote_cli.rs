@@ -119,6 +119,14 @@ fn an_exec_kubeconfig_caches_and_renews_its_certificate_until_logout() -> Result
     cli.output("logout")?;
     fixture.login("first.test", true)?;
     probe(&kubectl)?.ok()?;
+
+    // The owner of a lost device ends its session from a browser, which keeps its own access.
+    let browser = fixture.gateway.sign_in("first.test")?;
+    let (downloaded, _) = fixture.gateway.cluster(&browser, "ci")?;
+    ensure!(fixture.gateway.call(&browser, "deleteOtherSessions", &json!({}))?["revokedKubeconfigs"] == 1);
+    probe(&kubectl)?.expect_error("the session has ended")?;
+    probe(&downloaded)?.ok()?;
+    fixture.gateway.call(&browser, "getSession", &json!({}))?;
     fixture.gateway.env.teardown()
 }
 

@@ -61,6 +61,7 @@ export const gateway = {
   login: (handle: string, returnTo: string) => postJson<{ url: string }>("/oauth/login", { handle, returnTo }),
   getSession: (signal: AbortSignal) => getJson<Session>(`${GATEWAY}.getSession`, signal),
   deleteSession: () => postJson(`${GATEWAY}.deleteSession`, {}),
+  deleteOtherSessions: () => postJson(`${GATEWAY}.deleteOtherSessions`, {}),
   revokeIdentity: () => postJson(`${CLUSTER}.revokeIdentity`, {}),
   getDeviceLogin: (userCode: string) => getJson<DeviceLogin>(withQuery(`${GATEWAY}.getDeviceLogin`, { userCode })),
   approveDeviceLogin: (input: { userCode: string; approve: boolean }) =>

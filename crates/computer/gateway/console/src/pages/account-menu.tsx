@@ -1,4 +1,4 @@
-// The account menu, with the theme and the two ways to sign out.
+// The account menu, with the theme and the ways to sign out.
 
 import { type Session, gateway } from "../api/gateway";
 import { Fragment, h } from "../core/dom";
@@ -6,6 +6,7 @@ import { Button } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Icon } from "../ui/icon";
 import { ThemePicker } from "../ui/theme";
+import { toast } from "../ui/toast";
 
 export function AccountMenu({ session, onSignedOut }: { session: Session; onSignedOut: () => void }) {
   const name = session.handle ?? session.did;
@@ -20,6 +21,19 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
       description: "The kubeconfigs that you downloaded in this session are revoked. Your clusters keep running.",
       submitLabel: "Sign out",
       submit: () => gateway.deleteSession().then(onSignedOut),
+    });
+  const endOtherSessions = () =>
+    confirm({
+      title: "End other sessions?",
+      description:
+        "Your other browsers and command lines are signed out, and their kubeconfigs are revoked. " +
+        "Your clusters keep running.",
+      submitLabel: "End other sessions",
+      destructive: true,
+      submit: async () => {
+        await gateway.deleteOtherSessions();
+        toast("Other sessions ended.");
+      },
     });
   const signOutEverywhere = () =>
     confirm({
@@ -49,6 +63,9 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
         </div>
         <Button variant="quiet" onclick={signOut}>
           Sign out
+        </Button>
+        <Button variant="quiet" onclick={endOtherSessions}>
+          End other sessions
         </Button>
         <Button variant="quiet" onclick={signOutEverywhere}>
           Sign out everywhere

@@ -74,8 +74,8 @@ export function StartStopButton(props: { account: Account; cluster: Cluster; var
     openDialog({
       title: `Stop ${name}?`,
       description:
-        "Its nodes are released, so running Pods stop. Its API is unavailable until you start it again. " +
-        "Objects and volumes are kept.",
+        "Its nodes are released, so containers are killed and Pods without a controller are lost. " +
+        "Its API is unavailable until you start it again. Objects and volumes are kept.",
       submitLabel: "Stop cluster",
       submit: () => gateway.controlPlaneDown(name).then(() => account.refresh()),
     });

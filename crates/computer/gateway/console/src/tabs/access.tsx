@@ -67,7 +67,9 @@ function create({ lifetime, account, name, cluster }: TabContext): View {
   const confirmRevoke = ({ serial }: Kubeconfig) =>
     openDialog({
       title: "Revoke this kubeconfig?",
-      description: "It stops working immediately, and its open connections are closed. This cannot be undone.",
+      description:
+        "Its certificate stops working immediately, and its connections are closed. A kubeconfig created with --exec " +
+        "gets a new certificate: to stop that, choose End other sessions in the account menu.",
       fields: () => <code>{serial}</code>,
       submitLabel: "Revoke",
       destructive: true,

@@ -55,7 +55,7 @@ function create({ name, cluster }: TabContext): View {
     const file = input.files?.[0];
     input.value = "";
     if (!file) return;
-    if (file.size > MAX_FILE_BYTES) throw new Error(`${file.name} is larger than 1 MiB. Apply it with kubectl.`);
+    if (file.size > MAX_FILE_BYTES) throw new Error(`"${file.name}" is larger than 1 MiB. Apply it with kubectl.`);
     append(await file.text());
   }
 

@@ -82,5 +82,10 @@ pub(super) async fn revoke(backend: &Backend, output: Format, name: &str, serial
     // OpenSSL prints serial numbers in upper case or with colons.
     let serial = serial.trim().replace(':', "").to_ascii_lowercase();
     backend.revoke_kubeconfig(name, &serial).await?;
-    output.print(&json!({"revoked": serial}), || format!("kubeconfig {serial} of cluster {name} is revoked"))
+    output.print(&json!({"revoked": serial}), || {
+        format!(
+            "kubeconfig {serial} of cluster {name} is revoked\n\
+             note: a kubeconfig created with --exec gets a new certificate until its session ends"
+        )
+    })
 }

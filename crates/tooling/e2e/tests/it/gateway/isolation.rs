@@ -23,7 +23,8 @@ const PUBLIC_PATHS: [&str; 8] = [
 ];
 
 /// The methods that end the caller's access to its cluster, in the order in which they can be called.
-const CALLED_LAST: [&str; 4] = ["controlPlaneDown", "deleteCluster", "deleteSession", "revokeIdentity"];
+const CALLED_LAST: [&str; 5] =
+    ["controlPlaneDown", "deleteCluster", "deleteOtherSessions", "deleteSession", "revokeIdentity"];
 
 #[test]
 fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<()> {
