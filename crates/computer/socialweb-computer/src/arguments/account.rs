@@ -27,6 +27,9 @@ pub(crate) enum AccountCommand {
     Delete {
         #[command(flatten)]
         target: AccountArgument,
+        /// Confirm the deletion of an account that has clusters
+        #[arg(long)]
+        yes: bool,
         /// Do not wait for the deletion to finish
         #[arg(long)]
         no_wait: bool,

@@ -22,6 +22,7 @@ pub(crate) const SUSPENDED_AT_ANNOTATION: &str = "socialweb.computer/suspended-a
 
 /// How long to wait for a deletion, which includes releasing the account's VMs.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
+const PLC_IDENTIFIER_LEN: usize = 24;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs one of the commands.
@@ -43,8 +44,11 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: AccountCommand) 
         AccountCommand::Resume(target) => {
             annotate(&client, output, &target.account, json!({DENIED_ANNOTATION: null})).await?
         }
-        AccountCommand::Delete { target, no_wait } => {
+        AccountCommand::Delete { target, yes, no_wait } => {
             let workspace = find_workspace(&client, &target.account).await?;
+            if !yes {
+                ensure_no_clusters(&client, &workspace).await?;
+            }
             client.delete::<Workspace>("", name_of(&workspace), &DeleteOptions::default()).await?;
             let did = workspace.did().unwrap_or_default();
             if no_wait {
@@ -75,6 +79,10 @@ async fn find_workspace(client: &Client, account: &AtIdentifier) -> Result<Works
 /// Patches the annotations and prints the account. A missing account is created if it is named by its DID.
 async fn annotate(client: &Client, output: Format, account: &AtIdentifier, annotations: Value) -> Result<()> {
     if let AtIdentifier::Did(did) = account {
+        ensure!(
+            did.as_str().strip_prefix("did:plc:").is_none_or(|identifier| identifier.len() == PLC_IDENTIFIER_LEN),
+            "{did} must have {PLC_IDENTIFIER_LEN} characters after did:plc:; copy it from `account list`"
+        );
         match client.create(&Workspace::for_account(did.as_str())).await {
             Ok(_) => eprintln!("warning: {did} had no account, so one was created"),
             Err(error) if error.is_already_exists() => {}
@@ -102,6 +110,18 @@ fn limit_annotations(flags: &LimitOverrides) -> Result<Value> {
     }
     ensure!(!annotations.is_empty(), "nothing to update; give a limit such as `--nodes 20`, or `--reset nodes`");
     Ok(annotations.into())
+}
+
+async fn ensure_no_clusters(client: &Client, workspace: &Workspace) -> Result<()> {
+    let clusters: Vec<Cluster> =
+        client.cluster(workspace_path(name_of(workspace))).list("", &ListOptions::default()).await?;
+    let names: Vec<_> = clusters.into_iter().filter_map(|cluster| cluster.metadata.name).collect();
+    ensure!(
+        names.is_empty(),
+        "the account has clusters ({}); pass --yes to delete them and their volumes",
+        names.join(", ")
+    );
+    Ok(())
 }
 
 async fn wait_for_deletion(client: &Client, workspace: &Workspace) -> Result<()> {
@@ -184,4 +204,15 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
         lines.extend(phases.map(|(name, phase)| format!("  {name} ({phase})")));
         lines.join("\n")
     })
+}
+
+/// Returns a client for each account's workspace and for `root`.
+pub(super) async fn workspace_clients(root: &Client) -> Result<Vec<Client>> {
+    let accounts: Vec<Workspace> = match root.list("", &ListOptions::default()).await {
+        // A server of release 0.1.0 has no accounts.
+        Err(error) if error.is_not_found() => Vec::new(),
+        accounts => accounts?,
+    };
+    let names = accounts.into_iter().filter_map(|account| account.metadata.name);
+    Ok(names.map(|name| root.cluster(workspace_path(&name))).chain([root.clone()]).collect())
 }

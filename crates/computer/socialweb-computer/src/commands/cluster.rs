@@ -134,7 +134,10 @@ async fn stop(backend: &Backend, output: Format, name: &str, no_wait: bool) -> R
             }
             _ => progress.update(&format!("stopping {name}")),
         }
-        ensure!(!cluster.is_running(), "another client started cluster {name:?} again");
+        ensure!(
+            !cluster.is_running(),
+            "cluster {name:?} is still running: another client started it, or the server needs an upgrade"
+        );
         ensure!(started.elapsed() < RELEASE_TIMEOUT, "cluster {name:?} still has nodes after {RELEASE_TIMEOUT:?}");
         tokio::time::sleep(POLL_INTERVAL).await;
         cluster = backend.get(name).await?;

@@ -48,6 +48,14 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: DevCommand) -> R
 }
 
 /// Imports the images, starts the daemon unless it is running, and waits until it is ready.
+/// Returns a line to append to an error about a missing server, or nothing if there is no development environment.
+pub(super) fn state_hint(paths: &Paths) -> String {
+    let existing = Environment::new(paths).ok().filter(|environment| environment.record_file().exists());
+    existing.map_or_else(String::new, |environment| {
+        format!("\nFor the server of `dev up`, pass --state {}", environment.directory.display())
+    })
+}
+
 async fn up(environment: &Environment, archives: &[PathBuf], serve_flags: &[String]) -> Result<()> {
     // Report usage errors here, not in the daemon's log.
     daemon::parse_serve_flags(serve_flags).unwrap_or_else(|error| error.exit());

@@ -20,8 +20,9 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     let Ok(address) = std::fs::read_to_string(paths.address()?) else {
         output.print(&json!({"running": false, "state": state_dir}), || {
             format!(
-                "not running: {} contains no server address. Start one with `socialweb-computer serve`",
-                state_dir.display()
+                "not running: {} contains no server address. Start a server with `socialweb-computer serve`{}",
+                state_dir.display(),
+                super::dev::state_hint(paths)
             )
         })?;
         return Ok(ExitCode::from(EXIT_NOT_RUNNING));
@@ -34,20 +35,22 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
         })?;
         return Ok(ExitCode::from(EXIT_NOT_RUNNING));
     }
-    let clusters: Vec<Cluster> = client.list("", &ListOptions::default()).await.context("cannot list clusters")?;
-    // Each NodeClaim represents one VM.
-    let node_claims: Vec<NodeClaim> =
-        client.list("", &ListOptions::default()).await.context("cannot list NodeClaims")?;
+    let (mut cluster_count, mut machine_count, all) = (0, 0, ListOptions::default());
+    for workspace in super::account::workspace_clients(&client).await.context("cannot list accounts")? {
+        cluster_count += workspace.list::<Cluster>("", &all).await.context("cannot list clusters")?.len();
+        // Each NodeClaim represents one VM.
+        machine_count += workspace.list::<NodeClaim>("", &all).await.context("cannot list NodeClaims")?.len();
+    }
     let status_json = json!({
         "running": true, "state": state_dir, "address": address,
-        "clusters": clusters.len(), "machines": node_claims.len(),
+        "clusters": cluster_count, "machines": machine_count,
     });
     output.print(&status_json, || {
         format!(
             "running at {address}\nstate:     {}\nclusters:  {}\nmachines:  {}",
             state_dir.display(),
-            clusters.len(),
-            node_claims.len()
+            cluster_count,
+            machine_count
         )
     })?;
     Ok(ExitCode::SUCCESS)

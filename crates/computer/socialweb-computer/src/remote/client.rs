@@ -71,6 +71,15 @@ impl Connection {
                 xrpc::Error::Http(cause) if cause.to_string().contains("UnknownIssuer") => {
                     "the gateway's certificate is not trusted; pass its CA to `login --certificate-authority`"
                 }
+                xrpc::Error::Http(cause) if cause.to_string().contains("CaUsedAsEndEntity") => {
+                    "the gateway presents a CA certificate; its operator must issue one with basicConstraints=CA:FALSE"
+                }
+                xrpc::Error::Http(cause) if cause.to_string().contains("InvalidContentType") => {
+                    "the server does not use TLS; for a gateway on loopback, start the URL with http://"
+                }
+                xrpc::Error::Status { status, .. } if status.is_server_error() => {
+                    "the gateway is unavailable; try again later"
+                }
                 xrpc::Error::Http(_) => "cannot reach the gateway; check its URL and that it is running",
                 _ => "the response is not from a gateway; check the URL",
             };
@@ -94,7 +103,7 @@ impl Session {
     pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
         self.connection.call(call).await.map_err(|error| match error_name(&error) {
             Some("Unauthorized") => error.context(format!(
-                "the session has ended; run `socialweb-computer login {} --gateway {}`",
+                "not logged in; run `socialweb-computer login {} --gateway {}`",
                 self.login.account(),
                 self.login.gateway
             )),

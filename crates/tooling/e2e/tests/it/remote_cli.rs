@@ -168,6 +168,7 @@ fn errors_name_the_cause_and_change_nothing() -> Result<()> {
     fs::write(cli.home().join("notes"), "not a certificate")?;
     for (command, expected) in [
         ("login first.test", "pass --gateway"),
+        (&format!("login first.test --gateway {}", url.replace("http://", "")), "start the URL with http://"),
         ("login first --gateway URL", "handle"),
         ("login first.test --gateway URL/console", "without a path"),
         ("login first.test --gateway URL --certificate-authority notes", "must contain PEM"),

@@ -192,7 +192,10 @@ pub(crate) async fn connect(paths: &Paths) -> Result<Client> {
             Err(error) => Err(error),
         };
         if response.is_ok() || started.elapsed() >= START_TIMEOUT {
-            return response.context("the control plane is not responding. Start it with `socialweb-computer serve`");
+            return response.with_context(|| {
+                let hint = crate::commands::dev::state_hint(paths);
+                format!("the control plane is not responding. Start it with `socialweb-computer serve`{hint}")
+            });
         }
         progress.update("waiting for the control plane");
         tokio::time::sleep(super::POLL_INTERVAL).await;

@@ -41,7 +41,12 @@ pub(super) async fn issue(
     let (mut result, message) = match file {
         None => (json!({"kubeconfig": text}), text),
         Some(file) => {
-            let context = kubeconfig::merge_into_file(&file, &text)?;
+            let merged = kubeconfig::merge_into_file(&file, &text);
+            if let (Err(_), Some(serial)) = (&merged, &issued.serial) {
+                // The certificate is unused. The file error matters more than a failure to revoke it.
+                let _ = backend.revoke_kubeconfig(&name, serial).await;
+            }
+            let context = merged?;
             let validity = match (exec, no_expiry) {
                 (true, _) => "which renews its certificate".to_owned(),
                 (_, true) => "valid until it is revoked".to_owned(),

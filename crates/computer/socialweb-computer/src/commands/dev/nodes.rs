@@ -6,8 +6,9 @@
 
 use super::POLL_INTERVAL;
 use super::environment::Environment;
+use crate::commands::account::workspace_clients;
 use anyhow::{Context, Result, anyhow};
-use api::{Cluster, NodeClaim, Workspace};
+use api::{Cluster, NodeClaim};
 use compute_api::{MachineId, NodeProvider};
 use controller_runtime::{Client, ListOptions, Patch};
 use microvm::{HostOptions, HostProvider};
@@ -22,7 +23,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Stops every cluster that has nodes, and waits until the server has flushed their volumes and released them.
 pub(super) async fn stop_clusters(environment: &Environment) -> Result<()> {
     let release_all = async {
-        for workspace in workspaces(&environment.connect().await?).await? {
+        for workspace in workspace_clients(&environment.connect().await?).await? {
             release_nodes(&workspace).await?;
         }
         Ok(())
@@ -51,19 +52,12 @@ async fn release_nodes(workspace: &Client) -> Result<()> {
 /// Starts the clusters that [`stop_clusters`] stopped.
 pub(super) async fn resume_clusters(root: &Client) -> Result<()> {
     let resume = Patch::Merge(json!({"metadata": {"labels": {RESUME_LABEL: null}}, "spec": {"running": null}}));
-    for workspace in workspaces(root).await? {
+    for workspace in workspace_clients(root).await? {
         for cluster in workspace.list::<Cluster>("", &ListOptions::labels(RESUME_LABEL)).await? {
             workspace.patch::<Cluster>("", &cluster.metadata.name.unwrap_or_default(), &resume).await?;
         }
     }
     Ok(())
-}
-
-/// Returns a client for each account's workspace and for `root`.
-async fn workspaces(root: &Client) -> Result<Vec<Client>> {
-    let accounts: Vec<Workspace> = root.list("", &ListOptions::default()).await?;
-    let names = accounts.into_iter().filter_map(|account| account.metadata.name);
-    Ok(names.map(|name| root.cluster(api::account::workspace_path(&name))).chain([root.clone()]).collect())
 }
 
 /// Destroys the VMs that are left after the daemon has exited, for example after a crash.

@@ -104,11 +104,17 @@ fn the_operator_limits_suspends_resumes_and_deletes_an_account() -> Result<()> {
     assert_eq!(run_account_command(&gateway, &["resume", HANDLE])?["state"], "Active");
     expect_revoked(&kubectl)?;
 
-    for commands in [&["suspend", "resume"][..], &["delete"]] {
+    for (arguments, expected) in
+        [(["delete", HANDLE], "has clusters (ci)"), (["suspend", "did:plc:short"], "24 characters")]
+    {
+        let message = run_account_command(&gateway, &arguments).unwrap_err().to_string();
+        assert!(message.contains(expected), "{message}");
+    }
+    for commands in [&["suspend", "resume"][..], &["delete --yes"]] {
         let session = gateway.sign_in(HANDLE)?;
         expect_accepted(&gateway.cluster(&session, "ci")?.0)?;
         for command in commands {
-            run_account_command(&gateway, &[command, HANDLE])?;
+            run_account_command(&gateway, &command.split(' ').chain([HANDLE]).collect::<Vec<_>>())?;
         }
         assert_eq!(gateway.outcome(&session, "listClusters", &json!({}))?, "401 Unauthorized");
     }
