@@ -105,7 +105,7 @@ fn the_operator_limits_suspends_resumes_and_deletes_an_account() -> Result<()> {
     expect_revoked(&kubectl)?;
 
     for (arguments, expected) in
-        [(["delete", HANDLE], "has clusters (ci)"), (["suspend", "did:plc:short"], "24 characters")]
+        [(["delete", HANDLE], "has clusters (ci, second)"), (["suspend", "did:plc:short"], "24 characters")]
     {
         let message = run_account_command(&gateway, &arguments).unwrap_err().to_string();
         assert!(message.contains(expected), "{message}");
