@@ -25,7 +25,12 @@ export function DialogRegion() {
 }
 
 export function closeDialog(): void {
-  document.querySelector("dialog")?.close();
+  const dialog = document.querySelector("dialog");
+  dialog?.close();
+  // The browser cannot restore focus if a live update has removed the button that opened the dialog.
+  if (dialog && (document.activeElement === document.body || dialog.contains(document.activeElement))) {
+    document.querySelector("main")?.focus({ preventScroll: true });
+  }
   current = undefined;
   redraw();
 }
