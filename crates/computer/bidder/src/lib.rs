@@ -1,0 +1,1 @@
+//! Rents out this host's VMs on the compute market.

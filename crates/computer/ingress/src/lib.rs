@@ -1,0 +1,1 @@
+//! The built-in Ingress controller and load balancer.

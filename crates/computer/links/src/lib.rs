@@ -1,0 +1,1 @@
+//! Encrypted connections over iroh between hosts that have no inbound ports.

@@ -1,0 +1,1 @@
+//! Serves volumes and images to nodes on other hosts.

@@ -1,0 +1,1 @@
+//! Rents nodes from the compute market.
