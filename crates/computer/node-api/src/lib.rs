@@ -10,6 +10,7 @@ pub mod disk;
 pub mod frame;
 pub mod join_drive;
 pub mod size;
+pub mod stats;
 pub mod tunnel;
 pub mod volume;
 
