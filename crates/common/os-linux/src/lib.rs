@@ -15,6 +15,7 @@ pub mod socket_filter;
 pub mod sparse;
 pub mod termination;
 pub mod tree;
+pub mod tun;
 
 #[doc(hidden)]
 pub use deprecated::{passed, turns};

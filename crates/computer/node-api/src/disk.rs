@@ -17,4 +17,9 @@ pub enum DiskAddress {
         /// The unit serial number. Target IDs are reused, so the node checks it before it uses the device.
         serial: String,
     },
+    /// A network block device on the control plane's host.
+    Link {
+        /// The secret token that selects the disk and grants access to it.
+        export: String,
+    },
 }

@@ -18,6 +18,8 @@ pub(super) const MODULE_SETS: &[(&str, &[&str])] = &[
     ("nft-filter", &["crc32c_generic", "nf_tables", "nft_ct", "nft_limit", "nft_reject_inet"]),
     ("disk", &["crc32c_generic", "virtio_scsi", "sd_mod", "erofs"]),
     ("iso", &["isofs"]),
+    ("nbd", &["crc32c_generic", "nbd", "erofs"]),
+    ("tun", &["tun"]),
 ];
 
 /// Modules that newer kernels have renamed, each with an alias that all versions declare.
