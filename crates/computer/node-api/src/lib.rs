@@ -6,13 +6,17 @@
 //! `system:node:<name>` and keeps one [`tunnel_path`] connection open, over which the API server
 //! speaks HTTP/2 *to the agent* ([`tunnel`]).
 
+pub mod cloud_config;
 pub mod disk;
 pub mod frame;
 pub mod join_drive;
+pub mod rented;
 pub mod size;
 pub mod stats;
 pub mod tunnel;
 pub mod volume;
+
+pub use rented::{GuestBoot, LinkBoot};
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
