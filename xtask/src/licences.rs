@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use serde_json::Value;
 
-const ALLOWED_LICENCES: [&str; 12] = [
+const ALLOWED_LICENCES: [&str; 13] = [
     "Apache-2.0",
     "Apache-2.0 WITH LLVM-exception",
     "MIT",
@@ -16,6 +16,7 @@ const ALLOWED_LICENCES: [&str; 12] = [
     "Zlib",
     "CDLA-Permissive-2.0",
     "CC0-1.0",
+    "Unlicense",
 ];
 
 /// The licences of packages that have a licence file but no `license` field.

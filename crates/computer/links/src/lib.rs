@@ -1,1 +1,47 @@
 //! Encrypted connections over iroh between hosts that have no inbound ports.
+//!
+//! A *link* is a QUIC connection between two [`Endpoint`]s, each identified by an Ed25519 public key. Its packets travel
+//! through a relay server that both hosts connect to, or directly over UDP. A [`Ticket`] holds the key and the relays
+//! of an endpoint. An endpoint serves several protocols, which are told apart by their TLS ALPN identifiers.
+//!
+//! Any host that knows a ticket can connect, so each protocol authenticates its callers.
+
+mod client;
+pub mod dumbpipe;
+mod endpoint;
+mod error;
+mod guard;
+pub mod http;
+pub mod mesh;
+mod options;
+#[cfg(feature = "relay")]
+pub mod relay;
+mod server;
+mod stream;
+pub mod testing;
+mod ticket;
+
+pub use client::Client;
+pub use endpoint::Endpoint;
+pub use error::Error;
+pub use iroh::{EndpointId, RelayUrl, SecretKey};
+pub use options::{Limits, Options, Udp};
+pub use server::Handler;
+pub use stream::Stream;
+pub use ticket::Ticket;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks `mutex`, ignoring poisoning. No critical section in this crate can leave its data inconsistent.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Aborts a task when dropped.
+struct AbortOnDrop(tokio::task::JoinHandle<()>);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -1,0 +1,188 @@
+//! Dials peers and pools the connections.
+//!
+//! Each pooled connection has a task that dials it, and closes it when it is idle or the peer has restarted.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures_util::future::Shared;
+use futures_util::{FutureExt, StreamExt};
+use iroh::EndpointAddr;
+use iroh::address_lookup::{AddressLookup, PkarrResolver};
+use iroh::endpoint::{ConnectOptions, Connection};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::error::describe;
+use crate::guard::Guard;
+use crate::stream::{FULL_RECEIVE_WINDOW, SharedConnection};
+use crate::{Endpoint, Error, Stream, Ticket, dumbpipe, lock};
+
+/// The time limit for opening a stream, including the dial.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time limit for one dial. It also caps QUIC's exponential backoff, so a peer that returns is found promptly.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection without streams is closed after this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval between QUIC pings on a quiet connection.
+pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between checks of a pooled connection. A healthy connection receives a packet in each interval.
+const CHECK_INTERVAL: Duration = Duration::from_millis(2500);
+/// The time that an unresponsive connection gets to recover once its peer is known to be reachable.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
+
+/// Opens streams to one peer. It connects on first use and again after a failure, and works from any tokio runtime.
+#[derive(Clone, Debug)]
+pub struct Client {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) ticket: Ticket,
+}
+
+impl Client {
+    /// The peer's ticket.
+    pub fn ticket(&self) -> &Ticket {
+        &self.ticket
+    }
+
+    /// Opens a stream for the protocol `alpn`.
+    ///
+    /// If the peer has crashed and restarted, streams on the old connection fail within seconds, and the next call
+    /// reaches the new process.
+    ///
+    /// # Errors
+    /// Fails if the ticket has no usable address, or the peer is unreachable or does not serve the protocol.
+    pub async fn open(&self, alpn: &'static [u8]) -> Result<Stream, Error> {
+        let open =
+            async { Stream::open(self.connection(alpn).await?).await.map_err(|error| Error::Connect(describe(error))) };
+        timeout(OPEN_TIMEOUT, open).await.map_err(|_| Error::Timeout)?
+    }
+
+    /// Returns a connection to the peer, which is not closed as idle while the caller holds it.
+    pub(crate) async fn connection(&self, alpn: &'static [u8]) -> Result<Arc<SharedConnection>, Error> {
+        let closed = || Error::Connect("the connection was closed".to_owned());
+        loop {
+            let (dial, is_new) = self.endpoint.pool().get_or_dial((self.ticket.clone(), alpn));
+            match dial.await.map_err(|_| closed())??.upgrade() {
+                connection if is_new => return connection.ok_or_else(closed),
+                Some(connection) if is_reusable(&connection.quic) => return Ok(connection),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Whether another stream can be opened on a connection. The dumbpipe program accepts only one.
+fn is_reusable(connection: &Connection) -> bool {
+    connection.close_reason().is_none() && connection.alpn() != dumbpipe::ALPN
+}
+
+/// A peer and an ALPN.
+type PoolKey = (Ticket, &'static [u8]);
+type DialResult = Result<Weak<SharedConnection>, Error>;
+/// A dial that is in progress or complete.
+type Dial = Shared<oneshot::Receiver<DialResult>>;
+
+fn is_pending_or_reusable(dial: &Dial) -> bool {
+    match dial.clone().now_or_never() {
+        None => true,
+        Some(Ok(Ok(connection))) => connection.upgrade().is_some_and(|connection| is_reusable(&connection.quic)),
+        Some(_) => false,
+    }
+}
+
+/// The outgoing connections of an endpoint.
+pub(crate) struct Pool {
+    iroh: iroh::Endpoint,
+    guard: Option<Guard>,
+    discovery: Option<PkarrResolver>,
+    /// The runtime that bound the endpoint. It drives all connections.
+    runtime: Handle,
+    dials: Mutex<HashMap<PoolKey, Dial>>,
+}
+
+impl Pool {
+    pub(crate) fn new(iroh: iroh::Endpoint, guard: Option<Guard>, discovery: Option<PkarrResolver>) -> Arc<Self> {
+        Arc::new(Self { iroh, guard, discovery, runtime: Handle::current(), dials: Mutex::default() })
+    }
+
+    /// Returns the dial for `key`, and whether this call started it.
+    fn get_or_dial(self: &Arc<Self>, key: PoolKey) -> (Dial, bool) {
+        let mut dials = lock(&self.dials);
+        if let Some(dial) = dials.get(&key).filter(|dial| is_pending_or_reusable(dial)) {
+            return (dial.clone(), false);
+        }
+        let (sender, receiver) = oneshot::channel();
+        let dial = receiver.shared();
+        dials.insert(key.clone(), dial.clone());
+        self.runtime.spawn(Arc::clone(self).run_connection(key, sender).boxed());
+        (dial, true)
+    }
+
+    /// Dials, reports the result, and owns the connection until it closes.
+    async fn run_connection(self: Arc<Self>, key: PoolKey, result: oneshot::Sender<DialResult>) {
+        let connection = self.dial(&key).await.map(SharedConnection::new);
+        let _ = result.send(connection.as_ref().map(Arc::downgrade).map_err(Error::clone));
+        if let Ok(connection) = connection {
+            connection.quic.set_receive_window(FULL_RECEIVE_WINDOW);
+            tokio::select! {
+                _ = connection.quic.closed() => {}
+                () = self.monitor(&key, &connection) => {}
+            }
+        }
+        // The entry may already belong to a newer dial.
+        let mut dials = lock(&self.dials);
+        if !dials.get(&key).is_some_and(is_pending_or_reusable) {
+            dials.remove(&key);
+        }
+    }
+
+    /// Returns when the connection is idle, or after closing it because the peer has restarted.
+    ///
+    /// A restarted peer ignores the packets of its old connections, which looks the same as a network outage. If a
+    /// second connection succeeds while the first stays unresponsive, the peer has restarted.
+    async fn monitor(&self, key: &PoolKey, connection: &Arc<SharedConnection>) {
+        let received_frames = || {
+            let frames = connection.quic.stats().frame_rx;
+            frames.acks + frames.path_acks + frames.stream
+        };
+        while !connection.is_idle_for(IDLE_TIMEOUT) {
+            let before = received_frames();
+            sleep(CHECK_INTERVAL).await;
+            if received_frames() == before && self.dial(key).await.is_ok() {
+                sleep(RECOVERY_PERIOD).await;
+                if received_frames() == before {
+                    return connection.quic.close(0_u32.into(), b"unresponsive");
+                }
+            }
+        }
+    }
+
+    async fn dial(&self, (ticket, alpn): &PoolKey) -> Result<Connection, Error> {
+        let mut options = ConnectOptions::new();
+        if *alpn == dumbpipe::ALPN {
+            options = options.with_additional_alpns(vec![dumbpipe::MULTIPLEXED_ALPN.to_vec()]);
+        }
+        let dial = async {
+            let connecting = self.iroh.connect_with_opts(self.resolve(ticket).await?, alpn, options).await;
+            let handshake = connecting.map_err(|error| Error::Connect(describe(error)))?;
+            handshake.await.map_err(|error| Error::Connect(describe(error)))
+        };
+        timeout(DIAL_TIMEOUT, dial.boxed()).await.map_err(|_| Error::Timeout)?
+    }
+
+    /// Returns the addresses to dial. Discovery runs here rather than inside iroh, so that the guard sees its results.
+    async fn resolve(&self, ticket: &Ticket) -> Result<EndpointAddr, Error> {
+        let mut peer = ticket.0.clone();
+        if peer.is_empty() {
+            let lookup = self.discovery.as_ref().and_then(|discovery| discovery.resolve(peer.id));
+            let record = lookup.ok_or(Error::NoAddress)?.next().await.ok_or(Error::NoAddress)?;
+            peer.addrs = record.map_err(|error| Error::Connect(describe(error)))?.into_endpoint_addr().addrs;
+        }
+        match &self.guard {
+            Some(guard) => guard.filter(peer).await,
+            None => Ok(peer),
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Binds an iroh endpoint and connects its accepting and dialing sides.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use iroh::address_lookup::PkarrResolver;
+use iroh::dns::{DnsResolver, NameserverConfig};
+use iroh::endpoint::{QuicTransportConfig, presets};
+use iroh::tls::CaTlsConfig;
+use iroh::{EndpointId, NetReportConfig, RelayConfig, RelayMode, SecretKey, TransportAddr, Watcher};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use crate::client::{KEEP_ALIVE_INTERVAL, Pool};
+use crate::error::describe;
+use crate::guard::Guard;
+use crate::server::{Protocol, Server};
+use crate::stream::INITIAL_RECEIVE_WINDOW;
+use crate::{AbortOnDrop, Client, Error, Handler, Options, Ticket, Udp};
+
+/// The longest time that [`Endpoint::close`] waits for peers to acknowledge.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The unacknowledged stream data that one connection may buffer.
+const SEND_WINDOW_BYTES: u64 = 2 << 20;
+/// The datagrams that one connection may buffer in each direction.
+const DATAGRAM_BUFFER_BYTES: usize = 256 << 10;
+
+/// One end of any number of links. Clones share the endpoint.
+#[derive(Clone)]
+pub struct Endpoint(Arc<Inner>);
+
+struct Inner {
+    iroh: iroh::Endpoint,
+    options: Options,
+    server: Arc<Server>,
+    pool: Arc<Pool>,
+    _accept_task: AbortOnDrop,
+}
+
+impl Endpoint {
+    /// Binds an endpoint whose tasks run on the current runtime. It connects to its relay in the background.
+    ///
+    /// # Errors
+    /// Fails if the UDP address cannot be bound or the CA certificates are invalid.
+    pub async fn bind(key: SecretKey, options: Options) -> Result<Self, Error> {
+        let guard = Guard::new(&options);
+        let resolver = guard.clone().map_or_else(|| unguarded_resolver(&options), DnsResolver::custom);
+        let mut net_report = NetReportConfig::default();
+        net_report.captive_portal_check = false;
+        let builder = iroh::Endpoint::builder(presets::Minimal)
+            .secret_key(key)
+            .relay_mode(relay_mode(&options))
+            .ca_tls_config(trusted_roots(&options)?)
+            .dns_resolver(resolver.clone())
+            .net_report_config(net_report)
+            .transport_config(transport_config(&options));
+        let builder = match options.udp {
+            Udp::Auto if options.prefers_udp() => builder,
+            Udp::Auto | Udp::Off => builder.clear_ip_transports(),
+            Udp::Bind(address) => {
+                builder.clear_ip_transports().bind_addr(address).map_err(|error| Error::Bind(describe(error)))?
+            }
+        };
+        let iroh = bind_boxed(builder).await?;
+        let discovery = options.discovery.clone().map(PkarrResolver::builder);
+        let discovery = discovery.map(|builder| builder.dns_resolver(resolver).build(iroh.tls_config().clone()));
+        let pool = Pool::new(iroh.clone(), guard, discovery);
+        let server = Server::new(iroh.clone(), options.limits);
+        let accept_task = AbortOnDrop(runtime::spawn(Arc::clone(&server).run()));
+        Ok(Self(Arc::new(Inner { iroh, options, server, pool, _accept_task: accept_task })))
+    }
+
+    /// The endpoint's public key.
+    pub fn id(&self) -> EndpointId {
+        self.0.iroh.id()
+    }
+
+    /// The options that the endpoint was bound with.
+    pub fn options(&self) -> &Options {
+        &self.0.options
+    }
+
+    /// The ticket that peers dial. It depends only on the key and the relays, so it survives restarts. The ticket of an
+    /// endpoint without relays holds its UDP address instead.
+    pub fn ticket(&self) -> Ticket {
+        let mut ticket = Ticket::new(self.id(), self.options().relays.iter().cloned());
+        if ticket.0.is_empty() {
+            let sockets = self.0.iroh.bound_sockets().into_iter().filter(|socket| !socket.ip().is_unspecified());
+            ticket.0.addrs.extend(sockets.map(TransportAddr::Ip));
+        }
+        ticket
+    }
+
+    /// Waits until the endpoint is connected to one of its relays, if it has any. Dialing does not require this.
+    pub async fn online(&self) {
+        if !self.options().relays.is_empty() {
+            self.0.iroh.online().await;
+        }
+    }
+
+    /// Waits until the endpoint is connected to none of its relays.
+    pub async fn offline(&self) {
+        let mut relays = self.0.iroh.home_relay_status();
+        while relays.get().iter().any(|relay| relay.is_connected()) && relays.updated().await.is_ok() {}
+    }
+
+    /// Passes the streams of new connections for the protocol `alpn` to `handler`.
+    pub fn serve(&self, alpn: &'static [u8], handler: impl Handler) {
+        self.register(alpn, Protocol::Streams(Arc::new(handler)));
+    }
+
+    /// Returns a client without connecting. Clients with equal tickets share connections.
+    pub fn client(&self, ticket: Ticket) -> Client {
+        Client { endpoint: self.clone(), ticket }
+    }
+
+    /// Closes all connections and notifies the peers.
+    pub async fn close(&self) {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.0.iroh.close()).await;
+        self.0.server.clear();
+    }
+
+    pub(crate) fn register(&self, alpn: &'static [u8], protocol: Protocol) {
+        self.0.server.register(alpn, protocol);
+    }
+
+    pub(crate) fn pool(&self) -> &Arc<Pool> {
+        &self.0.pool
+    }
+
+    /// The port of the endpoint's IPv4 socket, if it has one.
+    pub(crate) fn udp_port(&self) -> Option<u16> {
+        self.0.iroh.bound_sockets().iter().find(|socket| socket.is_ipv4()).map(|socket| socket.port())
+    }
+}
+
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("Endpoint").field(&self.id()).finish()
+    }
+}
+
+/// Boxes iroh's very large `bind` future, so that it is compiled once instead of in every calling crate.
+fn bind_boxed(
+    builder: iroh::endpoint::Builder,
+) -> futures_util::future::BoxFuture<'static, Result<iroh::Endpoint, Error>> {
+    Box::pin(async { builder.bind().await.map_err(|error| Error::Bind(describe(error))) })
+}
+
+fn relay_mode(options: &Options) -> RelayMode {
+    // Only a relay with a certificate can report an endpoint's public UDP address over QUIC.
+    let relays = options.relays.iter().cloned().map(|url| match url.scheme() {
+        "https" => RelayConfig::from(url),
+        _ => RelayConfig::new(url, None),
+    });
+    RelayMode::Custom(relays.collect())
+}
+
+/// Returns a resolver that, unlike iroh's default, never falls back to public DNS servers.
+fn unguarded_resolver(options: &Options) -> DnsResolver {
+    let builder = DnsResolver::builder().disable_fallback();
+    if options.nameservers.is_empty() {
+        return builder.with_system_defaults().build();
+    }
+    builder.add_nameserver_configs(options.nameservers.iter().copied().map(NameserverConfig::udp)).build()
+}
+
+fn trusted_roots(options: &Options) -> Result<CaTlsConfig, Error> {
+    let Some(pem) = &options.relay_ca_pem else { return Ok(CaTlsConfig::embedded()) };
+    match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        Ok(roots) if !roots.is_empty() => Ok(CaTlsConfig::embedded().with_extra_roots(roots)),
+        _ => Err(Error::Tls("the relay CA is not a PEM certificate".to_owned())),
+    }
+}
+
+fn transport_config(options: &Options) -> QuicTransportConfig {
+    QuicTransportConfig::builder()
+        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .max_concurrent_bidi_streams(options.limits.streams_per_connection.into())
+        .max_concurrent_uni_streams(0_u32.into())
+        .receive_window(INITIAL_RECEIVE_WINDOW)
+        .send_window(SEND_WINDOW_BYTES)
+        .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
+        .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
+        .build()
+}

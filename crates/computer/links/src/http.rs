@@ -1,0 +1,95 @@
+//! HTTP/1.1 over link streams. The link provides the encryption, so there is no TLS.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::HOST;
+use http::{HeaderValue, Request, Response, Uri};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::body::{Body, Incoming};
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use runtime::BoxError;
+use tokio::time::timeout;
+
+use crate::error::describe;
+use crate::{AbortOnDrop, Client, EndpointId, Error, Handler, Stream};
+
+/// The ALPN for HTTP on an endpoint that uses [`dumbpipe::ALPN`](crate::dumbpipe::ALPN) for another service.
+pub const ALPN: &[u8] = b"socialweb/http/1";
+
+/// The time limit for [`send`], and for the server to receive the headers of a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time limit for the server to read the body of a request and start its response.
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_HEADER_BYTES: usize = 64 << 10;
+
+/// A request extension that holds the caller's verified endpoint ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Peer(pub EndpointId);
+
+/// Returns a handler that serves `service`, such as an axum router. The service must limit the size of request bodies.
+pub fn server<S, B>(service: S) -> impl Handler
+where
+    S: tower_service::Service<Request<Incoming>, Response = Response<B>> + Clone + Send + Sync + 'static,
+    S::Future: Send,
+    S::Error: Into<BoxError>,
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<BoxError>,
+{
+    move |stream: Stream| {
+        let (peer, service) = (Peer(stream.peer()), TowerToHyperService::new(service.clone()));
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(peer);
+            let response = timeout(HANDLER_TIMEOUT, service.call(request));
+            async move { response.await?.map_err(std::io::Error::other) }
+        });
+        let connection = hyper::server::conn::http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(REQUEST_TIMEOUT)
+            .max_buf_size(MAX_HEADER_BYTES)
+            .half_close(true)
+            .serve_connection(TokioIo::new(stream), service);
+        async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "an HTTP connection on a link failed");
+            }
+        }
+    }
+}
+
+/// Sends one request on a new stream. The URI may be a path or absolute; its authority only sets the `Host` header.
+///
+/// # Errors
+/// Fails if the peer is unreachable, takes more than 30 seconds, or sends more than `max_response_bytes`.
+pub async fn send(
+    client: &Client,
+    alpn: &'static [u8],
+    request: Request<Bytes>,
+    max_response_bytes: usize,
+) -> Result<Response<Bytes>, Error> {
+    let http_error = |error: hyper::Error| Error::Http(describe(error));
+    let exchange = async {
+        let stream = TokioIo::new(client.open(alpn).await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(http_error)?;
+        // Errors of the connection also reach the request.
+        let _connection_task = AbortOnDrop(runtime::spawn(async { drop(connection.await) }));
+        let response = sender.send_request(to_origin_form(request).map(Full::new)).await.map_err(http_error)?;
+        let (head, body) = response.into_parts();
+        match Limited::new(body, max_response_bytes).collect().await {
+            Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
+            Err(error) if error.is::<LengthLimitError>() => Err(Error::ResponseTooLarge(max_response_bytes)),
+            Err(error) => Err(Error::Http(error.to_string())),
+        }
+    };
+    timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| Error::Timeout)?
+}
+
+/// Moves the URI's authority to the `Host` header.
+fn to_origin_form(mut request: Request<Bytes>) -> Request<Bytes> {
+    let host = request.uri().authority().and_then(|authority| authority.as_str().parse().ok());
+    request.headers_mut().entry(HOST).or_insert(host.unwrap_or(HeaderValue::from_static("localhost")));
+    *request.uri_mut() = request.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
+    request
+}

@@ -1,0 +1,164 @@
+//! Accepts connections and streams within the endpoint's limits, and dispatches them by ALPN.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use iroh::EndpointId;
+use iroh::endpoint::{Connection, VarInt};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::stream::SharedConnection;
+use crate::{Limits, Stream, dumbpipe, lock};
+
+/// The time limit for the handshake of a connection, and for that of a stream.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
+/// A connection without streams is closed after this time. Clients close theirs earlier.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The QUIC error code of a refused connection or stream.
+pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
+
+/// Serves the streams of one protocol. Closures that return a future implement this trait.
+pub trait Handler: Send + Sync + 'static {
+    /// Serves one stream on a task of its own. The stream counts against the limits until the future completes.
+    fn handle(&self, stream: Stream) -> BoxFuture<'static, ()>;
+}
+
+impl<F, R> Handler for F
+where
+    F: Fn(Stream) -> R + Send + Sync + 'static,
+    R: Future<Output = ()> + Send + 'static,
+{
+    fn handle(&self, stream: Stream) -> BoxFuture<'static, ()> {
+        Box::pin(self(stream))
+    }
+}
+
+/// The handler of an ALPN, which takes either individual streams or whole connections.
+#[derive(Clone)]
+pub(crate) enum Protocol {
+    Streams(Arc<dyn Handler>),
+    Connections(Arc<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync>),
+}
+
+/// The accepting side of an endpoint.
+pub(crate) struct Server {
+    iroh: iroh::Endpoint,
+    limits: Limits,
+    protocols: Mutex<BTreeMap<&'static [u8], Protocol>>,
+    connections_by_peer: Mutex<HashMap<EndpointId, usize>>,
+    stream_permits: Arc<Semaphore>,
+}
+
+impl Server {
+    pub(crate) fn new(iroh: iroh::Endpoint, limits: Limits) -> Arc<Self> {
+        let stream_permits = Arc::new(Semaphore::new(limits.streams));
+        Arc::new(Self {
+            iroh,
+            limits,
+            protocols: Mutex::default(),
+            connections_by_peer: Mutex::default(),
+            stream_permits,
+        })
+    }
+
+    pub(crate) fn register(&self, alpn: &'static [u8], protocol: Protocol) {
+        let mut protocols = lock(&self.protocols);
+        if alpn == dumbpipe::ALPN {
+            protocols.insert(dumbpipe::MULTIPLEXED_ALPN, protocol.clone());
+        }
+        protocols.insert(alpn, protocol);
+        // TLS selects the first entry that the client offers, so plain dumbpipe goes last.
+        let mut alpns: Vec<_> = protocols.keys().map(|alpn| alpn.to_vec()).collect();
+        alpns.sort_by_key(|alpn| alpn == dumbpipe::ALPN);
+        self.iroh.set_alpns(alpns);
+    }
+
+    /// Drops the handlers, which may hold clones of the endpoint and would otherwise keep it alive.
+    pub(crate) fn clear(&self) {
+        lock(&self.protocols).clear();
+    }
+
+    /// Accepts connections until the endpoint closes.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let handshake_permits = Arc::new(Semaphore::new(self.limits.handshakes));
+        let mut connections = JoinSet::new();
+        while let Some(incoming) = self.iroh.accept().await {
+            while connections.try_join_next().is_some() {}
+            let permit = Arc::clone(&handshake_permits).try_acquire_owned().ok();
+            if permit.is_none() || connections.len() >= self.limits.connections {
+                incoming.refuse();
+                continue;
+            }
+            let server = Arc::clone(&self);
+            connections.spawn(async move {
+                let handshake = timeout(HANDSHAKE_TIMEOUT, incoming).await;
+                drop(permit);
+                if let Ok(Ok(connection)) = handshake {
+                    server.serve_connection(connection).await;
+                }
+            });
+        }
+    }
+
+    async fn serve_connection(&self, connection: Connection) {
+        let Some(_permit) = PeerPermit::acquire(self, connection.remote_id()) else {
+            return connection.close(REFUSED, b"too many connections from this endpoint");
+        };
+        let protocol = lock(&self.protocols).get(connection.alpn()).cloned();
+        match protocol {
+            Some(Protocol::Streams(handler)) => self.serve_streams(SharedConnection::new(connection), handler).await,
+            Some(Protocol::Connections(handler)) => handler(connection).await,
+            None => connection.close(REFUSED, b"unknown protocol"),
+        }
+    }
+
+    async fn serve_streams(&self, connection: Arc<SharedConnection>, handler: Arc<dyn Handler>) {
+        loop {
+            let (mut send, receive) = match timeout(IDLE_TIMEOUT, connection.quic.accept_bi()).await {
+                Ok(Ok(halves)) => halves,
+                Err(_) if !connection.is_idle_for(IDLE_TIMEOUT) => continue,
+                _ => return,
+            };
+            let Ok(permit) = Arc::clone(&self.stream_permits).try_acquire_owned() else {
+                let _ = send.reset(REFUSED);
+                continue;
+            };
+            let (accept, handler) = (Stream::accept(Arc::clone(&connection), send, receive), Arc::clone(&handler));
+            // A handler is never cancelled. It sees an I/O error when the connection closes.
+            runtime::spawn(async move {
+                if let Ok(Some(stream)) = timeout(HANDSHAKE_TIMEOUT, accept).await {
+                    handler.handle(stream).await;
+                }
+                drop(permit);
+            });
+        }
+    }
+}
+
+/// Counts one connection against [`Limits::connections_per_peer`] until dropped.
+struct PeerPermit<'a> {
+    server: &'a Server,
+    peer: EndpointId,
+}
+
+impl<'a> PeerPermit<'a> {
+    fn acquire(server: &'a Server, peer: EndpointId) -> Option<Self> {
+        let count = *lock(&server.connections_by_peer).entry(peer).and_modify(|count| *count += 1).or_insert(1);
+        let permit = Self { server, peer };
+        (count <= server.limits.connections_per_peer).then_some(permit)
+    }
+}
+
+impl Drop for PeerPermit<'_> {
+    fn drop(&mut self) {
+        let mut counts = lock(&self.server.connections_by_peer);
+        if let Some(count @ 2..) = counts.remove(&self.peer) {
+            counts.insert(self.peer, count - 1);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! A bidirectional byte stream on a link.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use iroh::EndpointId;
+use iroh::endpoint::{Connection, RecvStream, SendStream, VarInt};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
+
+use crate::lock;
+
+/// The first bytes of every stream. QUIC announces a stream only with its first data, so this lets the server speak
+/// first. The value is dumbpipe's.
+const HANDSHAKE: [u8; 5] = *b"hello";
+
+/// The unread bytes that an incoming connection may buffer before its peer is authenticated.
+pub(crate) const INITIAL_RECEIVE_WINDOW: VarInt = VarInt::from_u32(512 << 10);
+/// The unread bytes that an outgoing or authenticated connection may buffer.
+pub(crate) const FULL_RECEIVE_WINDOW: VarInt = VarInt::from_u32(16 << 20);
+
+/// A connection that records when it was last used. The task that owns it and each of its streams hold one reference.
+#[derive(Debug)]
+pub(crate) struct SharedConnection {
+    pub(crate) quic: Connection,
+    last_used: Mutex<Instant>,
+}
+
+impl SharedConnection {
+    pub(crate) fn new(quic: Connection) -> Arc<Self> {
+        Arc::new(Self { quic, last_used: Mutex::new(Instant::now()) })
+    }
+
+    /// Whether the caller holds the only reference, and no stream has been open for `duration`.
+    pub(crate) fn is_idle_for(self: &Arc<Self>, duration: Duration) -> bool {
+        Arc::strong_count(self) == 1 && lock(&self.last_used).elapsed() >= duration
+    }
+}
+
+/// A byte stream to a peer. As with TCP, data that was written is still delivered after the stream is dropped.
+#[derive(Debug)]
+pub struct Stream {
+    send: SendStream,
+    receive: RecvStream,
+    connection: Arc<SharedConnection>,
+}
+
+impl Stream {
+    pub(crate) async fn open(connection: Arc<SharedConnection>) -> io::Result<Self> {
+        let (mut send, receive) = connection.quic.open_bi().await?;
+        send.write_all(&HANDSHAKE).await?;
+        Ok(Self { send, receive, connection })
+    }
+
+    /// Returns `None` if the peer does not begin with the handshake.
+    pub(crate) async fn accept(
+        connection: Arc<SharedConnection>,
+        send: SendStream,
+        mut receive: RecvStream,
+    ) -> Option<Self> {
+        let mut handshake = [0; HANDSHAKE.len()];
+        receive.read_exact(&mut handshake).await.ok()?;
+        (handshake == HANDSHAKE).then(|| Self { send, receive, connection })
+    }
+
+    /// The peer's public key, verified by the TLS handshake.
+    pub fn peer(&self) -> EndpointId {
+        self.connection.quic.remote_id()
+    }
+
+    /// Lets the peer keep more data in flight. A handler that receives bulk data calls this after it has authenticated
+    /// the peer.
+    pub fn raise_receive_window(&self) {
+        self.connection.quic.set_receive_window(FULL_RECEIVE_WINDOW);
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        *lock(&self.connection.last_used) = Instant::now();
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        AsyncRead::poll_read(Pin::new(&mut self.receive), context, buffer)
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        AsyncWrite::poll_write(Pin::new(&mut self.send), context, data)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.send).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // `finish` fails only if the stream is already finished.
+        let _ = self.send.finish();
+        Poll::Ready(Ok(()))
+    }
+}

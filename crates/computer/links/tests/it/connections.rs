@@ -1,0 +1,66 @@
+//! Connection reuse, reconnection, and HTTP over streams.
+
+use std::time::{Duration, Instant};
+
+use axum::routing::post;
+use axum::{Extension, Router};
+use futures_util::future::try_join_all;
+use links::http::Peer;
+use links::{Error, Limits, Options, SecretKey, Stream, dumbpipe, testing};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::support::*;
+
+#[tokio::test]
+async fn concurrent_streams_share_one_connection() {
+    let server = bind(Options { limits: Limits { connections: 1, ..Limits::default() }, ..testing::options() }).await;
+    server.serve(dumbpipe::ALPN, echo);
+    let client = testing::endpoint().await.client(server.ticket());
+    for mut stream in try_join_all((0..20).map(|_| client.open(dumbpipe::ALPN))).await.unwrap() {
+        ping(&mut stream).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn server_can_speak_first_and_drop_the_stream() {
+    const LENGTH: usize = 3 << 20;
+    let relay = start_relay().await;
+    let server = bind(relay_only(relay.url())).await;
+    server.serve(b"download", |mut stream: Stream| async move { stream.write_all(&vec![1; LENGTH]).await.unwrap() });
+    let client = bind(relay_only(relay.url())).await.client(server.ticket());
+    let mut stream = client.open(b"download").await.unwrap();
+    assert_eq!(with_timeout(stream.read_to_end(&mut Vec::new())).await.unwrap(), LENGTH);
+    assert!(matches!(client.open(b"unknown").await, Err(Error::Connect(_))));
+}
+
+#[tokio::test]
+async fn restarted_peer_is_noticed_before_the_quic_idle_timeout() {
+    let (relay, key) = (start_relay().await, SecretKey::generate());
+    let original = bind_with_key(key.clone(), relay_only(relay.url())).await;
+    let client = bind(relay_only(relay.url())).await.client(original.ticket());
+    let mut old_stream = open_echo(&client).await.unwrap();
+
+    // The relay delivers to the newest endpoint with a key, which knows nothing of the old connection.
+    let restarted = bind_with_key(key, relay_only(relay.url())).await;
+    assert_eq!(restarted.ticket(), original.ticket());
+    let started = Instant::now();
+    assert_eq!(ping(&mut old_stream).await.unwrap_err().kind(), std::io::ErrorKind::NotConnected);
+    open_echo(&client).await.unwrap();
+    assert!(started.elapsed() < Duration::from_secs(20), "took {:?}", started.elapsed());
+}
+
+#[tokio::test]
+async fn http_identifies_the_caller_and_limits_the_response() {
+    let (server, caller) = (testing::endpoint().await, testing::endpoint().await);
+    let greet = |Extension(Peer(peer)), body: String| async move { format!("{body} {peer}") };
+    server.serve(links::http::ALPN, links::http::server(Router::new().route("/greet", post(greet))));
+    let client = caller.client(server.ticket());
+    let send = |uri, max_bytes| {
+        links::http::send(&client, links::http::ALPN, http::Request::post(uri).body("hi".into()).unwrap(), max_bytes)
+    };
+    for uri in ["/greet", "https://peer.test/greet?query"] {
+        assert_eq!(send(uri, 100).await.unwrap().into_body(), format!("hi {}", caller.id()));
+    }
+    assert_eq!(send("/missing", 100).await.unwrap().status(), 404);
+    assert_eq!(send("/greet", 10).await.unwrap_err(), Error::ResponseTooLarge(10));
+}

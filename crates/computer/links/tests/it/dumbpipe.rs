@@ -1,0 +1,72 @@
+//! Wire compatibility with the `dumbpipe` program, which forwards TCP over iroh.
+//!
+//! The program always contacts public servers, so a plain iroh endpoint takes its place.
+
+use links::{Error, SecretKey, Ticket, dumbpipe, testing};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::support::*;
+
+#[test]
+fn ticket_is_base32_of_version_key_and_address_count() {
+    let id = SecretKey::from_bytes(&[7; 32]).public();
+    let bytes = [&[0][..], id.as_bytes(), &[0]].concat();
+    let text = format!("endpoint{}", data_encoding::BASE32_NOPAD.encode(&bytes).to_lowercase());
+    assert_eq!(Ticket::new(id, []).to_string(), text);
+    assert_eq!(format!("iroh://{text}").parse(), Ok(Ticket::new(id, [])));
+
+    let many_relays = Ticket::new(id, (1..=33).map(|port| format!("http://relay.test:{port}").parse().unwrap()));
+    for invalid in ["", "endpoint", "endpointé", &text[..40], &text.repeat(100), &many_relays.to_string()] {
+        assert!(matches!(invalid.parse::<Ticket>(), Err(Error::InvalidTicket(_))), "{invalid}");
+    }
+}
+
+#[tokio::test]
+async fn dumbpipe_client_reaches_a_forwarded_port() {
+    let (server, target) = (testing::endpoint().await, TcpListener::bind(ANY_LOOPBACK_PORT).await.unwrap());
+    server.serve(dumbpipe::ALPN, dumbpipe::forward_to(target.local_addr().unwrap()));
+    tokio::spawn(async move {
+        let (mut socket, mut request) = (target.accept().await.unwrap().0, Vec::new());
+        socket.read_to_end(&mut request).await.unwrap();
+        socket.write_all(&request.to_ascii_uppercase()).await.unwrap();
+    });
+
+    let client = plain_iroh_endpoint().await;
+    let connection = client.connect(address_of(&server), b"DUMBPIPEV0").await.unwrap();
+    for (handshake, expected) in [("wrong", ""), ("hello", "DATA")] {
+        let (mut send, mut receive) = connection.open_bi().await.unwrap();
+        send.write_all(format!("{handshake}data").as_bytes()).await.unwrap();
+        send.finish().unwrap();
+        assert_eq!(with_timeout(receive.read_to_end(100)).await.unwrap(), expected.as_bytes());
+    }
+}
+
+#[tokio::test]
+async fn proxy_opens_one_connection_per_stream_to_a_dumbpipe_server() {
+    let (server, listener) = (plain_iroh_endpoint().await, TcpListener::bind(ANY_LOOPBACK_PORT).await.unwrap());
+    server.set_alpns(vec![b"DUMBPIPEV0".to_vec()]);
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(dumbpipe::proxy(listener, testing::endpoint().await.client(ticket_of(&server))));
+
+    let mut sockets = Vec::new();
+    for _ in 0..3 {
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        socket.write_all(b"data").await.unwrap();
+        socket.shutdown().await.unwrap();
+        sockets.push(socket);
+    }
+    let mut open_connections = Vec::new();
+    for _ in &sockets {
+        let connection = with_timeout(server.accept()).await.unwrap().await.unwrap();
+        let (mut send, mut receive) = connection.accept_bi().await.unwrap();
+        assert_eq!(receive.read_to_end(100).await.unwrap(), b"hellodata");
+        send.write_all(b"reply").await.unwrap();
+        open_connections.push(connection);
+    }
+    for mut socket in sockets {
+        let mut reply = String::new();
+        with_timeout(socket.read_to_string(&mut reply)).await.unwrap();
+        assert_eq!(reply, "reply");
+    }
+}

@@ -1,0 +1,11 @@
+//! Tests links (QUIC connections over iroh) between real endpoints and relays on loopback.
+
+#![cfg(test)]
+
+mod connections;
+mod dumbpipe;
+mod guard;
+mod limits;
+mod mesh;
+mod relay;
+mod support;

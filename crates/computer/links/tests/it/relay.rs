@@ -1,0 +1,57 @@
+//! The relay server: TLS, the client limit and restarts.
+
+use std::time::Duration;
+
+use links::relay::{self, Relay, Tls};
+use links::{Endpoint, Error, Options, SecretKey};
+
+use crate::support::*;
+
+/// Binds an endpoint and checks that it does not get connected to its relay.
+async fn bind_offline(options: Options) -> Endpoint {
+    let endpoint = Endpoint::bind(SecretKey::generate(), options).await.unwrap();
+    assert_eq!(tokio::time::timeout(Duration::from_secs(1), endpoint.online()).await.ok(), None);
+    endpoint
+}
+
+#[tokio::test]
+async fn https_relay_serves_endpoints_that_trust_its_certificate() {
+    let directory = tempfile::tempdir().unwrap();
+    let [certificate_file, key_file] = ["relay.crt", "relay.key"].map(|name| directory.path().join(name));
+    let tls = Tls { certificate_file, key_file, address_discovery: Some(ANY_LOOPBACK_PORT) };
+    let mut options = relay::Options::new(ANY_LOOPBACK_PORT);
+    options.tls = Some(tls.clone());
+    assert!(matches!(Relay::start(options.clone()).await, Err(Error::Tls(cause)) if cause.contains("relay.crt")));
+
+    let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(tls.certificate_file, identity.cert.pem()).unwrap();
+    std::fs::write(tls.key_file, identity.signing_key.serialize_pem()).unwrap();
+    let relay = Relay::start(options).await.unwrap();
+    let trusting = Options { relay_ca_pem: Some(identity.cert.pem()), ..relay_only(relay.url()) };
+    let server = bind(trusting.clone()).await;
+    open_echo(&bind(trusting).await.client(server.ticket())).await.unwrap();
+    bind_offline(relay_only(relay.url())).await;
+}
+
+#[tokio::test]
+async fn full_relay_admits_an_endpoint_after_another_leaves() {
+    let mut options = relay::Options::new(ANY_LOOPBACK_PORT);
+    options.max_clients = 1;
+    let relay = Relay::start(options).await.unwrap();
+    let first = bind(relay_only(relay.url())).await;
+    let second = bind_offline(relay_only(relay.url())).await;
+    first.close().await;
+    with_timeout(second.online()).await;
+}
+
+#[tokio::test]
+async fn stream_survives_a_relay_restart() {
+    let relay = start_relay().await;
+    let server = bind(relay_only(relay.url())).await;
+    let client = bind(relay_only(relay.url())).await.client(server.ticket());
+    let mut stream = open_echo(&client).await.unwrap();
+    let address = relay.address();
+    relay.shutdown().await;
+    let _restarted = Relay::start(relay::Options::new(address)).await.unwrap();
+    ping(&mut stream).await.unwrap();
+}
