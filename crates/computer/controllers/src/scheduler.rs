@@ -7,6 +7,7 @@
 
 mod controller;
 mod deprecated;
+mod preempt;
 mod prepare;
 
 pub use controller::{Options, spawn};

@@ -9,6 +9,7 @@ mod decide;
 mod matching;
 pub mod meta;
 pub mod pods;
+pub mod preemption;
 mod resources;
 mod score;
 mod snapshot;

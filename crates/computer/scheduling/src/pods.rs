@@ -47,11 +47,15 @@ pub fn custom_scheduler(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.scheduler_name.as_deref().filter(|name| !name.is_empty() && *name != DEFAULT_SCHEDULER)
 }
 
+/// The Pod's priority, which defaults to zero.
+pub fn priority(pod: &Pod) -> i32 {
+    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
+}
+
 /// Sort key of the queue: DaemonSet Pods first, because each fits only one node; then by priority, age and name.
 pub fn queue_key(pod: &Pod) -> impl Ord + use<> {
-    let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
     let created = pod.metadata.creation_timestamp.as_ref().map(|created| created.0);
-    (!is_daemon(pod), Reverse(priority), created, pod.metadata.namespace.clone(), pod.metadata.name.clone())
+    (!is_daemon(pod), Reverse(priority(pod)), created, pod.metadata.namespace.clone(), pod.metadata.name.clone())
 }
 
 /// Serializes the fields of a pending Pod that the filters read. Pods with equal keys fit the same nodes.

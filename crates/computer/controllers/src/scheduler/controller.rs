@@ -4,6 +4,7 @@
 //! "assumed" from the moment its node is chosen until the cache shows it as bound, and uses that node's capacity
 //! meanwhile. A "reservation" is an assumed Pod whose volumes must be bound or provisioned first.
 
+use super::preempt::Preemptions;
 use super::prepare::VolumePreparer;
 use crate::node_lifecycle::taints_by_state;
 use crate::volumes::claims_of;
@@ -15,6 +16,7 @@ use controller_runtime::{
 use futures_util::{StreamExt, stream};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use runtime::{BoxError, Shrink, TaskSet};
@@ -69,6 +71,7 @@ pub fn spawn(client: &Client, informers: &Informers, recorder: EventRecorder, op
     let (claims, volumes) = (informers.of::<PersistentVolumeClaim>(), informers.of::<PersistentVolume>());
     let classes = informers.of::<StorageClass>();
     let (daemon_sets, limit_ranges) = (informers.of::<DaemonSet>(), informers.of::<LimitRange>());
+    let budgets = informers.of::<PodDisruptionBudget>();
     pods.store().add_index(PENDING_INDEX, |pod| if needs_scheduling(pod) { vec![String::new()] } else { Vec::new() });
     let scheduler = Scheduler {
         client: client.clone(),
@@ -79,6 +82,7 @@ pub fn spawn(client: &Client, informers: &Informers, recorder: EventRecorder, op
         classes: classes.store().clone(),
         daemon_sets: daemon_sets.store().clone(),
         limit_ranges: limit_ranges.store().clone(),
+        budgets: budgets.store().clone(),
         recorder,
         options,
         assumed: Mutex::default(),
@@ -92,6 +96,7 @@ pub fn spawn(client: &Client, informers: &Informers, recorder: EventRecorder, op
         .watch(&classes, |change| cluster_if(change, true))
         .watch(&daemon_sets, |change| cluster_if(change, true))
         .watch(&limit_ranges, |change| cluster_if(change, true))
+        .require(&budgets)
         .spawn(tasks, Arc::new(scheduler));
 }
 
@@ -164,6 +169,7 @@ struct Scheduler {
     classes: Store<StorageClass>,
     daemon_sets: Store<DaemonSet>,
     limit_ranges: Store<LimitRange>,
+    budgets: Store<PodDisruptionBudget>,
     recorder: EventRecorder,
     options: Options,
     /// Bounded, because entries expire after [`Options::assumed_for`] or [`Options::promised_for`].
@@ -359,6 +365,7 @@ impl Reconciler<Arc<str>> for Scheduler {
         let (daemon_sets, limit_ranges) = (self.daemon_sets.in_cluster(cluster), self.limit_ranges.in_cluster(cluster));
         let mut daemons = (!daemon_sets.is_empty())
             .then(|| Daemons::new(&daemon_sets, &limit_ranges, &self.pods.in_cluster(cluster)));
+        let mut preemptions = Preemptions::new(self.budgets.in_cluster(cluster));
         for (key, pod) in pending {
             if bindings.len() + reservations.len() >= self.options.max_bindings {
                 hit_binding_limit = true;
@@ -376,7 +383,10 @@ impl Reconciler<Arc<str>> for Scheduler {
                         reservations.push((key, pod, node, preparations));
                     }
                 }
-                Err(cause) => unschedulable.push((key, pod, cause.to_string())),
+                Err(cause) => {
+                    preemptions.plan(&mut snapshot, &pod);
+                    unschedulable.push((key, pod, cause.to_string()));
+                }
             }
             // A decision may take a while when there are many nodes and Pods.
             tokio::task::yield_now().await;
@@ -405,7 +415,8 @@ impl Reconciler<Arc<str>> for Scheduler {
         while let Some(result) = patched.next().await {
             first_error = first_error.or(result.err());
         }
-        match first_error {
+        let preempted = preemptions.execute(&self.client.cluster(cluster.clone()), &self.pods, &self.recorder).await;
+        match first_error.or(preempted.err()) {
             Some(error) => Err(error.into()),
             None if hit_binding_limit => Ok(Action::After(Duration::ZERO)),
             None if in_progress => Ok(Action::After(self.options.assumed_for)),
