@@ -22,7 +22,7 @@ use decide::{ABLE_TO_SCALE, Observation, decide, needs_metrics, record_rescale, 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus};
-use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::api::core::v1::{Node, Pod, ReplicationController};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use runtime::{Shrink, TaskSet};
 use source::{MetricsClient, Readings, serves_metrics};
@@ -64,6 +64,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         client: context.client.with_limits(client_options),
         autoscalers: autoscalers.store().clone(),
         pods: context.informers.of::<Pod>().store().clone(),
+        nodes: context.informers.of::<Node>().store().clone(),
         recorder: context.recorder("horizontal-pod-autoscaler", tasks),
         scale_client: ScaleClient { definitions: context.options.definitions.clone() },
         sync_period: context.options.autoscale_every,
@@ -85,7 +86,8 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
             &informers.of(),
             on_target_change(store, |object: &ReplicationController| object.spec.as_ref()?.replicas),
         )
-        .watch(&api_services, on_api_service_change(store))
+        .watch(&api_services, enqueue_cluster_if(store, changes_metrics_api))
+        .watch(&informers.of::<Node>(), enqueue_cluster_if(store, |change| change.before.is_none()))
         .require(&informers.of::<Pod>())
         .spawn(tasks, Arc::new(reconciler));
 }
@@ -107,20 +109,25 @@ fn on_target_change<K: ApiResource>(
     }
 }
 
-/// Maps a change of a metrics APIService to all autoscalers of the cluster.
-fn on_api_service_change(
+/// Maps a relevant change to all autoscalers of the cluster.
+fn enqueue_cluster_if<K: ApiResource>(
     autoscalers: &Store<HorizontalPodAutoscaler>,
-) -> impl Fn(&Change<APIService>) -> Vec<ObjectKey> + use<> {
+    is_relevant: fn(&Change<K>) -> bool,
+) -> impl Fn(&Change<K>) -> Vec<ObjectKey> + use<K> {
     let autoscalers = autoscalers.clone();
     move |change| {
-        let spec = |object: &Option<Arc<APIService>>| object.as_ref().map(|object| object.spec.clone());
-        let is_relevant = change.before.iter().chain(&change.after).any(|service| serves_metrics(service));
-        if !is_relevant || spec(&change.before) == spec(&change.after) {
+        if !is_relevant(change) {
             return Vec::new();
         }
         let cluster = &change.key.cluster;
         autoscalers.in_cluster(cluster).iter().map(|object| ObjectKey::of(cluster.clone(), &object.metadata)).collect()
     }
+}
+
+fn changes_metrics_api(change: &Change<APIService>) -> bool {
+    let spec = |object: &Option<Arc<APIService>>| object.as_ref().map(|object| object.spec.clone());
+    change.before.iter().chain(&change.after).any(|service| serves_metrics(service))
+        && spec(&change.before) != spec(&change.after)
 }
 
 /// The in-memory state of an autoscaler.
@@ -135,6 +142,7 @@ struct AutoscalerReconciler {
     client: Client,
     autoscalers: Store<HorizontalPodAutoscaler>,
     pods: Store<Pod>,
+    nodes: Store<Node>,
     recorder: EventRecorder,
     scale_client: ScaleClient,
     /// How often metrics are read.
@@ -196,6 +204,7 @@ impl Reconciler for AutoscalerReconciler {
                 client: &client,
                 api_services: &self.api_services,
                 scale_client: &self.scale_client,
+                cluster_has_nodes: !self.nodes.in_cluster(&key.cluster).is_empty(),
                 namespace: &key.namespace,
                 selector: &scale.selector,
             };

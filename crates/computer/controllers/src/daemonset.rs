@@ -4,7 +4,7 @@ mod decide;
 
 use crate::context::Context;
 use crate::history::{HASH_LABEL, History, VersionedWorkload};
-use crate::meta::{classify_ownership, controller_keys, selector, uid};
+use crate::meta::{classify_ownership, controller_keys, enqueue_owner_or_adopters, selector, uid};
 use crate::pod_control::{PodControl, adopt, release, write_status};
 use async_trait::async_trait;
 use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconciler, Store};
@@ -34,7 +34,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let set_store = sets.store().clone();
     Controller::new("daemonsets", context.options.controller)
         .primary(&sets)
-        .watch(&pods, |change| controller_keys(change, "DaemonSet"))
+        .watch(&pods, enqueue_owner_or_adopters(sets.store(), |set| Some(&set.spec.as_ref()?.selector)))
         .watch(&revisions, |change| controller_keys(change, "DaemonSet"))
         .watch(&nodes, move |change| {
             // Ignore changes that do not affect placement, such as heartbeats.

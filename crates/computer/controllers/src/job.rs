@@ -3,11 +3,12 @@
 mod decide;
 mod indexes;
 mod orphans;
+mod ownership;
 mod policies;
 mod tracking;
 
 use crate::context::Context;
-use crate::meta::{controller_keys, uid};
+use crate::meta::{enqueue_owner_or_adopters, uid};
 use crate::pod_control::{PodControl, write_status};
 use async_trait::async_trait;
 use controller_runtime::{
@@ -35,7 +36,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     };
     Controller::new("jobs", context.options.controller)
         .primary(&jobs)
-        .watch(&pods, |change| controller_keys(change, "Job"))
+        .watch(&pods, enqueue_owner_or_adopters(jobs.store(), |job| job.spec.as_ref()?.selector.as_ref()))
         .spawn(tasks, Arc::new(reconciler));
 }
 
@@ -60,6 +61,9 @@ impl Reconciler for JobReconciler {
             return Ok(Action::Done);
         }
         let client = self.client.cluster(key.cluster.clone());
+        if !job.status.as_ref().is_some_and(decide::is_job_finished) {
+            ownership::claim_pods(&client, &self.pod_control.pods, key, &job).await?;
+        }
         let now = jiff::Timestamp::now();
         let owned_pods = self.pod_control.owned(&key.cluster, &*job);
         let Plan { ttl_expired, pods_to_create, pods_to_delete, pods_to_untrack, mut status, requeue_after, event } =

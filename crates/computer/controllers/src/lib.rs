@@ -21,6 +21,7 @@ mod namespaces;
 pub mod node_lifecycle;
 mod pod_control;
 mod pods;
+mod quotas;
 mod replicaset;
 mod scale;
 pub mod scheduler;
@@ -49,6 +50,7 @@ pub fn run(client: &Client, informers: &Arc<Informers>, options: Options, tasks:
     service_accounts::start(&context, tasks);
     secrets::start(&context, tasks);
     cluster_roles::start(&context, tasks);
+    quotas::start(&context, tasks);
     replicaset::start(&context, tasks);
     deployment::start(&context, tasks);
     daemonset::start(&context, tasks);

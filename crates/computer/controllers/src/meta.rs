@@ -1,7 +1,7 @@
 //! Helpers for owner references, selectors and adoption.
 
 use apimachinery::selector::LabelSelector;
-use controller_runtime::{ApiResource, Change, ObjectKey};
+use controller_runtime::{ApiResource, Change, ObjectKey, Store};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{self, ObjectMeta, OwnerReference};
 pub(crate) use scheduling::meta::{annotation, controller_of, labels, name, uid};
 
@@ -34,6 +34,27 @@ pub(crate) fn controller_keys<K: ApiResource>(change: &Change<K>, kind: &str) ->
         }
     }
     keys
+}
+
+/// Returns a watch handler that enqueues an object's controller. For an orphan, it also enqueues the workloads in `owners`
+/// whose selector matches, so that one of them adopts it.
+pub(crate) fn enqueue_owner_or_adopters<K: ApiResource, O: ApiResource>(
+    owners: &Store<O>,
+    selector_of: fn(&O) -> Option<&v1::LabelSelector>,
+) -> impl Fn(&Change<K>) -> Vec<ObjectKey> + Send + Sync + use<K, O> {
+    let owners = owners.clone();
+    move |change| {
+        let mut keys = controller_keys(change, O::KIND);
+        let metadata = change.after.as_ref().map(|object| object.metadata());
+        if let Some(orphan) = metadata.filter(|metadata| controller_of(metadata).is_none()) {
+            for owner in owners.in_namespace(&change.key.cluster, &change.key.namespace) {
+                if selector_of(&owner).map(selector).is_some_and(|selector| selector.matches(labels(orphan))) {
+                    keys.push(change.key.sibling(name(owner.metadata())));
+                }
+            }
+        }
+        keys
+    }
 }
 
 /// Compiles a workload's selector. An invalid or empty selector matches nothing, so that a workload cannot adopt every

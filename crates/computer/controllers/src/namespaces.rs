@@ -98,12 +98,18 @@ impl Reconciler for NamespaceReconciler {
         let custom_kinds = self.custom_kinds.in_cluster(&key.cluster).into_iter().filter(|kind| kind.namespaced);
         let custom_kinds: Vec<DeletableKind> =
             custom_kinds.map(|kind| DeletableKind { kind, supports_delete_collection: true }).collect();
-        for kind in self.kinds.iter().chain(&custom_kinds) {
+        // Pods must be gone first, so that none runs without its NetworkPolicies or configuration.
+        let is_pod = |kind: &&DeletableKind| kind.kind.group.is_empty() && kind.kind.plural == "pods";
+        let (pods, others): (Vec<_>, Vec<_>) = self.kinds.iter().chain(&custom_kinds).partition(is_pod);
+        for kind in pods.into_iter().chain(others) {
             // Ignore 404: if two CRDs define the same kind, only the first is served.
             if let Err(error) = delete_all(&client, &key.name, kind, &mut remaining).await
                 && !error.is_not_found()
             {
                 remaining.failures.push(format!("{}: {error}", kind.kind.qualified()));
+            }
+            if is_pod(&kind) && !remaining.is_empty() {
+                break;
             }
         }
         if remaining.is_empty() {

@@ -143,6 +143,17 @@ pub(crate) async fn adopt<O: ApiResource, K: ApiResource>(
     owner: &O,
     object: &K,
 ) -> Result<(), BoxError> {
+    adopt_with_finalizer(client, store, owner, object, None).await
+}
+
+/// Like [`adopt`], and adds a finalizer in the same write.
+pub(crate) async fn adopt_with_finalizer<O: ApiResource, K: ApiResource>(
+    client: &Client,
+    store: &Store<K>,
+    owner: &O,
+    object: &K,
+    finalizer: Option<&str>,
+) -> Result<(), BoxError> {
     // The cache may be stale, so confirm that the owner exists and is not terminating.
     let owner_metadata = owner.metadata();
     let live: Option<O> =
@@ -154,7 +165,13 @@ pub(crate) async fn adopt<O: ApiResource, K: ApiResource>(
     }
     let mut owners = object.metadata().owner_references.clone().unwrap_or_default();
     owners.push(controller_reference(owner));
-    set_owners(client, store, object, &owners).await.map_err(Into::into)
+    let mut patch = json!({"metadata": {"ownerReferences": owners}});
+    if let Some(finalizer) = finalizer {
+        let existing = object.metadata().finalizers.iter().flatten().map(String::as_str);
+        patch["metadata"]["finalizers"] = existing.chain([finalizer]).collect();
+    }
+    patch_if_unchanged(client, store, object, patch).await?;
+    Ok(())
 }
 
 /// Removes an owner reference from an object.

@@ -6,7 +6,7 @@ mod decide;
 
 use crate::context::Context;
 use crate::history::{History, REVISION_HASH_LABEL, Revision, VersionedWorkload, template_of};
-use crate::meta::{classify_ownership, controller_keys, selector, uid};
+use crate::meta::{classify_ownership, controller_keys, enqueue_owner_or_adopters, selector, uid};
 use crate::pod_control::{PodControl, adopt, release, write_status};
 use crate::pods::phase;
 use async_trait::async_trait;
@@ -39,7 +39,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let set_store = sets.store().clone();
     Controller::new("statefulsets", context.options.controller)
         .primary(&sets)
-        .watch(&pods, |change| controller_keys(change, "StatefulSet"))
+        .watch(&pods, enqueue_owner_or_adopters(sets.store(), |set| Some(&set.spec.as_ref()?.selector)))
         .watch(&revisions, |change| controller_keys(change, "StatefulSet"))
         .watch(
             &claims,

@@ -46,6 +46,7 @@ pub(super) struct MetricsClient<'a> {
     pub(super) client: &'a Client,
     pub(super) api_services: &'a Store<APIService>,
     pub(super) scale_client: &'a ScaleClient,
+    pub(super) cluster_has_nodes: bool,
     pub(super) namespace: &'a str,
     /// Selects the Pods that are scaled.
     pub(super) selector: &'a str,
@@ -83,7 +84,7 @@ impl MetricsClient<'_> {
         }
     }
 
-    /// Fetches resource usage if a metric needs it. Also returns whether the API is served.
+    /// Fetches resource usage if a metric needs it. Also returns whether the API is worth polling.
     async fn fetch_resource_usage(
         &self,
         metrics: &[MetricSpec],
@@ -105,7 +106,10 @@ impl MetricsClient<'_> {
                 )
             })
         };
-        (with_deadline(deadline, "resource", response).await, api_is_served)
+        let usage = with_deadline(deadline, "resource", response).await;
+        // An idle cluster must own no timer. Its first node triggers a reconcile.
+        let is_idle = !self.cluster_has_nodes && usage.as_ref().is_ok_and(Vec::is_empty);
+        (usage, api_is_served && !is_idle)
     }
 
     /// Fetches a custom or external metric.

@@ -71,3 +71,28 @@ async fn deleted_pending_pod_is_replaced_and_counted_as_failed() {
     });
     env.stop().await;
 }
+
+#[tokio::test]
+async fn an_orphaned_pod_is_adopted_and_a_relabelled_pod_is_released() {
+    let env = TestEnv::start();
+    let mut job = job(1);
+    job["spec"]["selector"] = json!({"matchLabels": {"app": "work"}});
+    job["spec"]["template"]["metadata"] = json!({"labels": {"app": "work"}});
+    env.create::<Job>(job).await;
+    eventually!("the Pod is created", env.pods().await.len() == 1);
+    let name = env.pods().await.remove(0).metadata.name.unwrap();
+    let metadata = async || env.client.get::<Pod>("default", &name).await.unwrap().unwrap().metadata;
+    let clear = |field: &str| Patch::Merge(json!({"metadata": {field: null}}));
+
+    env.client.patch::<Pod>("default", &name, &clear("ownerReferences")).await.unwrap();
+    eventually!("the Pod is adopted", metadata().await.owner_references.is_some());
+    assert_eq!(metadata().await.finalizers.unwrap(), ["batch.kubernetes.io/job-tracking"]);
+    assert_eq!(env.pods().await.len(), 1);
+
+    env.client.patch::<Pod>("default", &name, &clear("labels")).await.unwrap();
+    eventually!(
+        "the Pod is released and replaced",
+        metadata().await.owner_references.is_none() && env.pods().await.len() == 2
+    );
+    env.stop().await;
+}

@@ -86,6 +86,7 @@ async fn read_metric(api_services: &[APIService], metric: Value) -> (Reading, bo
     api_services.iter().for_each(|service| store.apply(&"one".into(), service.clone()));
     let scale_client = ScaleClient { definitions: apimachinery::builtin::definitions().into() };
     let source = MetricsClient {
+        cluster_has_nodes: true,
         client: &client,
         api_services: &store,
         scale_client: &scale_client,
