@@ -2,6 +2,10 @@
 //!
 //! [`resources`] serves the standard verbs of every stored kind. The other modules serve discovery, reviews, streams,
 //! proxies and aggregated APIs.
+//!
+//! The server hosts many isolated *logical clusters*. Each is either a tenant's Kubernetes cluster or a *workspace*, which
+//! serves additional kinds for managing an account's clusters. A request holds a *seat*, a slot of the concurrency limiter,
+//! and releases it while it waits for the client or a backend.
 
 pub(crate) mod aggregation;
 pub(crate) mod discovery;
@@ -10,6 +14,7 @@ pub(crate) mod nodes;
 mod openid;
 pub(crate) mod paths;
 pub(crate) mod proxy;
+mod resource_metrics;
 mod resources;
 mod reviews;
 pub mod streams;
@@ -18,7 +23,7 @@ pub(crate) mod token_request;
 use crate::auth::authentication::Authenticator;
 use crate::auth::authorization::{Attributes, Authorizer, escalation, forbidden, node, signers};
 use crate::concurrency::keyed_mutex::KeyedMutex;
-use crate::concurrency::limiter::wait_on_tenant;
+use crate::concurrency::limiter::release_seat_during;
 use crate::connect::{ConnectHandler, NodeRequestHandler};
 use crate::http_util::bodies;
 use crate::http_util::respond::{self, GuardedBody};
@@ -75,7 +80,7 @@ impl Endpoints {
             return Err(ApiError::too_large(max_bytes));
         }
         let body = respond::limit_body(request.into_body(), max_bytes);
-        Ok(wait_on_tenant(body.collect()).await.map_err(respond::body_error)?.to_bytes())
+        Ok(release_seat_during(body.collect()).await.map_err(respond::body_error)?.to_bytes())
     }
 
     /// Serves a list or watch across all logical clusters.
@@ -108,8 +113,15 @@ impl Endpoints {
             if context.user.name == USER_ANONYMOUS {
                 return Err(forbidden(&context.user, attributes));
             }
-            return wait_on_tenant(self.aggregator.proxy(&cluster_record, &backend, &context.user, request).boxed())
-                .await;
+            if backend.is_built_in {
+                return resource_metrics::serve(&self.registry, &cluster_record, &context.info, request.headers())
+                    .boxed()
+                    .await;
+            }
+            return release_seat_during(
+                self.aggregator.proxy(&cluster_record, &backend, &context.user, request).boxed(),
+            )
+            .await;
         }
         let Some(resource) = context.info.resource.clone() else {
             if context.info.path == "/metrics" && context.info.verb == "get" && cluster == ROOT_CLUSTER {
@@ -189,7 +201,7 @@ impl Endpoints {
             if attributes.verb != "create" || resource.subresource.is_some() || resource.name.is_some() {
                 return Err(ApiError::method_not_supported(&resource.group, &resource.resource, &attributes.verb));
             }
-            let encoding = respond::accepted_encoding(request.headers());
+            let encoding = respond::require_accepted_encoding(request.headers())?;
             let body = self.read_body(request).await?;
             let review_context = ReviewContext {
                 authenticator: &self.authenticator,
@@ -214,8 +226,11 @@ impl Endpoints {
                 return Err(ApiError::method_not_supported(&resource.group, &resource.resource, &attributes.verb));
             }
             let name = resource.name.as_deref().unwrap_or_default();
-            let kind =
-                self.registry.definitions().find_in_workspace(&resource.group, &resource.version, &resource.resource);
+            let kind = self.registry.definitions().find_including_workspace_kinds(
+                &resource.group,
+                &resource.version,
+                &resource.resource,
+            );
             let kind = kind.ok_or_else(ApiError::no_such_path)?.internal_resource();
             let object = self.registry.get(cluster, kind, resource.namespace.as_deref(), name).await?;
             let object = object.ok_or_else(|| ApiError::not_found(&resource.group, &resource.resource, name))?;
@@ -248,6 +263,7 @@ impl Endpoints {
         };
         if may_create {
             let create_attributes = Attributes { verb: "create".into(), ..attributes.clone() };
+            // The registry returns this error only if the object does not exist yet.
             context.create_refusal =
                 self.authorizer.check(cluster, &context.user, &create_attributes, None).await.err();
         }
@@ -255,7 +271,7 @@ impl Endpoints {
             signers::authorized_signer(&self.authorizer, self.registry.reader(), cluster, &context.user, attributes)
                 .await?;
         if escalation::applies(&context.user, attributes) {
-            let _guard = wait_on_tenant(self.rbac_write_locks.lock(cluster.as_bytes())).await;
+            let _guard = release_seat_during(self.rbac_write_locks.lock(cluster.as_bytes())).await;
             self.check_escalation(&context, cluster, attributes, &headers, &body).await?;
             return self.registry.serve(&context, &headers, body).await;
         }
@@ -272,6 +288,7 @@ impl Endpoints {
         body: &Bytes,
     ) -> Result<(), ApiError> {
         let mut dry_run = context.clone();
+        // Keep the dry run's annotations out of the real request's audit event.
         dry_run.notes = AuditAnnotations::default();
         dry_run.info.query.retain(|(name, _)| name != "dryRun");
         dry_run.info.query.push(("dryRun".into(), "All".into()));

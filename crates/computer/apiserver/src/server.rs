@@ -3,6 +3,7 @@
 mod accounts;
 mod administration;
 mod builder;
+mod compaction;
 mod expiry;
 mod linger;
 mod local;
@@ -139,7 +140,8 @@ impl Server {
         Ok(())
     }
 
-    /// Deletes expired Events and CertificateSigningRequests in all clusters until `shutdown`. Run one per store.
+    /// Deletes expired Events and CertificateSigningRequests in all clusters, and compacts old history, until
+    /// `shutdown`. Run one per store.
     pub async fn expire_events(&self, shutdown: &Shutdown) {
         let registry = &self.filters.endpoints.registry;
         let lifetime = self.filters.options.event_lifetime;
@@ -150,7 +152,7 @@ impl Server {
         };
         let requests =
             expiry::run(registry, ExpiringKind::CertificateRequests, signers::RETENTION, &SystemClock, shutdown);
-        tokio::join!(events, requests);
+        tokio::join!(events, requests, shutdown.unless_triggered(compaction::run(&**registry.store())));
     }
 
     async fn housekeeping(&self) {

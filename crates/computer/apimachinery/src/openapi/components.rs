@@ -112,10 +112,12 @@ impl Components {
     fn add_standard_fields(&self, fields: &mut Map<String, Value>, is_custom_resource: bool) {
         let properties = fields.entry("properties").or_insert_with(|| json!({}));
         if let Value::Object(properties) = properties {
-            for (name, description) in [("apiVersion", meta::API_VERSION_DESCRIPTION), ("kind", meta::KIND_DESCRIPTION)]
-            {
+            for name in ["apiVersion", "kind"] {
                 if is_custom_resource {
-                    properties.insert(name.into(), json!({"type": "string", "description": description}));
+                    properties.insert(
+                        name.into(),
+                        json!({"type": "string", "description": meta::standard_description(name)}),
+                    );
                 } else {
                     properties.entry(name).or_insert_with(|| json!({"type": "string"}));
                 }
@@ -129,7 +131,7 @@ impl Components {
             if needs_object_meta && self.contains(meta::OBJECT_META) {
                 let mut metadata = json!({"allOf": [reference(meta::OBJECT_META)]});
                 if is_custom_resource {
-                    metadata["description"] = meta::METADATA_DESCRIPTION.into();
+                    metadata["description"] = meta::standard_description("metadata").into();
                 }
                 properties.insert("metadata".into(), metadata);
             }
@@ -294,8 +296,8 @@ fn list_component(definition: &ResourceDefinition) -> Value {
         "type": "object",
         "required": ["items"],
         "properties": {
-            "apiVersion": {"type": "string", "description": meta::API_VERSION_DESCRIPTION},
-            "kind": {"type": "string", "description": meta::KIND_DESCRIPTION},
+            "apiVersion": {"type": "string", "description": meta::standard_description("apiVersion")},
+            "kind": {"type": "string", "description": meta::standard_description("kind")},
             "metadata": {"allOf": [reference(meta::LIST_META)], "default": {}},
             "items": {"type": "array", "items": reference(&component_name(definition))},
         },

@@ -2,7 +2,10 @@
 
 use super::components::reference;
 pub(super) use crate::schema::OBJECT_META;
+use k8s_openapi::api::core::v1::ConfigMap;
+use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
+use std::sync::LazyLock;
 
 const META_PREFIX: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
 pub(super) const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
@@ -13,9 +16,12 @@ pub(super) const WATCH_EVENT: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Watch
 pub(super) const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 const RAW_EXTENSION: &str = "io.k8s.apimachinery.pkg.runtime.RawExtension";
 
-pub(super) const API_VERSION_DESCRIPTION: &str = "The version of the schema that this object follows.";
-pub(super) const METADATA_DESCRIPTION: &str = "Standard object metadata, such as the name and labels.";
-pub(super) const KIND_DESCRIPTION: &str = "The kind of this object, in CamelCase. It cannot be changed.";
+/// Returns the description that Kubernetes gives `apiVersion`, `kind` or `metadata`. It is the same for most kinds.
+pub(super) fn standard_description(field: &str) -> &'static str {
+    static ANY_KIND: LazyLock<Value> =
+        LazyLock::new(|| ConfigMap::json_schema(&mut SchemaGenerator::default()).to_value());
+    ANY_KIND["properties"][field]["description"].as_str().unwrap_or_default()
+}
 
 /// Returns the v3 schema of a shared type.
 pub(super) fn component(name: &str) -> Option<Value> {
@@ -136,8 +142,8 @@ fn object_schema(description: &str, properties: &Value) -> Value {
 }
 
 fn kind_schema(description: &str, kind: &str, mut properties: Value) -> Value {
-    properties["apiVersion"] = string_schema(API_VERSION_DESCRIPTION);
-    properties["kind"] = string_schema(KIND_DESCRIPTION);
+    properties["apiVersion"] = string_schema(standard_description("apiVersion"));
+    properties["kind"] = string_schema(standard_description("kind"));
     let mut value = object_schema(description, &properties);
     value["x-kubernetes-group-version-kind"] = json!([{"group": "", "version": "v1", "kind": kind}]);
     value

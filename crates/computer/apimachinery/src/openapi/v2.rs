@@ -45,6 +45,9 @@ fn convert_to_v2(value: &mut Value, keys_are_names: bool) {
         Value::Object(fields) if keys_are_names => fields.values_mut().for_each(|value| convert_to_v2(value, false)),
         Value::Object(fields) => {
             fields.remove("not");
+            if fields.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true)) {
+                remove_structure(fields);
+            }
             if let Some(Value::Array(subschemas)) = fields.get_mut("allOf") {
                 for schema in std::mem::take(subschemas) {
                     // v2 cannot express the other `allOf` constraints of a custom resource.
@@ -76,6 +79,18 @@ fn convert_to_v2(value: &mut Value, keys_are_names: bool) {
         }
         Value::Array(items) => items.iter_mut().for_each(|item| convert_to_v2(item, false)),
         _ => {}
+    }
+}
+
+/// Removes the structure of a schema that preserves unknown fields, because clients of v2 reject fields that are not
+/// listed. The schema of a whole kind becomes a bare object.
+fn remove_structure(schema: &mut Map<String, Value>) {
+    const KINDS: &str = "x-kubernetes-group-version-kind";
+    if schema.contains_key(KINDS) {
+        schema.retain(|keyword, _| keyword == KINDS);
+        schema.insert("type".into(), "object".into());
+    } else if schema.get("type").is_some_and(|type_| type_ == "object" || type_ == "array") {
+        schema.retain(|keyword, _| !matches!(keyword.as_str(), "type" | "properties" | "items"));
     }
 }
 

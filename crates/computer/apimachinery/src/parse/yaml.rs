@@ -11,10 +11,10 @@ mod write;
 
 pub use write::from_json;
 
-use super::MAX_DEPTH;
+use super::{MAX_DEPTH, MAX_STRICT_ERRORS};
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 /// Aliases may expand to this multiple of the input size, or to `MIN_ALIAS_BUDGET_BYTES` if that is larger.
@@ -27,9 +27,32 @@ const MIN_ALIAS_BUDGET_BYTES: usize = 64 << 10;
 ///
 /// Fails on invalid YAML, with a message such as `line 3: did not find expected ...`.
 pub fn to_json(bytes: &[u8]) -> Result<String, String> {
+    let mut json = String::with_capacity(bytes.len());
+    parse_document(bytes, None)?.write_json(&mut json);
+    Ok(json)
+}
+
+/// Checks that no mapping in the first YAML document repeats a key.
+///
+/// # Errors
+///
+/// Lists the duplicate keys with their line numbers, or fails like [`to_json`].
+pub fn check_unique_keys(bytes: &[u8]) -> Result<(), String> {
+    let mut duplicate_errors = Vec::new();
+    parse_document(bytes, Some(&mut duplicate_errors))?;
+    if duplicate_errors.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("unmarshal errors:\n  {}", duplicate_errors.join("\n  ")))
+    }
+}
+
+fn parse_document(bytes: &[u8], duplicate_errors: Option<&mut Vec<String>>) -> Result<Rc<Node>, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "invalid UTF-8".to_owned())?;
     let mut reader = Reader {
         events: Parser::new_from_str(text),
+        line: 0,
+        duplicate_errors,
         anchors: HashMap::new(),
         alias_budget_bytes: text.len().saturating_mul(MAX_ALIAS_EXPANSION_FACTOR).max(MIN_ALIAS_BUDGET_BYTES),
     };
@@ -40,9 +63,7 @@ pub fn to_json(bytes: &[u8]) -> Result<String, String> {
             event => break reader.parse_node(event, 0)?,
         }
     };
-    let mut json = String::with_capacity(text.len());
-    node.write_json(&mut json);
-    Ok(json)
+    Ok(node)
 }
 
 /// A YAML value. Mappings keep all keys in source order.
@@ -104,6 +125,10 @@ struct Anchored {
 
 struct Reader<'a> {
     events: Parser<'a, StrInput<'a>>,
+    /// The line of the last event.
+    line: usize,
+    /// If set, receives a message for each duplicate key.
+    duplicate_errors: Option<&'a mut Vec<String>>,
     anchors: HashMap<usize, Anchored>,
     /// Bytes that aliases may still add.
     alias_budget_bytes: usize,
@@ -112,7 +137,10 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn next(&mut self) -> Result<Event<'a>, String> {
         match self.events.next() {
-            Some(Ok((event, _))) => Ok(event),
+            Some(Ok((event, span))) => {
+                self.line = span.start.line();
+                Ok(event)
+            }
             Some(Err(error)) => Err(format_scan_error(&error)),
             None => Ok(Event::StreamEnd),
         }
@@ -160,6 +188,7 @@ impl<'a> Reader<'a> {
 
     fn parse_mapping(&mut self, depth: usize) -> Result<Vec<(String, Rc<Node>)>, String> {
         let (mut fields, mut merge_sources) = (Vec::new(), Vec::new());
+        let mut seen_keys = HashSet::new();
         loop {
             let key = match self.next()? {
                 Event::MappingEnd => break,
@@ -172,6 +201,13 @@ impl<'a> Reader<'a> {
                 Node::Sequence(_) | Node::Mapping(_) => return Err("a key is not a scalar".into()),
             };
             let event = self.next()?;
+            if let Some(errors) = &mut self.duplicate_errors
+                && !is_merge_key
+                && !seen_keys.insert(key.clone())
+                && errors.len() < MAX_STRICT_ERRORS
+            {
+                errors.push(format!("line {}: key {key} already set in map", self.line));
+            }
             let value = self.parse_node(event, depth)?;
             if is_merge_key { merge_sources.push(value) } else { fields.push((key, value)) }
         }
@@ -184,7 +220,7 @@ impl<'a> Reader<'a> {
 
 /// Applies `<<` merge keys. Existing fields take precedence.
 fn apply_merge_keys(fields: &mut Vec<(String, Rc<Node>)>, merge_sources: &[Rc<Node>]) -> Result<(), String> {
-    let mut seen: std::collections::HashSet<String> = fields.iter().map(|(key, _)| key.clone()).collect();
+    let mut seen: HashSet<String> = fields.iter().map(|(key, _)| key.clone()).collect();
     let mut sources: Vec<&Rc<Node>> = Vec::new();
     for value in merge_sources {
         match &**value {

@@ -10,9 +10,10 @@ use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError};
+use futures_util::{StreamExt as _, stream};
 use http::{Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Incoming;
+use http_body_util::{BodyExt, Empty, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use node_api::tunnel::PROTOCOL;
@@ -111,6 +112,19 @@ impl TunnelHub {
         let body = body.map_err(|error| dial_error(&error.to_string()))?.to_bytes();
         let reported = serde_json::from_slice::<Value>(&body).ok().and_then(|value| ApiError::from_status(&value));
         Err(reported.unwrap_or_else(|| dial_error(&format!("{status}: {}", String::from_utf8_lossy(&body)))))
+    }
+
+    /// Opens a bidirectional byte stream to a node: posts the data from `input` to `path`, and returns the response body.
+    pub(crate) async fn open_stream(
+        &self,
+        cluster: &str,
+        node: &str,
+        path: &str,
+        mut input: tokio::sync::mpsc::Receiver<Bytes>,
+    ) -> Result<Incoming, ApiError> {
+        let frames = stream::poll_fn(move |context| input.poll_recv(context)).map(|data| Ok(Frame::data(data)));
+        let request = Request::post(path).body(StreamBody::new(frames).boxed_unsync()).map_err(ApiError::internal)?;
+        Ok(self.send(cluster, node, request).await?.into_body())
     }
 
     /// Makes a node write the cached data of its persistent volumes to their disks.

@@ -14,7 +14,7 @@ pub use address_guard::{Network, ParseNetworkError};
 pub(crate) use resolver::Resolver;
 
 use super::{Destination, Dialer, Port};
-use crate::concurrency::limiter::wait_on_tenant;
+use crate::concurrency::limiter::release_seat_during;
 use crate::storage::{LogicalClusterRecord, Reader};
 use apimachinery::schema::decode_bytes;
 use bytes::Bytes;
@@ -96,7 +96,7 @@ impl Client {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Value, String>> {
         // Boxed, so that this large future does not increase the size of every write's future.
-        Box::pin(wait_on_tenant(Box::pin(self.post(dialer, reader, cluster_record, document, timeout))))
+        Box::pin(release_seat_during(Box::pin(self.post(dialer, reader, cluster_record, document, timeout))))
     }
 
     async fn post(

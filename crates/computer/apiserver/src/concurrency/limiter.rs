@@ -3,7 +3,7 @@
 mod blocked;
 mod queue;
 
-pub(crate) use blocked::{run_seated, wait_on_tenant};
+pub(crate) use blocked::{release_seat_during, run_seated};
 pub(crate) use queue::FlowKey;
 
 use crate::request::{ClusterScope, RequestInfo};

@@ -10,14 +10,14 @@ mod remote;
 
 pub(crate) use remote::ExtensionServer;
 
-use super::{paths, proxy};
+use super::{paths, proxy, resource_metrics};
 use crate::backends::forward::{forward, unreachable};
 use crate::backends::{Destination, Port, tls};
 use crate::http_util::{headers, respond};
 use crate::pki::ServerKeys;
 use crate::registry::Registry;
 use crate::registry::strategies::api_services;
-use crate::storage::LogicalClusterRecord;
+use crate::storage::{LogicalClusterKind, LogicalClusterRecord};
 use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
 use controller_runtime::Body;
@@ -42,10 +42,21 @@ impl Aggregator {
     ) -> Result<Option<ExtensionServer>, ApiError> {
         let Some((group, version)) = remote::group_version(path) else { return Ok(None) };
         let service = api_services::get(&self.registry, cluster_record, &format!("{version}.{group}")).await?;
-        let Some(backend) = service.as_ref().and_then(ExtensionServer::parse) else { return Ok(None) };
+        let built_in =
+            || self.built_in_metrics(cluster_record).filter(|api| api.group == group && api.version == version);
+        let Some(backend) = service.as_ref().and_then(ExtensionServer::parse).or_else(built_in) else {
+            return Ok(None);
+        };
         let (kinds, _) = self.registry.storage().custom_kinds(cluster_record).await?;
         let is_served_locally = kinds.iter().any(|kind| kind.gvk.group == group && kind.gvk.version == version);
         Ok((!is_served_locally).then_some(backend))
+    }
+
+    /// The built-in `metrics.k8s.io`, if the cluster has it. An APIService for that group version takes precedence.
+    fn built_in_metrics(&self, cluster_record: &LogicalClusterRecord) -> Option<ExtensionServer> {
+        let is_enabled =
+            self.registry.options().resource_metrics && cluster_record.kind != LogicalClusterKind::Workspace;
+        is_enabled.then(|| ExtensionServer::built_in(resource_metrics::GROUP, resource_metrics::VERSION))
     }
 
     /// Proxies a request on behalf of `user`. An unreachable backend yields a 503 response.

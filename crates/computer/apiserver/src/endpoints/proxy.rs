@@ -1,5 +1,7 @@
 //! The `proxy` subresources of Services, Pods and Nodes.
 
+mod html;
+
 use crate::backends::forward::{forward, unreachable};
 use crate::backends::tls::{self, ServerVerification};
 use crate::backends::{Destination, Port, locate};
@@ -111,11 +113,13 @@ pub(crate) async fn serve(
         forward(connection, request, stream_options.idle_timeout).await?
     };
     headers::remove_cors_headers(response.headers_mut());
+    let backend_host = backend.address.to_string();
+    let rewrite_url = |url: &str| headers::rewrite_location(url, prefix, &client_host, &backend_host);
     if let Some(location) = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok()) {
-        let location = headers::rewrite_location(location, prefix, &client_host, &backend.address.to_string());
+        let location = rewrite_url(location);
         response.headers_mut().insert(header::LOCATION, header_value(&location)?);
     }
-    Ok(response)
+    html::rewrite_response(response, rewrite_url).await
 }
 
 /// Passes the original host and path to the backend, and removes the client's credentials.
@@ -123,6 +127,10 @@ fn set_forwarding_headers(request: &mut Request<Body>, host: &str, uri: &Uri) ->
     let host = header_value(host)?;
     let headers = request.headers_mut();
     headers::remove_credentials(headers);
+    // The links of a compressed page could not be rewritten.
+    if respond::media_ranges(headers).any(|media_range| media_range.starts_with("text/html")) {
+        headers.remove(header::ACCEPT_ENCODING);
+    }
     headers.insert(header::HOST, host);
     headers.insert(FORWARDED_URI, header_value(uri.path())?);
     Ok(())

@@ -1,8 +1,7 @@
 //! The Pod subresources `log`, `exec`, `attach` and `portforward`.
 //!
 //! Nodes have no inbound port. Each agent opens one connection to the [`TunnelHub`], and the server sends its requests
-//! through that tunnel. Clients use WebSocket (KEP-4006). Port forwarding uses SPDY/3.1, either directly or inside a
-//! WebSocket, as kubectl does.
+//! through that tunnel. Clients use WebSocket or SPDY/3.1.
 
 mod command;
 mod log;
@@ -46,4 +45,13 @@ pub fn attach(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
 #[must_use]
 pub fn port_forward(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
     Arc::new(port_forward::PortForward(hub.clone()))
+}
+
+/// Serves an upgraded connection in the background.
+fn spawn_session(session: impl Future<Output = Result<(), runtime::BoxError>> + Send + 'static) {
+    runtime::spawn(async move {
+        if let Err(error) = session.await {
+            tracing::debug!(error = runtime::error_chain(&*error), "a connection to a Pod failed");
+        }
+    });
 }

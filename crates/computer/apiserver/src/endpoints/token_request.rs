@@ -23,6 +23,10 @@ const MIN_EXPIRATION_SECONDS: i64 = 600;
 const DEFAULT_EXPIRATION_SECONDS: i64 = 3600;
 /// The maximum valid `expirationSeconds`. The granted lifetime is also capped by `max_lifetime`.
 const MAX_EXPIRATION_SECONDS: i64 = 1 << 32;
+/// The `expirationSeconds` of the token that admission mounts into every Pod.
+const DEFAULT_POD_TOKEN_SECONDS: i64 = 3607;
+/// As in Kubernetes, that token is valid for a year or until its Pod is deleted, because some clients never reload it.
+const EXTENDED_POD_TOKEN_SECONDS: i64 = 365 * 86_400;
 
 /// Serves TokenRequests.
 pub(crate) struct TokenRequests {
@@ -40,7 +44,7 @@ impl ConnectHandler for TokenRequests {
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, ApiError> {
         let ClusterScope::One(cluster) = &context.info.cluster else { return Err(ApiError::no_such_path()) };
-        let encoding = respond::accepted_encoding(request.headers());
+        let encoding = respond::require_accepted_encoding(request.headers())?;
         let body = request.into_body().collect().await.map_err(respond::body_error)?.to_bytes();
         let (mut token_request, _) = apimachinery::parse::strict(&body).map_err(ApiError::bad_request)?;
         let (name, namespace) =
@@ -77,7 +81,11 @@ impl ConnectHandler for TokenRequests {
             }
         }
         let audiences = if audiences.is_empty() { vec![AUDIENCE.to_owned()] } else { audiences };
-        let claims = Claims::for_service_account(cluster, bound, audiences, Some(granted_seconds));
+        let is_extended =
+            granted_seconds == DEFAULT_POD_TOKEN_SECONDS && bound.pod.is_some() && audiences == [AUDIENCE];
+        bound.warnafter = is_extended.then_some(now + granted_seconds);
+        let valid_seconds = if is_extended { EXTENDED_POD_TOKEN_SECONDS } else { granted_seconds };
+        let claims = Claims::for_service_account(cluster, bound, audiences, Some(valid_seconds));
         let token = tokens::sign(self.keys.signing_key(), &claims).map_err(ApiError::internal)?;
         let expiration =
             jiff::Timestamp::from_second(now.saturating_add(granted_seconds)).map_err(ApiError::internal)?;

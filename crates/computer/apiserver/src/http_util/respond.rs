@@ -178,12 +178,23 @@ impl<T: Unpin> http_body::Body for GuardedBody<T> {
 
 /// Negotiates the encoding of a response that has only one representation, such as a `Status`. Defaults to JSON.
 pub(crate) fn accepted_encoding(headers: &HeaderMap) -> Encoding {
+    require_accepted_encoding(headers).unwrap_or(Encoding::Json)
+}
+
+/// Like [`accepted_encoding`], but fails with 406 if the client accepts only other media types or representations.
+pub(crate) fn require_accepted_encoding(headers: &HeaderMap) -> Result<Encoding, ApiError> {
     let found = media_ranges(headers).find_map(|media_range| {
         let mut parts = media_range.split(';').map(str::trim);
         let encoding = Encoding::from_media_type(parts.next()?)?;
         parts.all(|part| !part.starts_with("as=")).then_some(encoding)
     });
-    found.unwrap_or(Encoding::Json)
+    match found {
+        Some(encoding) => Ok(encoding),
+        None if media_ranges(headers).next().is_none() => Ok(Encoding::Json),
+        None => {
+            Err(ApiError::not_acceptable(&["application/json", "application/yaml", apimachinery::protobuf::MEDIA_TYPE]))
+        }
+    }
 }
 
 /// The media ranges in the `Accept` header.

@@ -21,6 +21,8 @@ pub struct Options {
     pub hosts: Option<GroupResource>,
     /// The node tunnels. Without them, Pods and Services are unreachable for webhooks, aggregation and proxies.
     pub nodes: Option<Arc<TunnelHub>>,
+    /// Whether tenant clusters serve `metrics.k8s.io` from their nodes' usage reports. Requires `nodes`.
+    pub resource_metrics: bool,
     /// The keys that sign the tokens in ServiceAccount Secrets. The server builder sets this. If `None`, no tokens are
     /// issued.
     pub keys: Option<Arc<ServerKeys>>,
@@ -84,6 +86,7 @@ impl Default for Options {
         Self {
             hosts: None,
             nodes: None,
+            resource_metrics: false,
             keys: None,
             max_body_bytes: 3 << 20,
             page_entries: 1000,

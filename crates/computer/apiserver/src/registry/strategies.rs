@@ -16,6 +16,7 @@ mod pod_security;
 mod pods;
 mod quotas;
 mod services;
+mod status_conditions;
 mod token_secrets;
 mod volume_claims;
 mod workspaces;
@@ -39,6 +40,7 @@ pub(super) fn all(options: &Options) -> Vec<Arc<dyn Strategy>> {
         Arc::new(nodes::Nodes),
         Arc::new(pods::Pods { default_grace_seconds: options.default_grace_seconds }),
         Arc::new(services::Services),
+        Arc::new(status_conditions::StatusConditions),
         Arc::new(token_secrets::TokenSecrets { keys: options.keys.clone() }),
         Arc::new(volume_claims::VolumeClaims),
         Arc::new(workspaces::Workspaces),

@@ -151,7 +151,13 @@ impl Registry {
         tracking: &FieldTracking<'_>,
     ) -> Result<Value, ApiError> {
         let new = self.merge_update(target, old, new, Part::Internal, tracking);
-        self.finish_update(target, old, new, Part::Internal).await
+        let generation = new["metadata"].get("generation").cloned();
+        let mut new = self.finish_update(target, old, new, Part::Internal).await?;
+        // A change without a field manager, such as binding a Pod, is not a new desired state.
+        if matches!(tracking, FieldTracking::Internal) {
+            meta::set(meta::metadata_mut(&mut new), "generation", generation);
+        }
+        Ok(new)
     }
 
     /// The steps before mutating admission: restores protected fields, applies defaults and updates the managed fields.

@@ -57,7 +57,9 @@ impl Storage {
         resource: &str,
     ) -> Result<Option<Arc<Kind>>, ApiError> {
         let registered = match cluster_record.kind {
-            LogicalClusterKind::Workspace => self.definitions().find_in_workspace(group, version, resource),
+            LogicalClusterKind::Workspace => {
+                self.definitions().find_including_workspace_kinds(group, version, resource)
+            }
             LogicalClusterKind::Cluster => self.definitions().find(group, version, resource),
         };
         if let Some(kind) = registered.filter(|kind| kind.gvk.group == group) {

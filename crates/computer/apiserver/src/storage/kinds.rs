@@ -327,7 +327,12 @@ impl Definitions {
     }
 
     /// Like [`Self::find`], but also finds the kcp kinds that workspaces serve.
-    pub(crate) fn find_in_workspace(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
+    pub(crate) fn find_including_workspace_kinds(
+        &self,
+        group: &str,
+        version: &str,
+        resource: &str,
+    ) -> Option<&Arc<Kind>> {
         self.find(group, version, resource)
             .or_else(|| self.find(&[group, INTERNAL_GROUP_SUFFIX].concat(), version, resource))
     }

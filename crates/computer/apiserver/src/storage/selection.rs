@@ -6,9 +6,14 @@ use apimachinery::selector::{FieldSelector, LabelSelector};
 use apimachinery::status::ApiError;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::time::Duration;
 use store::Revision;
+
+/// The lifetime of a `continue` token, and the interval at which the store is compacted.
+pub(crate) const HISTORY_RETENTION: Duration = Duration::from_secs(300);
 
 /// The objects that a list or watch selects.
 #[derive(Clone, Debug)]
@@ -84,11 +89,15 @@ pub(crate) struct ContinueToken {
     rv: i64,
     /// The first key of the next page, without the resource prefix.
     pub(crate) start: String,
+    /// When the token expires, even if its revision has not been compacted.
+    #[serde(default)]
+    expires: Option<Timestamp>,
 }
 
 impl ContinueToken {
     pub(crate) fn new(revision: Revision, start: String) -> Self {
-        Self { v: "meta.k8s.io/v1".into(), rv: i64::try_from(revision.0).unwrap_or(-1), start }
+        let expires = Timestamp::now().checked_add(HISTORY_RETENTION).ok();
+        Self { v: "meta.k8s.io/v1".into(), rv: i64::try_from(revision.0).unwrap_or(-1), start, expires }
     }
 
     /// The revision to read at, or `None` for the latest.
@@ -98,7 +107,7 @@ impl ContinueToken {
 
     /// The 410 error for a compacted revision. It includes a token that continues at the latest revision.
     pub(crate) fn expired(&self) -> ApiError {
-        let at_latest = Self { rv: -1, ..self.clone() };
+        let at_latest = Self { rv: -1, expires: None, ..self.clone() };
         let mut error = ApiError::expired(
             "The provided continue parameter is too old to display a consistent list result. You can start a new list \
              without the continue parameter, or use the continue token in this response to retrieve the remainder of \
@@ -115,7 +124,7 @@ impl ContinueToken {
     }
 
     pub(crate) fn decode(token: &str) -> Result<Self, ApiError> {
-        URL_SAFE_NO_PAD
+        let token = URL_SAFE_NO_PAD
             .decode(token.trim_end_matches('='))
             .ok()
             .and_then(|json| serde_json::from_slice::<Self>(&json).ok())
@@ -123,7 +132,8 @@ impl ContinueToken {
             .ok_or_else(|| {
                 let message = "continue key is not valid: encoded version is unknown or damaged";
                 ApiError::bad_request(format!("invalid continue token: {message}"))
-            })
+            })?;
+        if token.expires.is_some_and(|expires| expires < Timestamp::now()) { Err(token.expired()) } else { Ok(token) }
     }
 }
 
@@ -138,4 +148,19 @@ pub(crate) struct ListOptions {
     pub(crate) limit: Option<usize>,
     /// Continues an earlier page.
     pub(crate) continue_token: Option<ContinueToken>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_token_is_rejected_with_one_that_continues_at_the_latest_revision() {
+        let mut token = ContinueToken::new(Revision(7), "next".into());
+        assert_eq!(ContinueToken::decode(&token.encode()).unwrap().revision(), Some(Revision(7)));
+        token.expires = token.expires.map(|expires| expires - Duration::from_secs(600));
+        let error = ContinueToken::decode(&token.encode()).unwrap_err();
+        let fresh = ContinueToken::decode(error.continue_token.as_deref().unwrap()).unwrap();
+        assert_eq!((error.code, fresh.revision(), fresh.start.as_str()), (410, None, "next"));
+    }
 }

@@ -100,5 +100,7 @@ async fn invalid_yaml_is_reported() {
     let apply = [("content-type", "application/apply-patch+yaml")];
     let strict = send_with(&admin, "PATCH", &path, &apply, duplicate.into()).await;
     assert_eq!(strict.status, 400);
-    assert!(strict.text().contains("duplicate field \\\"data.k\\\""), "{}", strict.text());
+    let expected = "error strict decoding YAML: error converting YAML to JSON: yaml: unmarshal errors:\n  \
+                    line 6: key \"k\" already set in map";
+    assert_eq!(strict.json()["message"], expected);
 }

@@ -57,7 +57,7 @@ async fn bootstrap_token_is_valid_only_in_its_cluster() {
     assert_eq!(review_token(&env, "a", "07401b.0000000000000000").await["authenticated"], json!(false));
 }
 
-/// A mock OIDC issuer that publishes its key and counts requests.
+/// A mock OIDC issuer that publishes its key behind a redirect, and counts requests.
 struct Issuer {
     url: String,
     certificate: String,
@@ -83,7 +83,7 @@ impl Issuer {
         let point = key.public_key().as_ref();
         let (x, y) = (URL_SAFE_NO_PAD.encode(&point[1..33]), URL_SAFE_NO_PAD.encode(&point[33..]));
         let key_set = json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "one", "use": "sig", "x": x, "y": y}]});
-        let discovery = json!({"issuer": url, "jwks_uri": format!("{url}/keys")});
+        let discovery = json!({"issuer": url, "jwks_uri": format!("{url}/moved")});
         let request_count = Arc::new(AtomicUsize::new(0));
         let (acceptor, count) = (tokio_rustls::TlsAcceptor::from(Arc::new(tls)), Arc::clone(&request_count));
         tokio::spawn(async move {
@@ -96,7 +96,11 @@ impl Issuer {
                         _ => &Value::Null,
                     };
                     count.fetch_add(1, Ordering::Relaxed);
-                    let response = http::Response::new(Full::new(Bytes::from(document.to_string())));
+                    let mut response = http::Response::new(Full::new(Bytes::from(document.to_string())));
+                    if request.uri().path() == "/moved" {
+                        *response.status_mut() = http::StatusCode::FOUND;
+                        response.headers_mut().insert("location", "/keys".parse().unwrap());
+                    }
                     async move { Ok::<_, std::convert::Infallible>(response) }
                 };
                 let service = hyper::service::service_fn(reply);
@@ -161,7 +165,7 @@ async fn oidc_tokens_are_valid_only_in_configured_clusters() {
     for token in rejected {
         assert_eq!(get(&env.with_token(&token), "/clusters/a/version").await.status, 401, "{token}");
     }
-    assert_eq!(issuer.request_count.load(Ordering::Relaxed), 2, "the keys are fetched once");
+    assert_eq!(issuer.request_count.load(Ordering::Relaxed), 3, "the discovery document, the redirect and the keys");
 }
 
 #[tokio::test]

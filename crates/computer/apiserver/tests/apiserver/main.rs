@@ -20,3 +20,4 @@ mod permissions;
 mod routes;
 mod streams;
 mod support;
+mod upstream_behavior;

@@ -200,6 +200,7 @@ async fn build_server(
         // `hosts` is the resource whose objects each own a logical cluster.
         hosts: Some(clusters.clone()),
         nodes: Some(tunnel_hub.clone()),
+        resource_metrics: true,
         webhook_networks: options.webhook_networks.clone(),
         account_limits: options.account_limits.limits(),
         ..apiserver::registry::Options::default()

@@ -25,7 +25,7 @@ const CSR_RULES: Rules = Rules { default: None, prepare: Some(prepare), validate
 
 /// The `approval` subresource, which updates only `status.conditions`.
 const APPROVAL: Edit =
-    Edit { name: "approval", keep: keep_only_condition_changes, validate: validate_conditions_retained };
+    Edit { name: "approval", keep: keep_only_approval_changes, validate: validate_conditions_retained };
 
 /// Minimum `expirationSeconds`.
 const MIN_EXPIRATION_SECONDS: i64 = 600;
@@ -117,9 +117,16 @@ fn prepare(new: &mut Value, old: Option<&Value>) {
     }
 }
 
-fn keep_only_condition_changes(new: &mut Value, old: &Value) {
+/// The `approval` subresource can change only conditions, labels and annotations.
+fn keep_only_approval_changes(new: &mut Value, old: &Value) {
     let conditions = new["status"].get("conditions").cloned();
-    *new = old.clone();
+    let requested = std::mem::replace(new, old.clone());
+    for field in ["labels", "annotations"] {
+        match requested["metadata"].get(field) {
+            Some(value) => set_field(&mut new["metadata"], field, value.clone()),
+            None => remove_field(&mut new["metadata"], field),
+        }
+    }
     if ensure_object(new, "status").is_some() {
         match conditions {
             Some(conditions) => set_field(&mut new["status"], "conditions", conditions),

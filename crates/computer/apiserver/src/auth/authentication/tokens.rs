@@ -93,6 +93,9 @@ pub(crate) struct BoundObjects {
     /// The Pod's node, or the Node that it is bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) node: Option<Reference>,
+    /// The requested expiry of a token whose lifetime the server has extended, as a Unix time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) warnafter: Option<i64>,
 }
 
 /// Name and uid of an object.

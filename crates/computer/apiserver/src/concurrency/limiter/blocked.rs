@@ -23,8 +23,8 @@ tokio::task_local! {
     static BLOCKED_WAITS: Arc<()>;
 }
 
-/// Awaits a future whose duration the tenant controls.
-pub(crate) async fn wait_on_tenant<T>(wait: impl Future<Output = T>) -> T {
+/// Awaits a future whose duration the tenant controls. If it takes long, the request's seat is released meanwhile.
+pub(crate) async fn release_seat_during<T>(wait: impl Future<Output = T>) -> T {
     let mut wait = pin!(wait);
     if let Ok(output) = tokio::time::timeout(BLOCKED_AFTER, &mut wait).await {
         return output;
@@ -39,7 +39,7 @@ pub(crate) async fn wait_on_tenant<T>(wait: impl Future<Output = T>) -> T {
 }
 
 /// Runs a request with a permit of `seat_limiter`, which is exchanged for one of `blocked_limiter` during
-/// [`wait_on_tenant`].
+/// [`release_seat_during`].
 ///
 /// # Errors
 /// Those of the request, or 429 if no permit is available. The request is then cancelled, so a webhook with
@@ -90,7 +90,7 @@ mod tests {
         let run = async |cluster: &str, delay: Duration, wait: Duration| {
             sleep(delay).await;
             let request = async {
-                wait_on_tenant(sleep(wait)).await;
+                release_seat_during(sleep(wait)).await;
                 Ok(seat_limiter.queue().is_idle())
             };
             let result = run_seated(&seat_limiter, &blocked_limiter, FlowKey::cluster(cluster), request).await;

@@ -1,9 +1,9 @@
 //! Merges the APIs of extension API servers into discovery and the OpenAPI index.
 
 use super::{Aggregator, ExtensionServer};
-use crate::concurrency::limiter::wait_on_tenant;
+use crate::concurrency::limiter::release_seat_during;
 use crate::endpoints::discovery::{ApiDocuments, Document};
-use crate::endpoints::paths;
+use crate::endpoints::{paths, resource_metrics};
 use crate::http_util::respond;
 use crate::request::RequestInfo;
 use crate::storage::LogicalClusterRecord;
@@ -42,6 +42,7 @@ impl Aggregator {
         }
         let mut backends: Vec<ExtensionServer> =
             self.backends(cluster_record).await?.into_iter().map(|(backend, _)| backend).collect();
+        backends.extend(self.built_in_metrics(cluster_record).filter(|_| path != OPENAPI_V3_PATH));
         backends.retain(|backend| group.is_none_or(|group| backend.group == group));
         if backends.is_empty() {
             return paths::serve(local_documents, prefix, info, headers).await;
@@ -106,6 +107,9 @@ impl Aggregator {
         backend: ExtensionServer,
         path: String,
     ) -> (ExtensionServer, Option<Value>) {
+        if backend.is_built_in {
+            return (backend, Some(resource_metrics::resource_list()));
+        }
         let fetched = self.fetch_document(cluster_record, &backend, &path).await;
         if let Err(error) = &fetched {
             tracing::debug!(error, service = backend.host(), "failed to fetch a document from an extension API server");
@@ -142,7 +146,9 @@ impl Aggregator {
             serde_json::from_slice(&body).map_err(|error| error.to_string())
         };
         let timed_out = || "context deadline exceeded (Client.Timeout exceeded while awaiting headers)".to_owned();
-        tokio::time::timeout(FETCH_TIMEOUT, wait_on_tenant(Box::pin(fetch))).await.unwrap_or_else(|_| Err(timed_out()))
+        tokio::time::timeout(FETCH_TIMEOUT, release_seat_during(Box::pin(fetch)))
+            .await
+            .unwrap_or_else(|_| Err(timed_out()))
     }
 }
 

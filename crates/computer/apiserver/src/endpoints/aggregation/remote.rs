@@ -14,7 +14,7 @@ const REMOTE_EXTRA_PREFIX: &str = "x-remote-extra-";
 const DEFAULT_PORT: u16 = 443;
 
 /// The backend of an APIService.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExtensionServer {
     pub(super) group: String,
     pub(super) version: String,
@@ -25,6 +25,8 @@ pub(crate) struct ExtensionServer {
     ca_bundle: Option<Vec<u8>>,
     /// The group priority and the version priority. Higher values come first.
     pub(super) priority: (i64, i64),
+    /// Whether this is the server's own `metrics.k8s.io`, which has no APIService or Service.
+    pub(crate) is_built_in: bool,
 }
 
 impl ExtensionServer {
@@ -44,7 +46,12 @@ impl ExtensionServer {
             port: service["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(DEFAULT_PORT),
             ca_bundle: if insecure { None } else { Some(ca_bundle.unwrap_or_default()) },
             priority: (priority("groupPriorityMinimum"), priority("versionPriority")),
+            is_built_in: false,
         })
+    }
+
+    pub(super) fn built_in(group: &str, version: &str) -> Self {
+        Self { group: group.to_owned(), version: version.to_owned(), is_built_in: true, ..Self::default() }
     }
 
     pub(super) fn verification(&self) -> ServerVerification<'_> {

@@ -119,6 +119,14 @@ pub(super) async fn read_apply_body(
             parse::strict(&json).map_err(undecodable)?
         }
     };
+    if !duplicates.is_empty() && FieldValidation::parse(call.info)? == FieldValidation::Strict {
+        let body = call.body.clone();
+        let checked =
+            runtime::spawn_blocking(move || parse::yaml::check_unique_keys(&body)).await.map_err(ApiError::internal)?;
+        checked.map_err(|cause| {
+            ApiError::bad_request(format!("error strict decoding YAML: error converting YAML to JSON: yaml: {cause}"))
+        })?;
+    }
     if !object.is_object() {
         return Err(ApiError::bad_request("error decoding YAML: the configuration is not an object"));
     }

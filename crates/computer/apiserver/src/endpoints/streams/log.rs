@@ -2,18 +2,25 @@
 //! its node is unavailable.
 
 use super::pod::{Target, flag};
+use super::spawn_session;
+use super::websocket::{self, Handshake};
 use crate::backends::tunnel::{TunnelHub, empty};
 use crate::connect::ConnectHandler;
 use crate::request::RequestContext;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
-use controller_runtime::Body;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use controller_runtime::{Body, BoxError};
+use futures_util::{SinkExt as _, StreamExt as _};
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full};
 use node_api::tunnel::LogOptions;
 use serde_json::Value;
 use std::sync::Arc;
+use tokio_tungstenite::tungstenite::Message;
 
+const BASE64_PROTOCOL: &str = "base64.binary.k8s.io";
 const TRUNCATED_WARNING: &str = "299 - \"the Pod's node is gone, and only the end of this log was retained\"";
 
 /// Copies of the logs of finished Pods.
@@ -59,9 +66,22 @@ impl ConnectHandler for Log {
         &self,
         context: &RequestContext,
         pod: Value,
-        _request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        let target = Target::new(context, &pod)?;
+        let log = self.read(context, &pod).await?;
+        if !websocket::is_requested(request.headers()) {
+            return Ok(log);
+        }
+        let handshake = Handshake::new(&mut request, &["binary.k8s.io", BASE64_PROTOCOL, websocket::NO_PROTOCOL])?;
+        let response = handshake.response();
+        spawn_session(send_over_websocket(handshake, log.into_body(), self.hub.options.max_message_bytes));
+        Ok(response)
+    }
+}
+
+impl Log {
+    async fn read(&self, context: &RequestContext, pod: &Value) -> Result<Response<Body>, ApiError> {
+        let target = Target::new(context, pod)?;
         let options = parse_options(context)?;
         let container = target.container(context.info.query("container"))?;
         // As in Kubernetes, an unscheduled Pod has an empty log.
@@ -94,6 +114,21 @@ impl ConnectHandler for Log {
             _ => error,
         })
     }
+}
+
+/// Streams a log until it ends or the client disconnects.
+async fn send_over_websocket(handshake: Handshake, log: Body, max_message_bytes: usize) -> Result<(), BoxError> {
+    let is_base64 = handshake.protocol == BASE64_PROTOCOL;
+    let (mut sink, mut source) = handshake.socket(max_message_bytes).await?.split();
+    let send = async {
+        let mut chunks = log.into_data_stream();
+        while let Some(chunk) = chunks.next().await.transpose()? {
+            sink.send(if is_base64 { Message::text(STANDARD.encode(chunk)) } else { Message::Binary(chunk) }).await?;
+        }
+        websocket::close(sink).await
+    };
+    let disconnected = async { while let Some(Ok(_)) = source.next().await {} };
+    tokio::select! { result = send => result, () = disconnected => Ok(()) }
 }
 
 fn text_response(body: Body) -> Result<Response<Body>, ApiError> {

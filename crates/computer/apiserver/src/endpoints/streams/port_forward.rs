@@ -1,18 +1,23 @@
-//! `portforward`. For each connection to a Pod's port, the client opens one SPDY error stream and one data stream.
+//! The `portforward` subresource of Pods. kubectl uses SPDY, and opens one error stream and one data stream for each
+//! forwarded connection. Other clients use [`channels`].
+
+mod channels;
 
 use super::pod::Target;
-use super::spdy::{Session, SpdyStream};
+use super::spawn_session;
+use super::spdy::{self, Session, SpdyStream};
 use super::websocket::{self, Handshake, Socket};
-use crate::backends::tunnel::{TunnelHub, switching_protocols};
+use crate::backends::tunnel::TunnelHub;
 use crate::connect::ConnectHandler;
 use crate::request::RequestContext;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError};
-use futures_util::{SinkExt, StreamExt, stream};
-use http::{HeaderName, Request, Response, header};
-use http_body_util::{BodyExt, StreamBody};
+use futures_util::{SinkExt, StreamExt};
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -22,10 +27,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_tungstenite::tungstenite::Message;
 
 /// Subprotocol of a WebSocket that carries SPDY (KEP-4006).
-const WEBSOCKET_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
-const SPDY: &str = "SPDY/3.1";
-const PROTOCOL: &str = "portforward.k8s.io";
-const PROTOCOL_HEADER: HeaderName = HeaderName::from_static("x-stream-protocol-version");
+const SPDY_OVER_WEBSOCKET: &str = "SPDY/3.1+portforward.k8s.io";
+const WEBSOCKET_PROTOCOLS: &[&str] =
+    &[SPDY_OVER_WEBSOCKET, "v4.channel.k8s.io", "v4.base64.channel.k8s.io", websocket::NO_PROTOCOL];
+const SPDY_PROTOCOL: &str = "portforward.k8s.io";
 const PIPE_BYTES: usize = 64 * 1024;
 
 pub(super) struct PortForward(pub(super) Arc<TunnelHub>);
@@ -58,8 +63,12 @@ impl ConnectHandler for PortForward {
         });
         let limits = self.0.options;
         if websocket::is_requested(request.headers()) {
-            let handshake = Handshake::new(&mut request, &[WEBSOCKET_PROTOCOL])?;
+            let handshake = Handshake::new(&mut request, WEBSOCKET_PROTOCOLS)?;
             let response = handshake.response();
+            if handshake.protocol != SPDY_OVER_WEBSOCKET {
+                spawn_session(channels::serve(handshake, destination, channels::parse_ports(&context.info)?));
+                return Ok(response);
+            }
             spawn_session(async move {
                 let socket = handshake.socket(limits.max_message_bytes).await?;
                 let (spdy_pipe, websocket_pipe) = tokio::io::duplex(PIPE_BYTES);
@@ -70,30 +79,11 @@ impl ConnectHandler for PortForward {
             });
             return Ok(response);
         }
-        let header_value = |name: HeaderName| request.headers().get(name).and_then(|value| value.to_str().ok());
-        if !header_value(header::UPGRADE).is_some_and(|value| value.eq_ignore_ascii_case(SPDY)) {
-            return Err(ApiError::bad_request("Upgrade request required"));
-        }
-        if header_value(PROTOCOL_HEADER).is_some_and(|value| value.split(',').all(|offered| offered.trim() != PROTOCOL))
-        {
-            return Err(ApiError::new(
-                403,
-                "Forbidden",
-                format!("unable to negotiate protocol: server supports [{PROTOCOL}]"),
-            ));
-        }
+        let (_, response) = spdy::negotiate(request.headers(), &[SPDY_PROTOCOL])?;
         let upgrade = hyper::upgrade::on(&mut request);
         spawn_session(async move { destination.serve(TokioIo::new(upgrade.await?)).await });
-        Ok(switching_protocols(SPDY, &[(PROTOCOL_HEADER, PROTOCOL)]))
+        Ok(response)
     }
-}
-
-fn spawn_session(work: impl Future<Output = Result<(), BoxError>> + Send + 'static) {
-    runtime::spawn(async move {
-        if let Err(error) = work.await {
-            tracing::debug!(error = runtime::error_chain(&*error), "a port-forward's connection ended");
-        }
-    });
 }
 
 /// Copies bytes between a WebSocket and `pipe` in both directions.
@@ -125,6 +115,11 @@ async fn bridge_websocket(socket: Socket, pipe: DuplexStream) -> Result<(), BoxE
 }
 
 impl Destination {
+    /// Connects to a port of the Pod. Sends it the data from `input`, and returns the data that it sends back.
+    async fn connect(&self, port: u16, input: mpsc::Receiver<Bytes>) -> Result<Incoming, ApiError> {
+        self.hub.open_stream(&self.cluster, &self.node, &format!("{}?port={port}", self.path), input).await
+    }
+
     /// Serves one client's SPDY connection.
     async fn serve<IO>(self: Arc<Self>, io: IO) -> Result<(), BoxError>
     where
@@ -188,14 +183,7 @@ impl Destination {
         let port = data.header("port").and_then(|port| port.parse::<u16>().ok()).filter(|port| *port > 0);
         let port = port.ok_or_else(|| ApiError::bad_request("the port header is not a port"))?;
         let output = data.output();
-        let input = stream::unfold(data.input, |mut input| async move {
-            let bytes = input.recv().await?;
-            Some((Ok::<_, BoxError>(hyper::body::Frame::data(bytes)), input))
-        });
-        let request = Request::post(format!("{}?port={port}", self.path))
-            .body(BodyExt::boxed_unsync(StreamBody::new(input)))
-            .map_err(ApiError::internal)?;
-        let mut node_response = self.hub.send(&self.cluster, &self.node, request).await?.into_body();
+        let mut node_response = self.connect(port, data.input).await?;
         while let Some(frame) = node_response.frame().await {
             if let Ok(bytes) = frame.map_err(ApiError::internal)?.into_data()
                 && !output.send(bytes).await

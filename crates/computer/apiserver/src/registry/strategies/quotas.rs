@@ -47,8 +47,8 @@ impl Strategy for Quotas {
         true
     }
 
-    /// Computes the status of a ResourceQuota, which clients cannot set. The lock keeps the usage stable until the
-    /// commit.
+    /// Computes the status of a ResourceQuota. Clients can overwrite `status.hard`, which is only informational, but not
+    /// `status.used`. The lock keeps the usage stable until the commit.
     async fn before_encode(
         &self,
         transaction: &mut Transaction<'_>,
@@ -63,7 +63,6 @@ impl Strategy for Quotas {
             // The stored status is always current, so no recount is needed.
             let existing = registry.storage().read_state(&target).await?.value.unwrap_or_default();
             meta::set(meta::object_mut(new, "status"), "used", existing["status"].get("used").cloned());
-            meta::set(meta::object_mut(new, "status"), "hard", existing["status"].get("hard").cloned());
             return Ok(());
         }
         if !transaction.dry_run && ledger_revision(registry, &key).await?.is_none() {

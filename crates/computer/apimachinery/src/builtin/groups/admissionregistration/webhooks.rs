@@ -212,7 +212,7 @@ fn validate_service_reference(errors: &mut Errors, service: &Value, path: &str) 
         errors.invalid(&format!("{path}.port"), port, detail);
     }
     let url_path = str_field(service, "path");
-    if !is_set(service, "path") || url_path == "/" {
+    if url_path.is_empty() || url_path == "/" {
         return;
     }
     let path = format!("{path}.path");

@@ -3,9 +3,10 @@
 use super::config::Issuer;
 use super::jws::{self, Key, UnverifiedToken};
 use crate::http_util::respond;
-use bytes::Bytes;
-use controller_runtime::{BoxError, HttpOptions, HttpTransport, Transport as _};
+use controller_runtime::BoxError;
 use http_body_util::BodyExt as _;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -71,7 +72,11 @@ impl KeyCache {
                 cached.fetched_at = cached.attempted_at;
             }
             Err(error) => {
-                tracing::warn!(issuer = self.issuer.url, %error, "the keys of an issuer could not be fetched");
+                tracing::warn!(
+                    issuer = self.issuer.url,
+                    error = runtime::error_chain(&*error),
+                    "the keys of an issuer could not be fetched"
+                );
             }
         }
         Arc::clone(&cached.keys)
@@ -103,14 +108,23 @@ impl KeyCache {
     }
 
     async fn get_json(&self, url: &str) -> Result<Value, BoxError> {
-        let (origin, path) = split_url(url)?;
-        let transport = HttpTransport::new(HttpOptions::new(origin, self.ca_certificates().await?))?;
-        let response = transport.send(http::Request::get(path).body(Bytes::new())?).await?;
+        let response = self.http_client().await?.get(url).send().await?;
         if response.status() != http::StatusCode::OK {
             return Err(format!("{url} returned {}", response.status()).into());
         }
-        let body = respond::limit_body(response.into_body(), self.limits.max_bytes).collect().await?;
+        let body = respond::limit_body(reqwest::Body::from(response), self.limits.max_bytes).collect().await?;
         Ok(serde_json::from_slice(&body.to_bytes())?)
+    }
+
+    /// Builds a client that follows redirects to HTTPS URLs, and honours `HTTPS_PROXY` and `NO_PROXY`.
+    async fn http_client(&self) -> Result<reqwest::Client, BoxError> {
+        let (mut roots, pem) = (rustls::RootCertStore::empty(), self.ca_certificates().await?);
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        Ok(reqwest::Client::builder().tls_backend_preconfigured(tls).https_only(true).build()?)
     }
 
     /// The trusted CA certificates, as PEM.
@@ -120,14 +134,6 @@ impl KeyCache {
         }
         Ok(runtime::spawn_blocking(|| std::fs::read_to_string(system_ca_bundle_path())).await??)
     }
-}
-
-/// Splits a URL into its origin and its path.
-fn split_url(url: &str) -> Result<(String, String), BoxError> {
-    let uri: http::Uri = url.parse()?;
-    let authority = uri.authority().ok_or_else(|| format!("{url:?} has no host"))?;
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    Ok((format!("{}://{authority}", uri.scheme_str().unwrap_or_default()), path.to_owned()))
 }
 
 /// The path of the system's CA bundle.
