@@ -5,6 +5,7 @@
 //! (`Audience::Workspaces`), not inside tenants' clusters.
 
 use crate::account::{DID_ANNOTATION, HANDLE_ANNOTATION};
+use crate::cluster_link::ClusterLink;
 use crate::{Cluster, GROUP, NodeClaim, TENANCY_GROUP, VERSION, Workspace, rules};
 use apimachinery::definition::{
     Audience, Cell, ConnectSubresource, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scope,
@@ -35,6 +36,7 @@ fn build() -> Vec<ResourceDefinition> {
     converter.add::<Cluster>();
     converter.add::<NodeClaim>();
     converter.add::<Workspace>();
+    converter.add::<ClusterLink>();
     let components = converter.finish();
     let mut cluster = definition(&components, "Cluster", "clusters", rules::CLUSTER);
     cluster.names.short_names = vec!["vc".into()];
@@ -58,7 +60,18 @@ fn build() -> Vec<ResourceDefinition> {
         column("Phase", "string", ".status.phase", 0, "Lifecycle phase of the claim."),
         age(),
     ];
-    vec![cluster, claim, workspace(&components)]
+    vec![cluster, claim, workspace(&components), cluster_link(&components)]
+}
+
+fn cluster_link(components: &Components) -> ResourceDefinition {
+    let mut link = definition(components, "ClusterLink", "clusterlinks", Rules::default());
+    link.columns = vec![
+        column("Phase", "string", ".status.phase", 0, "Whether the endpoint is connected to a relay."),
+        column("Endpoint", "string", ".status.endpointId", 0, "The endpoint's public key."),
+        column("Ticket", "string", ".status.ticket", 1, "The address that peers dial."),
+        age(),
+    ];
+    link
 }
 
 fn workspace(components: &Components) -> ResourceDefinition {

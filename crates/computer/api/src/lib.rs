@@ -6,6 +6,7 @@
 //! blocked.
 
 pub mod account;
+pub mod cluster_link;
 mod definitions;
 mod resource;
 mod rules;

@@ -8,9 +8,12 @@ mod egress;
 pub(crate) mod encryption;
 pub(crate) mod gateway;
 pub(crate) mod images;
+pub(crate) mod link;
 #[cfg(test)]
 mod reference;
+pub(crate) mod relay;
 pub(crate) mod remote;
+pub(crate) mod run;
 mod units;
 
 pub(crate) use cluster::{ClusterCommand, ClusterOptions, CredentialOptions, KubeconfigOptions, NodeFlags, Setting};
@@ -43,6 +46,9 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Run the control plane: API server, controllers and this host's microVMs
     Serve(Box<ServeOptions>),
+    /// Run a server of the compute market
+    #[command(subcommand)]
+    Run(run::RunCommand),
     /// Manage clusters and their kubeconfigs, on this host or on a gateway
     Cluster(Box<ClusterOptions>),
     /// Log in to a gateway with an atproto account
@@ -147,6 +153,8 @@ pub(crate) struct ServeOptions {
     pub(crate) audit: AuditOptions,
     #[command(flatten)]
     pub(crate) encryption: encryption::EncryptionFlags,
+    #[command(flatten)]
+    pub(crate) link: link::LinkArguments,
     /// Log format: human or json
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     pub(crate) log_format: String,

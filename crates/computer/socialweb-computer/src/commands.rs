@@ -9,6 +9,7 @@ pub(crate) mod key;
 pub(crate) mod login;
 pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
+pub(crate) mod relay;
 pub(crate) mod status;
 
 use crate::output::Format;

@@ -8,6 +8,7 @@ mod paths;
 mod remote;
 mod serve;
 
+use arguments::run::RunCommand;
 use arguments::{Arguments, Command};
 use clap::{CommandFactory, Parser};
 use std::num::NonZero;
@@ -45,6 +46,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             let _ = os_linux::sched::set_batch_policy();
             block_on(serve::run(&arguments.paths, *options))
         }
+        Command::Run(RunCommand::Relay(options)) => block_on(commands::relay::run(output, *options)),
         Command::Cluster(options) => block_on(commands::cluster::run(&arguments.paths, output, *options)),
         Command::Login(options) => block_on(commands::login::login(&arguments.paths, output, options)),
         Command::Logout(options) => block_on(commands::login::logout(output, options)),

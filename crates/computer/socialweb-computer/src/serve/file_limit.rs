@@ -7,7 +7,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const TARGET_OPEN_FILES: u64 = 65_536;
 
 /// Raises the soft limit to [`TARGET_OPEN_FILES`], or to the hard limit if that is lower. Never lowers it.
-pub(super) fn raise() {
+pub(crate) fn raise() {
     let limit = getrlimit(Resource::Nofile);
     let target = limit.maximum.unwrap_or(u64::MAX).min(TARGET_OPEN_FILES);
     if limit.current.is_some_and(|current| current < target)

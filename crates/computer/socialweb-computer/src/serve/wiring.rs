@@ -118,6 +118,7 @@ pub(super) async fn start(
 
     // This client spans all logical clusters.
     let client = Client::wildcard(Arc::new(server.local(controller_user())));
+    super::link::start(options, store.clone(), address, &client, &mut tasks).await?;
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
     let controller_options = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
     controllers::run(&client, &informers, controller_options, &mut tasks);

@@ -50,6 +50,8 @@ pub(crate) fn decide(node: &str, attributes: &Attributes, node_selector: Option<
         ("", "persistentvolumeclaims", "get") => Decision::IfReferenced,
         ("", "persistentvolumes", "get") => Decision::IfClaimed,
         ("discovery.k8s.io", "endpointslices", _) if is_read => Decision::Allow,
+        // The agent is also the network plugin, which routes to the other nodes' Pods.
+        ("", "nodes", "list" | "watch") => Decision::Allow,
         // `check_body` verifies the name once the body has been read.
         ("", "nodes", "create") => Decision::Allow,
         ("", "nodes" | "nodes/status", _) if attributes.name == node && (is_read || is_write) => Decision::Allow,
@@ -131,7 +133,7 @@ mod tests {
             (attributes("delete", "", "nodes", "", "n1"), None, NoOpinion),
             (attributes("watch", "", "nodes", "", "n1"), None, Allow),
             (attributes("get", "", "nodes", "", "n2"), None, NoOpinion),
-            (attributes("list", "", "nodes", "", ""), None, NoOpinion),
+            (attributes("list", "", "nodes", "", ""), None, Allow),
             (attributes("update", "", "nodes", "", "n2"), None, NoOpinion),
             (attributes("watch", "", "services", "", ""), None, Allow),
             (attributes("update", "", "services", "a", "s"), None, NoOpinion),

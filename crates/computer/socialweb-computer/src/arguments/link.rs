@@ -1,0 +1,75 @@
+//! Flags for *links*: encrypted iroh connections between hosts, which meet at a relay server and need no inbound port.
+
+use anyhow::{Result, ensure};
+use apiserver::Network;
+use atproto::Url;
+use clap::Args;
+use links::{RelayUrl, Udp};
+use std::net::SocketAddr;
+
+/// The number of addresses that a peer dials from one ticket.
+const MAX_RELAYS: usize = 8;
+
+#[derive(Args, Clone, Default)]
+pub(crate) struct LinkArguments {
+    /// iroh relay through which other hosts reach this one, such as one started by `run relay`
+    #[arg(long, value_name = "URL", value_parser = parse_relay)]
+    pub(crate) link_relay: Vec<RelayUrl>,
+    /// PEM certificate of a private CA that signed the relay's certificate. It is published to rented nodes
+    #[arg(long, value_name = "FILE", value_parser = read_certificates, requires = "link_relay")]
+    link_relay_ca: Option<String>,
+    /// UDP address for direct connections that bypass the relay. Any peer can then make this host send NAT traversal
+    /// probes to any address
+    #[arg(long, value_name = "ADDRESS:PORT", requires = "link_relay")]
+    link_udp: Option<SocketAddr>,
+    /// pkarr server for finding peers whose tickets name no relay, such as `https://dns.iroh.link/pkarr`
+    #[arg(long, value_name = "URL", value_parser = parse_http_url, requires = "link_relay")]
+    link_discovery: Option<Url>,
+}
+
+impl LinkArguments {
+    pub(crate) fn is_configured(&self) -> bool {
+        !self.link_relay.is_empty()
+    }
+
+    pub(crate) fn relay_urls(&self) -> Vec<String> {
+        self.link_relay.iter().map(ToString::to_string).collect()
+    }
+
+    /// Returns the options of an endpoint that dials private addresses only in `allowed_networks`.
+    pub(crate) fn options(&self, allowed_networks: &[Network]) -> Result<links::Options> {
+        ensure!(self.link_relay.len() <= MAX_RELAYS, "pass --link-relay at most {MAX_RELAYS} times");
+        Ok(links::Options {
+            relays: self.link_relay.clone(),
+            relay_ca_pem: self.link_relay_ca.clone(),
+            discovery: self.link_discovery.clone(),
+            udp: self.link_udp.map_or(Udp::Off, Udp::Bind),
+            guard: Some(allowed_networks.to_vec()),
+            ..links::Options::default()
+        })
+    }
+}
+
+fn read_certificates(path: &str) -> Result<String, String> {
+    let pem = std::fs::read_to_string(super::existing_file(path)?).map_err(|error| error.to_string())?;
+    if pem.contains("PRIVATE KEY") || !pem.contains("BEGIN CERTIFICATE") {
+        return Err("expected a PEM file with certificates and no private key".to_owned());
+    }
+    Ok(pem)
+}
+
+fn parse_http_url(text: &str) -> Result<Url, &'static str> {
+    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    url.ok_or("expected a URL that starts with https:// or http://")
+}
+
+fn parse_relay(text: &str) -> Result<RelayUrl, &'static str> {
+    let url = parse_http_url(text)?;
+    if url.as_str().trim_end_matches('/') != url.origin().ascii_serialization() {
+        return Err("a relay URL is published to peers, and must have no credentials, path or query");
+    }
+    if matches!(url.host_str(), Some("0.0.0.0" | "[::]")) {
+        return Err("use a host name or address at which other hosts reach the relay");
+    }
+    Ok(url.into())
+}

@@ -1,0 +1,23 @@
+//! `run relay`: an iroh server that forwards encrypted packets between hosts without inbound ports.
+
+use crate::arguments::relay::RelayOptions;
+use crate::output::Format;
+use anyhow::{Context, Result};
+use links::relay::Relay;
+use runtime::Shutdown;
+use serde_json::json;
+use std::process::ExitCode;
+
+/// Prints the relay's URL, and serves until SIGINT or SIGTERM.
+pub(crate) async fn run(output: Format, options: RelayOptions) -> Result<ExitCode> {
+    runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
+    crate::serve::file_limit::raise();
+    let shutdown = Shutdown::new();
+    shutdown.trigger_on_signals().context("cannot handle signals")?;
+    let relay = Relay::start(options.server_options()).await.context("cannot start the relay")?;
+    let url = atproto::http::origin(&relay.url());
+    output.print(&json!({"url": url}), || format!("The relay is listening on {url}"))?;
+    shutdown.triggered().await;
+    relay.shutdown().await;
+    Ok(ExitCode::SUCCESS)
+}
