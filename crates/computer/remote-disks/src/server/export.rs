@@ -1,0 +1,110 @@
+//! A locked file that one remote node accesses as a disk.
+//!
+//! Each client stream is a numbered session, and only the newest session may access the file. Otherwise, a write that
+//! was delayed on an old stream could overwrite newer data.
+
+use crate::protocol::{Command, Request};
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+
+pub(super) struct Export {
+    pub read_only: bool,
+    /// `None` after [`Self::close`]. The mutex is held during I/O.
+    file: Mutex<Option<File>>,
+    newest_session: watch::Sender<u64>,
+}
+
+impl Export {
+    /// Opens and locks a file. Fails with `WouldBlock` if another attachment conflicts.
+    pub(super) fn open(path: &Path, read_only: bool) -> io::Result<Self> {
+        let file = File::options().read(true).write(!read_only).open(path)?;
+        if read_only { file.try_lock_shared() } else { file.try_lock() }?;
+        Ok(Self { read_only, file: Mutex::new(Some(file)), newest_session: watch::Sender::new(0) })
+    }
+
+    /// Ends the current session, waits for its I/O, and unlocks the file.
+    pub(super) fn close(&self) {
+        self.start_session();
+        if let Some(file) = self.lock_file().take() {
+            // A child process between `fork` and `exec` holds a copy of the descriptor, so closing may not unlock it.
+            let _ = file.unlock();
+        }
+    }
+
+    /// Ends the current session, and returns the number of a new one.
+    pub(super) fn start_session(&self) -> u64 {
+        let mut session = 0;
+        self.newest_session.send_modify(|newest| {
+            *newest += 1;
+            session = *newest;
+        });
+        session
+    }
+
+    pub(super) async fn session_ended(&self, session: u64) {
+        let _ = self.newest_session.subscribe().wait_for(|newest| *newest != session).await;
+    }
+
+    pub(super) fn size_bytes(&self) -> io::Result<u64> {
+        Ok(self.lock_file().as_ref().ok_or(ErrorKind::NotConnected)?.metadata()?.len())
+    }
+
+    /// Executes requests in order, fsyncs their writes, and returns the encoded replies. After an error, no request is
+    /// acknowledged, and the client resends all of them. A full disk therefore pauses the client's I/O.
+    pub(super) fn execute(&self, session: u64, batch: &[Request]) -> io::Result<Vec<u8>> {
+        let file = self.lock_file();
+        let file = file.as_ref().filter(|_| *self.newest_session.borrow() == session).ok_or(ErrorKind::NotConnected)?;
+        let size_bytes = file.metadata()?.len();
+        let mut replies = Vec::new();
+        for request in batch {
+            match self.execute_one(file, size_bytes, request) {
+                Ok(data) => {
+                    replies.extend(request.reply_header(0));
+                    replies.extend(data);
+                }
+                Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                    return Err(error);
+                }
+                Err(error) => {
+                    let errno = Errno::from_io_error(&error).unwrap_or(Errno::IO);
+                    replies.extend(request.reply_header(errno.raw_os_error()));
+                }
+            }
+        }
+        if !self.read_only && batch.iter().any(|request| request.command == Command::Write) {
+            file.sync_data()?;
+        }
+        Ok(replies)
+    }
+
+    /// Returns the data of a read, and an empty vector for other commands.
+    fn execute_one(&self, file: &File, size_bytes: u64, request: &Request) -> io::Result<Vec<u8>> {
+        let (offset, length) = (request.offset, request.length as u64);
+        if offset.saturating_add(length) > size_bytes {
+            return Err(Errno::INVAL.into());
+        }
+        let mut data = vec![0; request.reply_payload_length()];
+        match request.command {
+            Command::Read => file.read_exact_at(&mut data, offset)?,
+            Command::Write | Command::Trim if self.read_only => return Err(Errno::PERM.into()),
+            Command::Write => file.write_all_at(request.payload(), offset)?,
+            // A trim is only a hint, and some host file systems cannot punch holes.
+            Command::Trim => {
+                _ = fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)
+            }
+            // Every acknowledged write is already durable.
+            Command::Flush | Command::Disconnect => {}
+        }
+        Ok(data)
+    }
+
+    fn lock_file(&self) -> MutexGuard<'_, Option<File>> {
+        self.file.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
