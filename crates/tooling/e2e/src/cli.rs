@@ -77,9 +77,17 @@ impl Cli {
         Ok(Kubectl::new(&self.artifacts.kubectl, self.home(), self.home().join(file)))
     }
 
-    /// Lists the VMs of the development environment.
+    /// Stops the development environment after a successful run, without printing its log.
+    pub fn teardown(self) -> Result<()> {
+        self.output("dev down")?;
+        Ok(std::fs::remove_dir_all(self.state())?)
+    }
+
+    /// Lists the VMs of the development environment, including those that it rents from its own bidders.
     pub fn dev_machines(&self) -> Result<Vec<Machine>> {
-        machines::list(&self.state().join("dev"))
+        let lists =
+            ["dev", "dev/bidder1.test", "dev/bidder2.test"].map(|path| machines::list(&self.state().join(path)));
+        Ok(lists.into_iter().collect::<Result<Vec<_>>>()?.concat())
     }
 }
 

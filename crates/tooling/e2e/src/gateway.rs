@@ -98,7 +98,11 @@ impl GatewayEnv {
             &format!("--plc-url={plc_url}"),
             &format!("--handle-resolver={pds_url}"),
         ];
-        let env = TestEnv::new(Artifacts::from_environment()?, &[&default_flags, flags].concat())?;
+        Self::connect(TestEnv::new(Artifacts::from_environment()?, &[&default_flags, flags].concat())?)
+    }
+
+    /// Connects to a server that was started with `--gateway-listen`.
+    pub fn connect(env: TestEnv) -> Result<Self> {
         let url: Url = std::fs::read_to_string(server::state(env.directory()).join("gateway-url"))?.trim().parse()?;
         let did_document = output(&send(Request::get(url.join("/.well-known/did.json")?))?)?;
         Ok(Self { env, url, did: string(&did_document["id"])?, http: http_options() })

@@ -14,6 +14,7 @@ pub mod idunn;
 pub mod interop;
 mod kubectl;
 mod machines;
+pub mod market;
 mod package;
 mod port_forward;
 mod program;

@@ -63,6 +63,10 @@ impl Server {
         Ok(server)
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Sends SIGTERM and waits for a successful exit.
     pub(crate) fn stop(mut self) -> Result<()> {
         let pid = self.child.id();

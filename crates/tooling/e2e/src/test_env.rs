@@ -107,6 +107,11 @@ impl TestEnv {
         Ok(())
     }
 
+    /// The server's process ID. Fails if it is not running.
+    pub fn pid(&self) -> Result<u32> {
+        self.server.borrow().as_ref().map(Server::pid).context("the server is not running")
+    }
+
     /// Kills the server with SIGKILL. [`TestEnv::start`] restarts it.
     pub fn crash(&self) {
         *self.server.borrow_mut() = None;
