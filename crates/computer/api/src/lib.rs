@@ -8,6 +8,7 @@
 pub mod account;
 pub mod cluster_link;
 mod definitions;
+pub mod market;
 mod resource;
 mod rules;
 mod workspace;
@@ -95,6 +96,9 @@ pub struct ClusterSpec {
     /// Limits on its persistent volumes.
     #[serde(default, skip_serializing_if = "ClusterStorage::is_unset")]
     pub storage: ClusterStorage,
+    /// Selects the hosts that nodes are rented from.
+    #[serde(default, skip_serializing_if = "market::MarketSettings::is_unset")]
+    pub market: market::MarketSettings,
 }
 
 /// Limits on the persistent volumes of a cluster.
@@ -116,6 +120,10 @@ impl ClusterStorage {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeScaling {
+    /// Where new nodes run: `local`, `market` or `local-first`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub provider: Option<market::NodeSource>,
     /// Maximum number of nodes, at least 1. Default 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<i32>,
@@ -168,6 +176,9 @@ pub struct ClusterStatus {
     /// teardown is blocked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_expiry: Option<i64>,
+    /// The current and the most recent attempts to rent a node from the compute market, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rentals: Vec<market::Rental>,
     /// Conditions: `Ready`, `Scaling`, `DiskLimited`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
@@ -227,7 +238,7 @@ pub enum NodeClaimPhase {
     Releasing,
 }
 
-/// The observed state of a claim. Only the node-claim controller writes it.
+/// The observed state of a claim. The node-claim controller writes every field except `rental`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeClaimStatus {
@@ -246,6 +257,9 @@ pub struct NodeClaimStatus {
     /// Unix time at which the provider reclaims the machine, or 0 for never. Absent if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_expiry: Option<i64>,
+    /// The bids and progress, if the machine is rented from the compute market.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rental: Option<market::Rental>,
     /// Conditions: `Accepted`, `Joined`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,

@@ -5,6 +5,7 @@
 //! which the server stores a cluster's objects.
 
 use crate::account::{DENIED_ANNOTATION, DID_ANNOTATION, Denial, LIMIT_ANNOTATIONS, parse_limit, workspace_name};
+use crate::market::{MAX_LISTED_BIDDERS, MAX_POLICY_BYTES, NodeSource};
 use apimachinery::definition::Rules;
 use apimachinery::status::{FieldError, FieldErrorKind};
 use apimachinery::validation::{dns1123_label, dns1123_subdomain};
@@ -49,6 +50,7 @@ fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         check_minimum(&mut errors, &format!("spec.nodes.{field}"), &new["spec"]["nodes"][field], minimum);
     }
     check_minimum(&mut errors, "spec.storage.limitMiB", &new["spec"]["storage"]["limitMiB"], 0);
+    check_market_settings(&mut errors, &new["spec"]);
     if let Some(old) = old {
         let (before, after) = (&old["status"]["logicalCluster"], &new["status"]["logicalCluster"]);
         if before.is_string() && before != after {
@@ -56,6 +58,26 @@ fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         }
     }
     errors
+}
+
+/// Checks the settings for renting nodes. The policy's content is checked when it is used.
+fn check_market_settings(errors: &mut Vec<FieldError>, spec: &Value) {
+    let (provider, market) = (&spec["nodes"]["provider"], &spec["market"]);
+    if let Some(Err(detail)) = provider.as_str().map(str::parse::<NodeSource>) {
+        errors.push(invalid("spec.nodes.provider", provider, detail.into()));
+    }
+    if let Some(size) = market["policy"].as_str().map(str::len).filter(|size| *size > MAX_POLICY_BYTES) {
+        errors.push(invalid("spec.market.policy", &json!(size), format!("must have at most {MAX_POLICY_BYTES} bytes")));
+    }
+    for field in ["bidders", "deniedBidders"] {
+        let (path, Some(dids)) = (format!("spec.market.{field}"), market[field].as_array()) else { continue };
+        if dids.len() > MAX_LISTED_BIDDERS {
+            errors.push(invalid(&path, &json!(dids.len()), format!("must have at most {MAX_LISTED_BIDDERS} items")));
+        }
+        if let Some(item) = dids.iter().find(|did| !did.as_str().is_some_and(|did| did.starts_with("did:"))) {
+            errors.push(invalid(&path, item, "must be a DID, such as did:web:example.com".into()));
+        }
+    }
 }
 
 fn prepare_node_claim(new: &mut Value, old: Option<&Value>) {

@@ -97,15 +97,17 @@ impl NodeClaimReconciler {
         };
         let mut options = ProvisionOptions::default();
         options.disk_mib = Some(size.disk_mib);
+        options.cluster_name = Some(spec.cluster_name.clone());
         match self.provider.provision_with(&request, &options).await {
             Ok(accepted) => {
                 let expiry = accepted.expiry.map(|expiry| match expiry {
                     NodeExpiry::Unlimited => 0,
                     NodeExpiry::At(at) => at,
                 });
+                let provider = if self.provider.is_rented(id) { api::market::PROVIDER } else { &self.options.provider };
                 self.update(workspace, claim, |claim| {
                     claim.status.phase = NodeClaimPhase::Provisioning;
-                    claim.status.provider = Some(self.options.provider.clone());
+                    claim.status.provider = Some(provider.to_owned());
                     claim.status.node_expiry = expiry;
                     conditions::set(
                         &mut claim.status.conditions,
@@ -136,7 +138,14 @@ impl NodeClaimReconciler {
             .await?;
             return Ok(Action::After(self.options.observe_interval));
         }
-        if let MachineState::Lost { reason } = self.provider.observe(id).await {
+        let state = self.provider.observe(id).await;
+        if self.provider.is_rented(id) {
+            return match state {
+                MachineState::Lost { reason } => self.mark_failed(workspace, claim, true, &reason).await,
+                _ => Ok(Action::After(self.options.observe_interval)),
+            };
+        }
+        if let MachineState::Lost { reason } = state {
             let hint = if reason.contains("failed calling webhook") { WEBHOOK_HINT } else { "" };
             return self.mark_failed(workspace, claim, false, &format!("the machine was lost: {reason}{hint}")).await;
         }

@@ -45,7 +45,9 @@ pub(crate) async fn observe(
         .collect();
     let (mut finished, pods): (Vec<_>, _) =
         list::<Pod>(tenant, "", at_revision).await?.0.into_iter().partition(|pod| is_finished(pod));
-    let mut view = View { machines, nodes, pods, ..View::default() };
+    let rented_claims = claims.iter().filter(|claim| claim.status.provider.as_deref() == Some(api::market::PROVIDER));
+    let rented_nodes = rented_claims.map(|claim| claim.spec.node_name.clone()).collect();
+    let mut view = View { machines, nodes, pods, rented_nodes, ..View::default() };
 
     // The other kinds are read only if they can affect the decision.
     if !view.pods.is_empty() {

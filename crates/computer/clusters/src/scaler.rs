@@ -99,7 +99,11 @@ impl Reconciler for Scaler {
         if let Some(budget) = self.accounts.node_budget(key) {
             settings.limit_to_account(&self.options, budget);
         }
-        let ((state, reported), now) = (self.states.get(key), jiff::Timestamp::now().as_second());
+        let ((mut state, reported), now) = (self.states.get(key), jiff::Timestamp::now().as_second());
+        // New settings, such as another node provider, are tried without waiting for the backoff.
+        if state.failed_generation != cluster.metadata.generation {
+            state.failures.clear();
+        }
         // Simulating a large cluster takes too long for a thread that also serves requests.
         let decided = runtime::spawn_blocking(move || (decide(&view, &state, &settings, now), view, settings)).await?;
         let ((decision, view, settings), cluster) = (&decided, &*cluster);
@@ -108,7 +112,9 @@ impl Reconciler for Scaler {
         let report = Report { cluster, view, decision, settings };
         let reported = report.record_events(&self.events, &key.cluster, tenant.cluster_name(), reported);
         // The state holds only timers, which are valid whether or not the steps succeed.
-        self.states.set(key, (decision.state.clone(), reported));
+        let mut state = decision.state.clone();
+        state.failed_generation = cluster.metadata.generation.filter(|_| !state.failures.is_empty());
+        self.states.set(key, (state, reported));
         let executor = Executor { tenant, workspace, events: &self.events, cluster, view, settings, now };
         let mut retry_at = None;
         for steps in decision.steps.chunks(MAX_CONCURRENT_STEPS) {

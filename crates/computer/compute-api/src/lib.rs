@@ -75,6 +75,8 @@ pub struct NodeRequest {
 pub struct ProvisionOptions {
     /// Size of the node's disk, in MiB. `None` selects the provider's default.
     pub disk_mib: Option<u32>,
+    /// The name of the `Cluster` object, whose settings can select a provider.
+    pub cluster_name: Option<String>,
 }
 
 /// When the provider reclaims a machine.
@@ -144,6 +146,12 @@ pub trait NodeProvider: Send + Sync + 'static {
 
     /// Returns the current state of a machine.
     async fn observe(&self, id: &MachineId) -> MachineState;
+
+    /// Returns whether the machine is rented from another host. The provider of such a machine applies its own
+    /// timeouts, and reports it as lost if its node does not join or becomes unreachable.
+    fn is_rented(&self, _id: &MachineId) -> bool {
+        false
+    }
 
     /// Notifies the provider that the node has joined, so that it can discard the join data.
     async fn joined(&self, id: &MachineId);

@@ -46,7 +46,16 @@ fn clusters_need_a_name_only() {
 #[test]
 fn invalid_clusters_are_rejected() {
     let definition = definition_of("clusters");
+    let with_market = |settings: Value| {
+        let mut object = cluster("demo", json!({}));
+        object["spec"]["market"] = settings;
+        object
+    };
     for (object, field) in [
+        (cluster("demo", json!({"provider": "cloud"})), "spec.nodes.provider"),
+        (with_market(json!({"bidders": ["host.example.com"]})), "spec.market.bidders"),
+        (with_market(json!({"deniedBidders": vec!["did:web:example.com"; 33]})), "spec.market.deniedBidders"),
+        (with_market(json!({"policy": "x".repeat(20_000)})), "spec.market.policy"),
         (cluster("demo", json!({"max": 0})), "spec.nodes.max"),
         (cluster("demo", json!({"podsPerNode": 0})), "spec.nodes.podsPerNode"),
         (cluster("demo", json!({"holdSeconds": -1})), "spec.nodes.holdSeconds"),

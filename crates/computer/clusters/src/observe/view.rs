@@ -27,6 +27,8 @@ pub(crate) struct View {
     pub(crate) namespaces: Vec<Arc<Namespace>>,
     pub(crate) budgets: Vec<Arc<PodDisruptionBudget>>,
     pub(crate) storage: Storage,
+    /// Nodes that are rented from other hosts.
+    pub(crate) rented_nodes: BTreeSet<String>,
     /// Nodes that have a finished Pod whose logs are not archived yet.
     pub(crate) nodes_with_unarchived_logs: BTreeSet<String>,
 }

@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use node_api::size::NodeSize;
 use scheduling::meta::{annotation, labels, name, namespace};
 use scheduling::pods::{is_daemon, is_terminating};
-use scheduling::taints::{draining_since, is_cordoned};
+use scheduling::taints::{condition, draining_since, is_cordoned};
 use scheduling::volumes::claims_of;
 use scheduling::{POD_LIMIT_LABEL, SCALE_IN_ANNOTATION};
 use std::collections::BTreeMap;
@@ -39,6 +39,8 @@ const CUSTOM_SCHEDULER_WAIT_SECONDS: i64 = 60;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct State {
     pub(super) failures: BTreeMap<NodeSize, Failure>,
+    /// The generation of the Cluster at the time of `failures`.
+    pub(super) failed_generation: Option<i64>,
     empty_since: BTreeMap<String, i64>,
     /// The node to drain next, and since when it has qualified.
     drain_candidate: Option<(String, i64)>,
@@ -159,6 +161,12 @@ impl Planner<'_> {
                 }
                 (ClaimState::Failed, _) => ("MachineLost", claim.message.as_str()),
                 (ClaimState::Joined, None) => ("MachineLost", "its Node object was deleted"),
+                // The provider of a rented node has its own grace period for missed heartbeats.
+                (ClaimState::Joined, Some(node))
+                    if view.rented_nodes.contains(&claim.node) && condition(node, "Ready") == Some("Unknown") =>
+                {
+                    continue;
+                }
                 (ClaimState::Joined, Some(node))
                     if not_ready_since(node)
                         .is_some_and(|since| self.is_due_or_schedule(since + settings.loss_grace_seconds)) =>

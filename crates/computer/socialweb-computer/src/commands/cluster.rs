@@ -155,7 +155,9 @@ fn spec(flags: &NodeFlags) -> ClusterSpec {
     let signed = |value: Option<u32>| value.map(u32::cast_signed);
     ClusterSpec {
         running: None,
+        market: Default::default(),
         nodes: NodeScaling {
+            provider: None,
             max: flags.max_nodes,
             pods_per_node: flags.pods_per_node,
             hold_seconds: signed(flags.hold),

@@ -224,6 +224,18 @@ fn a_node_that_stays_not_ready_is_removed() {
 }
 
 #[test]
+fn a_rented_node_is_removed_if_it_is_unhealthy_but_not_if_it_is_unreachable() {
+    for (status, is_removed) in [("False", true), ("Unknown", false)] {
+        let mut cluster = settled_cluster(json!({}), 1, &spec_requesting(0, 0));
+        cluster.view.rented_nodes.insert("n00".to_owned());
+        let since = time(cluster.now - 600);
+        let ready = &mut cluster.node_mut("n00").status.as_mut().unwrap().conditions.as_mut().unwrap()[0];
+        (ready.status, ready.last_transition_time) = (status.to_owned(), since);
+        assert_eq!(cluster.step().status.reason == "MachineLost", is_removed, "Ready={status}");
+    }
+}
+
+#[test]
 fn an_account_limits_the_number_and_size_of_nodes() {
     let mut cluster = FakeCluster::new(json!({"cpus": 64, "memoryMiB": 1_000_000}));
     cluster.deploy("web", 3, &spec_requesting(3000, 0));
