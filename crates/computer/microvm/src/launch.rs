@@ -42,11 +42,10 @@ impl LaunchSpec {
         options: &HostOptions,
     ) -> Result<(Record, Process), Error> {
         let Self { request, hardware, boot_files, template, requested_ms } = self;
-        let config = seed::boot_config(request, options)?;
-        let seed_image = seed::build_image(request, &config)?;
+        let seed = seed::Seed::build(request, options)?;
         let join_drive = seed::build_join_drive(request)?;
         let boot_id = process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
-        let rules = network::egress_rules(options, &network::required_endpoints(&config))?;
+        let rules = network::egress_rules(options, &seed.required_endpoints)?;
         let (vmm_links, network_links) =
             Links::pair(&rules).map_err(Error::file("create the network links of", dir))?;
 
@@ -66,7 +65,7 @@ impl LaunchSpec {
             .map_err(Error::file("write the egress rules in", dir))?;
 
         let mut start_vmm = |links| {
-            guest::write_drives(dir, &seed_image, &join_drive)?;
+            guest::write_drives(dir, &seed.image, &join_drive)?;
             match template {
                 Some(template) => template.copy_disk_to(dir)?,
                 None => guest::create_disk(dir, hardware.disk_mib)?,
@@ -84,7 +83,7 @@ impl LaunchSpec {
         };
         let (process, network_process) = std::thread::scope(|scope| {
             let network_thread =
-                scope.spawn(|| network::connect(options, &request.cluster, &request.id.0, network_links));
+                scope.spawn(|| network::connect(options, &seed.network_name, &request.id.0, network_links));
             (start_vmm(vmm_links), network_thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
         });
         let process = process?;

@@ -63,7 +63,22 @@ impl Links {
 pub(crate) fn egress_rules(options: &HostOptions, required: &[SocketAddrV4]) -> Result<Vec<Rule>, Error> {
     let path = Path::new("/proc/thread-self/net/fib_trie");
     let routes = fs::read_to_string(path).map_err(Error::file("read the host's addresses from", path))?;
-    Ok(egress::build_rules(&options.egress, required, &egress::local_addresses(&routes)))
+    let relays = options.egress.relays.iter().flat_map(|url| url_endpoints(url));
+    let endpoints: Vec<_> = required.iter().copied().chain(relays).collect();
+    Ok(egress::build_rules(&options.egress, &endpoints, &egress::local_addresses(&routes)))
+}
+
+/// Resolves an HTTP or HTTPS URL to the endpoints at which a guest reaches it. Empty if the URL does not resolve.
+pub(crate) fn url_endpoints(url: &str) -> Vec<SocketAddrV4> {
+    let addresses = url::Url::parse(url).ok().and_then(|url| url.socket_addrs(|| None).ok());
+    let from_guest = |address| match address {
+        SocketAddr::V4(address) if address.ip().is_loopback() => {
+            Some(SocketAddrV4::new(egress::HOST_IP, address.port()))
+        }
+        SocketAddr::V4(address) => Some(address),
+        SocketAddr::V6(_) => None,
+    };
+    addresses.into_iter().flatten().filter_map(from_guest).collect()
 }
 
 /// The API server and the registries that the operator has configured for a node.

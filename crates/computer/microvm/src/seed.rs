@@ -5,10 +5,14 @@
 mod tests;
 
 use crate::iso9660::{self, File};
-use crate::{Error, HostOptions};
+use crate::{Error, HostOptions, network};
 use compute_api::NodeRequest;
-use node_api::{BootConfig, JoinSecret, USER_DATA_HEADER, join_drive};
+use node_api::rented::GUEST_USER_DATA_HEADER;
+use node_api::{BootConfig, GuestBoot, JoinSecret, USER_DATA_HEADER, join_drive};
 use ring::rand::{SecureRandom, SystemRandom};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::net::SocketAddrV4;
 
 /// The host's loopback as a guest reaches it.
 const HOST_FROM_GUEST: &str = "10.0.2.2";
@@ -19,10 +23,48 @@ const MAX_CONFIG_BYTES: usize = 256 * 1024;
 /// The fixed size of the seed image, which fits the largest boot configuration.
 pub(crate) const IMAGE_BYTES: usize = MAX_CONFIG_BYTES + 64 * 1024;
 
+/// A machine's seed image, and the network settings that follow from its boot configuration.
+pub(crate) struct Seed {
+    pub image: Vec<u8>,
+    /// The TCP endpoints that the egress filter must allow.
+    pub required_endpoints: Vec<SocketAddrV4>,
+    /// Machines with the same network name share an Ethernet segment.
+    pub network_name: String,
+}
+
+impl Seed {
+    /// Builds the seed from a request that contains a [`BootConfig`] or, for a VM that is rented out, a [`GuestBoot`].
+    pub(crate) fn build(request: &NodeRequest, options: &HostOptions) -> Result<Self, Error> {
+        if parse_config::<serde_json::Value>(request)?.get("link").is_some() {
+            return Self::for_rented_vm(request, &parse_config(request)?);
+        }
+        let config = boot_config(request, options)?;
+        Ok(Self {
+            image: build_image(request, USER_DATA_HEADER, &config)?,
+            required_endpoints: network::required_endpoints(&config),
+            network_name: request.cluster.clone(),
+        })
+    }
+
+    /// The tenant controls `guest.link`, so only the operator's URLs are allowed, and the VM shares no network.
+    fn for_rented_vm(request: &NodeRequest, guest: &GuestBoot) -> Result<Self, Error> {
+        let operator_urls = std::iter::once(&guest.control_plane).chain(&guest.relays);
+        Ok(Self {
+            image: build_image(request, GUEST_USER_DATA_HEADER, guest)?,
+            required_endpoints: operator_urls.flat_map(|url| network::url_endpoints(url)).collect(),
+            network_name: format!("rented/{}", request.id),
+        })
+    }
+}
+
+fn parse_config<T: DeserializeOwned>(request: &NodeRequest) -> Result<T, Error> {
+    serde_json::from_str(&request.boot_config)
+        .map_err(|error| Error::Request(format!("the boot configuration cannot be read: {error}")))
+}
+
 /// Parses the request's boot configuration and adds the host's registry settings.
-pub(crate) fn boot_config(request: &NodeRequest, options: &HostOptions) -> Result<BootConfig, Error> {
-    let mut config: BootConfig = serde_json::from_str(&request.boot_config)
-        .map_err(|error| Error::Request(format!("the boot configuration cannot be read: {error}")))?;
+fn boot_config(request: &NodeRequest, options: &HostOptions) -> Result<BootConfig, Error> {
+    let mut config: BootConfig = parse_config(request)?;
     for registry in &options.insecure_registries {
         push_if_absent(&mut config.insecure_registries, registry);
         let Some((host, port)) = registry.rsplit_once(':') else { continue };
@@ -42,14 +84,14 @@ fn push_if_absent(list: &mut Vec<String>, item: &str) {
 }
 
 /// Builds the seed image, padded to [`IMAGE_BYTES`].
-pub(crate) fn build_image(request: &NodeRequest, config: &BootConfig) -> Result<Vec<u8>, Error> {
+fn build_image(request: &NodeRequest, header: &str, config: &impl Serialize) -> Result<Vec<u8>, Error> {
     let json = serde_json::to_string(config)
         .map_err(|error| Error::Request(format!("the boot configuration cannot be written: {error}")))?;
-    let user_data = format!("{USER_DATA_HEADER}\n{json}");
+    let user_data = format!("{header}\n{json}");
     if user_data.len() > MAX_CONFIG_BYTES {
         return Err(Error::Request(format!("the boot configuration is over {MAX_CONFIG_BYTES} bytes")));
     }
-    let meta_data = format!("instance-id: {}\nlocal-hostname: {}\n", request.id, config.node_name);
+    let meta_data = format!("instance-id: {}\nlocal-hostname: {}\n", request.id, request.node_name);
     let files = [
         File { name: "user-data", content: user_data.as_bytes() },
         File { name: "meta-data", content: meta_data.as_bytes() },

@@ -41,6 +41,8 @@ pub struct EgressOptions {
     /// Additional networks to allow. Link-local addresses and the host's own addresses stay blocked even if one of
     /// these networks contains them, unless they are listed separately.
     pub networks: Vec<Ipv4Net>,
+    /// The URLs of iroh relays, as the host reaches them. They may be on its loopback interface or in a private network.
+    pub relays: Vec<String>,
 }
 
 /// One rule about the destination of an IPv4 packet. The first match applies; a packet without a match is allowed.

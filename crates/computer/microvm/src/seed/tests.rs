@@ -48,11 +48,29 @@ fn entropy_is_unique_and_errors_omit_the_secret() {
 #[test]
 fn seed_omits_the_secret_and_invalid_config_is_reported() {
     let request = request(CONFIG, r#"{"token":"abc-secret"}"#);
-    let config = boot_config(&request, &HostOptions::new("s", "c", "a")).unwrap();
-    let image = build_image(&request, &config).unwrap();
+    let image = Seed::build(&request, &HostOptions::new("s", "c", "a")).unwrap().image;
     assert_eq!(image.len(), IMAGE_BYTES);
     assert!(image.windows(15).any(|window| window == USER_DATA_HEADER.as_bytes()));
     assert!(!image.windows(10).any(|window| window == b"abc-secret"));
     let error = super::boot_config(&self::request("{", ""), &HostOptions::new("s", "c", "a")).unwrap_err();
     assert!(error.to_string().contains("boot configuration"));
+}
+
+#[test]
+fn rented_vm_has_its_own_network_and_reaches_only_the_operators_endpoints() {
+    let guest = serde_json::json!({
+        "link": {
+            "version": 1, "ticket": "t", "contract": "c", "audience": "api://10.9.9.9:1",
+            "agentUrl": "http://10.0.2.2:22/agent", "agentSha256": "",
+        },
+        "controlPlane": "http://10.0.2.2:4000", "role": "vm", "acceptUri": "", "acceptCid": "",
+        "relays": ["http://127.0.0.1:3340/", "https://192.168.1.5", "not a URL"],
+    });
+    let mut options = HostOptions::new("s", "c", "a");
+    options.insecure_registries = vec!["localhost:5000".to_owned()];
+    let seed = Seed::build(&request(&guest.to_string(), ""), &options).unwrap();
+    let endpoints: Vec<_> = seed.required_endpoints.iter().map(ToString::to_string).collect();
+    assert_eq!(endpoints, ["10.0.2.2:4000", "10.0.2.2:3340", "192.168.1.5:443"]);
+    assert_eq!(seed.network_name, "rented/one");
+    assert!(String::from_utf8_lossy(&seed.image).contains("#socialweb-guest\n{\"link\""));
 }

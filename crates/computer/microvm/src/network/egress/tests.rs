@@ -53,7 +53,8 @@ fn the_default_allows_only_the_internet_dns_and_the_api_server() {
 
 #[test]
 fn a_wide_network_opens_neither_the_host_nor_link_local_addresses() {
-    let mut options = EgressOptions { host_ports: vec![5432], networks: vec!["0.0.0.0/0".parse().unwrap()] };
+    let mut options =
+        EgressOptions { host_ports: vec![5432], networks: vec!["0.0.0.0/0".parse().unwrap()], relays: Vec::new() };
     let denied = "10.0.2.2:22 127.0.0.1:22 192.168.1.2:22 169.254.7.7:80";
     check_tcp(&options, "10.0.2.2:5432 10.1.1.1:80 192.168.1.3:22", denied);
     options.networks = vec!["192.168.1.2/32".parse().unwrap(), "169.254.7.0/24".parse().unwrap()];
