@@ -1,4 +1,4 @@
-//! The boot sequence, from PID 1 to the start of the agent.
+//! The boot sequence, from PID 1 or systemd to the start of the agent.
 
 pub(crate) mod clock;
 pub(crate) mod console;
@@ -6,6 +6,8 @@ pub(crate) mod drives;
 pub(crate) mod init;
 pub(crate) mod iso;
 pub(crate) mod modules;
+pub(crate) mod resolver;
+pub(crate) mod service;
 pub(crate) mod template;
 
 #[cfg(test)]

@@ -12,6 +12,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Maximum size of a join response.
 const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
+/// How often the agent checks whether its certificate is due, and retries a failed renewal. After an outage, a node with
+/// an expired certificate must renew it before the control plane declares the node unreachable.
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
 /// An error while obtaining a certificate.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IdentityError {
@@ -146,18 +150,27 @@ impl NodeTransport {
         Ok(())
     }
 
-    /// Renews whenever a third of the certificate's lifetime is left.
-    pub(crate) async fn renew_periodically(&self, min_interval: Duration) {
+    /// Renews whenever a third of the certificate's lifetime is left, or less. The API server also renews a certificate
+    /// that has expired during an outage.
+    pub(crate) async fn renew_periodically(&self) {
+        let wall_clock = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
         loop {
             let (not_before, not_after) = validity_period(&self.identity().certificate).unwrap_or((0, 0));
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
-            tokio::time::sleep(
-                Duration::from_secs(renewal_time(not_before, not_after).saturating_sub(now)).max(min_interval),
-            )
-            .await;
+            wait_until(renewal_time(not_before, not_after), wall_clock).await;
             if let Err(error) = self.renew().await {
                 tracing::warn!(error = runtime::error_chain(&error), "cannot renew the certificate");
             }
+        }
+    }
+}
+
+/// Waits at least one interval, and until `wall_clock` reaches `deadline`. One long sleep would end too late, because the
+/// monotonic clock stops while the VM is paused or its host is suspended.
+async fn wait_until(deadline: u64, wall_clock: impl Fn() -> u64) {
+    loop {
+        tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
+        if wall_clock() >= deadline {
+            return;
         }
     }
 }
@@ -191,7 +204,15 @@ impl Transport for NodeTransport {
 
 #[cfg(test)]
 mod tests {
-    use super::{generate_key_and_csr, renewal_time, validity_period};
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn renewal_follows_a_jump_of_the_wall_clock() {
+        let started = tokio::time::Instant::now();
+        let wall_clock = || if started.elapsed() < Duration::from_secs(25) { 0 } else { 100_000 };
+        wait_until(57_600, wall_clock).await;
+        assert_eq!(started.elapsed(), Duration::from_secs(30));
+    }
 
     #[test]
     fn each_request_has_its_own_key() {

@@ -9,6 +9,7 @@ mod deprecated;
 mod events;
 mod identity;
 pub mod image;
+mod link;
 mod net;
 mod node_object;
 mod pod;
@@ -16,6 +17,7 @@ mod rootdir;
 mod tunnel;
 mod watch;
 
+use agent::Platform;
 use std::process::ExitCode;
 
 /// The agent's exit code after it has reported a fatal error on the console.
@@ -29,21 +31,24 @@ pub fn main() -> ExitCode {
         Some((command, rest)) if command == container::SHIM_COMMAND => {
             ExitCode::from(u8::try_from(container::shim_main(rest)).unwrap_or(1))
         }
-        Some((command, _)) if command == "agent" => {
-            // The node can run without logging.
-            let _ = runtime::logging::init(runtime::logging::Format::Human, &runtime::logging::filter_from_env(None));
-            let error = agent::run();
-            boot::console::report_fatal(&runtime::error_chain(&*error).to_string());
-            ExitCode::from(u8::try_from(EXIT_FATAL).unwrap_or(1))
-        }
+        Some((command, _)) if command == "agent" => run_agent(Platform::NodeImage),
+        Some((command, _)) if command == "service" => run_agent(Platform::Systemd),
         _ if std::process::id() == 1 => {
             let error = boot::init::run();
             boot::console::report_fatal(&format!("cannot power off: {error}"));
             ExitCode::FAILURE
         }
         _ => {
-            eprintln!("socialweb-node runs as process 1 of a machine");
+            eprintln!("socialweb-node runs as process 1 of a machine, or as the systemd service of a rented node");
             ExitCode::FAILURE
         }
     }
+}
+
+fn run_agent(platform: Platform) -> ExitCode {
+    // The node can run without logging.
+    let _ = runtime::logging::init(runtime::logging::Format::Human, &runtime::logging::filter_from_env(None));
+    let error = agent::run(platform);
+    boot::console::report_fatal(&runtime::error_chain(&*error));
+    ExitCode::from(u8::try_from(EXIT_FATAL).unwrap_or(1))
 }

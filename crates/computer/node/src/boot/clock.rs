@@ -14,6 +14,10 @@ pub(super) fn set_from_hardware() -> io::Result<()> {
 
 /// Advances the system clock if it has fallen behind during a VM pause. Returns whether the clock was changed.
 pub(crate) fn catch_up() -> io::Result<bool> {
+    // A cloud image runs its own time synchronization.
+    if super::service::is_active() {
+        return Ok(false);
+    }
     let is_behind = hardware_seconds()? - clock_gettime(ClockId::Realtime).tv_sec > MAX_LAG_SECONDS;
     if is_behind {
         set_from_hardware()?;

@@ -4,7 +4,8 @@
 //! the single-use token for joining the cluster.
 
 use super::iso;
-use node_api::{BootConfig, JoinSecret, USER_DATA_HEADER, join_drive};
+use node_api::rented::GUEST_USER_DATA_HEADER;
+use node_api::{BootConfig, GuestBoot, JoinSecret, USER_DATA_HEADER, join_drive};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -13,6 +14,15 @@ use std::time::{Duration, Instant};
 
 /// Maximum size of the boot configuration.
 const MAX_CONFIG_BYTES: usize = 256 * 1024;
+
+/// The boot configuration on the seed drive.
+#[derive(Debug)]
+pub(crate) enum UserData {
+    /// The VM runs on its control plane's host.
+    Local(BootConfig),
+    /// The VM is rented on the compute market.
+    Rented(GuestBoot),
+}
 
 /// Returns the paths of the block devices, keyed by serial number.
 pub(crate) fn list_by_serial(sys_block_dir: &Path, dev_dir: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
@@ -42,22 +52,22 @@ pub(crate) fn wait_for_seed(timeout: Duration) -> io::Result<BTreeMap<String, Pa
 }
 
 /// Reads the boot configuration from the seed drive, an ISO image in cloud-init's NoCloud layout.
-pub(crate) fn read_boot_config(seed_drive: &Path) -> io::Result<BootConfig> {
+pub(crate) fn read_user_data(seed_drive: &Path) -> io::Result<UserData> {
     let mut image = File::open(seed_drive)?;
     let data = iso::read_root_file(&mut image, "user-data", MAX_CONFIG_BYTES)?;
     parse_user_data(&data)
 }
 
 /// Parses the seed drive's `user-data` file: a header line followed by the boot configuration as JSON.
-pub(crate) fn parse_user_data(data: &[u8]) -> io::Result<BootConfig> {
+pub(crate) fn parse_user_data(data: &[u8]) -> io::Result<UserData> {
     let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, format!("user-data: {reason}"));
     let text = std::str::from_utf8(data).map_err(|error| invalid(error.to_string()))?;
-    let body = text
-        .split_once('\n')
-        .filter(|(first_line, _)| first_line.trim_end() == USER_DATA_HEADER)
-        .map(|(_, body)| body)
-        .ok_or_else(|| invalid(format!("the first line is not {USER_DATA_HEADER}")))?;
-    serde_json::from_str(body).map_err(|error| invalid(error.to_string()))
+    let parsed = match text.split_once('\n').map(|(first_line, body)| (first_line.trim_end(), body)) {
+        Some((USER_DATA_HEADER, body)) => serde_json::from_str(body).map(UserData::Local),
+        Some((GUEST_USER_DATA_HEADER, body)) => serde_json::from_str(body).map(UserData::Rented),
+        _ => return Err(invalid(format!("the first line is not {USER_DATA_HEADER} or {GUEST_USER_DATA_HEADER}"))),
+    };
+    parsed.map_err(|error| invalid(error.to_string()))
 }
 
 /// Reads the host's entropy and the join secret. Returns `None` if the drive is blank, which means that the host has

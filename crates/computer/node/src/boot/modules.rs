@@ -1,10 +1,14 @@
-//! Loads kernel modules from the initramfs on demand.
+//! Loads kernel modules on demand: from the initramfs, or with `modprobe` on an ordinary cloud image.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::{Mutex, OnceLock, PoisonError};
+
+/// The sets that a distribution's kernel does not always load on first use. Each has one module, with the set's name.
+const MODPROBE_SETS: [&str; 2] = ["nbd", "tun"];
 
 /// A directory of kernel modules, grouped into named sets. The file `order-<set>` lists a set's modules in load order.
 #[derive(Debug)]
@@ -44,6 +48,18 @@ impl Modules {
         if loaded_sets.contains(set_name) {
             return Ok(());
         }
+        if !super::service::is_active() {
+            self.load_files(set_name)?;
+        } else if MODPROBE_SETS.contains(&set_name) {
+            // This fails on a kernel without modules, which may have the driver built in. If the driver is missing, the
+            // caller fails when it opens the device.
+            let _ = Command::new("modprobe").args(["--quiet", set_name]).status();
+        }
+        loaded_sets.insert(set_name.to_owned());
+        Ok(())
+    }
+
+    fn load_files(&self, set_name: &str) -> io::Result<()> {
         for path in self.files(set_name)? {
             let name = path.display().to_string();
             let load_error = |error: io::Error| io::Error::new(error.kind(), format!("cannot load {name}: {error}"));
@@ -53,7 +69,6 @@ impl Modules {
                 Err(error) => return Err(load_error(error.into())),
             }
         }
-        loaded_sets.insert(set_name.to_owned());
         Ok(())
     }
 }

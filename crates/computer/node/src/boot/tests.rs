@@ -1,6 +1,6 @@
 //! Tests of seed images, drive discovery and module lists.
 
-use super::drives::{image_archives, parse_user_data};
+use super::drives::{UserData, image_archives, parse_user_data};
 use super::iso::read_root_file;
 use super::modules::Modules;
 use std::io::{Cursor, ErrorKind};
@@ -90,7 +90,7 @@ fn user_data_without_its_header_is_rejected() {
         "clusterDns": "10.96.0.10", "clusterDomain": "cluster.local",
     });
     let valid = format!("#socialweb-node\n{config}");
-    assert_eq!(parse_user_data(valid.as_bytes()).unwrap().node_name, "n");
+    assert!(matches!(parse_user_data(valid.as_bytes()).unwrap(), UserData::Local(config) if config.node_name == "n"));
     assert!(parse_user_data(config.to_string().as_bytes()).unwrap_err().to_string().contains("the first line is not"));
     assert!(parse_user_data(b"#cloud-config\n{}").unwrap_err().to_string().contains("the first line is not"));
 }

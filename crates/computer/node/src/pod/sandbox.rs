@@ -67,7 +67,7 @@ fn write_etc_files(context: &Context, pod: &Pod, uid: &str, pod_ip: Option<Ipv4A
     let ip = pod_ip.map_or_else(|| context.host_ip.clone(), |pod_ip| pod_ip.to_string());
     write_file(&dir.join("hostname"), &format!("{name}\n"))?;
     write_file(&dir.join("hosts"), &hosts_file(pod, &ip, &name, &context.cluster_domain))?;
-    let node_resolv_conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let node_resolv_conf = crate::boot::resolver::for_pods(&context.cluster_dns);
     write_file(
         &dir.join("resolv.conf"),
         &resolv_conf(pod, &context.cluster_dns, &context.cluster_domain, &node_resolv_conf),

@@ -1,0 +1,98 @@
+//! Connects a rented node to its *gateway*, the server that hosts its cluster.
+//!
+//! The agent gets a workload token from the *bidder* that runs its VM, and presents it to the gateway in exchange for the
+//! node's configuration and join secret. It then runs a local TCP proxy to the API server over iroh, so the rest of the
+//! agent works as on a local node. The agent never contacts the bidder again.
+
+use super::login::describe_rejection;
+use super::{Bidder, CONTRACT_ENDED, contract};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use links::Ticket;
+use node_api::rented::{SecretFile, parse_secret_files};
+use node_api::{BootConfig, JoinSecret, LinkBoot};
+use runtime::{Backoff, BackoffOptions, BoxError};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a step is retried, for example while the bidder or the gateway restarts.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
+
+const MAX_SECRETS_BYTES: usize = 1 << 20;
+
+/// Returns the node's configuration, with the local proxy as its server, and its join secret.
+pub(crate) async fn bootstrap(boot: &LinkBoot, bidder: Bidder) -> Result<(BootConfig, JoinSecret), BoxError> {
+    boot.validate()?;
+    let ticket: Ticket = boot.ticket.parse().map_err(|error| format!("the gateway's ticket is invalid: {error}"))?;
+    let relays = ticket.relays().cloned().collect();
+    let link = super::bind_with_gateway(relays, boot.relay_ca_pem.clone(), Some(ticket.clone())).await?;
+    let gateway = link.endpoint.client(ticket);
+    let contract_ended = contract::wait_until_ended(gateway.clone(), boot.contract.clone(), contract::POLL_INTERVAL);
+    link.runtime.spawn(contract_ended.map(|()| CONTRACT_ENDED.notify_one()));
+
+    let bidder = Arc::new(bidder);
+    runtime::spawn(report_address(bidder.clone(), format!("iroh://{}", link.endpoint.ticket())));
+    let fetch = || fetch_secrets(boot, &bidder, &gateway);
+    let files = retry("fetch the node's credentials", RETRY_TIMEOUT, fetch).await?;
+    let (mut config, secret) = parse_secret_files(&files)?;
+    // TLS runs through the proxy, and the API server's certificate is valid for 127.0.0.1.
+    config.server = format!("https://{}", link.runtime.spawn(start_api_proxy(gateway)).await??);
+    Ok((config, secret))
+}
+
+async fn report_address(bidder: Arc<Bidder>, address: String) {
+    if let Err(error) = retry("report the node's address", RETRY_TIMEOUT, || bidder.report_address(&address)).await {
+        tracing::error!("{error}");
+    }
+}
+
+/// Calls the gateway's `getSecrets` with a new workload token.
+pub(super) async fn fetch_secrets(
+    boot: &LinkBoot,
+    bidder: &Bidder,
+    gateway: &links::Client,
+) -> Result<Vec<SecretFile>, BoxError> {
+    let token = bidder.workload_token(&boot.audience).await?;
+    let request = http::Request::get(boot.secrets_path())
+        .header(http::header::AUTHORIZATION, format!("Bearer {token}"))
+        .body(Bytes::new())?;
+    let response = links::http::send(gateway, links::http::ALPN, request, MAX_SECRETS_BYTES).await;
+    let response = response.map_err(|error| format!("cannot reach the gateway: {}", runtime::error_chain(&error)))?;
+    if !response.status().is_success() {
+        return Err(format!("the gateway answered {}", describe_rejection(&response)).into());
+    }
+    // The parser's message could quote a secret.
+    serde_json::from_slice(response.body()).map_err(|_| "the gateway's response is not a list of files".into())
+}
+
+async fn start_api_proxy(gateway: links::Client) -> std::io::Result<SocketAddr> {
+    let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let address = listener.local_addr()?;
+    runtime::spawn(links::dumbpipe::proxy(listener, gateway));
+    Ok(address)
+}
+
+/// Retries `attempt` for `timeout`. Even a rejection may be temporary, because the VM can start before the bidder and the
+/// gateway have read each other's records.
+pub(super) async fn retry<T, F: Future<Output = Result<T, BoxError>>>(
+    action: &str,
+    timeout: Duration,
+    attempt: impl Fn() -> F,
+) -> Result<T, BoxError> {
+    let (initial, max) = (Duration::from_millis(100), Duration::from_secs(5));
+    let mut backoff = Backoff::new(BackoffOptions { initial, max, ..BackoffOptions::default() });
+    let started = Instant::now();
+    loop {
+        let error = match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(error) => runtime::error_chain(&*error),
+        };
+        if started.elapsed() >= timeout {
+            return Err(format!("cannot {action}: {error}").into());
+        }
+        tracing::warn!(error, "cannot {action} yet");
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}

@@ -1,0 +1,24 @@
+//! Shuts a rented node down when its gateway (the server that hosts its cluster) no longer uses it.
+//!
+//! The gateway normally ends a rental with a record in the tenant's repository, which it cannot write if the tenant's
+//! sign-in has expired. A VM that powers off also ends its contract.
+
+use bytes::Bytes;
+use http::StatusCode;
+use std::time::Duration;
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(15);
+const MAX_RESPONSE_BYTES: usize = 4096;
+
+/// Polls the gateway until it answers 410 Gone. Any other result may be an outage, during which Pods keep running.
+pub(super) async fn wait_until_ended(gateway: links::Client, contract: String, interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        let request = http::Request::get(format!("/contracts/{contract}")).body(Bytes::new());
+        let request = request.expect("a validated contract name is a valid path segment");
+        let response = links::http::send(&gateway, links::http::ALPN, request, MAX_RESPONSE_BYTES).await;
+        if response.is_ok_and(|response| response.status() == StatusCode::GONE) {
+            return;
+        }
+    }
+}
