@@ -7,6 +7,7 @@
 mod accounts;
 mod auth;
 mod blobs;
+mod identity_api;
 mod oauth;
 mod password;
 mod read_api;
@@ -72,6 +73,8 @@ impl Pds {
 pub(crate) fn router(pds: Arc<Pds>) -> Router {
     let methods = [
         ("identity.resolveHandle", get(server_api::resolve_handle)),
+        ("identity.signPlcOperation", post(identity_api::sign_operation)),
+        ("identity.submitPlcOperation", post(identity_api::submit_operation)),
         ("repo.applyWrites", post(write_api::apply_writes)),
         ("repo.createRecord", post(write_api::create_record)),
         ("repo.deleteRecord", post(write_api::delete_record)),

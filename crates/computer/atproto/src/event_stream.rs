@@ -5,8 +5,9 @@
 //! `Subscription`.
 
 use crate::data::{self, Ipld, invalid};
-use crate::http::{ErrorKind, read_body};
+use crate::http::{ErrorKind, HttpClient, Request, read_body};
 use crate::xrpc::{self, Call};
+use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use http::{StatusCode, header};
 use serde::{Deserialize, Serialize};
@@ -108,19 +109,27 @@ pub struct Subscription {
 impl Subscription {
     /// Connects to a subscription method, with the client's address guard and token.
     pub async fn open(client: &xrpc::Client, call: &Call) -> Result<Self, xrpc::Error> {
-        let request = client
-            .request(call)
+        Self::connect(&client.http, client.request(call), &call.nsid).await
+    }
+
+    /// Connects to a WebSocket that is not an XRPC method, by its `http` or `https` URL. See [`Self::next_message`].
+    pub async fn open_url(http: &HttpClient, url: Url) -> Result<Self, xrpc::Error> {
+        Self::connect(http, Request::get(url), "the WebSocket handshake").await
+    }
+
+    async fn connect(http: &HttpClient, request: Request, nsid: &str) -> Result<Self, xrpc::Error> {
+        let request = request
             .header(header::CONNECTION, "Upgrade")
             .header(header::UPGRADE, "websocket")
             .header(header::SEC_WEBSOCKET_VERSION, "13")
             .header(header::SEC_WEBSOCKET_KEY, data_encoding::BASE64.encode(&crate::random_bytes::<16>()));
-        let options = &client.http.options;
+        let options = &http.options;
         let upgrade = async {
-            let response = client.http.start(&request).await?;
+            let response = http.start(&request).await?;
             if response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 return Err(xrpc::Error::from_response(&read_body(response, options.max_response_bytes).await?));
             }
-            response.upgrade().await.map_err(|_| xrpc::Error::InvalidResponse(call.nsid.clone()))
+            response.upgrade().await.map_err(|_| xrpc::Error::InvalidResponse(nsid.into()))
         };
         let stream = timeout(options.timeout, upgrade)
             .await
@@ -128,20 +137,37 @@ impl Subscription {
         let config =
             WebSocketConfig::default().max_message_size(Some(MAX_FRAME_BYTES)).max_frame_size(Some(MAX_FRAME_BYTES));
         let socket = WebSocketStream::from_raw_socket(stream, Role::Client, Some(config)).await;
-        Ok(Self { socket, url: request.url, nsid: call.nsid.clone() })
+        Ok(Self { socket, url: request.url, nsid: nsid.into() })
     }
 
     /// Returns the next frame, or `None` once the server has closed the stream. Cancel safe.
     pub async fn next(&mut self) -> Result<Option<Frame>, xrpc::Error> {
+        loop {
+            match self.receive().await? {
+                Some(Message::Binary(bytes)) => {
+                    return Frame::decode(&bytes)
+                        .map(Some)
+                        .map_err(|_| xrpc::Error::InvalidResponse(self.nsid.clone()));
+                }
+                Some(_) => {}
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Like [`Self::next`], but returns the next text or binary message without decoding it.
+    pub async fn next_message(&mut self) -> Result<Option<Bytes>, xrpc::Error> {
+        Ok(self.receive().await?.map(Message::into_data))
+    }
+
+    async fn receive(&mut self) -> Result<Option<Message>, xrpc::Error> {
         let failed = |kind| xrpc::Error::from(crate::http::Error::new(&self.url, kind));
         let mut awaiting_pong = false;
         loop {
             match timeout(PING_INTERVAL, self.socket.next()).await {
                 Ok(None | Some(Ok(Message::Close(_)))) => return Ok(None),
-                Ok(Some(Ok(Message::Binary(bytes)))) if !bytes.is_empty() => {
-                    return Frame::decode(&bytes)
-                        .map(Some)
-                        .map_err(|_| xrpc::Error::InvalidResponse(self.nsid.clone()));
+                Ok(Some(Ok(message @ (Message::Binary(_) | Message::Text(_))))) if !message.is_empty() => {
+                    return Ok(Some(message));
                 }
                 Ok(Some(Ok(_))) => awaiting_pong = false,
                 Ok(Some(Err(error))) => return Err(failed(ErrorKind::Transport(error.to_string()))),

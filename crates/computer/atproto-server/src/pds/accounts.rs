@@ -46,7 +46,7 @@ pub(crate) struct StoredAccount {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Credentials {
     pub(crate) signing_key: SigningKey,
-    rotation_key: SigningKey,
+    pub(super) rotation_key: SigningKey,
     password: PasswordHash,
 }
 
@@ -101,7 +101,8 @@ impl Pds {
             rotation_key: SigningKey::generate(Curve::K256),
             password: PasswordHash::new(password, self.options.password_iterations).await?,
         };
-        let genesis = Operation::sign(self.did_data(handle, &credentials), None, &credentials.rotation_key);
+        let genesis =
+            Operation::sign(Change::Set(self.did_data(handle, &credentials)), None, &credentials.rotation_key);
         let did = genesis.did();
         self.directory.append(&mut batch, &did, genesis).await?;
 
@@ -146,7 +147,11 @@ impl Pds {
     pub(super) async fn update_did_documents(&self) -> Result<()> {
         for Account { did, handle } in self.active_accounts().await? {
             let credentials = self.credentials(&did).await?;
-            let (last, change) = (self.directory.last_operation(&did).await?, self.did_data(&handle, &credentials));
+            let last = self.directory.last_operation(&did).await?;
+            let mut data = self.did_data(&handle, &credentials);
+            // Keep the names that the account has added after its handle.
+            data.also_known_as.extend(last.data().into_iter().flat_map(|last| &last.also_known_as).skip(1).cloned());
+            let change = Change::Set(data);
             if last.change != change {
                 let mut batch = Batch::default();
                 self.directory
@@ -174,8 +179,8 @@ impl Pds {
         Ok(account)
     }
 
-    fn did_data(&self, handle: &Handle, credentials: &Credentials) -> Change {
+    fn did_data(&self, handle: &Handle, credentials: &Credentials) -> DidData {
         let rotation_keys = vec![credentials.rotation_key.public_key()];
-        Change::Set(DidData::for_account(handle, &self.url, &credentials.signing_key.public_key(), rotation_keys))
+        DidData::for_account(handle, &self.url, &credentials.signing_key.public_key(), rotation_keys)
     }
 }

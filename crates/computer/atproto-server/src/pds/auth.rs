@@ -19,6 +19,7 @@ pub(super) struct Caller {
     pub(super) did: Did,
     pub(super) handle: Handle,
     scope: String,
+    uses_oauth: bool,
 }
 
 impl Caller {
@@ -27,6 +28,17 @@ impl Caller {
             return Ok(());
         }
         Err(Error::new(StatusCode::FORBIDDEN, "ScopeMissingError", format!("the session lacks the scope {permission}")))
+    }
+
+    pub(super) fn require_password_session(&self) -> Result<()> {
+        if self.uses_oauth {
+            return Err(Error::new(
+                StatusCode::FORBIDDEN,
+                "Forbidden",
+                "this method needs a sign-in with the password",
+            ));
+        }
+        Ok(())
     }
 
     pub(super) fn require_owner(&self, repo: &AtIdentifier) -> Result<()> {
@@ -64,7 +76,12 @@ impl FromRequestParts<Arc<Pds>> for Caller {
             && session.grant.client.map(|client| client.dpop_key) == dpop_key
             && let Some(account) = StoredAccount::find(&pds.db, &session.grant.did.into()).await?
         {
-            return Ok(Self { did: account.did, handle: account.handle, scope: session.grant.scope });
+            return Ok(Self {
+                did: account.did,
+                handle: account.handle,
+                scope: session.grant.scope,
+                uses_oauth: dpop_key.is_some(),
+            });
         }
         Err(match dpop_key {
             Some(_) => Error::new(StatusCode::UNAUTHORIZED, "invalid_token", expired_token()),
