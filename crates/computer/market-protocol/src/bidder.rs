@@ -30,7 +30,7 @@ const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 pub enum Phase {
     /// The bid can be accepted.
     Open,
-    /// The bid expired, or the bidder rejected its accept.
+    /// The bid expired, its RFP was deleted, or the bidder rejected its accept.
     Closed,
     /// Capacity is reserved and the receipt is being written.
     Accepted,

@@ -42,15 +42,21 @@ impl MessageKind {
         }
     }
 
-    fn of(uri: &RecordUri) -> Option<Self> {
-        match uri.collection.as_str() {
-            Rfp::NSID => Some(Self::Rfp),
-            Bid::NSID => Some(Self::Bid),
-            Accept::NSID => Some(Self::Accept),
-            Receipt::NSID => Some(Self::Receipt),
-            Event::NSID => Some(Self::Event),
-            _ => None,
+    /// Returns the NSID of the announced record.
+    pub fn collection(self) -> &'static str {
+        match self {
+            Self::Rfp => Rfp::NSID,
+            Self::Bid => Bid::NSID,
+            Self::Accept => Accept::NSID,
+            Self::Receipt => Receipt::NSID,
+            Self::Event => Event::NSID,
         }
+    }
+
+    fn of(uri: &RecordUri) -> Option<Self> {
+        [Self::Rfp, Self::Bid, Self::Accept, Self::Receipt, Self::Event]
+            .into_iter()
+            .find(|kind| kind.collection() == uri.collection)
     }
 
     /// Returns the names of the URI and CID fields in the procedure's input.

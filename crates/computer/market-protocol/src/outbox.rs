@@ -33,7 +33,8 @@ pub enum Action {
 }
 
 impl Action {
-    fn is_write(&self) -> bool {
+    /// Returns whether the action changes the repository.
+    pub fn is_write(&self) -> bool {
         matches!(self, Self::CreateRecord(_) | Self::DeleteRecord(_))
     }
 
@@ -105,6 +106,11 @@ impl Outbox {
         self.unblocked().map(|entry| entry.retry_at).min()
     }
 
+    /// Returns the earliest time at which an entry is due that is not yet due at `now`.
+    pub fn next_due_after(&self, now: Timestamp) -> Option<Timestamp> {
+        self.unblocked().map(|entry| entry.retry_at).filter(|time| *time > now).min()
+    }
+
     fn unblocked(&self) -> impl Iterator<Item = &Entry> {
         let first_write = self.pending_write().map_or(u64::MAX, |entry| entry.id);
         self.entries.iter().filter(move |entry| {
@@ -112,7 +118,8 @@ impl Outbox {
         })
     }
 
-    pub(crate) fn pending_write(&self) -> Option<&Entry> {
+    /// Returns the first entry that changes the repository.
+    pub fn pending_write(&self) -> Option<&Entry> {
         self.entries.iter().find(|entry| entry.action.is_write())
     }
 

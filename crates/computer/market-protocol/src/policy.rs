@@ -8,6 +8,7 @@
 
 mod actions;
 mod expression;
+mod lint;
 mod workflow;
 mod yaml;
 

@@ -148,7 +148,7 @@ impl Record {
     /// Returns `createdAt`, or else the time encoded in the record key if that is a TID.
     pub fn created_at(&self) -> Option<Timestamp> {
         let declared = self.value["createdAt"].as_str().and_then(|text| datetime::parse(text).ok());
-        declared.or_else(|| crate::rkey::tid_time(&self.uri.rkey))
+        declared.or_else(|| crate::rkey::to_timestamp(&self.uri.rkey))
     }
 
     pub(crate) fn check_size(&self, limit: usize) -> Result<()> {

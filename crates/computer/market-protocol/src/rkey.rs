@@ -1,9 +1,19 @@
-//! Record keys. Peers compute a key and fetch the record instead of listing a collection.
+//! Computes the keys under which the records of a VM rental are stored.
 //!
-//! An AT Protocol record is addressed by its author's ID (DID), its type (collection) and a key. A VM rental is a chain
-//! of records: request for proposals (RFP), bid, accept, receipt and events. Most keys are hashes of the preceding
-//! record's URI or content hash (CID), and must match those of other implementations. A TID is a key that encodes a
-//! timestamp.
+//! Each account publishes its records at `at://ACCOUNT/TYPE/KEY`, where the account is named by its permanent ID
+//! ([`Did`]). A rental consists of these records:
+//!
+//! | Author | Record | Meaning |
+//! | --- | --- | --- |
+//! | Renter | RFP | A request for proposals, which describes the wanted VM |
+//! | Host (bidder) | Bid | An offer to run that VM |
+//! | Renter | Accept | The choice of one bid |
+//! | Host | Receipt | The confirmation of the accept |
+//! | Either | Event | A later report or instruction about the VM |
+//!
+//! Most keys are a hash of the preceding record's [`StrongRef`], which is its address (`uri`) and content hash (`cid`).
+//! A party can therefore fetch the reply that it expects without searching for it. The protocol fixes every prefix,
+//! separator and length below, and changing one breaks compatibility with other implementations.
 
 use crate::{RecordUri, StrongRef};
 use atproto::{Did, PublicKey, RecordKey, Tid, sha256};
@@ -11,54 +21,62 @@ use data_encoding::HEXLOWER;
 use ipld_core::cid::multibase::Base;
 use jiff::Timestamp;
 
-const TID_ALPHABET: &[u8; 32] = b"234567abcdefghijklmnopqrstuvwxyz";
-const TID_LEN: usize = 13;
-const TID_CLOCK_BITS: u32 = 10;
+/// The AT Protocol's base32 digits, in which text sorts like the number that it encodes.
+const BASE32_ALPHABET: &[u8; 32] = b"234567abcdefghijklmnopqrstuvwxyz";
+const BITS_PER_DIGIT: usize = 5;
+/// The number of digits in a base32 key.
+const BASE32_KEY_LEN: usize = 13;
+/// A timestamp key ([`Tid`]) encodes the microseconds since 1970, followed by this many bits that prevent collisions.
+const TIE_BREAKER_BITS: u32 = 10;
 
-/// Returns the key of an offering, heartbeat or relay list.
+/// Returns the key for the types of which an account has only one record, such as a host's advertisement.
 pub fn singleton() -> RecordKey {
     key("self")
 }
 
-/// Returns the key of a vouch, endorsement or association, or `None` if the DID is not a valid record key.
+/// Returns the key of a statement of trust in another account, which is that account's ID.
+///
+/// Returns `None` if the ID has a character that keys cannot contain.
 pub fn subject(did: &Did) -> Option<RecordKey> {
     did.as_str().parse().ok()
 }
 
-/// Returns the key of a bid.
+/// Returns the key of a host's bid on an RFP.
 pub fn bid(bidder: &Did, rfp: &StrongRef) -> RecordKey {
     key(&format!("bid-{}", hex_hash(&format!("{bidder}\0{}#{}", rfp.uri, rfp.cid), 20)))
 }
 
-/// Returns the key of a bid's price.
+/// Returns the key of the record that holds a bid's price.
 pub fn bid_payload(bidder: &Did, rfp: &StrongRef) -> RecordKey {
     key(&format!("{}-payload", bid(bidder, rfp)))
 }
 
-/// Returns the key of a bid's workload identity.
+/// Returns the key of the record that says how the bid's VM obtains identity tokens.
 pub fn bid_config(bidder: &Did, rfp: &StrongRef) -> RecordKey {
     key(&format!("{}-config", bid(bidder, rfp)))
 }
 
-/// Returns the key of an accept.
+/// Returns the key of the accept for a bid. `contract_name` is the renter's own name for the rental.
 pub fn accept(contract_name: &str, rfp: &StrongRef, bid: &StrongRef) -> RecordKey {
     let (rfp_uri, bid_uri) = (rfp.uri.to_string(), bid.uri.to_string());
     base32_hash(&["accept", rfp.uri.repo.as_str(), contract_name, &rfp_uri, &rfp.cid, &bid_uri, &bid.cid])
 }
 
-/// Returns the key of a contract's grant, or `None` if the accept's key is too long.
+/// Returns the key of the renter's permission for the host to issue identity tokens to the VM.
+///
+/// Returns `None` if the result would exceed the maximum length of a key.
 pub fn grant(accept: &RecordUri) -> Option<RecordKey> {
     format!("node.{}", accept.rkey).parse().ok()
 }
 
-/// Returns the key of a receipt.
+/// Returns the key of the receipt for an accept.
 pub fn receipt(accept: &StrongRef) -> RecordKey {
     key(&format!("receipt-{}", hex_hash(&format!("{}\n{}", accept.uri, accept.cid), 32)))
 }
 
-/// Returns the key of a key binding.
-pub fn key_binding(repo: &Did, public_key: &PublicKey) -> RecordKey {
-    let mut text = Base::Base58Btc.encode(&sha256(format!("{repo}:{public_key}"))[..24]);
+/// Returns the key of the record in which an account publishes one of its public signing keys.
+pub fn key_binding(account: &Did, public_key: &PublicKey) -> RecordKey {
+    let mut text = Base::Base58Btc.encode(&sha256(format!("{account}:{public_key}"))[..24]);
     text.truncate(32);
     key(&text)
 }
@@ -66,66 +84,76 @@ pub fn key_binding(repo: &Did, public_key: &PublicKey) -> RecordKey {
 /// The keys of the two records of an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventKeys {
-    /// The key of the payload.
+    /// The key of the record with the event's content.
     pub payload: RecordKey,
-    /// The key of the envelope.
+    /// The key of the record that links the content to the rental's receipt.
     pub event: RecordKey,
 }
 
-/// Returns the keys of the requester's delete event.
+/// Returns the keys of the event with which the renter ends the rental.
 pub fn delete(receipt: &RecordUri) -> EventKeys {
     let receipt = receipt.to_string();
     EventKeys { payload: base32_hash(&["delete", &receipt]), event: base32_hash(&["event", &receipt]) }
 }
 
-/// Returns the keys of the event that reports a guest's address.
+/// Returns the keys of the event that reports the VM's network address. `tag` names an additional address.
 pub fn on_network(receipt: &RecordUri, tag: Option<&str>) -> EventKeys {
     let suffix = tag.map(|tag| format!(":{tag}")).unwrap_or_default();
     bidder_event("onnetwork", &format!("onNetwork{suffix}:{receipt}"))
 }
 
-/// Returns the keys of the event that reports a guest's host keys.
+/// Returns the keys of the event that reports the VM's SSH host keys.
 pub fn host_keys(receipt: &RecordUri) -> EventKeys {
     bidder_event("hostkeys", &format!("hostKeys:{receipt}"))
 }
 
-/// Returns the keys of the termination event.
+/// Returns the keys of the event that reports that the VM no longer exists.
 pub fn terminated(receipt: &RecordUri) -> EventKeys {
     bidder_event("termination", &format!("terminated:{receipt}"))
 }
 
-fn bidder_event(prefix: &str, id: &str) -> EventKeys {
+/// Returns the keys of an event that the host writes. `event_id` is unique among the host's events.
+fn bidder_event(prefix: &str, event_id: &str) -> EventKeys {
     EventKeys {
-        payload: key(&format!("{prefix}-payload-{}", hex_hash(id, 32))),
-        event: key(&format!("{prefix}-event-{}", hex_hash(&format!("event:{id}"), 32))),
+        payload: key(&format!("{prefix}-payload-{}", hex_hash(event_id, 32))),
+        event: key(&format!("{prefix}-event-{}", hex_hash(&format!("event:{event_id}"), 32))),
     }
 }
 
-/// Returns a TID in the same second as `now`. The remaining 30 bits come from `seed`, so no shared counter is needed.
-pub(crate) fn tid(now: Timestamp, seed: &str) -> RecordKey {
-    const TIDS_PER_SECOND: u64 = 1_000_000 << TID_CLOCK_BITS;
-    let hash = sha256(seed)[..8].iter().fold(0, |bits, byte| (bits << 8) | u64::from(*byte));
-    let bits = now.as_second().unsigned_abs() * TIDS_PER_SECOND + hash % TIDS_PER_SECOND;
-    base32((0..TID_LEN).rev().map(|digit| (bits >> (5 * digit)) as u8))
+/// Returns a timestamp key in the same second as `now`. An RFP has such a key, because no record precedes it.
+///
+/// The position within the second is a hash of `seed`, so concurrent rentals get different keys without a counter.
+pub(crate) fn from_timestamp(now: Timestamp, seed: &str) -> RecordKey {
+    const KEYS_PER_SECOND: u64 = 1_000_000 << TIE_BREAKER_BITS;
+    let seed_hash = u64::from_be_bytes(*sha256(seed).first_chunk().expect("a SHA-256 hash has 32 bytes"));
+    let number = now.as_second().unsigned_abs() * KEYS_PER_SECOND + seed_hash % KEYS_PER_SECOND;
+    base32_key((0..BASE32_KEY_LEN).rev().map(|position| (number >> (position * BITS_PER_DIGIT)) as u8))
 }
 
-pub(crate) fn tid_time(rkey: &RecordKey) -> Option<Timestamp> {
-    let tid: Tid = rkey.as_str().parse().ok()?;
-    let digits = tid.as_str().bytes().filter_map(|byte| TID_ALPHABET.iter().position(|digit| *digit == byte));
-    let bits = digits.fold(0, |bits, digit| (bits << 5) | digit as u64);
-    Timestamp::from_microsecond((bits >> TID_CLOCK_BITS) as i64).ok()
+/// Returns the time that a timestamp key encodes, or `None` for any other key.
+pub(crate) fn to_timestamp(record_key: &RecordKey) -> Option<Timestamp> {
+    let timestamp_key: Tid = record_key.as_str().parse().ok()?;
+    let mut number = 0;
+    for character in timestamp_key.as_str().bytes() {
+        let digit = BASE32_ALPHABET.iter().position(|candidate| *candidate == character)?;
+        number = (number << BITS_PER_DIGIT) | digit as u64;
+    }
+    Timestamp::from_microsecond((number >> TIE_BREAKER_BITS) as i64).ok()
 }
 
+/// Returns the first `digits` hexadecimal digits of the SHA-256 hash of `text`.
 pub(crate) fn hex_hash(text: &str, digits: usize) -> String {
     HEXLOWER.encode(&sha256(text)[..digits / 2])
 }
 
+/// Hashes `parts`, separated by zero bytes, into a base32 key.
 fn base32_hash(parts: &[&str]) -> RecordKey {
-    base32(sha256(parts.join("\0")).into_iter().take(TID_LEN))
+    base32_key(sha256(parts.join("\0")).into_iter().take(BASE32_KEY_LEN))
 }
 
-fn base32(digits: impl Iterator<Item = u8>) -> RecordKey {
-    key(&digits.map(|digit| char::from(TID_ALPHABET[usize::from(digit % 32)])).collect::<String>())
+/// Encodes the low five bits of each byte as one digit.
+fn base32_key(bytes: impl Iterator<Item = u8>) -> RecordKey {
+    key(&bytes.map(|byte| char::from(BASE32_ALPHABET[usize::from(byte % 32)])).collect::<String>())
 }
 
 fn key(text: &str) -> RecordKey {

@@ -26,6 +26,14 @@ impl Bid {
                 // An expired bid is useless, so its unwritten records are dropped too.
                 self.outbox.cancel(|_| true);
             }
+            Phase::Open if self.outbox.pending_write().is_none() => {
+                // A losing bid gets no message. It is closed when the requester deletes the RFP.
+                if context.facts.record(&self.rfp.uri) != Ok(None) {
+                    return Some(self.expires_at.min(context.now + context.options.poll_interval));
+                }
+                self.phase = Phase::Closed;
+                self.outbox.cancel(Action::is_call);
+            }
             Phase::Accepted | Phase::Running => {
                 self.poll_requester(context);
                 return Some(context.now + context.options.poll_interval);
@@ -75,11 +83,13 @@ impl Bid {
         self.begin_termination(Terminated { reason, observed_at: now, exit_code, request: None });
     }
 
-    /// Returns whether the runtime may delete this state. By then, a replay of the RFP is rejected because of its age.
+    /// Returns whether the runtime may delete this state. A rejection is kept, so that a repeated accept gets it again.
+    ///
+    /// A later replay of the RFP is refused, because the RFP has expired or the bid record exists.
     pub fn is_finished(&self, now: Timestamp) -> bool {
         matches!(self.phase, Phase::Closed | Phase::Terminated)
             && self.outbox.entries().is_empty()
-            && now >= self.expires_at
+            && (self.rejection.is_none() || now >= self.expires_at)
     }
 
     pub(super) fn receive_event(&mut self, context: &Context<'_>, record: &Record) -> Result<()> {

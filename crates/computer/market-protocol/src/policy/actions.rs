@@ -16,6 +16,9 @@ use serde_json::{Map, Value};
 
 const DEFAULT_MAX_CPUS: u32 = 4;
 
+/// The arguments that actions read from their `policy-args` input.
+pub(super) const ARGUMENT_NAMES: [&str; 2] = ["maxCpus", "allowedPayloadNsids"];
+
 const ACTIONS: [(&str, Action); 9] = [
     ("open", Action::Open),
     ("bidder-tangled-vouch", Action::Vouch),

@@ -4,11 +4,11 @@
 //! syntax. Each step runs a built-in check, which may read public records through `Facts`, and outputs `allow` and a
 //! list of `violations`.
 
-use super::actions::Action;
-use super::expression::Scope;
+use super::actions::{ARGUMENT_NAMES, Action};
+use super::expression::{Scope, to_text};
 use super::{Request, yaml};
 use crate::error::{ensure, invalid};
-use crate::{Facts, Result};
+use crate::{ErrorKind, Facts, Result};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
@@ -69,32 +69,77 @@ impl Workflow {
     }
 
     /// Succeeds if the `allow` output of every job is `true`.
-    pub(super) fn run(&self, facts: &dyn Facts, request: &Request<'_>, mut inputs: Value) -> Result<()> {
+    pub(super) fn run(&self, facts: &dyn Facts, request: &Request<'_>, inputs: Value) -> Result<()> {
+        let mut scope = self.scope(inputs);
+        self.jobs.iter().try_for_each(|(name, job)| job.run(name, facts, request, &mut scope))
+    }
+
+    /// Runs every job, and returns the first error that is not a denial.
+    pub(super) fn lint(&self, facts: &dyn Facts, request: &Request<'_>, inputs: Value) -> Result<()> {
+        let mut scope = self.scope(inputs);
+        for (name, job) in &self.jobs {
+            let result =
+                job.check_names(&scope.contexts["inputs"]).and_then(|()| job.run(name, facts, request, &mut scope));
+            if let Err(error) = result
+                && error.kind != ErrorKind::Forbidden
+            {
+                return Err(invalid(format!("job {name:?}: {error}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the scope of the workflow's expressions, with defaults for the missing inputs.
+    fn scope(&self, mut inputs: Value) -> Scope {
         for (name, declaration) in self.on["workflow_dispatch"]["inputs"].as_object().into_iter().flatten() {
             if inputs[name].is_null() {
                 inputs[name] = declaration["default"].clone();
             }
         }
-        let mut scope = Scope::new(json!({"inputs": inputs}));
-        for (name, job) in &self.jobs {
-            scope.contexts["steps"] = json!({});
-            for step in &job.steps {
-                let outputs = step.run(facts, request, &mut scope)?;
-                scope.contexts["steps"][&step.id] = json!({"outputs": outputs});
+        Scope::new(json!({"inputs": inputs}))
+    }
+}
+
+impl Job {
+    fn run(&self, name: &str, facts: &dyn Facts, request: &Request<'_>, scope: &mut Scope) -> Result<()> {
+        scope.contexts["steps"] = json!({});
+        for step in &self.steps {
+            let outputs = step.run(facts, request, scope)?;
+            scope.contexts["steps"][&step.id] = json!({"outputs": outputs});
+        }
+        let allow = scope.interpolate(&self.outputs.allow)?;
+        let allow = allow
+            .trim()
+            .parse()
+            .map_err(|_| invalid(format!("a job must output true or false as allow, not {allow:?}")))?;
+        let violations = scope.interpolate(&self.outputs.violations)?;
+        let reason = serde_json::from_str::<Vec<String>>(&violations).map_or(violations, |list| list.join("; "));
+        ensure!(
+            allow,
+            Forbidden,
+            "{}",
+            if reason.is_empty() { format!("job {name:?} returned false") } else { reason }
+        );
+        Ok(())
+    }
+
+    /// Rejects the duplicate and misspelled names that `run` would ignore.
+    fn check_names(&self, inputs: &Value) -> Result<()> {
+        for (index, Step { id, with, .. }) in self.steps.iter().enumerate() {
+            let is_unique = id.is_empty() || self.steps[..index].iter().all(|earlier| earlier.id != *id);
+            ensure!(is_unique, InvalidRequest, "two steps have the id {id:?}");
+            for name in with.keys() {
+                ensure!(
+                    inputs.get(name).is_some(),
+                    InvalidRequest,
+                    "unknown input {name:?}; pass arguments in policy-args"
+                );
             }
-            let allow = scope.interpolate(&job.outputs.allow)?;
-            let allow = allow
-                .trim()
-                .parse()
-                .map_err(|_| invalid(format!("job {name:?} must output true or false as allow, not {allow:?}")))?;
-            let violations = scope.interpolate(&job.outputs.violations)?;
-            let reason = serde_json::from_str::<Vec<String>>(&violations).map_or(violations, |list| list.join("; "));
-            ensure!(
-                allow,
-                Forbidden,
-                "{}",
-                if reason.is_empty() { format!("job {name:?} returned false") } else { reason }
-            );
+            let arguments = with.get("policy-args").map(to_text).unwrap_or_default();
+            for name in serde_json::from_str::<Map<_, _>>(&arguments).unwrap_or_default().keys() {
+                let is_known = ARGUMENT_NAMES.contains(&name.as_str());
+                ensure!(is_known, InvalidRequest, "unknown argument {name:?}; use {}", ARGUMENT_NAMES.join(" or "));
+            }
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ impl Contract {
     /// Starts a round of bidding: replaces the records of any earlier round with a new RFP, and queues the invitations.
     pub(super) fn open_rfp(&mut self, context: &Context<'_>) -> Result<()> {
         let Context { signer, now, .. } = *context;
-        let key = rkey::tid(now, &format!("{}/{}", self.spec.name, self.replaced.len()));
+        let key = rkey::from_timestamp(now, &format!("{}/{}", self.spec.name, self.replaced.len()));
         let resources = self.spec.vm.resources()?;
         let vm = Record::new(&signer.did, key.clone(), &self.spec.vm, now)?;
         let policy = Record::new(&signer.did, key.clone(), &self.spec.policy, now)?;
