@@ -1,1 +1,51 @@
-//! The I/O that the bidder and the requester of the compute market share.
+//! Runs the state machines of the compute market against real servers.
+//!
+//! A *requester* rents VMs from *bidders*. The two exchange signed records, which each publishes in its own AT Protocol
+//! repository. The `market-protocol` crate makes the decisions, and this crate performs the I/O:
+//!
+//! - [`Bids`] and [`Contracts`] are the [`Driver`]s of the two roles. They store their state as API objects.
+//! - [`Network`] reads other accounts' records and calls peers. [`Repository`] writes an account's own records.
+//! - [`trust`] and [`policy`] determine which accounts may trade.
+//!
+//! See `docs/internals/market.md`.
+
+mod bids;
+mod contracts;
+mod driver;
+mod kinds;
+mod network;
+pub mod policy;
+mod repository;
+pub mod scopes;
+mod secrets;
+mod table;
+mod tokens;
+pub mod trust;
+
+pub use bids::{Bidder, Bids, VmHost};
+pub use contracts::{Accounts, Contracts, Requester};
+pub use driver::{Driver, DriverOptions, Inputs, Role, Source};
+pub use kinds::{GROUP, Kind, definitions};
+pub use market_protocol::{Error, ErrorKind, Result};
+pub use network::Network;
+pub use repository::Repository;
+pub use secrets::VaultSessions;
+pub use table::{Object, Table};
+pub use tokens::{TOKEN_KEYS_PATH, TokenIssuer};
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Converts an I/O failure to the protocol's retryable error.
+fn unavailable(error: impl std::error::Error + 'static) -> Error {
+    ErrorKind::Unavailable.error(runtime::error_chain(&error))
+}
+
+/// Locks a mutex, ignoring poisoning.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns a hash of `text` that is valid in an object name.
+fn name_hash(text: &str) -> String {
+    atproto::sha256(text)[..12].iter().map(|byte| format!("{byte:02x}")).collect()
+}

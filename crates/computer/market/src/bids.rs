@@ -1,0 +1,163 @@
+//! The role of a *bidder*: a host that rents out VMs.
+//!
+//! It keeps one `Bid` for each request for proposals (RFP) that it answers. If the requester accepts the bid, the same
+//! state tracks the VM until it is destroyed.
+
+use crate::{Driver, ErrorKind, Inputs, Kind, Object, Repository, Result, Role, lock, secrets};
+use async_trait::async_trait;
+use atproto::Did;
+use jiff::Timestamp;
+use market_protocol::bidder::{self, Bid, Context, Options, Usage};
+use market_protocol::outbox::{Action, Outbox};
+use market_protocol::records::{KeyBinding, Vm};
+use market_protocol::{Message, MessageKind, Signer, StrongRef, rkey};
+use std::sync::{Arc, Mutex};
+use vault::Vault;
+
+/// A bidder's bids. Each is named after the key of its bid record.
+pub type Bids = Driver<Bidder>;
+
+/// Runs a bidder's VMs. A call may be repeated after a crash.
+#[async_trait]
+pub trait VmHost: Send + Sync + 'static {
+    /// Checks that the host can run a VM. The error is sent to the requester.
+    fn check(&self, vm: &Vm) -> Result<(), String>;
+
+    /// Starts a VM, unless one with this ID exists or has exited. Any error but `Unavailable` ends the rental.
+    async fn start(&self, id: &str, bid: &Bid) -> Result<()>;
+
+    /// Destroys a VM and its disks, if they exist. Every error is retried.
+    async fn destroy(&self, id: &str) -> Result<()>;
+}
+
+/// A bidder's account, configuration and VMs.
+pub struct Bidder {
+    repository: Repository,
+    signer: Signer,
+    options: Mutex<Arc<Options>>,
+    host: Arc<dyn VmHost>,
+}
+
+impl Bidder {
+    /// Loads the account's signing key from the vault, or generates it.
+    pub async fn open(
+        repository: Repository,
+        vault: &dyn Vault,
+        options: Options,
+        host: Arc<dyn VmHost>,
+    ) -> Result<Self> {
+        let signer = secrets::load_signer(vault, repository.did()).await?;
+        Ok(Self { repository, signer, options: Mutex::new(Arc::new(options)), host })
+    }
+
+    /// Returns the configuration.
+    pub fn options(&self) -> Arc<Options> {
+        lock(&self.options).clone()
+    }
+
+    /// Replaces the configuration, for example to suspend bidding.
+    pub fn set_options(&self, options: Options) {
+        *lock(&self.options) = Arc::new(options);
+    }
+}
+
+impl Bids {
+    /// Returns the reserved resources and the number of open bids.
+    pub fn usage(&self) -> Usage {
+        Usage::of(self.list().iter().map(|object| &object.state))
+    }
+
+    /// Applies `change` to a bid, and stores the result if it succeeds. `change` may run more than once.
+    pub async fn update(
+        &self,
+        name: &str,
+        change: impl Fn(&mut Bid, &Context<'_>) -> Result<()> + Send + Sync,
+    ) -> Result<()> {
+        self.modify(name, &self.role().signer, |inputs, object| {
+            with_context(inputs, |context| change(&mut object.state, context))
+        })
+        .await
+    }
+}
+
+fn with_context<T>(inputs: Inputs<'_, Bidder>, transition: impl FnOnce(&Context<'_>) -> T) -> T {
+    let Inputs { driver, facts, signer } = inputs;
+    transition(&Context {
+        facts,
+        signer,
+        options: &driver.role().options(),
+        usage: driver.usage(),
+        check_vm: &|vm| driver.role().host.check(vm),
+        now: Timestamp::now(),
+    })
+}
+
+#[async_trait]
+impl Role for Bidder {
+    type State = Bid;
+
+    const KIND: Kind = Kind::Bid;
+    const MESSAGES: [MessageKind; 3] = [MessageKind::Rfp, MessageKind::Accept, MessageKind::Event];
+    const KEY_PURPOSE: &'static str = KeyBinding::BIDDER;
+    /// Concurrent transitions could reserve the same free capacity twice.
+    const CONCURRENT_TRANSITIONS: usize = 1;
+
+    fn single_account(&self) -> Option<&Did> {
+        Some(&self.signer.did)
+    }
+
+    async fn signer(&self, _: &Did) -> Result<Signer> {
+        Ok(self.signer.clone())
+    }
+
+    async fn repository(&self, _: &Did) -> Result<Repository> {
+        Ok(self.repository.clone())
+    }
+
+    async fn control_vm(&self, bid: &Bid, action: &Action) -> Result<()> {
+        match action {
+            Action::StartVm(id) => self.host.start(id, bid).await,
+            Action::DestroyVm(id) => self.host.destroy(id).await,
+            _ => Err(ErrorKind::InvalidRequest.error("not a VM action")),
+        }
+    }
+
+    fn rfp(bid: &Bid) -> Option<&StrongRef> {
+        Some(&bid.rfp)
+    }
+
+    fn outbox(bid: &Bid) -> &Outbox {
+        &bid.outbox
+    }
+
+    fn state_name(bids: &Bids, rfp: &StrongRef) -> Option<String> {
+        Some(rkey::bid(&bids.role().signer.did, rfp).to_string())
+    }
+
+    fn involves(bid: &Bid, peer: &Did) -> bool {
+        bid.rfp.uri.repo == *peer
+    }
+
+    fn accepts_from_stranger(_: &Bids, message: &Message) -> bool {
+        message.kind == MessageKind::Rfp
+    }
+
+    fn receive(inputs: Inputs<'_, Self>, object: &mut Option<Object<Bid>>, message: &Message) -> Result<()> {
+        let mut bid = object.take().map(|object| object.state);
+        let result = with_context(inputs, |context| bidder::receive(context, &mut bid, message));
+        *object = bid.map(|bid| Object::new(bid.reference.uri.rkey.to_string(), bid));
+        result
+    }
+
+    fn reconcile(inputs: Inputs<'_, Self>, bid: &mut Bid) -> Option<Timestamp> {
+        with_context(inputs, |context| bid.reconcile(context))
+    }
+
+    fn complete(inputs: Inputs<'_, Self>, bid: &mut Bid, id: u64, result: &Result<()>) -> Result<()> {
+        with_context(inputs, |context| bid.complete(context, id, result))
+    }
+
+    fn is_finished(object: &Object<Bid>) -> bool {
+        object.state.is_finished(Timestamp::now())
+    }
+}

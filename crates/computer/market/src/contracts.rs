@@ -1,0 +1,246 @@
+//! The role of a *requester*, which rents VMs on behalf of any number of accounts (DIDs).
+//!
+//! It keeps one `Contract` per VM. A contract publishes a request for proposals (RFP), and accepts the bid of one host
+//! (bidder). Keys and sessions are loaded on demand, so an account without contracts uses no memory, task or socket.
+
+use crate::network::Reads;
+use crate::{
+    Driver, ErrorKind, Inputs, Kind, Object, Repository, Result, Role, name_hash, scopes, secrets, unavailable,
+};
+use async_trait::async_trait;
+use atproto::{Did, Url, oauth};
+use jiff::Timestamp;
+use market_protocol::outbox::{Action, Outbox};
+use market_protocol::records::KeyBinding;
+use market_protocol::requester::{Context, Contract, Options, Spec};
+use market_protocol::{Facts, Message, MessageKind, Signer, StrongRef, rkey};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use vault::{Expected, Vault};
+
+/// Marks a contract whose outcome is no longer needed.
+const RELEASED_ANNOTATION: &str = "market.socialweb.computer/released";
+
+/// A requester's contracts. Each is named after [`Spec::name`].
+pub type Contracts = Driver<Requester>;
+
+/// Provides access to the accounts for which a requester acts.
+#[async_trait]
+pub trait Accounts: Send + Sync + 'static {
+    /// Returns write access to an account's records.
+    async fn repository(&self, did: &Did) -> Result<Repository>;
+}
+
+#[async_trait]
+impl Accounts for oauth::Client {
+    async fn repository(&self, did: &Did) -> Result<Repository> {
+        Ok(Repository::oauth(self.clone(), did.clone()))
+    }
+}
+
+#[async_trait]
+impl Accounts for Repository {
+    async fn repository(&self, did: &Did) -> Result<Repository> {
+        (did == self.did())
+            .then(|| self.clone())
+            .ok_or_else(|| ErrorKind::Forbidden.error(format!("{did} is not signed in")))
+    }
+}
+
+/// A requester's accounts and configuration.
+pub struct Requester {
+    /// The accounts.
+    pub accounts: Arc<dyn Accounts>,
+    /// Holds one signing key per account.
+    pub vault: Arc<dyn Vault>,
+    /// The callback and the timeouts.
+    pub options: Options,
+    /// The AT Protocol relays (indexes of records) on which to search for bidders.
+    pub relays: Vec<Url>,
+    /// Bidders to consider even if no relay lists them.
+    pub bidders: Vec<Did>,
+}
+
+impl Contracts {
+    /// Stores a new contract, unless one of that name exists. Fails with `Forbidden` if the account must sign in again.
+    pub async fn request(&self, account: &Did, spec: Spec, annotations: BTreeMap<String, String>) -> Result<()> {
+        if self.get(&spec.name).is_some() {
+            return Ok(());
+        }
+        let (signer, bidders) =
+            tokio::try_join!(Box::pin(self.check_account(account)), Box::pin(self.discover(&spec)))?;
+        let create = |facts: &dyn Facts, object: &mut Option<Object<Contract>>| {
+            if object.is_none() {
+                let context = context(Inputs { driver: self, facts, signer: &signer }, &bidders);
+                let state = Contract::new(&context, spec.clone())?;
+                *object = Some(Object { name: spec.name.clone(), annotations: annotations.clone(), state });
+            }
+            Ok(())
+        };
+        self.transition(&spec.name, Reads::new(self.network()), create).await?
+    }
+
+    /// Releases a contract's VM, and then deletes the contract, both in the background. Ignores an unknown name.
+    ///
+    /// A contract that ends for another reason remains readable until this call.
+    pub async fn release(&self, name: &str) -> Result<()> {
+        let Some(account) = self.get(name).and_then(|object| account_of(&object.state).cloned()) else { return Ok(()) };
+        self.modify(name, &self.role().signer(&account).await?, |inputs, object| {
+            object.annotations.insert(RELEASED_ANNOTATION.into(), "true".into());
+            object.state.release(&context(inputs, &[]));
+            Ok(())
+        })
+        .await
+    }
+
+    /// Sets an annotation of a contract. Ignores an unknown name.
+    pub async fn annotate(&self, name: &str, key: &str, value: String) -> Result<()> {
+        let annotate = |_: &dyn Facts, object: &mut Option<Object<Contract>>| {
+            if let Some(object) = object {
+                object.annotations.insert(key.into(), value.clone());
+            }
+        };
+        self.transition(name, Reads::new(self.network()), annotate).await
+    }
+
+    /// Deletes a contract without releasing its VM or deleting its records, for an account that no longer signs in.
+    pub async fn discard(&self, name: &str) -> Result<()> {
+        self.transition(name, Reads::new(self.network()), |_, object| *object = None).await
+    }
+
+    /// Deletes an account's MarketIdentity, and its signing key unless a contract still needs it.
+    pub async fn forget_account(&self, account: &Did) -> Result<()> {
+        if self.list().iter().all(|object| account_of(&object.state) != Some(account)) {
+            self.role().vault.delete(&secrets::signer_path(account), Expected::Any).await.map_err(unavailable)?;
+        }
+        self.table::<Value>(Kind::MarketIdentity).delete(&identity_name(account)).await
+    }
+
+    /// Checks the account's session, records the result in its MarketIdentity, and returns its signing key.
+    async fn check_account(&self, account: &Did) -> Result<Signer> {
+        let access = self.role().repository(account).await?.check_access(&scopes::renting()).await;
+        let (phase, message) = match &access {
+            Ok(()) => ("Ready", ""),
+            Err(error) if error.is_retryable() => return Err(error.clone()),
+            Err(error) => ("SignInRequired", error.message.as_str()),
+        };
+        let handle =
+            self.network().resolver().resolve_did(account).await.ok().and_then(|document| document.claimed_handle());
+        let handle = handle.map(String::from).unwrap_or_default();
+        let state = json!({"did": account, "handle": handle, "role": "requester", "phase": phase, "message": message});
+        let (table, identity) = (self.table(Kind::MarketIdentity), Object::new(identity_name(account), state));
+        if table.get(&identity.name).await?.as_ref() != Some(&identity) {
+            // The object is informational, and concurrent requests for one account may race to create it.
+            match table.put(&identity).await {
+                Ok(()) => self.spawn(self.clone().register_with_relays(account.clone())),
+                Err(error) => tracing::debug!(%account, %error, "cannot update a MarketIdentity"),
+            }
+        }
+        access?;
+        self.role().signer(account).await
+    }
+
+    /// Lets the bidders that only follow a relay see the account's RFPs.
+    async fn register_with_relays(self, account: Did) {
+        for relay in &self.role().relays {
+            if let Err(error) = self.network().request_crawl(relay, &account).await {
+                tracing::info!(%relay, %account, %error, "a relay did not agree to index an account's server");
+            }
+        }
+    }
+
+    async fn discover(&self, spec: &Spec) -> Result<Vec<Did>> {
+        if spec.bidder_dids.is_empty() {
+            self.network().online_bidders(&self.role().relays, &self.role().bidders).await
+        } else {
+            Ok(spec.bidder_dids.clone())
+        }
+    }
+}
+
+fn identity_name(account: &Did) -> String {
+    format!("requester-{}", name_hash(account.as_str()))
+}
+
+fn account_of(contract: &Contract) -> Option<&Did> {
+    contract.rfp.as_ref().map(|rfp| &rfp.uri.repo)
+}
+
+/// `discovered_bidders` are invited if the transition publishes an RFP.
+fn context<'a>(inputs: Inputs<'a, Requester>, discovered_bidders: &'a [Did]) -> Context<'a> {
+    let Inputs { driver, facts, signer } = inputs;
+    Context { facts, signer, options: &driver.role().options, discovered_bidders, now: Timestamp::now() }
+}
+
+#[async_trait]
+impl Role for Requester {
+    type State = Contract;
+
+    const KIND: Kind = Kind::ComputeContract;
+    const MESSAGES: [MessageKind; 3] = [MessageKind::Bid, MessageKind::Receipt, MessageKind::Event];
+    const KEY_PURPOSE: &'static str = KeyBinding::REQUESTER;
+    const CONCURRENT_TRANSITIONS: usize = 64;
+
+    fn single_account(&self) -> Option<&Did> {
+        None
+    }
+
+    async fn signer(&self, account: &Did) -> Result<Signer> {
+        secrets::load_signer(&*self.vault, account).await
+    }
+
+    async fn repository(&self, account: &Did) -> Result<Repository> {
+        self.accounts.repository(account).await
+    }
+
+    async fn control_vm(&self, _: &Contract, _: &Action) -> Result<()> {
+        Err(ErrorKind::InvalidRequest.error("a requester runs no VMs"))
+    }
+
+    fn rfp(contract: &Contract) -> Option<&StrongRef> {
+        contract.rfp.as_ref()
+    }
+
+    fn outbox(contract: &Contract) -> &Outbox {
+        &contract.outbox
+    }
+
+    fn state_name(contracts: &Contracts, rfp: &StrongRef) -> Option<String> {
+        contracts.list().iter().find(|object| object.state.rfp.as_ref() == Some(rfp)).map(|object| object.name.clone())
+    }
+
+    fn involves(contract: &Contract, peer: &Did) -> bool {
+        match &contract.winner {
+            Some(winner) => winner.bid.bidder() == peer,
+            None => contract.invited.contains(peer),
+        }
+    }
+
+    fn accepts_from_stranger(contracts: &Contracts, message: &Message) -> bool {
+        let uri = &message.reference.uri;
+        // A bid's key derives from its RFP, except with older bidders, whose keys lack the prefix.
+        let may_answer =
+            |rfp: &StrongRef| !uri.rkey.as_str().starts_with("bid-") || uri.rkey == rkey::bid(&uri.repo, rfp);
+        let is_awaited_by =
+            |contract: &Contract| contract.winner.is_none() && contract.rfp.as_ref().is_some_and(may_answer);
+        message.kind == MessageKind::Bid && contracts.list().iter().any(|object| is_awaited_by(&object.state))
+    }
+
+    fn receive(inputs: Inputs<'_, Self>, object: &mut Option<Object<Contract>>, message: &Message) -> Result<()> {
+        object.as_mut().map_or(Ok(()), |object| object.state.receive(&context(inputs, &[]), message))
+    }
+
+    fn reconcile(inputs: Inputs<'_, Self>, contract: &mut Contract) -> Option<Timestamp> {
+        contract.reconcile(&context(inputs, &contract.invited.clone()))
+    }
+
+    fn complete(inputs: Inputs<'_, Self>, contract: &mut Contract, id: u64, result: &Result<()>) -> Result<()> {
+        contract.complete(&context(inputs, &contract.invited.clone()), id, result);
+        Ok(())
+    }
+
+    fn is_finished(object: &Object<Contract>) -> bool {
+        object.state.is_finished() && object.annotations.contains_key(RELEASED_ANNOTATION)
+    }
+}

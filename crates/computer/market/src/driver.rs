@@ -1,0 +1,236 @@
+//! Stores and advances the state machines of one party to VM rentals.
+//!
+//! There is one state per rental. A transition queues its side effects in an *outbox* inside the state, so one write
+//! commits both. The driver is the only writer of its objects, and keeps a copy of them in memory.
+//!
+//! Peers announce their records by HTTP calls (`xrpc`) and event streams (`streams`), and `inbox` passes these messages
+//! to the states. Each state has one task (`worker`) for its timeouts and its outbox.
+
+mod inbox;
+mod role;
+mod streams;
+mod worker;
+mod xrpc;
+
+pub use role::{Inputs, Role};
+pub use streams::Source;
+
+use crate::network::Reads;
+use crate::{Kind, Network, Object, Result, Table, lock, unavailable};
+use atproto::Url;
+use controller_runtime::Client;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use market_protocol::Facts;
+use runtime::{BoxError, TaskPolicy, TaskSet};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use tokio::sync::{broadcast, mpsc, watch};
+use tokio::task::JoinSet;
+
+const CHANGE_BUFFER: usize = 1024;
+
+/// The ways in which messages reach a [`Driver`].
+#[derive(Clone, Debug, Default)]
+pub struct DriverOptions {
+    /// The event streams to follow.
+    pub sources: Vec<Source>,
+    /// The URL at which [`Driver::router`] is served, if any. Callers may address their tokens to its `did:web`.
+    pub public_url: Option<Url>,
+}
+
+/// Runs the state machines of a [`Role`]. Clones share the state.
+pub struct Driver<R: Role>(Arc<Shared<R>>);
+
+impl<R: Role> Clone for Driver<R> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+type Stored<R> = Arc<Object<<R as Role>::State>>;
+type Task = BoxFuture<'static, ()>;
+
+struct Shared<R: Role> {
+    role: R,
+    network: Network,
+    client: Client,
+    options: DriverOptions,
+    states: Mutex<BTreeMap<String, watch::Sender<Stored<R>>>>,
+    /// A transition holds one of these, chosen by the state's name, from its decision to its write.
+    transition_locks: Vec<Arc<tokio::sync::Mutex<()>>>,
+    changes: broadcast::Sender<String>,
+    has_states: watch::Sender<bool>,
+    inbox: inbox::Inbox,
+    /// Tasks wait in this channel until `start`. The number of states and the inbox's limits bound it.
+    task_sender: mpsc::UnboundedSender<Task>,
+    task_receiver: Mutex<Option<mpsc::UnboundedReceiver<Task>>>,
+}
+
+/// The content of a StateSync object.
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum StateSync {
+    Cursor(streams::Cursor),
+    Message(inbox::Delivery),
+}
+
+impl<R: Role> Driver<R> {
+    /// Loads the stored states from the logical cluster of `client`. Nothing runs until [`Self::start`].
+    pub async fn open(role: R, network: Network, client: Client, options: DriverOptions) -> Result<Self> {
+        let (task_sender, task_receiver) = mpsc::unbounded_channel();
+        let driver = Self(Arc::new(Shared {
+            role,
+            network,
+            client,
+            options,
+            states: Mutex::default(),
+            transition_locks: (0..R::CONCURRENT_TRANSITIONS).map(|_| Arc::default()).collect(),
+            changes: broadcast::Sender::new(CHANGE_BUFFER),
+            has_states: watch::Sender::new(false),
+            inbox: inbox::Inbox::default(),
+            task_sender,
+            task_receiver: Mutex::new(Some(task_receiver)),
+        }));
+        for object in driver.table(R::KIND).list().await? {
+            driver.update_memory(object.name.clone(), Some(object));
+        }
+        for object in driver.state_syncs().list().await? {
+            if let StateSync::Message(delivery) = object.state {
+                driver.resume_delivery(delivery);
+            }
+        }
+        for source in &driver.0.options.sources {
+            driver.spawn(driver.clone().follow(source.clone()));
+        }
+        Ok(driver)
+    }
+
+    /// Runs the driver until `tasks` shuts down. Stopping it ends no rental.
+    pub fn start(&self, tasks: &mut TaskSet) {
+        let (driver, shutdown) = (self.clone(), tasks.shutdown().clone());
+        tasks.spawn("market", TaskPolicy::Fail, move || {
+            let (driver, shutdown) = (driver.clone(), shutdown.clone());
+            async move { shutdown.unless_triggered(driver.supervise()).await.unwrap_or(Ok(())) }
+        });
+    }
+
+    /// Returns the role.
+    pub fn role(&self) -> &R {
+        &self.0.role
+    }
+
+    /// Returns the client for records and peers.
+    pub fn network(&self) -> &Network {
+        &self.0.network
+    }
+
+    /// Returns a stored state.
+    pub fn get(&self, name: &str) -> Option<Arc<Object<R::State>>> {
+        lock(&self.0.states).get(name).map(|state| state.borrow().clone())
+    }
+
+    /// Returns all stored states, ordered by name.
+    pub fn list(&self) -> Vec<Arc<Object<R::State>>> {
+        lock(&self.0.states).values().map(|state| state.borrow().clone()).collect()
+    }
+
+    /// Subscribes to the names of the states that are written or deleted. A receiver that lags must call [`Self::list`].
+    pub fn changes(&self) -> broadcast::Receiver<String> {
+        self.0.changes.subscribe()
+    }
+
+    /// Applies `change` to a state, where `None` stands for an absent one, and stores the result.
+    ///
+    /// `change` runs on a copy, and again whenever it lacks data. No lock is held while that data is fetched, so a slow
+    /// server cannot block other transitions.
+    pub(crate) async fn transition<T>(
+        &self,
+        name: &str,
+        mut reads: Reads,
+        change: impl Fn(&dyn Facts, &mut Option<Object<R::State>>) -> T,
+    ) -> Result<T> {
+        let transition_lock =
+            &self.0.transition_locks[usize::from(atproto::sha256(name)[0]) % R::CONCURRENT_TRANSITIONS];
+        loop {
+            let guard = transition_lock.clone().lock_owned().await;
+            let (current, watcher) = (self.get(name), self.watch(name));
+            let mut next = current.as_deref().cloned();
+            let missing = match reads.snapshot.run(|facts| change(facts, &mut next)) {
+                Ok(output) if next.as_ref() == current.as_deref() => return Ok(output),
+                Ok(output) => {
+                    // A separate task keeps the memory consistent with the store even if the caller is cancelled.
+                    let commit = self.clone().commit(name.to_owned(), next).inspect(|_| drop(guard));
+                    return runtime::spawn(commit).await.map_err(unavailable)?.map(|()| output);
+                }
+                Err(missing) => missing,
+            };
+            drop(guard);
+            tokio::select! {
+                () = reads.fetch(missing) => {}
+                // After another transition, `change` may no longer need the data.
+                Some(_) = async { Some(watcher?.changed().await) } => {}
+            }
+        }
+    }
+
+    pub(crate) fn table<T: Serialize + serde::de::DeserializeOwned>(&self, kind: Kind) -> Table<T> {
+        Table::new(self.0.client.clone(), kind)
+    }
+
+    /// Starts a task that is cancelled at shutdown.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // Sending fails only after shutdown.
+        let _ = self.0.task_sender.send(task.boxed());
+    }
+
+    /// Runs the tasks from `spawn`. Fails if one of them panics.
+    async fn supervise(&self) -> Result<(), BoxError> {
+        let mut new_tasks = lock(&self.0.task_receiver).take().ok_or("the driver has already been started")?;
+        let mut running = JoinSet::new();
+        loop {
+            tokio::select! {
+                Some(task) = new_tasks.recv() => drop(running.spawn(task)),
+                Some(result) = running.join_next() => result?,
+                else => return Ok(()),
+            }
+        }
+    }
+
+    async fn commit(self, name: String, object: Option<Object<R::State>>) -> Result<()> {
+        let table = self.table(R::KIND);
+        match &object {
+            Some(object) => table.put(object).await?,
+            None => table.delete(&name).await?,
+        }
+        self.update_memory(name, object);
+        Ok(())
+    }
+
+    /// Updates the in-memory copy of a state. Starts the worker of a new state, and ends that of a deleted one.
+    fn update_memory(&self, name: String, object: Option<Object<R::State>>) {
+        let mut states = lock(&self.0.states);
+        match (object.map(Arc::new), states.get(&name)) {
+            (Some(object), Some(state)) => drop(state.send_replace(object)),
+            (Some(object), None) => {
+                let (state, watcher) = watch::channel(object);
+                states.insert(name.clone(), state);
+                self.spawn(worker::run(self.clone(), watcher));
+            }
+            (None, _) => drop(states.remove(&name)),
+        }
+        self.0.has_states.send_replace(!states.is_empty());
+        // Sending fails if there are no subscribers.
+        let _ = self.0.changes.send(name);
+    }
+
+    /// Subscribes to a state. The channel closes when the state is deleted.
+    fn watch(&self, name: &str) -> Option<watch::Receiver<Stored<R>>> {
+        lock(&self.0.states).get(name).map(watch::Sender::subscribe)
+    }
+
+    fn state_syncs(&self) -> Table<StateSync> {
+        self.table(Kind::StateSync)
+    }
+}

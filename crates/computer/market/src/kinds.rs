@@ -1,0 +1,174 @@
+//! The Kubernetes-style kinds in which the parties to a VM rental store their state.
+//!
+//! The kinds are served by the operator's management API, not inside tenants' clusters. Each object keeps its whole
+//! state in `status`, so that one write commits it. A DID is an AT Protocol account ID.
+
+use apimachinery::definition::{
+    Audience, Cell, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scope, Subresources,
+};
+use apimachinery::schema::{Schema, object_meta};
+use controller_runtime::ApiKind;
+use market_protocol::RecordUri;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The API group.
+pub const GROUP: &str = "market.socialweb.computer";
+const VERSION: &str = "v1alpha1";
+
+/// A kind of the API group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// An account that trades, and the state of its sign-in.
+    MarketIdentity,
+    /// The renter's state of one VM rental.
+    ComputeContract,
+    /// The host's state of one offer and the resulting rental.
+    Bid,
+    /// A VM that the host runs for a renter.
+    ComputeVm,
+    /// The position in an event stream, or a received message that awaits processing.
+    StateSync,
+}
+
+/// Returns the definitions to register with the API server.
+pub fn definitions() -> Vec<ResourceDefinition> {
+    [Kind::MarketIdentity, Kind::ComputeContract, Kind::Bid, Kind::ComputeVm, Kind::StateSync]
+        .map(Kind::definition)
+        .into()
+}
+
+impl Kind {
+    /// Returns the names by which a client addresses the kind.
+    pub fn api_kind(self) -> ApiKind {
+        let (kind, plural) = match self {
+            Self::MarketIdentity => ("MarketIdentity", "marketidentities"),
+            Self::ComputeContract => ("ComputeContract", "computecontracts"),
+            Self::Bid => ("Bid", "bids"),
+            Self::ComputeVm => ("ComputeVM", "computevms"),
+            Self::StateSync => ("StateSync", "statesyncs"),
+        };
+        ApiKind {
+            group: GROUP.into(),
+            version: VERSION.into(),
+            kind: kind.into(),
+            plural: plural.into(),
+            namespaced: false,
+        }
+    }
+
+    fn definition(self) -> ResourceDefinition {
+        let ApiKind { kind, plural, .. } = self.api_kind();
+        let mut columns = self.columns();
+        columns.push(column("Age", "date", ".metadata.creationTimestamp"));
+        ResourceDefinition {
+            gvk: GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: kind.to_string() },
+            names: Names {
+                plural: plural.into(),
+                singular: kind.to_lowercase(),
+                kind: kind.into(),
+                short_names: Vec::new(),
+                categories: vec!["market".into()],
+            },
+            scope: Scope::Cluster,
+            verbs: ["create", "delete", "get", "list", "patch", "update", "watch"].map(String::from).into(),
+            schema: Arc::new(self.schema()),
+            columns,
+            subresources: Subresources::default(),
+            audience: Audience::Workspaces,
+            selectable_fields: Vec::new(),
+            rules: Rules::default(),
+            kept_as: None,
+            deprecation: None,
+        }
+    }
+
+    fn schema(self) -> Schema {
+        let of_type = |type_: &str, description: &str| Schema {
+            type_: type_.into(),
+            description: description.into(),
+            ..Schema::default()
+        };
+        let description = match self {
+            Self::MarketIdentity => "An account that trades on the compute market.",
+            Self::ComputeContract => "The rental of one VM from the compute market.",
+            Self::Bid => "A bid on a request for a VM, and the resulting rental.",
+            Self::ComputeVm => "A VM that this bidder runs for a requester.",
+            Self::StateSync => "The position in an event stream, or a received message that awaits processing.",
+        };
+        let status = of_type("object", "The state. The server reads it only at startup; do not edit it.");
+        let properties = [
+            ("apiVersion", Arc::new(of_type("string", "The API group and version."))),
+            ("kind", Arc::new(of_type("string", "The kind."))),
+            ("metadata", object_meta().clone()),
+            ("status", Arc::new(Schema { preserve_unknown_fields: true, map_atomic: true, ..status })),
+        ];
+        Schema {
+            properties: properties.map(|(name, schema)| (name.into(), schema)).into(),
+            ..of_type("object", description)
+        }
+    }
+
+    fn columns(self) -> Vec<PrinterColumn> {
+        let text = |name, path| column(name, "string", path);
+        let computed = |name, cell| PrinterColumn { cell: Cell::Function(cell), ..text(name, "") };
+        let requester = computed("Requester", |object, _| author(&object["status"]["rfp"]));
+        let message = PrinterColumn { priority: 1, ..text("Message", ".status.message") };
+        match self {
+            Self::MarketIdentity => vec![
+                text("DID", ".status.did"),
+                text("Handle", ".status.handle"),
+                text("Role", ".status.role"),
+                text("Phase", ".status.phase"),
+                message,
+            ],
+            Self::ComputeContract => vec![
+                requester,
+                computed("Step", |object, _| current_step(object)),
+                computed("Winner", |object, _| author(&object["status"]["winner"]["bid"]["reference"])),
+                text("Outcome", ".status.outcome"),
+                message,
+            ],
+            Self::Bid => vec![
+                requester,
+                text("Phase", ".status.phase"),
+                column("CPUs", "integer", ".status.resources.cpus"),
+                column("Memory-MiB", "integer", ".status.resources.memoryMib"),
+            ],
+            Self::ComputeVm => vec![
+                text("Requester", ".status.requester"),
+                text("Phase", ".status.phase"),
+                column("CPUs", "integer", ".status.cpus"),
+                column("Memory-MiB", "integer", ".status.memoryMib"),
+            ],
+            Self::StateSync => vec![
+                text("Type", ".status.type"),
+                text("Source", ".status.source"),
+                column("Cursor", "integer", ".status.cursor"),
+                text("Record", ".status.message.reference.uri"),
+            ],
+        }
+    }
+}
+
+fn column(name: &str, type_: &str, path: &str) -> PrinterColumn {
+    PrinterColumn {
+        name: name.into(),
+        type_: type_.into(),
+        format: String::new(),
+        description: String::new(),
+        priority: 0,
+        cell: Cell::Path(path.into()),
+    }
+}
+
+/// Returns the account that published the referenced record.
+fn author(reference: &Value) -> Value {
+    json!(RecordUri::deserialize(&reference["uri"]).ok().map(|uri| uri.repo))
+}
+
+fn current_step(contract: &Value) -> Value {
+    let latest = contract["status"]["history"].as_array().and_then(|history| history.last());
+    latest.map(|transition| transition["step"].clone()).unwrap_or_default()
+}

@@ -1,0 +1,133 @@
+//! Reads the public data of AT Protocol accounts.
+//!
+//! An account's ID (DID) resolves to a document that names its server (PDS), which serves the account's records. Peers
+//! choose these URLs, so every request goes through the resolver's HTTP client, which refuses private addresses.
+
+mod calls;
+mod discovery;
+mod reads;
+
+pub(crate) use reads::Reads;
+
+use crate::{ErrorKind, Result, unavailable};
+use atproto::xrpc::{self, Call};
+use atproto::{Did, DidDocument, ResolveError, Resolver, http};
+use market_protocol::{Facts, Record, RecordUri};
+use serde::Deserialize;
+use std::ops::ControlFlow;
+
+/// Exceeds the largest valid record, with room for a less compact JSON encoding.
+const MAX_RECORD_RESPONSE_BYTES: usize = 256 << 10;
+const RECORDS_PER_PAGE: usize = 100;
+const MAX_PAGES: usize = 100;
+
+/// A client for other accounts' records and for the market's peers. Clones share connections.
+#[derive(Clone)]
+pub struct Network {
+    resolver: Resolver,
+    endpoint: Option<links::Endpoint>,
+}
+
+impl Network {
+    /// Creates a client. Without a peer-to-peer `endpoint`, it can call only the peers that have an HTTPS address.
+    pub fn new(resolver: Resolver, endpoint: Option<links::Endpoint>) -> Self {
+        Self { resolver, endpoint }
+    }
+
+    /// Returns the resolver.
+    pub fn resolver(&self) -> &Resolver {
+        &self.resolver
+    }
+
+    /// Reads a record, without a cache. Returns `None` only if the PDS confirms its absence or the DID was deleted.
+    pub async fn record(&self, uri: &RecordUri) -> Result<Option<Record>> {
+        let pds = match pds_client(&self.resolver, &uri.repo).await {
+            Err(ResolveError::Tombstoned(_)) => return Ok(None),
+            result => result.map_err(unavailable)?,
+        };
+        match pds.call::<Record>(&get_record_call(uri)).await {
+            Ok(record) if record.uri == *uri => Ok(Some(record)),
+            Ok(_) => Err(ErrorKind::Unavailable.error(format!("the PDS returned another record for {uri}"))),
+            Err(error) if error.name() == Some("RecordNotFound") => Ok(None),
+            Err(xrpc::Error::Http(http::Error { kind: http::ErrorKind::TooLarge(limit), .. })) => {
+                Err(ErrorKind::InvalidRequest.error(format!("{uri} is larger than {limit} bytes")))
+            }
+            Err(error) => Err(ErrorKind::Unavailable.error(format!("cannot read {uri}: {error}"))),
+        }
+    }
+
+    /// Runs `operation` repeatedly, until all the data that it reads has been fetched.
+    pub async fn evaluate<T>(&self, operation: impl Fn(&dyn Facts) -> T + Send + Sync) -> T {
+        Reads::new(self).evaluate(operation).await
+    }
+
+    /// Visits an account's records of one type until `visit` breaks. Returns whether it did.
+    pub(crate) async fn scan(
+        &self,
+        did: &Did,
+        collection: &str,
+        mut visit: impl FnMut(Record) -> ControlFlow<()>,
+    ) -> Result<bool> {
+        #[derive(Deserialize)]
+        struct Page {
+            records: Vec<Record>,
+            cursor: Option<String>,
+        }
+        let pds = pds_client(&self.resolver, did).await.map_err(unavailable)?;
+        let first_page = Call::query("com.atproto.repo.listRecords")
+            .param("repo", did)
+            .param("collection", collection)
+            .param("limit", RECORDS_PER_PAGE);
+        let mut call = first_page.clone();
+        for _ in 0..MAX_PAGES {
+            let Page { records, cursor } = pds.call(&call).await.map_err(unavailable)?;
+            let cursor = cursor.filter(|_| !records.is_empty());
+            if records.into_iter().take(RECORDS_PER_PAGE).try_for_each(&mut visit).is_break() {
+                return Ok(true);
+            }
+            let Some(cursor) = cursor else { return Ok(false) };
+            call = first_page.clone().param("cursor", cursor);
+        }
+        let limit = MAX_PAGES * RECORDS_PER_PAGE;
+        Err(ErrorKind::InvalidRequest.error(format!("{did} has more than {limit} {collection} records")))
+    }
+
+    /// Returns whether the account has been permanently deleted.
+    pub(crate) async fn is_deleted(&self, did: &Did) -> bool {
+        matches!(self.resolver.resolve_did(did).await, Err(ResolveError::Tombstoned(_)))
+    }
+
+    async fn document(&self, did: &Did) -> Result<Option<DidDocument>> {
+        match self.resolver.resolve_did(did).await {
+            Ok(document) => Ok(Some(DidDocument::clone(&document))),
+            Err(error @ ResolveError::Unavailable { .. }) => Err(unavailable(error)),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Returns whether one account follows another on Bluesky. The keys of follow records are not predictable.
+    async fn follows(&self, follower: &Did, subject: &Did) -> Result<bool> {
+        let stop_at_subject = |follow: Record| {
+            if follow.value["subject"] == subject.as_str() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        self.scan(follower, "app.bsky.graph.follow", stop_at_subject).await
+    }
+}
+
+pub(crate) fn get_record_call(uri: &RecordUri) -> Call {
+    Call::query("com.atproto.repo.getRecord")
+        .param("repo", &uri.repo)
+        .param("collection", &uri.collection)
+        .param("rkey", &uri.rkey)
+        .max_response_bytes(MAX_RECORD_RESPONSE_BYTES)
+}
+
+/// Returns an anonymous client for an account's PDS.
+pub(crate) async fn pds_client(resolver: &Resolver, did: &Did) -> Result<xrpc::Client, ResolveError> {
+    Ok(xrpc::Client::new(resolver.http().clone(), pds_url(resolver, did).await?))
+}
+
+async fn pds_url(resolver: &Resolver, did: &Did) -> Result<atproto::Url, ResolveError> {
+    let no_pds = || ResolveError::Invalid { name: did.to_string(), reason: "its DID document names no PDS".into() };
+    resolver.resolve_did(did).await?.pds().ok_or_else(no_pds)
+}

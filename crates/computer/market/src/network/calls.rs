@@ -1,0 +1,129 @@
+//! Sends HTTP requests to the other party of a VM rental.
+//!
+//! A host (bidder) lists its addresses in its *offering* record. An address is an HTTPS URL, or a ticket for iroh, a
+//! peer-to-peer transport that needs no inbound port. A renter puts a *callback* in its records instead: a URL, or
+//! `DID#service` for a URL in an account's identity document.
+
+use super::Network;
+use crate::{ErrorKind, Repository, Result, unavailable};
+use atproto::http::{Request, append_path};
+use atproto::{Did, Secret, Url};
+use axum::body::Bytes;
+use axum::http::{self, header};
+use market_protocol::outbox::Call;
+use market_protocol::records::Offering;
+use market_protocol::{Message, RecordUri, rkey};
+use serde_json::Value;
+
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+const MAX_ADDRESSES: usize = 4;
+const JSON: &str = "application/json";
+
+enum Address {
+    Iroh(links::Client),
+    Https(Url),
+}
+
+/// The content of a POST request.
+struct Post {
+    token: Secret,
+    body: String,
+}
+
+impl Network {
+    /// Notifies a peer of a new record in the `sender`'s repository. Tries each address until the peer decides.
+    pub async fn deliver(&self, sender: &Repository, call: &Call) -> Result<()> {
+        let Some(method) = call.message.kind.method() else { return Ok(()) };
+        let audience = call.audience();
+        let (addresses, token) = tokio::join!(self.recipient_addresses(call), sender.service_token(&audience, method));
+        // Only the peer can reject a message, so a failure of the sender's own server is always retryable.
+        let post = Post { token: token.map_err(unavailable)?, body: call.message.body().to_string() };
+        let mut failure = ErrorKind::Unavailable.error(format!("{} publishes no usable address", call.peer));
+        for address in addresses? {
+            let response = self.send(&address, &format!("/xrpc/{method}"), Some(&post)).await;
+            match response.and_then(|(status, body)| Message::parse_response(status, &body)) {
+                Err(error) if error.is_retryable() => failure = error,
+                decision => return decision,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Fetches the JSON Web Keys of a bidder's token issuer: over iroh if the bidder serves them there, else by URL.
+    pub(crate) async fn issuer_keys(&self, bidder: &Did, issuer: &str) -> Result<Vec<Value>> {
+        let offered = self.offered_addresses(bidder).await.unwrap_or_default();
+        let mut locations = Vec::new();
+        for address in offered.into_iter().filter(|address| matches!(address, Address::Iroh(_))) {
+            locations.push((address, crate::TOKEN_KEYS_PATH));
+        }
+        locations.extend(issuer.parse().map(|url| (Address::Https(url), "/.well-known/keys")));
+        let mut failures = Vec::new();
+        for (address, path) in locations {
+            match self.send(&address, path, None).await {
+                Ok((status, mut body)) => match body.get_mut("keys").map(Value::take) {
+                    Some(Value::Array(keys)) => return Ok(keys),
+                    _ => failures.push(format!("the response (HTTP {status}) has no keys")),
+                },
+                Err(error) => failures.push(error.message),
+            }
+        }
+        Err(ErrorKind::Unavailable.error(format!("cannot fetch the token keys of {bidder}: {}", failures.join("; "))))
+    }
+
+    async fn recipient_addresses(&self, call: &Call) -> Result<Vec<Address>> {
+        let Some(callback) = &call.callback else { return self.offered_addresses(&call.peer).await };
+        let url = match callback.split_once('#').and_then(|(did, name)| Some((did.parse::<Did>().ok()?, name))) {
+            Some((did, name)) => {
+                let document = self.resolver.resolve_did(&did).await.map_err(unavailable)?;
+                ["PDRTempMarket", "PDRTempComputeEvent"].iter().find_map(|kind| document.service_endpoint(name, kind))
+            }
+            None => callback.parse().ok(),
+        };
+        Ok(url.map(Address::Https).into_iter().collect())
+    }
+
+    async fn offered_addresses(&self, bidder: &Did) -> Result<Vec<Address>> {
+        let record = self.record(&RecordUri::new::<Offering>(bidder, rkey::singleton())).await?;
+        let offering: Offering = record.and_then(|record| record.parse().ok()).unwrap_or_default();
+        let addresses = offering.preferred_endpoints().into_iter().filter_map(|offered| match offered.kind.as_str() {
+            "iroh" => Some(Address::Iroh(self.endpoint.as_ref()?.client(offered.address.parse().ok()?))),
+            "https" => offered.address.parse().ok().map(Address::Https),
+            _ => None,
+        });
+        Ok(addresses.take(MAX_ADDRESSES).collect())
+    }
+
+    /// Sends a GET or POST request. Returns the status and the body, which is null unless it is JSON.
+    async fn send(&self, address: &Address, path: &str, post: Option<&Post>) -> Result<(u16, Value)> {
+        let authorization = |post: &Post| format!("Bearer {}", post.token.expose());
+        let (status, body) = match address {
+            Address::Iroh(client) => {
+                let request = match post {
+                    Some(post) => http::Request::post(path)
+                        .header(header::CONTENT_TYPE, JSON)
+                        .header(header::AUTHORIZATION, authorization(post))
+                        .body(Bytes::from(post.body.clone())),
+                    None => http::Request::get(path).body(Bytes::new()),
+                };
+                let sending =
+                    links::http::send(client, links::dumbpipe::ALPN, request.map_err(unavailable)?, MAX_RESPONSE_BYTES);
+                let response = Box::pin(sending).await.map_err(unavailable)?;
+                (response.status(), response.into_body())
+            }
+            Address::Https(base) => {
+                // A callback may already include the method's path.
+                let url = if base.path().ends_with(path) { base.clone() } else { append_path(base, path) };
+                let request = match post {
+                    Some(post) => {
+                        Request::post(url, JSON, post.body.clone()).header(header::AUTHORIZATION, authorization(post))
+                    }
+                    None => Request::get(url),
+                };
+                let request = request.max_response_bytes(MAX_RESPONSE_BYTES);
+                let response = self.resolver.http().send(request).await.map_err(unavailable)?;
+                (response.status, response.body)
+            }
+        };
+        Ok((status.as_u16(), serde_json::from_slice(&body).unwrap_or_default()))
+    }
+}

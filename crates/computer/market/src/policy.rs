@@ -1,0 +1,116 @@
+//! Loads the policies that users supply.
+//!
+//! A policy decides whether to rent a VM from, or to, another account. It is the name of a built-in policy, or a YAML
+//! workflow that combines several. A faulty policy denies every rental, so mistakes are reported when it is loaded.
+
+use crate::{ErrorKind, Result};
+use market_protocol::records::Policy;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+/// Leaves room for JSON escapes in the record that publishes the workflow.
+const MAX_WORKFLOW_BYTES: usize = 16 << 10;
+
+/// Returns the built-in policy of that name, or else reads a workflow file.
+pub fn load(name_or_file: &str) -> Result<Policy> {
+    let path = Path::new(name_or_file);
+    let result = match Policy::named(name_or_file) {
+        Ok(policy) => policy.lint().map(|()| policy),
+        Err(error) if !name_or_file.contains(['/', '.']) && !path.exists() => {
+            return Err(error.kind.error(format!("{error}, or the path of a workflow file")));
+        }
+        Err(_) => match read_text(path) {
+            Ok(text) => from_workflow(&path.file_stem().unwrap_or_default().to_string_lossy(), &text),
+            Err(error) => Err(ErrorKind::InvalidRequest.error(format!("cannot read the file: {error}"))),
+        },
+    };
+    result.map_err(|error| error.kind.error(format!("policy {name_or_file}: {error}")))
+}
+
+/// Validates the text of a workflow. `name` appears in denials.
+pub fn from_workflow(name: &str, yaml: &str) -> Result<Policy> {
+    if yaml.len() > MAX_WORKFLOW_BYTES {
+        return Err(ErrorKind::InvalidRequest.error(too_large()));
+    }
+    let workflow = yaml.trim_start_matches('\u{feff}').into();
+    let policy = Policy { name: name.into(), workflow, args: serde_json::Map::new(), policies: Vec::new() };
+    policy.lint().map(|()| policy)
+}
+
+fn too_large() -> String {
+    format!("a workflow must be at most {} KiB", MAX_WORKFLOW_BYTES >> 10)
+}
+
+/// Reads UTF-8, or UTF-16 with a byte order mark.
+fn read_text(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if File::open(path)?.take(MAX_WORKFLOW_BYTES as u64 + 1).read_to_end(&mut bytes)? > MAX_WORKFLOW_BYTES {
+        return Err(io::Error::other(too_large()));
+    }
+    let decode_utf16 = |to_unit: fn([u8; 2]) -> u16| {
+        char::decode_utf16(bytes.as_chunks().0.iter().copied().map(to_unit)).collect::<Result<String, _>>().ok()
+    };
+    let text = match bytes[..] {
+        [0xff, 0xfe, ..] => decode_utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => decode_utf16(u16::from_be_bytes),
+        _ => String::from_utf8(bytes).ok(),
+    };
+    text.filter(|text| !text.contains('\0')).ok_or_else(|| io::Error::other("unknown text encoding; save it as UTF-8"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WORKFLOW: &str = "\
+jobs:
+  decide:
+    steps:
+      - {id: trust, uses: tangy/policy-bidder-only-me@v1}
+      - {id: size, uses: tangy/policy-under-4-cpus@v1, with: {policy-args: {maxCpus: 8}}}
+    outputs:
+      allow: ${{ steps.trust.outputs.allow && steps.size.outputs.allow }}
+";
+
+    fn load_bytes(bytes: impl AsRef<[u8]>) -> Result<Policy> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, bytes).unwrap();
+        load(file.path().to_str().unwrap())
+    }
+
+    #[test]
+    fn byte_order_marks_and_utf16_are_decoded() {
+        let marked = format!("\u{feff}{WORKFLOW}");
+        let utf16 = |to_bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(to_bytes).collect::<Vec<_>>();
+        for bytes in [marked.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(load_bytes(bytes).unwrap().workflow, WORKFLOW);
+        }
+    }
+
+    #[test]
+    fn mistakes_in_a_workflow_are_named() {
+        for (correct, mistake, expected) in [
+            ("steps.size", "steps.sise", "job \"decide\": steps.sise.outputs.allow is not defined"),
+            ("maxCpus: 8", "maxCpus: eight", "maxCpus must be an integer"),
+            ("maxCpus", "maxCPUs", "unknown argument \"maxCPUs\""),
+            ("policy-args", "args", "unknown input \"args\""),
+            ("id: size", "id: trust", "two steps have the id \"trust\""),
+            ("id: trust", "run: ls", "unknown field `run`"),
+            ("only-me", "only-you", "unknown policy \"bidder-only-you\""),
+            ("    outputs", "   outputs", "line 6"),
+            (WORKFLOW, "", "the workflow is empty"),
+            (WORKFLOW, &"#".repeat(20_000), "at most 16 KiB"),
+        ] {
+            let error = load_bytes(WORKFLOW.replace(correct, mistake)).unwrap_err();
+            assert!(error.message.contains(expected), "{expected}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_mistyped_name_is_distinguished_from_a_missing_file() {
+        assert_eq!(load("bidder-mutuals"), Policy::named("bidder-mutuals"));
+        assert!(load("opne").unwrap_err().message.contains("use one of open, "));
+        assert!(load("missing.yaml").unwrap_err().message.starts_with("policy missing.yaml: cannot read the file"));
+    }
+}

@@ -1,0 +1,185 @@
+//! Writes an account's records.
+//!
+//! An AT Protocol account has an ID (DID) and a *repository* of public records on its server (PDS). A record's address
+//! consists of its type (collection) and a key (`rkey`), and a CID is its content hash.
+
+use crate::network::{get_record_call, pds_client};
+use crate::{ErrorKind, Result, scopes, unavailable};
+use atproto::xrpc::{self, Call};
+use atproto::{Did, Resolver, Secret, oauth};
+use market_protocol::outbox::Action;
+use market_protocol::{Record, RecordUri};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// Write access to one repository. Errors are `Forbidden` if the user must sign in again.
+#[derive(Clone, Debug)]
+pub struct Repository {
+    did: Did,
+    credential: Credential,
+}
+
+#[derive(Clone, Debug)]
+enum Credential {
+    OAuth(oauth::Client),
+    Password(Arc<PasswordSession>),
+}
+
+impl Repository {
+    /// Uses the OAuth session that `client` holds for the account.
+    pub fn oauth(client: oauth::Client, did: Did) -> Self {
+        Self { did, credential: Credential::OAuth(client) }
+    }
+
+    /// Signs in with a password on first use, and again whenever the access token expires.
+    pub fn password(resolver: Resolver, did: Did, password: Secret) -> Self {
+        let session = PasswordSession { resolver, password, access_token: Mutex::default() };
+        Self { did, credential: Credential::Password(Arc::new(session)) }
+    }
+
+    /// Returns the account.
+    pub fn did(&self) -> &Did {
+        &self.did
+    }
+
+    /// Checks that the account is signed in, and has granted the space-separated `required_scopes`.
+    pub async fn check_access(&self, required_scopes: &str) -> Result<()> {
+        let did = &self.did;
+        let granted = match &self.credential {
+            Credential::Password(session) => return session.client(did).await.map(drop),
+            Credential::OAuth(client) => client.session(did).await.map_err(oauth_error)?.scope,
+        };
+        scopes::first_missing(required_scopes, &granted).map_or(Ok(()), |scope| {
+            Err(ErrorKind::Forbidden.error(format!("the session of {did} lacks the permission {scope}; sign in again")))
+        })
+    }
+
+    /// Creates a record. Succeeds if it already exists with the same content.
+    pub async fn create(&self, record: &Record) -> Result<()> {
+        let Err(error) = self.write("createRecord", &record.uri, Some(&record.value)).await else { return Ok(()) };
+        // The protocol defines no error name for an existing record.
+        match self.call(&get_record_call(&record.uri)).await {
+            Ok(existing) if existing["cid"] == record.cid => Ok(()),
+            _ => Err(error),
+        }
+    }
+
+    /// Creates or replaces a record.
+    pub async fn put(&self, record: &Record) -> Result<()> {
+        self.write("putRecord", &record.uri, Some(&record.value)).await
+    }
+
+    /// Deletes a record, if it exists.
+    pub async fn delete(&self, uri: &RecordUri) -> Result<()> {
+        self.write("deleteRecord", uri, None).await
+    }
+
+    /// Returns a short-lived token with which the account can call one method of the service `audience`.
+    pub async fn service_token(&self, audience: &str, method: &str) -> Result<Secret> {
+        let call =
+            |audience| Call::query("com.atproto.server.getServiceAuth").param("aud", audience).param("lxm", method);
+        let output = match (self.call(&call(audience)).await, audience.split_once('#')) {
+            // Some servers reject an audience of the form `DID#service`. Peers also accept the DID alone.
+            (Err(error), Some((did, _))) if error.kind == ErrorKind::InvalidRequest => self.call(&call(did)).await?,
+            (result, _) => result?,
+        };
+        token_field(&output, "token")
+    }
+
+    /// Performs the record writes among `actions` in one commit. May fail if one of them has already taken effect.
+    pub(crate) async fn apply_batch(&self, actions: &[&Action]) -> Result<()> {
+        let write = |operation: &str, uri: &RecordUri| {
+            let kind = format!("com.atproto.repo.applyWrites#{operation}");
+            json!({"$type": kind, "collection": uri.collection, "rkey": uri.rkey})
+        };
+        let writes = actions.iter().filter_map(|action| match action {
+            Action::CreateRecord(record) => {
+                let mut create = write("create", &record.uri);
+                create["value"] = record.value.clone();
+                Some(create)
+            }
+            Action::DeleteRecord(uri) => Some(write("delete", uri)),
+            _ => None,
+        });
+        let input = json!({"repo": self.did, "writes": writes.collect::<Value>()});
+        self.call(&Call::procedure("com.atproto.repo.applyWrites").json(&input)).await.map(drop)
+    }
+
+    /// Calls a method of the account's PDS.
+    pub(crate) async fn call(&self, call: &Call) -> Result<Value> {
+        match &self.credential {
+            Credential::OAuth(client) => Box::pin(client.call(&self.did, call)).await.map_err(oauth_error),
+            Credential::Password(session) => Box::pin(session.call(&self.did, call)).await,
+        }
+    }
+
+    async fn write(&self, method: &str, uri: &RecordUri, record: Option<&Value>) -> Result<()> {
+        let mut input = json!({"repo": uri.repo, "collection": uri.collection, "rkey": uri.rkey});
+        if let Some(record) = record {
+            input["record"] = record.clone();
+        }
+        self.call(&Call::procedure(&format!("com.atproto.repo.{method}")).json(&input)).await.map(drop)
+    }
+}
+
+#[derive(Debug)]
+struct PasswordSession {
+    resolver: Resolver,
+    password: Secret,
+    access_token: Mutex<Option<Secret>>,
+}
+
+impl PasswordSession {
+    async fn call(&self, did: &Did, call: &Call) -> Result<Value> {
+        let (client, token) = self.client(did).await?;
+        match client.call(call).await {
+            Err(error) if matches!(error.name(), Some("ExpiredToken" | "InvalidToken" | "AuthenticationRequired")) => {
+                // A concurrent call may already have replaced the token.
+                self.access_token.lock().await.take_if(|current| *current == token);
+                let (client, _) = self.client(did).await?;
+                client.call(call).await.map_err(xrpc_error)
+            }
+            result => result.map_err(xrpc_error),
+        }
+    }
+
+    /// Returns an authenticated client and its token, after signing in if necessary.
+    async fn client(&self, did: &Did) -> Result<(xrpc::Client, Secret)> {
+        let pds = pds_client(&self.resolver, did).await.map_err(unavailable)?;
+        let mut cached = self.access_token.lock().await;
+        let token = match &*cached {
+            Some(token) => token.clone(),
+            None => {
+                let input = json!({"identifier": did, "password": self.password});
+                let output = pds.call(&Call::procedure("com.atproto.server.createSession").json(&input)).await;
+                let output = output
+                    .map_err(xrpc_error)
+                    .map_err(|error| error.kind.error(format!("cannot sign in as {did}: {error}")))?;
+                cached.insert(token_field(&output, "accessJwt")?).clone()
+            }
+        };
+        Ok((pds.with_bearer(token.clone()), token))
+    }
+}
+
+fn token_field(output: &Value, name: &str) -> Result<Secret> {
+    output[name].as_str().map(Secret::new).ok_or_else(|| ErrorKind::Unavailable.error("the PDS returned no token"))
+}
+
+fn oauth_error(error: oauth::Error) -> crate::Error {
+    match error {
+        oauth::Error::SignInRequired(_) => ErrorKind::Forbidden.error(error),
+        oauth::Error::Xrpc(error) => xrpc_error(error),
+        error => unavailable(error),
+    }
+}
+
+fn xrpc_error(error: xrpc::Error) -> crate::Error {
+    let xrpc::Error::Status { status, .. } = &error else { return unavailable(error) };
+    match status.as_u16() {
+        400 | 413 => ErrorKind::InvalidRequest.error(error),
+        401 | 403 => ErrorKind::Forbidden.error(error),
+        _ => unavailable(error),
+    }
+}

@@ -1,0 +1,229 @@
+//! Starts and restarts the two parties to a VM rental: the renter (requester) and the host (bidder).
+//!
+//! Each party has an account on a local AT Protocol network, where it publishes records, and an in-memory API server,
+//! where it stores its state. The two accounts *vouch* for (trust) each other.
+
+use anyhow::{Result, ensure};
+use apimachinery::auth::{GROUP_MASTERS, UserInfo};
+use atproto::Secret;
+use atproto::xrpc::{self, Call};
+use atproto_server::LocalNetwork;
+use controller_runtime::Client;
+use e2e::WAIT_TIMEOUT;
+use e2e::gateway::PASSWORD;
+use jiff::{SignedDuration, Timestamp};
+use market::{
+    Bidder, Bids, Contracts, Driver, DriverOptions, Kind, Network, Repository, Requester, Role, Source, Table, VmHost,
+    trust,
+};
+use market_protocol::records::{Endpoint, Heartbeat, Relays, Resources, Vm};
+use market_protocol::requester::{self, Spec, Step};
+use market_protocol::{Record, RecordType, bidder, rkey};
+use runtime::{Shutdown, TaskSet};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Mutex;
+
+/// Each requested VM has one CPU.
+pub(crate) const BIDDER_CPUS: usize = 3;
+/// A polling interval that is longer than any test, so that polling cannot hide a lost message.
+const NEVER: SignedDuration = SignedDuration::from_hours(1);
+
+pub(crate) struct Fixture {
+    pub(crate) servers: LocalNetwork,
+    /// The client with which the next started party reads records and calls its peer.
+    pub(crate) network: Network,
+    pub(crate) requester: Party,
+    pub(crate) bidder: Party,
+    vms: Arc<FakeVms>,
+}
+
+impl Fixture {
+    pub(crate) async fn new() -> Result<Self> {
+        let servers = LocalNetwork::in_memory(atproto_server::Options::for_tests()).await?;
+        let (requester, bidder) =
+            (Party::new(&servers, "requester.test").await?, Party::new(&servers, "bidder.test").await?);
+        trust::vouch(&requester.repository, bidder.repository.did()).await?;
+        trust::vouch(&bidder.repository, requester.repository.did()).await?;
+        let network = Network::new(servers.resolver(), Some(links::testing::endpoint().await));
+        Ok(Self { servers, network, requester, bidder, vms: Arc::default() })
+    }
+
+    pub(crate) async fn start_bidder(&self, sources: &[Source]) -> Result<Running<Bidder>> {
+        let capacity = Resources { cpus: BIDDER_CPUS.try_into()?, memory_mib: 1 << 20, disk_mib: 1 << 20 };
+        let mut options = bidder::Options::new(capacity, "https://bidder.invalid".into());
+        options.poll_interval = NEVER;
+        let role = Bidder::open(self.bidder.repository.clone(), &*self.bidder.vault, options, self.vms.clone()).await?;
+        self.start(role, &self.bidder, sources).await
+    }
+
+    pub(crate) async fn start_requester(&self, sources: &[Source]) -> Result<Running<Requester>> {
+        let mut options = requester::Options::default();
+        (options.bid_window, options.held_poll_interval) = (NEVER, NEVER);
+        // Without a stream, only polling finds a reply that takes longer than the call.
+        if !sources.is_empty() {
+            options.poll_interval = NEVER;
+        }
+        let role = Requester {
+            accounts: Arc::new(self.requester.repository.clone()),
+            vault: self.requester.vault.clone(),
+            options,
+            relays: vec![self.servers.relay_url().clone()],
+            bidders: vec![self.bidder.repository.did().clone()],
+        };
+        self.start(role, &self.requester, sources).await
+    }
+
+    async fn start<R: Role>(&self, role: R, party: &Party, sources: &[Source]) -> Result<Running<R>> {
+        let options = DriverOptions { sources: sources.into(), public_url: None };
+        let driver = Driver::open(role, self.network.clone(), party.client.clone(), options).await?;
+        let mut tasks = TaskSet::new(Shutdown::new());
+        driver.start(&mut tasks);
+        Ok(Running { driver, tasks })
+    }
+
+    /// Serves the bidder's methods on a peer-to-peer endpoint, and publishes the records that let requesters find it.
+    pub(crate) async fn advertise(&self, bids: &Bids) -> Result<links::Endpoint> {
+        let endpoint = links::testing::endpoint().await;
+        endpoint.serve(links::dumbpipe::ALPN, links::http::server(bids.router()));
+        let address = Endpoint { kind: "iroh".into(), address: endpoint.ticket().to_string() };
+        let offering = self.bidder.publish(&bids.role().options().offering(vec![address], Timestamp::now())).await?;
+        self.bidder.publish(&Heartbeat { offering: offering.uri }).await?;
+        Ok(endpoint)
+    }
+
+    pub(crate) async fn request(&self, contracts: &Contracts, name: &str) -> Result<()> {
+        let vm = Vm { role: name.into(), user_data: "#cloud-config\n".into(), cpus: Some(1), ..Vm::default() };
+        let mut spec = Spec::new(name.into(), vm);
+        spec.wait_for_network = false;
+        Ok(contracts.request(self.requester.repository.did(), spec, BTreeMap::new()).await?)
+    }
+
+    pub(crate) async fn wait_for_vms(&self, count: usize) -> Result<()> {
+        until(&format!("{count} VMs"), async || Ok(self.vms.running.lock().await.len() == count)).await
+    }
+
+    /// Counts the requester's records of type `T`.
+    pub(crate) async fn count_records<T: RecordType>(&self) -> Result<usize> {
+        let pds = xrpc::Client::new(e2e::gateway::http_client(), self.servers.pds_url().clone());
+        let list = Call::query("com.atproto.repo.listRecords").param("repo", self.requester.repository.did());
+        let output: Value = pds.call(&list.param("collection", T::NSID)).await?;
+        Ok(output["records"].as_array().map_or(0, Vec::len))
+    }
+}
+
+/// The account and the storage of one party, which outlive its restarts.
+pub(crate) struct Party {
+    pub(crate) repository: Repository,
+    client: Client,
+    vault: Arc<vault::Embedded>,
+}
+
+impl Party {
+    async fn new(servers: &LocalNetwork, handle: &str) -> Result<Self> {
+        let did = servers.ensure_account(handle, PASSWORD).await?.did;
+        let store = Arc::new(store::Memory::new(Default::default()));
+        let definitions = [apimachinery::builtin::definitions(), market::definitions()].concat();
+        let no_initial_objects = |_: &str| Vec::new();
+        let server = apiserver::ServerBuilder::open(
+            store.clone(),
+            definitions,
+            no_initial_objects,
+            Default::default(),
+            Default::default(),
+        )
+        .await?
+        .build();
+        let admin = UserInfo { name: "admin".into(), groups: vec![GROUP_MASTERS.into()], ..UserInfo::default() };
+        Ok(Self {
+            repository: Repository::password(servers.resolver(), did, Secret::new(PASSWORD)),
+            client: Client::new(Arc::new(server.local(admin)), "root"),
+            vault: Arc::new(vault::Embedded::new(store)),
+        })
+    }
+
+    /// Returns the stored states of a kind.
+    pub(crate) async fn objects(&self, kind: Kind) -> Result<Vec<Value>> {
+        Ok(Table::new(self.client.clone(), kind).list().await?.into_iter().map(|object| object.state).collect())
+    }
+
+    /// Causes unrelated events until the party has stored its position in a stream.
+    pub(crate) async fn wait_for_cursor(&self) -> Result<()> {
+        until("a stored cursor", async || {
+            self.publish(&Relays { relays: Vec::new() }).await?;
+            Ok(self.objects(Kind::StateSync).await?.iter().any(|state| state["type"] == "Cursor"))
+        })
+        .await
+    }
+
+    async fn publish(&self, fields: &impl RecordType) -> Result<Record> {
+        let record = Record::new(self.repository.did(), rkey::singleton(), fields, Timestamp::now())?;
+        self.repository.put(&record).await?;
+        Ok(record)
+    }
+}
+
+/// A started party.
+pub(crate) struct Running<R: Role> {
+    driver: Driver<R>,
+    tasks: TaskSet,
+}
+
+impl<R: Role> Running<R> {
+    /// Cancels the party's tasks. As in a crash, they save nothing.
+    pub(crate) async fn stop(self) -> Result<()> {
+        self.tasks.shutdown().trigger();
+        Ok(self.tasks.join(WAIT_TIMEOUT).await?)
+    }
+}
+
+impl Running<Requester> {
+    pub(crate) async fn wait_for_step(&self, name: &str, step: Step) -> Result<()> {
+        let reached =
+            until(&format!("{step:?}"), async || Ok(self.get(name).is_some_and(|object| object.state.step() == step)))
+                .await;
+        reached.map_err(|error| error.context(format!("the contract is {:?}", self.get(name))))
+    }
+}
+
+impl<R: Role> std::ops::Deref for Running<R> {
+    type Target = Driver<R>;
+
+    fn deref(&self) -> &Driver<R> {
+        &self.driver
+    }
+}
+
+#[derive(Default)]
+struct FakeVms {
+    running: Mutex<BTreeSet<String>>,
+}
+
+#[async_trait::async_trait]
+impl VmHost for FakeVms {
+    fn check(&self, _: &Vm) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn start(&self, id: &str, _: &bidder::Bid) -> market::Result<()> {
+        self.running.lock().await.insert(id.into());
+        Ok(())
+    }
+
+    async fn destroy(&self, id: &str) -> market::Result<()> {
+        self.running.lock().await.remove(id);
+        Ok(())
+    }
+}
+
+/// Polls `condition` until it holds.
+pub(crate) async fn until(description: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + Duration::from_secs(90);
+    while !condition().await? {
+        ensure!(Instant::now() < deadline, "timed out waiting for {description}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}
