@@ -46,7 +46,8 @@ impl ImageManager {
     pub(crate) async fn find(&self, name: &str) -> Result<Option<PreparedImage>, BoxError> {
         match self.unpacked.find(name) {
             Some(image) => Ok(Some(image)),
-            None => self.attach(name.to_owned(), name).await,
+            None if can_mount_images().await => self.attach(name.to_owned(), name).await,
+            None => Ok(None),
         }
     }
 
@@ -58,7 +59,7 @@ impl ImageManager {
         warn: Warn<'_>,
     ) -> Result<PreparedImage, BoxError> {
         let reference = Reference::parse(name, DEFAULT_REGISTRY)?;
-        let in_cluster = direct::is_in_cluster(&self.config, &reference.registry);
+        let in_cluster = direct::is_in_cluster(&self.config, &reference.registry) || !can_mount_images().await;
         let pull = Pull { reference: reference.to_string(), credentials, in_cluster };
         let (mut request, mut last_warning) = (Request::Pull(pull.clone()), None);
         let settings = loop {
@@ -119,4 +120,8 @@ impl ImageManager {
         let disk = rustix::fs::statvfs(&self.directory);
         disk.is_ok_and(|disk| is_low(disk.f_bavail, disk.f_blocks) || is_low(disk.f_favail, disk.f_files))
     }
+}
+
+async fn can_mount_images() -> bool {
+    runtime::spawn_blocking(crate::block::can_mount_images).await.unwrap_or(false)
 }

@@ -1,0 +1,69 @@
+//! Network block devices (NBD) for the disks that the control plane serves from another host. Every function blocks.
+//!
+//! The kernel sends its requests to a local socket, and a task forwards them over the node's encrypted connection to the
+//! control plane. A secret token identifies each disk.
+
+use super::nbd_driver::Device;
+use remote_disks::{ALPN, ExportInfo, client};
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+
+static DEVICES_BY_TOKEN: Mutex<BTreeMap<String, Device>> = Mutex::new(BTreeMap::new());
+
+/// Connects a device to a disk, unless it has one, and returns the device file.
+pub(super) fn open(token: &str) -> io::Result<PathBuf> {
+    if let Some(device) = devices().get(token) {
+        return Ok(device.path());
+    }
+    let (server, runtime) = server_connection()?;
+    let info = fetch_info(token)?;
+    let (kernel_end, agent_end) = UnixStream::pair()?;
+    agent_end.set_nonblocking(true)?;
+    let task_token = token.to_owned();
+    runtime.spawn(async move {
+        let connect = || async { Ok(server.open(ALPN).await?) };
+        let forward =
+            async { client::forward(tokio::net::UnixStream::from_std(agent_end)?, &task_token, connect).await };
+        if let Err(error) = forward.await {
+            tracing::warn!(%error, "a network disk has failed");
+        }
+    });
+    let device = Device::connect(&kernel_end, info)?;
+    devices().insert(token.to_owned(), device);
+    Ok(device.path())
+}
+
+pub(super) fn rescan(token: &str) -> io::Result<()> {
+    let device = devices().get(token).copied().ok_or_else(|| io::Error::other("the network disk is not connected"))?;
+    device.resize(fetch_info(token)?.size_bytes)
+}
+
+pub(super) fn close(token: &str) -> io::Result<()> {
+    let device = devices().remove(token);
+    device.map_or(Ok(()), Device::disconnect)
+}
+
+/// Asks the server for the size of a disk. A forwarding task of that disk has to reconnect afterwards.
+fn fetch_info(token: &str) -> io::Result<ExportInfo> {
+    let (server, runtime) = server_connection()?;
+    let handshake = async { client::handshake(&mut server.open(ALPN).await?, token).await };
+    let info = runtime.block_on(async { tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await })??;
+    info.ok_or_else(|| io::Error::other("the control plane has detached the disk"))
+}
+
+/// The client for the control plane, and the runtime that drives its connections.
+fn server_connection() -> io::Result<(&'static links::Client, &'static Handle)> {
+    let connection = crate::link::current().and_then(|link| Some((link.gateway.as_ref()?, &link.runtime)));
+    connection.ok_or_else(|| io::Error::other("only rented nodes can use network disks"))
+}
+
+fn devices() -> MutexGuard<'static, BTreeMap<String, Device>> {
+    DEVICES_BY_TOKEN.lock().unwrap_or_else(PoisonError::into_inner)
+}
