@@ -108,6 +108,7 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
         recorder(node.client.clone(), node.config.node_name.clone(), EventOptions::default());
     tasks.spawn("events", write_events);
     recorder.node_event(&node.config.node_name, &node_uid, "Starting", "Starting kubelet.");
+    tasks.spawn("mesh", crate::mesh::sync_task(node.client.clone(), &node.config)?);
     let services = network::start(&node, &mut tasks).await?;
     pods::start(&node, &mut tasks, pods::Dependencies { runtime, log_root, images, services, recorder });
     Err(tasks.first_failure().await)

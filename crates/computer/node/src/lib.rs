@@ -10,6 +10,7 @@ mod events;
 mod identity;
 pub mod image;
 mod link;
+mod mesh;
 mod net;
 mod node_object;
 mod pod;

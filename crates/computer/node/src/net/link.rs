@@ -12,6 +12,7 @@ const RTM_NEWLINK: u16 = 16;
 const RTM_DELLINK: u16 = 17;
 const RTM_NEWADDR: u16 = 20;
 const RTM_NEWROUTE: u16 = 24;
+const RTM_DELROUTE: u16 = 25;
 /// A locally administered MAC address. It can be constant, because bridges never share a network segment.
 const BRIDGE_MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
 
@@ -26,8 +27,10 @@ const VETH_INFO_PEER: u16 = 1;
 const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
 const RTA_DST: u16 = 1;
+const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
 const RT_TABLE_MAIN: u8 = 254;
+const RT_SCOPE_LINK: u8 = 253;
 const RTPROT_BOOT: u8 = 3;
 const RTN_UNICAST: u8 = 1;
 const RTN_UNREACHABLE: u8 = 7;
@@ -126,6 +129,24 @@ impl Links {
         message
             .raw(&[AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0])
             .attribute(RTA_GATEWAY, &gateway.octets());
+        self.0.request(message)
+    }
+
+    /// Routes a range to a link, without a gateway.
+    pub(crate) fn add_link_route(&mut self, link_index: u32, range: Cidr) -> io::Result<()> {
+        self.change_link_route(Message::new(RTM_NEWROUTE, flag::CREATE | flag::EXCLUSIVE), link_index, range)
+    }
+
+    /// Removes a route that [`Self::add_link_route`] added.
+    pub(crate) fn remove_link_route(&mut self, link_index: u32, range: Cidr) -> io::Result<()> {
+        self.change_link_route(Message::new(RTM_DELROUTE, 0), link_index, range)
+    }
+
+    fn change_link_route(&mut self, mut message: Message, link_index: u32, range: Cidr) -> io::Result<()> {
+        message
+            .raw(&[AF_INET, range.prefix, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, RT_SCOPE_LINK, RTN_UNICAST, 0, 0, 0, 0])
+            .attribute(RTA_DST, &range.base.octets())
+            .native_u32(RTA_OIF, link_index);
         self.0.request(message)
     }
 

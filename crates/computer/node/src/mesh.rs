@@ -1,0 +1,90 @@
+//! Joins the Pod mesh, the encrypted network that carries Pod traffic between hosts.
+//!
+//! A *local* node runs on the control plane's host, and a *rented* node runs elsewhere. Local nodes reach each other over
+//! a virtual Ethernet, so they join the mesh only once their cluster has a rented node. Each member publishes its
+//! *ticket* (its public key and relay servers) on its Node. The routes stay in place while the API server is unreachable.
+
+mod interface;
+mod members;
+
+use crate::link;
+use crate::watch::{WatchOptions, list_and_watch};
+use controller_runtime::{ApiKind, Client, ListOptions, Patch};
+use interface::Interface;
+use k8s_openapi::api::core::v1::Node;
+use members::{Members, OwnNode, RELAY_CA_ANNOTATION, TICKET_ANNOTATION};
+use node_api::BootConfig;
+use runtime::BoxError;
+use serde_json::json;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Returns the task that keeps the mesh in sync with the cluster's Nodes.
+pub(crate) fn sync_task(client: Client, config: &BootConfig) -> Result<impl Future<Output = ()> + use<>, BoxError> {
+    let own = OwnNode {
+        name: config.node_name.clone(),
+        pod_cidr: config.pod_cidr.parse()?,
+        cluster_cidr: config.cluster_cidr.parse()?,
+        is_rented: link::is_rented(),
+    };
+    let (sender, mut changes) = mpsc::channel(64);
+    let watch = list_and_watch(client.clone(), ListOptions::default(), WatchOptions::default(), sender);
+    let mut controller = Controller { client, own, members: Members::default(), interface: None };
+    let apply_changes = async move {
+        let mut needs_retry = false;
+        loop {
+            tokio::select! {
+                Some(change) = changes.recv() => controller.members.apply(change),
+                () = tokio::time::sleep(RETRY_DELAY), if needs_retry => {}
+                else => return,
+            }
+            let result = controller.reconcile().await;
+            needs_retry = result.is_err();
+            if let Err(error) = result {
+                tracing::warn!(error = runtime::error_chain(&*error), "cannot update the Pod mesh");
+            }
+        }
+    };
+    Ok(async {
+        tokio::join!(watch, apply_changes);
+    })
+}
+
+struct Controller {
+    client: Client,
+    own: OwnNode,
+    members: Members,
+    /// Created when the first peer appears.
+    interface: Option<Interface>,
+}
+
+impl Controller {
+    async fn reconcile(&mut self) -> Result<(), BoxError> {
+        let peers = self.members.peers_of(&self.own);
+        let link = match (link::current(), peers.values().next()) {
+            (Some(link), _) => link,
+            // All rented nodes use the control plane's relays, which the host's egress filter lets local nodes reach.
+            (None, Some(ticket)) => {
+                link::bind(ticket.relays().cloned().collect(), self.members.relay_ca_of(ticket)).await?
+            }
+            (None, None) => return Ok(()),
+        };
+        if self.interface.is_none() && !peers.is_empty() {
+            let pod_cidr = self.own.pod_cidr;
+            self.interface = Some(runtime::spawn_blocking(move || Interface::create(link, pod_cidr)).await??);
+        }
+        if let Some(interface) = &mut self.interface {
+            interface.set_peers(peers)?;
+        }
+        let ticket = link.endpoint.ticket();
+        if self.members.needs_ticket(&self.own.name, &ticket) {
+            let relay_ca = &link.endpoint.options().relay_ca_pem;
+            let annotations = json!({TICKET_ANNOTATION: ticket, RELAY_CA_ANNOTATION: relay_ca});
+            let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+            self.client.dynamic(ApiKind::of::<Node>()).patch("", &self.own.name, &patch).await?;
+        }
+        Ok(())
+    }
+}
