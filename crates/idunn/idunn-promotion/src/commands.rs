@@ -1,11 +1,9 @@
 //! Submits, cancels and expires operator commands for one target (a service or static site). Each operation returns a
 //! new state to store by compare-and-swap, or an error with a suggested fix.
 //!
-//! A command is a `Request` while queued and a `Transaction` while running. A deployment starts a new process, the
-//! *candidate*, to replace the *admitted* one, which is in service. It can be *cancelled* until it takes over the
-//! target (`tx.taken`), which means that the old process must stop writing. After that it can only be *expired*:
-//! aborted as if it had timed out. `tx.leased` means that the candidate was given the right to write the service's
-//! data.
+//! A command is a `Request` while queued and a `Transaction` while running. A deployment starts a candidate process,
+//! which later takes over from the current one. Before the takeover, `cancel` aborts it without affecting the service.
+//! Afterwards only `expire` aborts it, which restores the old process.
 
 use super::transaction::abort;
 use super::{Failure, Kind, Outcome, Phase, Request, State, Time, Transaction};
@@ -13,7 +11,7 @@ use idunn_runtime::Name;
 
 /// The reason that a command is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum CommandRejected {
     /// There is no such command.
     #[error("{0} is neither queued nor in progress: see `idunn status`")]
     Unknown(Name),
@@ -29,10 +27,10 @@ pub enum Refused {
     /// A static target's symlink switch or rollback cannot be cancelled.
     #[error("{0} is switching a symlink and cannot be cancelled: let it finish, then roll back")]
     Flipping(Name),
-    /// The deployment already owns the target and can only be expired.
+    /// The deployment has already taken over from the old process and can only be expired.
     #[error("{0} has taken the target over: `idunn expire {0}` aborts it and restores the old process")]
     Taken(Name),
-    /// The deployment does not own the target yet and should be cancelled instead.
+    /// The deployment has not taken over yet and should be cancelled instead.
     #[error("{0} has changed nothing yet: `idunn cancel {0}` cancels it")]
     NotTaken(Name),
     /// The candidate may have written data.
@@ -47,7 +45,7 @@ pub enum Refused {
     /// The transaction has completed.
     #[error("{0} has completed; the old process may still be draining")]
     Over(Name),
-    /// No service is admitted.
+    /// No service is deployed.
     #[error("no service of {0} is admitted, so there is nothing to take down or restart")]
     NothingRuns(Name),
     /// The service is down, and no deployment is pending.
@@ -75,25 +73,25 @@ impl State {
     ///
     /// # Errors
     /// If the ID is in use, `max_queued` commands are already queued, or the command is invalid in the current state.
-    pub fn submit(&self, request: Request, max_queued: usize) -> Result<Self, Refused> {
+    pub fn submit(&self, request: Request, max_queued: usize) -> Result<Self, CommandRejected> {
         if self.has_command(&request.id) {
-            return Err(Refused::Repeated(request.id));
+            return Err(CommandRejected::Repeated(request.id));
         }
         if self.queue.len() >= max_queued {
-            return Err(Refused::Full(self.queue.len()));
+            return Err(CommandRejected::Full(self.queue.len()));
         }
         let target = || self.target.clone();
         // Pending commands may change the state, so some checks apply only when there are none.
         let is_idle = self.is_idle();
         match request.kind {
             Kind::Remove => self.check_removal()?,
-            Kind::Rollback if self.site.is_none() && self.admitted.is_none() => {
-                return Err(Refused::NotStatic(target()));
+            Kind::Rollback if self.site.is_none() && self.current().is_none() => {
+                return Err(CommandRejected::NotStatic(target()));
             }
-            Kind::Down | Kind::Restart if is_idle && self.admitted.is_none() => {
-                return Err(Refused::NothingRuns(target()));
+            Kind::Down | Kind::Restart if is_idle && self.current().is_none() => {
+                return Err(CommandRejected::NothingRuns(target()));
             }
-            Kind::Down | Kind::Restart if is_idle && self.down.is_some() => return Err(Refused::Down(target())),
+            Kind::Down | Kind::Restart if is_idle && self.is_down() => return Err(CommandRejected::Down(target())),
             _ => {}
         }
         Ok(self.next_revision_with(|state| state.queue.push(request)))
@@ -110,9 +108,9 @@ impl State {
     ///
     /// # Errors
     /// If its service is not down or a command is pending.
-    pub fn check_removal(&self) -> Result<(), Refused> {
-        let is_serving = self.admitted.is_some() && self.down.is_none();
-        if self.is_idle() && !is_serving { Ok(()) } else { Err(Refused::Up(self.target.clone())) }
+    pub fn check_removal(&self) -> Result<(), CommandRejected> {
+        let is_serving = self.current().is_some() && !self.is_down();
+        if self.is_idle() && !is_serving { Ok(()) } else { Err(CommandRejected::Up(self.target.clone())) }
     }
 
     /// Returns whether no command is queued or in progress.
@@ -120,11 +118,11 @@ impl State {
         self.deployment.as_ref().is_none_or(|tx| tx.phase == Phase::Complete) && self.queue.is_empty()
     }
 
-    /// Cancels a queued command, or a transaction that has not yet affected the admitted generation.
+    /// Cancels a queued command, or a transaction that has not yet affected the current process.
     ///
     /// # Errors
     /// If the command is unknown or can no longer be cancelled.
-    pub fn cancel(&self, id: &Name, operator: &str, now: Time) -> Result<Self, Refused> {
+    pub fn cancel(&self, id: &Name, operator: &str, now: Time) -> Result<Self, CommandRejected> {
         if let Some(index) = self.queue.iter().position(|request| request.id == *id) {
             return Ok(self.next_revision_with(|state| drop(state.queue.remove(index))));
         }
@@ -133,45 +131,45 @@ impl State {
             // Some resources may not be deleted yet. Clear `down`, so that the target is not reported as removed.
             return Ok(Self { down: None, ..self.force_complete(operator, now) });
         }
-        if tx.taken.is_some() && tx.kind != Kind::Down {
-            return Err(Refused::Taken(id.clone()));
+        if tx.has_taken_over() && tx.kind != Kind::Down {
+            return Err(CommandRejected::Taken(id.clone()));
         }
-        let is_static_site = tx.sealed.is_some_and(|sealed| sealed.terms.product == super::Product::Site);
-        if is_static_site && (tx.kind == Kind::Rollback || tx.phase > Phase::Sealing) {
-            return Err(Refused::Flipping(id.clone()));
+        let is_static_site = tx.release().is_some_and(|release| release.is_site());
+        if is_static_site && (tx.kind == Kind::Rollback || tx.phase > Phase::Preparing) {
+            return Err(CommandRejected::Flipping(id.clone()));
         }
         Ok(self.abort_deployment(operator, now))
     }
 
-    /// Aborts a deployment that owns the target, as if it had timed out, and restores the old process. A transaction
+    /// Aborts a deployment that has taken over, as if it had timed out, and restores the old process. A transaction
     /// that is already aborting, stopping or removing completes immediately, even if resources remain.
     ///
     /// # Errors
-    /// If the transaction is unknown, does not own the target, or may have written and `writes` forbids that.
-    pub fn expire(&self, id: &Name, operator: &str, writes: Writes, now: Time) -> Result<Self, Refused> {
+    /// If the transaction is unknown, has not taken over, or may have written data and `writes` forbids that.
+    pub fn expire(&self, id: &Name, operator: &str, writes: Writes, now: Time) -> Result<Self, CommandRejected> {
         if self.deployment.as_ref().is_some_and(|tx| tx.id == *id && tx.phase == Phase::Aborting) {
             return Ok(self.force_complete(operator, now));
         }
         let tx = self.find_abortable(id)?;
-        if matches!(tx.phase, Phase::Ending | Phase::Removing) {
+        if matches!(tx.phase, Phase::Stopping | Phase::Removing) {
             return Ok(self.force_complete(operator, now));
         }
-        if tx.taken.is_none() {
-            return Err(Refused::NotTaken(id.clone()));
+        if !tx.has_taken_over() {
+            return Err(CommandRejected::NotTaken(id.clone()));
         }
-        if tx.leased && writes == Writes::Refuse {
-            return Err(Refused::MayHaveWritten(id.clone()));
+        if tx.may_have_written() && writes == Writes::Refuse {
+            return Err(CommandRejected::MayHaveWritten(id.clone()));
         }
         Ok(self.abort_deployment(operator, now))
     }
 
     /// Returns the transaction with this ID, or the reason that an operator cannot abort it.
-    fn find_abortable(&self, id: &Name) -> Result<&Transaction, Refused> {
+    fn find_abortable(&self, id: &Name) -> Result<&Transaction, CommandRejected> {
         match self.transactions().find(|tx| tx.id == *id) {
-            None => Err(Refused::Unknown(id.clone())),
-            Some(tx) if tx.phase == Phase::Complete => Err(Refused::Over(id.clone())),
-            Some(tx) if tx.phase == Phase::Aborting => Err(Refused::Ending(id.clone())),
-            Some(tx) if tx.kind == Kind::Restart => Err(Refused::Restart(id.clone())),
+            None => Err(CommandRejected::Unknown(id.clone())),
+            Some(tx) if tx.phase == Phase::Complete => Err(CommandRejected::Over(id.clone())),
+            Some(tx) if tx.phase == Phase::Aborting => Err(CommandRejected::Ending(id.clone())),
+            Some(tx) if tx.kind == Kind::Restart => Err(CommandRejected::Restart(id.clone())),
             Some(tx) => Ok(tx),
         }
     }
@@ -191,7 +189,7 @@ impl State {
         self.next_revision_with(|state| {
             if let Some(tx) = &mut state.deployment {
                 tx.outcome.get_or_insert_with(|| Outcome::FailedAfterFencing(Failure::Cancelled(operator.to_owned())));
-                (tx.phase, tx.since) = (Phase::Complete, now);
+                tx.enter_phase(Phase::Complete, now);
             }
         })
     }

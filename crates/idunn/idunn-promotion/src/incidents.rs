@@ -1,12 +1,11 @@
 //! Opens and closes incidents: entries in a service's stored state that alert the operator.
 //!
-//! A crash loop (`ContinuityExhausted`) and a hung process (`Unresponsive`) close once the service has run stably
-//! again. `OperatorRequired` reports a stuck transaction, such as a deployment, and closes when it completes. Crash
-//! loops are detected from `restarts.charged`, the times of the latest restarts.
+//! `CrashLoop` and `Unresponsive` close once the service has run stably again. `OperatorRequired` reports a stuck
+//! transaction (a deployment or other command in progress), and closes when that transaction completes.
 
 use super::transaction::is_overdue;
 use super::view::View;
-use super::{Condition, Incident, Kind, Phase, Step, Transaction, Wait, continuity};
+use super::{Condition, Incident, Kind, Phase, Step, Transaction, Wait, recovery};
 use std::time::Duration;
 
 const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(3600);
@@ -17,14 +16,14 @@ pub(super) fn reconcile(view: &View<'_>) -> Option<Step> {
     let resolved_index = view.state.incidents.iter().position(|incident| is_resolved(view, &incident.condition));
     if let Some(resolved_index) = resolved_index {
         return Some(view.write_state(|state| {
-            if state.incidents.remove(resolved_index).condition == Condition::ContinuityExhausted {
-                state.restarts.charged.clear();
+            if state.incidents.remove(resolved_index).condition == Condition::CrashLoop {
+                state.restarts.recent_times_mut().clear();
             }
         }));
     }
     let stuck = view.state.transactions().filter(|tx| needs_operator(view, tx));
     let stuck = stuck.map(|tx| Condition::OperatorRequired(tx.id.clone()));
-    let crash_loop = is_crash_looping(view).then_some(Condition::ContinuityExhausted);
+    let crash_loop = is_crash_looping(view).then_some(Condition::CrashLoop);
     match crash_loop.into_iter().chain(stuck).find(|condition| !is_open(condition)) {
         Some(condition) => {
             Some(view.write_state(|state| state.incidents.push(Incident { condition, opened: view.now })))
@@ -34,23 +33,23 @@ pub(super) fn reconcile(view: &View<'_>) -> Option<Step> {
 }
 
 fn is_crash_looping(view: &View<'_>) -> bool {
-    let restart_times = &view.state.restarts.charged;
-    restart_times.len() >= continuity::CRASH_LOOP_THRESHOLD && view.now.since(&restart_times[0]) < CRASH_LOOP_WINDOW
+    let restart_times = view.state.restarts.recent_times();
+    restart_times.len() >= recovery::CRASH_LOOP_THRESHOLD && view.now.since(&restart_times[0]) < CRASH_LOOP_WINDOW
 }
 
 /// Returns whether a transaction is stuck and cannot be aborted automatically: it is past its deadlines, or its new
 /// process crashed after it may have written data.
 ///
-/// A transaction that has not yet taken over from the old process (`tx.taken`) aborts itself on timeout, so it counts
-/// as stuck only if that abort is overdue.
+/// A transaction that has not yet taken over from the old process aborts itself on timeout, so it counts as stuck only
+/// if that abort is overdue.
 fn needs_operator(view: &View<'_>, tx: &Transaction) -> bool {
-    let (Some(taken_over_at), Some(sealed)) = (tx.taken, tx.sealed) else {
+    let (Some(taken_over_at), Some(release)) = (tx.took_over_at(), tx.release()) else {
         return tx.phase == Phase::Aborting && is_overdue(view, tx);
     };
-    let timeouts = sealed.terms.deadlines;
+    let timeouts = release.policy().deadlines;
     let total_timeout = timeouts.starting + timeouts.warming + timeouts.fencing + timeouts.ready + timeouts.routing;
     match tx.phase {
-        Phase::Aborting | Phase::Ending | Phase::Removing => is_overdue(view, tx),
+        Phase::Aborting | Phase::Stopping | Phase::Removing => is_overdue(view, tx),
         Phase::Complete => false,
         _ if tx.crashed_with_lease() => true,
         _ => !tx.is_reversible() && (is_overdue(view, tx) || view.now.since(&taken_over_at) >= total_timeout),
@@ -62,8 +61,8 @@ fn is_resolved(view: &View<'_>, condition: &Condition) -> bool {
         Condition::OperatorRequired(id) => {
             !view.state.transactions().any(|tx| tx.id == *id && tx.phase != Phase::Complete)
         }
-        Condition::ContinuityExhausted | Condition::Unresponsive => {
-            stable_uptime(view).is_none_or(|uptime| uptime >= continuity::STABLE_UPTIME)
+        &Condition::CrashLoop | Condition::Unresponsive => {
+            stable_uptime(view).is_none_or(|uptime| uptime >= recovery::STABLE_UPTIME)
         }
     }
 }
@@ -74,13 +73,13 @@ fn stable_uptime(view: &View<'_>) -> Option<Duration> {
     if view.state.transactions().any(is_restarting) {
         return Some(Duration::ZERO);
     }
-    Some(view.now.since(&view.state.serving()?.since))
+    Some(view.now.since(&view.state.serving()?.serving_since()))
 }
 
 /// Schedules a wakeup for when an incident will close automatically.
 fn schedule_wakeup(view: &View<'_>) -> Option<Step> {
     let closes_automatically = |incident: &Incident| !matches!(incident.condition, Condition::OperatorRequired(_));
-    let remaining = continuity::STABLE_UPTIME.saturating_sub(stable_uptime(view)?);
+    let remaining = recovery::STABLE_UPTIME.saturating_sub(stable_uptime(view)?);
     view.state
         .incidents
         .iter()

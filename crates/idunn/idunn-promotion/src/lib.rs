@@ -15,24 +15,23 @@
 //! # Terms
 //!
 //! - A *target* is a service or static site that Idunn manages.
-//! - The *admitted* generation, or *incumbent*, is the one in service. A *candidate* is a process that may replace it.
-//! - A *challenge* is a health probe with a signed response, the process's *presence*.
-//! - A *sealed* release is a finished, immutable build, identified by its digest.
-//! - A *stop*, or *brake*, is a switch with which a person blocks deployments or restarts.
-//! - The *projection* is the list of expected processes that Idunn publishes for Odin, the discovery service.
+//! - A *transaction* is a deployment, restart or other command in progress. Its *candidate* is the new process.
+//! - A *brake* is a switch with which a person pauses deployments or restarts.
+//! - The *registry* is the list of processes that Idunn publishes for Odin, the discovery service.
 
+mod accessors;
+mod brakes;
 mod commands;
-pub mod continuity;
 mod deprecated;
 mod incidents;
 mod observed;
 mod odin;
 mod reconcile;
+pub mod recovery;
 mod retention;
 mod site;
 mod state;
 mod step;
-mod stops;
 mod teardown;
 mod time;
 mod transaction;
@@ -41,19 +40,19 @@ mod view;
 #[cfg(test)]
 mod tests;
 
-pub use commands::{Refused, Writes};
+pub use brakes::{Brake, BrakeOwner, BrakeState};
+pub use commands::{CommandRejected, Writes};
 pub use deprecated::root::*;
 pub use observed::{
-    Build, Fact, Health, Migration, Missing, Observed, Preflight, Presence, ProbeResult, Process, Progress, Seen,
-    Tried, Verdict, Via, WriteLease,
+    Attempts, Build, Health, Migration, Observation, Observed, Preflight, ProbeResult, Process, Progress,
+    ReportedStatus, UnmetDependency, Verdict, Versioned, Via, WriteLease,
 };
-pub use reconcile::projection;
+pub use reconcile::registry_entries;
 pub use state::{
-    Condition, Deadlines, Failure, Generation, Grant, Incident, Kind, Lease, Membership, Outcome, Phase, Product,
-    Request, Restarts, Rollout, Sealed, Site, State, Terms, Transaction,
+    Backend, Condition, Deadlines, DeployedInstance, Failure, Grant, Incident, Kind, Lease, Outcome, Phase,
+    ReleaseSpec, Request, Restarts, Rollout, RolloutPolicy, Site, State, TargetType, Transaction,
 };
-pub use step::{Effect, Projected, Step, Wait, WaitReason};
-pub use stops::{Owner, Reading, Stop};
+pub use step::{Effect, RegistryEntry, Step, Wait, WaitReason};
 pub use time::Time;
 
 use view::View;
@@ -64,13 +63,13 @@ type Reconciler = fn(&View<'_>) -> Option<Step>;
 const RECONCILERS: [Reconciler; 11] = [
     reconcile::sync_lease,
     reconcile::sync_route,
-    reconcile::restore_incumbent_lease,
-    continuity::begin_restart,
+    reconcile::return_lease_to_current_process,
+    recovery::begin_restart,
     |view| view.state.restart.as_ref().map(|tx| transaction::advance(view, tx)),
     reconcile::clean_up_processes,
     |view| view.state.deployment.as_ref().map(|tx| transaction::advance(view, tx)),
     transaction::begin,
-    reconcile::publish_projection,
+    reconcile::publish_registry,
     incidents::reconcile,
     retention::prune,
 ];

@@ -1,22 +1,21 @@
 //! The deployment daemon's observations of one target (a service or static site), which are the input of its state
 //! machine. Each is tagged with the revision of the stored state, so that stale ones can be ignored.
 //!
-//! The *candidate* is the new process that a deployment starts. A *challenge* is a health probe with a signed response.
-//! The *write lease* is the exclusive right to write the service's data. An *effect* is an action on the host, such as
-//! starting a process. *Odin* is the discovery service, which checks processes independently of the daemon.
+//! The *candidate* is the new process that a deployment starts, and the *write lease* is the exclusive right to write
+//! the service's data. *Odin* is the discovery service, which checks processes independently of the daemon.
 
-use super::{Effect, Grant, Membership, Sealed, Stop, Time};
+use super::{Backend, Brake, Effect, Grant, ReleaseSpec, Time};
 use idunn_runtime::{Digest, Name};
 
 /// An observation, or `None` if it failed. `None` always means "unknown", never "absent".
-pub type Fact<T> = Option<Seen<T>>;
+pub type Observation<T> = Option<Versioned<T>>;
 
 /// An observation made at a given revision of the durable state.
 ///
 /// It is valid only at that revision. It may predate the last effect, which is harmless because the effects of one
 /// revision are idempotent and never undo each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen<T> {
+pub struct Versioned<T> {
     /// The state revision when the observation began.
     pub revision: u64,
     /// The observed value.
@@ -27,49 +26,49 @@ pub struct Seen<T> {
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
     /// All of the target's processes known to the workload driver, including those not in the durable state.
-    pub processes: Fact<Vec<Process>>,
+    pub processes: Observation<Vec<Process>>,
     /// The write lease.
-    pub lease: Fact<WriteLease>,
+    pub lease: Observation<WriteLease>,
     /// The proxy's current backend, or `None` if there is no backend or no proxy.
-    pub route: Fact<Option<Membership>>,
+    pub route: Observation<Option<Backend>>,
     /// The release that a static target's symlink points to, or `None` if it points to no known release.
-    pub link: Fact<Option<Digest>>,
+    pub link: Observation<Option<Digest>>,
     /// The status of the current build.
-    pub build: Fact<Build>,
+    pub build: Observation<Build>,
     /// The installed releases in retention order: rollback targets first, then the newest.
-    pub releases: Fact<Vec<Digest>>,
+    pub releases: Observation<Vec<Digest>>,
     /// The status of the candidate's data migration.
-    pub migration: Fact<Migration>,
+    pub migration: Observation<Migration>,
     /// Whether the candidate writes to a migrated copy of the data, leaving the old process's data untouched.
-    pub apart: Fact<bool>,
+    pub apart: Observation<bool>,
     /// The transactions that have a source tree or staged files.
-    pub workspaces: Fact<Vec<Name>>,
+    pub workspaces: Observation<Vec<Name>>,
     /// The list of expected processes that was last published for Odin.
-    pub projection: Fact<Vec<super::Projected>>,
+    pub projection: Observation<Vec<super::RegistryEntry>>,
     /// The draining process, once all of its clients have disconnected.
-    pub left: Fact<Digest>,
-    /// The latest challenge result per process and path. Results for running processes survive state changes, so that
+    pub left: Observation<Digest>,
+    /// The latest probe result per process and path. Results for running processes survive state changes, so that
     /// consecutive failures can be counted.
-    pub answers: Vec<Seen<ProbeResult>>,
+    pub answers: Vec<Versioned<ProbeResult>>,
     /// The latest route preflight per process.
-    pub preflights: Vec<Seen<Preflight>>,
+    pub preflights: Vec<Versioned<Preflight>>,
     /// The switches with which a person can block deployments of this target.
-    pub stops: Fact<Vec<Stop>>,
+    pub stops: Observation<Vec<Brake>>,
     /// The switch with which an operator can block automatic restarts.
-    pub lifecycle: Fact<Stop>,
+    pub lifecycle: Observation<Brake>,
     /// The new release's unmet dependencies on other targets.
-    pub missing: Fact<Vec<Missing>>,
+    pub missing: Observation<Vec<UnmetDependency>>,
     /// Odin's verdict on the candidate. `None` if the deployment does not need one.
-    pub odin: Option<Seen<Verdict>>,
+    pub odin: Option<Versioned<Verdict>>,
     /// The effects attempted since the last state change.
-    pub tried: Vec<Seen<Tried>>,
+    pub tried: Vec<Versioned<Attempts>>,
 }
 
 /// Odin's assessment of a candidate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Odin gave no valid report.
-    Unavailable(Missing),
+    Unavailable(UnmetDependency),
     /// Odin cannot confirm that the candidate is running with its dependencies met, for this reason.
     Disputed(String),
     /// The candidate is running and its dependencies are met, but it is not ready, for this reason.
@@ -126,21 +125,21 @@ pub enum Progress {
     /// The build failed with this message.
     Failed(String),
     /// The build produced this immutable release.
-    Sealed(Sealed),
+    Sealed(ReleaseSpec),
 }
 
-/// The result of a challenge, after verification of signatures and nonce.
+/// The result of a probe, after verification of signatures and nonce.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeResult {
-    /// The challenged process.
+    /// The probed process.
     pub instance: Digest,
-    /// The path over which the challenge was sent.
+    /// The path over which the probe was sent.
     pub via: Via,
-    /// When the challenge was sent.
+    /// When the probe was sent.
     pub asked: Time,
     /// The process's response, or the reason that there was no valid one.
-    pub said: Result<Presence, String>,
-    /// Consecutive challenges, including this one, that got no response or a `Failed` one.
+    pub said: Result<ReportedStatus, String>,
+    /// Consecutive probes, including this one, that got no response or a `Failed` one.
     pub in_vain: u32,
 }
 
@@ -165,7 +164,7 @@ pub enum Via {
 
 /// A process's self-reported status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Presence {
+pub struct ReportedStatus {
     /// Its health.
     pub health: Health,
     /// The epoch of the write lease that it holds.
@@ -187,7 +186,7 @@ pub enum Health {
 
 /// An unmet dependency of a release on another target.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Missing {
+pub struct UnmetDependency {
     /// The required capability.
     pub capability: Name,
     /// Whether the dependency must be met before the process starts.
@@ -202,14 +201,14 @@ pub struct Missing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Preflight {
     /// The proposed backend.
-    pub member: Membership,
+    pub member: Backend,
     /// The reason that the route would be rejected, if any.
     pub refused: Option<String>,
 }
 
 /// An attempted effect. If the same effect is needed again, the attempt failed or has not taken effect.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Tried {
+pub struct Attempts {
     /// The effect.
     pub effect: Effect,
     /// The number of attempts.

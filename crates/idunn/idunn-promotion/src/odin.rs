@@ -1,9 +1,9 @@
 //! Makes a deployment wait until Odin, the discovery service, confirms its new process. This applies only when the
 //! Idunn daemon also manages Odin.
 //!
-//! Odin's verdict is `Disputed` (not confirmed), `Present` (running but not ready) or `Ready`. While the release is
-//! installed (`Sealing`) no new process exists, so Odin only has to respond. Later phases need `Present`, and
-//! `AwaitingReady` needs `Ready`. Automatic restarts never wait for Odin.
+//! In the `Preparing` phase no new process exists, so Odin only has to respond. In later phases it must confirm that
+//! the process is running (`Verdict::Present`), and in `AwaitingReady` also that it is ready. Automatic restarts never
+//! wait for Odin.
 
 use super::transaction::{
     abort_step, can_abort_safely, enforce_deadline, extend_deadline, is_overdue, truncate_message,
@@ -32,16 +32,18 @@ pub(super) fn check_verdict(view: &View<'_>, tx: &Transaction) -> Result<(), Ste
         Some(Verdict::Unavailable(outage)) => {
             let wait_reason = WaitReason::Missing(outage.clone());
             // Until the transaction takes over the target, the old process still serves, so waiting is harmless.
-            if tx.taken.is_none() {
+            if !tx.has_taken_over() {
                 return Err(extend_deadline(view, tx, Wait::on(wait_reason, RETRY_INTERVAL)));
             }
-            if can_abort_safely(view, tx) && (is_overdue(view, tx) || view.now.since(&tx.since) >= OUTAGE_TIMEOUT) {
-                return Err(abort(&outage.why));
+            if can_abort_safely(view, tx)
+                && (is_overdue(view, tx) || view.now.since(&tx.phase_started_at()) >= OUTAGE_TIMEOUT)
+            {
+                return Err(abort(outage.reason()));
             }
             wait_reason
         }
         Some(Verdict::Ready) => return Ok(()),
-        Some(_) if tx.phase == Phase::Sealing => return Ok(()),
+        Some(_) if tx.phase == Phase::Preparing => return Ok(()),
         Some(Verdict::Present(_)) if tx.phase != Phase::AwaitingReady => return Ok(()),
         Some(Verdict::Present(reason) | Verdict::Disputed(reason)) => {
             if can_abort_safely(view, tx) && is_overdue(view, tx) {

@@ -1,8 +1,7 @@
 //! Disk retention: keeps releases in use, a few recent ones, and the source tree of the current build.
 //!
-//! A *workspace* is the source tree of one build, which is needed only during the build phase (`Sealing`). A release is
-//! in use if a deployment is rolling it out, the service runs it (`admitted`), or it is a static site's current or
-//! previous release. `sealed` holds a release's digest and settings.
+//! A workspace is the source tree of one build, which is needed only in a deployment's `Preparing` phase. A release is
+//! in use if a deployment is rolling it out, the service runs it, or it is a static site's current or previous release.
 
 use super::reconcile::first_runnable;
 use super::view::View;
@@ -17,7 +16,7 @@ pub(super) fn prune(view: &View<'_>) -> Option<Step> {
 }
 
 fn remove_unused_workspaces(view: &View<'_>) -> Option<Step> {
-    let building = view.state.deployment.as_ref().filter(|tx| tx.phase == Phase::Sealing).map(|tx| &tx.id);
+    let building = view.state.deployment.as_ref().filter(|tx| tx.phase == Phase::Preparing).map(|tx| &tx.id);
     let unused = view.fresh(&view.observed.workspaces)?.iter().filter(|id| Some(*id) != building);
     first_runnable(view, unused.cloned().map(Effect::RemoveWorkspace))
 }
@@ -27,12 +26,15 @@ fn prune_old_releases(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     let releases_in_use = || {
         // A static site needs its current release and the previous one, for rollback.
-        let site = state.site.into_iter().flat_map(|site| [Some(site.shown), site.before]).flatten();
-        let transactions = state.transactions().filter_map(|tx| tx.sealed);
-        transactions.chain(state.admitted.map(|admitted| admitted.sealed)).chain(site)
+        let site = state.site.into_iter().flat_map(|site| [Some(site.current()), site.previous()]).flatten();
+        let transactions = state.transactions().filter_map(|tx| tx.release());
+        transactions.chain(state.current().map(|current| current.release())).chain(site)
     };
-    let retained_count = releases_in_use().map(|sealed| sealed.terms.retain).max().unwrap_or(DEFAULT_RETAINED_RELEASES);
+    let retained_count = releases_in_use()
+        .map(|release_spec| release_spec.policy().retained_releases())
+        .max()
+        .unwrap_or(DEFAULT_RETAINED_RELEASES);
     let prunable = view.fresh(&view.observed.releases)?.iter().skip(usize::from(retained_count));
-    let prunable = prunable.filter(|release| !releases_in_use().any(|sealed| sealed.release == **release));
+    let prunable = prunable.filter(|release| !releases_in_use().any(|release_spec| release_spec.id() == **release));
     first_runnable(view, prunable.copied().map(Effect::Prune))
 }

@@ -1,11 +1,11 @@
 //! The state that Idunn, the deployment daemon, stores on disk for one *target*: a service or a static site.
 //!
-//! An operator's command waits in a queue as a `Request` and then runs as a `Transaction`, which moves through phases.
-//! A deployment first builds a *sealed* release, meaning an immutable one that is identified by its digest. It starts a
-//! new process, the *candidate*, on a private address. Next it *takes over* the target: the old process loses the
-//! *write lease*, the exclusive right to write the service's data, and the candidate gets it. Finally the *stable
-//! endpoint*, the proxy address that clients use, is pointed at the candidate, and the candidate is *admitted*:
-//! recorded as the process in service.
+//! An operator's command waits in a queue as a `Request` and then runs as a `Transaction`. A deployment:
+//!
+//! 1. Builds a release and starts a new process, the *candidate*, on a private port.
+//! 2. *Takes over*: moves the write lease, the exclusive right to write the service's data, to the candidate.
+//! 3. Points the *stable endpoint*, the proxy address that clients use, at the candidate.
+//! 4. Records the candidate as the process in service.
 //!
 //! A static site has no process. Deploying it only switches a symlink to the new release.
 
@@ -29,7 +29,7 @@ pub struct State {
     /// The automatic restart in progress.
     pub restart: Option<Transaction>,
     /// The process in service and its release. The daemon restarts that release if the process exits.
-    pub admitted: Option<Generation>,
+    pub admitted: Option<DeployedInstance>,
     /// When an operator took the target down. While this is set, the service is not restarted.
     pub down: Option<Time>,
     /// The current release of a static target.
@@ -61,7 +61,7 @@ impl State {
             down: None,
             site: None,
             lease: Lease { epoch: 0, holder: None, since: now },
-            restarts: Restarts { streak: 0, charged: Vec::new() },
+            restarts: Restarts::default(),
             incidents: Vec::new(),
         }
     }
@@ -69,21 +69,33 @@ impl State {
     /// Returns the transaction that has taken over the target and so controls its lease and route. There is at most
     /// one.
     #[must_use]
-    pub fn owner(&self) -> Option<&Transaction> {
+    pub fn controlling_transaction(&self) -> Option<&Transaction> {
         self.transactions().find(|tx| tx.taken.is_some() && tx.phase.is_advancing())
     }
 
     /// Returns the process in service and its release, unless the target is down.
     #[must_use]
-    pub fn serving(&self) -> Option<Generation> {
+    pub fn serving(&self) -> Option<DeployedInstance> {
         self.admitted.filter(|_| self.down.is_none())
+    }
+
+    /// Returns the deployed release of the service or static site, even if the service is down.
+    #[must_use]
+    pub fn current_release(&self) -> Option<ReleaseSpec> {
+        self.current().map(|current| current.release()).or(self.site.map(|site| site.current()))
+    }
+
+    /// Returns whether an operator has taken the target down.
+    #[must_use]
+    pub fn is_down(&self) -> bool {
+        self.down.is_some()
     }
 
     /// Returns the process that is draining its connections.
     #[must_use]
-    pub fn draining(&self) -> Option<Membership> {
+    pub fn draining(&self) -> Option<Backend> {
         self.transactions().find_map(|tx| match tx.phase {
-            Phase::Draining => self.admitted.map(|admitted| admitted.member),
+            Phase::Draining => self.admitted.map(|current| current.member),
             Phase::Complete => tx.replaced.filter(|_| tx.outcome == Some(Outcome::Admitted)),
             _ => None,
         })
@@ -110,7 +122,7 @@ impl State {
 
     /// Resets the restart backoff and closes the incidents about crashes, once the release that caused them is gone.
     pub(super) fn reset_crash_history(&mut self) {
-        self.restarts = Restarts { streak: 0, charged: Vec::new() };
+        self.restarts = Restarts::default();
         self.incidents.retain(|incident| matches!(incident.condition, Condition::OperatorRequired(_)));
     }
 
@@ -163,7 +175,7 @@ pub enum Kind {
 /// on failure. [`Kind::Down`] uses `Draining` and `Ending`, and [`Kind::Remove`] uses `Removing`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
-    /// The release is built, sealed and installed.
+    /// The release is built and installed.
     Sealing,
     /// The candidate starts on a private address. For a static target, the symlink is switched.
     Starting,
@@ -177,7 +189,7 @@ pub enum Phase {
     AwaitingReady,
     /// The stable endpoint is moved to the candidate.
     Routing,
-    /// The candidate passes a final readiness check and is admitted.
+    /// The candidate passes a final readiness check and becomes the process in service.
     Committing,
     /// A service being taken down finishes its requests and receives no new ones.
     Draining,
@@ -213,26 +225,58 @@ pub struct Transaction {
     /// The time from which the phase's deadline is measured.
     pub since: Time,
     /// The release being deployed, once it is built.
-    pub sealed: Option<Sealed>,
+    pub sealed: Option<ReleaseSpec>,
     /// The number of the current start attempt, from 1.
     pub attempt: u32,
     /// The candidate's instance ID, which identifies one process and is never reused.
     pub instance: Digest,
     /// The index of the candidate's private address.
     pub slot: Option<u8>,
-    /// Backoff: the delay after `since` before the candidate may start.
+    /// The restart backoff: how long after the start of the phase the candidate may start.
     pub pause: Duration,
     /// When the transaction took over the target. While this is `None`, the old process is unaffected.
     pub taken: Option<Time>,
     /// Whether the candidate of any attempt was assigned the write lease, and so may have written data.
     pub leased: bool,
     /// The replaced process, which is allowed to drain.
-    pub replaced: Option<Membership>,
+    pub replaced: Option<Backend>,
     /// The result, set on completion or when an abort begins.
     pub outcome: Option<Outcome>,
 }
 
 impl Transaction {
+    /// Creates a transaction in its first phase.
+    pub(super) fn new(state: &State, id: Name, kind: Kind, requested_by: String, now: Time) -> Self {
+        Self {
+            instance: Self::next_instance(state, &id),
+            id,
+            kind,
+            by: requested_by,
+            phase: Phase::Sealing,
+            since: now,
+            sealed: None,
+            attempt: 1,
+            slot: None,
+            pause: Duration::ZERO,
+            taken: None,
+            leased: false,
+            replaced: None,
+            outcome: None,
+        }
+    }
+
+    /// Moves to `phase` and starts its timeout.
+    pub(super) fn enter_phase(&mut self, phase: Phase, now: Time) {
+        self.phase = phase;
+        self.since = now;
+    }
+
+    /// Returns whether the transaction has taken over from the old process, which is unaffected until then.
+    #[must_use]
+    pub fn has_taken_over(&self) -> bool {
+        self.taken.is_some()
+    }
+
     /// Derives the instance ID for the next attempt. It is unique because revisions are never reused.
     pub(super) fn next_instance(state: &State, id: &Name) -> Digest {
         Digest::of(format!("idunn.instance.v1\0{}\0{id}\0{}", state.target, state.revision))
@@ -240,8 +284,8 @@ impl Transaction {
 
     /// Returns the candidate as a route backend, once it has an address.
     #[must_use]
-    pub fn membership(&self) -> Option<Membership> {
-        self.slot.map(|slot| Membership { instance: self.instance, slot })
+    pub fn candidate_backend(&self) -> Option<Backend> {
+        self.slot.map(|port_index| Backend::new(self.instance, port_index))
     }
 
     /// Whether this deployment is being retried because its candidate exited after it was granted the write lease.
@@ -261,20 +305,34 @@ impl Transaction {
 
 /// A finished, immutable release, with the settings for rolling it out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sealed {
+pub struct ReleaseSpec {
     /// The digest of the release.
     pub release: Digest,
     /// The digest of the deployment plan, which describes how to build and run the release.
     pub plan: Digest,
     /// The plan's rollout parameters.
-    pub terms: Terms,
+    pub terms: RolloutPolicy,
+}
+
+impl ReleaseSpec {
+    /// Returns whether this is a release of a static site.
+    #[must_use]
+    pub fn is_site(&self) -> bool {
+        self.terms.product == TargetType::Site
+    }
+
+    /// Returns whether this is a release of a long-running service.
+    #[must_use]
+    pub fn is_service(&self) -> bool {
+        self.terms.product == TargetType::Service
+    }
 }
 
 /// The rollout settings of a release, copied from its deployment plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct RolloutPolicy {
     /// The type of target.
-    pub product: Product,
+    pub product: TargetType,
     /// Whether the service has a stable endpoint.
     pub routed: bool,
     /// Whether the service writes data and therefore needs the write lease.
@@ -293,7 +351,7 @@ pub struct Terms {
 
 /// The type of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Product {
+pub enum TargetType {
     /// A long-running process.
     Service,
     /// A directory of static files, published through a symlink.
@@ -307,14 +365,14 @@ pub enum Rollout {
     StopFirst,
     /// During fencing, unless it uses a write lease, in which case revoking the lease is enough.
     Fenced,
-    /// After the new one is admitted. Both may run concurrently.
+    /// After the new one is deployed. Both may run concurrently.
     Overlap,
 }
 
 /// Timeouts of the phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deadlines {
-    /// Timeout for installing the sealed release.
+    /// Timeout for installing the built release.
     pub installing: Duration,
     /// Timeout for starting the candidate or switching the symlink.
     pub starting: Duration,
@@ -350,12 +408,12 @@ impl Default for Deadlines {
 
 /// The process that is in service, and the release that it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Generation {
+pub struct DeployedInstance {
     /// Its process and address.
-    pub member: Membership,
+    pub member: Backend,
     /// Its release.
-    pub sealed: Sealed,
-    /// When this process was admitted.
+    pub sealed: ReleaseSpec,
+    /// When this process was deployed.
     pub since: Time,
 }
 
@@ -363,16 +421,16 @@ pub struct Generation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Site {
     /// The release that the symlink should point to.
-    pub shown: Sealed,
+    pub shown: ReleaseSpec,
     /// The previous release.
-    pub before: Option<Sealed>,
+    pub before: Option<ReleaseSpec>,
     /// When the switch was observed.
     pub since: Time,
 }
 
 /// A proxy backend: one process and the private address on which it listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Membership {
+pub struct Backend {
     /// The process's instance ID.
     pub instance: Digest,
     /// The index of its private address.
@@ -382,8 +440,7 @@ pub struct Membership {
 /// The desired state of the write lease. The holder is recorded before a grant and cleared before a revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// The number of the latest lease. It is incremented each time a holder is recorded, so the first lease has epoch
-    /// 1.
+    /// The sequence number of the latest lease, starting at 1.
     pub epoch: u64,
     /// The process that may write.
     pub holder: Option<Digest>,
@@ -409,11 +466,11 @@ pub struct Grant {
 }
 
 /// A target's recent restarts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restarts {
     /// The number of consecutive restarts without a stable period between them.
     pub streak: u32,
-    /// The times of the latest restarts, oldest first. Holds at most [`super::continuity::CRASH_LOOP_THRESHOLD`] entries.
+    /// The times of the latest restarts, oldest first. Only as many are kept as crash loop detection needs.
     pub charged: Vec<Time>,
 }
 
@@ -440,7 +497,7 @@ pub enum Condition {
 /// How a transaction ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It succeeded: the release is admitted, or the target is down or removed.
+    /// It succeeded: the release is deployed, or the target is down or removed.
     Admitted,
     /// The target was already in the requested state.
     Unchanged,
@@ -486,7 +543,7 @@ pub enum Failure {
     /// The target cannot be removed because it is not down.
     #[error("the service is not down")]
     Up,
-    /// The target has no admitted service.
+    /// The target has no deployed service.
     #[error("no service is admitted, so there is nothing to take down or restart")]
     NothingRuns,
 }

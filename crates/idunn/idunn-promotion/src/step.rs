@@ -1,11 +1,10 @@
 //! The output of the state machine: write a new state, run an effect, or wait.
 //!
 //! The deployment daemon executes these steps for one service or static site. A *transaction* is a command or restart
-//! in progress, and its *candidate* is the new process, which is *admitted* when it replaces the old one. The *write
-//! lease* is the exclusive right to write the service's data, and the *stable endpoint* is the proxy address that
-//! clients use.
+//! in progress, and its *candidate* is the new process. The *write lease* is the exclusive right to write the service's
+//! data, and the *stable endpoint* is the proxy address that clients use.
 
-use super::{Grant, Kind, Membership, Missing, Phase, State, Stop, Via};
+use super::{Backend, Brake, Grant, Kind, Phase, State, UnmetDependency, Via};
 use idunn_runtime::{Digest, Name};
 use std::fmt;
 use std::time::Duration;
@@ -36,7 +35,7 @@ pub enum Effect {
     /// Start a process on a private address. An instance that has exited is never started again.
     Start {
         /// The instance ID and address.
-        member: Membership,
+        member: Backend,
         /// The release to run.
         release: Digest,
     },
@@ -47,31 +46,37 @@ pub enum Effect {
     /// Probe a process for its signed status.
     Challenge {
         /// The process.
-        member: Membership,
+        member: Backend,
         /// The network path to use.
         via: Via,
     },
-    /// Migrate the admitted release's data for this candidate. No process can write during the migration.
+    /// Migrate the current release's data for this candidate. No process can write during the migration.
     Migrate(Digest),
     /// Remove the record of the write lease.
     Revoke,
     /// Write the record of the write lease.
     Grant(Grant),
     /// Check whether the proxy would accept a backend, as a dry run.
-    Preflight(Membership),
+    Preflight(Backend),
     /// Point the stable endpoint at a process.
-    Route(Membership),
+    Route(Backend),
     /// Remove the stable endpoint's backend.
     Withdraw,
     /// Switch a static site's symlink to this release, after copying any operator-supplied file next to it.
     Flip(Digest),
-    /// Replace the projection published for Odin.
-    Publish(Vec<Projected>),
+    /// Replace the registry published for Odin.
+    Publish(Vec<RegistryEntry>),
 }
 
-/// One process in the projection: the list of expected processes published for Odin, the discovery service.
+impl Effect {
+    pub(super) fn probe(backend: Backend, via: Via) -> Self {
+        Self::Challenge { member: backend, via }
+    }
+}
+
+/// One process in the registry: the list of expected processes published for Odin, the discovery service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Projected {
+pub struct RegistryEntry {
     /// Its release.
     pub release: Digest,
     /// Its process.
@@ -109,7 +114,7 @@ pub enum WaitReason {
     Unknown(&'static str),
     /// An effect failed or has not taken effect yet, and will be retried.
     Tried(Effect, Option<String>),
-    /// The candidate is not yet in the published projection.
+    /// The candidate is not yet in the published registry.
     Projection,
     /// The release is being built.
     Building,
@@ -120,12 +125,12 @@ pub enum WaitReason {
     /// A process must exit first.
     Ending,
     /// A person has engaged this switch to block deployments.
-    Stopped(Stop),
+    Stopped(Brake),
     /// An operator has engaged this switch to block automatic restarts.
-    Braked(Stop),
+    Braked(Brake),
     /// The release has an unmet dependency.
-    Missing(Missing),
-    /// A restart is just about to be admitted.
+    Missing(UnmetDependency),
+    /// A restart is about to finish.
     Restart,
     /// The service exited and will be restarted after this backoff.
     Pause(Duration),
@@ -146,7 +151,7 @@ impl WaitReason {
     #[must_use]
     pub fn command(&self) -> Option<String> {
         match self {
-            Self::Stopped(stop) | Self::Braked(stop) => Some(stop.clear.clone()),
+            Self::Stopped(brake) | Self::Braked(brake) => Some(brake.clear_command().to_owned()),
             Self::Missing(missing) => missing.help.clone(),
             Self::Operator(id) => Some(format!("idunn expire {id} --accept-writes")),
             _ => None,
@@ -166,8 +171,8 @@ impl fmt::Display for WaitReason {
             Self::Phase(_, phase) => f.write_str(phase.status_text()),
             Self::Unproven(kind, phase, reason) => write!(f, "{}: {reason}", Self::Phase(*kind, *phase)),
             Self::Ending => f.write_str("waiting for an old process to exit"),
-            Self::Stopped(stop) | Self::Braked(stop) => stop.fmt(f),
-            Self::Missing(missing) => f.write_str(&missing.why),
+            Self::Stopped(brake) | Self::Braked(brake) => brake.fmt(f),
+            Self::Missing(missing) => f.write_str(missing.reason()),
             Self::Restart => f.write_str("a restart is about to be admitted"),
             Self::Pause(backoff) => write!(f, "the service restarts {} s after it exited", backoff.as_secs()),
             Self::Silent => f.write_str("the service failed a liveness probe; retrying"),
@@ -185,7 +190,7 @@ impl Phase {
     /// Describes the phase for status output.
     fn status_text(self) -> &'static str {
         match self {
-            Self::Sealing => "the release is being installed",
+            Self::Preparing => "the release is being installed",
             Self::Starting => "the candidate is being started",
             Self::Warming => "the candidate has to prove its identity",
             Self::Fencing => "the old process has to stop writing",
@@ -194,7 +199,7 @@ impl Phase {
             Self::Routing => "the stable endpoint is being moved",
             Self::Committing => "the candidate has to pass a final readiness check",
             Self::Draining => "the service is draining",
-            Self::Ending => "the service has to stop writing and exit",
+            Self::Stopping => "the service has to stop writing and exit",
             Self::Removing => "the target's resources are being removed",
             Self::Aborting => "the candidate is being stopped",
             Self::Complete => "the transaction is complete",

@@ -1,9 +1,8 @@
-//! Unit tests of the deployment state machine: elapsed time, restart backoff, stops (switches that block deployments)
+//! Unit tests of the deployment state machine: elapsed time, restart backoff, brakes (switches that pause deployments)
 //! and operator commands.
 //!
-//! `submit` queues a command, and its second argument is the queue's capacity. `next` returns the state machine's next
-//! step. A deployment can be cancelled until it has taken over from the old process (`taken`); after that, only
-//! `expire` aborts it. `leased` means that its new process may have written data.
+//! `submit` queues a command, and its second argument is the queue's capacity. A deployment can be cancelled until it
+//! has taken over from the old process; after that, only `expire` aborts it.
 
 use super::*;
 use idunn_runtime::{Digest, Name};
@@ -19,6 +18,14 @@ fn name(text: &str) -> Name {
 
 fn request(id: &str, kind: Kind) -> Request {
     Request { id: name(id), kind, by: "ann".to_owned(), at: timestamp("a", 0, 0) }
+}
+
+/// Returns the state after the state machine's next step, which must be a state change.
+fn after_next_step(state: &State, now: Time) -> State {
+    match next(state, &Observed::default(), now) {
+        Step::Write(state) => *state,
+        step => panic!("the state should change: {step:?}"),
+    }
 }
 
 #[test]
@@ -37,24 +44,24 @@ fn elapsed_time_ignores_the_wall_clock() {
 
 #[test]
 fn restarts_wait_five_seconds_doubling_to_five_minutes() {
-    let mut restarts = Restarts { streak: 0, charged: Vec::new() };
+    let mut restarts = Restarts::default();
     let backoff_seconds: Vec<_> =
-        (0..9).map(|_| continuity::record_restart(&mut restarts, timestamp("a", 0, 0)).as_secs()).collect();
+        (0..9).map(|_| recovery::record_restart(&mut restarts, timestamp("a", 0, 0)).as_secs()).collect();
     assert_eq!(backoff_seconds, [5, 10, 20, 40, 80, 160, 300, 300, 300]);
-    assert_eq!(restarts.charged.len(), continuity::CRASH_LOOP_THRESHOLD);
+    assert_eq!(restarts.recent_times().len(), recovery::CRASH_LOOP_THRESHOLD);
 }
 
 #[test]
-fn stop_blocks_unless_absent_or_clear() {
+fn brake_blocks_unless_absent_or_clear() {
     let empty = String::new;
-    for (reading, expected) in [
-        (Reading::Absent, true),
-        (Reading::Clear, true),
-        (Reading::Engaged { by: empty(), reason: empty() }, false),
-        (Reading::Unreadable(empty()), false),
+    for (brake_state, expected) in [
+        (BrakeState::Absent, true),
+        (BrakeState::Clear, true),
+        (BrakeState::Engaged { by: empty(), reason: empty() }, false),
+        (BrakeState::Unreadable(empty()), false),
     ] {
-        let stop = Stop { owner: Owner::Steward("mind".to_owned()), reading, clear: empty() };
-        assert_eq!(stop.is_clear(), expected, "{stop}");
+        let brake = Brake { owner: BrakeOwner::Steward("mind".to_owned()), reading: brake_state, clear: empty() };
+        assert_eq!(brake.is_clear(), expected, "{brake}");
     }
 }
 
@@ -63,31 +70,31 @@ fn invalid_commands_are_rejected_with_a_suggested_fix() {
     let now = timestamp("a", 0, 0);
     let state = State::new(name("lantern"), now);
     let queued = state.submit(request("up-1", Kind::Deploy), 1).unwrap();
-    assert_eq!(queued.submit(request("up-1", Kind::Deploy), 1), Err(Refused::Repeated(name("up-1"))));
-    assert_eq!(queued.submit(request("up-2", Kind::Deploy), 1), Err(Refused::Full(1)));
-    assert_eq!(state.submit(request("up-2", Kind::Rollback), 1), Err(Refused::NotStatic(name("lantern"))));
-    assert_eq!(queued.cancel(&name("up-2"), "ann", now), Err(Refused::Unknown(name("up-2"))));
+    assert_eq!(queued.submit(request("up-1", Kind::Deploy), 1), Err(CommandRejected::Repeated(name("up-1"))));
+    assert_eq!(queued.submit(request("up-2", Kind::Deploy), 1), Err(CommandRejected::Full(1)));
+    assert_eq!(state.submit(request("up-2", Kind::Rollback), 1), Err(CommandRejected::NotStatic(name("lantern"))));
+    assert_eq!(queued.cancel(&name("up-2"), "ann", now), Err(CommandRejected::Unknown(name("up-2"))));
     assert_eq!(queued.cancel(&name("up-1"), "ann", now).unwrap().queue, []);
 
-    let Step::Write(mut started) = next(&queued, &Observed::default(), now) else {
-        panic!("the command did not start")
-    };
+    let mut started = after_next_step(&queued, now);
     assert_eq!(started.revision, queued.revision + 1);
-    assert_eq!(started.expire(&name("up-1"), "ann", Writes::Accept, now), Err(Refused::NotTaken(name("up-1"))));
+    assert_eq!(started.expire(&name("up-1"), "ann", Writes::Accept, now), Err(CommandRejected::NotTaken(name("up-1"))));
     let tx = started.deployment.as_mut().unwrap();
-    (tx.phase, tx.taken, tx.leased) = (Phase::AwaitingReady, Some(now), true);
-    assert_eq!(started.cancel(&name("up-1"), "ann", now), Err(Refused::Taken(name("up-1"))));
+    tx.phase = Phase::AwaitingReady;
+    tx.set_took_over_at(Some(now));
+    tx.set_may_have_written(true);
+    assert_eq!(started.cancel(&name("up-1"), "ann", now), Err(CommandRejected::Taken(name("up-1"))));
     let error = started.expire(&name("up-1"), "ann", Writes::Refuse, now).unwrap_err();
     assert!(error.to_string().contains("`idunn expire up-1 --accept-writes`"), "{error}");
     let aborted = started.expire(&name("up-1"), "ann", Writes::Accept, now).unwrap();
     let outcome = aborted.deployment.as_ref().unwrap().outcome.clone();
     assert_eq!(outcome, Some(Outcome::FailedAfterFencing(Failure::Cancelled("ann".to_owned()))));
-    assert_eq!(aborted.cancel(&name("up-1"), "ann", now), Err(Refused::Ending(name("up-1"))));
+    assert_eq!(aborted.cancel(&name("up-1"), "ann", now), Err(CommandRejected::Ending(name("up-1"))));
 }
 
 /// Returns the state of a target with a deployed service or site.
-fn deployed(product: Product, now: Time) -> State {
-    let terms = Terms {
+fn deployed(product: TargetType, now: Time) -> State {
+    let policy = RolloutPolicy {
         product,
         routed: false,
         leased: false,
@@ -97,12 +104,12 @@ fn deployed(product: Product, now: Time) -> State {
         deadlines: Deadlines::default(),
         drain: Duration::ZERO,
     };
-    let sealed = Sealed { release: Digest::of("release"), plan: Digest::of("plan"), terms };
-    let member = Membership { instance: Digest::of("process"), slot: 0 };
-    let is_service = product == Product::Service;
+    let release = ReleaseSpec::new(Digest::of("release"), Digest::of("plan"), policy);
+    let backend = Backend::new(Digest::of("process"), 0);
+    let is_service = product == TargetType::Service;
     State {
-        admitted: is_service.then_some(Generation { member, sealed, since: now }),
-        site: (!is_service).then_some(Site { shown: sealed, before: None, since: now }),
+        admitted: is_service.then_some(DeployedInstance::new(backend, release, now)),
+        site: (!is_service).then_some(Site::new(release, None, now)),
         ..State::new(name("lantern"), now)
     }
 }
@@ -114,33 +121,33 @@ fn down_is_revalidated_when_it_starts() {
         // Queue it behind another command, so that it passes validation on submit.
         let state = state.submit(request("up-1", Kind::Deploy), 2).unwrap();
         let state = state.submit(request("down-2", Kind::Down), 2).unwrap().cancel(&name("up-1"), "ann", now).unwrap();
-        let Step::Write(started) = next(&state, &Observed::default(), now) else { panic!("the command did not start") };
-        *started
+        after_next_step(&state, now)
     };
-    let site = start_down(&deployed(Product::Site, now));
-    let failed = Outcome::FailedBeforeFencing(Failure::NothingRuns);
-    assert_eq!((site.down, site.deployment.unwrap().outcome), (None, Some(failed)));
+    let site = start_down(&deployed(TargetType::Site, now));
+    let failed = Outcome::FailedBeforeFencing(Failure::NotDeployed);
+    assert_eq!((site.down_since(), site.deployment.unwrap().outcome), (None, Some(failed)));
 
-    let first = start_down(&deployed(Product::Service, now));
-    let cancelled = first.cancel(&name("down-2"), "ann", now).unwrap();
-    assert_eq!((first.down, cancelled.down), (Some(now), None));
+    let going_down = start_down(&deployed(TargetType::Service, now));
+    let cancelled = going_down.cancel(&name("down-2"), "ann", now).unwrap();
+    assert_eq!((going_down.down_since(), cancelled.down_since()), (Some(now), None));
 
     let later = timestamp("a", 1, 1);
-    let again = start_down(&State { down: Some(later), ..deployed(Product::Service, now) });
-    assert_eq!(again.cancel(&name("down-2"), "ann", now), Err(Refused::Over(name("down-2"))));
-    assert_eq!((again.down, again.deployment.unwrap().outcome), (Some(later), Some(Outcome::Unchanged)));
+    let already_down = start_down(&State { down: Some(later), ..deployed(TargetType::Service, now) });
+    assert_eq!(already_down.cancel(&name("down-2"), "ann", now), Err(CommandRejected::Over(name("down-2"))));
+    assert_eq!(
+        (already_down.down_since(), already_down.deployment.unwrap().outcome),
+        (Some(later), Some(Outcome::Unchanged))
+    );
 }
 
 #[test]
 fn cancelled_removal_does_not_mark_the_target_removed() {
     let now = timestamp("a", 0, 0);
-    let down = State { down: Some(now), ..deployed(Product::Service, now) };
+    let down = State { down: Some(now), ..deployed(TargetType::Service, now) };
     let queued = down.submit(request("remove-1", Kind::Remove), 1).unwrap();
-    let Step::Write(started) = next(&queued, &Observed::default(), now) else { panic!("the command did not start") };
+    let started = after_next_step(&queued, now);
     let is_removed = |state: State| {
-        let Step::Write(finished) = next(&state, &Observed::default(), now) else {
-            panic!("the command did not finish")
-        };
+        let finished = after_next_step(&state, now);
         assert!(!finished.has_command(&name("remove-1")));
         finished.is_removed()
     };
@@ -161,7 +168,7 @@ fn new_target_without_observations_waits() {
 fn the_state_is_stored_as_a_positional_array() {
     let now = timestamp("a", 0, 0);
     let state = State::new(name("lantern"), now).submit(request("up-1", Kind::Deploy), 1).unwrap();
-    let Step::Write(state) = next(&state, &Observed::default(), now) else { panic!("the command did not start") };
+    let state = after_next_step(&state, now);
     let state = state.submit(request("up-2", Kind::Deploy), 1).unwrap();
     let state = state.cancel(&name("up-1"), "ann", now).unwrap();
     let bytes = rmp_serde::to_vec(&state).unwrap();

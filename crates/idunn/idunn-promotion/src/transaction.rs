@@ -2,17 +2,16 @@
 //! function reads a `View` (the stored state and observations of the host) and returns the daemon's next step in one
 //! phase.
 //!
-//! A deployment builds an immutable (*sealed*) release and starts a new process, the *candidate*. It then *takes over*
-//! (`tx.taken`) from the process in service, called the *incumbent* or the *admitted* process. The *write lease*, the
-//! exclusive right to write the service's data, moves to the candidate, and then so does the proxy's route. `Terms` are
-//! the release's rollout settings. Odin is the discovery service, which may have to confirm the candidate.
+//! A deployment builds a release and starts a new process, the *candidate*. It then *takes over* from the current
+//! process: first the write lease (the exclusive right to write the service's data) moves to the candidate, and then
+//! the proxy's route. Odin is the discovery service, which may have to confirm the candidate.
 
-use super::reconcile::{self, find_free_slot};
+use super::reconcile::{self, find_free_port};
 use super::view::{POLL_INTERVAL, Status, View};
 use super::{
-    Effect, Failure, Generation, Health, Kind, Migration, Missing, Outcome, Phase, Presence, Product, Progress,
-    Rollout, Sealed, State, Step, Terms, Transaction, Via, Wait, WaitReason, WriteLease, continuity, odin, site,
-    teardown,
+    DeployedInstance, Effect, Failure, Health, Kind, Migration, Outcome, Phase, Progress, ReleaseSpec, ReportedStatus,
+    Rollout, RolloutPolicy, State, Step, Transaction, UnmetDependency, Via, Wait, WaitReason, WriteLease, odin,
+    recovery, site, teardown,
 };
 use idunn_runtime::Digest;
 use std::time::Duration;
@@ -36,35 +35,22 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
     let request = state.queue.first()?.clone();
     Some(view.write_state(|state| {
         state.queue.remove(0);
-        let mut tx = Transaction {
-            instance: Transaction::next_instance(state, &request.id),
-            id: request.id,
-            kind: request.kind,
-            by: request.by,
-            phase: Phase::Sealing,
-            since: view.now,
-            sealed: None,
-            attempt: 1,
-            slot: None,
-            pause: Duration::ZERO,
-            taken: None,
-            leased: false,
-            replaced: None,
-            outcome: None,
-        };
+        let mut tx = Transaction::new(state, request.id, request.kind, request.by, view.now);
         match tx.kind {
-            Kind::Rollback if state.admitted.is_none() => site::begin_rollback(state, &mut tx),
+            Kind::Rollback if state.current().is_none() => site::begin_rollback(state, &mut tx),
             Kind::Restart => {
-                (tx.kind, tx.sealed) = (Kind::Redeploy, state.serving().map(|admitted| admitted.sealed));
-                if tx.sealed.is_none() {
+                // An operator's restart runs as a deployment of the current release.
+                tx.kind = Kind::Redeploy;
+                tx.set_release(state.serving().map(|current| current.release()));
+                if tx.release().is_none() {
                     tx.phase = Phase::Complete;
-                    tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::NothingRuns));
+                    tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::NotDeployed));
                 }
             }
             Kind::Down => teardown::begin_down(view, state, &mut tx),
             Kind::Remove => teardown::begin_removal(view, state, &mut tx),
             // Deploying to a removed target re-creates it.
-            _ if state.admitted.is_none() => state.down = None,
+            _ if state.current().is_none() => state.set_down_since(None),
             _ => {}
         }
         state.deployment = Some(tx);
@@ -76,42 +62,40 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
     // An older daemon may have started an operator's restart request without converting it to `Redeploy`.
     if tx.kind == Kind::Restart && view.state.deployment.as_ref().is_some_and(|deployment| deployment.id == tx.id) {
         return view.write_state(|state| {
-            state.deployment = Some(Transaction {
-                kind: Kind::Redeploy,
-                sealed: state.admitted.map(|admitted| admitted.sealed),
-                ..tx.clone()
-            })
+            let mut converted = Transaction { kind: Kind::Redeploy, ..tx.clone() };
+            converted.set_release(state.current().map(|current| current.release()));
+            state.deployment = Some(converted);
         });
     }
-    let step = match (tx.phase, tx.sealed) {
+    let step = match (tx.phase, tx.release()) {
         (Phase::Aborting, _) => advance_aborting(view, tx),
         (Phase::Complete, _) => advance_complete(view, tx),
         (Phase::Draining, _) => Ok(teardown::advance_draining(view, tx)),
-        (Phase::Ending, _) => Ok(teardown::advance_stopping(view, tx)),
+        (Phase::Stopping, _) => Ok(teardown::advance_stopping(view, tx)),
         (Phase::Removing, _) => Ok(teardown::advance_removing(view, tx)),
         (_, None) => advance_build(view, tx),
-        (Phase::Sealing, Some(sealed)) => advance_sealing(view, tx, sealed),
-        (_, Some(sealed)) if sealed.terms.product == Product::Site => site::switch_symlink(view, tx, sealed),
-        (Phase::Starting, Some(sealed)) => advance_starting(view, tx, sealed),
-        (phase, Some(sealed)) => match view.status(tx.instance) {
+        (Phase::Preparing, Some(release)) => advance_preparing(view, tx, release),
+        (_, Some(release)) if release.is_site() => site::switch_symlink(view, tx, release),
+        (Phase::Starting, Some(release)) => advance_starting(view, tx, release),
+        (phase, Some(release)) => match view.status(tx.instance) {
             None => wait_for_observation(view, tx, "processes"),
             Some(Status::Absent | Status::Exited) => Err(on_candidate_exit(view, tx)),
             Some(Status::Running) => match phase {
-                Phase::Warming => advance_warming(view, tx, sealed.terms),
-                Phase::Fencing => advance_fencing(view, tx, sealed.terms),
-                Phase::Leasing => advance_leasing(view, tx, sealed.terms),
-                Phase::AwaitingReady => advance_awaiting_ready(view, tx, sealed.terms),
-                Phase::Routing => advance_routing(view, tx, sealed.terms),
-                _ => advance_committing(view, tx, sealed),
+                Phase::Warming => advance_warming(view, tx, release.policy()),
+                Phase::Fencing => advance_fencing(view, tx, release.policy()),
+                Phase::Leasing => advance_leasing(view, tx, release.policy()),
+                Phase::AwaitingReady => advance_awaiting_ready(view, tx, release.policy()),
+                Phase::Routing => advance_routing(view, tx, release.policy()),
+                _ => advance_committing(view, tx, release),
             },
         },
     };
     let mut step = step.unwrap_or_else(|step| step);
     if let Step::Wait(wait) = &mut step
         && tx.crashed_with_lease()
-        && !wait.on.iter().any(|wait_reason| matches!(wait_reason, WaitReason::Operator(_)))
+        && !wait.reasons().iter().any(|wait_reason| matches!(wait_reason, WaitReason::Operator(_)))
     {
-        wait.on.push(WaitReason::Operator(tx.id.clone()));
+        wait.reasons_mut().push(WaitReason::Operator(tx.id.clone()));
     }
     step
 }
@@ -125,10 +109,10 @@ fn advance_build(view: &View<'_>, tx: &Transaction) -> PhaseResult {
         None => Step::Do(Effect::Build(tx.id.clone())),
         Some(Progress::Running) => Wait::on(WaitReason::Building, POLL_INTERVAL),
         Some(Progress::Failed(reason)) => abort_step(view, tx, Failure::Build(truncate_message(reason))),
-        Some(Progress::Sealed(sealed)) => view.write_transaction(tx, |state, tx| {
-            tx.sealed = Some(*sealed);
-            tx.since = view.now;
-            if tx.kind == Kind::Deploy && is_deployed(state, sealed.release) {
+        Some(Progress::Sealed(release)) => view.write_transaction(tx, |state, tx| {
+            tx.set_release(Some(*release));
+            tx.set_phase_started_at(view.now);
+            if tx.kind == Kind::Deploy && is_deployed(state, release.id()) {
                 tx.phase = Phase::Complete;
                 tx.outcome = Some(Outcome::Unchanged);
             }
@@ -138,26 +122,26 @@ fn advance_build(view: &View<'_>, tx: &Transaction) -> PhaseResult {
 
 /// Returns whether `release` is currently deployed. A service that is down does not count.
 fn is_deployed(state: &State, release: Digest) -> bool {
-    let admitted = state.admitted.filter(|_| state.down.is_none()).map(|admitted| admitted.sealed);
-    admitted.or(state.site.map(|site| site.shown)).is_some_and(|sealed| sealed.release == release)
+    let current = state.serving().map(|current| current.release());
+    current.or(state.site.map(|site| site.current())).is_some_and(|release_spec| release_spec.id() == release)
 }
 
 /// Installs the built release and waits until nothing blocks its start.
-fn advance_sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
+fn advance_preparing(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> PhaseResult {
     let Some(releases) = view.fresh(&view.observed.releases) else { return wait_for_observation(view, tx, "releases") };
-    if tx.kind == Kind::Rollback && sealed.terms.product == Product::Site {
-        site::check_rollback(view, tx, sealed, releases)?;
-    } else if !releases.contains(&sealed.release) {
-        return enforce_deadline(view, tx, Step::Do(Effect::Install(sealed.release)));
+    if tx.kind == Kind::Rollback && release.is_site() {
+        site::check_rollback(view, tx, release, releases)?;
+    } else if !releases.contains(&release.id()) {
+        return enforce_deadline(view, tx, Step::Do(Effect::Install(release.id())));
     }
-    let stop_first = sealed.terms.rollout == Rollout::StopFirst && sealed.terms.product == Product::Service;
-    check_blockers(view, tx, |missing| stop_first || missing.before_start)?;
+    let stop_first = release.policy().strategy() == Rollout::StopFirst && release.is_service();
+    check_blockers(view, tx, |unmet| stop_first || unmet.before_start)?;
     odin::check_verdict(view, tx)?;
     if stop_first {
         check_no_committing_restart(view)?;
     }
     Ok(view.write_transaction(tx, |state, tx| {
-        enter_phase(view, tx, Phase::Starting);
+        tx.enter_phase(Phase::Starting, view.now);
         if stop_first {
             take_over_target(view, state, tx);
         }
@@ -165,91 +149,94 @@ fn advance_sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseRe
 }
 
 /// Waits out any restart backoff, chooses a private address and starts the candidate.
-fn advance_starting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
+fn advance_starting(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> PhaseResult {
     match view.status(tx.instance) {
         None => return wait_for_observation(view, tx, "processes"),
-        Some(Status::Running) => return Ok(view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::Warming))),
+        Some(Status::Running) => {
+            return Ok(view.write_transaction(tx, |_, tx| tx.enter_phase(Phase::Warming, view.now)));
+        }
         Some(Status::Exited) => return Ok(on_candidate_exit(view, tx)),
         Some(Status::Absent) => {}
     }
-    if let Some(remaining) = tx.pause.checked_sub(view.now.since(&tx.since)).filter(|remaining| !remaining.is_zero()) {
-        return Ok(Wait::on(WaitReason::Pause(tx.pause), remaining));
+    if let Some(remaining) =
+        tx.start_delay().checked_sub(view.now.since(&tx.phase_started_at())).filter(|remaining| !remaining.is_zero())
+    {
+        return Ok(Wait::on(WaitReason::Pause(tx.start_delay()), remaining));
     }
     if tx.kind == Kind::Restart {
-        continuity::check_brake(view)?;
+        recovery::check_brake(view)?;
     }
-    if tx.taken.is_none() {
-        check_capabilities(view, |missing| missing.before_start)
-            .map_err(|blocked| extend_deadline(view, tx, blocked))?;
+    if !tx.has_taken_over() {
+        check_dependencies(view, |unmet| unmet.before_start).map_err(|blocked| extend_deadline(view, tx, blocked))?;
     }
-    if sealed.terms.rollout == Rollout::StopFirst && view.stray_process() != Some(None) {
-        return enforce_deadline(view, tx, Wait::on(WaitReason::Ending, POLL_INTERVAL));
+    if release.policy().strategy() == Rollout::StopFirst && view.has_stray_process() != Some(false) {
+        return enforce_deadline(view, tx, Wait::on(WaitReason::ProcessStopping, POLL_INTERVAL));
     }
-    let Some(member) = tx.membership() else {
-        let slot = match find_free_slot(view, sealed.terms.slots) {
-            Ok(slot) => slot,
+    let Some(backend) = tx.candidate_backend() else {
+        let port_index = match find_free_port(view, release.policy().port_count()) {
+            Ok(port_index) => port_index,
             Err(step) => return enforce_deadline(view, tx, step),
         };
-        return Ok(view.write_transaction(tx, |_, tx| tx.slot = Some(slot)));
+        return Ok(view.write_transaction(tx, |_, tx| tx.set_port_index(Some(port_index))));
     };
     // The list of processes published for Odin includes their addresses, so wait for it only after choosing one.
     if tx.kind != Kind::Restart && reconcile::is_published(view) != Some(true) {
-        return enforce_deadline(view, tx, Wait::on(WaitReason::Projection, POLL_INTERVAL));
+        return enforce_deadline(view, tx, Wait::on(WaitReason::NotRegistered, POLL_INTERVAL));
     }
-    enforce_deadline(view, tx, Step::Do(Effect::Start { member, release: sealed.release }))
+    enforce_deadline(view, tx, Step::Do(Effect::Start { member: backend, release: release.id() }))
 }
 
-/// Waits for the candidate to answer a probe, then takes over from the incumbent.
-fn advance_warming(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
-    if tx.taken.is_none() {
+/// Waits for the candidate to answer a probe, then takes over from the current process.
+fn advance_warming(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> PhaseResult {
+    if !tx.has_taken_over() {
         check_blockers(view, tx, |_| true)?;
     }
-    if terms.routed {
+    if policy.has_route() {
         check_route(view, tx)?;
     }
-    probe(view, tx, Via::Private, |presence| is_warm(terms, presence))?;
+    probe(view, tx, Via::Private, |report| is_warm(policy, report))?;
     odin::check_verdict(view, tx)?;
-    if tx.taken.is_none() {
+    if !tx.has_taken_over() {
         check_no_committing_restart(view)?;
     }
     Ok(view.write_transaction(tx, |state, tx| {
-        enter_phase(view, tx, Phase::Fencing);
-        if tx.taken.is_none() {
+        tx.enter_phase(Phase::Fencing, view.now);
+        if !tx.has_taken_over() {
             take_over_target(view, state, tx);
         }
     }))
 }
 
 /// Waits until no other process can write, migrates the data if needed, and assigns the lease to the candidate.
-fn advance_fencing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
-    match view.stray_process() {
+fn advance_fencing(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> PhaseResult {
+    match view.has_stray_process() {
         None => return wait_for_observation(view, tx, "processes"),
-        Some(Some(_)) => return enforce_deadline(view, tx, Wait::on(WaitReason::Ending, POLL_INTERVAL)),
-        Some(None) => {}
+        Some(true) => return enforce_deadline(view, tx, Wait::on(WaitReason::ProcessStopping, POLL_INTERVAL)),
+        Some(false) => {}
     }
     if reconcile::has_lease(view.state) && view.fresh(&view.observed.lease) != Some(&WriteLease::Free) {
         return enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL));
     }
-    if terms.leased && tx.is_reversible() {
+    if policy.needs_lease() && tx.is_reversible() {
         check_migration(view, tx)?;
     }
-    probe(view, tx, Via::Private, |presence| is_warm(terms, presence))?;
+    probe(view, tx, Via::Private, |report| is_warm(policy, report))?;
     odin::check_verdict(view, tx)?;
     Ok(view.write_transaction(tx, |state, tx| {
-        enter_phase(view, tx, Phase::Leasing);
-        if terms.leased {
+        tx.enter_phase(Phase::Leasing, view.now);
+        if policy.needs_lease() {
             state.set_lease_holder(tx.instance, view.now);
-            tx.leased = true;
+            tx.set_may_have_written(true);
         }
     }))
 }
 
-/// Ensures that the candidate's data is migrated. The incumbent's data is not modified, so this is reversible.
+/// Ensures that the candidate's data is migrated. The current process's data is not modified, so this is reversible.
 fn check_migration(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
     match view.fresh(&view.observed.migration) {
         None => Err(wait_for_observation(view, tx, "the state")?),
         Some(Migration::Done) => Ok(()),
-        Some(Migration::Wanted) => {
+        Some(&Migration::Pending) => {
             let effect = Effect::Migrate(tx.instance);
             Err(match view.attempts(&effect).map(|attempts| attempts.error.as_deref()) {
                 // Host errors are retried until the phase's deadline.
@@ -269,60 +256,60 @@ fn check_migration(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
 }
 
 /// Waits until the lease on disk names the candidate.
-fn advance_leasing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
+fn advance_leasing(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> PhaseResult {
     let granted = view.state.lease.grant().map(WriteLease::Granted);
-    if terms.leased && view.fresh(&view.observed.lease).copied() != granted {
+    if policy.needs_lease() && view.fresh(&view.observed.lease).copied() != granted {
         return enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL));
     }
-    Ok(view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::AwaitingReady)))
+    Ok(view.write_transaction(tx, |_, tx| tx.enter_phase(Phase::AwaitingReady, view.now)))
 }
 
-fn advance_awaiting_ready(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
-    probe(view, tx, Via::Private, |presence| is_ready(view, terms, presence))?;
+fn advance_awaiting_ready(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> PhaseResult {
+    probe(view, tx, Via::Private, |report| is_ready(view, policy, report))?;
     odin::check_verdict(view, tx)?;
-    Ok(view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::Routing)))
+    Ok(view.write_transaction(tx, |_, tx| tx.enter_phase(Phase::Routing, view.now)))
 }
 
-fn advance_routing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
-    check_serving(view, tx, terms)?;
-    Ok(view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::Committing)))
+fn advance_routing(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> PhaseResult {
+    check_serving(view, tx, policy)?;
+    Ok(view.write_transaction(tx, |_, tx| tx.enter_phase(Phase::Committing, view.now)))
 }
 
 /// Checks the candidate once more and records it as the process in service.
-fn advance_committing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
-    check_serving(view, tx, sealed.terms)?;
-    let Some(member) = tx.membership() else { return Ok(on_candidate_exit(view, tx)) };
+fn advance_committing(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> PhaseResult {
+    check_serving(view, tx, release.policy())?;
+    let Some(backend) = tx.candidate_backend() else { return Ok(on_candidate_exit(view, tx)) };
     Ok(view.write_transaction(tx, |state, tx| {
-        enter_phase(view, tx, Phase::Complete);
-        tx.outcome = Some(Outcome::Admitted);
-        tx.replaced = state.admitted.map(|old| old.member);
-        state.admitted = Some(Generation { member, sealed, since: view.now });
+        tx.enter_phase(Phase::Complete, view.now);
+        tx.outcome = Some(Outcome::Succeeded);
+        tx.replaced = state.current().map(|old| old.backend());
+        state.set_current(Some(DeployedInstance::new(backend, release, view.now)));
         state.site = None;
         // A restart must not undo a concurrent `idunn down`.
         if tx.kind != Kind::Restart {
-            state.down = None;
+            state.set_down_since(None);
             state.reset_crash_history();
         }
     }))
 }
 
 fn advance_aborting(view: &View<'_>, tx: &Transaction) -> PhaseResult {
-    if let Some(sealed) = tx.sealed.filter(|sealed| sealed.terms.product == Product::Site) {
-        return site::advance_aborting(view, tx, sealed);
+    if let Some(release) = tx.release().filter(|release| release.is_site()) {
+        return site::advance_aborting(view, tx, release);
     }
     // A candidate without an address was never started. One that is still unobservable at the deadline may be running;
     // it is then stopped as a stray process once observed, before any other process starts.
-    let stop_waiting = tx.slot.is_none() || is_overdue(view, tx);
+    let stop_waiting = tx.port_index().is_none() || is_overdue(view, tx);
     Ok(match view.status(tx.instance) {
         None if !stop_waiting => Wait::on(WaitReason::Unknown("processes"), POLL_INTERVAL),
-        Some(Status::Running) => Wait::on(WaitReason::Ending, POLL_INTERVAL),
-        _ => view.write_transaction(tx, |_, tx| enter_phase(view, tx, Phase::Complete)),
+        Some(Status::Running) => Wait::on(WaitReason::ProcessStopping, POLL_INTERVAL),
+        _ => view.write_transaction(tx, |_, tx| tx.enter_phase(Phase::Complete, view.now)),
     })
 }
 
 /// Waits for the replaced process to drain, then removes the transaction from the state.
 fn advance_complete(view: &View<'_>, tx: &Transaction) -> PhaseResult {
-    let old = tx.replaced.filter(|_| tx.outcome == Some(Outcome::Admitted)).map(|old| old.instance);
+    let old = tx.replaced.filter(|_| tx.outcome == Some(Outcome::Succeeded)).map(|old| old.instance);
     let old = old.filter(|old| matches!(view.status(*old), None | Some(Status::Running)));
     if let Some(remaining) = old.and_then(|old| view.drain_poll_delay(tx, old)) {
         return Ok(Wait::on(WaitReason::Draining, remaining));
@@ -335,21 +322,15 @@ pub(super) fn truncate_message(text: &str) -> String {
     text.chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
-/// Moves a transaction to a phase.
-pub(super) fn enter_phase(view: &View<'_>, tx: &mut Transaction, phase: Phase) {
-    tx.phase = phase;
-    tx.since = view.now;
-}
-
-/// Makes the transaction the owner of the target's processes, lease and route. Supersedes any restart in progress.
+/// Gives the transaction control of the target's processes, lease and route. Supersedes any restart in progress.
 pub(super) fn take_over_target(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
-    tx.taken = Some(view.now);
+    tx.set_took_over_at(Some(view.now));
     state.clear_lease_holder(view.now);
     if let Some(restart) = &mut state.restart
         && restart.outcome.is_none()
     {
-        enter_phase(view, restart, Phase::Complete);
-        restart.outcome = Some(Outcome::FailedAfterFencing(Failure::Yielded));
+        restart.enter_phase(Phase::Complete, view.now);
+        restart.outcome = Some(Outcome::FailedAfterFencing(Failure::Superseded));
     }
 }
 
@@ -357,40 +338,44 @@ pub(super) fn take_over_target(view: &View<'_>, state: &mut State, tx: &mut Tran
 fn check_no_committing_restart(view: &View<'_>) -> Result<(), Step> {
     match &view.state.restart {
         Some(restart) if restart.phase == Phase::Committing && !is_overdue(view, restart) => {
-            Err(Wait::on(WaitReason::Restart, POLL_INTERVAL))
+            Err(Wait::on(WaitReason::RestartCommitting, POLL_INTERVAL))
         }
         _ => Ok(()),
     }
 }
 
-/// Waits while a person has blocked deployments with a stop, or a dependency selected by `is_required` is unmet.
-fn check_blockers(view: &View<'_>, tx: &Transaction, is_required: impl Fn(&Missing) -> bool) -> Result<(), Step> {
-    let blocked = check_stops(view).and_then(|()| check_capabilities(view, is_required));
+/// Waits while a brake (an operator's pause switch) is engaged, or a dependency selected by `is_required` is unmet.
+fn check_blockers(
+    view: &View<'_>,
+    tx: &Transaction,
+    is_required: impl Fn(&UnmetDependency) -> bool,
+) -> Result<(), Step> {
+    let blocked = check_deployment_brakes(view).and_then(|()| check_dependencies(view, is_required));
     blocked.map_err(|blocked| extend_deadline(view, tx, blocked))
 }
 
-fn check_stops(view: &View<'_>) -> Result<(), Step> {
-    let Some(stops) = view.fresh(&view.observed.stops) else {
+fn check_deployment_brakes(view: &View<'_>) -> Result<(), Step> {
+    let Some(brakes) = view.fresh(view.observed.deployment_brakes()) else {
         return Err(Wait::on(WaitReason::Unknown("the deployment stop"), POLL_INTERVAL));
     };
-    block_on_any(stops.iter().filter(|stop| !stop.is_clear()).cloned().map(WaitReason::Stopped))
+    block_on_any(brakes.iter().filter(|brake| !brake.is_clear()).cloned().map(WaitReason::Stopped))
 }
 
-fn check_capabilities(view: &View<'_>, is_required: impl Fn(&Missing) -> bool) -> Result<(), Step> {
-    let Some(missing) = view.fresh(&view.observed.missing) else {
+fn check_dependencies(view: &View<'_>, is_required: impl Fn(&UnmetDependency) -> bool) -> Result<(), Step> {
+    let Some(unmet) = view.fresh(view.observed.unmet_dependencies()) else {
         return Err(Wait::on(WaitReason::Unknown("the providers of required capabilities"), POLL_INTERVAL));
     };
-    block_on_any(missing.iter().filter(|missing| is_required(missing)).cloned().map(WaitReason::Missing))
+    block_on_any(unmet.iter().filter(|unmet| is_required(unmet)).cloned().map(WaitReason::Missing))
 }
 
 /// Keeps a blocked transaction from timing out, by resetting the phase's timer when half of its timeout has elapsed.
 pub(super) fn extend_deadline(view: &View<'_>, tx: &Transaction, blocked: Step) -> Step {
     let half_timeout = phase_timeout(tx).unwrap_or(POLL_INTERVAL) / 2;
     match blocked {
-        Step::Wait(_) if view.now.since(&tx.since) >= half_timeout => {
-            view.write_transaction(tx, |_, tx| tx.since = view.now)
+        Step::Wait(_) if view.now.since(&tx.phase_started_at()) >= half_timeout => {
+            view.write_transaction(tx, |_, tx| tx.set_phase_started_at(view.now))
         }
-        Step::Wait(wait) => Step::Wait(Wait { wake: wait.wake.map(|wake| wake.min(half_timeout)), ..wait }),
+        Step::Wait(wait) => Step::Wait(Wait { wake: wait.requeue_after().map(|wake| wake.min(half_timeout)), ..wait }),
         step => step,
     }
 }
@@ -402,11 +387,11 @@ fn block_on_any(blockers: impl Iterator<Item = WaitReason>) -> Result<(), Step> 
 
 /// Checks with a dry run that the proxy would accept the candidate as its backend.
 fn check_route(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
-    let Some(member) = tx.membership() else { return Err(on_candidate_exit(view, tx)) };
+    let Some(backend) = tx.candidate_backend() else { return Err(on_candidate_exit(view, tx)) };
     let preflights = view.observed.preflights.iter().filter(|preflight| preflight.revision == view.state.revision);
-    match preflights.map(|preflight| &preflight.fact).find(|preflight| preflight.member == member) {
-        None => Err(enforce_deadline(view, tx, Step::Do(Effect::Preflight(member)))?),
-        Some(preflight) => match &preflight.refused {
+    match preflights.map(|preflight| preflight.value()).find(|preflight| preflight.backend() == backend) {
+        None => Err(enforce_deadline(view, tx, Step::Do(Effect::Preflight(backend)))?),
+        Some(preflight) => match preflight.rejection() {
             Some(reason) if tx.is_reversible() => Err(abort_step(view, tx, Failure::Route(truncate_message(reason)))),
             // If the transaction cannot be aborted, the routing phase keeps retrying the route.
             _ => Ok(()),
@@ -415,38 +400,35 @@ fn check_route(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
 }
 
 /// Checks that the candidate is ready, through the stable endpoint if it has one.
-fn check_serving(view: &View<'_>, tx: &Transaction, terms: Terms) -> Result<(), Step> {
-    if terms.routed && view.fresh(&view.observed.route) != Some(&tx.membership()) {
+fn check_serving(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> Result<(), Step> {
+    if policy.has_route() && view.fresh(&view.observed.route) != Some(&tx.candidate_backend()) {
         return Err(enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL))?);
     }
-    let via = if terms.routed { Via::Route } else { Via::Private };
-    probe(view, tx, via, |presence| is_ready(view, terms, presence))
+    let via = if policy.has_route() { Via::Route } else { Via::Private };
+    probe(view, tx, via, |report| is_ready(view, policy, report))
 }
 
 /// Returns whether the candidate has started up and does not claim a write lease.
-fn is_warm(terms: Terms, presence: Presence) -> bool {
-    presence.epoch.is_none()
-        && (presence.health == Health::Warming || !terms.leased && presence.health == Health::Active)
+fn is_warm(policy: RolloutPolicy, report: ReportedStatus) -> bool {
+    report.lease_epoch().is_none()
+        && (report.health == Health::Warming || (!policy.needs_lease() && report.health == Health::Active))
 }
 
-fn is_ready(view: &View<'_>, terms: Terms, presence: Presence) -> bool {
-    presence.health == Health::Active && presence.epoch == terms.leased.then_some(view.state.lease.epoch)
+fn is_ready(view: &View<'_>, policy: RolloutPolicy, report: ReportedStatus) -> bool {
+    report.health == Health::Active && report.lease_epoch() == policy.needs_lease().then_some(view.state.lease.epoch)
 }
 
-/// Challenges the candidate until a recent response satisfies `accept`.
-fn probe(view: &View<'_>, tx: &Transaction, via: Via, accept: impl Fn(Presence) -> bool) -> Result<(), Step> {
-    let Some(member) = tx.membership() else { return Err(on_candidate_exit(view, tx)) };
-    let challenge = Step::Do(Effect::Challenge { member, via });
-    let probes = view.observed.answers.iter().filter(|last_probe| last_probe.revision == view.state.revision);
-    let last_probe = probes
-        .map(|last_probe| &last_probe.fact)
-        .find(|last_probe| last_probe.instance == tx.instance && last_probe.via == via);
-    let Some(last_probe) = last_probe else { return Err(challenge) };
-    let age = view.now.since(&last_probe.asked);
-    // `said` is the verified response, or the reason that there was none.
-    let wait_reason = match &last_probe.said {
-        Ok(presence) if age <= PROBE_RESULT_TTL && accept(*presence) => return Ok(()),
-        Ok(presence) if can_abort_safely(view, tx) && presence.health == Health::Failed => {
+/// Probes the candidate until a recent response satisfies `accept`.
+fn probe(view: &View<'_>, tx: &Transaction, via: Via, accept: impl Fn(ReportedStatus) -> bool) -> Result<(), Step> {
+    let Some(backend) = tx.candidate_backend() else { return Err(on_candidate_exit(view, tx)) };
+    let send_probe = Step::Do(Effect::probe(backend, via));
+    let probes = view.observed.probe_results().iter().filter(|probe| probe.revision == view.state.revision);
+    let last_probe = probes.map(|probe| probe.value()).find(|probe| probe.instance == tx.instance && probe.via == via);
+    let Some(last_probe) = last_probe else { return Err(send_probe) };
+    let age = view.now.since(&last_probe.sent_at());
+    let wait_reason = match last_probe.response() {
+        Ok(report) if age <= PROBE_RESULT_TTL && accept(*report) => return Ok(()),
+        Ok(report) if can_abort_safely(view, tx) && report.health == Health::Failed => {
             return Err(abort_step(view, tx, Failure::Unhealthy));
         }
         Ok(_) => WaitReason::Phase(tx.kind, tx.phase),
@@ -457,7 +439,7 @@ fn probe(view: &View<'_>, tx: &Transaction, via: Via, accept: impl Fn(Presence) 
     };
     let interval = if is_overdue(view, tx) { OVERDUE_PROBE_INTERVAL } else { PROBE_INTERVAL };
     let remaining = interval.saturating_sub(age);
-    let step = if remaining.is_zero() { challenge } else { Wait::on(wait_reason, remaining) };
+    let step = if remaining.is_zero() { send_probe } else { Wait::on(wait_reason, remaining) };
     Err(enforce_deadline(view, tx, step)?)
 }
 
@@ -467,9 +449,9 @@ pub(super) fn can_abort_safely(view: &View<'_>, tx: &Transaction) -> bool {
     // On a retry, an earlier attempt may already have received traffic.
     let never_routed = tx.attempt == 1
         && matches!(tx.phase, Phase::Leasing | Phase::AwaitingReady)
-        && tx.sealed.is_some_and(|sealed| sealed.terms.routed);
-    let writes_to_copy = view.fresh(&view.observed.apart) == Some(&true);
-    tx.is_reversible() || never_routed && tx.kind != Kind::Restart && writes_to_copy
+        && tx.release().is_some_and(|release| release.policy().has_route());
+    let writes_to_copy = view.fresh(view.observed.writes_to_copy()) == Some(&true);
+    tx.is_reversible() || (never_routed && tx.kind != Kind::Restart && writes_to_copy)
 }
 
 /// Returns `step`, or aborts the transaction if it is past its deadline and can be aborted safely.
@@ -482,7 +464,7 @@ pub(super) fn enforce_deadline(view: &View<'_>, tx: &Transaction, step: Step) ->
     }
     Ok(match step {
         Step::Wait(mut wait) if tx.kind != Kind::Restart => {
-            wait.on.push(WaitReason::Operator(tx.id.clone()));
+            wait.reasons_mut().push(WaitReason::Operator(tx.id.clone()));
             Step::Wait(wait)
         }
         step => step,
@@ -495,28 +477,28 @@ fn wait_for_observation(view: &View<'_>, tx: &Transaction, subject: &'static str
 
 /// Returns whether the current phase has exceeded its timeout.
 pub(super) fn is_overdue(view: &View<'_>, tx: &Transaction) -> bool {
-    phase_timeout(tx).is_some_and(|timeout| view.now.since(&tx.since) >= timeout)
+    phase_timeout(tx).is_some_and(|timeout| view.now.since(&tx.phase_started_at()) >= timeout)
 }
 
-/// Returns the current phase's timeout, or `None` before the release is sealed.
+/// Returns the current phase's timeout, or `None` until the release is built.
 fn phase_timeout(tx: &Transaction) -> Option<Duration> {
-    let deadlines = tx.sealed?.terms.deadlines;
+    let deadlines = tx.release()?.policy().deadlines;
     Some(match tx.phase {
-        Phase::Sealing => deadlines.installing,
-        Phase::Starting => tx.pause + deadlines.starting,
+        Phase::Preparing => deadlines.installing,
+        Phase::Starting => tx.start_delay() + deadlines.starting,
         Phase::Warming => deadlines.warming,
         Phase::Fencing | Phase::Leasing => deadlines.fencing,
         Phase::AwaitingReady => deadlines.ready,
         Phase::Routing | Phase::Committing => deadlines.routing,
-        Phase::Draining => tx.sealed?.terms.drain + deadlines.routing,
-        Phase::Ending => deadlines.fencing,
+        Phase::Draining => tx.release()?.policy().drain_timeout() + deadlines.routing,
+        Phase::Stopping => deadlines.fencing,
         Phase::Aborting | Phase::Removing | Phase::Complete => deadlines.aborting,
     })
 }
 
 /// Handles the candidate's exit. Aborts if that is safe and the cause was not a reboot; otherwise starts a new attempt.
 fn on_candidate_exit(view: &View<'_>, tx: &Transaction) -> Step {
-    let rebooted = tx.since.boot != view.now.boot;
+    let rebooted = tx.phase_started_at().boot != view.now.boot;
     if can_abort_safely(view, tx) && !rebooted {
         return abort_step(view, tx, Failure::Exited(tx.phase));
     }
@@ -526,13 +508,17 @@ fn on_candidate_exit(view: &View<'_>, tx: &Transaction) -> Step {
         }
         tx.attempt += 1;
         tx.instance = Transaction::next_instance(state, &tx.id);
-        tx.slot = None;
-        tx.pause = if rebooted { Duration::ZERO } else { continuity::record_restart(&mut state.restarts, view.now) };
-        enter_phase(view, tx, Phase::Starting);
+        tx.set_port_index(None);
+        tx.set_start_delay(if rebooted {
+            Duration::ZERO
+        } else {
+            recovery::record_restart(&mut state.restarts, view.now)
+        });
+        tx.enter_phase(Phase::Starting, view.now);
     })
 }
 
-/// Aborts the transaction, which returns the lease and the route to the admitted generation.
+/// Aborts the transaction, which returns the lease and the route to the current process.
 pub(super) fn abort_step(view: &View<'_>, tx: &Transaction, failure: Failure) -> Step {
     view.write_transaction(tx, |state, tx| abort(state, tx, failure, view.now))
 }
@@ -547,12 +533,11 @@ pub(super) fn abort(state: &mut State, tx: &mut Transaction, failure: Failure, n
     }
     if tx.kind == Kind::Down {
         // Aborting `Down` brings the service back up.
-        state.down = None;
+        state.set_down_since(None);
     }
-    tx.outcome = Some(match tx.taken {
+    tx.outcome = Some(match tx.took_over_at() {
         None => Outcome::FailedBeforeFencing(failure),
         Some(_) => Outcome::FailedAfterFencing(failure),
     });
-    tx.phase = Phase::Aborting;
-    tx.since = now;
+    tx.enter_phase(Phase::Aborting, now);
 }

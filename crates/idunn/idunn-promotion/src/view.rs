@@ -1,10 +1,10 @@
 //! The inputs from which the deployment state machine decides its next step for one service: the stored state,
 //! observations of the host, and the time. This module has the queries that all reconcilers share.
 //!
-//! A `Fact` is an optional observation, tagged with the state revision at which it was made. An `Effect` is an action
-//! on the host, such as starting a process, and a `Transaction` is a deployment or other command in progress.
+//! An `Effect` is an action on the host, such as starting a process, and a `Transaction` is a deployment or other
+//! command in progress.
 
-use super::{Effect, Fact, Observed, State, Step, Time, Transaction, Tried, Wait, WaitReason, reconcile};
+use super::{Attempts, Effect, Observation, Observed, State, Step, Time, Transaction, Wait, WaitReason, reconcile};
 use idunn_runtime::Digest;
 use std::time::Duration;
 
@@ -36,10 +36,9 @@ pub(super) enum Status {
 
 impl<'a> View<'a> {
     /// Returns the observation if it was made at the current state revision.
-    pub(super) fn fresh<T>(&self, fact: &'a Fact<T>) -> Option<&'a T> {
-        fact.as_ref()
-            .filter(|observation| observation.revision == self.state.revision)
-            .map(|observation| &observation.fact)
+    pub(super) fn fresh<T>(&self, observation: &'a Observation<T>) -> Option<&'a T> {
+        let observation = observation.as_ref()?;
+        (observation.revision == self.state.revision).then(|| observation.value())
     }
 
     /// Returns the status of a process, or `None` if processes could not be observed.
@@ -47,7 +46,7 @@ impl<'a> View<'a> {
         let processes = self.fresh(&self.observed.processes)?;
         Some(match processes.iter().find(|process| process.instance == instance) {
             None => Status::Absent,
-            Some(process) if process.runs => Status::Running,
+            Some(process) if process.is_running() => Status::Running,
             Some(_) => Status::Exited,
         })
     }
@@ -57,23 +56,24 @@ impl<'a> View<'a> {
         self.status(instance) == Some(Status::Running)
     }
 
-    /// Finds a running process that is not allowed to run. The outer `None` means that processes could not be observed.
-    pub(super) fn stray_process(&self) -> Option<Option<Digest>> {
+    /// Returns whether a process is running that is not allowed to run, or `None` if processes could not be observed.
+    pub(super) fn has_stray_process(&self) -> Option<bool> {
         let processes = self.fresh(&self.observed.processes)?;
-        let stray_process =
-            processes.iter().find(|process| process.runs && !reconcile::may_run(self.state, process.instance));
-        Some(stray_process.map(|process| process.instance))
+        Some(processes.iter().any(|process| process.is_running() && !reconcile::may_run(self.state, process.instance)))
     }
 
     /// Returns the delay before checking a draining process again, or `None` if draining is finished: it has timed out,
     /// or all clients have disconnected and no new connection can be in flight.
     pub(super) fn drain_poll_delay(&self, tx: &Transaction, instance: Digest) -> Option<Duration> {
-        let elapsed = self.now.since(&tx.since);
-        let remaining = tx.sealed?.terms.drain.saturating_sub(elapsed);
+        let elapsed = self.now.since(&tx.phase_started_at());
+        let remaining = tx.release()?.policy().drain_timeout().saturating_sub(elapsed);
         let grace = CONNECT_GRACE_PERIOD.saturating_sub(elapsed);
-        // `left` identifies the draining process once all of its clients have disconnected.
-        let drained = self.fresh(&self.observed.left) == Some(&instance) && grace.is_zero();
-        (!drained && !remaining.is_zero()).then_some(remaining.min(if grace.is_zero() { POLL_INTERVAL } else { grace }))
+        let drained = self.fresh(self.observed.drained_instance()) == Some(&instance) && grace.is_zero();
+        if drained || remaining.is_zero() {
+            return None;
+        }
+        let next_check = if grace.is_zero() { POLL_INTERVAL } else { grace };
+        Some(remaining.min(next_check))
     }
 
     /// Returns a step that writes the modified state at the next revision.
@@ -98,9 +98,9 @@ impl<'a> View<'a> {
     }
 
     /// Returns the attempts at `effect` since the last state change.
-    pub(super) fn attempts(&self, effect: &Effect) -> Option<&'a Tried> {
-        let attempts = self.observed.tried.iter().filter(|attempts| attempts.revision == self.state.revision);
-        attempts.map(|attempts| &attempts.fact).find(|attempts| attempts.effect == *effect)
+    pub(super) fn attempts(&self, effect: &Effect) -> Option<&'a Attempts> {
+        let attempts = self.observed.attempts().iter().filter(|attempts| attempts.revision == self.state.revision);
+        attempts.map(|attempts| attempts.value()).find(|attempts| attempts.effect == *effect)
     }
 
     /// Returns the remaining backoff of an effect that was already attempted. A health probe (`Challenge`) that ran
@@ -110,8 +110,8 @@ impl<'a> View<'a> {
         if attempts.error.is_none() && matches!(effect, Effect::Challenge { .. }) {
             return None;
         }
-        let backoff = INITIAL_BACKOFF.saturating_mul(1 << attempts.times.saturating_sub(1).min(10)).min(MAX_BACKOFF);
-        let remaining = backoff.saturating_sub(self.now.since(&attempts.last));
+        let backoff = INITIAL_BACKOFF.saturating_mul(1 << attempts.count().saturating_sub(1).min(10)).min(MAX_BACKOFF);
+        let remaining = backoff.saturating_sub(self.now.since(&attempts.last_attempt_at()));
         // Report cleanup in the status only if it fails.
         let is_cleanup = matches!(effect, Effect::Prune(_) | Effect::RemoveWorkspace(_));
         let reason = (!is_cleanup || attempts.error.is_some())

@@ -1,9 +1,7 @@
-//! A stateless UDP service that replies to every datagram with the time.
+//! A stateless UDP service that replies to every datagram with the time. `clock --alone 127.0.0.1:8080` runs it without
+//! Idunn.
 //!
-//! `clock --alone 127.0.0.1:8080` runs it without Idunn.
-//!
-//! Idunn is the deployment daemon. It assigns the listening address, and it probes the service on the same socket for
-//! its *presence*, a signed health report.
+//! Idunn is the deployment daemon. It assigns the listening address, and sends its health probes to the same socket.
 
 use idunn_runtime::{Health, Service, Termination, unix_millis};
 use std::error::Error;
@@ -35,9 +33,9 @@ fn run() -> Result<(), Box<dyn Error>> {
         loop {
             // Ignore I/O errors: UDP clients must tolerate loss anyway.
             let Ok((length, client)) = socket.recv_from(&mut datagram) else { continue };
-            let presence_response = service.answer_datagram(&datagram[..length]);
-            let _ = socket
-                .send_to(&presence_response.unwrap_or_else(|| format!("{}\n", unix_millis()).into_bytes()), client);
+            let probe_response = service.answer_datagram(&datagram[..length]);
+            let _ =
+                socket.send_to(&probe_response.unwrap_or_else(|| format!("{}\n", unix_millis()).into_bytes()), client);
         }
     });
     termination.wait();

@@ -3,7 +3,7 @@
 //! `ticker <directory> --alone` runs it without Idunn.
 //!
 //! Idunn is the deployment daemon. It grants the *write lease* to one process at a time, so that an old and a new
-//! release never write together. It probes the worker's health over a Unix socket, the *presence socket*.
+//! release never write together. It probes the worker's health over a Unix socket.
 
 use idunn_runtime::{Health, Service, Termination, unix_millis};
 use std::error::Error;
@@ -28,7 +28,7 @@ fn run() -> Result<(), Box<dyn Error>> {
         [directory, "--alone"] => (directory, Service::standalone()),
         _ => return Err("usage: ticker <directory> [--alone]".into()),
     };
-    service.serve_presence_socket()?;
+    service.serve_probe_socket()?;
     let path = Path::new(directory).join("ticks");
     let tick_lock = Arc::new(Mutex::new(()));
     let thread_tick_lock = tick_lock.clone();

@@ -11,7 +11,7 @@ mod watch;
 
 pub use file::{GrantError, LeaseFile};
 
-use crate::records::{Expected, Lease};
+use crate::records::{Lease, ProcessSpec};
 use crate::{Digest, Name};
 use cultcache::{File, Options, Snapshot};
 use std::io;
@@ -73,13 +73,12 @@ fn standalone_lease() -> Digest {
     Digest::of("alone")
 }
 
-/// This process's identity, which the lease record must match. `expected` and `activation` are the digests of the
-/// records that describe its release and this particular start.
+/// This process's identity, which the lease record must match.
 #[derive(Debug)]
 struct Identity {
     target: Name,
-    expected: Digest,
-    activation: Digest,
+    spec_digest: Digest,
+    certificate_digest: Digest,
     instance: Digest,
 }
 
@@ -122,11 +121,12 @@ impl WriteLease {
     /// Creates a handle that watches `path` for a lease granted to this instance.
     pub(crate) fn managed(
         path: PathBuf,
-        expected: &Expected,
-        activation: Digest,
+        spec: &ProcessSpec,
+        certificate_digest: Digest,
         instance: Digest,
     ) -> io::Result<Self> {
-        let identity = Identity { target: expected.target.clone(), expected: expected.digest(), activation, instance };
+        let identity =
+            Identity { target: spec.target.clone(), spec_digest: spec.digest(), certificate_digest, instance };
         let state = State { held: None, unavailable_reason: "no lease was granted yet".to_owned() };
         let file = File::new(path, Options::default());
         let shared = Arc::new(Shared { identity, file, state: Mutex::new(state), changed: Condvar::new() });
@@ -255,7 +255,7 @@ impl Shared {
 
 impl Identity {
     fn is_named_by(&self, lease: &Lease) -> bool {
-        (&lease.target, lease.expected, lease.activation, lease.instance)
-            == (&self.target, self.expected, self.activation, self.instance)
+        (&lease.target, lease.spec_digest(), lease.certificate_digest(), lease.instance)
+            == (&self.target, self.spec_digest, self.certificate_digest, self.instance)
     }
 }

@@ -1,7 +1,7 @@
 //! The library for services that run under Idunn, the deployment daemon, and the records that they exchange with it.
 //!
-//! A service creates a [`Service`], listens on its address, reports its health, and responds to Idunn's challenges with
-//! a *presence*: a signed statement of its identity and health. It holds a [`WriteGuard`] during each write:
+//! A service creates a [`Service`], listens on its address, and responds to Idunn's probes with a signed report of its
+//! identity and health. It holds a [`WriteGuard`] during each write:
 //!
 //! ```text
 //! let service = Service::from_environment()?;              // or Service::standalone(), to run without Idunn
@@ -13,41 +13,42 @@
 //! let guard = service.lease().write()?;                    // on error, respond with 503
 //! ```
 //!
-//! A worker without a network endpoint calls [`Service::serve_presence_socket`] instead of listening.
+//! A worker without a network endpoint calls [`Service::serve_probe_socket`] instead of listening.
 //!
 //! `docs/idunn-wire-format.md` specifies the protocol for services in other languages.
 
-mod ask;
+mod accessors;
 mod deprecated;
 mod digest;
-mod handover;
 mod lease;
 mod name;
-mod proof;
+mod probe;
 mod records;
 mod service;
 mod signing;
+mod startup_config;
+mod verify;
 mod wire;
 
-pub use ask::{AskError, request_presence, request_presence_over};
 pub use deprecated::*;
 pub use digest::{Digest, ParseDigestError};
-pub use handover::{
-    ACTIVATION_KEY, BUNDLE, Bundle, CANDIDATE_BIND, Handover, HandoverError, PRESENCE_IDENTITY, PRESENCE_SOCKET,
-    WRITE_LEASE,
-};
 pub use lease::{GrantError, LeaseFile, NoLease, WriteGuard, WriteLease};
 pub use name::{Name, ParseNameError};
 pub use os_linux::termination::Termination;
-pub use proof::{Challenge, Disagreement, Evidence, Limits};
+pub use probe::{ProbeError, request_health_report, request_health_report_over};
 pub use records::{
-    Activation, Algorithm, Capability, Dependency, DependencyKind, Expected, Health, Issuer, Lease, Presence, Route,
-    Startup, Transport, TrustAnchor,
+    Algorithm, Capability, Dependency, DependencyKind, Health, HealthReport, InstanceCertificate, Issuer, Lease,
+    ProcessSpec, Route, Startup, Transport, TrustAnchor,
 };
 pub use service::{Service, ServiceError};
 pub use signing::{IdentityId, KeyFileError, ParseIdentityError, PublicKey, Role, SigningKey, new_seed};
+pub use startup_config::{
+    BUNDLE, INSTANCE_KEY_ENV, IdentityBundle, LISTEN_ADDRESS_ENV, PROBE_SOCKET_ENV, SERVICE_KEY_ENV, StartupConfig,
+    StartupConfigError, WRITE_LEASE,
+};
+pub use verify::{Challenge, FailedCheck, Limits, ReportVerifier};
 pub use wire::{
-    AnswerError, CONTENT_TYPE, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PATH, RequestError, parse_response, read_frame,
+    CONTENT_TYPE, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PATH, RequestError, ResponseError, parse_response, read_frame,
     request, write_frame,
 };
 

@@ -1,11 +1,13 @@
-//! The records exchanged between Idunn and a service. The order of their fields defines the wire format.
+//! The records exchanged between Idunn, the deployment daemon, and a service that it manages (a *target*). The order of
+//! their fields defines the wire format.
 //!
-//! An *incarnation* is one release with its configuration, an *activation* is one start of an incarnation, and a
-//! *presence* is the running process's signed statement of its identity and health.
+//! 1. Idunn describes what a process should run in a [`ProcessSpec`].
+//! 2. It starts the process with a new key and signs an [`InstanceCertificate`] for that key.
+//! 3. The process answers probes with a signed [`HealthReport`].
+//! 4. Idunn grants it a [`Lease`], which lets it write the service's persistent data (its *state*).
 //!
-//! Idunn is the deployment daemon, and a *target* is a service that it manages. The *recipe* is the file in the
-//! service's repository that says how to build and run it. The *plan* combines the recipe with the host's configuration
-//! for one deployment. A service's *state* is its persistent data.
+//! The *recipe* is the file in the service's repository that says how to build and run it. The *plan* combines the
+//! recipe with the host's configuration for one deployment.
 
 use crate::signing::{IdentityId, PublicKey, Role, SigningKey};
 use crate::{Digest, Name};
@@ -36,12 +38,12 @@ macro_rules! record {
     };
 }
 
-record!(Expected, "idunn.expected_incarnation", ".v2");
-record!(Activation, "idunn.runtime_activation", ".v2");
+record!(ProcessSpec, "idunn.expected_incarnation", ".v2");
+record!(InstanceCertificate, "idunn.runtime_activation", ".v2");
 record!(Issuer, "idunn.activation_issuer", ".v1");
 record!(Lease, "idunn.process_write_lease", ".v1");
 record!(TrustAnchor, "gamecult.service_trust_anchor", ".v1");
-record!(Presence, "gamecult.runtime_presence_health", ".v2");
+record!(HealthReport, "gamecult.runtime_presence_health", ".v2");
 
 /// A service's network protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -83,7 +85,7 @@ pub struct Capability {
     pub schema: Name,
     /// A version string, which must match the consumer's exactly.
     pub compatibility: String,
-    /// The number of consumers supported. In an [`Expected`] record, this is a minimum.
+    /// The number of consumers supported. In a [`ProcessSpec`] record, this is a minimum.
     pub capacity: u32,
 }
 
@@ -142,7 +144,7 @@ pub struct Dependency {
     pub provider: Option<Name>,
     /// The source of that selection: `idunn` or `operator`.
     pub provider_authority: Option<Name>,
-    /// Digest of the provider's [`Expected`] record at the time of selection.
+    /// Digest of the provider's [`ProcessSpec`] record at the time of selection.
     pub provider_expected: Option<Digest>,
     /// The provider's endpoint.
     pub provider_endpoint: Option<String>,
@@ -156,7 +158,7 @@ impl Dependency {
     }
 }
 
-/// The endpoints of an incarnation.
+/// The endpoints of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     /// The route's name.
@@ -165,18 +167,18 @@ pub struct Route {
     pub transport: Transport,
     /// The endpoint for clients, which forwards to the process currently in service.
     pub stable_endpoint: String,
-    /// Where this incarnation listens.
+    /// The private address on which this process listens.
     pub candidate_endpoint: String,
 }
 
 /// `idunn.expected_incarnation`: the release and configuration that a process is expected to run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Expected {
+pub struct ProcessSpec {
     /// The target.
     pub target: Name,
     /// The deployment plan.
     pub plan: Digest,
-    /// The incarnation.
+    /// An ID for this combination of release and configuration.
     pub incarnation: Digest,
     /// Digest of the release.
     pub release: Digest,
@@ -188,7 +190,7 @@ pub struct Expected {
     pub recipe: Digest,
     /// The runtime ID, which names the service on its host.
     pub runtime: Name,
-    /// The identity that must sign its presence.
+    /// The identity that must sign its health report.
     pub signer: IdentityId,
     /// The contract that defines its health states.
     pub health_contract: Name,
@@ -208,9 +210,9 @@ pub struct Expected {
     pub dependencies: BTreeSet<Dependency>,
 }
 
-impl Expected {
-    /// Returns `<target>@<digest>`: the key of this record, its activation and its lease in a file that holds several
-    /// incarnations.
+impl ProcessSpec {
+    /// Returns `<target>@<digest>`: the key of this record, its certificate and its lease in a file that holds several
+    /// process specs.
     #[must_use]
     pub fn key(&self) -> String {
         format!("{}@{}", self.target, self.digest())
@@ -226,18 +228,18 @@ pub enum Algorithm {
     Ed25519,
 }
 
-/// `idunn.runtime_activation`: one start of an incarnation, with a key unique to that process.
+/// `idunn.runtime_activation`: the daemon's signed statement that a key belongs to one process of a [`ProcessSpec`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Activation {
-    /// Digest of the [`Expected`] record.
+pub struct InstanceCertificate {
+    /// Digest of the [`ProcessSpec`] record.
     pub expected: Digest,
     /// The runtime ID, which names the service on its host.
     pub runtime: Name,
     /// The unique ID of the process.
     pub instance: Digest,
-    /// The identity of the activation key.
+    /// The identity of the instance key.
     pub signer: IdentityId,
-    /// The public activation key.
+    /// The public instance key.
     pub public_key: PublicKey,
     /// The record's creation time, in Unix milliseconds.
     pub issued_at: u64,
@@ -250,34 +252,28 @@ pub struct Activation {
     pub signature: Vec<u8>,
 }
 
-impl Activation {
+impl InstanceCertificate {
     const PURPOSE: &str = "idunn.runtime_activation.v2";
 
-    /// Issues a signed activation for `instance`, whose public activation key is `key`.
+    /// Issues a signed certificate for `instance`, whose public instance key is `key`.
     #[must_use]
-    pub fn issue(
-        expected: &Expected,
-        instance: Digest,
-        key: PublicKey,
-        issued_at: u64,
-        idunn_key: &SigningKey,
-    ) -> Self {
-        let mut activation = Self {
-            expected: expected.digest(),
-            runtime: expected.runtime.clone(),
+    pub fn issue(spec: &ProcessSpec, instance: Digest, key: PublicKey, issued_at: u64, idunn_key: &SigningKey) -> Self {
+        let mut certificate = Self {
+            expected: spec.digest(),
+            runtime: spec.runtime.clone(),
             instance,
-            signer: IdentityId::of(Role::Activation, &key),
+            signer: IdentityId::of(Role::Instance, &key),
             public_key: key,
             issued_at,
             issuer: idunn_key.id(),
             algorithm: Algorithm::Ed25519,
             signature: Vec::new(),
         };
-        activation.signature = idunn_key.sign(Self::PURPOSE, &activation.bytes());
-        activation
+        certificate.signature = idunn_key.sign(Self::PURPOSE, &certificate.bytes());
+        certificate
     }
 
-    /// Returns whether the activation was signed with this daemon key.
+    /// Returns whether the certificate was signed with this daemon key.
     #[must_use]
     pub fn is_issued_by(&self, idunn_key: &PublicKey) -> bool {
         let unsigned = Self { signature: Vec::new(), ..self.clone() };
@@ -286,7 +282,7 @@ impl Activation {
     }
 }
 
-/// `idunn.activation_issuer`: the key for verifying activations issued by this host's Idunn.
+/// `idunn.activation_issuer`: the key for verifying certificates issued by this host's Idunn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issuer {
     /// The public key.
@@ -303,15 +299,15 @@ impl Issuer {
 pub struct Lease {
     /// The target.
     pub target: Name,
-    /// Digest of the [`Expected`] record.
+    /// Digest of the [`ProcessSpec`] record.
     pub expected: Digest,
     /// Digest of the deployment plan.
     pub plan: Digest,
-    /// The incarnation.
+    /// An ID for this combination of release and configuration.
     pub incarnation: Digest,
     /// The release.
     pub release: Digest,
-    /// Digest of the [`Activation`] record.
+    /// Digest of the [`InstanceCertificate`] record.
     pub activation: Digest,
     /// The version of the state's schema.
     pub state_generation: Option<Name>,
@@ -321,7 +317,7 @@ pub struct Lease {
     pub runtime: Name,
     /// The process.
     pub instance: Digest,
-    /// Digest of the process's [`Presence`] before the grant.
+    /// Digest of the process's [`HealthReport`] before the grant.
     pub warming_presence: Digest,
     /// Incremented with each grant.
     pub epoch: u64,
@@ -330,26 +326,26 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Creates a lease for the instance that returned the presence `warming_presence`.
+    /// Creates a lease for the instance that returned the health report `warming_presence`.
     #[must_use]
     pub fn issue(
-        expected: &Expected,
-        activation: &Activation,
-        warming_presence: &Presence,
+        spec: &ProcessSpec,
+        certificate: &InstanceCertificate,
+        warming_presence: &HealthReport,
         epoch: u64,
         issued_at: u64,
     ) -> Self {
         Self {
-            target: expected.target.clone(),
-            expected: activation.expected,
-            plan: expected.plan,
-            incarnation: expected.incarnation,
-            release: expected.release,
-            activation: activation.digest(),
-            state_generation: expected.state_generation.clone(),
-            state_contract: expected.state_contract,
-            runtime: activation.runtime.clone(),
-            instance: activation.instance,
+            target: spec.target.clone(),
+            expected: certificate.expected,
+            plan: spec.plan,
+            incarnation: spec.incarnation,
+            release: spec.release,
+            activation: certificate.digest(),
+            state_generation: spec.state_generation.clone(),
+            state_contract: spec.state_contract,
+            runtime: certificate.runtime.clone(),
+            instance: certificate.instance,
             warming_presence: warming_presence.digest(),
             epoch,
             issued_at,
@@ -357,7 +353,7 @@ impl Lease {
     }
 }
 
-/// `gamecult.service_trust_anchor`: the key that root has authorized to sign a service's presence.
+/// `gamecult.service_trust_anchor`: the key that root has authorized to sign a service's health report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustAnchor {
     /// The record's ID and storage key: `root/<target>/runtime-presence`.
@@ -393,9 +389,9 @@ impl TrustAnchor {
         format!("root/{target}/runtime-presence")
     }
 
-    /// Creates an anchor that trusts `key` to sign the presence of `target`.
+    /// Creates an anchor that trusts `key` to sign the health report of `target`.
     #[must_use]
-    pub fn for_presence(target: Name, runtime: Name, key: PublicKey, bound_at: u64) -> Self {
+    pub fn for_service(target: Name, runtime: Name, key: PublicKey, bound_at: u64) -> Self {
         Self {
             id: Self::key(&target),
             service: target,
@@ -403,8 +399,8 @@ impl TrustAnchor {
             signer: IdentityId::of(Role::Service, &key),
             public_key: key,
             algorithm: Algorithm::Ed25519,
-            purpose: Presence::PURPOSE.to_owned(),
-            signed_schema: <Presence as cultcache::Record>::SCHEMA.to_owned(),
+            purpose: HealthReport::PURPOSE.to_owned(),
+            signed_schema: <HealthReport as cultcache::Record>::SCHEMA.to_owned(),
             authority: "root".to_owned(),
             bound_at,
             expires_at: None,
@@ -428,20 +424,20 @@ pub enum Health {
 }
 
 /// `gamecult.runtime_presence_health`: a running service's identity and health, signed with both the service key and
-/// the activation key.
+/// the instance key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Presence {
+pub struct HealthReport {
     /// The target.
     pub target: Name,
-    /// Digest of the [`Expected`] record.
+    /// Digest of the [`ProcessSpec`] record.
     pub expected: Digest,
     /// Digest of the deployment plan.
     pub plan: Digest,
-    /// The incarnation.
+    /// An ID for this combination of release and configuration.
     pub incarnation: Digest,
     /// The release.
     pub release: Digest,
-    /// Digest of the [`Activation`] record.
+    /// Digest of the [`InstanceCertificate`] record.
     pub activation: Digest,
     /// The version of the state's schema.
     pub state_generation: Option<Name>,
@@ -465,7 +461,7 @@ pub struct Presence {
     pub lease: Option<Digest>,
     /// The identity of the service.
     pub signer: IdentityId,
-    /// Incremented with each presence of an activation, starting at 1.
+    /// Incremented with each report of a process, starting at 1.
     pub sequence: u64,
     /// The record's creation time, in Unix milliseconds.
     pub observed_at: u64,
@@ -474,23 +470,23 @@ pub struct Presence {
     /// The service's signature of this record without signatures.
     #[serde(with = "serde_bytes")]
     pub signature: Vec<u8>,
-    /// The identity of the activation's key.
+    /// The identity of the instance key.
     pub activation_signer: IdentityId,
-    /// The activation key's signature of this record without signatures.
+    /// The instance key's signature of this record without signatures.
     #[serde(with = "serde_bytes")]
     pub activation_signature: Vec<u8>,
 }
 
-impl Presence {
+impl HealthReport {
     const PURPOSE: &str = "gamecult.runtime_presence_health.v2";
     const ACTIVATION_PURPOSE: &str = "gamecult.runtime_presence.activation-proof.v1";
 
     /// Signs it with both keys.
     #[must_use]
-    pub fn signed(mut self, service: &SigningKey, activation: &SigningKey) -> Self {
+    pub fn signed(mut self, service: &SigningKey, instance_key: &SigningKey) -> Self {
         let payload = self.unsigned_bytes();
         self.signature = service.sign(Self::PURPOSE, &payload);
-        self.activation_signature = activation.sign(Self::ACTIVATION_PURPOSE, &payload);
+        self.activation_signature = instance_key.sign(Self::ACTIVATION_PURPOSE, &payload);
         self
     }
 
@@ -500,11 +496,11 @@ impl Presence {
         key.verifies(Role::Service, Self::PURPOSE, &self.unsigned_bytes(), &self.signature)
     }
 
-    /// Verifies the activation signature with `key`.
+    /// Verifies the instance key's signature with `key`.
     #[must_use]
-    pub fn is_signed_by_activation(&self, key: &PublicKey) -> bool {
+    pub fn is_signed_by_instance(&self, key: &PublicKey) -> bool {
         let payload = self.unsigned_bytes();
-        key.verifies(Role::Activation, Self::ACTIVATION_PURPOSE, &payload, &self.activation_signature)
+        key.verifies(Role::Instance, Self::ACTIVATION_PURPOSE, &payload, &self.activation_signature)
     }
 
     fn unsigned_bytes(&self) -> Vec<u8> {

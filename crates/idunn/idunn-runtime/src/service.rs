@@ -1,13 +1,9 @@
-//! The main API for services: identity, health reporting, the write lease, and responses to Idunn's requests for a
-//! presence (a signed statement of identity and health).
-//!
-//! Idunn is the deployment daemon. It starts the process with a `Handover`: the keys, the listening address, and
-//! records that describe the release (`expected`) and this particular start (`activation`). It grants the write lease,
-//! the right to write the service's data, to one process at a time.
+//! The main API for services that run under Idunn, the deployment daemon. It answers Idunn's probes with signed health
+//! reports, and provides the write lease: the right to write the service's data, which one process holds at a time.
 
-use crate::handover::{Bundle, Handover, HandoverError};
 use crate::lease::WriteLease;
-use crate::records::{Algorithm, Health, Presence};
+use crate::records::{Algorithm, Health, HealthReport};
+use crate::startup_config::{StartupConfig, StartupConfigError};
 use crate::wire::{self, RequestError};
 use crate::{Digest, unix_millis};
 use std::io::{self, Read, Write};
@@ -16,10 +12,10 @@ use std::os::unix::net::UnixListener;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Maximum length of a presence's `detail`.
+/// Maximum length of a health report's `detail`.
 const MAX_DETAIL_BYTES: usize = 512;
 
-/// Read and write timeout on the presence socket.
+/// Read and write timeout on the probe socket.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
 
@@ -33,8 +29,8 @@ pub struct Service {
 
 #[derive(Debug)]
 struct Identity {
-    handover: Handover,
-    activation: Digest,
+    startup_config: StartupConfig,
+    certificate_digest: Digest,
     status: Mutex<Status>,
 }
 
@@ -42,7 +38,7 @@ struct Identity {
 struct Status {
     health: Health,
     detail: String,
-    /// The sequence number of the last presence.
+    /// The sequence number of the last health report.
     sequence: u64,
 }
 
@@ -51,7 +47,7 @@ struct Status {
 pub enum ServiceError {
     /// The startup configuration is missing or invalid.
     #[error(transparent)]
-    Handover(#[from] HandoverError),
+    Handover(#[from] StartupConfigError),
     /// Its write lease cannot be watched.
     #[error("cannot watch the directory of the write lease")]
     Watch(#[source] io::Error),
@@ -63,29 +59,28 @@ impl Service {
     /// # Errors
     /// If the process was not started by Idunn, or its configuration is invalid.
     pub fn from_environment() -> Result<Self, ServiceError> {
-        Self::new(Handover::from_environment()?)
+        Self::new(StartupConfig::from_environment()?)
     }
 
     /// Creates the service from an explicit configuration.
     ///
     /// # Errors
     /// If the configuration is inconsistent, or the write lease cannot be watched.
-    pub fn new(handover: Handover) -> Result<Self, ServiceError> {
-        let handover = handover.validated()?;
-        let Bundle { expected, activation: record } = &handover.bundle;
-        let activation = record.digest();
-        let lease = match handover.write_lease.clone() {
-            Some(path) => {
-                WriteLease::managed(path, expected, activation, record.instance).map_err(ServiceError::Watch)?
-            }
+    pub fn new(startup_config: StartupConfig) -> Result<Self, ServiceError> {
+        let startup_config = startup_config.validated()?;
+        let (spec, certificate) = (startup_config.bundle.spec(), startup_config.bundle.certificate());
+        let certificate_digest = certificate.digest();
+        let lease = match startup_config.write_lease.clone() {
+            Some(path) => WriteLease::managed(path, spec, certificate_digest, certificate.instance)
+                .map_err(ServiceError::Watch)?,
             None => WriteLease::stateless(),
         };
         let status = Mutex::new(Status { health: Health::Warming, detail: String::new(), sequence: 0 });
-        Ok(Self { identity: Some(Arc::new(Identity { handover, activation, status })), lease })
+        Ok(Self { identity: Some(Arc::new(Identity { startup_config, certificate_digest, status })), lease })
     }
 
-    /// Creates a standalone service, which has no presence and may always write. Use it only for development, behind an
-    /// explicit flag: nothing prevents two such processes from writing the same state.
+    /// Creates a standalone service, which has no health report and may always write. Use it only for development,
+    /// behind an explicit flag: nothing prevents two such processes from writing the same state.
     #[must_use]
     pub fn standalone() -> Self {
         Self { identity: None, lease: WriteLease::standalone() }
@@ -94,7 +89,7 @@ impl Service {
     /// Returns the listening address assigned by Idunn, if any.
     #[must_use]
     pub fn address(&self) -> Option<SocketAddr> {
-        self.identity.as_ref()?.handover.address
+        self.identity.as_ref()?.startup_config.address
     }
 
     /// Returns the write lease.
@@ -111,30 +106,30 @@ impl Service {
         detail.clone_into(&mut status.detail);
     }
 
-    /// Handles a presence request, given as the body of a `POST` to [`PATH`](crate::PATH) or as a frame's payload.
+    /// Handles a health probe, given as the body of a `POST` to [`PATH`](crate::PATH) or as a frame's payload.
     ///
     /// # Errors
     /// If the request is invalid. An HTTP service should respond with status 400.
     pub fn answer(&self, request: &[u8]) -> Result<Vec<u8>, RequestError> {
-        let identity = self.identity.as_ref().ok_or(RequestError::Alone)?;
-        let target = &identity.handover.bundle.expected.target;
-        wire::build_response(request, target, |id| identity.sign_presence(id, self.lease.current()))
+        let identity = self.identity.as_ref().ok_or(RequestError::Standalone)?;
+        let target = &identity.startup_config.bundle.spec().target;
+        wire::build_response(request, target, |id| identity.sign_report(id, self.lease.current()))
     }
 
-    /// Handles a datagram if it is a presence request, and otherwise returns `None`. To prevent amplification attacks,
+    /// Handles a datagram if it is a health probe, and otherwise returns `None`. To prevent amplification attacks,
     /// also returns `None` if the response would be longer than the request.
     #[must_use]
     pub fn answer_datagram(&self, datagram: &[u8]) -> Option<Vec<u8>> {
         self.answer(datagram).ok().filter(|response| response.len() <= datagram.len())
     }
 
-    /// Serves presence requests on a Unix socket, in a background thread. Does nothing for a routed service, which
+    /// Serves health probes on a Unix socket, in a background thread. Does nothing for a routed service, which
     /// handles them on its own listener.
     ///
     /// # Errors
     /// If the socket or the thread cannot be created.
-    pub fn serve_presence_socket(&self) -> io::Result<()> {
-        let Some(path) = self.identity.as_ref().and_then(|identity| identity.handover.socket.as_ref()) else {
+    pub fn serve_probe_socket(&self) -> io::Result<()> {
+        let Some(path) = self.identity.as_ref().and_then(|identity| identity.startup_config.socket.as_ref()) else {
             return Ok(());
         };
         let (listener, service) = (UnixListener::bind(path)?, self.clone());
@@ -154,7 +149,7 @@ impl Service {
         std::thread::Builder::new().name("presence".to_owned()).spawn(serve).map(drop)
     }
 
-    /// Serves framed presence requests until the peer closes the connection. The caller should set timeouts on it.
+    /// Serves framed health probes until the peer closes the connection. The caller should set timeouts on it.
     ///
     /// # Errors
     /// On an I/O error or an invalid request.
@@ -168,40 +163,40 @@ impl Service {
 }
 
 impl Identity {
-    fn sign_presence(&self, nonce: &str, lease: Option<Digest>) -> Presence {
-        let Bundle { expected, activation } = &self.handover.bundle;
+    fn sign_report(&self, nonce: &str, lease: Option<Digest>) -> HealthReport {
+        let (spec, certificate) = (self.startup_config.bundle.spec(), self.startup_config.bundle.certificate());
         let (health, detail, sequence) = {
             let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
             status.sequence += 1;
             (status.health, format!("{nonce} {}", status.detail), status.sequence)
         };
         let detail = detail.trim_end();
-        let endpoint = expected.route.as_ref().zip(self.handover.address);
-        let presence = Presence {
-            target: expected.target.clone(),
-            expected: activation.expected,
-            plan: expected.plan,
-            incarnation: expected.incarnation,
-            release: expected.release,
-            activation: self.activation,
-            state_generation: expected.state_generation.clone(),
-            state_contract: expected.state_contract,
-            runtime: expected.runtime.clone(),
-            instance: activation.instance,
+        let endpoint = spec.route.as_ref().zip(self.startup_config.address);
+        let report = HealthReport {
+            target: spec.target.clone(),
+            expected: certificate.spec_digest(),
+            plan: spec.plan,
+            incarnation: spec.incarnation,
+            release: spec.release,
+            activation: self.certificate_digest,
+            state_generation: spec.state_generation.clone(),
+            state_contract: spec.state_contract,
+            runtime: spec.runtime.clone(),
+            instance: certificate.instance,
             bound_endpoint: endpoint.map(|(route, address)| route.transport.endpoint(address)),
-            capabilities: expected.capabilities.clone(),
-            health_contract: expected.health_contract.clone(),
+            capabilities: spec.capabilities.clone(),
+            health_contract: spec.health_contract.clone(),
             state: health,
             detail: detail[..detail.floor_char_boundary(MAX_DETAIL_BYTES)].to_owned(),
             lease,
-            signer: self.handover.service_key.id(),
+            signer: self.startup_config.service_key.id(),
             sequence,
             observed_at: unix_millis(),
             algorithm: Algorithm::Ed25519,
             signature: Vec::new(),
-            activation_signer: activation.signer,
+            activation_signer: certificate.signer,
             activation_signature: Vec::new(),
         };
-        presence.signed(&self.handover.service_key, &self.handover.activation_key)
+        report.signed(&self.startup_config.service_key, self.startup_config.instance_key())
     }
 }

@@ -22,13 +22,13 @@ const MAX_KEY_FILE_BYTES: u64 = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Idunn itself, which activates instances.
+    /// The deployment daemon, which signs the certificate of each process that it starts.
     Idunn,
     /// A service's long-lived key.
     Service,
     /// A key generated for one process. Idunn does not retain it.
     Activation,
-    /// Odin, which signs its topology reports.
+    /// The discovery service, which signs its readiness reports.
     Odin,
 }
 

@@ -1,13 +1,13 @@
-//! The wire encoding (CultNet) of requests for a service's presence, its signed status, and of the responses. Messages
-//! are MessagePack maps, sent over HTTP or in length-prefixed frames.
+//! The wire encoding (CultNet) of health probes and of their responses, which carry a service's signed health report.
+//! Messages are MessagePack maps, sent over HTTP or in length-prefixed frames.
 
 use crate::Name;
-use crate::records::Presence;
+use crate::records::HealthReport;
 use cultcache::Record;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 
-/// The HTTP path to which presence requests are posted.
+/// The HTTP path to which health probes are posted.
 pub const PATH: &str = "/cultnet/snapshot";
 /// The content type of requests and responses.
 pub const CONTENT_TYPE: &str = "application/msgpack";
@@ -16,7 +16,7 @@ pub const MAX_REQUEST_BYTES: usize = 16 << 10;
 /// Maximum size of a response.
 pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// Maximum length of a message ID. It leaves space for the status message in a presence's `detail`.
+/// Maximum length of a message ID. It leaves space for the status message in a health report's `detail`.
 const MAX_ID_BYTES: usize = 128;
 const REQUEST_SCHEMA: &str = "cultnet.snapshot_request.v0";
 const RESPONSE_SCHEMA: &str = "cultnet.snapshot_response_raw.v0";
@@ -63,68 +63,68 @@ pub enum RequestError {
     /// The message ID is empty, too long or not visible ASCII.
     #[error("the messageId must have 1 to {MAX_ID_BYTES} visible ASCII characters")]
     MessageId,
-    /// The service runs without Idunn and has no presence.
+    /// The service runs without Idunn and has no health report.
     #[error("this service runs without Idunn")]
     Alone,
 }
 
 /// The reason that a response is invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum AnswerError {
+pub enum ResponseError {
     /// The response is malformed.
     #[error("the response is not a valid {RESPONSE_SCHEMA}")]
     Malformed(#[source] Option<rmp_serde::decode::Error>),
     /// The message ID does not match the request's.
     #[error("the response does not match the request's messageId")]
     OtherQuestion,
-    /// The response contains no presence for this target.
+    /// The response contains no health report for this target.
     #[error("the response contains no presence for {0}")]
     Missing(Name),
-    /// The presence is damaged, or newer than this program.
+    /// The health report is damaged, or newer than this program.
     #[error("the presence cannot be read")]
     Unreadable(#[source] cultcache::DecodeError),
 }
 
-/// Encodes a request for the presence of `target`. See [`Challenge`](crate::Challenge) for `nonce`.
+/// Encodes a request for the health report of `target`. See [`Challenge`](crate::Challenge) for `nonce`.
 #[must_use]
 pub fn request(nonce: &str, target: &Name) -> Vec<u8> {
     let request = SnapshotRequest {
         schema_version: REQUEST_SCHEMA.to_owned(),
         message_id: nonce.to_owned(),
-        schema_ids: Some(vec![Presence::SCHEMA.to_owned()]),
+        schema_ids: Some(vec![HealthReport::SCHEMA.to_owned()]),
         record_keys: Some(vec![target.to_string()]),
     };
     rmp_serde::to_vec_named(&request).expect("text can be written")
 }
 
-/// Extracts the presence of `target` from a response, without verifying its signatures.
+/// Extracts the health report of `target` from a response, without verifying its signatures.
 ///
 /// # Errors
-/// If the response is invalid or does not contain that presence.
-pub fn parse_response(target: &Name, nonce: &str, response_bytes: &[u8]) -> Result<Presence, AnswerError> {
+/// If the response is invalid or does not contain that health report.
+pub fn parse_response(target: &Name, nonce: &str, response_bytes: &[u8]) -> Result<HealthReport, ResponseError> {
     let response: SnapshotResponse =
-        rmp_serde::from_slice(response_bytes).map_err(|error| AnswerError::Malformed(Some(error)))?;
+        rmp_serde::from_slice(response_bytes).map_err(|error| ResponseError::Malformed(Some(error)))?;
     if response.schema_version != RESPONSE_SCHEMA {
-        return Err(AnswerError::Malformed(None));
+        return Err(ResponseError::Malformed(None));
     }
     if response.message_id != nonce {
-        return Err(AnswerError::OtherQuestion);
+        return Err(ResponseError::OtherQuestion);
     }
-    let is_target_presence = |document: &&Document| {
-        document.schema_id == Presence::SCHEMA
+    let is_target_report = |document: &&Document| {
+        document.schema_id == HealthReport::SCHEMA
             && document.record_key == target.as_str()
             && document.payload_encoding == ENCODING
     };
     let document =
-        response.documents.iter().find(is_target_presence).ok_or_else(|| AnswerError::Missing(target.clone()))?;
-    cultcache::decode(&document.payload).map_err(AnswerError::Unreadable)
+        response.documents.iter().find(is_target_report).ok_or_else(|| ResponseError::Missing(target.clone()))?;
+    cultcache::decode(&document.payload).map_err(ResponseError::Unreadable)
 }
 
-/// Builds the response to a request. Calls `presence` with the message ID if the request's filters select it.
+/// Builds the response to a request. Calls `report` with the message ID if the request's filters select it.
 pub(crate) fn build_response(
     request: &[u8],
     target: &Name,
-    presence: impl FnOnce(&str) -> Presence,
+    report: impl FnOnce(&str) -> HealthReport,
 ) -> Result<Vec<u8>, RequestError> {
     if request.len() > MAX_REQUEST_BYTES {
         return Err(RequestError::TooLong);
@@ -142,17 +142,17 @@ pub(crate) fn build_response(
         filter.as_ref().is_none_or(|allowed| allowed.iter().any(|entry| entry == value))
     };
     let mut documents = Vec::new();
-    if selects(&request.schema_ids, Presence::SCHEMA) && selects(&request.record_keys, target.as_str()) {
-        let presence = presence(&id);
-        let timestamp = i64::try_from(presence.observed_at)
+    if selects(&request.schema_ids, HealthReport::SCHEMA) && selects(&request.record_keys, target.as_str()) {
+        let report = report(&id);
+        let timestamp = i64::try_from(report.observed_at)
             .ok()
             .and_then(|timestamp| jiff::Timestamp::from_millisecond(timestamp).ok());
         documents.push(Document {
-            schema_id: Presence::SCHEMA.to_owned(),
+            schema_id: HealthReport::SCHEMA.to_owned(),
             record_key: target.to_string(),
             stored_at: format!("{:.3}", timestamp.unwrap_or_default()),
             payload_encoding: ENCODING.to_owned(),
-            payload: serde_bytes::ByteBuf::from(presence.bytes()),
+            payload: serde_bytes::ByteBuf::from(report.bytes()),
         });
     }
     let response = SnapshotResponse { schema_version: RESPONSE_SCHEMA.to_owned(), message_id: id, documents };

@@ -1,8 +1,8 @@
 //! The build queue. Background threads turn a target's source into a sealed (finished and immutable) release.
 //!
-//! The daemon requests one build per transaction (one deployment of a target, that is, of a service or site). The
-//! repository's recipe lists the steps, and the operator's binding configures the source and the sandboxes (runners).
-//! The admitted release is the one that is currently deployed.
+//! A target is a service or site, and a transaction is one deployment of it. The daemon requests one build per
+//! transaction. The repository's recipe lists the steps, and the operator's binding configures the source and the
+//! sandboxes (runners).
 
 pub mod input;
 pub mod runner;
@@ -110,7 +110,7 @@ struct State {
 struct BuildRequest {
     transaction: Name,
     binding: Document<Binding>,
-    admitted: Option<Arc<BuiltRelease>>,
+    current: Option<Arc<BuiltRelease>>,
     force: bool,
 }
 
@@ -134,8 +134,8 @@ impl Builds {
 
     /// Queues the build of a transaction, unless it is already queued, running or sealed. A failed build is retried.
     ///
-    /// The new release must be compatible with the state of the `admitted` release. If the inputs are unchanged, the
-    /// result is the `admitted` release, unless `force` is set.
+    /// The new release must be compatible with the state of the `current` release. If the inputs are unchanged, the
+    /// result is the `current` release, unless `force` is set.
     ///
     /// # Errors
     /// Fails if the queue is full or no thread can be spawned.
@@ -143,7 +143,7 @@ impl Builds {
         &self,
         transaction: &Name,
         binding: &Document<Binding>,
-        admitted: Option<Arc<BuiltRelease>>,
+        current: Option<Arc<BuiltRelease>>,
         force: bool,
     ) -> Result<(), StartError> {
         if matches!(self.observe(transaction), Progress::Waiting | Progress::Running(_) | Progress::Sealed(_)) {
@@ -165,7 +165,7 @@ impl Builds {
         state.queue.push_back(BuildRequest {
             transaction: transaction.clone(),
             binding: binding.clone(),
-            admitted,
+            current,
             force,
         });
         Ok(())
@@ -208,7 +208,7 @@ impl Builds {
         progress
     }
 
-    /// Cancels a build asynchronously. Has no effect on a sealed build.
+    /// Cancels a build asynchronously. Has no effect on a finished build.
     pub fn cancel(&self, transaction: &Name) {
         if let Some(entry) = self.0.state().builds.get(transaction) {
             entry.cancel.cancel();

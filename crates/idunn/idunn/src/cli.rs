@@ -21,9 +21,9 @@ use crate::config::document::Problems;
 use crate::daemon::{self, Drivers, NginxOptions, ServeError};
 use crate::odin::OrderError;
 use crate::source::SourceError;
-use crate::store::{Control, History, Incidents, Releases, StoreError};
+use crate::store::{History, Incidents, Releases, StateStore, StoreError};
 use arguments::{Arguments, Command, Output};
-use idunn_promotion::{Kind, Refused};
+use idunn_promotion::{CommandRejected, Kind};
 use idunn_runtime::{Name, ParseNameError};
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -41,7 +41,7 @@ enum CommandError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Refused(#[from] CommandRejected),
     #[error(transparent)]
     Name(#[from] ParseNameError),
     #[error(transparent)]
@@ -84,7 +84,7 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
         release_store: Releases::new(&paths.state),
         // These drivers only inspect services, so the paths of the `idunn-keeper` helper and of nginx are left empty.
         drivers: Drivers::new(paths.clone(), "".into(), nginx),
-        control: Control::new(&paths.state),
+        state_store: StateStore::new(&paths.state),
         history: History::new(&paths.state, usize::MAX),
         incidents: Incidents::new(&paths.state, usize::MAX),
         bindings: Bindings::new(paths.bindings(), arguments.node()),
@@ -100,13 +100,13 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
         Command::Rollback(rollback) => requests::request_change(Kind::Rollback, &ctx, &rollback),
         Command::Restart(restart) => requests::request_change(Kind::Restart, &ctx, &restart),
         Command::Init(options) => init::init(&ctx, &arguments.root, &options),
-        Command::Odin => crate::odin::server::run(&ctx.paths.topology())
+        Command::Odin => crate::odin::server::run(&ctx.paths.registry())
             .map(|()| 0)
             .map_err(|error| CommandError::Other(runtime::error_chain(&*error))),
         Command::Cancel(options) => requests::cancel(&ctx, &options),
         Command::Expire(options) => requests::expire(&ctx, &options),
-        Command::Status { target, incarnations } => {
-            status::print_status(&ctx, target.as_deref(), incarnations, as_json)
+        Command::Status { target, incarnations: show_instances } => {
+            status::print_status(&ctx, target.as_deref(), show_instances, as_json)
         }
         Command::Incidents { all } => status::print_incidents(&ctx, all, as_json),
         Command::Logs(logs) => logs::print_logs(&ctx, &logs),
@@ -126,7 +126,7 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
 struct Context {
     paths: crate::system::paths::Paths,
     /// The durable state of each target, which the daemon polls for requests.
-    control: Control,
+    state_store: StateStore,
     /// Finished transactions.
     history: History,
     incidents: Incidents,
@@ -139,7 +139,7 @@ struct Context {
 impl Context {
     /// Whether the daemon is running.
     fn daemon_is_running(&self) -> bool {
-        self.control.has_daemon()
+        self.state_store.has_daemon()
     }
 }
 

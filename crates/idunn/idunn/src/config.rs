@@ -1,7 +1,7 @@
 //! A target's configuration.
 //!
-//! The repository's [`recipe`] requests resources, and the host's [`binding`] grants them. [`admission`] checks that the
-//! two match and combines them into a [`plan`].
+//! The repository's [`recipe`] requests resources, and the host's [`binding`] grants them. [`admission`] checks that
+//! the two match and combines them into a [`plan`].
 
 pub mod admission;
 pub mod binding;

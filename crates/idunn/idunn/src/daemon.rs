@@ -4,7 +4,7 @@
 //! and the next daemon adopts them.
 //!
 //! A target is one service or static site, and `idunn-promotion` is the state machine that decides how to deploy and
-//! restart it. The CLI submits requests by updating the target's `State` in the `Control` store. Other threads serve
+//! restart it. The CLI submits requests by updating the target's `State` in the `StateStore`. Other threads serve
 //! metrics, send incident notifications, and relay the probes of Odin, the discovery service.
 
 mod drivers;
@@ -15,10 +15,10 @@ mod host;
 mod live;
 mod metrics;
 mod migrate;
+mod notifier;
 mod observe;
 mod odin;
-mod pager;
-mod projection;
+mod registry;
 mod reuse;
 mod schedule;
 mod signal;
@@ -28,7 +28,7 @@ pub use drivers::{Drivers, NginxOptions};
 pub use host::now;
 pub use live::{LiveStatus, Waiting};
 
-use crate::store::{Control, StoreError};
+use crate::store::{StateStore, StoreError};
 use crate::system::paths::Paths;
 use host::Host;
 use idunn_promotion::State;
@@ -120,9 +120,9 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
     let status_dir = runtime_dir.join("live");
     let created = fs::DirBuilder::new().recursive(true).mode(0o755).create(&status_dir);
     created.map_err(|source| ServeError::Directory { path: status_dir, source })?;
-    let control = Control::new(&state_dir);
-    let _daemon_lock = control.lock_for_daemon().map_err(ServeError::Claimed)?;
-    if let Some(recovery) = control.recover()? {
+    let state_store = StateStore::new(&state_dir);
+    let _daemon_lock = state_store.lock_for_daemon().map_err(ServeError::Claimed)?;
+    if let Some(recovery) = state_store.recover()? {
         let fallback = if recovery.restored_previous { "its previous version" } else { "an empty store" };
         tracing::error!("{} is corrupt; continuing with {fallback}", recovery.set_aside.display());
     }
@@ -130,7 +130,7 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
         Some(address) => Some(TcpListener::bind(address).map_err(|source| ServeError::Listen { address, source })?),
         None => None,
     };
-    let host = Arc::new(Host::open(options, control)?);
+    let host = Arc::new(Host::open(options, state_store)?);
     if let Some(listener) = listener {
         let host = host.clone();
         std::thread::spawn(move || metrics::run(&host, &listener));
@@ -138,7 +138,7 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
     let relay_host = host.clone();
     std::thread::spawn(move || relay_host.relay_for_odin());
     let notifier_host = host.clone();
-    std::thread::spawn(move || pager::run(&notifier_host));
+    std::thread::spawn(move || notifier::run(&notifier_host));
     tracing::info!(state = %state_dir.display(), "serving");
     watch_store(&host)
 }
@@ -148,7 +148,7 @@ fn watch_store(host: &Arc<Host>) -> ! {
     let (mut signals, mut last_snapshot, mut last_errors) = (BTreeMap::new(), None, Vec::new());
     loop {
         let mut errors = Vec::new();
-        match host.control.snapshot() {
+        match host.state_store.snapshot() {
             Ok(snapshot)
                 if last_snapshot.as_ref().is_some_and(|last_snapshot| Arc::ptr_eq(last_snapshot, &snapshot)) =>
             {

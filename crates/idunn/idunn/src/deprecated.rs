@@ -55,12 +55,13 @@ pub(crate) mod modules {
     }
 
     #[doc(hidden)]
-    #[deprecated(note = "moved to `release::incarnation`")]
+    #[deprecated(note = "moved to `release::instance`")]
     pub mod incarnation {
-        pub use crate::release::incarnation::*;
+        pub use crate::deprecated::incarnation::*;
+        pub use crate::release::instance::*;
         #[doc(hidden)]
-        #[deprecated(note = "renamed to `release::incarnation::InstanceConfig`")]
-        pub type Own<'a> = crate::release::incarnation::InstanceConfig<'a>;
+        #[deprecated(note = "renamed to `release::instance::InstanceConfig`")]
+        pub type Own<'a> = crate::release::instance::InstanceConfig<'a>;
     }
 
     #[doc(hidden)]
@@ -72,6 +73,12 @@ pub(crate) mod modules {
     #[doc(hidden)]
     #[deprecated(note = "moved to `state::migration`")]
     pub mod migration {
+        #[doc(hidden)]
+        pub use crate::state::migration::DataTransition as Succession;
+
+        #[doc(hidden)]
+        pub use crate::state::migration::data_transition as succession;
+
         pub use crate::state::migration::*;
         #[doc(hidden)]
         #[deprecated(note = "renamed to `state::migration::GenerationMarker`")]
@@ -120,14 +127,44 @@ pub(crate) mod modules {
     #[doc(hidden)]
     #[deprecated(note = "moved to `store::brakes`")]
     pub mod stops {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `BrakeFile`")]
+        pub type StopFile = crate::store::brakes::BrakeFile;
+
+        #[doc(hidden)]
+        pub use crate::store::brakes::BrakeError as StopError;
+
         pub use crate::store::brakes::*;
     }
 }
 
 pub(crate) mod odin {
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `odin::PresenceResponse`")]
-    pub type Heard = crate::odin::PresenceResponse;
+    #[deprecated(note = "renamed to `Registry`")]
+    pub type Topology<'a> = crate::odin::Registry<'a>;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `RegisteredInstance`")]
+    pub type Incarnation = crate::odin::RegisteredInstance;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `InstanceStatus`")]
+    pub type Correlation = crate::odin::InstanceStatus;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `ResolvedDependency`")]
+    pub type Resolved = crate::odin::ResolvedDependency;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `TargetInterfaces`")]
+    pub type Member = crate::odin::TargetInterfaces;
+
+    #[doc(hidden)]
+    pub use crate::odin::check_readiness as correlate;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `odin::ProbeResponse`")]
+    pub type Heard = crate::odin::ProbeResponse;
     #[doc(hidden)]
     #[deprecated(note = "renamed to `odin::UnresolvedReason`")]
     pub type Lack = crate::odin::UnresolvedReason;
@@ -140,6 +177,10 @@ pub(crate) mod odin {
 }
 
 pub(crate) mod store {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `StateStore`")]
+    pub type Control = crate::store::StateStore;
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `store::IncidentRecord`")]
     pub type Case = crate::store::IncidentRecord;
@@ -166,6 +207,10 @@ pub(crate) mod provision {
 }
 
 pub(crate) mod route {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `RouteEntry`")]
+    pub type Membership = crate::route::RouteEntry;
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `l4`")]
     pub mod front {
@@ -207,9 +252,27 @@ pub(crate) mod bindings {
 
 pub(crate) mod incarnation {
     #[doc(hidden)]
+    pub use crate::release::instance::release_spec as sealed;
+
+    #[doc(hidden)]
+    pub use crate::release::instance::process_spec as expected;
+
+    #[doc(hidden)]
+    pub use crate::release::instance::port_index as slot;
+
+    #[doc(hidden)]
+    pub use crate::release::instance::route_entry as route;
+
+    #[doc(hidden)]
+    pub use crate::release::instance::probe_socket as socket;
+
+    #[doc(hidden)]
+    pub use crate::release::instance::migration_instance_id as migration_of;
+
+    #[doc(hidden)]
     #[deprecated(note = "renamed to `new_request_id`")]
     pub fn command_for(target: &idunn_runtime::Name) -> std::io::Result<idunn_runtime::Name> {
-        crate::release::incarnation::new_request_id(target)
+        crate::release::instance::new_request_id(target)
     }
 }
 
@@ -244,6 +307,9 @@ pub(crate) mod command {
 }
 
 pub(crate) mod workload {
+    #[doc(hidden)]
+    pub use crate::workload::LISTEN_ADDRESS_ENV as CANDIDATE_BIND;
+
     #[doc(hidden)]
     pub use crate::workload::ProcessExit as Ending;
 }
@@ -329,7 +395,7 @@ impl crate::store::Incidents {
     }
 }
 
-impl crate::store::Control {
+impl crate::store::StateStore {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `lock_for_daemon`")]
     pub fn claim(&self) -> Result<cultcache::Lock, cultcache::LockError> {
@@ -406,5 +472,42 @@ impl Group {
     #[deprecated(note = "renamed to `open_procs_file`")]
     pub fn members(&self) -> std::io::Result<std::fs::File> {
         self.open_procs_file()
+    }
+}
+
+pub(crate) mod release {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `ManifestArtifact`")]
+    pub type Sealed = crate::release::ManifestArtifact;
+}
+
+impl crate::odin::Registry<'_> {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `check_readiness`")]
+    #[must_use]
+    pub fn correlate(
+        &self,
+        prober: &crate::odin::Prober,
+        target: Option<&idunn_runtime::Name>,
+    ) -> Vec<crate::odin::InstanceStatus> {
+        Self::check_readiness(self, prober, target)
+    }
+}
+
+impl crate::system::paths::Paths {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `registry`")]
+    #[must_use]
+    pub fn topology(&self) -> std::path::PathBuf {
+        Self::registry(self)
+    }
+}
+
+impl crate::config::binding::Binding {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `service_key_file`")]
+    #[must_use]
+    pub fn presence_identity(&self) -> crate::config::document::text::AbsolutePath {
+        Self::service_key_file(self)
     }
 }

@@ -21,6 +21,7 @@
 //! Each service or site is a *target*. Its *recipe*, in the repository, says how to build and run it, and its *binding*
 //! is the operator's configuration on the host. *Sealing* a release fixes its content under a digest.
 
+mod accessors;
 pub mod build;
 pub mod cli;
 pub mod config;

@@ -1,44 +1,46 @@
-//! Odin, the discovery service: checks the readiness of incarnations (deployed or candidate releases) and resolves
-//! their dependencies.
+//! Odin, the discovery service: checks the readiness of processes (instances) and resolves the dependencies between
+//! services (targets).
 //!
-//! Odin compares ("correlates") the projection, which is the daemon's published list of expected processes, with the
-//! signed status (presence) that each process returns. It makes no decisions. The daemon verifies candidates and
-//! restarts services itself, and consults Odin only before it changes the dependency graph. Odin can also run as a
-//! managed service, which then has to confirm every deployment.
+//! The daemon publishes a registry of the instances that should be running. Odin probes each one and compares its
+//! signed health report with the registry. Odin makes no decisions: the daemon verifies new processes and restarts
+//! services itself, and consults Odin only before it changes the dependency graph. Odin can also run as a separate
+//! service, which then has to confirm every deployment.
 //!
-//! A target is a service. Its admitted incarnation is the deployed one, and an activation is the record of one process
-//! start. External providers (`outside`) are dependencies that Idunn does not run; the binding, the operator's
-//! configuration, gives their addresses.
+//! External providers are dependencies that Idunn does not run. The binding, the operator's configuration, gives their
+//! addresses.
 
 pub(crate) mod client;
-mod correlation;
 mod order;
 mod prober;
 mod providers;
+mod readiness;
 pub(crate) mod relay;
 mod report;
 pub(crate) mod server;
 #[cfg(test)]
 mod tests;
+mod types;
 
 pub use crate::deprecated::odin::*;
 
-pub use correlation::{
-    Correlation, ExternalProvider, Incarnation, Observations, PresenceResponse, Resolved, correlate, offers,
-};
-pub use order::{Member, Order, OrderError, Start, order};
+pub use order::{Order, OrderError, Start, TargetInterfaces, order};
 pub use prober::Prober;
 pub use providers::{Offer, UnresolvedReason, is_required, providers};
+pub use readiness::{check_readiness, offers};
+pub use types::{
+    ExternalProvider, InstanceStatus, Observations, ProbeResponse, RegisteredInstance, ResolvedDependency,
+};
 
 use crate::config::binding::ExternalCapability;
 use crate::config::plan::Plan;
 use crate::daemon::Drivers;
-use crate::release::incarnation;
+use crate::release::instance;
 use crate::store::Releases;
 use cultcache::{Record, Snapshot};
 use idunn_promotion::State;
 use idunn_runtime::{
-    Activation, Dependency, DependencyKind, Digest, Expected, Lease, Name, PublicKey, TrustAnchor, unix_millis,
+    Dependency, DependencyKind, Digest, InstanceCertificate, Lease, Name, ProcessSpec, PublicKey, TrustAnchor,
+    unix_millis,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,9 +50,9 @@ use std::path::Path;
 /// The capability that a managed Odin provides.
 pub(crate) const CAPABILITY: &str = "odin.verse-rendezvous";
 
-/// A snapshot of all incarnations on a host.
-pub struct Topology<'a> {
-    incarnations: Vec<Incarnation>,
+/// A snapshot of all instances on a host.
+pub struct Registry<'a> {
+    instances: Vec<RegisteredInstance>,
     worker_access: WorkerAccess<'a>,
     daemon_key: PublicKey,
 }
@@ -58,71 +60,72 @@ pub struct Topology<'a> {
 /// How services without a route are reached.
 enum WorkerAccess<'a> {
     Direct(&'a Releases, &'a Drivers),
-    /// Through the daemon that publishes this projection file.
+    /// Through the daemon that publishes this registry file.
     Relayed(&'a Path),
 }
 
-/// Details of an incarnation that the daemon copies into the projection, because readers cannot access its private
+/// Details of an instance that the daemon copies into the registry, because readers cannot access its private
 /// records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Context {
-    /// The target's admitted instance, which may belong to another incarnation.
-    pub(crate) admitted: Option<Digest>,
+pub(crate) struct InstanceContext {
+    /// The ID of the process that is in service for this target, which may be a different instance.
+    pub(crate) current_instance: Option<Digest>,
     pub(crate) external: Vec<(Dependency, ExternalProvider)>,
 }
 
-impl Record for Context {
+impl Record for InstanceContext {
     const TYPE: &'static str = "idunn.incarnation_context";
     const SCHEMA: &'static str = "idunn.incarnation_context.v1";
 }
 
-impl<'a> Topology<'a> {
-    /// Reads the projection of the daemon whose public key is `daemon_key`. `states` identifies the admitted instances,
+impl<'a> Registry<'a> {
+    /// Reads the registry of the daemon whose public key is `daemon_key`. `states` identifies the current instances,
     /// `releases` supplies the external providers, and `drivers` connects to services without a route.
     #[must_use]
     pub fn read<'s>(
-        projection_records: &Snapshot,
+        registry_records: &Snapshot,
         states: impl Iterator<Item = &'s State>,
         releases: &'a Releases,
         drivers: &'a Drivers,
         daemon_key: PublicKey,
     ) -> Self {
-        let admitted: BTreeSet<Digest> =
-            states.filter_map(State::serving).map(|admitted| admitted.member.instance).collect();
-        let mut incarnations = read_incarnations(projection_records);
-        // The private records can be ahead of the projection.
-        for entry in &mut incarnations {
-            let Expected { target, release, dependencies, .. } = &entry.expected;
+        let deployed: BTreeSet<Digest> =
+            states.filter_map(State::serving).map(|deployed| deployed.backend().instance).collect();
+        let mut instances = read_instances(registry_records);
+        // The private records can be ahead of the registry.
+        for entry in &mut instances {
+            let ProcessSpec { target, release, dependencies, .. } = entry.spec();
             let has_external =
                 dependencies.iter().any(|dependency| dependency.kind == DependencyKind::ExternalOperatorBinding);
             let built = has_external.then(|| releases.get(target, release).ok()).flatten();
-            entry.admitted =
-                entry.activation.as_ref().is_some_and(|activation| admitted.contains(&activation.instance));
-            entry.outside = built.map(|built| external_providers(&built.plan)).unwrap_or_default();
+            entry.set_is_current(
+                entry.certificate().as_ref().is_some_and(|certificate| deployed.contains(&certificate.instance)),
+            );
+            entry.set_external_providers(built.map(|built| external_providers(&built.plan)).unwrap_or_default());
         }
-        Self { incarnations, worker_access: WorkerAccess::Direct(releases, drivers), daemon_key }
+        Self { instances, worker_access: WorkerAccess::Direct(releases, drivers), daemon_key }
     }
 
-    /// Returns the status of the incarnations of one target, or of all targets. Probes only those and their transitive
+    /// Returns the status of the instances of one target, or of all targets. Probes only those and their transitive
     /// providers, and reuses recent results.
     #[must_use]
-    pub fn correlate(&self, prober: &Prober, target: Option<&Name>) -> Vec<Correlation> {
+    pub fn check_readiness(&self, prober: &Prober, target: Option<&Name>) -> Vec<InstanceStatus> {
         let is_selected = |entry: &Name| target.is_none_or(|target| entry == target);
-        let selected = || self.incarnations.iter().filter(|entry| is_selected(&entry.expected.target));
-        let mut targets = self.transitive_providers(selected().flat_map(|entry| &entry.expected.dependencies));
-        targets.extend(selected().map(|entry| &entry.expected.target));
-        let (_, mut correlations) = self.probe(prober, &targets, &BTreeMap::new());
-        correlations.retain(|entry| is_selected(&entry.target));
-        correlations
+        let selected = || self.instances.iter().filter(|entry| is_selected(&entry.spec().target));
+        let mut targets = self.transitive_providers(selected().flat_map(|entry| &entry.spec().dependencies));
+        targets.extend(selected().map(|entry| &entry.spec().target));
+        let (_, mut statuses) = self.probe(prober, &targets, &BTreeMap::new());
+        statuses.retain(|entry| is_selected(&entry.target));
+        statuses
     }
 
     /// Resolves the required dependencies of a plan.
     #[must_use]
-    pub fn resolve(&self, prober: &Prober, plan: &Plan) -> Vec<Resolved> {
-        let (mut dependencies, external) = (incarnation::dependencies(plan), external_providers(plan));
+    pub fn resolve(&self, prober: &Prober, plan: &Plan) -> Vec<ResolvedDependency> {
+        let (mut dependencies, external) = (instance::dependencies(plan), external_providers(plan));
         dependencies.retain(is_required);
-        let (observed, correlations) = self.probe(prober, &self.transitive_providers(&dependencies), &external);
-        Resolved::all(plan.target(), &dependencies, &external, &offers(&self.incarnations, &correlations), &observed)
+        let (observed, statuses) = self.probe(prober, &self.transitive_providers(&dependencies), &external);
+        ResolvedDependency::all(plan.target(), &dependencies, &external, &offers(&self.instances, &statuses), &observed)
     }
 
     fn probe(
@@ -130,30 +133,33 @@ impl<'a> Topology<'a> {
         prober: &Prober,
         targets: &BTreeSet<&Name>,
         extra_providers: &BTreeMap<Dependency, ExternalProvider>,
-    ) -> (Observations, Vec<Correlation>) {
-        let incarnations = &self.incarnations;
-        let involved: Vec<&Incarnation> =
-            incarnations.iter().filter(|entry| targets.contains(&entry.expected.target)).collect();
-        let external =
-            involved.iter().flat_map(|entry| entry.outside.values()).chain(extra_providers.values()).collect();
-        let observed = prober.observe(incarnations, &involved, &external, &|entry| self.connect_presence_socket(entry));
-        let correlations = correlate(incarnations, &observed, &self.daemon_key, unix_millis());
-        (observed, correlations)
+    ) -> (Observations, Vec<InstanceStatus>) {
+        let instances = &self.instances;
+        let involved: Vec<&RegisteredInstance> =
+            instances.iter().filter(|entry| targets.contains(&entry.spec().target)).collect();
+        let external = involved
+            .iter()
+            .flat_map(|entry| entry.external_providers().values())
+            .chain(extra_providers.values())
+            .collect();
+        let observed = prober.observe(instances, &involved, &external, &|entry| self.connect_probe_socket(entry));
+        let statuses = check_readiness(instances, &observed, &self.daemon_key, unix_millis());
+        (observed, statuses)
     }
 
     /// Connects to a service without a route.
-    fn connect_presence_socket(&self, entry: &Incarnation) -> Result<UnixStream, String> {
-        let Expected { target, release, .. } = &entry.expected;
-        let activation = entry.activation.as_ref().ok_or("it has no activation")?;
+    fn connect_probe_socket(&self, entry: &RegisteredInstance) -> Result<UnixStream, String> {
+        let ProcessSpec { target, release, .. } = entry.spec();
+        let certificate = entry.certificate().as_ref().ok_or("it has no activation")?;
         let (releases, drivers) = match self.worker_access {
             WorkerAccess::Direct(releases, drivers) => (releases, drivers),
-            WorkerAccess::Relayed(projection) => {
-                return relay::connect(projection, target, &activation.instance)
+            WorkerAccess::Relayed(registry) => {
+                return relay::connect(registry, target, &certificate.instance)
                     .map_err(|error| format!("cannot reach the daemon's relay: {error}"));
             }
         };
         let built = releases.get(target, release).map_err(|error| runtime::error_chain(&error))?;
-        let connection = drivers.connect_presence_socket(built.plan.binding(), &activation.instance);
+        let connection = drivers.connect_probe_socket(built.plan.binding(), &certificate.instance);
         connection.map_err(|error| runtime::error_chain(&*error))
     }
 
@@ -165,11 +171,11 @@ impl<'a> Topology<'a> {
         let mut involved = BTreeSet::new();
         let mut pending: Vec<&Dependency> = dependencies.into_iter().collect();
         while let Some(dependency) = pending.pop() {
-            for entry in self.incarnations.iter().filter(|entry| entry.admitted) {
+            for entry in self.instances.iter().filter(|entry| entry.is_current()) {
                 let provides =
-                    entry.expected.capabilities.iter().any(|offered| providers::satisfies(offered, dependency));
-                if provides && involved.insert(&entry.expected.target) {
-                    pending.extend(entry.expected.dependencies.iter().filter(|dependency| is_required(dependency)));
+                    entry.spec().capabilities.iter().any(|offered| providers::satisfies(offered, dependency));
+                if provides && involved.insert(&entry.spec().target) {
+                    pending.extend(entry.spec().dependencies.iter().filter(|dependency| is_required(dependency)));
                 }
             }
         }
@@ -177,37 +183,38 @@ impl<'a> Topology<'a> {
     }
 }
 
-/// Reads the incarnations from the projection alone.
-fn read_incarnations(projection_records: &Snapshot) -> Vec<Incarnation> {
+/// Reads the instances from the registry alone.
+fn read_instances(registry_records: &Snapshot) -> Vec<RegisteredInstance> {
     // Earlier formats keyed records by target. Those are ignored.
-    let selected =
-        projection_records.list::<Expected>().records.into_iter().filter(|(key, expected)| *key == expected.key());
-    let incarnation = |(key, expected): (String, Expected)| {
-        let activation: Option<Activation> = projection_records.get(&key).ok().flatten();
-        let context: Context = projection_records.get(&key).ok().flatten().unwrap_or_default();
-        Incarnation {
-            admitted: activation.as_ref().is_some_and(|activation| context.admitted == Some(activation.instance)),
-            lease: projection_records.get::<Lease>(&key).ok().flatten(),
-            anchor: projection_records.get(&TrustAnchor::key(&expected.target)).ok().flatten(),
+    let selected = registry_records.list::<ProcessSpec>().records.into_iter().filter(|(key, spec)| *key == spec.key());
+    let instance = |(key, spec): (String, ProcessSpec)| {
+        let certificate: Option<InstanceCertificate> = registry_records.get(&key).ok().flatten();
+        let context: InstanceContext = registry_records.get(&key).ok().flatten().unwrap_or_default();
+        RegisteredInstance {
+            admitted: certificate
+                .as_ref()
+                .is_some_and(|certificate| context.current_instance == Some(certificate.instance)),
+            lease: registry_records.get::<Lease>(&key).ok().flatten(),
+            anchor: registry_records.get(&TrustAnchor::key(&spec.target)).ok().flatten(),
             outside: context.external.into_iter().collect(),
-            activation,
-            expected,
+            activation: certificate,
+            expected: spec,
         }
     };
-    selected.map(incarnation).collect()
+    selected.map(instance).collect()
 }
 
-/// Formats the status of each incarnation as text or JSON.
+/// Formats the status of each instance as text or JSON.
 #[must_use]
-pub fn catalogue(correlations: &[Correlation], as_json: bool) -> String {
+pub fn catalogue(statuses: &[InstanceStatus], as_json: bool) -> String {
     if as_json {
-        let text = serde_json::to_string_pretty(&serde_json::json!({ "incarnations": correlations }));
+        let text = serde_json::to_string_pretty(&serde_json::json!({ "incarnations": statuses }));
         return text.expect("the catalogue is serializable") + "\n";
     }
-    if correlations.is_empty() {
+    if statuses.is_empty() {
         "No incarnations are published.\n".to_owned()
     } else {
-        correlations.iter().map(ToString::to_string).collect()
+        statuses.iter().map(ToString::to_string).collect()
     }
 }
 
@@ -223,7 +230,7 @@ pub(crate) fn external_providers(plan: &Plan) -> BTreeMap<Dependency, ExternalPr
         let health_path = configured.health_path.as_ref().map(ToString::to_string);
         Some((dependency, ExternalProvider { endpoint: configured.endpoint.to_string(), health_path }))
     };
-    let dependencies = incarnation::dependencies(plan).into_iter();
+    let dependencies = instance::dependencies(plan).into_iter();
     dependencies
         .filter(|dependency| dependency.kind == DependencyKind::ExternalOperatorBinding)
         .filter_map(resolve)

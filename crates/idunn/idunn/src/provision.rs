@@ -18,7 +18,7 @@ mod tests;
 
 pub use crate::deprecated::provision::*;
 
-use crate::config::binding::{Binding, PRESENCE_IDENTITY, WorkloadDriver};
+use crate::config::binding::{Binding, SERVICE_KEY_ENV, WorkloadDriver};
 use crate::config::bindings::check_trusted;
 use crate::config::document::text::{AbsolutePath, GroupName, Login};
 use crate::daemon::Drivers;
@@ -153,7 +153,7 @@ fn operator_files(binding: &Binding) -> Vec<Requirement> {
     };
     let workload = &binding.workload;
     let build_secrets = binding.runners.values().flat_map(|runner| runner.secret_files.values());
-    let service_secrets = workload.secret_files.iter().filter(|(name, _)| name.as_str() != PRESENCE_IDENTITY);
+    let service_secrets = workload.secret_files.iter().filter(|(name, _)| name.as_str() != SERVICE_KEY_ENV);
     build_secrets.for_each(|path| add(path, "a build secret", Read));
     service_secrets.for_each(|(_, path)| add(path, "a service secret", Read));
     let repository = &binding.repository;

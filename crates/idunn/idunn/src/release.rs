@@ -5,13 +5,14 @@
 //! and a transaction is one deployment.
 
 mod content;
-pub mod incarnation;
+pub mod instance;
 pub mod link;
 #[cfg(test)]
 mod tests;
 
 use crate::config::document::text::{LeafName, Revision};
 use crate::config::recipe::Artifact;
+pub use crate::deprecated::release::*;
 use crate::system::disk::WriteBudget;
 use crate::util::atomic_file::replace_file;
 pub(crate) use content::digest;
@@ -40,7 +41,7 @@ pub struct Manifest {
     /// The digest of each external input, by ID.
     pub inputs: Vec<(Name, Digest)>,
     /// The artifacts.
-    pub artifacts: Vec<Sealed>,
+    pub artifacts: Vec<ManifestArtifact>,
 }
 
 /// The version of the manifest format.
@@ -54,7 +55,7 @@ pub enum ManifestSchema {
 /// An artifact of a release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Sealed {
+pub struct ManifestArtifact {
     /// Its name in the recipe.
     pub id: Name,
     /// Its name in the release.
@@ -102,7 +103,7 @@ pub(crate) fn collect(
     tree: &Path,
     release_dir: &Path,
     budget: &WriteBudget,
-) -> Result<Sealed, ReleaseError> {
+) -> Result<ManifestArtifact, ReleaseError> {
     let invalid = |problem: String| ReleaseError::Artifact { artifact: artifact.id.to_string(), problem };
     let source =
         match tree.canonicalize().and_then(|tree| Ok((tree.join(artifact.source.as_str()).canonicalize()?, tree))) {
@@ -117,7 +118,7 @@ pub(crate) fn collect(
     if let Some(expected) = expected.filter(|expected| *expected != digest) {
         return Err(invalid(format!("it has the digest {digest}, and the recipe expects {expected}")));
     }
-    Ok(Sealed { id: artifact.id.clone(), destination: artifact.destination.clone(), digest })
+    Ok(ManifestArtifact { id: artifact.id.clone(), destination: artifact.destination.clone(), digest })
 }
 
 /// Syncs the artifacts to disk, writes the manifest, and returns the release ID.

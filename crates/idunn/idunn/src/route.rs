@@ -26,14 +26,14 @@ pub trait Route: Send + Sync {
     ///
     /// # Errors
     /// Returns [`Error::Refused`] with the reason if it could not.
-    fn preflight(&self, membership: &Membership) -> Result<(), Error>;
+    fn preflight(&self, route_entry: &RouteEntry) -> Result<(), Error>;
 
     /// Forwards new connections to this instance. Returns once the proxy has applied the change. Existing connections
     /// continue until they close or the proxy's drain timeout expires.
     ///
     /// # Errors
     /// Fails if the change is not confirmed. The caller should retry.
-    fn set(&self, membership: &Membership) -> Result<Changed, Error>;
+    fn set(&self, route_entry: &RouteEntry) -> Result<Changed, Error>;
 
     /// Removes the route, so that its endpoint accepts no more connections.
     ///
@@ -45,10 +45,10 @@ pub trait Route: Send + Sync {
     ///
     /// # Errors
     /// Fails if the state is unknown, for example during a reload.
-    fn observe(&self, route: &Name) -> Result<Option<Membership>, Error>;
+    fn observe(&self, route: &Name) -> Result<Option<RouteEntry>, Error>;
 
     /// Whether a former backend is known to have no client connections left.
-    fn is_left(&self, _former: &Membership) -> bool {
+    fn is_left(&self, _former: &RouteEntry) -> bool {
         false
     }
 
@@ -62,16 +62,16 @@ pub trait Route: Send + Sync {
     ///
     /// # Errors
     /// As [`Route::preflight`]. The default implementation refuses a virtual host.
-    fn preflight_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<(), Error> {
-        host.map_or_else(|| self.preflight(membership), VirtualHost::unsupported)
+    fn preflight_with(&self, route_entry: &RouteEntry, host: Option<&VirtualHost>) -> Result<(), Error> {
+        host.map_or_else(|| self.preflight(route_entry), VirtualHost::unsupported)
     }
 
     /// Like [`Route::set`], with an optional virtual host, which must be the same for every call about one instance.
     ///
     /// # Errors
     /// As [`Route::set`]. The default implementation refuses a virtual host.
-    fn set_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<Changed, Error> {
-        host.map_or_else(|| self.set(membership), VirtualHost::unsupported)
+    fn set_with(&self, route_entry: &RouteEntry, host: Option<&VirtualHost>) -> Result<Changed, Error> {
+        host.map_or_else(|| self.set(route_entry), VirtualHost::unsupported)
     }
 }
 
@@ -110,7 +110,7 @@ impl VirtualHost {
 /// A route and the instance that it forwards to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Membership {
+pub struct RouteEntry {
     /// The name of the route on this host.
     pub route: Name,
     /// The address that clients connect to.
@@ -121,7 +121,7 @@ pub struct Membership {
     pub backend: SocketAddr,
 }
 
-impl Membership {
+impl RouteEntry {
     /// Rejects a route that forwards to itself.
     fn validate(&self) -> Result<(), Error> {
         if self.stable == self.backend {

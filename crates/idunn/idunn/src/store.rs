@@ -87,9 +87,9 @@ impl CachedFile {
 
 /// The states of all targets: `control.cc`.
 #[derive(Debug)]
-pub struct Control(CachedFile);
+pub struct StateStore(CachedFile);
 
-impl Control {
+impl StateStore {
     /// Creates a handle for the file in the state directory, without opening it.
     #[must_use]
     pub fn new(state_dir: &Path) -> Self {

@@ -31,7 +31,7 @@ pub(crate) use users::DYNAMIC_USERS;
 pub const CREDENTIALS_DIRECTORY: &str = "CREDENTIALS_DIRECTORY";
 
 /// The variable with the address on which a candidate must listen.
-pub const CANDIDATE_BIND: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
+pub const LISTEN_ADDRESS_ENV: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
 
 /// The default `PATH` of services, as in systemd.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin";
@@ -123,7 +123,7 @@ pub struct Launch {
     /// name, that variable holds the file's path. Secrets are never serialized.
     #[serde(skip)]
     pub credentials: BTreeMap<String, Secret>,
-    /// The address to listen on, passed as [`CANDIDATE_BIND`].
+    /// The address to listen on, passed as [`LISTEN_ADDRESS_ENV`].
     pub listen: Option<SocketAddr>,
     /// The working directory, which must be visible in the sandbox.
     pub working_directory: PathBuf,
@@ -148,7 +148,7 @@ impl Launch {
     fn variables(&self, credentials_dir: &Path) -> BTreeMap<String, String> {
         let mut variables = BTreeMap::from([("PATH".to_owned(), DEFAULT_PATH.to_owned())]);
         variables.extend(self.environment.clone());
-        variables.extend(self.listen.map(|address| (CANDIDATE_BIND.to_owned(), address.to_string())));
+        variables.extend(self.listen.map(|address| (LISTEN_ADDRESS_ENV.to_owned(), address.to_string())));
         if !self.credentials.is_empty() {
             variables.insert(CREDENTIALS_DIRECTORY.to_owned(), credentials_dir.display().to_string());
         }

@@ -1,77 +1,80 @@
 //! Exhaustive fault injection: runs each scenario with a fault at every step, and at every pair of steps.
 //!
 //! The scenarios drive the state machine of Idunn, the deployment daemon, on a simulated host that fails the run if two
-//! processes can write at once. The *admitted* process is the one in service, and the *candidate* is its replacement.
-//! The *fence* is the point at which the old process must stop writing. `Terms` are rollout settings, and `kill(0)`
-//! kills the oldest process.
+//! processes can write at once. The *candidate* is the process that a deployment starts, and *fencing* is the point at
+//! which the old process must stop writing.
 
 use crate::schedule::{Fault, Simulation};
-use crate::world::{Behavior, DriverBug, terms};
-use idunn_promotion::{Kind, Phase, Product, Rollout, Step, Terms, Writes};
+use crate::world::{Behavior, DriverBug, stateful_policy};
+use idunn_promotion::{Kind, Phase, Rollout, RolloutPolicy, Step, TargetType, Writes};
 
-/// A sequence of commands. `expected_release` is the index of the release that must be deployed at the end, provided that
-/// faults affect only the daemon.
+/// A sequence of commands and its expected result.
 struct Scenario {
     name: &'static str,
     /// The releases deployed during setup.
     initial_releases: &'static [Behavior],
     /// The action under test.
     action: fn(&mut Simulation),
-    terms: fn() -> Terms,
-    expected_release: usize,
+    /// The rollout policy of the initial releases.
+    policy: fn() -> RolloutPolicy,
+    /// The final state, provided that faults affect only the daemon.
+    expected: FinalState,
 }
 
-fn stateless_terms() -> Terms {
-    Terms { leased: false, ..terms() }
+fn stateless_policy() -> RolloutPolicy {
+    RolloutPolicy { leased: false, ..stateful_policy() }
 }
 
 /// A service with no route, of which only one process may run.
-fn worker_terms() -> Terms {
-    Terms { routed: false, rollout: Rollout::StopFirst, ..terms() }
+fn worker_policy() -> RolloutPolicy {
+    RolloutPolicy { routed: false, rollout: Rollout::StopFirst, ..stateful_policy() }
 }
 
-fn site_terms() -> Terms {
-    Terms { product: Product::Site, routed: false, leased: false, ..terms() }
+fn site_policy() -> RolloutPolicy {
+    RolloutPolicy { product: TargetType::Site, routed: false, leased: false, ..stateful_policy() }
 }
 
-fn deploy(sim: &mut Simulation, behavior: Behavior, terms: Terms) {
-    sim.world.add_release(terms, behavior);
+fn deploy(sim: &mut Simulation, behavior: Behavior, policy: RolloutPolicy) {
+    sim.world.add_release(policy, behavior);
     sim.submit(Kind::Deploy);
 }
 
 const GOOD: Behavior = Behavior::Good;
 
-/// Expected result: no release is deployed.
-const NO_RELEASE: usize = usize::MAX;
-
-/// Expected result: the release is admitted, but the service is down.
-const SERVICE_DOWN: usize = usize::MAX - 1;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FinalState {
+    /// The release with this index, in order of creation, is deployed.
+    Release(usize),
+    /// A release is deployed, but the operator has taken the service down.
+    Down,
+    NothingDeployed,
+}
 
 const SCENARIOS: [Scenario; 20] = [
     Scenario {
-        name: "deployment of the admitted release",
+        name: "deployment of the current release",
         initial_releases: &[GOOD],
         action: |sim| sim.submit(Kind::Deploy),
-        terms,
-        expected_release: 0,
+        policy: stateful_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
         name: "down",
         initial_releases: &[GOOD],
         action: |sim| sim.submit(Kind::Down),
-        terms,
-        expected_release: SERVICE_DOWN,
+        policy: stateful_policy,
+        expected: FinalState::Down,
     },
     Scenario {
         name: "down while it is restarted",
         initial_releases: &[GOOD],
         action: |sim| {
-            sim.world.kill(0);
-            sim.run_until(|world| world.store.restart.as_ref().is_some_and(|tx| tx.phase == Phase::AwaitingReady));
+            sim.world.kill_oldest_process();
+            sim.run_until(|world| world.state.restart.as_ref().is_some_and(|tx| tx.phase == Phase::AwaitingReady));
             sim.submit(Kind::Down);
         },
-        terms,
-        expected_release: SERVICE_DOWN,
+        policy: stateful_policy,
+        expected: FinalState::Down,
     },
     Scenario {
         name: "down and up again",
@@ -80,145 +83,145 @@ const SCENARIOS: [Scenario; 20] = [
             sim.submit(Kind::Down);
             sim.submit(Kind::Deploy);
         },
-        terms,
-        expected_release: 0,
+        policy: stateful_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
         name: "down while it is restarted, and a failed deployment",
         initial_releases: &[GOOD],
         action: |sim| {
-            sim.world.kill(0);
-            sim.run_until(|world| world.store.restart.is_some());
+            sim.world.kill_oldest_process();
+            sim.run_until(|world| world.state.restart.is_some());
             sim.submit(Kind::Down);
-            deploy(sim, Behavior::ReportsFailure, terms());
+            deploy(sim, Behavior::ReportsFailure, stateful_policy());
         },
-        terms,
-        expected_release: 0,
+        policy: stateful_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
         name: "removal",
         initial_releases: &[GOOD],
         action: |sim| {
             sim.submit(Kind::Down);
-            sim.run_until(|world| world.store.down.is_some() && world.store.deployment.is_none());
+            sim.run_until(|world| world.state.is_down() && world.state.deployment.is_none());
             sim.submit(Kind::Remove);
         },
-        terms,
-        expected_release: NO_RELEASE,
+        policy: stateful_policy,
+        expected: FinalState::NothingDeployed,
     },
     Scenario {
         name: "first deployment",
         initial_releases: &[],
-        action: |sim| deploy(sim, GOOD, terms()),
-        terms,
-        expected_release: 0,
+        action: |sim| deploy(sim, GOOD, stateful_policy()),
+        policy: stateful_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
         name: "deployment",
         initial_releases: &[GOOD],
-        action: |sim| deploy(sim, GOOD, terms()),
-        terms,
-        expected_release: 1,
+        action: |sim| deploy(sim, GOOD, stateful_policy()),
+        policy: stateful_policy,
+        expected: FinalState::Release(1),
     },
     Scenario {
         name: "deployment that migrates state",
         initial_releases: &[GOOD],
-        action: |sim| deploy(sim, Behavior::Migrates, terms()),
-        terms,
-        expected_release: 1,
+        action: |sim| deploy(sim, Behavior::Migrates, stateful_policy()),
+        policy: stateful_policy,
+        expected: FinalState::Release(1),
     },
     Scenario {
         name: "abort because state cannot be migrated",
         initial_releases: &[GOOD],
-        action: |sim| deploy(sim, Behavior::CannotMigrate, terms()),
-        terms,
-        expected_release: 0,
+        action: |sim| deploy(sim, Behavior::CannotMigrate, stateful_policy()),
+        policy: stateful_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
         name: "abort because the candidate fails after migration",
         initial_releases: &[GOOD],
-        action: |sim| deploy(sim, Behavior::FailsAfterMigration, terms()),
-        terms,
-        expected_release: 0,
+        action: |sim| deploy(sim, Behavior::FailsAfterMigration, stateful_policy()),
+        policy: stateful_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
         name: "deployment of a stateless service",
         initial_releases: &[GOOD],
-        action: |sim| deploy(sim, GOOD, stateless_terms()),
-        terms: stateless_terms,
-        expected_release: 1,
+        action: |sim| deploy(sim, GOOD, stateless_policy()),
+        policy: stateless_policy,
+        expected: FinalState::Release(1),
     },
     Scenario {
-        name: "abort before the fence",
+        name: "abort before fencing",
         initial_releases: &[GOOD],
-        action: |sim| deploy(sim, Behavior::ReportsFailure, terms()),
-        terms,
-        expected_release: 0,
+        action: |sim| deploy(sim, Behavior::ReportsFailure, stateful_policy()),
+        policy: stateful_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
-        name: "abort after the fence",
+        name: "abort after fencing",
         initial_releases: &[GOOD],
         action: |sim| {
-            deploy(sim, GOOD, stateless_terms());
-            sim.run_until(|world| world.store.owner().is_some());
+            deploy(sim, GOOD, stateless_policy());
+            sim.run_until(|world| world.state.controlling_transaction().is_some());
             expire(sim, Writes::Refuse);
         },
-        terms: stateless_terms,
-        expected_release: 0,
+        policy: stateless_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
         name: "abort after the lease was issued",
         initial_releases: &[GOOD],
         action: |sim| {
-            deploy(sim, Behavior::NeverReady, terms());
+            deploy(sim, Behavior::NeverReady, stateful_policy());
             sim.run_until(|world| world.lease_record.is_some_and(|lease| lease.epoch > 1));
             expire(sim, Writes::Accept);
         },
-        terms,
-        expected_release: 0,
+        policy: stateful_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
         name: "deployment of a worker",
         initial_releases: &[GOOD],
-        action: |sim| deploy(sim, GOOD, worker_terms()),
-        terms: worker_terms,
-        expected_release: 1,
+        action: |sim| deploy(sim, GOOD, worker_policy()),
+        policy: worker_policy,
+        expected: FinalState::Release(1),
     },
     Scenario {
         name: "restart",
         initial_releases: &[GOOD],
-        action: |sim| sim.world.kill(0),
-        terms,
-        expected_release: 0,
+        action: |sim| sim.world.kill_oldest_process(),
+        policy: stateful_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
         name: "restart of a hung process",
         initial_releases: &[GOOD],
-        action: |sim| sim.world.hang(0),
-        terms,
-        expected_release: 0,
+        action: |sim| sim.world.hang_oldest_process(),
+        policy: stateful_policy,
+        expected: FinalState::Release(0),
     },
     Scenario {
         name: "static release",
         initial_releases: &[GOOD],
-        action: |sim| deploy(sim, GOOD, site_terms()),
-        terms: site_terms,
-        expected_release: 1,
+        action: |sim| deploy(sim, GOOD, site_policy()),
+        policy: site_policy,
+        expected: FinalState::Release(1),
     },
     Scenario {
         name: "rollback",
         initial_releases: &[GOOD, GOOD],
         action: |sim| sim.submit(Kind::Rollback),
-        terms: site_terms,
-        expected_release: 0,
+        policy: site_policy,
+        expected: FinalState::Release(0),
     },
 ];
 
 /// Aborts the deployment as an operator would. `writes` says whether to do so even if the candidate may have written.
 fn expire(sim: &mut Simulation, writes: Writes) {
     let world = &mut sim.world;
-    let id = &world.candidate().unwrap().id;
-    world.store = world.store.expire(id, "", writes, world.now).unwrap();
+    let id = &world.active_transaction().unwrap().id;
+    world.state = world.state.expire(id, "", writes, world.now).unwrap();
 }
 
 /// An event to inject at a step.
@@ -226,7 +229,7 @@ fn expire(sim: &mut Simulation, writes: Writes) {
 enum Event {
     Daemon(Fault),
     Reboot,
-    KillAdmitted,
+    KillCurrent,
     KillCandidate,
 }
 
@@ -236,18 +239,18 @@ const EVENTS: [Event; 7] = [
     Event::Daemon(Fault::Fails),
     Event::Daemon(Fault::FailsAfterApplying),
     Event::Reboot,
-    Event::KillAdmitted,
+    Event::KillCurrent,
     Event::KillCandidate,
 ];
 
 /// Runs a scenario with `events` injected at the given steps. Returns the number of steps and the trace.
 fn run_scenario(scenario: &Scenario, events: &[(usize, Event)], trace: bool) -> (Result<usize, String>, Vec<String>) {
     let mut sim = Simulation::new(1, DriverBug::None, trace);
-    sim.world.settling = true;
+    sim.world.is_converging = true;
     let mut steps = 0;
     let result = (|| {
         for behavior in scenario.initial_releases {
-            deploy(&mut sim, *behavior, (scenario.terms)());
+            deploy(&mut sim, *behavior, (scenario.policy)());
             sim.run_until_idle(|_, _| Fault::None)?;
         }
         (scenario.action)(&mut sim);
@@ -260,18 +263,21 @@ fn run_scenario(scenario: &Scenario, events: &[(usize, Event)], trace: bool) -> 
             event.map_or(Fault::None, |event| inject(sim, event))
         })?;
         let has_host_fault = events.iter().any(|(_, event)| !matches!(event, Event::Daemon(_)));
-        let is_down = scenario.expected_release == SERVICE_DOWN && sim.world.store.down.is_some();
-        match sim.world.deployed_release().map_or(NO_RELEASE, |deployed| if is_down { SERVICE_DOWN } else { deployed })
-        {
-            deployed if deployed == scenario.expected_release => Ok(steps),
-            deployed if scenario.expected_release >= SERVICE_DOWN => {
-                Err(format!("release {deployed} is still deployed"))
-            }
-            NO_RELEASE if !has_host_fault || !scenario.initial_releases.is_empty() => {
-                Err("nothing is deployed".to_owned())
-            }
-            _ if has_host_fault => Ok(steps),
-            deployed => Err(format!("release {deployed} is deployed, expected {}", scenario.expected_release)),
+        let expected = scenario.expected;
+        let actual = match sim.world.deployed_release() {
+            None => FinalState::NothingDeployed,
+            Some(_) if expected == FinalState::Down && sim.world.state.is_down() => FinalState::Down,
+            Some(index) => FinalState::Release(index),
+        };
+        // A reboot or a killed process may change which release ends up deployed, but must not lose an existing
+        // service.
+        let is_explained_by_fault = has_host_fault
+            && matches!(expected, FinalState::Release(_))
+            && (actual != FinalState::NothingDeployed || scenario.initial_releases.is_empty());
+        if actual == expected || is_explained_by_fault {
+            Ok(steps)
+        } else {
+            Err(format!("the final state should be {expected:?}, but is {actual:?}"))
         }
     })();
     (result, sim.trace.unwrap_or_default())
@@ -286,8 +292,8 @@ fn inject(sim: &mut Simulation, event: Event) -> Fault {
             sim.world.reboot();
             None
         }
-        Event::KillAdmitted => sim.world.store.admitted.map(|admitted| admitted.member.instance),
-        Event::KillCandidate => sim.world.candidate().map(|candidate| candidate.instance),
+        Event::KillCurrent => sim.world.state.current().map(|current| current.backend().instance),
+        Event::KillCandidate => sim.world.active_transaction().map(|candidate| candidate.instance),
     };
     if let Some(instance) = instance {
         sim.world.kill_instance(instance);

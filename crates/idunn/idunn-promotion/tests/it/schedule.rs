@@ -1,15 +1,14 @@
 //! Simulates the daemon's loop around the state machine, with fault injection.
 //!
 //! Each iteration observes the simulated host (`World`), asks the deployment state machine for the next step and
-//! executes it. A *schedule* is a sequence of operator commands and faults generated from a seed. `Terms` are a
-//! release's rollout settings, a *brake* or *stop* blocks deployments or restarts, and `Outcome::Admitted` means
-//! success.
+//! executes it. A *schedule* is a sequence of operator commands and faults generated from a seed. A *brake* is an
+//! operator's switch that pauses deployments or restarts.
 
 use crate::random::Random;
-use crate::world::{DaemonMemory, DriverBug, World, operator_stop, record_attempt, terms};
+use crate::world::{DaemonMemory, DriverBug, World, operator_brake, record_attempt, stateful_policy};
 use idunn_promotion::{
-    Condition, Effect, Failure, Kind, Outcome, Product, Reading, Request, Rollout, State, Step, Terms, Wait, Writes,
-    next,
+    BrakeState, Condition, Effect, Failure, Kind, Outcome, Request, Rollout, RolloutPolicy, State, Step, TargetType,
+    Wait, Writes, next,
 };
 use idunn_runtime::Name;
 use std::time::Duration;
@@ -50,15 +49,15 @@ impl Stats {
     fn record_outcomes(&mut self, old: &State, new: &State) {
         for (old, new) in [(&old.deployment, &new.deployment), (&old.restart, &new.restart)] {
             let Some(tx) = old.as_ref().filter(|_| new.is_none()) else { continue };
-            let is_static_site = tx.sealed.is_some_and(|sealed| sealed.terms.product == Product::Site);
+            let is_static_site = tx.release().is_some_and(|release| release.is_site());
             let counter = match (&tx.outcome, tx.kind) {
                 (Some(Outcome::Unchanged), _) => &mut self.unchanged,
-                (Some(Outcome::Admitted), Kind::Down) => &mut self.down,
-                (Some(Outcome::Admitted), Kind::Remove) => &mut self.removed,
-                (Some(Outcome::Admitted), Kind::Restart) => &mut self.restarted,
-                (Some(Outcome::Admitted), _) if is_static_site => &mut self.sites_deployed,
-                (Some(Outcome::Admitted), _) => &mut self.deployed,
-                (Some(Outcome::FailedAfterFencing(Failure::Yielded)), _) => &mut self.superseded,
+                (Some(Outcome::Succeeded), Kind::Down) => &mut self.down,
+                (Some(Outcome::Succeeded), Kind::Remove) => &mut self.removed,
+                (Some(Outcome::Succeeded), Kind::Restart) => &mut self.restarted,
+                (Some(Outcome::Succeeded), _) if is_static_site => &mut self.sites_deployed,
+                (Some(Outcome::Succeeded), _) => &mut self.deployed,
+                (Some(Outcome::FailedAfterFencing(Failure::Superseded)), _) => &mut self.superseded,
                 (Some(Outcome::FailedAfterFencing(_)), _) => &mut self.failed_after_fencing,
                 _ => &mut self.failed_before_fencing,
             };
@@ -114,8 +113,8 @@ impl Simulation {
         let id: Name = format!("up-{}", self.submitted_commands).parse().unwrap();
         self.log(|_| format!("operator: {kind:?} {id}"));
         let request = Request { id, kind, by: String::new(), at: self.world.now };
-        if let Ok(state) = self.world.store.submit(request, 3) {
-            self.world.store = state;
+        if let Ok(state) = self.world.state.submit(request, 3) {
+            self.world.state = state;
         }
     }
 
@@ -128,9 +127,9 @@ impl Simulation {
     ) -> Result<Step, String> {
         self.stats.steps += 1;
         self.world.observe(&mut self.memory, &mut self.random, unreliable)?;
-        let step = next(&self.world.store, &self.memory.observed, self.world.now);
-        self.log(|world| format!("{:>7} s  {}", world.now.up_millis / 1000, describe(&world.store, &step)));
-        let revision = self.world.store.revision;
+        let step = next(&self.world.state, &self.memory.observed, self.world.now);
+        self.log(|world| format!("{:>7} s  {}", world.now.up_millis / 1000, describe(&world.state, &step)));
+        let revision = self.world.state.revision;
         let fault = fault(self, &step);
         if fault != Fault::None {
             self.log(|_| format!("           {fault:?}"));
@@ -138,16 +137,16 @@ impl Simulation {
         if !matches!(fault, Fault::CrashBefore | Fault::Fails) {
             match &step {
                 // A concurrent write won the compare-and-swap, so this step is discarded.
-                Step::Write(state) if self.world.store.revision != revision => {
-                    assert_ne!(self.world.store.revision, state.revision - 1);
+                Step::Write(state) if self.world.state.revision != revision => {
+                    assert_ne!(self.world.state.revision, state.revision - 1);
                 }
                 Step::Write(state) => {
-                    if self.world.store.restart.is_none() && state.restart.is_some() {
+                    if self.world.state.restart.is_none() && state.restart.is_some() {
                         self.stats.hung += u32::from(self.world.check_restart()?);
                     }
                     self.world.check_abort(state)?;
-                    self.stats.record_outcomes(&self.world.store, state);
-                    self.world.store.clone_from(state);
+                    self.stats.record_outcomes(&self.world.state, state);
+                    self.world.state.clone_from(state);
                 }
                 Step::Do(effect) => self.world.apply(effect, &mut self.memory)?,
                 Step::Wait(_) => {}
@@ -165,12 +164,22 @@ impl Simulation {
         Ok(step)
     }
 
+    /// Runs one iteration without faults and returns its step.
+    pub(super) fn step(&mut self) -> Step {
+        self.step_once(|_, _| Fault::None, false).unwrap()
+    }
+
+    /// Runs without faults until the daemon is idle, and asserts that the host matches the stored state.
+    pub(super) fn converge(&mut self) {
+        self.run_until_idle(|_, _| Fault::None).unwrap();
+    }
+
     /// Runs until the daemon is idle, with faults only from `inject`, and checks the final state.
     pub(super) fn run_until_idle(&mut self, mut inject: impl FnMut(&mut Self, &Step) -> Fault) -> Result<(), String> {
         self.log(|_| "settling".to_owned());
-        self.world.settling = true;
+        self.world.is_converging = true;
         self.world.deployment_brake = None;
-        self.world.lifecycle_brake = operator_stop(Reading::Absent);
+        self.world.lifecycle_brake = operator_brake(BrakeState::Absent);
         let (mut consecutive_effects, mut resynced) = (0, false);
         for _ in 0..3000 {
             match self.step_once(&mut inject, false)? {
@@ -201,23 +210,23 @@ impl Simulation {
             if condition(&self.world) {
                 return;
             }
-            if let Step::Wait(Wait { wake: Some(delay), .. }) = self.step_once(|_, _| Fault::None, false).unwrap() {
+            if let Step::Wait(Wait { wake: Some(delay), .. }) = self.step() {
                 self.world.advance_clock(delay);
             }
         }
-        panic!("the condition was never met: {:?}", self.world.store);
+        panic!("the condition was never met: {:?}", self.world.state);
     }
 
     /// Acts as the operator when an incident reports a stuck transaction, by forcing it to abort.
     fn simulate_operator(&mut self) {
-        let stuck_transaction = self.world.store.incidents.iter().find_map(|incident| match &incident.condition {
+        let stuck_transaction = self.world.state.incidents.iter().find_map(|incident| match &incident.condition {
             Condition::OperatorRequired(id) => Some(id.clone()),
-            Condition::ContinuityExhausted | Condition::Unresponsive => None,
+            &Condition::CrashLoop | Condition::Unresponsive => None,
         });
         let Some(id) = stuck_transaction else { return };
-        if let Ok(state) = self.world.store.expire(&id, "", Writes::Accept, self.world.now) {
+        if let Ok(state) = self.world.state.expire(&id, "", Writes::Accept, self.world.now) {
             self.log(|_| "operator: expire".to_owned());
-            self.world.store = state;
+            self.world.state = state;
         } else {
             // Only an operator may kill a hung restart candidate, because it could just be slow to start.
             self.world.kill_hung_processes();
@@ -234,14 +243,14 @@ pub(super) fn run_random_schedule(seed: u64, bug: DriverBug, trace: bool) -> (Re
 }
 
 fn run_random_operations(sim: &mut Simulation) -> Result<(), String> {
-    let terms = random_terms(&mut sim.random);
+    let policy = random_policy(&mut sim.random);
     let rounds = 24 + sim.random.below(40);
     for round in 0..rounds {
         if round == 0 || sim.random.one_in(24) {
-            let release_terms = if sim.random.one_in(8) { random_terms(&mut sim.random) } else { terms };
+            let release_policy = if sim.random.one_in(8) { random_policy(&mut sim.random) } else { policy };
             // Without a new release, the previous one is deployed again.
             if round == 0 || !sim.random.one_in(6) {
-                sim.world.add_random_release(&mut sim.random, release_terms);
+                sim.world.add_random_release(&mut sim.random, release_policy);
             }
             let kind = match sim.random.below(12) {
                 0 | 1 => Kind::Rollback,
@@ -285,12 +294,12 @@ fn random_fault(sim: &mut Simulation, step: &Step) -> Fault {
 
 /// Cancels or expires the transaction in progress.
 fn cancel_or_expire(sim: &mut Simulation) {
-    let Some(id) = sim.world.candidate().map(|tx| tx.id.clone()) else { return };
+    let Some(id) = sim.world.active_transaction().map(|tx| tx.id.clone()) else { return };
     let writes = if sim.random.one_in(2) { Writes::Accept } else { Writes::Refuse };
-    let (state, now) = (&sim.world.store, sim.world.now);
+    let (state, now) = (&sim.world.state, sim.world.now);
     if let Ok(state) = state.cancel(&id, "", now).or_else(|_| state.expire(&id, "", writes, now)) {
         sim.log(|_| format!("operator: cancel {id}"));
-        sim.world.store = state;
+        sim.world.state = state;
     }
 }
 
@@ -306,10 +315,10 @@ fn inject_host_fault(sim: &mut Simulation) {
         6 => sim.world.now.unix_millis = sim.random.next() >> 20,
         7 => {
             sim.world.deployment_brake =
-                Some(operator_stop(Reading::Engaged { by: String::new(), reason: String::new() }))
+                Some(operator_brake(BrakeState::Engaged { by: String::new(), reason: String::new() }))
         }
-        8 => sim.world.deployment_brake = Some(operator_stop(Reading::Unreadable(String::new()))),
-        9 => sim.world.lifecycle_brake = operator_stop(Reading::Unreadable(String::new())),
+        8 => sim.world.deployment_brake = Some(operator_brake(BrakeState::Unreadable(String::new()))),
+        9 => sim.world.lifecycle_brake = operator_brake(BrakeState::Unreadable(String::new())),
         10 => sim.world.advance_clock(Duration::from_secs(400)),
         11 => sim.world.stall_probes(),
         12 | 13 => {
@@ -318,20 +327,20 @@ fn inject_host_fault(sim: &mut Simulation) {
         }
         _ => {
             sim.world.deployment_brake = None;
-            sim.world.lifecycle_brake = operator_stop(Reading::Clear);
+            sim.world.lifecycle_brake = operator_brake(BrakeState::Clear);
         }
     }
 }
 
-fn random_terms(random: &mut Random) -> Terms {
+fn random_policy(random: &mut Random) -> RolloutPolicy {
     let rollouts = [Rollout::Fenced, Rollout::Fenced, Rollout::Overlap, Rollout::StopFirst];
-    Terms {
-        product: if random.one_in(6) { Product::Site } else { Product::Service },
+    RolloutPolicy {
+        product: if random.one_in(6) { TargetType::Site } else { TargetType::Service },
         routed: !random.one_in(6),
         leased: !random.one_in(4),
         rollout: rollouts[random.below(rollouts.len())],
         slots: if random.one_in(3) { 3 } else { 2 },
-        ..terms()
+        ..stateful_policy()
     }
 }
 
@@ -347,6 +356,6 @@ fn describe(old: &State, step: &Step) -> String {
         }
         Step::Do(Effect::Publish(_)) => "do Publish".to_owned(),
         Step::Do(effect) => format!("do {effect:?}"),
-        Step::Wait(wait) => format!("wait {:?} on {:?}", wait.wake, wait.on),
+        Step::Wait(wait) => format!("wait {:?} on {:?}", wait.requeue_after(), wait.reasons()),
     }
 }

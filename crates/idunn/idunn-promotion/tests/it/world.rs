@@ -2,15 +2,17 @@
 //!
 //! It executes the steps of the deployment state machine and returns an error when a safety invariant is violated. The
 //! simulated service appends to a journal while it holds the *write lease*, which consists of a record that names the
-//! writer and a lock that the writer takes. The *admitted* process is the one in service, and a *candidate* is its
-//! replacement. `Sealed` is a built release, `Terms` are its rollout settings, and a `Membership` is a process with its
-//! address. A *brake* or *stop* blocks deployments or restarts, and Odin is the discovery service.
+//! writer and a lock that the writer takes. A *brake* is an operator's switch that pauses deployments or restarts.
+
+mod effects;
+mod invariants;
+mod observe;
+mod processes;
 
 use crate::random::Random;
 use idunn_promotion::{
-    Build, Deadlines, Effect, Grant, Health, Membership, Migration, Missing, Observed, Outcome, Owner, Preflight,
-    Presence, ProbeResult, Process, Product, Progress, Projected, Reading, Rollout, Sealed, Seen, State, Stop, Terms,
-    Time, Transaction, Tried, Verdict, Via, WriteLease,
+    Attempts, Backend, Brake, BrakeOwner, BrakeState, Build, Deadlines, Effect, Grant, Observed, RegistryEntry,
+    ReleaseSpec, Rollout, RolloutPolicy, State, TargetType, Time, Transaction, UnmetDependency, Verdict, Versioned,
 };
 use idunn_runtime::{Digest, Name};
 use std::time::Duration;
@@ -80,10 +82,10 @@ pub(super) enum DriverBug {
 
 #[derive(Clone, Debug)]
 struct SimProcess {
-    member: Membership,
+    backend: Backend,
     release: Digest,
     behavior: Behavior,
-    runs: bool,
+    is_running: bool,
     /// The number of ticks that it has run.
     age_ticks: u32,
     /// The lease epoch under which it holds the lock.
@@ -105,7 +107,7 @@ struct SimProcess {
 /// A release that was, or could be, deployed.
 #[derive(Clone, Copy, Debug)]
 struct Release {
-    sealed: Sealed,
+    spec: ReleaseSpec,
     behavior: Behavior,
 }
 
@@ -121,14 +123,14 @@ struct MigratedCopy {
 /// Everything outside the daemon's memory.
 pub(super) struct World {
     pub(super) now: Time,
-    pub(super) store: State,
+    pub(super) state: State,
     pub(super) bug: DriverBug,
-    /// If set, admitted releases stop misbehaving, so that the run can converge.
-    pub(super) settling: bool,
-    pub(super) deployment_brake: Option<Stop>,
-    pub(super) lifecycle_brake: Stop,
+    /// If set, deployed releases stop misbehaving, so that the run can converge.
+    pub(super) is_converging: bool,
+    pub(super) deployment_brake: Option<Brake>,
+    pub(super) lifecycle_brake: Brake,
     /// Unmet dependencies.
-    pub(super) missing: Vec<Missing>,
+    pub(super) unmet_dependencies: Vec<UnmetDependency>,
     /// Whether Odin is reachable.
     pub(super) odin_reachable: bool,
     /// The verdict of a managed Odin, if the host has one.
@@ -139,11 +141,11 @@ pub(super) struct World {
     stalled_until_millis: u64,
     processes: Vec<SimProcess>,
     pub(super) lease_record: Option<Grant>,
-    pub(super) route: Option<Membership>,
+    pub(super) route: Option<Backend>,
     link: Option<Digest>,
     releases: Vec<Digest>,
     workspaces: Vec<Name>,
-    projection: Vec<Projected>,
+    registry: Vec<RegistryEntry>,
     journal_len: u64,
     copies: Vec<MigratedCopy>,
     /// The transactions whose candidates have received traffic.
@@ -159,9 +161,8 @@ pub(super) struct DaemonMemory {
     build: Option<Build>,
 }
 
-/// Creates an operator's stop in the given state.
-pub(super) fn operator_stop(reading: Reading) -> Stop {
-    Stop { owner: Owner::Operator, reading, clear: String::new() }
+pub(super) fn operator_brake(brake_state: BrakeState) -> Brake {
+    Brake { owner: BrakeOwner::Operator, reading: brake_state, clear: String::new() }
 }
 
 impl World {
@@ -169,12 +170,12 @@ impl World {
         let now = Time { boot: Digest::from_bytes([0; 32]), up_millis: 1_000_000, unix_millis: 0 };
         Self {
             now,
-            store: State::new("target".parse().unwrap(), now),
+            state: State::new("target".parse().unwrap(), now),
             bug,
-            settling: false,
+            is_converging: false,
             deployment_brake: None,
-            lifecycle_brake: operator_stop(Reading::Absent),
-            missing: Vec::new(),
+            lifecycle_brake: operator_brake(BrakeState::Absent),
+            unmet_dependencies: Vec::new(),
             odin_reachable: true,
             verdict: None,
             clients_disconnected: false,
@@ -185,7 +186,7 @@ impl World {
             link: None,
             releases: Vec::new(),
             workspaces: Vec::new(),
-            projection: Vec::new(),
+            registry: Vec::new(),
             journal_len: 0,
             copies: Vec::new(),
             routed_transactions: Vec::new(),
@@ -195,23 +196,22 @@ impl World {
     }
 
     /// Adds a release that the next build will make.
-    pub(super) fn add_release(&mut self, terms: Terms, behavior: Behavior) {
+    pub(super) fn add_release(&mut self, policy: RolloutPolicy, behavior: Behavior) {
         let mut release = [1; 32];
         release[..8].copy_from_slice(&(self.built_releases.len() as u64).to_le_bytes());
         let release = Digest::from_bytes(release);
-        self.built_releases.push(Release { sealed: Sealed { release, plan: release, terms }, behavior });
+        self.built_releases.push(Release { spec: ReleaseSpec::new(release, release, policy), behavior });
     }
 
     /// Returns the index of the deployed release, in the order added.
     pub(super) fn deployed_release(&self) -> Option<usize> {
-        let sealed = self.store.admitted.map(|admitted| admitted.sealed);
-        let deployed = sealed.or(self.store.site.map(|site| site.shown))?;
-        self.built_releases.iter().position(|built| built.sealed.release == deployed.release)
+        let deployed = self.state.current_release()?;
+        self.built_releases.iter().position(|built| built.spec.id() == deployed.id())
     }
 
-    pub(super) fn add_random_release(&mut self, random: &mut Random, terms: Terms) {
+    pub(super) fn add_random_release(&mut self, random: &mut Random, policy: RolloutPolicy) {
         let behavior = if random.one_in(2) { Behavior::Good } else { BEHAVIORS[random.below(BEHAVIORS.len())] };
-        self.add_release(terms, behavior);
+        self.add_release(policy, behavior);
     }
 
     pub(super) fn advance_clock(&mut self, duration: Duration) {
@@ -245,473 +245,58 @@ impl World {
 
     pub(super) fn kill_hung_processes(&mut self) {
         for process in self.processes.iter_mut().filter(|process| process.is_hung) {
-            (process.runs, process.lock_epoch) = (false, None);
-        }
-    }
-
-    /// Checks that a restart does not replace a healthy process. Returns whether the process was hung.
-    pub(super) fn check_restart(&self) -> Result<bool, String> {
-        let admitted = self.store.admitted.map(|admitted| admitted.member);
-        match self.processes.iter().find(|process| process.runs && Some(process.member) == admitted) {
-            Some(process) if !process.is_hung => Err(format!("{:?} is healthy but was restarted", process.member)),
-            running => Ok(running.is_some()),
+            (process.is_running, process.lock_epoch) = (false, None);
         }
     }
 
     pub(super) fn kill(&mut self, index: usize) {
         if let Some(process) = self.processes.get_mut(index) {
-            process.runs = false;
+            process.is_running = false;
             process.lock_epoch = None;
         }
     }
 
+    pub(super) fn kill_oldest_process(&mut self) {
+        self.kill(0);
+    }
+
+    pub(super) fn hang_oldest_process(&mut self) {
+        self.hang(0);
+    }
+
     pub(super) fn kill_instance(&mut self, instance: Digest) {
-        if let Some(index) = self.processes.iter().position(|process| process.member.instance == instance) {
+        if let Some(index) = self.processes.iter().position(|process| process.backend.instance == instance) {
             self.kill(index);
         }
     }
 
     pub(super) fn is_running(&self, instance: Digest) -> bool {
-        self.processes.iter().any(|process| process.runs && process.member.instance == instance)
-    }
-
-    /// Advances every process by one tick.
-    pub(super) fn tick(&mut self, random: &mut Random) -> Result<(), String> {
-        let admitted = self.store.admitted.map(|admitted| admitted.sealed.release);
-        for process in self.processes.iter_mut().filter(|process| process.runs) {
-            process.age_ticks += 1;
-            let healthy = self.settling && admitted == Some(process.release) && process.behavior != Behavior::KeepsLock;
-            let behavior = if healthy { Behavior::Good } else { process.behavior };
-            let exits = match behavior {
-                Behavior::ExitsImmediately => process.age_ticks > 1,
-                Behavior::ExitsWithLease => process.lock_epoch.is_some(),
-                Behavior::ExitsRandomly => random.one_in(12),
-                _ => false,
-            };
-            if exits {
-                process.runs = false;
-                process.lock_epoch = None;
-                continue;
-            }
-            if process.is_hung {
-                continue;
-            }
-            let lease =
-                self.lease_record.filter(|lease| lease.instance == process.member.instance).map(|lease| lease.epoch);
-            if process.behavior == Behavior::WritesEarly
-                && process.writable
-                && process.locked_at_age == 0
-                && self.store.transactions().any(|tx| tx.instance == process.member.instance && tx.is_reversible())
-            {
-                return Err(format!("{:?} wrote while its deployment counted as reversible", process.member));
-            }
-            if lease.is_some() && process.lock_epoch.is_none() {
-                process.locked_at_age = process.age_ticks;
-                process.lock_epoch = lease;
-                process.journal_len = self.journal_len;
-                if let Some(transaction) = migrating_deployment(&self.store, process.release, process.behavior) {
-                    // The copy must be up to date, or already in use by an earlier attempt (`u64::MAX`).
-                    match self.copies.iter_mut().find(|copied| copied.transaction == transaction.id) {
-                        Some(MigratedCopy { journal_len: Ok(copied), .. }) if *copied == self.journal_len => {
-                            *copied = u64::MAX
-                        }
-                        Some(MigratedCopy { journal_len: Ok(u64::MAX), .. }) => {}
-                        copied => return Err(format!("{:?} writes to {copied:?}", process.member)),
-                    }
-                }
-            } else if lease.is_some() {
-                process.lock_epoch = lease;
-            } else if process.behavior != Behavior::KeepsLock && random.one_in(2) {
-                process.lock_epoch = None;
-            }
-            // The lock holder may still be writing after its lease is revoked.
-            if process.lock_epoch.is_some() && random.one_in(2) {
-                if process.journal_len != self.journal_len {
-                    return Err(format!("an acknowledged write is lost: {:?} did not know of it", process.member));
-                }
-                self.journal_len += 1;
-                process.journal_len = self.journal_len;
-            }
-        }
-        self.check_invariants()
-    }
-
-    /// Checks that an automatic abort cannot lose client writes.
-    pub(super) fn check_abort(&self, next: &State) -> Result<(), String> {
-        let failed = |tx: &&Transaction| matches!(tx.outcome, Some(Outcome::FailedAfterFencing(_)));
-        let Some(tx) = next.deployment.as_ref().filter(failed) else { return Ok(()) };
-        let before = self.store.deployment.as_ref().filter(|before| before.id == tx.id && before.outcome.is_none());
-        match before {
-            Some(before) if before.leased && self.routed_transactions.contains(&tx.id) => {
-                Err(format!("{} was aborted although clients may have written", tx.id))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Checks the invariants that must always hold.
-    pub(super) fn check_invariants(&self) -> Result<(), String> {
-        let mut writers = self.processes.iter().filter(|process| process.lock_epoch.is_some());
-        if let (Some(one), Some(other)) = (writers.next(), writers.next()) {
-            return Err(format!("two processes can write: {:?} and {:?}", one.member, other.member));
-        }
-        let backend =
-            self.route.and_then(|route| self.processes.iter().find(|p| p.runs && p.member.slot == route.slot));
-        match backend {
-            Some(process) if !process.verified => {
-                Err(format!("the stable endpoint routes to {:?}, which is unverified", process.member))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Checks the final state once the daemon is idle.
-    pub(super) fn check_converged(&self) -> Result<(), String> {
-        let state = &self.store;
-        let last_admitted = state.admitted;
-        let admitted = last_admitted.filter(|_| state.down.is_none());
-        let member = admitted.map(|admitted| admitted.member);
-        let expect =
-            |problem: &str, holds: bool| if holds { Ok(()) } else { Err(format!("after convergence, {problem}")) };
-        expect("a command is left", state.queue.is_empty() && state.deployment.is_none() && state.restart.is_none())?;
-        expect("an incident is open", state.incidents.is_empty())?;
-        let admitted_member = last_admitted.map(|admitted| admitted.member);
-        let leftover_count = self.processes.iter().filter(|process| Some(process.member) != admitted_member).count();
-        expect("a process is left over", leftover_count == 0)?;
-        expect(
-            "a service is running although it is down",
-            member.is_some() || self.processes.iter().all(|process| !process.runs),
-        )?;
-        expect("the admitted process does not run", member.is_none_or(|member| self.is_running(member.instance)))?;
-        expect("a process hangs", !self.processes.iter().any(|process| process.runs && process.is_hung))?;
-        let route = member.filter(|_| admitted.is_some_and(|admitted| admitted.sealed.terms.routed));
-        expect("the route has the wrong backend", self.route == route)?;
-        let leased = admitted.is_some_and(|admitted| admitted.sealed.terms.leased);
-        let holder = self.lease_record.map(|lease| lease.instance);
-        expect(
-            "the write lease has the wrong holder",
-            holder == member.filter(|_| leased).map(|member| member.instance),
-        )?;
-        let site = state.site.map(|site| site.shown.release);
-        expect("the link names another release", site.is_none_or(|_| site == self.link))?;
-        expect("a source tree is left over", self.workspaces.is_empty())?;
-        expect("too many releases are left over", self.releases.len() <= 4)?;
-        expect("the projection is out of date", self.projection == idunn_promotion::projection(state))
-    }
-
-    /// Updates the daemon's observations. If `unreliable`, they may be lost or stale, and processes may advance meanwhile.
-    pub(super) fn observe(
-        &mut self,
-        memory: &mut DaemonMemory,
-        random: &mut Random,
-        unreliable: bool,
-    ) -> Result<(), String> {
-        let revision = self.store.revision;
-        let observed = &mut memory.observed;
-        let mut random_bits = if unreliable { random.next() } else { 0 };
-        // Each observation is lost with probability 1/8 and stale with probability 1/8.
-        let mut is_delivered = |lose: &mut dyn FnMut()| {
-            let (lost, late) = (random_bits & 7 == 1, random_bits & 7 == 2);
-            random_bits >>= 3;
-            if lost {
-                lose();
-            }
-            !lost && !late
-        };
-        if is_delivered(&mut || observed.lease = None) {
-            let is_locked = self.processes.iter().any(|process| process.lock_epoch.is_some());
-            let fact = match self.lease_record {
-                Some(lease) => WriteLease::Granted(lease),
-                None if is_locked && self.bug != DriverBug::HidesHeldLock => WriteLease::Locked,
-                None => WriteLease::Free,
-            };
-            observed.lease = Some(Seen { revision, fact });
-        }
-        if is_delivered(&mut || observed.processes = None) {
-            let process = |process: &SimProcess| Process { instance: process.member.instance, runs: process.runs };
-            set_list_observation(&mut observed.processes, revision, self.processes.iter().map(process));
-        }
-        if is_delivered(&mut || observed.route = None) {
-            let hidden = self.bug == DriverBug::HidesStaleRoute
-                && !self.route.is_some_and(|route| self.processes.iter().any(|p| p.runs && p.member == route));
-            observed.route = Some(Seen { revision, fact: self.route.filter(|_| !hidden) });
-        }
-        if is_delivered(&mut || observed.link = None) {
-            observed.link = Some(Seen { revision, fact: self.link });
-        }
-        if is_delivered(&mut || observed.releases = None) {
-            set_list_observation(&mut observed.releases, revision, self.releases.iter().copied());
-        }
-        if is_delivered(&mut || observed.projection = None) {
-            set_list_observation(&mut observed.projection, revision, self.projection.iter().copied());
-        }
-        if is_delivered(&mut || observed.stops = None) {
-            set_list_observation(&mut observed.stops, revision, self.deployment_brake.iter().cloned());
-        }
-        if is_delivered(&mut || observed.lifecycle = None) {
-            observed.lifecycle = Some(Seen { revision, fact: self.lifecycle_brake.clone() });
-        }
-        if is_delivered(&mut || observed.workspaces = None) {
-            set_list_observation(&mut observed.workspaces, revision, self.workspaces.iter().cloned());
-        }
-        if is_delivered(&mut || observed.migration = None) {
-            observed.migration = Some(Seen { revision, fact: self.migration() });
-            observed.apart = Some(Seen { revision, fact: self.candidate_migrates() });
-        }
-        let drained = self.store.draining().filter(|_| self.clients_disconnected);
-        observed.left = drained.map(|member| Seen { revision, fact: member.instance });
-        observed.odin = self.verdict.clone().map(|fact| Seen { revision, fact });
-        if self.odin_reachable {
-            set_list_observation(&mut observed.missing, revision, self.missing.iter().cloned());
-        } else {
-            observed.missing = None;
-        }
-        match (&mut observed.build, &memory.build) {
-            (Some(observed), Some(build)) => {
-                observed.revision = revision;
-                observed.fact.clone_from(build);
-            }
-            (observed, build) => *observed = build.clone().map(|fact| Seen { revision, fact }),
-        }
-        if let Some(build) = &mut memory.build
-            && build.progress == Progress::Running
-            && random.one_in(2)
-        {
-            let built = self.built_releases.last().filter(|built| built.behavior != Behavior::CannotBeBuilt);
-            build.progress = built.map_or(Progress::Failed(String::new()), |built| Progress::Sealed(built.sealed));
-        }
-        if unreliable && random.one_in(4) { self.tick(random) } else { Ok(()) }
-    }
-
-    fn candidate_migrates(&self) -> bool {
-        let sealed = self.store.deployment.as_ref().and_then(|tx| tx.sealed);
-        let built = self
-            .built_releases
-            .iter()
-            .find(|built| sealed.is_some_and(|sealed| sealed.release == built.sealed.release));
-        built.is_some_and(|built| migrating_deployment(&self.store, built.sealed.release, built.behavior).is_some())
-    }
-
-    fn migration(&self) -> Migration {
-        let Some(tx) = self.store.deployment.as_ref().filter(|_| self.bug != DriverBug::SkipsMigration) else {
-            return Migration::Done;
-        };
-        if !self.candidate_migrates() {
-            return Migration::Done;
-        }
-        match self.copies.iter().find(|copied| copied.instance == tx.instance) {
-            None => Migration::Wanted,
-            Some(MigratedCopy { journal_len: Ok(_), .. }) => Migration::Done,
-            Some(MigratedCopy { journal_len: Err(error), .. }) => Migration::Failed(error.clone()),
-        }
-    }
-
-    /// Migrates the data for a candidate.
-    fn migrate(&mut self, instance: Digest) -> Result<(), String> {
-        if let Some(writer) = self.processes.iter().find(|process| process.lock_epoch.is_some()) {
-            return Err(format!("two processes can write: a migration and {:?}", writer.member));
-        }
-        let Some(tx) = self.store.deployment.as_ref().filter(|tx| tx.instance == instance) else { return Ok(()) };
-        let fails_migration =
-            |process: &&SimProcess| process.member.instance == instance && process.behavior == Behavior::CannotMigrate;
-        let failed = self.processes.iter().any(|process| fails_migration(&process));
-        let journal_len = if failed { Err("migration failed".to_owned()) } else { Ok(self.journal_len) };
-        // Replace the copy of any earlier attempt.
-        self.copies.retain(|copied| copied.transaction != tx.id);
-        self.copies.push(MigratedCopy { instance, transaction: tx.id.clone(), journal_len });
-        Ok(())
-    }
-
-    /// Executes an effect as a driver would.
-    pub(super) fn apply(&mut self, effect: &Effect, memory: &mut DaemonMemory) -> Result<(), String> {
-        let revision = self.store.revision;
-        match effect {
-            Effect::Build(id) => {
-                if !self.workspaces.contains(id) {
-                    self.workspaces.push(id.clone());
-                }
-                memory.build = Some(Build { transaction: id.clone(), progress: Progress::Running });
-            }
-            Effect::Install(release) => {
-                if !self.releases.contains(release) {
-                    self.releases.insert(0, *release);
-                }
-            }
-            Effect::Prune(release) => self.releases.retain(|existing| existing != release),
-            Effect::RemoveWorkspace(id) => self.workspaces.retain(|existing| existing != id),
-            Effect::Start { member, release } => self.start(*member, *release)?,
-            Effect::Stop(instance) => self.kill_instance(*instance),
-            Effect::Remove(instance) => {
-                self.processes.retain(|process| process.runs || process.member.instance != *instance);
-            }
-            Effect::Challenge { member, via } => {
-                let response = self.probe(*member, *via).ok_or("no response".to_owned());
-                let failure_count =
-                    u32::from(response.as_ref().map_or(true, |response| response.health == Health::Failed));
-                let answer = ProbeResult {
-                    instance: member.instance,
-                    via: *via,
-                    asked: self.now,
-                    said: response,
-                    in_vain: failure_count,
-                };
-                let answers = &mut memory.observed.answers;
-                let is_same_probe =
-                    |old: &Seen<ProbeResult>| (old.fact.instance, old.fact.via) == (member.instance, *via);
-                let before = answers.iter().position(is_same_probe).map(|index| answers.swap_remove(index).fact);
-                answers.push(Seen { revision, fact: answer.with_previous_failures(before.as_ref()) });
-            }
-            Effect::Migrate(instance) => self.migrate(*instance)?,
-            Effect::Revoke => self.lease_record = None,
-            Effect::Grant(lease) => {
-                for process in &mut self.processes {
-                    process.writable = process.member.instance == lease.instance;
-                }
-                self.lease_record = Some(*lease);
-            }
-            Effect::Preflight(member) => {
-                let behavior = self.processes.iter().find(|process| process.member == *member).map(|p| p.behavior);
-                let refused = (behavior == Some(Behavior::RouteRefused)).then(String::new);
-                let preflights = &mut memory.observed.preflights;
-                preflights.retain(|old| old.revision == revision && old.fact.member != *member);
-                preflights.push(Seen { revision, fact: Preflight { member: *member, refused } });
-            }
-            Effect::Route(member) => self.set_route(*member)?,
-            Effect::Withdraw => self.route = None,
-            Effect::Flip(release) => self.link = Some(*release),
-            Effect::Publish(projection) => self.projection.clone_from(projection),
-        }
-        self.check_invariants()
-    }
-
-    fn start(&mut self, member: Membership, release: Digest) -> Result<(), String> {
-        if self.processes.iter().any(|process| process.member.instance == member.instance) {
-            return Ok(());
-        }
-        let built = self.built_releases.iter().find(|built| built.sealed.release == release).unwrap();
-        if self.store.down.is_some() && self.store.deployment.is_none() {
-            return Err("a process was started although the service is down".to_owned());
-        }
-        if !self.releases.contains(&release) {
-            return Err("a release was started that is not installed".to_owned());
-        }
-        let stops_first = |release| self.terms(release).rollout == Rollout::StopFirst;
-        let mut others = self.processes.iter().filter(|process| process.runs);
-        if stops_first(release) && others.any(|process| process.was_routed || stops_first(process.release)) {
-            return Err("a stop-first process overlapped with another".to_owned());
-        }
-        self.processes.push(SimProcess {
-            member,
-            release,
-            behavior: built.behavior,
-            runs: true,
-            age_ticks: 0,
-            lock_epoch: None,
-            journal_len: 0,
-            verified: false,
-            was_routed: false,
-            is_hung: false,
-            writable: self.bug == DriverBug::MountsWritableEarly,
-            locked_at_age: 0,
-        });
-        Ok(())
-    }
-
-    fn terms(&self, release: Digest) -> Terms {
-        self.built_releases.iter().find(|built| built.sealed.release == release).unwrap().sealed.terms
-    }
-
-    /// Points the proxy at `member`. Fails if an old process that had to stop first is still running.
-    fn set_route(&mut self, member: Membership) -> Result<(), String> {
-        self.route = Some(member);
-        self.routed_transactions
-            .extend(self.store.deployment.iter().filter(|tx| tx.instance == member.instance).map(|tx| tx.id.clone()));
-        let next = self.processes.iter().find(|process| process.runs && process.member == member).map(|p| p.release);
-        let exclusive = next.is_some_and(|release| self.terms(release).rollout == Rollout::Fenced);
-        let other = self.processes.iter().find(|other| other.runs && other.was_routed && other.member != member);
-        if let Some(other) = other.filter(|other| exclusive && !self.terms(other.release).leased) {
-            return Err(format!("{:?} serves concurrently with {:?}, which cannot be fenced", member, other.member));
-        }
-        for process in &mut self.processes {
-            process.was_routed |= process.member == member;
-        }
-        Ok(())
-    }
-
-    /// Returns a process's response to a health probe, or `None` if it does not respond.
-    fn probe(&mut self, member: Membership, via: Via) -> Option<Presence> {
-        let slot = match via {
-            Via::Private => member.slot,
-            Via::Route => self.route?.slot,
-        };
-        let epoch = self.store.lease.epoch;
-        let admitted = self.store.admitted.map(|admitted| admitted.sealed.release);
-        let process = self.processes.iter_mut().find(|process| process.runs && process.member.slot == slot)?;
-        if process.member.instance != member.instance
-            || process.is_hung
-            || self.now.up_millis < self.stalled_until_millis
-        {
-            return None;
-        }
-        let built = self.built_releases.iter().find(|built| built.sealed.release == process.release)?;
-        let terms = built.sealed.terms;
-        let warm = Presence { health: Health::Warming, epoch: process.lock_epoch };
-        let ready = !terms.leased || process.lock_epoch.is_some();
-        if self.bug == DriverBug::FakesProbeResults {
-            let leased = terms.leased && self.store.lease.holder == Some(member.instance);
-            let health = if leased || !terms.leased { Health::Active } else { Health::Warming };
-            return Some(Presence { health, epoch: leased.then_some(epoch) });
-        }
-        let behavior =
-            if self.settling && admitted == Some(process.release) { Behavior::Good } else { process.behavior };
-        let response = match behavior {
-            Behavior::NeverAnswers => return None,
-            Behavior::Supervised if process.age_ticks < process.locked_at_age + 4 => return None,
-            Behavior::Supervised if process.locked_at_age > 0 && process.lock_epoch.is_none() => return None,
-            Behavior::ReportsFailure => Presence { health: Health::Failed, ..warm },
-            Behavior::NeverReady => warm,
-            Behavior::FailsAfterMigration if process.lock_epoch.is_some() => {
-                Presence { health: Health::Failed, ..warm }
-            }
-            Behavior::FailsAfterMigration => warm,
-            Behavior::ClaimsReady => Presence { health: Health::Active, epoch: Some(epoch) },
-            _ if ready && process.age_ticks > 1 => Presence { health: Health::Active, ..warm },
-            _ => warm,
-        };
-        process.verified |= response.health == Health::Active;
-        Some(response)
+        self.processes.iter().any(|process| process.is_running && process.backend.instance == instance)
     }
 
     /// Returns the deployment in progress, or else the restart.
-    pub(super) fn candidate(&self) -> Option<&Transaction> {
-        self.store.transactions().next()
+    pub(super) fn active_transaction(&self) -> Option<&Transaction> {
+        self.state.transactions().next()
     }
 }
 
-/// Returns the deployment that must migrate data for `release`. The admitted release needs no migration.
+/// Returns the deployment that must migrate data for `release`. The current release needs no migration.
 fn migrating_deployment(state: &State, release: Digest, behavior: Behavior) -> Option<&Transaction> {
-    let is_new_release = state.admitted.is_some_and(|admitted| admitted.sealed.release != release);
+    let is_new_release = state.current().is_some_and(|current| current.release().id() != release);
     let release_migrates =
         matches!(behavior, Behavior::Migrates | Behavior::CannotMigrate | Behavior::FailsAfterMigration);
     state.deployment.as_ref().filter(|tx| {
         is_new_release
             && release_migrates
             && tx.phase.is_advancing()
-            && tx.sealed.is_some_and(|sealed| sealed.release == release)
+            && tx.release().is_some_and(|release_spec| release_spec.id() == release)
     })
 }
 
-fn set_list_observation<T>(fact: &mut Option<Seen<Vec<T>>>, revision: u64, items: impl Iterator<Item = T>) {
-    let seen = fact.get_or_insert_with(|| Seen { revision, fact: Vec::new() });
-    seen.revision = revision;
-    seen.fact.clear();
-    seen.fact.extend(items);
-}
-
-/// The terms of an ordinary stateful service.
-pub(super) fn terms() -> Terms {
-    Terms {
-        product: Product::Service,
+/// Returns the rollout policy of an ordinary stateful service.
+pub(super) fn stateful_policy() -> RolloutPolicy {
+    RolloutPolicy {
+        product: TargetType::Service,
         routed: true,
         leased: true,
         rollout: Rollout::Fenced,
@@ -730,10 +315,10 @@ pub(super) fn record_attempt(
     error: Option<String>,
     now: Time,
 ) {
-    let attempts = &mut memory.observed.tried;
+    let attempts = memory.observed.attempts_mut();
     attempts.retain(|old| old.revision == revision);
-    match attempts.iter_mut().find(|old| old.fact.effect == *effect) {
-        Some(old) => old.fact = Tried { effect: effect.clone(), times: old.fact.times + 1, last: now, error },
-        None => attempts.push(Seen { revision, fact: Tried { effect: effect.clone(), times: 1, last: now, error } }),
+    match attempts.iter_mut().find(|old| old.value().effect == *effect) {
+        Some(old) => old.set_value(Attempts::new(effect.clone(), old.value().count() + 1, now, error)),
+        None => attempts.push(Versioned::new(revision, Attempts::new(effect.clone(), 1, now, error))),
     }
 }

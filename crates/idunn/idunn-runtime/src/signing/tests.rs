@@ -9,7 +9,7 @@ fn signature_is_bound_to_role_purpose_and_payload() {
     let key = SigningKey::from_seed(Role::Service, &[7; 32]);
     let (public_key, signature) = (key.public_key(), key.sign("purpose", b"payload"));
     assert!(public_key.verifies(Role::Service, "purpose", b"payload", &signature));
-    assert!(!public_key.verifies(Role::Activation, "purpose", b"payload", &signature));
+    assert!(!public_key.verifies(Role::Instance, "purpose", b"payload", &signature));
     assert!(!public_key.verifies(Role::Service, "purposep", b"ayload", &signature));
     assert!(!public_key.verifies(Role::Service, "purpose", b"payload", &signature[1..]));
     assert_ne!(IdentityId::of(Role::Service, &public_key), IdentityId::of(Role::Odin, &public_key));

@@ -1,14 +1,14 @@
 //! Runs the example services as processes, with the environment that Idunn would provide.
 //!
-//! The tests play the part of Idunn, the deployment daemon. They give each process its keys and identity records (a
-//! `Bundle`), probe it for its *presence* (a signed health report), and move the *write lease* (the exclusive right to
-//! write data) between processes. `ledger` is a stateful journal, and `greeter` is a stateless HTTP service.
+//! The tests play the part of Idunn, the deployment daemon. They give each process its keys and identity records, probe
+//! its health, and move the write lease (the exclusive right to write data) between processes. `ledger` is a stateful
+//! journal, and `greeter` is a stateless HTTP service.
 
-use crate::samples::{activation_key, anchor, expected, idunn_key, name};
+use crate::samples::{anchor, idunn_key, instance_key, name, spec};
 use idunn_runtime::{
-    ACTIVATION_KEY, Activation, BUNDLE, Bundle, CANDIDATE_BIND, Challenge, Digest, Evidence, Expected, Health, Lease,
-    LeaseFile, Limits, PRESENCE_IDENTITY, Presence, Role, Route, SigningKey, WRITE_LEASE, request_presence,
-    unix_millis,
+    BUNDLE, Challenge, Digest, Health, HealthReport, INSTANCE_KEY_ENV, IdentityBundle, InstanceCertificate,
+    LISTEN_ADDRESS_ENV, Lease, LeaseFile, Limits, ProcessSpec, ReportVerifier, Role, Route, SERVICE_KEY_ENV,
+    SigningKey, WRITE_LEASE, request_health_report, unix_millis,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -33,47 +33,55 @@ fn example_path(example: &str) -> PathBuf {
 
 /// A running example service.
 struct Instance {
-    bundle: Bundle,
+    bundle: IdentityBundle,
     address: SocketAddr,
     process: ProcessGuard,
 }
 
 impl Instance {
     /// Starts `command` as Idunn would, with a directory of its own below `root`.
-    fn start(root: &Path, instance: &str, expected: Expected, build_command: impl FnOnce(&Path) -> Command) -> Self {
+    fn start(root: &Path, instance: &str, spec: ProcessSpec, build_command: impl FnOnce(&Path) -> Command) -> Self {
         let address = unique_address();
         let endpoint = format!("http://{address}");
-        let route = expected.route.clone().map(|route| Route { candidate_endpoint: endpoint, ..route });
-        let expected = Expected { route, ..expected };
-        let key = activation_key().public_key();
-        let activation = Activation::issue(&expected, Digest::of(instance), key, unix_millis(), &idunn_key());
-        let (bundle, directory) = (Bundle { expected, activation }, root.join(instance));
+        let route = spec.route.clone().map(|route| Route { candidate_endpoint: endpoint, ..route });
+        let spec = ProcessSpec { route, ..spec };
+        let key = instance_key().public_key();
+        let certificate = InstanceCertificate::issue(&spec, Digest::of(instance), key, unix_millis(), &idunn_key());
+        let (bundle, directory) = (IdentityBundle::new(spec, certificate), root.join(instance));
         std::fs::create_dir(&directory).unwrap();
         bundle.write(&directory).unwrap();
-        std::fs::write(directory.join(ACTIVATION_KEY), [2; 32]).unwrap();
-        std::fs::write(directory.join(PRESENCE_IDENTITY), std::fs::read(root.join("identity.cc")).unwrap()).unwrap();
+        std::fs::write(directory.join(INSTANCE_KEY_ENV), [2; 32]).unwrap();
+        std::fs::write(directory.join(SERVICE_KEY_ENV), std::fs::read(root.join("identity.cc")).unwrap()).unwrap();
         let mut command = build_command(&directory);
-        command.env(BUNDLE, &directory).env(CANDIDATE_BIND, address.to_string());
+        command.env(BUNDLE, &directory).env(LISTEN_ADDRESS_ENV, address.to_string());
         Self { bundle, address, process: ProcessGuard::spawn(&mut command) }
     }
 
-    /// Waits for a valid presence with the given health and lease.
-    fn wait_for_presence(&self, service_key: &SigningKey, health: Health, lease: Option<Digest>) -> Presence {
-        let Bundle { expected, activation } = &self.bundle;
+    /// Waits for a valid health report with the given health and lease.
+    fn wait_for_report(&self, service_key: &SigningKey, health: Health, lease: Option<Digest>) -> HealthReport {
+        let (spec, certificate) = (self.bundle.spec(), self.bundle.certificate());
         let anchor =
             idunn_runtime::TrustAnchor { public_key: service_key.public_key(), signer: service_key.id(), ..anchor() };
         eventually_blocking("a valid presence", || {
             let challenge = Challenge::new("test", unix_millis()).unwrap();
-            let presence =
-                request_presence(&format!("http://{}", self.address), &expected.target, &challenge, WAIT_TIMEOUT);
-            let presence = presence.map_err(|error| format!("{error:?}"))?;
+            let report =
+                request_health_report(&format!("http://{}", self.address), &spec.target, &challenge, WAIT_TIMEOUT);
+            let report = report.map_err(|error| format!("{error:?}"))?;
             let now = unix_millis();
             let (challenge, limits) = (Some(&challenge), Limits::default());
-            let evidence =
-                Evidence { expected, activation, anchor: &anchor, lease, challenge, after_sequence: 0, now, limits };
-            let failed_checks = evidence.failed_checks(&presence);
-            if failed_checks.is_empty() && presence.state == health {
-                Ok(presence)
+            let verifier = ReportVerifier {
+                expected: spec,
+                activation: certificate,
+                anchor: &anchor,
+                lease,
+                challenge,
+                after_sequence: 0,
+                now,
+                limits,
+            };
+            let failed_checks = verifier.failed_checks(&report);
+            if failed_checks.is_empty() && report.health() == health {
+                Ok(report)
             } else {
                 Err(format!("{failed_checks:?}"))
             }
@@ -102,11 +110,11 @@ fn send_request(address: SocketAddr, request: &str, body: &str) -> std::io::Resu
 
 fn start_ledger(root: &Path, lease: &Path, instance: &str, key: &SigningKey) -> Instance {
     let state = root.join("state");
-    let expected = Expected { signer: key.id(), ..expected() };
-    Instance::start(root, instance, expected, |directory| {
+    let spec = ProcessSpec { signer: key.id(), ..spec() };
+    Instance::start(root, instance, spec, |directory| {
         let mut command = Command::new(example_path("ledger"));
         command.arg(state).env(WRITE_LEASE, lease);
-        for secret in [ACTIVATION_KEY, PRESENCE_IDENTITY] {
+        for secret in [INSTANCE_KEY_ENV, SERVICE_KEY_ENV] {
             command.env(secret, directory.join(secret));
         }
         command
@@ -121,16 +129,15 @@ fn a_ledger_changes_its_writer_without_losing_an_acknowledged_entry() {
     let (key, path) = (create_service_key(root), root.join("write-lease.cc"));
     let lease_file = LeaseFile::new(&path, name("ledger"), None);
     let grant = |instance: &Instance, epoch| {
-        let warming = instance.wait_for_presence(&key, Health::Warming, None);
-        let lease =
-            Lease::issue(&instance.bundle.expected, &instance.bundle.activation, &warming, epoch, unix_millis());
+        let warming = instance.wait_for_report(&key, Health::Warming, None);
+        let lease = Lease::issue(instance.bundle.spec(), instance.bundle.certificate(), &warming, epoch, unix_millis());
         eventually_blocking("the grant", || lease_file.grant(&lease));
-        instance.wait_for_presence(&key, Health::Active, Some(lease.digest()));
+        instance.wait_for_report(&key, Health::Active, Some(lease.digest()));
     };
     let append = |instance: &Instance, entry: &str| send_request(instance.address, "POST /entries", entry).unwrap();
 
     let first = start_ledger(root, &path, "first", &key);
-    first.wait_for_presence(&key, Health::Warming, None);
+    first.wait_for_report(&key, Health::Warming, None);
     assert!(append(&first, "too early").0.starts_with("HTTP/1.1 503"));
     grant(&first, 1);
     for number in 1..=20 {
@@ -139,7 +146,7 @@ fn a_ledger_changes_its_writer_without_losing_an_acknowledged_entry() {
 
     // The old instance keeps serving reads while the new one becomes the writer.
     let second = start_ledger(root, &path, "second", &key);
-    second.wait_for_presence(&key, Health::Warming, None);
+    second.wait_for_report(&key, Health::Warming, None);
     lease_file.revoke().unwrap();
     let (head, _) = append(&first, "refused");
     assert!(head.starts_with("HTTP/1.1 503") && head.contains("Retry-After: 1"), "{head}");
@@ -163,15 +170,15 @@ fn a_ledger_changes_its_writer_without_losing_an_acknowledged_entry() {
 }
 
 fn start_greeter(root: &Path, key: &SigningKey) -> Instance {
-    let mut expected = Expected { signer: key.id(), needs_write_lease: false, ..expected() };
-    expected.state_generation = None;
-    expected.state_contract = None;
+    let mut spec = ProcessSpec { signer: key.id(), needs_write_lease: false, ..spec() };
+    spec.state_generation = None;
+    spec.state_contract = None;
     // The keys come as open descriptors, as systemd passes them.
     let script = r#"exec 3<"$1" 4<"$2"; export LISTEN_PID=$$; exec "$0""#;
-    Instance::start(root, "greeter", expected, |directory| {
+    Instance::start(root, "greeter", spec, |directory| {
         let mut command = Command::new("sh");
         command.args(["-c", script]).arg(example_path("greeter"));
-        command.arg(directory.join(ACTIVATION_KEY)).arg(directory.join(PRESENCE_IDENTITY));
+        command.arg(directory.join(INSTANCE_KEY_ENV)).arg(directory.join(SERVICE_KEY_ENV));
         let names = "gamecult-idunn-runtime-activation-key:gamecult-runtime-presence-identity";
         command.env("LISTEN_FDS", "2").env("LISTEN_FDNAMES", names);
         command
@@ -183,7 +190,7 @@ fn greeter_shuts_down_gracefully() {
     let root = tempfile::tempdir().unwrap();
     let key = create_service_key(root.path());
     let mut greeter = start_greeter(root.path(), &key);
-    greeter.wait_for_presence(&key, Health::Active, None);
+    greeter.wait_for_report(&key, Health::Active, None);
     let address = greeter.address;
     std::thread::scope(|scope| {
         let connections = (0..8).map(|_| TcpStream::connect(address).unwrap());
@@ -230,7 +237,7 @@ fn malformed_http_requests_are_rejected() {
     let root = tempfile::tempdir().unwrap();
     let key = create_service_key(root.path());
     let greeter = start_greeter(root.path(), &key);
-    greeter.wait_for_presence(&key, Health::Active, None);
+    greeter.wait_for_report(&key, Health::Active, None);
     let oversized = format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(40_000));
     for (request, status) in [
         ("GET /\r\n\r\n", "400"),

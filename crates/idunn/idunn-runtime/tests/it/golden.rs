@@ -13,9 +13,9 @@ fn assert_matches_golden<R: Record + PartialEq + Debug>(name: &str, record: &R) 
 
 #[test]
 fn records_match_the_golden_files() {
-    assert_matches_golden("expected", &samples::expected());
-    assert_matches_golden("activation", &samples::activation());
-    assert_matches_golden("presence", &samples::presence());
+    assert_matches_golden("expected", &samples::spec());
+    assert_matches_golden("activation", &samples::certificate());
+    assert_matches_golden("presence", &samples::report());
     assert_matches_golden("lease", &samples::lease());
     assert_matches_golden("trust_anchor", &samples::anchor());
 }

@@ -3,7 +3,7 @@
 //! The tests grant and revoke the lease through a `LeaseFile`, as the deployment daemon Idunn does. Each `WriteLease`
 //! stands for one process: the *incumbent* is the old one, and the *candidate* is its replacement.
 
-use crate::samples::{activate, expected, handover, lease, name, presence};
+use crate::samples::{issue_certificate, lease, name, report, spec, startup_config};
 use idunn_runtime::{Digest, GrantError, Lease, LeaseFile, Service, WriteLease};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,13 +27,13 @@ fn target() -> Target {
 impl Target {
     /// Simulates starting the process `instance`, and returns its handle to the lease.
     fn start(&self, instance: &str) -> WriteLease {
-        Service::new(handover(instance, &self.path)).unwrap().lease().clone()
+        Service::new(startup_config(instance, &self.path)).unwrap().lease().clone()
     }
 }
 
 /// Returns a lease record that names `instance`. `epoch` is the grant's sequence number.
 fn lease_of(instance: &str, epoch: u64) -> Lease {
-    Lease::issue(&expected(), &activate(&expected(), instance), &presence(), epoch, 0)
+    Lease::issue(&spec(), &issue_certificate(&spec(), instance), &report(), epoch, 0)
 }
 
 #[test]

@@ -1,12 +1,13 @@
-//! Integration tests of the protocol between Idunn and a service: encodings, presence verification and the write lease.
+//! Integration tests of the protocol between Idunn and a service: encodings, health report verification and the write
+//! lease.
 
 #![allow(clippy::unwrap_used)]
 
 mod examples;
 mod golden;
-mod handover;
 mod lease;
-mod proof;
 mod samples;
 mod service;
+mod startup_config;
+mod verify;
 mod wire_format;

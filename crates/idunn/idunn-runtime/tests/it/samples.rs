@@ -4,8 +4,9 @@
 //! tests compare their encodings with golden files.
 
 use idunn_runtime::{
-    Activation, Algorithm, Bundle, Capability, Dependency, DependencyKind, Digest, Expected, Handover, Health, Lease,
-    Name, Presence, Role, Route, SigningKey, Startup, Transport, TrustAnchor,
+    Algorithm, Capability, Dependency, DependencyKind, Digest, Health, HealthReport, IdentityBundle,
+    InstanceCertificate, Lease, Name, ProcessSpec, Role, Route, SigningKey, Startup, StartupConfig, Transport,
+    TrustAnchor,
 };
 use std::path::Path;
 
@@ -20,8 +21,8 @@ pub(crate) fn service_key() -> SigningKey {
     SigningKey::from_seed(Role::Service, &[1; 32])
 }
 
-pub(crate) fn activation_key() -> SigningKey {
-    SigningKey::from_seed(Role::Activation, &[2; 32])
+pub(crate) fn instance_key() -> SigningKey {
+    SigningKey::from_seed(Role::Instance, &[2; 32])
 }
 
 pub(crate) fn idunn_key() -> SigningKey {
@@ -29,8 +30,8 @@ pub(crate) fn idunn_key() -> SigningKey {
 }
 
 /// Returns the description of the release and configuration that the process should run.
-pub(crate) fn expected() -> Expected {
-    Expected {
+pub(crate) fn spec() -> ProcessSpec {
+    ProcessSpec {
         target: name("ledger"),
         plan: Digest::of("plan"),
         incarnation: Digest::of("incarnation"),
@@ -74,36 +75,36 @@ pub(crate) fn expected() -> Expected {
     }
 }
 
-pub(crate) fn activation() -> Activation {
-    activate(&expected(), "instance")
+pub(crate) fn certificate() -> InstanceCertificate {
+    issue_certificate(&spec(), "instance")
 }
 
 /// Returns Idunn's signed record of starting the process `instance`.
-pub(crate) fn activate(expected: &Expected, instance: &str) -> Activation {
-    Activation::issue(expected, Digest::of(instance), activation_key().public_key(), BASE_TIME_MILLIS, &idunn_key())
+pub(crate) fn issue_certificate(spec: &ProcessSpec, instance: &str) -> InstanceCertificate {
+    InstanceCertificate::issue(spec, Digest::of(instance), instance_key().public_key(), BASE_TIME_MILLIS, &idunn_key())
 }
 
 /// Returns the record that marks the service's key as trusted.
 pub(crate) fn anchor() -> TrustAnchor {
-    TrustAnchor::for_presence(name("ledger"), name("ledger-host-a"), service_key().public_key(), BASE_TIME_MILLIS)
+    TrustAnchor::for_service(name("ledger"), name("ledger-host-a"), service_key().public_key(), BASE_TIME_MILLIS)
 }
 
-pub(crate) fn unsigned_presence() -> Presence {
-    let (expected, activation) = (expected(), activation());
-    Presence {
-        target: expected.target.clone(),
-        expected: expected.digest(),
-        plan: expected.plan,
-        incarnation: expected.incarnation,
-        release: expected.release,
-        activation: activation.digest(),
-        state_generation: expected.state_generation,
-        state_contract: expected.state_contract,
-        runtime: expected.runtime,
-        instance: activation.instance,
-        bound_endpoint: expected.route.map(|route| route.candidate_endpoint),
-        capabilities: expected.capabilities,
-        health_contract: expected.health_contract,
+pub(crate) fn unsigned_report() -> HealthReport {
+    let (spec, certificate) = (spec(), certificate());
+    HealthReport {
+        target: spec.target.clone(),
+        expected: spec.digest(),
+        plan: spec.plan,
+        incarnation: spec.incarnation,
+        release: spec.release,
+        activation: certificate.digest(),
+        state_generation: spec.state_generation,
+        state_contract: spec.state_contract,
+        runtime: spec.runtime,
+        instance: certificate.instance,
+        bound_endpoint: spec.route.map(|route| route.private_endpoint().to_owned()),
+        capabilities: spec.capabilities,
+        health_contract: spec.health_contract,
         state: Health::Warming,
         detail: format!("{NONCE} waits for a write lease"),
         lease: None,
@@ -112,29 +113,29 @@ pub(crate) fn unsigned_presence() -> Presence {
         observed_at: BASE_TIME_MILLIS + 1000,
         algorithm: Algorithm::Ed25519,
         signature: vec![],
-        activation_signer: activation.signer,
+        activation_signer: certificate.signer,
         activation_signature: vec![],
     }
 }
 
 /// Returns the process's signed report of its identity and health.
-pub(crate) fn presence() -> Presence {
-    unsigned_presence().signed(&service_key(), &activation_key())
+pub(crate) fn report() -> HealthReport {
+    unsigned_report().signed(&service_key(), &instance_key())
 }
 
 /// Returns the record that gives the process the exclusive right to write the service's data.
 pub(crate) fn lease() -> Lease {
-    Lease::issue(&expected(), &activation(), &presence(), 1, BASE_TIME_MILLIS + 2000)
+    Lease::issue(&spec(), &certificate(), &report(), 1, BASE_TIME_MILLIS + 2000)
 }
 
 /// Returns the startup configuration of an instance whose lease record is at `lease`.
-pub(crate) fn handover(instance: &str, lease: &Path) -> Handover {
-    let expected = expected();
-    let activation = activate(&expected, instance);
-    Handover {
-        bundle: Bundle { expected, activation },
+pub(crate) fn startup_config(instance: &str, lease: &Path) -> StartupConfig {
+    let spec = spec();
+    let certificate = issue_certificate(&spec, instance);
+    StartupConfig {
+        bundle: IdentityBundle::new(spec, certificate),
         service_key: service_key(),
-        activation_key: activation_key(),
+        activation_key: instance_key(),
         address: Some("127.0.0.1:18840".parse().unwrap()),
         socket: None,
         write_lease: Some(lease.to_owned()),

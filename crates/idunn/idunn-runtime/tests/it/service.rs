@@ -1,13 +1,11 @@
-//! Tests of requesting a service's presence (its signed status) over each transport.
-//!
-//! A `Handover` is the startup configuration that the deployment daemon gives a service. A `Challenge` holds the nonce
-//! of a request, and `Evidence` holds the values against which the response is verified. The *lease* is the exclusive
-//! right to write the service's data.
+//! Tests of requesting a service's signed health report over each transport, as the deployment daemon does. The *lease*
+//! is the exclusive right to write the service's data.
 
-use crate::samples::{activate, activation_key, anchor, handover, lease, name, service_key};
+use crate::samples::{anchor, instance_key, issue_certificate, lease, name, service_key, startup_config};
 use idunn_runtime::{
-    AnswerError, AskError, Bundle, Challenge, Evidence, Expected, Handover, HandoverError, Health, LeaseFile, Limits,
-    RequestError, Service, ServiceError, parse_response, request, request_presence, request_presence_over, unix_millis,
+    Challenge, Health, IdentityBundle, LeaseFile, Limits, ProbeError, ProcessSpec, ReportVerifier, RequestError,
+    ResponseError, Service, ServiceError, StartupConfig, StartupConfigError, parse_response, request,
+    request_health_report, request_health_report_over, unix_millis,
 };
 use std::io::Write;
 use std::net::{TcpListener, UdpSocket};
@@ -16,24 +14,24 @@ use std::time::Duration;
 use test_support::WAIT_TIMEOUT;
 
 fn service(directory: &tempfile::TempDir) -> Service {
-    Service::new(handover("instance", &directory.path().join("lease.cc"))).unwrap()
+    Service::new(startup_config("instance", &directory.path().join("lease.cc"))).unwrap()
 }
 
 #[test]
-fn presence_verifies_and_reports_health() {
+fn report_verifies_and_carries_the_health() {
     let directory = tempfile::tempdir().unwrap();
     let (service, ledger) = (service(&directory), name("ledger"));
-    let bundle = handover("instance", directory.path()).bundle;
+    let bundle = startup_config("instance", directory.path()).bundle;
     let anchor = anchor();
     let mut after_sequence = 0;
     for (health, detail) in [(Health::Warming, ""), (Health::Active, "7 entries"), (Health::Failed, "no disk")] {
         service.report(health, detail);
         let challenge = Challenge::new("warming", unix_millis()).unwrap();
         let response = service.answer(&request(&challenge.nonce, &ledger)).unwrap();
-        let presence = parse_response(&ledger, &challenge.nonce, &response).unwrap();
-        let evidence = Evidence {
-            expected: &bundle.expected,
-            activation: &bundle.activation,
+        let report = parse_response(&ledger, &challenge.nonce, &response).unwrap();
+        let verifier = ReportVerifier {
+            expected: bundle.spec(),
+            activation: bundle.certificate(),
             anchor: &anchor,
             lease: None,
             challenge: Some(&challenge),
@@ -41,17 +39,17 @@ fn presence_verifies_and_reports_health() {
             now: unix_millis(),
             limits: Limits::default(),
         };
-        assert_eq!(evidence.failed_checks(&presence), []);
+        assert_eq!(verifier.failed_checks(&report), []);
         assert_eq!(
-            (presence.state, presence.detail),
+            (report.health(), report.detail),
             (health, format!("{} {detail}", challenge.nonce).trim().to_owned())
         );
-        after_sequence = presence.sequence;
+        after_sequence = report.sequence;
     }
 }
 
 #[test]
-fn a_presence_names_the_lease_that_the_service_holds() {
+fn a_report_names_the_lease_that_the_service_holds() {
     let directory = tempfile::tempdir().unwrap();
     let (service, ledger) = (service(&directory), name("ledger"));
     let reported_lease =
@@ -70,8 +68,8 @@ fn long_detail_is_truncated_at_a_character_boundary() {
     let directory = tempfile::tempdir().unwrap();
     let (service, ledger) = (service(&directory), name("ledger"));
     service.report(Health::Degraded, &"ü".repeat(1000));
-    let presence = parse_response(&ledger, "q", &service.answer(&request("q", &ledger)).unwrap()).unwrap();
-    assert_eq!(presence.detail.len(), 512);
+    let report = parse_response(&ledger, "q", &service.answer(&request("q", &ledger)).unwrap()).unwrap();
+    assert_eq!(report.detail.len(), 512);
 }
 
 #[test]
@@ -86,8 +84,8 @@ fn invalid_requests_are_rejected() {
         assert!(matches!(error_for(&request(id, &ledger)), RequestError::MessageId), "{id:?}");
     }
     let other = service.answer(&request("q", &name("other"))).unwrap();
-    assert!(matches!(parse_response(&name("other"), "q", &other), Err(AnswerError::Missing(_))));
-    assert!(matches!(parse_response(&name("other"), "r", &other), Err(AnswerError::OtherQuestion)));
+    assert!(matches!(parse_response(&name("other"), "q", &other), Err(ResponseError::Missing(_))));
+    assert!(matches!(parse_response(&name("other"), "r", &other), Err(ResponseError::OtherQuestion)));
     assert!(matches!(Service::standalone().answer(&request("q", &ledger)), Err(RequestError::Alone)));
 }
 
@@ -101,7 +99,7 @@ fn a_service_over_tcp_answers_in_frames() {
     std::thread::scope(|scope| {
         scope.spawn(|| service.answer_frames(&mut listener.accept().unwrap().0).unwrap());
         assert_eq!(
-            request_presence(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().state,
+            request_health_report(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().health(),
             Health::Warming
         );
     });
@@ -127,28 +125,30 @@ fn udp_requests_are_retransmitted_and_never_amplified() {
         });
         let challenge = Challenge::new("route", unix_millis()).unwrap();
         assert_eq!(
-            request_presence(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().state,
+            request_health_report(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().health(),
             Health::Warming
         );
     });
 }
 
 #[test]
-fn worker_serves_presence_on_its_unix_socket() {
+fn worker_answers_probes_on_its_unix_socket() {
     let directory = tempfile::tempdir().unwrap();
-    let (socket, base) = (directory.path().join("presence"), handover("instance", &directory.path().join("lease.cc")));
-    let expected = Expected { route: None, ..base.bundle.expected };
-    let bundle = Bundle { activation: activate(&expected, "instance"), expected };
+    let (socket, base) =
+        (directory.path().join("presence"), startup_config("instance", &directory.path().join("lease.cc")));
+    let spec = ProcessSpec { route: None, ..base.bundle.spec().clone() };
+    let bundle = IdentityBundle::new(spec.clone(), issue_certificate(&spec, "instance"));
     let service =
-        Service::new(Handover { bundle: bundle.clone(), address: None, socket: Some(socket.clone()), ..base }).unwrap();
-    service.serve_presence_socket().unwrap();
-    let challenge = Challenge::new("warming", unix_millis()).unwrap();
-    let presence =
-        request_presence_over(UnixStream::connect(&socket).unwrap(), &name("ledger"), &challenge, WAIT_TIMEOUT)
+        Service::new(StartupConfig { bundle: bundle.clone(), address: None, socket: Some(socket.clone()), ..base })
             .unwrap();
-    let evidence = Evidence {
-        expected: &bundle.expected,
-        activation: &bundle.activation,
+    service.serve_probe_socket().unwrap();
+    let challenge = Challenge::new("warming", unix_millis()).unwrap();
+    let report =
+        request_health_report_over(UnixStream::connect(&socket).unwrap(), &name("ledger"), &challenge, WAIT_TIMEOUT)
+            .unwrap();
+    let verifier = ReportVerifier {
+        expected: bundle.spec(),
+        activation: bundle.certificate(),
         anchor: &anchor(),
         lease: None,
         challenge: Some(&challenge),
@@ -156,7 +156,7 @@ fn worker_serves_presence_on_its_unix_socket() {
         now: unix_millis(),
         limits: Limits::default(),
     };
-    assert_eq!((evidence.failed_checks(&presence), presence.bound_endpoint), (vec![], None));
+    assert_eq!((verifier.failed_checks(&report), report.bound_endpoint), (vec![], None));
 }
 
 #[test]
@@ -165,12 +165,12 @@ fn request_times_out() {
     let address = listener.local_addr().unwrap();
     let challenge = Challenge::new("route", unix_millis()).unwrap();
     let request_over = |scheme| {
-        request_presence(&format!("{scheme}://{address}"), &name("ledger"), &challenge, Duration::from_millis(50))
+        request_health_report(&format!("{scheme}://{address}"), &name("ledger"), &challenge, Duration::from_millis(50))
     };
     for scheme in ["http", "tcp"] {
-        assert!(matches!(request_over(scheme), Err(AskError::Connection { .. })), "{scheme}");
+        assert!(matches!(request_over(scheme), Err(ProbeError::Connection { .. })), "{scheme}");
     }
-    assert!(matches!(request_over("rudp"), Err(AskError::Endpoint(_))));
+    assert!(matches!(request_over("rudp"), Err(ProbeError::Endpoint(_))));
     // A response that trickles in does not extend the deadline.
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -180,21 +180,21 @@ fn request_times_out() {
                 std::thread::yield_now();
             }
         });
-        assert!(matches!(request_over("http"), Err(AskError::Connection { .. })));
+        assert!(matches!(request_over("http"), Err(ProbeError::Connection { .. })));
     });
 }
 
 #[test]
 fn inconsistent_configuration_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
-    let valid = || handover("instance", directory.path());
-    let error_for = |handover: Handover| match Service::new(handover).unwrap_err() {
-        ServiceError::Handover(HandoverError::Mismatch(message)) => message,
+    let valid = || startup_config("instance", directory.path());
+    let error_for = |startup_config: StartupConfig| match Service::new(startup_config).unwrap_err() {
+        ServiceError::Handover(StartupConfigError::Mismatch(message)) => message,
         other => panic!("{other:?}"),
     };
-    assert!(error_for(Handover { activation_key: service_key(), ..valid() }).contains("another instance"));
-    assert!(error_for(Handover { service_key: activation_key(), ..valid() }).contains("operator bound"));
-    assert!(error_for(Handover { address: None, ..valid() }).contains("address"));
-    assert!(error_for(Handover { write_lease: None, ..valid() }).contains("lease"));
-    assert!(error_for(Handover { socket: Some("/tmp/presence".into()), ..valid() }).contains("socket"));
+    assert!(error_for(StartupConfig { activation_key: service_key(), ..valid() }).contains("another instance"));
+    assert!(error_for(StartupConfig { service_key: instance_key(), ..valid() }).contains("operator bound"));
+    assert!(error_for(StartupConfig { address: None, ..valid() }).contains("address"));
+    assert!(error_for(StartupConfig { write_lease: None, ..valid() }).contains("lease"));
+    assert!(error_for(StartupConfig { socket: Some("/tmp/presence".into()), ..valid() }).contains("socket"));
 }

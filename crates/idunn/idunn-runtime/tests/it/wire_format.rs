@@ -1,8 +1,7 @@
-//! Checks the example in `docs/idunn-wire-format.md` against the implementation.
-//!
-//! The example shows, in hexadecimal, a health probe and the service's signed response (its *presence*).
+//! Checks the example in `docs/idunn-wire-format.md` against the implementation. The example shows, in hexadecimal, a
+//! health probe and the service's signed response.
 
-use crate::samples::{NONCE, activation, activation_key, expected, name, presence, service_key, unsigned_presence};
+use crate::samples::{NONCE, certificate, instance_key, name, report, service_key, spec, unsigned_report};
 use idunn_runtime::{parse_response, request};
 
 const DOCUMENT: &str = include_str!("../../../../../docs/idunn-wire-format.md");
@@ -16,17 +15,17 @@ fn hex_block(label: &str) -> Vec<u8> {
 
 #[test]
 fn documented_example_matches_the_implementation() {
-    let presence = presence();
+    let report = report();
     assert_eq!(hex_block("request"), request(NONCE, &name("ledger")));
-    assert_eq!(hex_block("unsigned"), unsigned_presence().bytes());
-    assert_eq!(hex_block("signature"), presence.signature);
-    assert_eq!(hex_block("activation-signature"), presence.activation_signature);
-    assert_eq!(parse_response(&name("ledger"), NONCE, &hex_block("response")).unwrap(), presence);
+    assert_eq!(hex_block("unsigned"), unsigned_report().bytes());
+    assert_eq!(hex_block("signature"), report.signature);
+    assert_eq!(hex_block("activation-signature"), report.activation_signature);
+    assert_eq!(parse_response(&name("ledger"), NONCE, &hex_block("response")).unwrap(), report);
     for value in [
         service_key().id().to_string(),
-        activation_key().id().to_string(),
-        expected().digest().to_string(),
-        activation().digest().to_string(),
+        instance_key().id().to_string(),
+        spec().digest().to_string(),
+        certificate().digest().to_string(),
     ] {
         assert!(DOCUMENT.contains(&value), "{value}");
     }

@@ -1,11 +1,12 @@
-//! Runs one build: selects the commit, checks its recipe (the repository's build instructions) against the binding (the
-//! operator's configuration), unpacks the source, runs the steps, and seals the release.
+//! Runs the build of one deployment (transaction):
+//!
+//! 1. Selects the commit.
+//! 2. Checks its recipe (the repository's build instructions) against the binding (the operator's configuration).
+//!    Together they form the plan. If nothing has changed, the current release is reused.
+//! 3. Unpacks the source and runs each step in a sandbox (runner).
+//! 4. Seals the release: writes the manifest whose digest becomes the release's ID.
 //!
 //! The selection and the result are persisted, so that they survive a crash of the daemon.
-//!
-//! Sealing writes the manifest whose digest becomes the release's ID. A transaction is one deployment, a runner is a
-//! build sandbox, and a plan is a recipe paired with its binding. `admitted` is the currently deployed release, which
-//! is reused if nothing has changed. Fields named `facts` describe the selected commit.
 
 use super::{BuildRequest, BuiltRelease, Options, prune_logs};
 use crate::build::runner::{self, StepPaths, log::Log, set_owner};
@@ -15,9 +16,9 @@ use crate::config::document::Document;
 use crate::config::plan::Plan;
 use crate::config::recipe::{Artifact, Recipe, SourceKind};
 use crate::release::link::Carry;
-use crate::release::{self, Manifest, ManifestSchema, Releases, Sealed};
+use crate::release::{self, Manifest, ManifestArtifact, ManifestSchema, Releases};
 use crate::source::{SourceCommit, lfs};
-use crate::state::migration::{self, Succession, succession};
+use crate::state::migration::{self, DataTransition, data_transition};
 use crate::system::command::{Bounds, Cancel};
 use crate::system::disk::WriteBudget;
 use crate::util::atomic_file::replace_file;
@@ -32,7 +33,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A transaction's directory. It holds the records `selection` and `built`, the sealed `release`, and one source tree
+/// A transaction's directory. It holds the records `selection` and `built`, the built `release`, and one source tree
 /// per runner.
 pub(super) struct Workspace(pub(super) PathBuf);
 
@@ -62,7 +63,8 @@ const BUILT_RECORD: &str = "built";
 #[derive(Serialize, Deserialize)]
 struct Selection {
     binding: Digest,
-    facts: SourceCommit,
+    #[serde(rename = "facts")]
+    commit: SourceCommit,
     recipe: Vec<u8>,
 }
 
@@ -78,19 +80,19 @@ pub(super) fn build(
     cancel: &Cancel,
     report: &dyn Fn(&str),
 ) -> Result<BuiltRelease, String> {
-    let BuildRequest { transaction, binding, admitted, force } = request;
+    let BuildRequest { transaction, binding, current, force } = request;
     let open_log = || {
         prune_logs(&options.logs, options.retain_logs.saturating_sub(1))?;
         Log::create(&options.log_path(transaction))
     };
     let mut log = open_log().map_err(|error| format!("the log cannot be written: {error}"))?;
     let workspace = Workspace::of(options, transaction);
-    let admitted = admitted.as_deref();
+    let current = current.as_deref();
     let build = Build {
         options,
         transaction,
         binding,
-        admitted,
+        current,
         force: *force,
         cancel,
         report,
@@ -105,7 +107,7 @@ pub(super) fn build(
         log.write_status(&format!("cannot remove the build's files: {error}"));
     }
     match &result {
-        Ok(built) if admitted == Some(built) => {
+        Ok(built) if current == Some(built) => {
             log.write_status(&format!("nothing has changed since release {}", built.release));
         }
         Ok(built) => log.write_status(&format!("sealed release {}", built.release)),
@@ -120,7 +122,7 @@ struct Build<'a> {
     options: &'a Options,
     transaction: &'a Name,
     binding: &'a Document<Binding>,
-    admitted: Option<&'a BuiltRelease>,
+    current: Option<&'a BuiltRelease>,
     force: bool,
     cancel: &'a Cancel,
     report: &'a dyn Fn(&str),
@@ -132,26 +134,26 @@ struct Build<'a> {
 impl Build<'_> {
     fn run(&self, log: &mut Log) -> Result<BuiltRelease> {
         let selection = self.select_commit(log)?;
-        let plan = admit_commit(&selection.facts.revision, &selection.recipe, self.binding)?;
-        if succession(self.admitted.map(|admitted| &admitted.plan), &plan)? == Succession::Migrates {
+        let plan = admit_commit(&selection.commit.revision, &selection.recipe, self.binding)?;
+        if data_transition(self.current.map(|current| &current.plan), &plan)? == DataTransition::Migrates {
             migration::StagingDir::check(self.binding.state_root().as_path())?;
         }
         let reusable =
-            self.admitted.filter(|admitted| !self.force && self.is_up_to_date(admitted, &plan, &selection.facts));
-        if let Some(admitted) = reusable {
-            self.workspace.write(BUILT_RECORD, admitted)?;
-            return Ok(admitted.clone());
+            self.current.filter(|current| !self.force && self.is_up_to_date(current, &plan, &selection.commit));
+        if let Some(current) = reusable {
+            self.workspace.write(BUILT_RECORD, current)?;
+            return Ok(current.clone());
         }
         let recipe = plan.recipe().clone();
         let release_dir = self.workspace.release();
         release::remove(&release_dir)?;
         fs::create_dir_all(&release_dir)?;
-        let (mut artifacts, mut inputs) = (self.collect_source_artifacts(&recipe, &selection.facts, log)?, Vec::new());
+        let (mut artifacts, mut inputs) = (self.collect_source_artifacts(&recipe, &selection.commit, log)?, Vec::new());
         let runners: BTreeSet<&Name> = recipe.steps.iter().map(|step| &step.runner).collect();
         for runner in &runners {
-            inputs.extend(self.prepare_runner_tree(&recipe, &selection.facts, runner, log)?);
+            inputs.extend(self.prepare_runner_tree(&recipe, &selection.commit, runner, log)?);
         }
-        self.run_steps(&recipe, &selection.facts, log)?;
+        self.run_steps(&recipe, &selection.commit, log)?;
         for artifact in recipe.artifacts.iter().filter(|artifact| artifact.source_kind == SourceKind::RunnerOutput) {
             let runner = artifact.runner.as_ref().ok_or("an artifact names no runner")?;
             let limit_mib =
@@ -163,7 +165,7 @@ impl Build<'_> {
                 &self.write_budget(limit_mib),
             )?);
         }
-        let built = self.seal(plan, selection.facts, inputs, artifacts)?;
+        let built = self.seal(plan, selection.commit, inputs, artifacts)?;
         for runner in runners {
             release::remove(&self.runner_tree(runner))?;
         }
@@ -184,7 +186,7 @@ impl Build<'_> {
     /// Whether `release` is intact and has the same commit, recipe, binding and carried file (an operator's file that
     /// is copied into a static release).
     fn is_up_to_date(&self, release: &BuiltRelease, plan: &Plan, commit: &SourceCommit) -> bool {
-        let inputs_of = |built: &BuiltRelease| (built.plan.id(), built.facts.revision.clone());
+        let inputs_of = |built: &BuiltRelease| (built.plan.id(), built.commit().revision.clone());
         let binding = &self.binding;
         let has_carried_file = |installed: &Path| {
             let carry = binding.workload.carry.as_ref().map(|carry| Carry {
@@ -228,7 +230,7 @@ impl Build<'_> {
         self.report_progress(log, &format!("fetching {}", repository.origin));
         let (commit, recipe) = self.options.sources.select(&self.binding.target, repository, &self.fetch_bounds())?;
         log.write_status(&format!("selected commit {}", commit.revision));
-        let selection = Selection { binding, facts: commit, recipe };
+        let selection = Selection { binding, commit, recipe };
         self.workspace.write(SELECTION_RECORD, &selection)?;
         Ok(selection)
     }
@@ -255,7 +257,12 @@ impl Build<'_> {
     }
 
     /// Collects the artifacts that come from the source tree, before any step can modify them.
-    fn collect_source_artifacts(&self, recipe: &Recipe, commit: &SourceCommit, log: &mut Log) -> Result<Vec<Sealed>> {
+    fn collect_source_artifacts(
+        &self,
+        recipe: &Recipe,
+        commit: &SourceCommit,
+        log: &mut Log,
+    ) -> Result<Vec<ManifestArtifact>> {
         let is_from_source = |artifact: &&Artifact| artifact.source_kind == SourceKind::WorktreeTree;
         let mut artifacts = recipe.artifacts.iter().filter(is_from_source).peekable();
         if artifacts.peek().is_none() {
@@ -265,7 +272,7 @@ impl Build<'_> {
         let tree = self.workspace.0.join("source");
         self.unpack(commit, &tree)?;
         let budget = self.write_budget(self.binding.repository.maximum_mebibytes);
-        let collected: Result<Vec<Sealed>, _> =
+        let collected: Result<Vec<ManifestArtifact>, _> =
             artifacts.map(|artifact| release::collect(artifact, &tree, &self.workspace.release(), &budget)).collect();
         release::remove(&tree)?;
         Ok(collected?)
@@ -332,7 +339,7 @@ impl Build<'_> {
         plan: Plan,
         commit: SourceCommit,
         inputs: Vec<(Name, Digest)>,
-        artifacts: Vec<Sealed>,
+        artifacts: Vec<ManifestArtifact>,
     ) -> Result<BuiltRelease> {
         (self.report)("sealing the release");
         self.check_lfs()?;

@@ -2,8 +2,7 @@
 //! these itself, because the daemon cannot report them if it is stopped or its disk is full.
 //!
 //! A transaction is a deployment or restart, and its candidate is the new process. The write lease lets one process at
-//! a time write the service's data. In `State`, `sealed` identifies a built release, `member` its process, and
-//! `site.shown` the published release of a static site.
+//! a time write the service's data.
 
 use super::Context;
 use crate::config::bindings::BindingError;
@@ -16,20 +15,20 @@ use std::fs;
 const MAX_OUTPUT_BYTES: usize = 16 << 10;
 const MAX_OUTPUT_LINES: usize = 20;
 
-/// Returns the reason that the admitted (deployed) release is not serving. Returns `None` during a transaction, which
+/// Returns the reason that the current release is not serving. Returns `None` during a transaction, which
 /// may have stopped the release on purpose.
 pub(super) fn unavailable_reason(ctx: &Context, state: &State) -> Option<String> {
-    if state.owner().is_some() {
+    if state.controlling_transaction().is_some() {
         return None;
     }
-    if let Some(admitted) = state.serving() {
-        let built = ctx.release_store.get(&state.target, &admitted.sealed.release).ok()?;
+    if let Some(current) = state.serving() {
+        let built = ctx.release_store.get(&state.target, &current.release().id()).ok()?;
         // A failed observation does not mean that the process has exited.
-        let observed = ctx.drivers.workload(built.plan.binding()).ok()?.observe(&admitted.member.instance).ok()?;
+        let observed = ctx.drivers.workload(built.plan.binding()).ok()?.observe(&current.backend().instance).ok()?;
         let is_running = matches!(observed, Observed::Running(_));
         return (!is_running).then(|| "no process of the admitted release is running".to_owned());
     }
-    let release = state.site?.shown.release;
+    let release = state.site?.current().id();
     let built = ctx.release_store.get(&state.target, &release).ok()?;
     let binding = built.plan.binding();
     let (link, expected) = (binding.current_link(), binding.release_root().as_path().join(release.hex()));
@@ -80,9 +79,9 @@ pub(super) fn last_output(ctx: &Context, target: &Name, tx: &Transaction) -> Opt
     let Some(Outcome::FailedBeforeFencing(failure) | Outcome::FailedAfterFencing(failure)) = &tx.outcome else {
         return None;
     };
-    let sealed = tx.sealed.filter(|_| matches!(failure, Failure::Exited(_) | Failure::Unhealthy))?;
+    let release = tx.release().filter(|_| matches!(failure, Failure::Exited(_) | Failure::Unhealthy))?;
     let from_driver =
-        ctx.release_store.get(target, &sealed.release).ok().and_then(|built| {
+        ctx.release_store.get(target, &release.id()).ok().and_then(|built| {
             ctx.drivers.workload(built.plan.binding()).ok()?.logs(&tx.instance, MAX_OUTPUT_BYTES).ok()
         });
     // The daemon saves the output before it removes the instance.

@@ -2,14 +2,13 @@
 //!
 //! It checks the host, the stored `State` of each target (a service or site), and each binding (the operator's
 //! configuration file for a target). It also reports engaged brakes, the switches that pause deployments or restarts.
-//! "Admitted" means currently deployed.
 
 use super::arguments::Host;
 use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, print, status};
 use crate::config::binding::Binding;
 use crate::config::document::Document;
 use crate::daemon::{Drivers, LiveStatus, Waiting, now};
-use crate::odin::{Correlation, client};
+use crate::odin::{InstanceStatus, client};
 use crate::provision;
 use crate::store::IncidentRecord;
 use crate::store::brakes;
@@ -130,7 +129,7 @@ fn check_host(ctx: &Context, findings: &mut Findings) {
 /// Checks that Odin, the discovery service, responds, if this host runs one.
 fn check_odin(ctx: &Context) -> std::result::Result<(), String> {
     let Some(odin) = client::configured_target(&ctx.paths)? else { return Ok(()) };
-    let report = client::Client::default().report(&ctx.paths, &ctx.control, &odin, &odin);
+    let report = client::Client::default().report(&ctx.paths, &ctx.state_store, &odin, &odin);
     report.map(drop).map_err(|client::Outage { cause, command }| {
         format!("{cause}; deployments wait: run `{command}`, or remove {}", ctx.paths.odin().display())
     })
@@ -138,7 +137,7 @@ fn check_odin(ctx: &Context) -> std::result::Result<(), String> {
 
 /// Checks every deployed target.
 fn check_targets(ctx: &Context, findings: &mut Findings) {
-    let listing = match ctx.control.targets() {
+    let listing = match ctx.state_store.targets() {
         Ok(listing) => listing,
         Err(error) => return findings.add_error("records", runtime::error_chain(&error)),
     };
@@ -152,18 +151,18 @@ fn check_targets(ctx: &Context, findings: &mut Findings) {
             ),
         );
     }
-    let correlations = status::correlate(ctx, listing.records.values(), None).unwrap_or_else(|error| {
+    let statuses = status::check_readiness(ctx, listing.records.values(), None).unwrap_or_else(|error| {
         findings.add_error("records", runtime::error_chain(&error));
         Vec::new()
     });
     for state in listing.records.values().filter(|state| !state.is_removed()) {
-        check_target(ctx, state, &correlations, findings);
+        check_target(ctx, state, &statuses, findings);
     }
 }
 
-/// Reports a target's incidents, recent restarts, blocked work and readiness. `correlations` holds the results of
+/// Reports a target's incidents, recent restarts, blocked work and readiness. `statuses` holds the results of
 /// probing each process, and their `disagreements` say why one is not ready.
-fn check_target(ctx: &Context, state: &State, correlations: &[Correlation], findings: &mut Findings) {
+fn check_target(ctx: &Context, state: &State, statuses: &[InstanceStatus], findings: &mut Findings) {
     let target = &state.target;
     for incident in &state.incidents {
         let (target, incident) = (target.clone(), incident.clone());
@@ -172,13 +171,12 @@ fn check_target(ctx: &Context, state: &State, correlations: &[Correlation], find
     if let Some(advice) = diagnostics::crash_with_lease_advice(state) {
         findings.add_target_error(state, advice);
     }
-    if let Some(notice) = state
-        .serving()
-        .and_then(|admitted| diagnostics::unenforced_lease_warning(ctx, target, &admitted.sealed.release))
+    if let Some(notice) =
+        state.serving().and_then(|current| diagnostics::unenforced_lease_warning(ctx, target, &current.release().id()))
     {
         findings.add_warning(target.as_str(), notice);
     }
-    let restart_times = &state.restarts.charged;
+    let restart_times = state.restarts.recent_times();
     let recent_restarts =
         now().map_or(0, |now| restart_times.iter().filter(|time| now.since(time) < RESTART_WINDOW).count());
     if recent_restarts > 1 && state.incidents.is_empty() {
@@ -193,15 +191,14 @@ fn check_target(ctx: &Context, state: &State, correlations: &[Correlation], find
     }
     let unavailable_reason = diagnostics::unavailable_reason(ctx, state);
     // Skip the readiness check while a transaction controls the target, because it reports its own progress.
-    let is_idle = unavailable_reason.is_none() && state.owner().is_none();
+    let is_idle = unavailable_reason.is_none() && state.controlling_transaction().is_none();
     let problems =
         observation_errors.into_iter().chain(unavailable_reason).chain(diagnostics::missing_binding_advice(ctx, state));
     problems.for_each(|problem| findings.add_target_error(state, problem));
-    for correlation in correlations
-        .iter()
-        .filter(|correlation| is_idle && correlation.target == *target && correlation.admitted && !correlation.ready)
+    for status in
+        statuses.iter().filter(|status| is_idle && status.target == *target && status.is_current() && !status.ready)
     {
-        let reason: Vec<String> = correlation.disagreements.iter().map(ToString::to_string).collect();
+        let reason: Vec<String> = status.failed_checks().iter().map(ToString::to_string).collect();
         findings.add_target_error(state, format!("the service is not ready: {}", reason.join("; ")));
     }
 }
@@ -216,10 +213,10 @@ fn check_binding(binding: &Document<Binding>, drivers: &Drivers, findings: &mut 
         findings.add(problem.fatal, subject, problem.text);
     }
     for brake in brakes::deployment(binding).into_iter().filter(|brake| !brake.is_clear()) {
-        findings.add_warning(subject, format!("{brake}; try `{}`", brake.clear));
+        findings.add_warning(subject, format!("{brake}; try `{}`", brake.clear_command()));
     }
     let brake = brakes::lifecycle(binding);
     if !brake.is_clear() {
-        findings.add_warning(subject, format!("{brake}; try `{}`", brake.clear));
+        findings.add_warning(subject, format!("{brake}; try `{}`", brake.clear_command()));
     }
 }

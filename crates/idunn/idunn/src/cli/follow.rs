@@ -2,14 +2,11 @@
 //!
 //! `idunn up` and similar commands poll the daemon's record of each deployment, a `Transaction`. A deployment starts a
 //! new process (the candidate), revokes the old one's write access (fencing), and gives the candidate the write lease,
-//! the exclusive right to write the service's data. It ends as "admitted" if it succeeds.
-//!
-//! In a `Transaction`, `sealed` is the built release, `slot` is the candidate's port index, `taken` is set once the
-//! takeover from the old process has begun, and `leased` once the candidate has been given the lease.
+//! the exclusive right to write the service's data. The output calls a successful deployment "admitted".
 
 use super::{Context, EXIT_FAILURE, EXIT_IN_PROGRESS, Result, diagnostics, print};
 use crate::daemon::{LiveStatus, Waiting};
-use crate::release::incarnation::target_of;
+use crate::release::instance::target_of;
 use idunn_promotion::{Failure, Kind, Outcome, Phase, State, Transaction};
 use idunn_runtime::Name;
 use os_linux::termination::Termination;
@@ -143,14 +140,14 @@ impl DeploymentProgress {
     }
 
     fn status_text(&self) -> String {
-        let reasons: Vec<&str> = self.waiting.iter().map(|waiting| waiting.what.as_str()).collect();
+        let reasons: Vec<&str> = self.waiting.iter().map(|waiting| waiting.description()).collect();
         if reasons.is_empty() { self.phase.to_owned() } else { format!("{}: {}", self.phase, reasons.join("; ")) }
     }
 
     /// Reads the current status and returns the new lines to print.
     fn poll(&mut self, ctx: &Context, started: Instant) -> Result<String> {
         let target = target_of(&self.id).unwrap_or_else(|| self.id.clone());
-        let state = ctx.control.target(&target)?;
+        let state = ctx.state_store.target(&target)?;
         let elapsed_secs = started.elapsed().as_secs_f32();
         let transaction = state.as_ref().and_then(|state| state.transactions().find(|tx| tx.id == self.id));
         let finished = match transaction {
@@ -166,14 +163,16 @@ impl DeploymentProgress {
             },
         };
         if self.lease_warning.is_none()
-            && let Some(sealed) = transaction.or(finished.as_ref()).and_then(|tx| tx.sealed)
+            && let Some(release) = transaction.or(finished.as_ref()).and_then(|tx| tx.release())
         {
-            self.lease_warning = diagnostics::unenforced_lease_warning(ctx, &target, &sealed.release);
+            self.lease_warning = diagnostics::unenforced_lease_warning(ctx, &target, &release.id());
         }
         if let Some(tx) = finished {
-            self.succeeded = Some(matches!(tx.outcome, Some(Outcome::Admitted | Outcome::Unchanged)));
-            let caveat =
-                self.lease_warning.take().filter(|_| self.succeeded == Some(false) && tx.slot.is_some() && !tx.leased);
+            self.succeeded = Some(matches!(tx.outcome, Some(Outcome::Succeeded | Outcome::Unchanged)));
+            let caveat = self
+                .lease_warning
+                .take()
+                .filter(|_| self.succeeded == Some(false) && tx.port_index().is_some() && !tx.may_have_written());
             let caveat = caveat
                 .map(|text| format!("          the state may have changed, because {text}\n"))
                 .unwrap_or_default();
@@ -212,17 +211,17 @@ impl DeploymentProgress {
 
 /// Names the commit that a successful rollback restored.
 fn rollback_commit(ctx: &Context, target: &Name, tx: &Transaction) -> Option<String> {
-    let sealed = tx.sealed.filter(|_| tx.kind == Kind::Rollback && tx.outcome == Some(Outcome::Admitted))?;
+    let release = tx.release().filter(|_| tx.kind == Kind::Rollback && tx.outcome == Some(Outcome::Succeeded))?;
     Some(format!(
         "          rolled back to commit {}\n",
-        ctx.release_store.get(target, &sealed.release).ok()?.facts.revision
+        ctx.release_store.get(target, &release.id()).ok()?.commit().revision
     ))
 }
 
 /// Describes a phase. The text follows the deployment's ID.
 pub(super) fn describe_phase(phase: Phase) -> &'static str {
     match phase {
-        Phase::Sealing => "is building",
+        Phase::Preparing => "is building",
         Phase::Starting => "is starting",
         Phase::Warming => "is warming up",
         Phase::Fencing => "is fencing the old writer",
@@ -231,7 +230,7 @@ pub(super) fn describe_phase(phase: Phase) -> &'static str {
         Phase::Routing => "is switching the route",
         Phase::Committing => "is being verified",
         Phase::Draining => "is draining connections",
-        Phase::Ending => "is stopping",
+        Phase::Stopping => "is stopping",
         Phase::Removing => "is being removed",
         Phase::Aborting => "is aborting",
         Phase::Complete => "is complete",
@@ -240,17 +239,17 @@ pub(super) fn describe_phase(phase: Phase) -> &'static str {
 
 /// Describes the outcome of a transaction. The text follows its ID.
 pub(super) fn describe_outcome(tx: &Transaction) -> String {
-    let description = match (tx.kind, tx.taken) {
+    let description = match (tx.kind, tx.took_over_at()) {
         (Kind::Down, _) => "`idunn status` shows whether the service is still running",
         (Kind::Remove, _) => "the removal may be partial",
         (_, None) => "the running release was not changed",
-        _ if tx.leased => "the candidate held the write lease, and its writes were not undone",
+        _ if tx.may_have_written() => "the candidate held the write lease, and its writes were not undone",
         _ => "the previous state was restored",
     };
     match &tx.outcome {
-        Some(Outcome::Admitted) if tx.kind == Kind::Down => "is complete: the service is down".to_owned(),
-        Some(Outcome::Admitted) if tx.kind == Kind::Remove => "is complete: the target is removed".to_owned(),
-        Some(Outcome::Admitted) => "is admitted".to_owned(),
+        Some(Outcome::Succeeded) if tx.kind == Kind::Down => "is complete: the service is down".to_owned(),
+        Some(Outcome::Succeeded) if tx.kind == Kind::Remove => "is complete: the target is removed".to_owned(),
+        Some(Outcome::Succeeded) => "is admitted".to_owned(),
         Some(Outcome::Unchanged) if tx.kind == Kind::Down => "changed nothing: the service was already down".to_owned(),
         Some(Outcome::Unchanged) => {
             "changed nothing: the release is up to date (`--again` forces a deployment)".to_owned()

@@ -5,7 +5,7 @@
 
 use super::arguments::Logs;
 use super::{CommandError, Context, Result, parse_name, print};
-use crate::release::incarnation::target_of;
+use crate::release::instance::target_of;
 use idunn_promotion::State;
 use idunn_runtime::{Digest, Name};
 use std::fs::{self, File};
@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) fn print_logs(ctx: &Context, options: &Logs) -> Result<u8> {
     let target = parse_name(&options.target)?;
-    if ctx.control.target(&target)?.is_none() {
+    if ctx.state_store.target(&target)?.is_none() {
         // Look up the binding only to get an error if the target's name is misspelt.
         ctx.bindings.of(&target)?;
     }
@@ -125,14 +125,14 @@ struct ServiceCursor {
 
 impl ServiceCursor {
     fn read_new(&mut self, ctx: &Context, target: &Name, max_bytes: usize) -> Result<Vec<u8>> {
-        let Some(state) = ctx.control.target(target)? else { return Ok(Vec::new()) };
+        let Some(state) = ctx.state_store.target(target)? else { return Ok(Vec::new()) };
         // Skip instances without a bundle, which are being started or removed.
         let newest = current_instances(&state).find_map(|instance| {
-            let bundle = idunn_runtime::Bundle::read(&ctx.paths.instance(target, &instance)).ok()?;
+            let bundle = idunn_runtime::IdentityBundle::read(&ctx.paths.instance(target, &instance)).ok()?;
             Some((instance, bundle))
         });
         let Some((instance, bundle)) = newest else { return Ok(Vec::new()) };
-        let built = ctx.release_store.get(target, &bundle.expected.release)?;
+        let built = ctx.release_store.get(target, &bundle.spec().release)?;
         let driver = ctx.drivers.workload(built.plan.binding());
         let tail = driver.and_then(|driver| driver.logs(&instance, max_bytes));
         let tail = tail.map_err(|error| CommandError::Other(runtime::error_chain(&error)))?;
@@ -149,8 +149,8 @@ impl ServiceCursor {
 
 /// Returns the target's current instances, newest first.
 fn current_instances(state: &State) -> impl Iterator<Item = Digest> {
-    let started = state.transactions().filter(|tx| tx.slot.is_some()).map(|tx| tx.instance);
-    started.chain(state.admitted.map(|admitted| admitted.member.instance))
+    let started = state.transactions().filter(|tx| tx.port_index().is_some()).map(|tx| tx.instance);
+    started.chain(state.current().map(|current| current.backend().instance))
 }
 
 /// Returns the length of the longest suffix of `old` that is a prefix of `new`.

@@ -1,6 +1,4 @@
-//! `idunn up profile:NAME`: deploys the undeployed targets of a profile (a named group of targets), dependencies first.
-//!
-//! A target is *admitted* once a deployment of it has succeeded. A [`Member`] describes what it provides and needs.
+//! `idunn up profile:NAME`: deploys the undeployed services (targets) of a named group (profile), dependencies first.
 
 use super::arguments::Up;
 use super::follow::{self, InterruptHandler};
@@ -8,8 +6,8 @@ use super::requests::{requester, submit};
 use super::{CommandError, Context, Result, print};
 use crate::config::admission::admit_commit;
 use crate::config::plan::Plan;
-use crate::odin::{Member, Start, client, order};
-use crate::release::incarnation;
+use crate::odin::{Start, TargetInterfaces, client, order};
+use crate::release::instance;
 use crate::source::Sources;
 use crate::system::command::{Bounds, Cancel};
 use crate::util::parallel::parallel_map;
@@ -20,27 +18,27 @@ use std::time::{Duration, Instant};
 
 const MAX_CONCURRENT_FETCHES: usize = 8;
 
-/// Deploys the targets that are not admitted yet, and waits for the results.
+/// Deploys the targets that are not deployed yet, and waits for the results.
 pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], options: &Up) -> Result<u8> {
-    let states = ctx.control.targets()?.records;
-    let deployed = admitted_members(ctx, &states);
+    let states = ctx.state_store.targets()?.records;
+    let deployed = deployed_targets(ctx, &states);
     let is_deployed = |target: &&Name| {
         states.get(target.as_str()).is_some_and(|state| state.serving().is_some() || state.site.is_some())
     };
     let (already_deployed, undeployed): (Vec<&Name>, Vec<&Name>) = targets.iter().partition(is_deployed);
     // Validate all recipes before submitting any deployment.
-    let order = order(&fetch_members(ctx, &undeployed)?.into_iter().collect::<Result<Vec<_>>>()?, &deployed)?;
+    let order = order(&fetch_interfaces(ctx, &undeployed)?.into_iter().collect::<Result<Vec<_>>>()?, &deployed)?;
     already_deployed.iter().try_for_each(|target| print(&format!("{target} is already admitted, skipping\n")))?;
-    for (redundant, provider) in &order.spare {
+    for (redundant, provider) in order.redundant_providers() {
         print(&format!("{redundant} is skipped: {provider} already provides the same shared capabilities\n"))?;
     }
     let (started, timeout) = (Instant::now(), Duration::from_secs(options.timeout_seconds));
-    let (mut admitted, mut outcomes) = (BTreeSet::new(), Vec::new());
+    let (mut succeeded, mut outcomes) = (BTreeSet::new(), Vec::new());
     for (index, round) in order.rounds.iter().enumerate() {
         let (mut in_progress, mut ids) = (Vec::new(), Vec::new());
         for start in round {
             // With `--no-wait`, the daemon holds each deployment until its providers are ready.
-            if let Some(reason) = start.blocked_reason(&admitted).filter(|_| !options.no_wait) {
+            if let Some(reason) = start.blocked_reason(&succeeded).filter(|_| !options.no_wait) {
                 print(&format!("{} is skipped: {reason}; fix that and run the same command again\n", start.target))?;
                 outcomes.push(Some(false));
                 continue;
@@ -57,7 +55,7 @@ pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], 
         let not_submitted = order.rounds[index + 1..].iter().flatten().map(|start| start.target.clone());
         interrupt.set_pending(&ids, not_submitted.collect());
         let results = follow::follow(ctx, &ids, started, timeout)?;
-        admitted.extend(
+        succeeded.extend(
             in_progress
                 .into_iter()
                 .zip(&results)
@@ -70,13 +68,13 @@ pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], 
 }
 
 /// Returns the capabilities and dependencies of the services that are currently deployed.
-fn admitted_members(ctx: &Context, states: &BTreeMap<String, State>) -> Vec<Member> {
+fn deployed_targets(ctx: &Context, states: &BTreeMap<String, State>) -> Vec<TargetInterfaces> {
     let mut deployed = Vec::new();
     for state in states.values() {
         // An unreadable release must not block other targets. It counts as providing nothing.
-        let release = state.serving().map(|admitted| admitted.sealed.release);
+        let release = state.serving().map(|current| current.release().id());
         let built = release.and_then(|release| ctx.release_store.get(&state.target, &release).ok());
-        deployed.extend(built.map(|built| member(&built.plan)));
+        deployed.extend(built.map(|built| interfaces_of(&built.plan)));
     }
     deployed
 }
@@ -85,18 +83,18 @@ fn admitted_members(ctx: &Context, states: &BTreeMap<String, State>) -> Vec<Memb
 /// down, it stays down.
 pub(super) fn missing_odin(ctx: &Context) -> Result<Option<Name>> {
     let Some(odin) = client::configured_target(&ctx.paths).map_err(CommandError::Other)? else { return Ok(None) };
-    Ok(ctx.control.target(&odin)?.is_none_or(|state| state.admitted.is_none() && state.down.is_none()).then_some(odin))
+    Ok(ctx.state_store.target(&odin)?.is_none_or(|state| state.current().is_none() && !state.is_down()).then_some(odin))
 }
 
 /// Returns the configured services that `target` needs and that have never been deployed. A service that an operator
 /// took down stays down.
 pub(super) fn missing_providers(ctx: &Context, target: &Name) -> Result<Vec<Name>> {
-    let (states, bindings) = (ctx.control.targets()?.records, ctx.bindings.all()?.bindings);
+    let (states, bindings) = (ctx.state_store.targets()?.records, ctx.bindings.all()?.bindings);
     let is_new = |name: &&Name| {
         *name != target
             && states
                 .get(name.as_str())
-                .is_none_or(|state| state.admitted.is_none() && state.site.is_none() && state.down.is_none())
+                .is_none_or(|state| state.current().is_none() && state.site.is_none() && !state.is_down())
     };
     let undeployed: Vec<&Name> = bindings.iter().map(|binding| &binding.target).filter(is_new).collect();
     if undeployed.is_empty() {
@@ -104,30 +102,30 @@ pub(super) fn missing_providers(ctx: &Context, target: &Name) -> Result<Vec<Name
     }
     // A recipe that cannot be read is reported by its own deployment.
     let consumer =
-        fetch_members(ctx, &[target])?.into_iter().flatten().find(|consumer| !consumer.dependencies.is_empty());
+        fetch_interfaces(ctx, &[target])?.into_iter().flatten().find(|consumer| !consumer.dependencies.is_empty());
     let Some(consumer) = consumer else { return Ok(Vec::new()) };
-    let candidates: Vec<Member> = fetch_members(ctx, &undeployed)?.into_iter().flatten().collect();
-    Ok(consumer.missing_providers(&admitted_members(ctx, &states), &candidates))
+    let candidates: Vec<TargetInterfaces> = fetch_interfaces(ctx, &undeployed)?.into_iter().flatten().collect();
+    Ok(consumer.missing_providers(&deployed_targets(ctx, &states), &candidates))
 }
 
 /// Fetches each target's current recipe and returns its capabilities and dependencies.
-fn fetch_members(ctx: &Context, targets: &[&Name]) -> Result<Vec<Result<Member>>> {
+fn fetch_interfaces(ctx: &Context, targets: &[&Name]) -> Result<Vec<Result<TargetInterfaces>>> {
     ctx.paths.create_directories()?;
     let (bindings, sources) = (ctx.bindings.all()?, Sources::open(&ctx.paths.mirrors())?);
-    let fetched = parallel_map(targets, MAX_CONCURRENT_FETCHES, |target| -> Result<Member> {
+    let fetched = parallel_map(targets, MAX_CONCURRENT_FETCHES, |target| -> Result<TargetInterfaces> {
         let binding = bindings.of(target)?;
         let timeout = Duration::from_secs(binding.repository.timeout_seconds.into());
         let (commit, recipe) = sources.select(target, &binding.repository, &Bounds::new(timeout, Cancel::default()))?;
-        Ok(member(&admit_commit(&commit.revision, &recipe, binding)?))
+        Ok(interfaces_of(&admit_commit(&commit.revision, &recipe, binding)?))
     });
     Ok(fetched)
 }
 
-fn member(plan: &Plan) -> Member {
-    Member {
+fn interfaces_of(plan: &Plan) -> TargetInterfaces {
+    TargetInterfaces {
         target: plan.target().clone(),
-        capabilities: incarnation::capabilities(plan),
-        dependencies: incarnation::dependencies(plan),
+        capabilities: instance::capabilities(plan),
+        dependencies: instance::dependencies(plan),
     }
 }
 
@@ -139,10 +137,10 @@ fn pending_deployment(state: &State) -> Option<Name> {
 }
 
 impl Start {
-    /// Describes the first dependency that none of the `admitted` targets provides.
-    fn blocked_reason(&self, admitted: &BTreeSet<Name>) -> Option<String> {
+    /// Describes the first dependency that none of the `deployed` targets provides.
+    fn blocked_reason(&self, deployed: &BTreeSet<Name>) -> Option<String> {
         let (capability, providers) =
-            self.needs.iter().find(|(_, providers)| !providers.iter().any(|target| admitted.contains(target)))?;
+            self.needs.iter().find(|(_, providers)| !providers.iter().any(|target| deployed.contains(target)))?;
         let providers: Vec<&str> = providers.iter().map(Name::as_str).collect();
         Some(format!("it needs {capability} from {}, which is not admitted", providers.join(" or ")))
     }

@@ -8,9 +8,9 @@ use super::arguments::{Change, Expire, Order, Up};
 use super::follow::{self, InterruptHandler};
 use super::{CommandError, Context, Result, parse_name, print, profile};
 use crate::daemon::now;
-use crate::release::incarnation::{new_request_id, target_of};
+use crate::release::instance::{new_request_id, target_of};
 use crate::system::accounts;
-use idunn_promotion::{Kind, Phase, Refused, Request, State, Writes};
+use idunn_promotion::{CommandRejected, Kind, Phase, Request, State, Writes};
 use idunn_runtime::Name;
 use std::time::{Duration, Instant};
 
@@ -70,11 +70,11 @@ pub(super) fn up(ctx: &Context, options: &Up) -> Result<u8> {
 pub(super) fn request_change(kind: Kind, ctx: &Context, options: &Change) -> Result<u8> {
     let interrupt = InterruptHandler::install()?;
     let target = parse_name(&options.target)?;
-    match ctx.control.target(&target)? {
+    match ctx.state_store.target(&target)? {
         // Look up the binding only to get an error if the target's name is misspelt.
         None => drop(ctx.bindings.of(&target)?),
         Some(state) if kind == Kind::Restart && state.queue.is_empty() => check_secrets(ctx, &state)?,
-        Some(state) if kind == Kind::Rollback && state.admitted.is_some() => check_idle(&state)?,
+        Some(state) if kind == Kind::Rollback && state.current().is_some() => check_idle(&state)?,
         Some(_) => {}
     }
     let id = submit(ctx, &target, kind, &requester(options.requested_by.as_deref()))?;
@@ -88,8 +88,8 @@ pub(super) fn request_change(kind: Kind, ctx: &Context, options: &Change) -> Res
 /// already allowed to write data (`leased`).
 fn check_idle(state: &State) -> Result<()> {
     let command = match (state.deployment.as_ref().filter(|tx| tx.phase.is_advancing()), state.queue.first()) {
-        (Some(tx), _) if tx.leased => format!("expire {} --accept-writes", tx.id),
-        (Some(tx), _) if tx.taken.is_some() => format!("expire {}", tx.id),
+        (Some(tx), _) if tx.may_have_written() => format!("expire {} --accept-writes", tx.id),
+        (Some(tx), _) if tx.has_taken_over() => format!("expire {}", tx.id),
         (Some(tx), _) => format!("cancel {}", tx.id),
         (None, Some(request)) => format!("cancel {}", request.id),
         (None, None) => return Ok(()),
@@ -102,8 +102,8 @@ fn check_idle(state: &State) -> Result<()> {
 
 /// Refuses a restart whose process could not start. It would block the target's queue until its deadline.
 fn check_secrets(ctx: &Context, state: &State) -> Result<()> {
-    let Some(admitted) = state.serving() else { return Ok(()) };
-    for (name, path) in ctx.release_store.get(&state.target, &admitted.sealed.release)?.plan.secret_files() {
+    let Some(current) = state.serving() else { return Ok(()) };
+    for (name, path) in ctx.release_store.get(&state.target, &current.release().id())?.plan.secret_files() {
         std::fs::File::open(path.as_path()).map_err(|error| {
             CommandError::Other(format!("cannot read the secret {name} in {path}: {error}; restore it, or edit the binding and run `idunn up {}`", state.target))
         })?;
@@ -116,7 +116,7 @@ pub(super) fn cancel(ctx: &Context, options: &Order) -> Result<u8> {
         (resolve_deployment_id(ctx, &options.deployment)?, requester(options.requested_by.as_deref()));
     update_state_of_request(ctx, &id, |state| Ok(state.cancel(&id, &requested_by, now()?)?))?;
     print(&format!("{id} is cancelled\n"))?;
-    let state = target_of(&id).and_then(|target| ctx.control.target(&target).ok()?);
+    let state = target_of(&id).and_then(|target| ctx.state_store.target(&target).ok()?);
     for state in state.iter().filter(|state| state.target.as_str() == options.deployment) {
         let running = state.deployment.iter().filter(|tx| tx.phase.is_advancing()).map(|tx| &tx.id);
         for other in running.chain(state.queue.iter().map(|request| &request.id)) {
@@ -139,7 +139,7 @@ pub(super) fn expire(ctx: &Context, options: &Expire) -> Result<u8> {
 /// Resolves a target's name to its oldest unfinished deployment. Any other name is taken as a deployment's id.
 fn resolve_deployment_id(ctx: &Context, text: &str) -> Result<Name> {
     let name = parse_name(text)?;
-    let Some(state) = ctx.control.target(&name)? else { return Ok(name) };
+    let Some(state) = ctx.state_store.target(&name)? else { return Ok(name) };
     let running = state.deployment.filter(|tx| tx.phase != Phase::Complete).map(|tx| tx.id);
     Ok(running.or_else(|| state.queue.first().map(|request| request.id.clone())).unwrap_or(name))
 }
@@ -190,7 +190,7 @@ pub(super) fn submit(ctx: &Context, target: &Name, kind: Kind, requested_by: &st
 }
 
 fn update_state_of_request(ctx: &Context, id: &Name, change: impl Fn(&State) -> Result<State>) -> Result<()> {
-    let unknown = || Refused::Unknown(id.clone());
+    let unknown = || CommandRejected::Unknown(id.clone());
     // The ID of an automatic restart contains no target name. Such restarts cannot be cancelled.
     let target = target_of(id).ok_or_else(unknown)?;
     update_state(ctx, &target, |state| change(&state.ok_or_else(unknown)?))
@@ -198,7 +198,7 @@ fn update_state_of_request(ctx: &Context, id: &Name, change: impl Fn(&State) -> 
 
 fn update_state(ctx: &Context, target: &Name, change: impl Fn(Option<State>) -> Result<State>) -> Result<()> {
     ctx.paths.create_directories()?;
-    if ctx.control.change(target, change)? {
+    if ctx.state_store.change(target, change)? {
         return Ok(());
     }
     Err(CommandError::Other(format!("too many concurrent updates to {target}; try again")))

@@ -1,16 +1,15 @@
 //! `idunn status` and `idunn incidents`.
 //!
-//! The status of a target (a service or static site) combines its stored `State`, the daemon's `LiveStatus`, and
-//! readiness probes, whose results are `Correlation`s. The admitted release is the deployed one; for a site it is
-//! called `shown`. `Sealed` identifies a built release, a transaction is a deployment or restart, and a binding is the
-//! operator's configuration file.
+//! The status of a target (a service or static site) combines its stored `State`, the daemon's `LiveStatus`, and the
+//! results of readiness probes. A transaction is a deployment or restart, and a binding is the operator's configuration
+//! file. The output calls the current release "admitted".
 
 use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, follow, format_age, parse_name, print};
 use crate::daemon::{LiveStatus, now};
-use crate::odin::{self, Correlation, Prober, Topology};
+use crate::odin::{self, InstanceStatus, Prober, Registry};
 use crate::store::{IncidentRecord, StoreError};
 use cultcache::File;
-use idunn_promotion::{Sealed, State};
+use idunn_promotion::{ReleaseSpec, State};
 use idunn_runtime::{Issuer, Name, unix_millis};
 use serde::Serialize;
 use std::fmt::Write as _;
@@ -26,7 +25,7 @@ struct TargetStatus<'a> {
     commit: Option<String>,
     #[serde(flatten)]
     live: LiveStatus,
-    /// The reason that the admitted release is not serving, if this was checked.
+    /// The reason that the current release is not serving, if this was checked.
     #[serde(rename = "absent")]
     unavailable_reason: Option<String>,
     /// A suggested fix, if the target's binding is missing.
@@ -47,12 +46,12 @@ struct HostStatus<'a> {
     unreadable: Vec<String>,
     /// Probe results, for `--incarnations` or a single target.
     #[serde(skip_serializing_if = "Option::is_none")]
-    incarnations: Option<Vec<Correlation>>,
+    incarnations: Option<Vec<InstanceStatus>>,
 }
 
-pub(super) fn print_status(ctx: &Context, target: Option<&str>, incarnations: bool, as_json: bool) -> Result<u8> {
+pub(super) fn print_status(ctx: &Context, target: Option<&str>, show_instances: bool, as_json: bool) -> Result<u8> {
     let selected = target.map(parse_name).transpose()?;
-    let listing = ctx.control.targets()?;
+    let listing = ctx.state_store.targets()?;
     let is_selected =
         |state: &&State| selected.as_ref().map_or(!state.is_removed(), |selected| state.target == *selected);
     let states: Vec<&State> = listing.records.values().filter(is_selected).collect();
@@ -63,8 +62,8 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, incarnations: bo
         ctx.bindings.of(selected)?;
         return Err(CommandError::Other(format!("{selected} has never been deployed: run `idunn up {selected}`")));
     }
-    let correlated = (incarnations || selected.is_some()).then(|| {
-        correlate(ctx, listing.records.values(), selected.as_ref()).unwrap_or_else(|error| {
+    let instance_statuses = (show_instances || selected.is_some()).then(|| {
+        check_readiness(ctx, listing.records.values(), selected.as_ref()).unwrap_or_else(|error| {
             eprintln!("note: cannot determine readiness: {}", runtime::error_chain(&error));
             Vec::new()
         })
@@ -73,7 +72,8 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, incarnations: bo
     let should_probe = selected.is_some() || !daemon_running || disk_error.is_some();
     let targets: Vec<TargetStatus<'_>> = states.iter().map(|state| target_status(ctx, state, should_probe)).collect();
     if as_json {
-        let host_status = HostStatus { daemon_running, disk_error, targets, unreadable, incarnations: correlated };
+        let host_status =
+            HostStatus { daemon_running, disk_error, targets, unreadable, incarnations: instance_statuses };
         print(&(serde_json::to_string_pretty(&host_status).map_err(std::io::Error::from)? + "\n"))?;
         return Ok(0);
     }
@@ -83,8 +83,8 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, incarnations: bo
     } else {
         write_table(targets, &mut text)?;
     }
-    if let Some(correlations) = correlated.filter(|correlations| incarnations || !correlations.is_empty()) {
-        text += &odin::catalogue(&correlations, false);
+    if let Some(statuses) = instance_statuses.filter(|statuses| show_instances || !statuses.is_empty()) {
+        text += &odin::catalogue(&statuses, false);
     }
     for item in &unreadable {
         let _ = writeln!(text, "{item}; its target is not managed, see `idunn doctor`");
@@ -99,41 +99,43 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, incarnations: bo
     Ok(if unreadable.is_empty() { 0 } else { EXIT_FAILURE })
 }
 
-/// Probes the incarnations (deployed or candidate releases) of one target, or of all targets.
-pub(super) fn correlate<'a>(
+/// Probes the instances (processes) of one target, or of all targets.
+pub(super) fn check_readiness<'a>(
     ctx: &Context,
     states: impl Iterator<Item = &'a State>,
     target: Option<&Name>,
-) -> Result<Vec<Correlation>> {
-    let published = File::new(ctx.paths.topology(), cultcache::Options::default()).read();
+) -> Result<Vec<InstanceStatus>> {
+    let published = File::new(ctx.paths.registry(), cultcache::Options::default()).read();
     let published = published.map_err(StoreError::from)?;
     // The daemon publishes its key and the expected processes in this file, which is empty until it has run.
     let Some(Issuer { public_key }) = published.get(Issuer::KEY).map_err(StoreError::from)? else {
         return Ok(Vec::new());
     };
-    let topology = Topology::read(&published, states, &ctx.release_store, &ctx.drivers, public_key);
-    Ok(topology.correlate(&Prober::default(), target))
+    let registry = Registry::read(&published, states, &ctx.release_store, &ctx.drivers, public_key);
+    Ok(registry.check_readiness(&Prober::default(), target))
 }
 
 fn target_status<'a>(ctx: &Context, state: &'a State, should_probe: bool) -> TargetStatus<'a> {
     let live = LiveStatus::of(&ctx.paths.live(&state.target), state);
-    let unavailable_reason =
-        (should_probe || !live.unseen.is_empty()).then(|| diagnostics::unavailable_reason(ctx, state)).flatten();
+    let unavailable_reason = (should_probe || !live.observation_errors().is_empty())
+        .then(|| diagnostics::unavailable_reason(ctx, state))
+        .flatten();
     let (commit, missing_binding) = (deployed_commit(ctx, state), diagnostics::missing_binding_advice(ctx, state));
     TargetStatus { target: state.target.as_str(), commit, live, unavailable_reason, missing_binding, state }
 }
 
-/// Returns the admitted release of a service or site, and the time at which it was admitted or taken down.
-fn deployed_release(state: &State) -> Option<(Sealed, u64)> {
-    let since = |admitted: idunn_promotion::Generation| state.down.unwrap_or(admitted.since).unix_millis;
-    let service = state.admitted.map(|admitted| (admitted.sealed, since(admitted)));
-    service.or(state.site.map(|site| (site.shown, site.since.unix_millis)))
+/// Returns the current release of a service or site, and the time at which it was deployed or taken down.
+fn deployed_release(state: &State) -> Option<(ReleaseSpec, u64)> {
+    let since =
+        |current: idunn_promotion::DeployedInstance| state.down_since().unwrap_or(current.serving_since()).unix_millis;
+    let service = state.current().map(|current| (current.release(), since(current)));
+    service.or(state.site.map(|site| (site.current(), site.since.unix_millis)))
 }
 
 /// The deployed commit.
 fn deployed_commit(ctx: &Context, state: &State) -> Option<String> {
-    let (sealed, _) = deployed_release(state)?;
-    ctx.release_store.summary(&state.target, &sealed.release).ok().map(|summary| summary.revision.to_string())
+    let (release, _) = deployed_release(state)?;
+    ctx.release_store.summary(&state.target, &release.id()).ok().map(|summary| summary.revision.to_string())
 }
 
 fn write_table(targets: Vec<TargetStatus<'_>>, text: &mut String) -> Result<()> {
@@ -150,7 +152,8 @@ fn write_table(targets: Vec<TargetStatus<'_>>, text: &mut String) -> Result<()> 
                 .map(|(_, since)| format_age(current_time.unix_millis.saturating_sub(since)));
             let commit = status.commit.map(|revision| revision.chars().take(10).collect());
             let LiveStatus { waiting, unseen: observation_errors, .. } = status.live;
-            let blocker = waiting.into_iter().map(|waiting| waiting.what).chain(observation_errors).next();
+            let blocker =
+                waiting.into_iter().map(|waiting| waiting.description().to_owned()).chain(observation_errors).next();
             let activity = Some(follow::summary(status.state)).filter(|activity| !activity.is_empty());
             let activity: Vec<String> = activity.into_iter().chain(blocker).collect();
             let problem = status
@@ -205,12 +208,12 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
         .chain(status.missing_binding)
         .chain(diagnostics::crash_with_lease_advice(state))
         .for_each(|problem| write_field("problem", problem));
-    if let Some((sealed, unix_ms)) = deployed_release(state) {
+    if let Some((release, unix_ms)) = deployed_release(state) {
         write_field("commit", status.commit.unwrap_or_else(|| "unknown".to_owned()));
-        write_field("release", format!("{}, for {}", sealed.release, age_of(unix_ms)));
+        write_field("release", format!("{}, for {}", release.id(), age_of(unix_ms)));
     }
-    if let Some(admitted) = state.admitted {
-        write_field("process", admitted.member.instance.to_string());
+    if let Some(current) = state.current() {
+        write_field("process", current.backend().instance.to_string());
     }
     if let Some(grant) = state.lease.grant() {
         write_field("writes", format!("{} (lease {})", grant.instance, grant.epoch));
@@ -218,22 +221,29 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
     for tx in state.transactions() {
         write_field(
             "in progress",
-            format!("{} {}, for {}", tx.id, follow::describe_phase(tx.phase), age_of(tx.since.unix_millis)),
+            format!(
+                "{} {}, for {}",
+                tx.id,
+                follow::describe_phase(tx.phase),
+                age_of(tx.phase_started_at().unix_millis)
+            ),
         );
     }
     for request in &state.queue {
         write_field(
             "waiting",
-            format!("{}, requested by {} {} ago", request.id, request.by, age_of(request.at.unix_millis)),
+            format!("{}, requested by {} {} ago", request.id, request.requested_by(), age_of(request.at.unix_millis)),
         );
     }
-    for waiting in status.live.waiting {
-        write_field("waits for", waiting.what);
-        if let Some(command) = waiting.command {
-            write_field("  try", command);
+    for waiting in &status.live.waiting {
+        write_field("waits for", waiting.description().to_owned());
+        if let Some(command) = &waiting.command {
+            write_field("  try", command.clone());
         }
     }
-    status.live.unseen.into_iter().for_each(|observation_errors| write_field("unknown", observation_errors));
+    for error in status.live.observation_errors() {
+        write_field("unknown", error.clone());
+    }
     let history = ctx.history.list()?;
     for entry in history.iter().rev().filter(|entry| entry.target == state.target).take(MAX_HISTORY_ENTRIES) {
         let ended = age_of(entry.ended.unix_millis);

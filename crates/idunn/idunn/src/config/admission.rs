@@ -12,14 +12,14 @@ use crate::config::document::text::{EnvironmentName, Revision};
 use crate::config::document::{Document, Findings, Problems};
 use crate::config::plan::Plan;
 use crate::config::recipe::{Argument, DependencyKind, Recipe, STATE_ROOT, Service, SourceKind, Transport};
-use idunn_runtime::{Name, PRESENCE_SOCKET};
+use idunn_runtime::{Name, PROBE_SOCKET_ENV};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
 /// The variable with the path of an instance's runtime bundle.
 pub(crate) const RUNTIME_BUNDLE: &str = "GAMECULT_IDUNN_RUNTIME_BUNDLE";
 /// The variable with the address on which a routed service listens.
-pub(crate) const CANDIDATE_BIND: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
+pub(crate) const LISTEN_ADDRESS_ENV: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
 /// The variable with the path of the write lease.
 pub(crate) const PROCESS_WRITE_LEASE: &str = "GAMECULT_IDUNN_PROCESS_WRITE_LEASE";
 
@@ -275,12 +275,12 @@ impl Comparison<'_> {
         let workload = &self.binding.workload;
         let builtin = [
             (RUNTIME_BUNDLE, true),
-            (CANDIDATE_BIND, service.route_required),
-            (PRESENCE_SOCKET, !service.route_required),
+            (LISTEN_ADDRESS_ENV, service.route_required),
+            (PROBE_SOCKET_ENV, !service.route_required),
             (PROCESS_WRITE_LEASE, needs_lease),
         ];
         let builtin: Vec<&str> = builtin.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect();
-        let builtin = [builtin, vec![crate::config::binding::PRESENCE_IDENTITY]].concat();
+        let builtin = [builtin, vec![crate::config::binding::SERVICE_KEY_ENV]].concat();
         let is_builtin = |name: &&EnvironmentName| builtin.contains(&name.as_str());
         let granted: BTreeSet<_> =
             workload.environment.keys().chain(workload.secret_files.keys()).filter(|name| !is_builtin(name)).collect();

@@ -1,7 +1,7 @@
 //! The operator binding: a root-owned file that grants one target its resources and permissions on a host.
 //!
 //! A target is a service or static site. Its repository has a recipe, which says how to build and run it and requests
-//! these resources. A process proves its identity by signing its replies to health probes (presence responses), and the
+//! these resources. A process proves its identity by signing its replies to health probes, and the
 //! trust anchor is the public key that verifies them. A brake is a file that acts as a pause switch.
 
 mod paths;
@@ -15,7 +15,7 @@ use crate::config::document::text::{
     Origin, PublicUrl, RelativePath, Revision, Sha256, TagPattern, UrlPath, UserAndGroup, Word,
 };
 use idunn_runtime::Name;
-pub(crate) use rules::PRESENCE_IDENTITY;
+pub(crate) use rules::SERVICE_KEY_ENV;
 pub use rules::check_together;
 pub use runner::{Affordance, Runner, RunnerDriver};
 use schemars::JsonSchema;

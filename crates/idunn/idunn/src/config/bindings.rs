@@ -7,7 +7,7 @@ pub use crate::deprecated::bindings::*;
 
 use crate::config::binding::{Binding, check_together};
 use crate::config::document::{self, Document, Problem, Problems};
-use crate::store::{Control, Releases};
+use crate::store::{Releases, StateStore};
 use crate::system::permissions::{UntrustedPathError, check_permissions};
 use idunn_runtime::Name;
 use std::fs;
@@ -158,13 +158,13 @@ impl LoadedBindings {
 /// it was built with, whose file may have been edited or removed since.
 pub(crate) fn check_against_running(
     binding: &Document<Binding>,
-    control: &Control,
+    state_store: &StateStore,
     releases: &Releases,
 ) -> Result<(), String> {
-    let states = control.targets().map_err(|error| runtime::error_chain(&error))?.records;
+    let states = state_store.targets().map_err(|error| runtime::error_chain(&error))?.records;
     for state in states.values().filter(|state| state.target != binding.target) {
         if let Some(admitted) = state.serving()
-            && let Ok(other) = releases.get(&state.target, &admitted.sealed.release)
+            && let Ok(other) = releases.get(&state.target, &admitted.release().id())
         {
             check_together(&[other.plan.binding(), binding]).map_err(|problems| {
                 format!("the binding conflicts with the running release of {}: {problems}", state.target)

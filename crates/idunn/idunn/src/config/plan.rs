@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::config::binding::{Binding, PRESENCE_IDENTITY};
+use crate::config::binding::{Binding, SERVICE_KEY_ENV};
 use crate::config::document::text::{AbsolutePath, EnvironmentName};
 use crate::config::document::{Document, Problems};
 use crate::config::recipe::{Argument, Recipe, STATE_ROOT, State};
@@ -101,8 +101,8 @@ impl Plan {
     pub fn secret_files(&self) -> BTreeMap<EnvironmentName, AbsolutePath> {
         let mut files = self.binding.workload.secret_files.clone();
         if self.recipe.service.is_some() {
-            let name = PRESENCE_IDENTITY.parse().expect("the constant is a valid variable name");
-            files.entry(name).or_insert_with(|| self.binding.presence_identity());
+            let name = SERVICE_KEY_ENV.parse().expect("the constant is a valid variable name");
+            files.entry(name).or_insert_with(|| self.binding.service_key_file());
         }
         files
     }

@@ -6,7 +6,7 @@
 
 use super::host::BoxError;
 use crate::config::binding::{Binding, RouteDriver, WorkloadDriver};
-use crate::release::incarnation;
+use crate::release::instance;
 use crate::route::l4::L4ProxyDriver;
 use crate::route::nginx::{Kind, Nginx};
 use crate::route::{self, Route, l4, nginx};
@@ -14,7 +14,7 @@ use crate::system::paths::Paths;
 #[cfg(feature = "systemd")]
 use crate::workload::systemd::{self, SystemdDriver};
 use crate::workload::{self, Observed, Workload, process};
-use idunn_runtime::{AskError, Digest};
+use idunn_runtime::{Digest, ProbeError};
 use os_linux::process::Process;
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
@@ -74,14 +74,14 @@ impl Drivers {
         Ok(driver)
     }
 
-    /// Connects to the Unix socket on which a process without a route answers health probes (presence requests).
-    pub(crate) fn connect_presence_socket(&self, binding: &Binding, instance: &Digest) -> Result<UnixStream, BoxError> {
+    /// Connects to the Unix socket on which a process without a route answers health probes.
+    pub(crate) fn connect_probe_socket(&self, binding: &Binding, instance: &Digest) -> Result<UnixStream, BoxError> {
         let Observed::Running(running) = self.workload(binding)?.observe(instance)? else {
             return Err("the process is not running".into());
         };
         let process = Process::open(running.id)?.ok_or("the process is exiting")?;
-        let connection_error = |source| AskError::Connection { endpoint: "its socket".to_owned(), source };
-        Ok(process.connect(&incarnation::socket(instance)).map_err(connection_error)?)
+        let connection_error = |source| ProbeError::Connection { endpoint: "its socket".to_owned(), source };
+        Ok(process.connect(&instance::probe_socket(instance)).map_err(connection_error)?)
     }
 
     #[cfg(feature = "systemd")]
@@ -112,8 +112,8 @@ impl Drivers {
         };
         let fragment_dir = binding.route_config().and_then(|path| path.as_path().parent().map(PathBuf::from));
         let (protocol, directory) = match route_config.stable_endpoint.is_udp() {
-            true => (l4::Kind::Datagrams, "fronts-udp"),
-            false => (l4::Kind::Connections, "fronts"),
+            true => (l4::Kind::Udp, "fronts-udp"),
+            false => (l4::Kind::Tcp, "fronts"),
         };
         let key = fragment_dir.clone().unwrap_or_else(|| directory.into());
         let mut open_drivers = self.routes.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,46 +1,42 @@
 //! Performs the effects (actions on the host) that the deployment state machine requests for a target, which is a
 //! service or static site. Every effect is idempotent.
 //!
-//! - An *instance* is one start of a process, and its *bundle* holds the records that identify it. `Membership` pairs
-//!   an instance with its `slot`, the index of its private port.
-//! - A *challenge* is a health probe, and a *presence* is the response. It is signed with the service's key, whose
-//!   public half is the *trust anchor*, and with an *activation* key that is generated for each start.
-//! - The *write lease* lets one instance at a time write the service's data. Its epoch numbers the grants.
-//! - The *recipe* is the repository's build and run instructions, and the *binding* is the operator's configuration.
-//! - A *sealed* release is completely built, and the *admitted* one is currently deployed.
+//! An *instance* is one start of a process. It gets its own key and certificate, with which it signs its health
+//! reports. The *write lease* lets one instance at a time write the service's data. Settings come from the release's
+//! *recipe* (the repository's build and run instructions) and *binding* (the operator's configuration).
 
 use super::handover::allow_reading;
 use super::host::{BoxError, Host, create_traversable_directory, lease_file};
 use super::observe::symlink_switch;
-use super::projection::read_trust_anchor;
+use super::registry::read_trust_anchor;
 use crate::build::BuiltRelease;
 use crate::config::binding::Binding;
 use crate::config::bindings::check_against_running;
 use crate::provision;
-use crate::release::incarnation::{self, InstanceConfig};
+use crate::release::instance::{self, InstanceConfig};
 use crate::route;
 use crate::state::migration::{GenerationMarker, StagingDir};
 use crate::util::atomic_file::replace_file;
 use crate::workload::supervisor;
 use crate::workload::{Observed, StartOptions, Workload};
-use idunn_promotion::{Effect, Grant, Health, Kind, Membership, Preflight, Presence, ProbeResult, State, Via};
+use idunn_promotion::{Backend, Effect, Grant, Health, Kind, Preflight, ProbeResult, ReportedStatus, State, Via};
 use idunn_runtime::{
-    Activation, AskError, Bundle, Challenge, Digest, Evidence, GrantError, Lease, Limits, Name, Role, SigningKey,
-    new_seed, request_presence, request_presence_over, unix_millis,
+    Challenge, Digest, GrantError, IdentityBundle, InstanceCertificate, Lease, Limits, Name, ProbeError,
+    ReportVerifier, Role, SigningKey, new_seed, request_health_report, request_health_report_over, unix_millis,
 };
 use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A challenge is not retried after this time.
+/// A probe is not retried after this time.
 const RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// How much of an exited process's output is saved.
 const MAX_SAVED_OUTPUT_BYTES: usize = 64 << 10;
 
-/// Delays between challenges to a process that has not yet noticed a change of its lease.
+/// Delays between probes to a process that has not yet noticed a change of its lease.
 const RETRY_DELAYS_MILLIS: [u64; 6] = [10, 20, 40, 80, 160, 320];
 
 /// The result of an effect.
@@ -54,10 +50,10 @@ impl Host {
     /// Performs one effect.
     pub(super) fn perform(&self, state: &State, effect: &Effect) -> Result<EffectOutput, BoxError> {
         match effect {
-            Effect::Challenge { member, via } => {
-                return Ok(EffectOutput::Probe(self.challenge(state, *member, *via)?));
+            Effect::Challenge { member: backend, via } => {
+                return Ok(EffectOutput::Probe(self.probe(state, *backend, *via)?));
             }
-            Effect::Preflight(member) => return Ok(EffectOutput::Preflight(self.preflight(state, *member)?)),
+            Effect::Preflight(backend) => return Ok(EffectOutput::Preflight(self.preflight(state, *backend)?)),
             Effect::Build(id) => self.start_build(state, id)?,
             Effect::Install(release) => self.install(state, release)?,
             Effect::Prune(release) => {
@@ -65,7 +61,7 @@ impl Host {
                 roots.iter().try_for_each(|root| root.prune(release))?;
             }
             Effect::RemoveWorkspace(id) => self.builds.remove_workspace(id)?,
-            Effect::Start { member, release } => self.start_instance(state, *member, release)?,
+            Effect::Start { member: backend, release } => self.start_instance(state, *backend, release)?,
             Effect::Stop(instance) => {
                 let built = self.release_of(state, instance)?;
                 self.drivers.workload(built.plan.binding())?.stop(instance, self.options.stop_grace)?;
@@ -79,13 +75,13 @@ impl Host {
                 remove_directory(&self.options.paths.instance(&state.target, instance))?;
             }
             Effect::Migrate(candidate) => self.migrate(state, candidate)?,
-            Effect::Revoke => self
+            &Effect::RevokeLease => self
                 .lease_files(&self.referenced_releases(state)?)
                 .iter()
                 .try_for_each(idunn_runtime::LeaseFile::revoke)?,
             Effect::Grant(grant) => self.grant_lease(state, *grant)?,
-            Effect::Route(member) => self.set_route(state, *member)?,
-            Effect::Withdraw => {
+            Effect::Route(backend) => self.set_route(state, *backend)?,
+            &Effect::RemoveRoute => {
                 let releases_in_use = self.referenced_releases(state)?;
                 self.update_firewall(&releases_in_use, None)?;
                 for (id, driver, _) in self.routes(&releases_in_use)? {
@@ -96,7 +92,7 @@ impl Host {
                 let built = self.release_store.get(&state.target, release)?;
                 symlink_switch(&built).apply()?;
             }
-            Effect::Publish(projected) => self.publish(state, projected)?,
+            Effect::Publish(entries) => self.publish(state, entries)?,
         }
         Ok(EffectOutput::Nothing)
     }
@@ -125,8 +121,8 @@ impl Host {
 
     /// The release that a process was started from.
     pub(super) fn release_of(&self, state: &State, instance: &Digest) -> Result<Arc<BuiltRelease>, BoxError> {
-        let bundle = Bundle::read(&self.options.paths.instance(&state.target, instance))?;
-        Ok(self.release_store.get(&state.target, &bundle.expected.release)?)
+        let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, instance))?;
+        Ok(self.release_store.get(&state.target, &bundle.spec().release)?)
     }
 
     /// Starts the build of a transaction. Checks the host first, so that missing resources fail before a long build.
@@ -138,7 +134,7 @@ impl Host {
             }?);
         }
         let binding = self.bindings.of(&state.target)?;
-        if let Err(conflict) = check_against_running(&binding, &self.control, &self.release_store) {
+        if let Err(conflict) = check_against_running(&binding, &self.state_store, &self.release_store) {
             return Ok(self.builds.mark_failed(id, conflict)?);
         }
         let problems = provision::check_host(&binding, &self.drivers);
@@ -149,11 +145,10 @@ impl Host {
         }
         let force =
             state.deployment.as_ref().is_some_and(|tx| tx.kind == Kind::Redeploy) || self.secrets_changed(state);
-        let service = state.admitted.map(|admitted| admitted.sealed);
-        let admitted = service.or(state.site.map(|site| site.shown));
-        // If the admitted release's record is unreadable, build a new release.
-        let admitted = admitted.and_then(|sealed| self.release_store.get(&state.target, &sealed.release).ok());
-        Ok(self.builds.start(id, &binding, admitted, force)?)
+        let current = state.current_release();
+        // If the current release's record is unreadable, build a new release.
+        let current = current.and_then(|release| self.release_store.get(&state.target, &release.id()).ok());
+        Ok(self.builds.start(id, &binding, current, force)?)
     }
 
     fn install(&self, state: &State, release: &Digest) -> Result<(), BoxError> {
@@ -162,25 +157,25 @@ impl Host {
         Ok(releases.install(release, &self.builds.sealed_release(&built.manifest.transaction))?)
     }
 
-    fn start_instance(&self, state: &State, member: Membership, release: &Digest) -> Result<(), BoxError> {
+    fn start_instance(&self, state: &State, backend: Backend, release: &Digest) -> Result<(), BoxError> {
         let built = self.release_store.get(&state.target, release)?;
         let binding = built.plan.binding();
         let driver = self.drivers.workload(binding)?;
-        if driver.observe(&member.instance)? != Observed::Absent {
+        if driver.observe(&backend.instance)? != Observed::Absent {
             return Ok(());
         }
         if binding.workload.previous_state_root.is_some() {
             StagingDir::clear(binding.state_root().as_path())?;
         }
         let anchor = read_trust_anchor(binding.trust_anchor().as_path())?;
-        let expected = incarnation::expected(&built, member.slot, anchor.signer);
-        // No earlier attempt started the process, so its activation key can be replaced.
+        let spec = instance::process_spec(&built, backend.port_index(), anchor.signer);
+        // No earlier attempt started the process, so its instance key can be replaced.
         let seed = new_seed()?;
-        let key = SigningKey::from_seed(Role::Activation, &seed).public_key();
-        let activation = Activation::issue(&expected, member.instance, key, unix_millis(), &self.signing_key);
-        let bundle = self.options.paths.instance(&state.target, &member.instance);
-        self.write_bundle(&bundle, &Bundle { expected, activation })?;
-        let secrets = self.load_secrets(&built.plan, &member.instance)?;
+        let key = SigningKey::from_seed(Role::Instance, &seed).public_key();
+        let certificate = InstanceCertificate::issue(&spec, backend.instance, key, unix_millis(), &self.signing_key);
+        let bundle = self.options.paths.instance(&state.target, &backend.instance);
+        self.write_bundle(&bundle, &IdentityBundle::new(spec, certificate))?;
+        let secrets = self.load_secrets(&built.plan, &backend.instance)?;
         if built.plan.recipe().state.is_some() && built.plan.recipe().program.is_none() {
             allow_reading(&binding.state_root());
         }
@@ -190,9 +185,9 @@ impl Host {
         }
         let releases = crate::release::Releases::open(binding.release_root().as_path())?;
         let release = releases.path(release);
-        let config = InstanceConfig { member, bundle: &bundle, release, activation_key: seed, secrets };
-        let mut launch = incarnation::launch(&built, config)?;
-        let transaction = state.transactions().find(|tx| tx.instance == member.instance);
+        let config = InstanceConfig { member: backend, bundle: &bundle, release, activation_key: seed, secrets };
+        let mut launch = instance::launch(&built, config)?;
+        let transaction = state.transactions().find(|tx| tx.instance == backend.instance);
         supervisor::wrap(&mut launch, &built.plan, transaction, &self.options.keeper, &bundle)?;
         let options = StartOptions {
             open_files: binding.workload.open_files.map(u64::from),
@@ -202,7 +197,7 @@ impl Host {
     }
 
     /// Atomically writes an instance's runtime bundle.
-    fn write_bundle(&self, directory: &std::path::Path, bundle: &Bundle) -> Result<(), BoxError> {
+    fn write_bundle(&self, directory: &std::path::Path, bundle: &IdentityBundle) -> Result<(), BoxError> {
         let staged = directory.with_extension("new");
         remove_directory(&staged)?;
         remove_directory(directory)?;
@@ -212,33 +207,33 @@ impl Host {
         Ok(fs::rename(staged, directory)?)
     }
 
-    /// Checks that the route could be pointed at `member`, without changing it.
-    fn preflight(&self, state: &State, member: Membership) -> Result<Preflight, BoxError> {
-        let built = self.release_of(state, &member.instance)?;
+    /// Checks that the route could be pointed at `backend`, without changing it.
+    fn preflight(&self, state: &State, backend: Backend) -> Result<Preflight, BoxError> {
+        let built = self.release_of(state, &backend.instance)?;
         let binding = built.plan.binding();
-        let route = self.drivers.route(binding)?.zip(incarnation::route(binding, member));
-        let (driver, backend) = route.ok_or("there is no route")?;
+        let route = self.drivers.route(binding)?.zip(instance::route_entry(binding, backend));
+        let (driver, route_entry) = route.ok_or("there is no route")?;
         match route::firewall::check(binding)
-            .and_then(|()| driver.preflight_with(&backend, route::VirtualHost::of(binding).as_ref()))
+            .and_then(|()| driver.preflight_with(&route_entry, route::VirtualHost::of(binding).as_ref()))
         {
-            Ok(()) => Ok(Preflight { member, refused: None }),
-            Err(route::Error::Refused(reason)) => Ok(Preflight { member, refused: Some(reason) }),
+            Ok(()) => Ok(Preflight::new(backend, None)),
+            Err(route::Error::Refused(reason)) => Ok(Preflight::new(backend, Some(reason))),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Points the route at `member`, updates the firewall, and removes any other routes of the target.
-    fn set_route(&self, state: &State, member: Membership) -> Result<(), BoxError> {
-        let built = self.release_of(state, &member.instance)?;
+    /// Points the route at `backend`, updates the firewall, and removes any other routes of the target.
+    fn set_route(&self, state: &State, backend: Backend) -> Result<(), BoxError> {
+        let built = self.release_of(state, &backend.instance)?;
         let binding = built.plan.binding();
-        let route = self.drivers.route(binding)?.zip(incarnation::route(binding, member));
-        let (driver, backend) = route.ok_or("there is no route")?;
-        self.announce_successor(state, &backend)?;
-        driver.set_with(&backend, route::VirtualHost::of(binding).as_ref())?;
+        let route = self.drivers.route(binding)?.zip(instance::route_entry(binding, backend));
+        let (driver, route_entry) = route.ok_or("there is no route")?;
+        self.announce_successor(state, &route_entry)?;
+        driver.set_with(&route_entry, route::VirtualHost::of(binding).as_ref())?;
         let releases_in_use = self.referenced_releases(state)?;
         self.update_firewall(&releases_in_use, Some(binding))?;
         for (id, other, _) in self.routes(&releases_in_use)? {
-            if id != backend.route || !Arc::ptr_eq(&other, &driver) {
+            if id != route_entry.route || !Arc::ptr_eq(&other, &driver) {
                 other.withdraw(&id)?;
             }
         }
@@ -273,10 +268,10 @@ impl Host {
 
     /// Verifies the process's identity, gives it write access to the state directory, and writes the lease record.
     fn grant_lease(&self, state: &State, grant: Grant) -> Result<(), BoxError> {
-        let bundle = Bundle::read(&self.options.paths.instance(&state.target, &grant.instance))?;
-        let built = self.release_store.get(&state.target, &bundle.expected.release)?;
+        let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &grant.instance))?;
+        let built = self.release_store.get(&state.target, &bundle.spec().release)?;
         let file = lease_file(&built);
-        let (presence, _) = self.verified_presence(&built, &bundle, Via::Private)?;
+        let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
         if let Some(declared) = &built.plan.recipe().state {
             // Mark the state as used, because the process can write from now on.
             let (path, marker) = (
@@ -292,24 +287,24 @@ impl Host {
             }
         }
         self.hand_over_state(state, &built, &grant.instance)?;
-        let Bundle { expected, activation } = &bundle;
-        match file.grant(&Lease::issue(expected, activation, &presence, grant.epoch, unix_millis())) {
+        let (spec, certificate) = (bundle.spec(), bundle.certificate());
+        match file.grant(&Lease::issue(spec, certificate, &report, grant.epoch, unix_millis())) {
             // An unreadable lease record grants nothing but blocks a new one, so remove it.
             Err(GrantError::Granted(_)) if file.current()?.is_none() => Ok(file.revoke()?),
             result => Ok(result?),
         }
     }
 
-    /// Sends a presence challenge. A missing or invalid response is a result, not an error.
-    fn challenge(&self, state: &State, member: Membership, via: Via) -> Result<ProbeResult, BoxError> {
-        let bundle = Bundle::read(&self.options.paths.instance(&state.target, &member.instance))?;
-        let built = self.release_store.get(&state.target, &bundle.expected.release)?;
-        let held_lease = lease_file(&built).current().ok().flatten().filter(|lease| lease.instance == member.instance);
+    /// Sends a health probe. A missing or invalid response is a result, not an error.
+    fn probe(&self, state: &State, backend: Backend, via: Via) -> Result<ProbeResult, BoxError> {
+        let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &backend.instance))?;
+        let built = self.release_store.get(&state.target, &bundle.spec().release)?;
+        let held_lease = lease_file(&built).current().ok().flatten().filter(|lease| lease.instance == backend.instance);
         let granted_epoch = held_lease.map(|lease| lease.epoch);
         let (mut delays, started) = (RETRY_DELAYS_MILLIS.into_iter(), Instant::now());
         loop {
             let sent_at = super::host::now()?;
-            let response = self.verified_presence(&built, &bundle, via);
+            let response = self.verified_report(&built, &bundle, via);
             if let Err(error) = &response {
                 tracing::debug!(target = %state.target, "no presence: {}", runtime::error_chain(&**error));
             }
@@ -317,61 +312,57 @@ impl Host {
             let supervised = built.plan.recipe().program.is_some();
             let response = match response {
                 // A supervisor reports a program that is not healthy yet as degraded. The detail follows the nonce.
-                Ok((presence, _)) if supervised && convert_health(presence.state) == Health::Degraded => {
-                    Err(presence.detail.split_once(' ').unwrap_or_default().1.to_owned())
+                Ok((report, _)) if supervised && convert_health(report.health()) == Health::Degraded => {
+                    Err(report.detail.split_once(' ').unwrap_or_default().1.to_owned())
                 }
-                Ok((presence, epoch)) => Ok(Presence { health: convert_health(presence.state), epoch }),
+                Ok((report, epoch)) => Ok(ReportedStatus { health: convert_health(report.health()), epoch }),
                 Err(error) => Err(runtime::error_chain(&*error)),
             };
             let reflects_lease = response.as_ref().is_ok_and(|response| {
-                response.epoch == granted_epoch && (granted_epoch.is_none() || response.health != Health::Warming)
+                response.lease_epoch() == granted_epoch
+                    && (granted_epoch.is_none() || response.health != Health::Warming)
             });
             match delays.next().filter(|_| !reflects_lease && !supervised && started.elapsed() < RETRY_WINDOW) {
                 Some(delay) => std::thread::sleep(Duration::from_millis(delay)),
                 None => {
                     let failed = response.as_ref().is_ok_and(|response| response.health == Health::Failed);
-                    return Ok(ProbeResult {
-                        instance: member.instance,
-                        via,
-                        asked: sent_at,
-                        said: response,
-                        // The number of failed probes, which the caller adds to the previous count.
-                        in_vain: u32::from(unresponsive || failed),
-                    });
+                    // The caller adds this to the count of earlier failures.
+                    let failure_count = u32::from(unresponsive || failed);
+                    return Ok(ProbeResult::new(backend.instance, via, sent_at, response, failure_count));
                 }
             }
         }
     }
 
-    /// Returns a process's verified presence, and the epoch of the write lease that it holds.
-    pub(super) fn verified_presence(
+    /// Returns a process's verified health report, and the epoch of the write lease that it holds.
+    pub(super) fn verified_report(
         &self,
         built: &BuiltRelease,
-        bundle: &Bundle,
+        bundle: &IdentityBundle,
         via: Via,
-    ) -> Result<(idunn_runtime::Presence, Option<u64>), BoxError> {
-        let Bundle { expected, activation } = bundle;
+    ) -> Result<(idunn_runtime::HealthReport, Option<u64>), BoxError> {
+        let (spec, certificate) = (bundle.spec(), bundle.certificate());
         let challenge = Challenge::new("idunn", unix_millis())?;
-        let presence = match (&expected.route, via) {
+        let report = match (&spec.route, via) {
             (Some(route), Via::Private) => {
-                request_presence(&route.candidate_endpoint, &expected.target, &challenge, CHALLENGE_TIMEOUT)?
+                request_health_report(route.private_endpoint(), &spec.target, &challenge, PROBE_TIMEOUT)?
             }
             (Some(route), Via::Route) => {
-                request_presence(&route.stable_endpoint, &expected.target, &challenge, CHALLENGE_TIMEOUT)?
+                request_health_report(&route.stable_endpoint, &spec.target, &challenge, PROBE_TIMEOUT)?
             }
             (None, _) => {
-                let connection = self.drivers.connect_presence_socket(built.plan.binding(), &activation.instance)?;
-                request_presence_over(connection, &expected.target, &challenge, CHALLENGE_TIMEOUT)?
+                let connection = self.drivers.connect_probe_socket(built.plan.binding(), &certificate.instance)?;
+                request_health_report_over(connection, &spec.target, &challenge, PROBE_TIMEOUT)?
             }
         };
-        let granted = match presence.lease {
+        let granted = match report.lease {
             None => None,
             // The lease may have been revoked since the response.
-            Some(_) => lease_file(built).current()?.filter(|lease| lease.instance == activation.instance),
+            Some(_) => lease_file(built).current()?.filter(|lease| lease.instance == certificate.instance),
         };
-        let evidence = Evidence {
-            expected,
-            activation,
+        let verifier = ReportVerifier {
+            expected: spec,
+            activation: certificate,
             anchor: &read_trust_anchor(built.plan.binding().trust_anchor().as_path())?,
             lease: granted.as_ref().map(Lease::digest),
             challenge: Some(&challenge),
@@ -379,9 +370,9 @@ impl Host {
             now: unix_millis(),
             limits: Limits::default(),
         };
-        match evidence.failed_checks(&presence).first() {
-            None => Ok((presence, granted.map(|lease| lease.epoch))),
-            Some(disagreement) => Err(format!("invalid presence response: {disagreement}").into()),
+        match verifier.failed_checks(&report).first() {
+            None => Ok((report, granted.map(|lease| lease.epoch))),
+            Some(failed_check) => Err(format!("invalid presence response: {failed_check}").into()),
         }
     }
 }
@@ -393,8 +384,8 @@ fn is_unresponsive(error: &(dyn std::error::Error + 'static)) -> bool {
         BrokenPipe, ConnectionAborted, ConnectionRefused, ConnectionReset, InvalidData, NotFound, TimedOut,
         UnexpectedEof, WouldBlock,
     };
-    match error.downcast_ref::<AskError>() {
-        Some(AskError::Connection { source, .. }) => matches!(
+    match error.downcast_ref::<ProbeError>() {
+        Some(ProbeError::Connection { source, .. }) => matches!(
             source.kind(),
             BrokenPipe
                 | ConnectionAborted
@@ -406,7 +397,7 @@ fn is_unresponsive(error: &(dyn std::error::Error + 'static)) -> bool {
                 | UnexpectedEof
                 | WouldBlock
         ),
-        Some(AskError::Refused { .. } | AskError::Answer(_)) => true,
+        Some(ProbeError::Refused { .. } | ProbeError::Answer(_)) => true,
         _ => false,
     }
 }

@@ -2,9 +2,8 @@
 //! detects when a handover can proceed.
 //!
 //! During a deployment, the write lease (the exclusive right to write the service's data) moves from the old process to
-//! the new one, the candidate. An ordinary program runs behind a supervisor, which buffers requests in the meantime. A
-//! presence is a process's signed reply to a health probe. A release's plan holds its recipe (from the repository) and
-//! its binding (the operator's configuration).
+//! the new one, the candidate. If the release's recipe (its run instructions) has a `program`, the process runs behind
+//! a supervisor, which buffers requests in the meantime.
 
 use super::host::{BoxError, Host};
 use crate::build::BuiltRelease;
@@ -15,7 +14,7 @@ use crate::state::access::{self, Access};
 use crate::workload;
 use crate::workload::supervisor::SUCCESSOR_FILE;
 use idunn_promotion::{Health, Observed, Phase, State, Time, Via, WriteLease};
-use idunn_runtime::{Bundle, Digest};
+use idunn_runtime::{Digest, IdentityBundle};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
@@ -33,16 +32,15 @@ pub(super) enum AwaitedEvent {
 impl AwaitedEvent {
     /// Returns the event that the target waits for, and since when.
     pub(super) fn of(state: &State, observed: &Observed) -> Option<(Self, Time)> {
-        if observed.lease.as_ref().is_some_and(|lease| lease.fact == WriteLease::Locked) {
+        if observed.lease.as_ref().is_some_and(|lease| *lease.value() == WriteLease::Locked) {
             return Some((Self::Unlocked, state.lease.since));
         }
         state.transactions().find_map(|tx| {
-            // `said` is the probe's verified response, or the reason that there was none.
-            let probe = observed.answers.iter().find(|probe| probe.fact.instance == tx.instance)?;
-            match (tx.phase, &probe.fact.said) {
-                (_, Ok(presence)) if presence.health == Health::Active => None,
-                (Phase::Warming, Err(_)) => Some((Self::Warm(tx.instance), tx.since)),
-                (Phase::AwaitingReady, _) => Some((Self::Ready(tx.instance), tx.since)),
+            let probe = observed.probe_results().iter().find(|probe| probe.value().instance == tx.instance)?;
+            match (tx.phase, probe.value().response()) {
+                (_, Ok(report)) if report.health == Health::Active => None,
+                (Phase::Warming, Err(_)) => Some((Self::Warm(tx.instance), tx.phase_started_at())),
+                (Phase::AwaitingReady, _) => Some((Self::Ready(tx.instance), tx.phase_started_at())),
                 _ => None,
             }
         })
@@ -60,9 +58,10 @@ impl Host {
             AwaitedEvent::Warm(instance) => (instance, &[Warming, Active]),
             AwaitedEvent::Ready(instance) => (instance, &[Active]),
         };
-        let bundle = Bundle::read(&self.options.paths.instance(&state.target, &instance))?;
-        let built = self.release_store.get(&state.target, &bundle.expected.release)?;
-        Ok(accepted_health.contains(&self.verified_presence(&built, &bundle, Via::Private)?.0.state))
+        let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &instance))?;
+        let built = self.release_store.get(&state.target, &bundle.spec().release)?;
+        let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
+        Ok(accepted_health.contains(&report.health()))
     }
 
     /// Makes the state writable for the recorded holder of the lease, and read-only for the target's other processes.
@@ -106,7 +105,7 @@ impl Host {
     }
 
     /// Tells the target's other supervisors where to send the requests that they hold.
-    pub(super) fn announce_successor(&self, state: &State, successor: &route::Membership) -> Result<(), BoxError> {
+    pub(super) fn announce_successor(&self, state: &State, successor: &route::RouteEntry) -> Result<(), BoxError> {
         let successor_file =
             |instance: &Digest| self.options.paths.instance(&state.target, instance).join(SUCCESSOR_FILE);
         release::remove(&successor_file(&successor.instance))?;

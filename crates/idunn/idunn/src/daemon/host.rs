@@ -1,10 +1,8 @@
 //! The stores, drivers and build queue that all targets share, and queries on them.
 //!
-//! A target is a service or static site, and `State` is its stored deployment state. There, `admitted` is the deployed
-//! service, `site.shown` and `site.before` are a site's current and previous releases, and `sealed` identifies a built
-//! release. Each release keeps the recipe (build instructions) and binding (operator's configuration) that it was built
-//! with, so the releases of one target can name different paths. A lease file names the process that may write the
-//! service's data. Odin is the discovery service.
+//! A target is a service or static site, and `State` is its stored deployment state. Each release keeps the recipe
+//! (build instructions) and binding (operator's configuration) that it was built with, so the releases of one target
+//! can name different paths. A lease file names the process that may write the service's data.
 
 use super::drivers::Drivers;
 use super::metrics::Counters;
@@ -16,14 +14,14 @@ use crate::build::{Builds, BuiltRelease};
 use crate::config::bindings::Bindings;
 use crate::config::plan::Plan;
 use crate::config::recipe::{Conflict, Recipe};
-use crate::odin::{self, Prober, Topology};
+use crate::odin::{self, Prober, Registry};
 use crate::release::Releases;
-use crate::release::incarnation;
+use crate::release::instance;
 use crate::route::firewall::Firewall;
 use crate::source;
-use crate::store::{self, Control, History, Incidents};
-use idunn_promotion::{Missing, State, Time};
-use idunn_runtime::{Bundle, Digest, Issuer, LeaseFile, Name, Role, SigningKey, Startup};
+use crate::store::{self, History, Incidents, StateStore};
+use idunn_promotion::{State, Time, UnmetDependency};
+use idunn_runtime::{Digest, IdentityBundle, Issuer, LeaseFile, Name, Role, SigningKey, Startup};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -35,7 +33,7 @@ pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// The state that the daemon's threads share.
 pub(super) struct Host {
     pub(super) options: Options,
-    pub(super) control: Control,
+    pub(super) state_store: StateStore,
     pub(super) history: History,
     pub(super) release_store: store::Releases,
     pub(super) bindings: Bindings,
@@ -44,8 +42,8 @@ pub(super) struct Host {
     pub(super) builds: Builds,
     pub(super) sources: source::Sources,
     pub(super) signing_key: SigningKey,
-    /// The projection: the published list of expected processes.
-    pub(super) projection_file: store::CachedFile,
+    /// The registry: the published list of expected processes.
+    pub(super) registry_file: store::CachedFile,
     /// Probes providers for deployment decisions. The HTTP catalogue has its own prober.
     prober: Prober,
     pub(super) odin: odin::client::Client,
@@ -56,7 +54,7 @@ pub(super) struct Host {
 }
 
 impl Host {
-    pub(super) fn open(options: Options, control: Control) -> Result<Self, ServeError> {
+    pub(super) fn open(options: Options, state_store: StateStore) -> Result<Self, ServeError> {
         let paths = options.paths.clone();
         let signing_key = match SigningKey::open(&paths.identity(), Role::Idunn) {
             Ok(key) => key,
@@ -73,27 +71,24 @@ impl Host {
             sources: sources.clone(),
             inputs: input::Inputs {
                 root: root.join("inputs"),
-                maximum_bytes: options.most_input_bytes,
+                maximum_bytes: options.max_input_bytes(),
                 authorities: None,
             },
             cgroups: crate::system::cgroup::Cgroups::open("/sys/fs/cgroup".as_ref(), "idunn-builds").ok(),
-            at_once: options.builds_at_once,
-            waiting: options.builds_waiting,
+            at_once: options.max_concurrent_builds(),
+            waiting: options.max_queued_builds(),
         });
         let builds = builds.map_err(directory_error)?;
-        let projection_path = paths.topology();
-        projection_path.parent().map_or(Ok(()), create_traversable_directory)?;
+        let registry_path = paths.registry();
+        registry_path.parent().map_or(Ok(()), create_traversable_directory)?;
         Ok(Self {
             incidents: Incidents::new(&paths.state, options.retain_history),
             notifier_signal: Signal::new()?,
             counters: Counters::default(),
-            projection_file: super::projection::open(
-                &projection_path,
-                Issuer { public_key: signing_key.public_key() },
-            )?,
+            registry_file: super::registry::open(&registry_path, Issuer { public_key: signing_key.public_key() })?,
             prober: Prober::default(),
             odin: odin::client::Client::default(),
-            control,
+            state_store,
             history: History::new(&paths.state, options.retain_history),
             release_store: store::Releases::new(&paths.state),
             bindings: Bindings::new(paths.bindings(), options.node.clone()),
@@ -150,45 +145,44 @@ impl Host {
             let entry = entry?;
             let name = entry.file_name();
             let Some(instance) = name.to_str().and_then(|name| format!("sha256-{name}").parse().ok()) else { continue };
-            let Bundle { expected, .. } = Bundle::read(&entry.path())?;
-            instances.push((instance, self.release_store.get(target, &expected.release)?));
+            let bundle = IdentityBundle::read(&entry.path())?;
+            instances.push((instance, self.release_store.get(target, &bundle.spec().release)?));
         }
         instances.sort_by_key(|(instance, _)| *instance);
         Ok(instances)
     }
 
-    /// Reads all published incarnations (deployed or candidate releases).
-    pub(super) fn incarnations(&self) -> Result<Topology<'_>, BoxError> {
-        let states = self.control.targets()?.records;
-        let (published, daemon_key) = (self.projection_file.read()?, self.signing_key.public_key());
-        Ok(Topology::read(&published, states.values(), &self.release_store, &self.drivers, daemon_key))
+    /// Reads the service discovery registry.
+    pub(super) fn registry(&self) -> Result<Registry<'_>, BoxError> {
+        let states = self.state_store.targets()?.records;
+        let (published, daemon_key) = (self.registry_file.read()?, self.signing_key.public_key());
+        Ok(Registry::read(&published, states.values(), &self.release_store, &self.drivers, daemon_key))
     }
 
     /// Returns a release's unmet dependencies and its conflicts.
-    pub(super) fn unmet_dependencies(&self, built: &BuiltRelease) -> Result<Vec<Missing>, BoxError> {
+    pub(super) fn unmet_dependencies(&self, built: &BuiltRelease) -> Result<Vec<UnmetDependency>, BoxError> {
         let mut missing = self.conflicts(&built.plan)?;
-        if !incarnation::dependencies(&built.plan).iter().any(odin::is_required) {
-            // A target without dependencies must be deployable even if the projection is unreadable.
+        if !instance::dependencies(&built.plan).iter().any(odin::is_required) {
+            // A target without dependencies must be deployable even if the registry is unreadable.
             return Ok(missing);
         }
-        for dependency in self.incarnations()?.resolve(&self.prober, &built.plan) {
-            // `lacks` is the reason that the dependency has no provider.
-            let Some(reason) = dependency.lacks else { continue };
-            missing.push(Missing {
+        for dependency in self.registry()?.resolve(&self.prober, &built.plan) {
+            let Some(reason) = dependency.unresolved_reason() else { continue };
+            missing.push(UnmetDependency {
                 before_start: dependency.startup == Startup::BeforeStart,
                 why: format!(
                     "it needs {} as {} {}: {reason}",
                     dependency.capability, dependency.schema, dependency.compatibility
                 ),
                 help: reason.help(),
-                capability: dependency.capability,
+                capability: dependency.capability.clone(),
             });
         }
         Ok(missing)
     }
 
-    /// Returns the conflicts between a release and the admitted targets, in both directions.
-    fn conflicts(&self, plan: &Plan) -> Result<Vec<Missing>, BoxError> {
+    /// Returns the conflicts between a release and the deployed targets, in both directions.
+    fn conflicts(&self, plan: &Plan) -> Result<Vec<UnmetDependency>, BoxError> {
         if plan.recipe().conflicts.is_empty() && plan.recipe().provides.is_empty() {
             return Ok(Vec::new());
         }
@@ -197,13 +191,13 @@ impl Host {
                 |conflict: &&Conflict| other.provides.iter().any(|one| one.capability == conflict.capability);
             one.conflicts.iter().find(provided).cloned()
         };
-        let states = self.control.targets()?.records.into_values().filter(|state| state.target != *plan.target());
+        let states = self.state_store.targets()?.records.into_values().filter(|state| state.target != *plan.target());
         let conflicts = states.filter_map(|state| {
-            let other = self.release_store.get(&state.target, &state.serving()?.sealed.release).ok()?;
+            let other = self.release_store.get(&state.target, &state.serving()?.release().id()).ok()?;
             let (own, theirs) = (plan.recipe(), other.plan.recipe());
             let Conflict { capability, reason } = find_conflict(own, theirs).or_else(|| find_conflict(theirs, own))?;
             let message = format!("it conflicts with {} over {capability}: {reason}", state.target);
-            Some(Missing { capability, before_start: true, why: message, help: None })
+            Some(UnmetDependency { capability, before_start: true, why: message, help: None })
         });
         Ok(conflicts.collect())
     }
@@ -211,10 +205,10 @@ impl Host {
 
 /// Returns the IDs of the releases that a state refers to.
 pub(super) fn referenced_ids(state: &State) -> Vec<Digest> {
-    let transactions = state.transactions().filter_map(|tx| tx.sealed);
-    let site = state.site.into_iter().flat_map(|site| [Some(site.shown), site.before]).flatten();
-    let admitted = state.admitted.map(|admitted| admitted.sealed);
-    transactions.chain(admitted).chain(site).map(|sealed| sealed.release).collect()
+    let transactions = state.transactions().filter_map(|tx| tx.release());
+    let site = state.site.into_iter().flat_map(|site| [Some(site.current()), site.previous()]).flatten();
+    let current = state.current().map(|current| current.release());
+    transactions.chain(current).chain(site).map(|release| release.id()).collect()
 }
 
 /// Returns the lease file of a release. It has the same group as the state directory.

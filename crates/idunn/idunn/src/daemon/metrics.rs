@@ -1,11 +1,12 @@
 //! The daemon's HTTP endpoints: health, metrics and the catalogue, which lists each running release and its readiness.
 //!
-//! Gauges are labelled by target (a service or site), and "admitted" means deployed. The counters track the reconcile
-//! loops: an observation reads a target's actual state, and an effect is an action such as starting a process.
+//! Gauges are labelled by target (a service or site). In metric names, "admitted" means deployed. The counters track
+//! the reconcile loops: an observation reads a target's actual state, and an effect is an action such as starting a
+//! process.
 
 use super::host::{BoxError, Host};
 use crate::odin::{self, Prober};
-use crate::store::Control;
+use crate::store::StateStore;
 use crate::util::http::{self, Response};
 use std::fmt::Write as _;
 use std::net::TcpListener;
@@ -26,10 +27,10 @@ pub(super) fn run(host: &Host, listener: &TcpListener) {
     http::serve(listener, |path| {
         let as_json = path == "/catalogue.json";
         Ok(match path {
-            "/metrics" => Response::ok(render_metrics(&host.control, &host.counters), false),
+            "/metrics" => Response::ok(render_metrics(&host.state_store, &host.counters), false),
             "/healthz" => check_health(host).map(|()| Response::ok("ok\n", false))?,
             "/catalogue" | "/catalogue.json" => {
-                Response::ok(odin::catalogue(&host.incarnations()?.correlate(&prober, None), as_json), as_json)
+                Response::ok(odin::catalogue(&host.registry()?.check_readiness(&prober, None), as_json), as_json)
             }
             _ => Response::not_found("use /metrics, /healthz, /catalogue or /catalogue.json\n"),
         })
@@ -38,12 +39,12 @@ pub(super) fn run(host: &Host, listener: &TcpListener) {
 
 /// Checks that the store is readable and writable.
 fn check_health(host: &Host) -> Result<(), BoxError> {
-    host.control.targets()?;
+    host.state_store.targets()?;
     Ok(host.options.paths.check_free_space()?)
 }
 
 /// Renders the metrics in the Prometheus text format.
-fn render_metrics(control: &Control, counters: &Counters) -> String {
+fn render_metrics(state_store: &StateStore, counters: &Counters) -> String {
     let mut text = String::new();
     let mut write_family = |name: &str, kind: &str, help: &str, samples: &[(String, u64)]| {
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
@@ -51,14 +52,14 @@ fn render_metrics(control: &Control, counters: &Counters) -> String {
             let _ = writeln!(text, "{name}{labels} {value}");
         }
     };
-    let states = control.targets().map(|listing| listing.records).unwrap_or_default();
+    let states = state_store.targets().map(|listing| listing.records).unwrap_or_default();
     let per_target = |value: &dyn Fn(&idunn_promotion::State) -> u64| -> Vec<(String, u64)> {
         states.values().map(|state| (format!("{{target=\"{}\"}}", state.target), value(state))).collect()
     };
-    // A target that the operator took down does not count as admitted.
-    let admitted =
-        per_target(&|state| u64::from(state.down.is_none() && (state.admitted.is_some() || state.site.is_some())));
-    write_family("idunn_target_admitted", "gauge", "Whether a release of the target is admitted.", &admitted);
+    // A target that the operator took down does not count as deployed.
+    let current =
+        per_target(&|state| u64::from(!state.is_down() && (state.current().is_some() || state.site.is_some())));
+    write_family("idunn_target_admitted", "gauge", "Whether a release of the target is admitted.", &current);
     let deploying = per_target(&|state| u64::from(state.deployment.as_ref().is_some_and(|tx| tx.phase.is_advancing())));
     write_family("idunn_target_deploying", "gauge", "Whether a deployment is in progress.", &deploying);
     let restarting = per_target(&|state| u64::from(state.restart.as_ref().is_some_and(|tx| tx.phase.is_advancing())));

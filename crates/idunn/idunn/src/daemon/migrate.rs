@@ -1,6 +1,6 @@
 //! Runs the program that converts a service's data to a new format version (generation) during a deployment.
 //!
-//! The migration runs in the `Fencing` phase, after the deployed (admitted) release has lost write access. It fills a
+//! The migration runs in the `Fencing` phase, after the current release has lost write access. It fills a
 //! staging directory, whose content then becomes the data of the new process, the candidate. It can be restarted from
 //! scratch until the candidate gets the write lease, the exclusive right to write that data.
 //!
@@ -9,8 +9,8 @@
 
 use super::host::{BoxError, Host};
 use crate::build::BuiltRelease;
-use crate::release::incarnation;
-use crate::state::migration::{GenerationMarker, StagingDir, Succession, launcher, succession};
+use crate::release::instance;
+use crate::state::migration::{DataTransition, GenerationMarker, StagingDir, data_transition, launcher};
 use crate::system::disk::{LOW_SPACE_MESSAGE, is_low_on_space};
 use crate::util::atomic_file::replace_file;
 use crate::workload::{Error, Observed, ProcessExit, Workload};
@@ -40,31 +40,31 @@ struct MigrationJob<'a> {
 impl Host {
     /// Returns the status of the candidate's migration.
     pub(super) fn migration_status(&self, state: &State, tx: &Transaction) -> Result<Migration, BoxError> {
-        match self.succession(state, tx)? {
+        match self.data_transition(state, tx)? {
             Err(reason) => Ok(Migration::Failed(reason)),
-            Ok(Succession::Keeps) => Ok(Migration::Done),
-            Ok(Succession::Migrates) => match fs::read_to_string(self.result_path(state, &tx.instance)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Migration::Wanted),
+            Ok(DataTransition::Keeps) => Ok(Migration::Done),
+            Ok(DataTransition::Migrates) => match fs::read_to_string(self.result_path(state, &tx.instance)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Migration::Pending),
                 Ok(reason) if reason.is_empty() => Ok(Migration::Done),
                 result => Ok(Migration::Failed(result?)),
             },
         }
     }
 
-    /// Whether the candidate uses a migrated copy of the admitted release's state.
+    /// Whether the candidate uses a migrated copy of the current release's state.
     pub(super) fn migrates(&self, state: &State, tx: &Transaction) -> Result<bool, BoxError> {
-        Ok(self.succession(state, tx)? == Ok(Succession::Migrates))
+        Ok(self.data_transition(state, tx)? == Ok(DataTransition::Migrates))
     }
 
     /// Determines whether the candidate keeps or migrates the state. The inner error means that it can do neither.
-    fn succession(&self, state: &State, tx: &Transaction) -> Result<Result<Succession, String>, BoxError> {
-        let Some(sealed) = tx.sealed else { return Ok(Ok(Succession::Keeps)) };
+    fn data_transition(&self, state: &State, tx: &Transaction) -> Result<Result<DataTransition, String>, BoxError> {
+        let Some(release) = tx.release() else { return Ok(Ok(DataTransition::Keeps)) };
         let previous = state
-            .admitted
-            .map(|admitted| self.release_store.get(&state.target, &admitted.sealed.release))
+            .current()
+            .map(|current| self.release_store.get(&state.target, &current.release().id()))
             .transpose()?;
-        let next = self.release_store.get(&state.target, &sealed.release)?;
-        Ok(succession(previous.as_ref().map(|previous| &previous.plan), &next.plan))
+        let next = self.release_store.get(&state.target, &release.id())?;
+        Ok(data_transition(previous.as_ref().map(|previous| &previous.plan), &next.plan))
     }
 
     /// Returns the path of the migration's result file, which is empty on success and otherwise holds the error.
@@ -80,7 +80,7 @@ impl Host {
         }
         let built = self.release_of(state, candidate)?;
         let driver = self.drivers.workload(built.plan.binding())?;
-        let instance = incarnation::migration_of(candidate);
+        let instance = instance::migration_instance_id(candidate);
         let staging = StagingDir::of(built.plan.binding().state_root().as_path(), &instance);
         let job = MigrationJob { candidate, built: &built, driver: &*driver, instance, staging };
         let failure = self.run_migration(state, &job)?;
@@ -119,7 +119,7 @@ impl Host {
                         .previous_state_root
                         .iter()
                         .for_each(super::handover::allow_reading);
-                    let mut launch = incarnation::migration(job.built, job.instance, release, job.staging.path())?;
+                    let mut launch = instance::migration(job.built, job.instance, release, job.staging.path())?;
                     if job.built.plan.recipe().program.is_some() {
                         launcher::wrap(&mut launch, &self.options.keeper, &job.staging.path())?;
                     }
@@ -198,15 +198,15 @@ impl Host {
 
     /// Whether the deployment still needs the migration.
     fn migration_is_needed(&self, state: &State, candidate: &Digest) -> Result<bool, BoxError> {
-        let current = self.control.target(&state.target)?;
+        let current = self.state_store.target(&state.target)?;
         let tx = current.as_ref().and_then(|current| current.deployment.as_ref());
         Ok(tx.is_some_and(|tx| tx.instance == *candidate && tx.phase == Phase::Fencing))
     }
 
-    /// Adds a generation marker to the admitted release's state, if an older version of Idunn wrote none.
+    /// Adds a generation marker to the current release's state, if an older version of Idunn wrote none.
     pub(super) fn ensure_generation_marker(&self, state: &State) -> Result<(), BoxError> {
-        let Some(admitted) = state.admitted else { return Ok(()) };
-        let built = self.release_store.get(&state.target, &admitted.sealed.release)?;
+        let Some(current) = state.current() else { return Ok(()) };
+        let built = self.release_store.get(&state.target, &current.release().id())?;
         let root = built.plan.binding().state_root();
         match &built.plan.recipe().state {
             Some(declared) if GenerationMarker::read(root.as_path())?.is_none() => {
@@ -224,7 +224,7 @@ impl Host {
         driver: &dyn Workload,
         candidate: &Digest,
     ) -> Result<(), BoxError> {
-        let instance = incarnation::migration_of(candidate);
+        let instance = instance::migration_instance_id(candidate);
         let binding = built.plan.binding();
         if binding.workload.previous_state_root.is_none() {
             return Ok(());

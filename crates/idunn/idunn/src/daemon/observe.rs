@@ -1,26 +1,21 @@
-//! Observes a target's processes, lease, route and files.
+//! Observes one target (a service or static site), to produce the input of the deployment state machine: its processes,
+//! proxy route, files, service discovery entries, write lease (the exclusive right to write its data) and brakes
+//! (switches that pause deployments or restarts).
 //!
-//! Every fact is read again on each pass. A fact that cannot be read is reported as unknown, never guessed.
-//!
-//! The result is the input of the deployment state machine for one target (a service or static site). `Seen` tags each
-//! fact with the revision of the stored `State` for which it was read.
-//!
-//! - The *lease* lets one process at a time write the service's data.
-//! - The *projection* is the published list of expected processes, which Odin, the discovery service, checks.
-//! - *Brakes* are switches that pause deployments (`stops`) or restarts (`lifecycle`).
-//! - A *binding* is the operator's configuration, and a `Membership` is a process with its port index (`slot`).
-//! - A *sealed* release is completely built, and the *admitted* one is deployed. A deployment's `taken` is set once it
-//!   begins to take over from the old process.
+//! Everything is read again on each pass and tagged with the revision of the stored `State`. A value that cannot be
+//! read is reported as unknown, never guessed. Paths and drivers come from each release's binding, the operator's
+//! configuration.
 
 use super::host::{BoxError, Host, referenced_ids};
 use crate::build::{BuiltRelease, Progress as BuildProgress};
-use crate::release::incarnation;
+use crate::release::instance;
 use crate::release::link::{Carry, SymlinkSwitch};
 use crate::route::Route;
 use crate::store::brakes;
 use crate::workload;
 use idunn_promotion::{
-    Build, Fact, Grant, Kind, Membership, Observed, Phase, Process, Progress, Seen, State, Tried, WriteLease,
+    Attempts, Backend, Build, Grant, Kind, Observation, Observed, Phase, Process, Progress, State, Versioned,
+    WriteLease,
 };
 use idunn_runtime::{Digest, Name};
 use os_linux::process::Process as PidFd;
@@ -31,7 +26,7 @@ pub(super) type RouteInUse = (Name, Arc<dyn Route>, Arc<BuiltRelease>);
 
 /// The result of observing a target.
 #[derive(Default)]
-pub(super) struct Observation {
+pub(super) struct ObservationPass {
     pub(super) observed: Observed,
     /// A pidfd for each running process, which becomes readable when it exits.
     pub(super) running: Vec<PidFd>,
@@ -39,11 +34,11 @@ pub(super) struct Observation {
     pub(super) errors: Vec<String>,
 }
 
-impl Observation {
+impl ObservationPass {
     /// Wraps a successful observation. For a failed one, saves the error under `subject` and returns `None`.
-    fn record<T>(&mut self, revision: u64, subject: &str, fact: Result<T, BoxError>) -> Fact<T> {
-        match fact {
-            Ok(fact) => Some(Seen { revision, fact }),
+    fn record<T>(&mut self, revision: u64, subject: &str, value: Result<T, BoxError>) -> Observation<T> {
+        match value {
+            Ok(value) => Some(Versioned::new(revision, value)),
             Err(error) => {
                 self.errors.push(format!("{subject}: {}", runtime::error_chain(&*error)));
                 None
@@ -54,8 +49,8 @@ impl Observation {
 
 impl Host {
     /// Collects the facts that the next decision needs.
-    pub(super) fn observe(&self, state: &State) -> Observation {
-        let mut observation = Observation::default();
+    pub(super) fn observe(&self, state: &State) -> ObservationPass {
+        let mut observation = ObservationPass::default();
         let revision = state.revision;
         let releases_in_use = match self.referenced_releases(state) {
             Ok(releases_in_use) => releases_in_use,
@@ -75,51 +70,51 @@ impl Host {
             link: observation.record(revision, "the link", self.observe_symlink(&releases_in_use)),
             releases: observation.record(revision, "releases", self.installed_releases(state, &releases_in_use)),
             workspaces: observation.record(revision, "workspaces", self.target_workspaces(&state.target)),
-            projection: observation.record(
-                revision,
-                "the projection",
-                self.observe_projection(state, &releases_in_use),
-            ),
-            odin: self.odin_verdict(state).map(|fact| Seen { revision, fact }),
+            projection: observation.record(revision, "the projection", self.observe_registry(state, &releases_in_use)),
+            odin: self.odin_verdict(state).map(|value| Versioned::new(revision, value)),
             ..Observed::default()
         };
         let drained = state.draining().filter(|drained| self.is_drained(state, *drained).unwrap_or_default());
-        observed.left = drained.map(|drained| Seen { revision, fact: drained.instance });
+        observed.set_drained_instance(drained.map(|drained| Versioned::new(revision, drained.instance)));
         if let Some(tx) = &state.deployment {
-            let progress = if tx.sealed.is_none() { self.build_progress(&tx.id) } else { None };
+            let progress = if tx.release().is_none() { self.build_progress(&tx.id) } else { None };
             let build = |progress| Build { transaction: tx.id.clone(), progress };
-            observed.build = progress.map(|progress| Seen { revision, fact: build(progress) });
+            observed.build = progress.map(|progress| Versioned::new(revision, build(progress)));
             if let Some(built) =
-                tx.sealed.and_then(|sealed| self.release_store.get(&state.target, &sealed.release).ok())
-                && tx.taken.is_none()
+                tx.release().and_then(|release| self.release_store.get(&state.target, &release.id()).ok())
+                && !tx.has_taken_over()
             {
-                observed.missing = observation.record(revision, "providers", self.unmet_dependencies(&built));
-                observed.stops = Some(Seen { revision, fact: brakes::deployment(built.plan.binding()) });
+                observed.set_unmet_dependencies(observation.record(
+                    revision,
+                    "providers",
+                    self.unmet_dependencies(&built),
+                ));
+                observed
+                    .set_deployment_brakes(Some(Versioned::new(revision, brakes::deployment(built.plan.binding()))));
             }
         }
         if let Some(tx) = state.deployment.as_ref().filter(|tx| tx.phase == Phase::Fencing) {
             observed.migration = observation.record(revision, "the state", self.migration_status(state, tx));
         }
-        if let Some(tx) = state.deployment.as_ref().filter(|tx| tx.leased && tx.phase.is_advancing()) {
-            // `apart` means that the candidate writes to a migrated copy of the data.
-            observed.apart = observation.record(revision, "the state", self.migrates(state, tx));
+        if let Some(tx) = state.deployment.as_ref().filter(|tx| tx.may_have_written() && tx.phase.is_advancing()) {
+            observed.set_writes_to_copy(observation.record(revision, "the state", self.migrates(state, tx)));
         }
         let current =
-            state.restart.as_ref().and_then(|tx| tx.sealed).or(state.admitted.map(|admitted| admitted.sealed));
+            state.restart.as_ref().and_then(|tx| tx.release()).or(state.current().map(|deployed| deployed.release()));
         if let Some(built) =
-            current.and_then(|sealed| releases_in_use.iter().find(|built| built.release == sealed.release))
+            current.and_then(|release| releases_in_use.iter().find(|built| built.release == release.id()))
         {
-            observed.lifecycle = Some(Seen { revision, fact: brakes::lifecycle(built.plan.binding()) });
+            observed.set_lifecycle_brake(Some(Versioned::new(revision, brakes::lifecycle(built.plan.binding()))));
         }
         observation.observed = observed;
         observation
     }
 
     /// Whether an instance is known to have no client connections left.
-    fn is_drained(&self, state: &State, member: Membership) -> Result<bool, BoxError> {
-        let built = self.release_of(state, &member.instance)?;
-        let route = self.drivers.route(built.plan.binding())?.zip(incarnation::route(built.plan.binding(), member));
-        Ok(route.is_some_and(|(driver, backend)| driver.is_left(&backend)))
+    fn is_drained(&self, state: &State, backend: Backend) -> Result<bool, BoxError> {
+        let built = self.release_of(state, &backend.instance)?;
+        let route = self.drivers.route(built.plan.binding())?.zip(instance::route_entry(built.plan.binding(), backend));
+        Ok(route.is_some_and(|(driver, route_entry)| driver.is_left(&route_entry)))
     }
 
     fn observe_processes(&self, state: &State) -> Result<(Vec<Process>, Vec<PidFd>), BoxError> {
@@ -169,22 +164,22 @@ impl Host {
         &self,
         state: &State,
         releases_in_use: &[Arc<BuiltRelease>],
-    ) -> Result<Option<Membership>, BoxError> {
+    ) -> Result<Option<Backend>, BoxError> {
         let mut backends = Vec::new();
         for (id, driver, built) in self.routes(releases_in_use)? {
-            if let Some(membership) = driver.observe(&id)? {
-                let slot = incarnation::slot(built.plan.binding(), membership.backend).unwrap_or(u8::MAX);
+            if let Some(route_entry) = driver.observe(&id)? {
+                let port_index = instance::port_index(built.plan.binding(), route_entry.backend).unwrap_or(u8::MAX);
                 // If the firewall blocks the endpoint, report a placeholder backend so that the route is set again.
-                let reachable = self.firewall_is_open(state, &membership.instance)?;
-                let instance = if reachable { membership.instance } else { Digest::of("not let in") };
-                backends.push(Membership { instance, slot });
+                let reachable = self.firewall_is_open(state, &route_entry.instance)?;
+                let instance = if reachable { route_entry.instance } else { Digest::of("not let in") };
+                backends.push(Backend::new(instance, port_index));
             }
         }
         Ok(match backends[..] {
             [] => None,
             [backend] => Some(backend),
             // A target must have one route. The placeholder makes the daemon set it again and withdraw the others.
-            [..] => Some(Membership { instance: Digest::of("several"), slot: u8::MAX }),
+            [..] => Some(Backend::new(Digest::of("several"), u8::MAX)),
         })
     }
 
@@ -204,38 +199,38 @@ impl Host {
         for root in self.release_roots(releases_in_use)? {
             releases.extend(root.list()?);
             let rollback =
-                state.deployment.as_ref().filter(|tx| tx.kind == Kind::Rollback && tx.phase == Phase::Sealing);
-            if let Some(sealed) = rollback.and_then(|tx| tx.sealed) {
+                state.deployment.as_ref().filter(|tx| tx.kind == Kind::Rollback && tx.phase == Phase::Preparing);
+            if let Some(release_spec) = rollback.and_then(|tx| tx.release()) {
                 // Never roll back to a release that was modified on disk.
-                releases.retain(|release| *release != sealed.release || root.verify(release).is_ok());
+                releases.retain(|release| *release != release_spec.id() || root.verify(release).is_ok());
             }
         }
-        if let Some(current) = state.admitted.map(|admitted| admitted.sealed)
-            && releases.len() > current.terms.retain.into()
+        if let Some(current) = state.current().map(|deployed| deployed.release())
+            && releases.len() > current.policy().retained_releases().into()
         {
             // Pruning keeps the head of the list. Failed releases must not displace the one that a rollback needs.
-            let previous = self.previous_release(state, &current.release).ok().flatten();
-            releases.sort_by_key(|release| *release != current.release && Some(*release) != previous);
+            let previous = self.previous_release(state, &current.id()).ok().flatten();
+            releases.sort_by_key(|release| *release != current.id() && Some(*release) != previous);
         }
         Ok(releases)
     }
 
     fn target_workspaces(&self, target: &Name) -> Result<Vec<Name>, BoxError> {
         let mut workspaces = self.builds.workspaces()?;
-        workspaces.retain(|id| incarnation::target_of(id).as_ref() == Some(target));
+        workspaces.retain(|id| instance::target_of(id).as_ref() == Some(target));
         Ok(workspaces)
     }
 
-    /// Returns the status of a build. Stores a sealed release first, because the target's state will refer to it.
+    /// Returns the status of a build. Stores a built release first, because the target's state will refer to it.
     fn build_progress(&self, id: &Name) -> Option<Progress> {
         Some(match self.builds.observe(id) {
             BuildProgress::Unknown => return None,
             BuildProgress::Waiting | BuildProgress::Running(_) => Progress::Running,
             BuildProgress::Failed(reason) => Progress::Failed(reason),
-            BuildProgress::Sealed(built) => match incarnation::sealed(&built) {
+            BuildProgress::Sealed(built) => match instance::release_spec(&built) {
                 Err(reason) => Progress::Failed(reason),
-                Ok(sealed) => match self.release_store.put(&built) {
-                    Ok(()) => Progress::Sealed(sealed),
+                Ok(release) => match self.release_store.put(&built) {
+                    Ok(()) => Progress::Sealed(release),
                     Err(error) => Progress::Failed(runtime::error_chain(&error)),
                 },
             },
@@ -267,7 +262,7 @@ pub(super) fn symlink_switch(built: &BuiltRelease) -> SymlinkSwitch {
 }
 
 /// Records an attempt, replacing any earlier attempt of the same effect.
-pub(super) fn record_attempt(attempts: &mut Vec<Seen<Tried>>, new: Seen<Tried>) {
-    attempts.retain(|old| old.revision == new.revision && old.fact.effect != new.fact.effect);
+pub(super) fn record_attempt(attempts: &mut Vec<Versioned<Attempts>>, new: Versioned<Attempts>) {
+    attempts.retain(|old| old.revision == new.revision && old.value().effect != new.value().effect);
     attempts.push(new);
 }

@@ -7,31 +7,32 @@
 use super::host::{BoxError, Host};
 use crate::odin::{CAPABILITY, client, relay};
 use crate::workload::Observed;
-use idunn_promotion::{Missing, Phase, Product, State, Verdict};
+use idunn_promotion::{Phase, State, UnmetDependency, Verdict};
 
 impl Host {
     /// Asks Odin about the target's candidate. Returns `None` if no verdict is needed: no new service release is in a
     /// phase that waits for one, the host has no managed Odin, or the target is Odin itself.
     pub(super) fn odin_verdict(&self, state: &State) -> Option<Verdict> {
         let tx = state.deployment.as_ref()?;
-        let sealed = tx.sealed.filter(|sealed| sealed.terms.product == Product::Service)?;
+        let release = tx.release().filter(|release| release.is_service())?;
         // `idunn restart` does not change the dependency graph, so it needs no verdict.
-        let is_restart = state.serving().is_some_and(|admitted| admitted.sealed.release == sealed.release);
-        if is_restart || !matches!(tx.phase, Phase::Sealing | Phase::Warming | Phase::Fencing | Phase::AwaitingReady) {
+        let is_restart = state.serving().is_some_and(|deployed| deployed.release().id() == release.id());
+        if is_restart || !matches!(tx.phase, Phase::Preparing | Phase::Warming | Phase::Fencing | Phase::AwaitingReady)
+        {
             return None;
         }
         let (reason, suggested_command) = match client::configured_target(&self.options.paths) {
             Err(reason) => (reason, "idunn doctor".to_owned()),
             Ok(odin) => {
                 let odin = odin.filter(|odin| *odin != state.target)?;
-                match self.odin.report(&self.options.paths, &self.control, &odin, &state.target) {
+                match self.odin.report(&self.options.paths, &self.state_store, &odin, &state.target) {
                     Ok(report) => return Some(report.verdict(&tx.instance)),
                     Err(outage) => (outage.cause, outage.command),
                 }
             }
         };
         let capability = CAPABILITY.parse().expect("the literal is a valid name");
-        Some(Verdict::Unavailable(Missing {
+        Some(Verdict::Unavailable(UnmetDependency {
             capability,
             before_start: true,
             why: reason,
@@ -42,11 +43,11 @@ impl Host {
     /// Runs the relay for Odin's probes until the daemon exits.
     pub(super) fn relay_for_odin(&self) {
         let result = relay::serve(
-            &self.options.paths.topology(),
+            &self.options.paths.registry(),
             |uid| self.is_odin(uid).unwrap_or(false),
             |target, instance| {
-                let state = self.control.target(target)?.ok_or("unknown target")?;
-                self.drivers.connect_presence_socket(self.release_of(&state, instance)?.plan.binding(), instance)
+                let state = self.state_store.target(target)?.ok_or("unknown target")?;
+                self.drivers.connect_probe_socket(self.release_of(&state, instance)?.plan.binding(), instance)
             },
         );
         if let Err(error) = result {

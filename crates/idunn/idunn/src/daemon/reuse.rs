@@ -1,8 +1,7 @@
 //! Decides whether an existing release or process can be reused: for a rollback, or because its secrets are unchanged.
 //!
-//! A release is "admitted" once it has been deployed successfully, and `sealed` holds its ID. Its plan is the
-//! configuration that it was built with: the repository's recipe and the operator's binding. A state generation is a
-//! version of the service's data format.
+//! A release's plan is the configuration that it was built with: the repository's recipe and the operator's binding. A
+//! state generation is a version of the service's data format.
 
 use super::host::{BoxError, Host};
 use crate::build::BuiltRelease;
@@ -11,7 +10,7 @@ use crate::config::document::text::EnvironmentName;
 use crate::config::plan::Plan;
 use crate::release::Releases;
 use crate::util::atomic_file::replace_file;
-use idunn_promotion::{Kind, Outcome, Product, State};
+use idunn_promotion::{Kind, Outcome, State};
 use idunn_runtime::Digest;
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,38 +22,36 @@ const FINGERPRINT_FILE: &str = "secrets";
 type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;
 
 impl Host {
-    /// Returns the release that a rollback from `current` should restore: the last other one that was admitted.
+    /// Returns the release that a rollback from `current` should restore: the last other one that was deployed.
     ///
     /// Changing a secret creates a new release of the same commit and plan. Such duplicates of `current` are skipped,
     /// unless the operator created `current` deliberately with `idunn up --again`.
     pub(super) fn previous_release(&self, state: &State, current: &Digest) -> Result<Option<Digest>, BoxError> {
         let history = self.history.list()?.into_iter().filter(|past| past.target == state.target);
-        let admitted: Vec<(Kind, Digest)> = history
+        let deployed: Vec<(Kind, Digest)> = history
             .map(|past| past.transaction)
             .chain(state.deployment.clone())
-            .filter(|tx| tx.outcome == Some(Outcome::Admitted))
-            .filter_map(|tx| {
-                Some((tx.kind, tx.sealed.filter(|sealed| sealed.terms.product == Product::Service)?.release))
-            })
+            .filter(|tx| tx.outcome == Some(Outcome::Succeeded))
+            .filter_map(|tx| Some((tx.kind, tx.release().filter(|release_spec| release_spec.is_service())?.id())))
             .collect();
-        let was_forced = matches!(admitted.iter().find(|(_, release)| release == current), Some((Kind::Redeploy, _)));
+        let was_forced = matches!(deployed.iter().find(|(_, release)| release == current), Some((Kind::Redeploy, _)));
         let current_build = self.release_store.get(&state.target, current)?;
         let differs = |earlier: Arc<BuiltRelease>| {
             was_forced
                 || earlier.plan.id() != current_build.plan.id()
-                || earlier.facts.revision != current_build.facts.revision
+                || earlier.commit().revision != current_build.commit().revision
         };
-        let mut releases = admitted.into_iter().rev().map(|(_, release)| release);
+        let mut releases = deployed.into_iter().rev().map(|(_, release)| release);
         Ok(releases
             .find(|release| release != current && self.release_store.get(&state.target, release).is_ok_and(differs)))
     }
 
-    /// Returns the release that served before the admitted one, if it is intact and uses the same state.
+    /// Returns the release that served before the current one, if it is intact and uses the same state.
     pub(super) fn rollback_release(&self, state: &State) -> Result<Arc<BuiltRelease>, BoxError> {
         let rollback_error =
             |cause: &str| format!("cannot roll back: {cause}; revert the commit and run `idunn up {}`", state.target);
         let current =
-            self.release_store.get(&state.target, &state.admitted.ok_or("no service is admitted")?.sealed.release)?;
+            self.release_store.get(&state.target, &state.current().ok_or("no service is admitted")?.release().id())?;
         let previous = self
             .previous_release(state, &current.release)?
             .ok_or_else(|| rollback_error("the history has no earlier release"))?;
@@ -80,7 +77,7 @@ impl Host {
             .into());
         }
         read_secrets(&previous.plan)?;
-        check_against_running(previous.plan.binding(), &self.control, &self.release_store)?;
+        check_against_running(previous.plan.binding(), &self.state_store, &self.release_store)?;
         Ok(previous)
     }
 
@@ -92,12 +89,12 @@ impl Host {
         Ok(secrets)
     }
 
-    /// Whether a secret file is known to differ from the copy that the admitted process has.
+    /// Whether a secret file is known to differ from the copy that the current process has.
     pub(super) fn secrets_changed(&self, state: &State) -> bool {
         let compare = || {
-            let admitted = state.serving()?;
-            let built = self.release_store.get(&state.target, &admitted.sealed.release).ok()?;
-            let file = self.options.paths.instance(&state.target, &admitted.member.instance).join(FINGERPRINT_FILE);
+            let current = state.serving()?;
+            let built = self.release_store.get(&state.target, &current.release().id()).ok()?;
+            let file = self.options.paths.instance(&state.target, &current.backend().instance).join(FINGERPRINT_FILE);
             Some(fs::read(file).ok()? != fingerprint(&read_secrets(&built.plan).ok()?).as_bytes())
         };
         compare().unwrap_or(false)

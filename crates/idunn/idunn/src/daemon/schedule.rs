@@ -1,11 +1,10 @@
 //! Scheduled deployment: polls a target's repository and requests a deployment when a new commit is selected.
 //!
 //! The reconcile loop of each target (a service or site) calls `Schedule::tick`. The interval is `poll_seconds` in the
-//! binding (the operator's configuration) of the deployed release, which is `admitted.sealed` for a service and
-//! `site.shown` for a site.
+//! binding (the operator's configuration) of the deployed release.
 
 use super::host::{BoxError, Host, now};
-use crate::release::incarnation::new_request_id;
+use crate::release::instance::new_request_id;
 use crate::system::command::{Bounds, Cancel};
 use crate::util::atomic_file::replace_file;
 use idunn_promotion::{Kind, Request, State};
@@ -21,10 +20,10 @@ pub(super) struct Schedule(Option<(Instant, JoinHandle<()>)>);
 impl Schedule {
     /// Starts a poll if one is due, and returns the time until the next. Polls only a target that is up and idle.
     pub(super) fn tick(&mut self, host: &Arc<Host>, state: &State) -> Option<Duration> {
-        let sealed = state.serving().map(|admitted| admitted.sealed).or(state.site.map(|site| site.shown));
-        let sealed = sealed.filter(|_| state.deployment.is_none() && state.queue.is_empty())?;
+        let release = state.serving().map(|current| current.release()).or(state.site.map(|site| site.current()));
+        let release = release.filter(|_| state.deployment.is_none() && state.queue.is_empty())?;
         let poll_seconds =
-            host.release_store.get(&state.target, &sealed.release).ok()?.plan.binding().repository.poll_seconds?;
+            host.release_store.get(&state.target, &release.id()).ok()?.plan.binding().repository.poll_seconds?;
         let interval = Duration::from_secs(poll_seconds.into());
         if let Some((started, thread)) = &self.0
             && (started.elapsed() < interval || !thread.is_finished())
@@ -66,7 +65,7 @@ fn poll(host: &Host, state: &State) -> Result<(), BoxError> {
         let request =
             Request { id: new_request_id(target)?, kind: Kind::Deploy, by: "schedule".to_owned(), at: now()? };
         // A request that an operator made during the fetch takes precedence. The next poll decides again.
-        if !host.control.replace(Some(state), &state.submit(request, 1)?)? {
+        if !host.state_store.replace(Some(state), &state.submit(request, 1)?)? {
             return Ok(());
         }
     }

@@ -2,19 +2,19 @@
 //!
 //! A target is a service or static site. A step either stores a new `State`, performs an `Effect` (an action such as
 //! starting a process), or waits. The state machine is a pure function, so this loop remembers recent results and
-//! passes them back: attempts (`Tried`), health probes (challenges), and dry runs of route changes (preflights). `Seen`
-//! tags each with the revision of the `State` that it belongs to.
+//! passes them back: attempts at effects, health probes, and dry runs of route changes (preflights).
 
 use super::effects::EffectOutput;
 use super::handover::AwaitedEvent;
 use super::host::{BoxError, Host, now};
 use super::live::StatusWriter;
-use super::observe::{Observation, record_attempt};
+use super::observe::{ObservationPass, record_attempt};
 use super::schedule::Schedule;
 use super::signal::Signal;
 use crate::store::HistoryEntry;
 use idunn_promotion::{
-    Effect, Observed, Outcome, Preflight, ProbeResult, Progress, Seen, State, Step, Time, Tried, WaitReason, next,
+    Attempts, Effect, Observed, Outcome, Preflight, ProbeResult, Progress, State, Step, Time, Versioned, WaitReason,
+    next,
 };
 use idunn_runtime::Name;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -43,9 +43,9 @@ pub(super) struct Target {
     name: Name,
     signal: Arc<Signal>,
     status_writer: StatusWriter,
-    attempts: Vec<Seen<Tried>>,
-    probe_results: Vec<Seen<ProbeResult>>,
-    preflights: Vec<Seen<Preflight>>,
+    attempts: Vec<Versioned<Attempts>>,
+    probe_results: Vec<Versioned<ProbeResult>>,
+    preflights: Vec<Versioned<Preflight>>,
     /// At most one slow effect runs in the background.
     background: Option<BackgroundEffect>,
     schedule: Schedule,
@@ -55,7 +55,7 @@ pub(super) struct Target {
 /// A running background effect and its attempt count.
 struct BackgroundEffect {
     effect: Effect,
-    times: u32,
+    attempt_count: u32,
     result_rx: Receiver<Result<(), String>>,
 }
 
@@ -85,16 +85,16 @@ impl Target {
                 if self.status_writer.update(None, &[], std::slice::from_ref(&error)) {
                     tracing::warn!(target = %self.name, "{error}");
                 }
-                self.wait(Some(self.error_backoff), &Observation::default());
+                self.wait(Some(self.error_backoff), &ObservationPass::default());
                 self.error_backoff = (self.error_backoff * 2).min(MAX_BACKOFF);
             }
         }
     }
 
     fn reconcile(&mut self) -> Result<(), BoxError> {
-        let Some(state) = self.host.control.target(&self.name)? else {
+        let Some(state) = self.host.state_store.target(&self.name)? else {
             // The record was removed manually and may be restored.
-            self.wait(None, &Observation::default());
+            self.wait(None, &ObservationPass::default());
             return Ok(());
         };
         self.signal.set_revision(state.revision);
@@ -109,15 +109,19 @@ impl Target {
             Step::Wait(wait) => {
                 let wake_after = if observation.errors.is_empty() {
                     self.error_backoff = INITIAL_BACKOFF;
-                    wait.wake
+                    wait.requeue_after()
                 } else {
                     let delay = self.error_backoff;
                     self.error_backoff = (delay * 2).min(MAX_BACKOFF);
-                    Some(wait.wake.map_or(delay, |wake_after| wake_after.min(delay)))
+                    Some(wait.requeue_after().map_or(delay, |wake_after| wake_after.min(delay)))
                 };
                 let reported_errors =
                     if self.error_backoff > ERROR_REPORT_DELAY { &observation.errors[..] } else { &[] };
-                self.status_writer.update(Some(&state), &self.status_messages(&state, wait.on), reported_errors);
+                self.status_writer.update(
+                    Some(&state),
+                    &self.status_messages(&state, wait.reasons().to_vec()),
+                    reported_errors,
+                );
                 let wake_after = wake_after.into_iter().chain(self.schedule.tick(&self.host, &state)).min();
                 match AwaitedEvent::of(&state, &observation.observed) {
                     Some((awaited, since)) => {
@@ -135,13 +139,13 @@ impl Target {
     fn add_effect_results(&mut self, revision: u64, observed: &mut Observed) {
         self.attempts.retain(|attempt| attempt.revision == revision);
         let is_running = |instance| match &observed.processes {
-            Some(seen) => seen.fact.iter().any(|process| process.runs && process.instance == instance),
+            Some(seen) => seen.value().iter().any(|process| process.is_running() && process.instance == instance),
             None => true,
         };
-        self.probe_results.retain(|probe| probe.revision == revision || is_running(probe.fact.instance));
+        self.probe_results.retain(|probe| probe.revision == revision || is_running(probe.value().instance));
         self.preflights.retain(|preflight| preflight.revision == revision);
-        observed.tried.clone_from(&self.attempts);
-        observed.answers.clone_from(&self.probe_results);
+        observed.attempts_mut().clone_from(&self.attempts);
+        observed.probe_results_mut().clone_from(&self.probe_results);
         observed.preflights.clone_from(&self.preflights);
     }
 
@@ -155,7 +159,7 @@ impl Target {
             self.host.history.add(&entry)?;
         }
         super::failpoints::crash_point("write");
-        if !self.host.control.replace(Some(old), new)? {
+        if !self.host.state_store.replace(Some(old), new)? {
             // An operator changed the record concurrently. The next pass decides again.
             return Ok(());
         }
@@ -207,20 +211,23 @@ impl Target {
         let error = match result {
             Ok(EffectOutput::Nothing) => None,
             Ok(EffectOutput::Probe(probe)) => {
-                let is_same_probe =
-                    |old: &Seen<ProbeResult>| (old.fact.instance, old.fact.via) == (probe.instance, probe.via);
+                let is_same_probe = |old: &Versioned<ProbeResult>| {
+                    (old.value().instance, old.value().via) == (probe.instance, probe.via)
+                };
                 let previous = self
                     .probe_results
                     .iter()
                     .position(is_same_probe)
-                    .map(|index| self.probe_results.swap_remove(index).fact);
-                self.probe_results
-                    .push(Seen { revision: state.revision, fact: probe.with_previous_failures(previous.as_ref()) });
+                    .map(|index| self.probe_results.swap_remove(index));
+                self.probe_results.push(Versioned::new(
+                    state.revision,
+                    probe.with_previous_failures(previous.as_ref().map(Versioned::value)),
+                ));
                 None
             }
             Ok(EffectOutput::Preflight(preflight)) => {
-                self.preflights.retain(|old| old.fact.member != preflight.member);
-                self.preflights.push(Seen { revision: state.revision, fact: preflight });
+                self.preflights.retain(|old| old.value().backend() != preflight.backend());
+                self.preflights.push(Versioned::new(state.revision, preflight));
                 None
             }
             Err(error) => Some(runtime::error_chain(&*error)),
@@ -228,7 +235,7 @@ impl Target {
         self.log_failure(&effect, error.as_deref());
         let attempt_count = self.attempt_count(&effect) + 1;
         let attempted_at = super::host::now().unwrap_or(now);
-        self.record_attempt(state, Tried { effect, times: attempt_count, last: attempted_at, error });
+        self.record_attempt(state, Attempts::new(effect, attempt_count, attempted_at, error));
     }
 
     /// Starts a slow effect on a thread, unless one is already running. Records a high attempt count meanwhile, so that
@@ -250,7 +257,7 @@ impl Target {
                 });
                 self.background = Some(BackgroundEffect {
                     effect: effect.clone(),
-                    times: self.attempt_count(&effect) + 1,
+                    attempt_count: self.attempt_count(&effect) + 1,
                     result_rx,
                 });
                 MAX_BACKOFF_ATTEMPTS
@@ -259,7 +266,7 @@ impl Target {
             // Another effect is running, so retry soon.
             Some(_) => 1,
         };
-        self.record_attempt(state, Tried { effect, times: attempt_count, last: now, error: None });
+        self.record_attempt(state, Attempts::new(effect, attempt_count, now, None));
     }
 
     /// Collects the result of the background effect, if it has finished.
@@ -273,18 +280,21 @@ impl Target {
             Err(TryRecvError::Disconnected) => Some("internal error: the background thread panicked".to_owned()),
             Ok(result) => result.err(),
         };
-        let BackgroundEffect { effect, times: attempt_count, .. } = background;
+        let BackgroundEffect { effect, attempt_count, .. } = background;
         self.host.counters.effects.fetch_add(1, Ordering::Relaxed);
         self.log_failure(&effect, error.as_deref());
-        self.record_attempt(state, Tried { effect, times: attempt_count, last: now, error });
+        self.record_attempt(state, Attempts::new(effect, attempt_count, now, error));
     }
 
     fn attempt_count(&self, effect: &Effect) -> u32 {
-        self.attempts.iter().find(|attempt| attempt.fact.effect == *effect).map_or(0, |attempt| attempt.fact.times)
+        self.attempts
+            .iter()
+            .find(|attempt| attempt.value().effect == *effect)
+            .map_or(0, |attempt| attempt.value().count())
     }
 
-    fn record_attempt(&mut self, state: &State, attempt: Tried) {
-        record_attempt(&mut self.attempts, Seen { revision: state.revision, fact: attempt });
+    fn record_attempt(&mut self, state: &State, attempt: Attempts) {
+        record_attempt(&mut self.attempts, Versioned::new(state.revision, attempt));
     }
 
     fn log_failure(&self, effect: &Effect, error: Option<&str>) {
@@ -318,9 +328,9 @@ impl Target {
         awaited: AwaitedEvent,
         waited: Duration,
         wake_after: Option<Duration>,
-        observation: &Observation,
+        observation: &ObservationPass,
     ) {
-        let resync_interval = self.host.options.look_again;
+        let resync_interval = self.host.options.resync_interval();
         let timeout = wake_after.unwrap_or(Duration::MAX).min(resync_interval) / super::failpoints::time_scale();
         // The interval grows by 2 ms for each second already waited.
         let (started, interval) =
@@ -328,7 +338,7 @@ impl Target {
         while !self.signal.wait(&observation.running, interval.min(timeout)) && started.elapsed() < timeout {
             if self.host.has_happened(state, awaited).unwrap_or(false) {
                 if let AwaitedEvent::Warm(instance) | AwaitedEvent::Ready(instance) = awaited {
-                    self.probe_results.retain(|probe| probe.fact.instance != instance);
+                    self.probe_results.retain(|probe| probe.value().instance != instance);
                 }
                 return;
             }
@@ -336,12 +346,12 @@ impl Target {
     }
 
     /// Sleeps until a process exits, the record changes, the build makes progress, or the timeout expires.
-    fn wait(&self, wake_after: Option<Duration>, observation: &Observation) {
-        let resync_interval = self.host.options.look_again;
+    fn wait(&self, wake_after: Option<Duration>, observation: &ObservationPass) {
+        let resync_interval = self.host.options.resync_interval();
         let mut remaining = wake_after.map_or(resync_interval, |wake_after| wake_after.min(resync_interval))
             / super::failpoints::time_scale();
-        let building = observation.observed.build.as_ref().filter(|build| build.fact.progress == Progress::Running);
-        let Some(build) = building.map(|build| &build.fact.transaction) else {
+        let building = observation.observed.build.as_ref().filter(|build| build.value().progress == Progress::Running);
+        let Some(build) = building.map(|build| &build.value().transaction) else {
             self.signal.wait(&observation.running, remaining);
             return;
         };

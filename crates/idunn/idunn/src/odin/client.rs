@@ -4,11 +4,11 @@
 //! deployment proceeds. Without `odin.toml`, the daemon relies on its own checks ("built-in correlation").
 
 use super::report::Report;
-use crate::store::Control;
+use crate::store::StateStore;
 use crate::store::brakes::sanitize;
 use crate::system::paths::Paths;
 use crate::util::http::{self, DeadlineStream};
-use idunn_runtime::{Bundle, Digest, Name, new_seed};
+use idunn_runtime::{Digest, IdentityBundle, Name, new_seed};
 use serde::Deserialize;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -63,7 +63,7 @@ impl Client {
     pub(crate) fn report(
         &self,
         paths: &Paths,
-        control: &Control,
+        state_store: &StateStore,
         odin: &Name,
         target: &Name,
     ) -> Result<Report, Outage> {
@@ -71,8 +71,8 @@ impl Client {
             cause: format!("Odin is unavailable: {cause}"),
             command: format!("idunn {subcommand} {odin}"),
         };
-        let state = control.target(odin).map_err(|error| outage(&runtime::error_chain(&error), "status"))?;
-        let instance = state.and_then(|state| Some(state.serving()?.member.instance));
+        let state = state_store.target(odin).map_err(|error| outage(&runtime::error_chain(&error), "status"))?;
+        let instance = state.and_then(|state| Some(state.serving()?.backend().instance));
         let instance = instance.ok_or_else(|| outage(&format!("the target {odin} is not up"), "up"))?;
         let last_failure = || self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((failed_instance, failed_at, outage)) = &*last_failure()
@@ -90,8 +90,8 @@ impl Client {
 /// Requests a report with a random nonce in its path, and verifies the signature. Odin's address and public key come
 /// from its identity files in `bundle_dir`.
 fn fetch(bundle_dir: &Path, target: &Name) -> http::Result<Report> {
-    let Bundle { expected, activation } = Bundle::read(bundle_dir)?;
-    let address = expected.route.as_ref().and_then(|route| route.candidate_endpoint.strip_prefix("http://"));
+    let bundle = IdentityBundle::read(bundle_dir)?;
+    let address = bundle.spec().route.as_ref().and_then(|route| route.private_endpoint().strip_prefix("http://"));
     let address = address.ok_or("its target has no HTTP route")?;
     let path = format!("/report/{target}/{}", Digest::of(new_seed()?).hex());
     let stream = TcpStream::connect_timeout(&address.parse()?, REQUEST_TIMEOUT)?;
@@ -103,7 +103,7 @@ fn fetch(bundle_dir: &Path, target: &Name) -> http::Result<Report> {
     })?;
     let (head, body) = response.split_once("\r\n\r\n").ok_or("it closed the connection")?;
     match head.split(' ').nth(1).unwrap_or_default() {
-        "200" => Report::verify(body, &path, &activation.public_key),
+        "200" => Report::verify(body, &path, &bundle.certificate().public_key),
         status => Err(sanitize(&format!("GET /report returned {status:.3}: {:.300}", body.trim())).into()),
     }
 }

@@ -1,8 +1,8 @@
 //! Sorts targets so that providers start first, and skips redundant providers of shared infrastructure.
 //!
 //! `idunn up` uses this to deploy several services (targets), such as a named group (profile). Each declares in its
-//! build instructions (recipe) the capabilities, or named interfaces, that it provides and needs. The `admitted`
-//! targets are already deployed, so their capabilities are available from the start.
+//! build instructions (recipe) the capabilities, or named interfaces, that it provides and needs. The capabilities of
+//! targets that are already deployed are available from the start.
 
 use super::providers::{is_required, satisfies};
 use idunn_runtime::{Capability, Dependency, DependencyKind, Name};
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// The capabilities and dependencies in a target's recipe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct TargetInterfaces {
     /// The target.
     pub target: Name,
     /// The capabilities that it provides.
@@ -62,43 +62,44 @@ pub enum OrderError {
     Cycle(String),
 }
 
-/// Computes the start order of `members`, given the `admitted` targets.
+/// Computes the start order of `members`, given the `deployed` targets.
 ///
 /// # Errors
 /// Fails if the dependencies form a cycle or one has no provider.
-pub fn order(members: &[Member], admitted: &[Member]) -> Result<Order, OrderError> {
+pub fn order(members: &[TargetInterfaces], deployed: &[TargetInterfaces]) -> Result<Order, OrderError> {
     let (mut order, mut to_start) = (Order::default(), Vec::new());
     for (index, member) in members.iter().enumerate() {
         let others = || members.iter().enumerate().filter(move |(other, _)| *other != index).map(|(_, other)| other);
-        match member.find_substitute(admitted.iter().chain(to_start.iter().copied()), others) {
+        match member.find_substitute(deployed.iter().chain(to_start.iter().copied()), others) {
             Some(other) => order.spare.push((member.target.clone(), other.clone())),
             None => to_start.push(member),
         }
     }
-    let (mut scheduled, mut remaining): (Vec<&Member>, _) = (admitted.iter().collect(), to_start.clone());
+    let (mut scheduled, mut remaining): (Vec<&TargetInterfaces>, _) = (deployed.iter().collect(), to_start.clone());
     while !remaining.is_empty() {
-        let (round, rest): (Vec<&Member>, Vec<&Member>) = remaining.iter().copied().partition(|member| {
-            member.required_dependencies().all(|dependency| member.find_provider(dependency, &scheduled).is_some())
-        });
+        let (round, rest): (Vec<&TargetInterfaces>, Vec<&TargetInterfaces>) =
+            remaining.iter().copied().partition(|member| {
+                member.required_dependencies().all(|dependency| member.find_provider(dependency, &scheduled).is_some())
+            });
         if round.is_empty() {
             return Err(explain_deadlock(&remaining, &scheduled));
         }
-        order.rounds.push(round.iter().map(|member| member.plan_start(admitted, &to_start)).collect());
+        order.rounds.push(round.iter().map(|member| member.plan_start(deployed, &to_start)).collect());
         scheduled.extend(round);
         remaining = rest;
     }
     Ok(order)
 }
 
-impl Member {
-    /// Selects the `candidates` that this target needs, directly or through each other, given the `admitted` targets.
+impl TargetInterfaces {
+    /// Selects the `candidates` that this target needs, directly or through each other, given the `deployed` targets.
     /// A dependency with several possible providers selects none: that choice is the operator's.
-    pub(crate) fn missing_providers(&self, admitted: &[Self], candidates: &[Self]) -> Vec<Name> {
+    pub(crate) fn missing_providers(&self, deployed: &[Self], candidates: &[Self]) -> Vec<Name> {
         let (mut selected, mut pending): (Vec<&Self>, _) = (Vec::new(), vec![self]);
         while let Some(member) = pending.pop() {
             for dependency in member.required_dependencies() {
                 let provides = |other: &&Self| other.target != member.target && other.provides(dependency);
-                if !admitted.iter().chain(selected.iter().copied()).any(|other| provides(&other))
+                if !deployed.iter().chain(selected.iter().copied()).any(|other| provides(&other))
                     && let [only] = candidates.iter().filter(provides).collect::<Vec<_>>()[..]
                 {
                     selected.push(only);
@@ -123,10 +124,10 @@ impl Member {
         others.iter().copied().find(|other| other.target != self.target && other.provides(dependency))
     }
 
-    fn plan_start(&self, admitted: &[Self], to_start: &[&Self]) -> Start {
-        let admitted: Vec<&Self> = admitted.iter().collect();
+    fn plan_start(&self, deployed: &[Self], to_start: &[&Self]) -> Start {
+        let deployed: Vec<&Self> = deployed.iter().collect();
         let unmet =
-            self.required_dependencies().filter(|dependency| self.find_provider(dependency, &admitted).is_none());
+            self.required_dependencies().filter(|dependency| self.find_provider(dependency, &deployed).is_none());
         let providers = |dependency: &Dependency| {
             let others = to_start.iter().filter(|other| other.target != self.target && other.provides(dependency));
             (dependency.capability.clone(), others.map(|other| other.target.clone()).collect())
@@ -137,7 +138,7 @@ impl Member {
     /// If this target provides shared infrastructure, finds another that already provides all its capabilities.
     fn find_substitute<'a, O: Iterator<Item = &'a Self>>(
         &self,
-        mut admitted: impl Iterator<Item = &'a Self>,
+        mut deployed: impl Iterator<Item = &'a Self>,
         others: impl Fn() -> O,
     ) -> Option<&'a Name> {
         let needs = others().flat_map(|other| &other.dependencies).filter(|dependency| self.provides(dependency));
@@ -155,13 +156,13 @@ impl Member {
                     .iter()
                     .all(|own| other.capabilities.iter().any(|theirs| is_covered_by(own, theirs)))
         };
-        admitted.find(covers).map(|other| &other.target)
+        deployed.find(covers).map(|other| &other.target)
     }
 }
 
 /// Explains why none of the remaining targets can start.
-fn explain_deadlock(remaining: &[&Member], scheduled: &[&Member]) -> OrderError {
-    let first_unmet = |member: &'_ Member| -> Option<Dependency> {
+fn explain_deadlock(remaining: &[&TargetInterfaces], scheduled: &[&TargetInterfaces]) -> OrderError {
+    let first_unmet = |member: &'_ TargetInterfaces| -> Option<Dependency> {
         member.required_dependencies().find(|dependency| member.find_provider(dependency, scheduled).is_none()).cloned()
     };
     for member in remaining {
@@ -179,7 +180,7 @@ fn explain_deadlock(remaining: &[&Member], scheduled: &[&Member]) -> OrderError 
         }
     }
     // Follow the dependencies until a target repeats.
-    let (mut path, mut edges): (Vec<&Member>, Vec<String>) = (Vec::new(), Vec::new());
+    let (mut path, mut edges): (Vec<&TargetInterfaces>, Vec<String>) = (Vec::new(), Vec::new());
     let mut next = remaining.first().copied();
     while let Some(member) = next {
         if let Some(cycle_start) = path.iter().position(|known| known.target == member.target) {

@@ -1,11 +1,9 @@
-//! Probes processes and external providers concurrently, and caches the results briefly.
-//!
-//! In [`Observations`], `heard` holds the signed responses of processes, and `reached` holds the health check results
-//! of external providers. An incarnation is a deployed or candidate release, and an activation is one start of it.
+//! Probes processes and external providers (dependencies that Idunn does not run) concurrently, and caches the results
+//! briefly. Each process has its own certificate, whose digest serves as its cache key.
 
-use super::correlation::{ExternalProvider, Incarnation, Observations, PresenceResponse};
+use super::types::{ExternalProvider, Observations, ProbeResponse, RegisteredInstance};
 use crate::util::parallel::parallel_map;
-use idunn_runtime::{Challenge, Digest, request_presence, request_presence_over, unix_millis};
+use idunn_runtime::{Challenge, Digest, request_health_report, request_health_report_over, unix_millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -41,9 +39,9 @@ impl Default for Prober {
 
 #[derive(Debug, Default)]
 struct Cache {
-    /// Presence responses, by activation digest.
-    responses: BTreeMap<Digest, (Instant, Result<PresenceResponse, String>)>,
-    /// The highest verified sequence number of each activation. Losing it is harmless, because the challenge's nonce
+    /// Health reports, by certificate digest.
+    responses: BTreeMap<Digest, (Instant, Result<ProbeResponse, String>)>,
+    /// The highest verified sequence number of each certificate. Losing it is harmless, because the challenge's nonce
     /// already prevents replay.
     sequences: BTreeMap<Digest, u64>,
     external: BTreeMap<ExternalProvider, (Instant, Result<(), String>)>,
@@ -56,67 +54,68 @@ impl Prober {
         Self { cache: Mutex::default(), ttl }
     }
 
-    /// Probes the `involved` incarnations and the `external` providers. `connect` opens a connection to a service
+    /// Probes the `involved` instances and the `external` providers. `connect` opens a connection to a service
     /// without a route.
     pub fn observe(
         &self,
-        incarnations: &[Incarnation],
-        involved: &[&Incarnation],
+        instances: &[RegisteredInstance],
+        involved: &[&RegisteredInstance],
         external: &BTreeSet<&ExternalProvider>,
-        connect: &(dyn Fn(&Incarnation) -> Result<UnixStream, String> + Sync),
+        connect: &(dyn Fn(&RegisteredInstance) -> Result<UnixStream, String> + Sync),
     ) -> Observations {
-        let mut observed = self.cached_results(incarnations);
+        let mut observed = self.cached_results(instances);
         let started = Instant::now();
         let check_deadline = || {
             let is_overdue = started.elapsed() >= ROUND_TIMEOUT;
             if is_overdue { Err("not probed, because too many other probes timed out".to_owned()) } else { Ok(()) }
         };
         let mut processes = Vec::new();
-        for incarnation in involved {
-            let uncached = activation_digest(incarnation).filter(|activation| !observed.heard.contains_key(activation));
-            processes.extend(uncached.map(|activation| (*incarnation, activation)));
+        for instance in involved {
+            let uncached =
+                certificate_digest(instance).filter(|certificate| !observed.responses().contains_key(certificate));
+            processes.extend(uncached.map(|certificate| (*instance, certificate)));
         }
         // No lock is held while probing, so a slow process delays only the callers that depend on it.
-        let responses = parallel_map(&processes, MAX_CONCURRENT_PROBES, |(incarnation, activation)| {
-            let last_sequence = self.cache().sequences.get(activation).copied().unwrap_or_default();
-            check_deadline().and_then(|()| probe_process(incarnation, last_sequence, connect))
+        let responses = parallel_map(&processes, MAX_CONCURRENT_PROBES, |(instance, certificate)| {
+            let last_sequence = self.cache().sequences.get(certificate).copied().unwrap_or_default();
+            check_deadline().and_then(|()| probe_process(instance, last_sequence, connect))
         });
         let uncached_providers: Vec<&&ExternalProvider> =
-            external.iter().filter(|provider| !observed.reached.contains_key(provider)).collect();
+            external.iter().filter(|provider| !observed.external_checks().contains_key(provider)).collect();
         let health_checks = parallel_map(&uncached_providers, MAX_CONCURRENT_PROBES, |provider| {
             check_deadline().and_then(|()| probe_external(provider).map_err(|reason| reason.to_string()))
         });
         let mut cache = self.cache();
-        for ((incarnation, activation), response) in processes.into_iter().zip(responses) {
+        for ((instance, certificate), response) in processes.into_iter().zip(responses) {
             if let Some(verified) =
-                response.as_ref().ok().filter(|response| incarnation.is_proved_by(response, unix_millis()))
+                response.as_ref().ok().filter(|response| instance.is_proved_by(response, unix_millis()))
             {
-                let highest = cache.sequences.entry(activation).or_default();
-                *highest = verified.presence.sequence.max(*highest);
+                let highest = cache.sequences.entry(certificate).or_default();
+                *highest = verified.report().sequence.max(*highest);
             }
-            cache.responses.insert(activation, (started, response.clone()));
-            observed.heard.insert(activation, response);
+            cache.responses.insert(certificate, (started, response.clone()));
+            observed.responses_mut().insert(certificate, response);
         }
         for (provider, health) in uncached_providers.into_iter().zip(health_checks) {
             cache.external.insert((*provider).clone(), (started, health.clone()));
-            observed.reached.insert((*provider).clone(), health);
+            observed.external_checks_mut().insert((*provider).clone(), health);
         }
         observed
     }
 
     /// Evicts expired results and returns the rest.
-    fn cached_results(&self, incarnations: &[Incarnation]) -> Observations {
+    fn cached_results(&self, instances: &[RegisteredInstance]) -> Observations {
         let mut cache = self.cache();
-        let current_activations: BTreeSet<Digest> = incarnations.iter().filter_map(activation_digest).collect();
-        cache.sequences.retain(|activation, _| current_activations.contains(activation));
-        cache.responses.retain(|activation, (probed_at, _)| {
-            current_activations.contains(activation) && probed_at.elapsed() < self.ttl
+        let current_certificates: BTreeSet<Digest> = instances.iter().filter_map(certificate_digest).collect();
+        cache.sequences.retain(|certificate, _| current_certificates.contains(certificate));
+        cache.responses.retain(|certificate, (probed_at, _)| {
+            current_certificates.contains(certificate) && probed_at.elapsed() < self.ttl
         });
         cache.external.retain(|_, (probed_at, _)| probed_at.elapsed() < self.ttl);
-        Observations {
-            heard: cache.responses.iter().map(|(activation, (_, response))| (*activation, response.clone())).collect(),
-            reached: cache.external.iter().map(|(external, (_, health))| (external.clone(), health.clone())).collect(),
-        }
+        Observations::new(
+            cache.responses.iter().map(|(certificate, (_, response))| (*certificate, response.clone())).collect(),
+            cache.external.iter().map(|(external, (_, health))| (external.clone(), health.clone())).collect(),
+        )
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -125,23 +124,23 @@ impl Prober {
     }
 }
 
-fn activation_digest(incarnation: &Incarnation) -> Option<Digest> {
-    incarnation.activation.as_ref().map(idunn_runtime::Activation::digest)
+fn certificate_digest(instance: &RegisteredInstance) -> Option<Digest> {
+    instance.certificate().as_ref().map(idunn_runtime::InstanceCertificate::digest)
 }
 
 fn probe_process(
-    incarnation: &Incarnation,
+    instance: &RegisteredInstance,
     after_sequence: u64,
-    connect: &dyn Fn(&Incarnation) -> Result<UnixStream, String>,
-) -> Result<PresenceResponse, String> {
+    connect: &dyn Fn(&RegisteredInstance) -> Result<UnixStream, String>,
+) -> Result<ProbeResponse, String> {
     let challenge = Challenge::new("odin", unix_millis()).map_err(|error| error.to_string())?;
-    let target = &incarnation.expected.target;
-    let presence = match &incarnation.expected.route {
-        Some(route) => request_presence(&route.candidate_endpoint, target, &challenge, PROBE_TIMEOUT),
-        None => request_presence_over(connect(incarnation)?, target, &challenge, PROBE_TIMEOUT),
+    let target = &instance.spec().target;
+    let report = match &instance.spec().route {
+        Some(route) => request_health_report(route.private_endpoint(), target, &challenge, PROBE_TIMEOUT),
+        None => request_health_report_over(connect(instance)?, target, &challenge, PROBE_TIMEOUT),
     };
-    let presence = presence.map_err(|error| runtime::error_chain(&error))?;
-    Ok(PresenceResponse { presence, challenge, after_sequence })
+    let report = report.map_err(|error| runtime::error_chain(&error))?;
+    Ok(ProbeResponse::new(report, challenge, after_sequence))
 }
 
 /// Checks an external provider with an HTTP request, or with a TCP connection if it has no health path.

@@ -1,13 +1,13 @@
 //! Matches dependencies to providers by interface, never by target name.
 //!
-//! A target is a service, and "admitted" means currently deployed. An interface consists of a capability's name, schema
-//! and version. Consumers share a provider unless their dependency is `private`.
+//! A target is a service. An interface consists of a capability's name, schema and version. Consumers share a provider
+//! unless their dependency is `private`.
 
 use idunn_runtime::{Capability, Dependency, DependencyKind, Name};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeSet;
 
-/// The capabilities and dependencies of an admitted target.
+/// The capabilities and dependencies of a deployed target.
 #[derive(Clone, Copy, Debug)]
 pub struct Offer<'a> {
     /// The target.
@@ -23,7 +23,7 @@ pub struct Offer<'a> {
 /// The reason that a dependency has no provider.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnresolvedReason {
-    /// No admitted target provides the capability with this schema and version.
+    /// No deployed target provides the capability with this schema and version.
     #[error("no admitted target provides it")]
     Nobody,
     /// The provider's capacity is too small.
@@ -79,17 +79,17 @@ pub fn is_required(dependency: &Dependency) -> bool {
     dependency.kind != DependencyKind::Optional
 }
 
-/// Returns the admitted, ready targets that provide a dependency of `consumer`.
+/// Returns the deployed, ready targets that provide a dependency of `consumer`.
 ///
 /// # Errors
 /// Fails if no provider is available. Each `private` dependency needs a dedicated one.
 pub fn providers<'a>(
     dependency: &Dependency,
     consumer: &Name,
-    admitted: &[Offer<'a>],
+    deployed: &[Offer<'a>],
 ) -> Result<Vec<&'a Name>, UnresolvedReason> {
     let (mut ready_providers, mut reason) = (Vec::new(), UnresolvedReason::Nobody);
-    for offer in admitted.iter().filter(|offer| offer.target != consumer) {
+    for offer in deployed.iter().filter(|offer| offer.target != consumer) {
         let Some(offered) = offer.capabilities.iter().find(|offered| offered.interface() == dependency.interface())
         else {
             continue;
@@ -109,7 +109,7 @@ pub fn providers<'a>(
     }
     // Providers are not assigned to consumers, so count how many the other consumers occupy: one for each private
     // dependency, and one for all shared dependencies together.
-    let others = admitted.iter().filter(|offer| offer.target != consumer);
+    let others = deployed.iter().filter(|offer| offer.target != consumer);
     let (mut dedicated_count, mut shared_count) = (0, 0);
     for other in others {
         let is_external = |other: &Dependency| other.kind == DependencyKind::ExternalOperatorBinding;

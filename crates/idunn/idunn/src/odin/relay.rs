@@ -1,5 +1,5 @@
 //! A relay through which Odin, the discovery service, probes workers (services without a route). Its Unix socket is
-//! next to the projection file, in which the daemon lists the expected processes.
+//! next to the registry file, in which the daemon lists the expected processes.
 //!
 //! A worker listens in its private `/tmp`, which only the daemon can enter. The daemon just copies frames; Odin picks
 //! the nonce and checks the signatures.
@@ -19,20 +19,20 @@ use std::time::Duration;
 const IO_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_CONNECTIONS: usize = 64;
 
-/// Opens a connection that carries one presence request to an instance.
-pub(super) fn connect(projection_path: &Path, target: &Name, instance: &Digest) -> io::Result<UnixStream> {
-    let mut stream = with_socket_path(projection_path, |path| UnixStream::connect(path))?;
+/// Opens a connection that carries one health probe to an instance.
+pub(super) fn connect(registry_path: &Path, target: &Name, instance: &Digest) -> io::Result<UnixStream> {
+    let mut stream = with_socket_path(registry_path, |path| UnixStream::connect(path))?;
     write_frame(&mut stream, format!("{target} {instance}").as_bytes())?;
     Ok(stream)
 }
 
 /// Relays requests from clients whose user ID passes `is_allowed`. Returns only if it cannot listen.
 pub(crate) fn serve(
-    projection_path: &Path,
+    registry_path: &Path,
     is_allowed: impl Fn(u32) -> bool,
     connect_worker: impl Fn(&Name, &Digest) -> Result<UnixStream> + Sync,
 ) -> io::Result<()> {
-    let listener = with_socket_path(projection_path, |path| {
+    let listener = with_socket_path(registry_path, |path| {
         // If a stale socket stays, `bind` reports it.
         let _ = fs::remove_file(path);
         let listener = UnixListener::bind(path)?;
@@ -52,7 +52,7 @@ pub(crate) fn serve(
                 && peer.is_ok_and(|peer| is_allowed(peer.uid.as_raw()))
             {
                 let connect_worker = connect_worker.clone();
-                // Any failure closes the connection, which Odin reports as a missing presence.
+                // Any failure closes the connection, which Odin reports as a missing health report.
                 let _ = std::thread::Builder::new().spawn_scoped(scope, move || forward(client, *connect_worker));
             }
         }
@@ -74,8 +74,7 @@ fn receive(stream: &mut UnixStream, max_bytes: usize) -> io::Result<Vec<u8>> {
 }
 
 /// Names the socket through a descriptor of its directory, because socket paths are limited to 107 bytes.
-fn with_socket_path<T>(projection_path: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-    let directory =
-        rustix::fs::open(projection_path.with_file_name("."), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+fn with_socket_path<T>(registry_path: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    let directory = rustix::fs::open(registry_path.with_file_name("."), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     action(Path::new(&format!("/proc/self/fd/{}/relay.sock", directory.as_raw_fd())))
 }

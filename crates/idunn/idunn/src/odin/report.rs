@@ -2,15 +2,15 @@
 //! signature, followed by JSON.
 //!
 //! The daemon requests it while it deploys a service (target), to learn whether the new process (the candidate) is
-//! ready. The JSON, also called the catalogue, has one entry (incarnation) for each process in the projection, the
-//! daemon's list of expected processes. Odin signs with the activation key that the daemon issued when it started Odin.
+//! ready. The JSON has one entry for each of the service's registered processes. Odin signs with the instance key that
+//! the daemon issued when it started Odin.
 
-use super::Correlation;
+use super::InstanceStatus;
 use crate::store::brakes::sanitize;
 use crate::util::http::Result;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use idunn_promotion::Verdict;
-use idunn_runtime::{Digest, Disagreement, PublicKey, Role, SigningKey};
+use idunn_runtime::{Digest, FailedCheck, PublicKey, Role, SigningKey};
 use serde::Deserialize;
 
 const SIGNATURE_PURPOSE: &str = "odin.report.v1";
@@ -18,20 +18,24 @@ const SIGNATURE_PURPOSE: &str = "odin.report.v1";
 /// The fields of the catalogue that the daemon uses.
 #[derive(Deserialize)]
 pub(crate) struct Report {
-    incarnations: Vec<Entry>,
+    #[serde(rename = "incarnations")]
+    instances: Vec<Entry>,
 }
 
 #[derive(Deserialize)]
 struct Entry {
     instance: Option<Digest>,
-    present: bool,
+    /// Whether the process has proved its identity.
+    #[serde(rename = "present")]
+    is_verified: bool,
     ready: bool,
-    disagreements: Vec<Disagreement>,
+    #[serde(rename = "disagreements")]
+    failed_checks: Vec<FailedCheck>,
 }
 
 /// Signs the response to the request for `path`, which contains the daemon's nonce.
-pub(super) fn sign(correlations: &[Correlation], path: &str, key: &SigningKey) -> String {
-    let json = super::catalogue(correlations, true);
+pub(super) fn sign(statuses: &[InstanceStatus], path: &str, key: &SigningKey) -> String {
+    let json = super::catalogue(statuses, true);
     let signature = key.sign(SIGNATURE_PURPOSE, format!("{path}\n{json}").as_bytes());
     format!("{}\n{json}", BASE64_STANDARD.encode(signature))
 }
@@ -40,22 +44,23 @@ impl Report {
     pub(super) fn verify(body: &str, path: &str, key: &PublicKey) -> Result<Self> {
         let (signature, json) = body.split_once('\n').unwrap_or_default();
         let signature = BASE64_STANDARD.decode(signature).unwrap_or_default();
-        if !key.verifies(Role::Activation, SIGNATURE_PURPOSE, format!("{path}\n{json}").as_bytes(), &signature) {
+        if !key.verifies(Role::Instance, SIGNATURE_PURPOSE, format!("{path}\n{json}").as_bytes(), &signature) {
             return Err("the response lacks the admitted instance's signature; the target must run `idunn odin`".into());
         }
         Ok(serde_json::from_str(json)?)
     }
 
-    /// Judges one process: `Disputed` if it is unlisted, has not proved its identity (`present`) or lacks a dependency;
-    /// otherwise `Ready`, or `Present` if it is not ready yet. `disagreements` are the checks that failed.
+    /// Judges one process: `Disputed` if it is unlisted, unverified or lacks a dependency; otherwise `Ready`, or
+    /// `Present` if it is running but not ready yet.
     pub(crate) fn verdict(&self, instance: &Digest) -> Verdict {
-        let Some(entry) = self.incarnations.iter().find(|entry| entry.instance.as_ref() == Some(instance)) else {
+        let Some(entry) = self.instances.iter().find(|entry| entry.instance.as_ref() == Some(instance)) else {
             return Verdict::Disputed("Odin does not see the candidate in the projection".to_owned());
         };
         let reasons: Vec<String> =
-            entry.disagreements.iter().map(|disagreement| sanitize(&disagreement.to_string())).collect();
+            entry.failed_checks.iter().map(|failed_check| sanitize(&failed_check.to_string())).collect();
         let reason = format!("Odin reports {}", reasons.join("; "));
-        if !entry.present || entry.disagreements.iter().any(|disagreement| disagreement.code.starts_with("dependency-"))
+        if !entry.is_verified
+            || entry.failed_checks.iter().any(|failed_check| failed_check.code.starts_with("dependency-"))
         {
             Verdict::Disputed(reason)
         } else if entry.ready {
@@ -72,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_report_is_bound_to_its_request_content_and_key() {
-        let [key, other_key] = [1, 2].map(|seed| SigningKey::from_seed(Role::Activation, &[seed; 32]));
+        let [key, other_key] = [1, 2].map(|seed| SigningKey::from_seed(Role::Instance, &[seed; 32]));
         let body = sign(&[], "/report/app/1", &key);
         let report = Report::verify(&body, "/report/app/1", &key.public_key()).unwrap();
         assert!(matches!(report.verdict(&Digest::of("unknown")), Verdict::Disputed(_)));

@@ -1,14 +1,13 @@
-//! Tests of correlation, dependency resolution and start order.
+//! Tests of readiness checks, dependency resolution and start order.
 //!
-//! Correlation compares an *incarnation*, the daemon's description of a release that should be running, with the
-//! process's *presence*, its signed reply to a probe. The *activation* is the daemon's signed record of the process
-//! start. A process is *present* if its identity is proved, and *ready* if no check fails; each failed check is a
-//! *disagreement*. *Admitted* means deployed, and the *lease* is the exclusive right to write a service's data.
+//! A readiness check compares a process's signed health report with the spec and certificate that the daemon registered
+//! for it. The process is *verified* if its identity matches, and *ready* if no check fails. The *lease* is the
+//! exclusive right to write a service's data.
 
 use super::*;
 use idunn_runtime::{
-    Algorithm, Bundle, Capability, Challenge, Handover, Health, Presence, Role, Route, Service, SigningKey, Startup,
-    Transport,
+    Algorithm, Capability, Challenge, Health, HealthReport, IdentityBundle, Role, Route, Service, SigningKey, Startup,
+    StartupConfig, Transport,
 };
 use std::net::TcpListener;
 use std::sync::{Mutex, mpsc};
@@ -48,10 +47,10 @@ fn dependency_on(kind: DependencyKind, label: &str) -> Dependency {
     }
 }
 
-/// Returns an admitted incarnation whose instance ID is derived from `process`.
-fn service(target: &str, provides: &[Capability], needs: &[Dependency], process: &str) -> Incarnation {
+/// Returns a deployed instance whose instance ID is derived from `process`.
+fn service(target: &str, provides: &[Capability], needs: &[Dependency], process: &str) -> RegisteredInstance {
     let runtime = name(target);
-    let expected = Expected {
+    let spec = ProcessSpec {
         target: name(target),
         plan: Digest::of("plan"),
         incarnation: Digest::of("incarnation"),
@@ -75,91 +74,96 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
         capabilities: provides.iter().cloned().collect(),
         dependencies: needs.iter().cloned().collect(),
     };
-    let activation_public_key = key(Role::Activation, 2).public_key();
-    Incarnation {
-        activation: Some(Activation::issue(&expected, Digest::of(process), activation_public_key, NOW, &daemon_key())),
+    let instance_public_key = key(Role::Instance, 2).public_key();
+    RegisteredInstance {
+        activation: Some(InstanceCertificate::issue(
+            &spec,
+            Digest::of(process),
+            instance_public_key,
+            NOW,
+            &daemon_key(),
+        )),
         lease: None,
-        anchor: Some(TrustAnchor::for_presence(name(target), runtime, key(Role::Service, 1).public_key(), NOW)),
+        anchor: Some(TrustAnchor::for_service(name(target), runtime, key(Role::Service, 1).public_key(), NOW)),
         admitted: true,
         outside: BTreeMap::new(),
-        expected,
+        expected: spec,
     }
 }
 
-/// Returns a signed presence response of an incarnation.
-fn presence_of(incarnation: &Incarnation, state: Health) -> Presence {
-    let (expected, activation) = (incarnation.expected.clone(), incarnation.activation.clone().unwrap());
-    let presence = Presence {
-        expected: expected.digest(),
-        target: expected.target,
-        plan: expected.plan,
-        incarnation: expected.incarnation,
-        release: expected.release,
-        activation: activation.digest(),
-        state_generation: expected.state_generation,
-        state_contract: expected.state_contract,
-        runtime: expected.runtime,
-        instance: activation.instance,
-        bound_endpoint: expected.route.map(|route| route.candidate_endpoint),
-        capabilities: expected.capabilities,
-        health_contract: expected.health_contract,
+/// Returns a signed health report of an instance.
+fn report_of(instance: &RegisteredInstance, state: Health) -> HealthReport {
+    let (spec, certificate) = (instance.spec().clone(), instance.certificate().clone().unwrap());
+    let report = HealthReport {
+        expected: spec.digest(),
+        target: spec.target,
+        plan: spec.plan,
+        incarnation: spec.incarnation,
+        release: spec.release,
+        activation: certificate.digest(),
+        state_generation: spec.state_generation,
+        state_contract: spec.state_contract,
+        runtime: spec.runtime,
+        instance: certificate.instance,
+        bound_endpoint: spec.route.map(|route| route.private_endpoint().to_owned()),
+        capabilities: spec.capabilities,
+        health_contract: spec.health_contract,
         state,
         detail: NONCE.to_owned(),
-        lease: incarnation.lease.as_ref().map(Lease::digest),
+        lease: instance.lease.as_ref().map(Lease::digest),
         signer: key(Role::Service, 1).id(),
         sequence: 7,
         observed_at: NOW,
         algorithm: Algorithm::Ed25519,
         signature: Vec::new(),
-        activation_signer: activation.signer,
+        activation_signer: certificate.signer,
         activation_signature: Vec::new(),
     };
-    presence.signed(&key(Role::Service, 1), &key(Role::Activation, 2))
+    report.signed(&key(Role::Service, 1), &key(Role::Instance, 2))
 }
 
-fn response(presence: Presence, after_sequence: u64) -> Result<PresenceResponse, String> {
+fn response(report: HealthReport, after_sequence: u64) -> Result<ProbeResponse, String> {
     let challenge = Challenge { nonce: NONCE.to_owned(), asked_at: NOW };
-    Ok(PresenceResponse { presence, challenge, after_sequence })
+    Ok(ProbeResponse::new(report, challenge, after_sequence))
 }
 
-/// Correlates one second after the processes reported these states.
-fn correlate_states(incarnations: &[Incarnation], states: &[Health]) -> Vec<Correlation> {
-    let responses =
-        incarnations.iter().zip(states).map(|(entry, state)| (entry, response(presence_of(entry, *state), 0)));
-    correlate_responses(incarnations, responses, NOW + 1000)
+/// Checks readiness one second after each instance reported the corresponding health.
+fn statuses_for_health(instances: &[RegisteredInstance], states: &[Health]) -> Vec<InstanceStatus> {
+    let responses = instances.iter().zip(states).map(|(entry, state)| (entry, response(report_of(entry, *state), 0)));
+    statuses_for_responses(instances, responses, NOW + 1000)
 }
 
-fn correlate_responses<'a>(
-    incarnations: &[Incarnation],
-    responses: impl Iterator<Item = (&'a Incarnation, Result<PresenceResponse, String>)>,
+fn statuses_for_responses<'a>(
+    instances: &[RegisteredInstance],
+    responses: impl Iterator<Item = (&'a RegisteredInstance, Result<ProbeResponse, String>)>,
     now: u64,
-) -> Vec<Correlation> {
-    let result = responses.map(|(entry, result)| (entry.activation.as_ref().unwrap().digest(), result)).collect();
-    correlate(incarnations, &Observations { heard: result, reached: BTreeMap::new() }, &daemon_key().public_key(), now)
+) -> Vec<InstanceStatus> {
+    let result = responses.map(|(entry, result)| (entry.certificate().as_ref().unwrap().digest(), result)).collect();
+    check_readiness(instances, &Observations::new(result, BTreeMap::new()), &daemon_key().public_key(), now)
 }
 
-fn disagreement_codes(status: &Correlation) -> Vec<&str> {
-    status.disagreements.iter().map(|entry| entry.code.as_str()).collect()
+fn failed_check_codes(status: &InstanceStatus) -> Vec<&str> {
+    status.failed_checks().iter().map(|entry| entry.code.as_str()).collect()
 }
 
 #[test]
-fn presence_requires_an_activation_and_a_signed_response() {
+fn verification_requires_a_certificate_and_a_signed_response() {
     let ledger = service("ledger", &[], &[], "first");
-    let not_started = Incarnation { activation: None, ..ledger.clone() };
-    let forged = Incarnation {
-        activation: Some(Activation { issued_at: 0, ..ledger.activation.clone().unwrap() }),
+    let not_started = RegisteredInstance { activation: None, ..ledger.clone() };
+    let forged = RegisteredInstance {
+        activation: Some(InstanceCertificate { issued_at: 0, ..ledger.certificate().clone().unwrap() }),
         ..ledger.clone()
     };
-    for (entry, reply, present, expected) in [
+    for (entry, reply, is_verified, expected) in [
         (&not_started, None, false, &["activation-missing"][..]),
         (&ledger, None, false, &["signed-presence-missing"]),
         (&ledger, Some(Health::Warming), true, &["health"]),
         (&forged, Some(Health::Active), false, &["activation-issuer"]),
         (&ledger, Some(Health::Active), true, &[]),
     ] {
-        let reply = reply.map(|health| (entry, response(presence_of(entry, health), 0)));
-        let status = &correlate_responses(std::slice::from_ref(entry), reply.into_iter(), NOW)[0];
-        assert_eq!((status.present, disagreement_codes(status)), (present, expected.to_vec()));
+        let reply = reply.map(|health| (entry, response(report_of(entry, health), 0)));
+        let status = &statuses_for_responses(std::slice::from_ref(entry), reply.into_iter(), NOW)[0];
+        assert_eq!((status.is_verified(), failed_check_codes(status)), (is_verified, expected.to_vec()));
         assert_eq!(status.ready, expected.is_empty());
     }
 }
@@ -168,7 +172,7 @@ fn presence_requires_an_activation_and_a_signed_response() {
 fn rejects_replayed_and_stale_responses() {
     let ledger = service("ledger", &[], &[], "first");
     let restarted = service("ledger", &[], &[], "second");
-    let old = presence_of(&ledger, Health::Active);
+    let old = report_of(&ledger, Health::Active);
     for (entry, last_sequence, now, expected) in [
         (&ledger, 6, NOW, &[][..]),
         // A restarted daemon has no sequence history, so it accepts any number.
@@ -178,9 +182,9 @@ fn rejects_replayed_and_stale_responses() {
         (&restarted, 0, NOW, &["activation", "instance-id"]),
     ] {
         let reply = std::iter::once((entry, response(old.clone(), last_sequence)));
-        let status = &correlate_responses(std::slice::from_ref(entry), reply, now)[0];
-        assert_eq!(disagreement_codes(status), expected);
-        assert_eq!((status.present, status.ready), (expected.is_empty(), expected.is_empty()));
+        let status = &statuses_for_responses(std::slice::from_ref(entry), reply, now)[0];
+        assert_eq!(failed_check_codes(status), expected);
+        assert_eq!((status.is_verified(), status.ready), (expected.is_empty(), expected.is_empty()));
     }
 }
 
@@ -190,19 +194,28 @@ fn sequence_must_increase_until_the_prober_restarts() {
     let address = listener.local_addr().unwrap();
     let mut ledger = service("ledger", &[], &[], "first");
     let endpoint = Transport::Tcp.endpoint(address);
-    ledger.expected.route =
-        ledger.expected.route.map(|route| Route { transport: Transport::Tcp, candidate_endpoint: endpoint, ..route });
-    let activation_public_key = key(Role::Activation, 2).public_key();
-    let activation =
-        Activation::issue(&ledger.expected, Digest::of("first"), activation_public_key, NOW, &daemon_key());
-    ledger.activation = Some(activation.clone());
-    let bundle = Bundle { expected: ledger.expected.clone(), activation };
+    ledger.spec_mut().route = ledger.spec().route.clone().map(|route| Route {
+        transport: Transport::Tcp,
+        candidate_endpoint: endpoint,
+        ..route
+    });
+    let instance_public_key = key(Role::Instance, 2).public_key();
+    let certificate =
+        InstanceCertificate::issue(ledger.spec(), Digest::of("first"), instance_public_key, NOW, &daemon_key());
+    ledger.set_certificate(Some(certificate.clone()));
+    let bundle = IdentityBundle::new(ledger.spec().clone(), certificate);
     let start_service = move || {
-        let (service_key, activation_key) = (key(Role::Service, 1), key(Role::Activation, 2));
+        let (service_key, instance_key) = (key(Role::Service, 1), key(Role::Instance, 2));
         let bundle = bundle.clone();
-        let handover =
-            Handover { bundle, service_key, activation_key, address: Some(address), socket: None, write_lease: None };
-        let service = Service::new(handover).unwrap();
+        let startup_config = StartupConfig {
+            bundle,
+            service_key,
+            activation_key: instance_key,
+            address: Some(address),
+            socket: None,
+            write_lease: None,
+        };
+        let service = Service::new(startup_config).unwrap();
         service.report(Health::Active, "");
         service
     };
@@ -217,11 +230,12 @@ fn sequence_must_increase_until_the_prober_restarts() {
             let _ = service.answer_frames(&mut connection.unwrap());
         }
     });
-    let incarnations = [ledger];
+    let instances = [ledger];
     let probe = |prober: &Prober| {
-        let observed = prober
-            .observe(&incarnations, &[&incarnations[0]], &BTreeSet::new(), &|_| Err("it has an address".to_owned()));
-        disagreement_codes(&correlate(&incarnations, &observed, &daemon_key().public_key(), unix_millis())[0]).join(" ")
+        let observed =
+            prober.observe(&instances, &[&instances[0]], &BTreeSet::new(), &|_| Err("it has an address".to_owned()));
+        failed_check_codes(&check_readiness(&instances, &observed, &daemon_key().public_key(), unix_millis())[0])
+            .join(" ")
     };
     let prober = Prober::new(Duration::ZERO);
     assert_eq!([(); 4].map(|()| probe(&prober)), ["", "", "", "sequence"]);
@@ -232,47 +246,50 @@ fn sequence_must_increase_until_the_prober_restarts() {
 fn a_slow_probe_does_not_block_other_callers() {
     let worker = |target| {
         let mut worker = service(target, &[], &[], target);
-        worker.expected.route = None;
+        worker.spec_mut().route = None;
         worker
     };
-    let incarnations = [worker("slow"), worker("quick")];
+    let instances = [worker("slow"), worker("quick")];
     let (prober, (started_tx, started_rx), (resume_tx, resume_rx)) =
         (Prober::default(), mpsc::channel(), mpsc::channel::<()>());
     let resume_rx = Mutex::new(resume_rx);
-    let slow = |_: &Incarnation| {
+    let slow = |_: &RegisteredInstance| {
         started_tx.send(()).unwrap();
         resume_rx.lock().unwrap().recv_timeout(Duration::from_secs(60)).unwrap();
         Err("slow".to_owned())
     };
     std::thread::scope(|scope| {
-        let observed = scope.spawn(|| prober.observe(&incarnations, &[&incarnations[0]], &BTreeSet::new(), &slow));
+        let observed = scope.spawn(|| prober.observe(&instances, &[&instances[0]], &BTreeSet::new(), &slow));
         started_rx.recv().unwrap();
         let quick_results =
-            prober.observe(&incarnations, &[&incarnations[1]], &BTreeSet::new(), &|_| Err("quick".to_owned()));
-        assert_eq!(quick_results.heard.into_values().map(Result::unwrap_err).collect::<Vec<_>>(), ["quick"]);
+            prober.observe(&instances, &[&instances[1]], &BTreeSet::new(), &|_| Err("quick".to_owned()));
+        assert_eq!(quick_results.responses().values().cloned().map(Result::unwrap_err).collect::<Vec<_>>(), ["quick"]);
         resume_tx.send(()).unwrap();
-        assert_eq!(observed.join().unwrap().heard.into_values().map(Result::unwrap_err).collect::<Vec<_>>(), ["slow"]);
+        assert_eq!(
+            observed.join().unwrap().responses().values().cloned().map(Result::unwrap_err).collect::<Vec<_>>(),
+            ["slow"]
+        );
     });
 }
 
 #[test]
 fn a_writer_is_ready_only_with_the_published_lease() {
     let mut ledger = service("ledger", &[], &[], "first");
-    ledger.expected.needs_write_lease = true;
-    let activation_public_key = key(Role::Activation, 2).public_key();
-    let activation =
-        Activation::issue(&ledger.expected, Digest::of("first"), activation_public_key, NOW, &daemon_key());
-    ledger.activation = Some(activation.clone());
-    let warming = presence_of(&ledger, Health::Warming);
-    let lease = |epoch| Some(Lease::issue(&ledger.expected, &activation, &warming, epoch, NOW));
-    let with_lease = |lease| Incarnation { lease, ..ledger.clone() };
+    ledger.spec_mut().needs_write_lease = true;
+    let instance_public_key = key(Role::Instance, 2).public_key();
+    let certificate =
+        InstanceCertificate::issue(ledger.spec(), Digest::of("first"), instance_public_key, NOW, &daemon_key());
+    ledger.set_certificate(Some(certificate.clone()));
+    let warming = report_of(&ledger, Health::Warming);
+    let lease = |epoch| Some(Lease::issue(ledger.spec(), &certificate, &warming, epoch, NOW));
+    let with_lease = |lease| RegisteredInstance { lease, ..ledger.clone() };
     for (published, held, ready) in [(None, None, false), (lease(1), lease(1), true), (lease(2), lease(1), false)] {
-        let reply = response(presence_of(&with_lease(held), Health::Active), 0);
-        let incarnations = [with_lease(published)];
-        let status = &correlate_responses(&incarnations, std::iter::once((&incarnations[0], reply)), NOW)[0];
-        assert!(status.present);
+        let reply = response(report_of(&with_lease(held), Health::Active), 0);
+        let instances = [with_lease(published)];
+        let status = &statuses_for_responses(&instances, std::iter::once((&instances[0], reply)), NOW)[0];
+        assert!(status.is_verified());
         assert_eq!(status.ready, ready);
-        assert_eq!(disagreement_codes(status).contains(&"projected-write-lease"), !ready);
+        assert_eq!(failed_check_codes(status).contains(&"projected-write-lease"), !ready);
     }
 }
 
@@ -280,9 +297,9 @@ fn a_writer_is_ready_only_with_the_published_lease() {
 fn catalogue_sanitizes_service_output() {
     let ledger = service("ledger", &[], &[], "first");
     let detail = format!("\x1b[2J{}", "x".repeat(10_000));
-    let presence = Presence { detail, ..presence_of(&ledger, Health::Active) };
+    let report = HealthReport { detail, ..report_of(&ledger, Health::Active) };
     let status =
-        correlate_responses(std::slice::from_ref(&ledger), std::iter::once((&ledger, response(presence, 0))), NOW);
+        statuses_for_responses(std::slice::from_ref(&ledger), std::iter::once((&ledger, response(report, 0))), NOW);
     let text = catalogue(&status, false);
     assert!(!text.contains('\x1b') && text.len() < 2000, "{text}");
 }
@@ -293,7 +310,7 @@ fn resolves_each_dependency_kind() {
     use Health::{Active, Warming};
     let db = |capacity| service("db", &[capability("sql", capacity)], &[], "db");
     let consumer = |target, kind| service(target, &[], &[dependency_on(kind, "sql")], target);
-    let candidate = Incarnation { admitted: false, ..db(2) };
+    let candidate = RegisteredInstance { admitted: false, ..db(2) };
     let other_version = Capability { compatibility: "2".to_owned(), ..capability("sql", 2) };
     for (label, others, health, kinds, ready) in [
         (
@@ -314,11 +331,12 @@ fn resolves_each_dependency_kind() {
         ("one that is dedicated to another target", vec![db(2), consumer("b", Private)], Active, vec![Required], false),
     ] {
         for kind in kinds {
-            let incarnations: Vec<Incarnation> = std::iter::once(consumer("a", kind)).chain(others.clone()).collect();
+            let instances: Vec<RegisteredInstance> =
+                std::iter::once(consumer("a", kind)).chain(others.clone()).collect();
             let states = [Active, health, Active];
-            let status = &correlate_states(&incarnations, &states)[0];
+            let status = &statuses_for_health(&instances, &states)[0];
             assert_eq!(status.ready, ready, "{kind:?} with {label}: {status}");
-            assert_eq!(disagreement_codes(status), if ready { vec![] } else { vec!["dependency-000-provider"] });
+            assert_eq!(failed_check_codes(status), if ready { vec![] } else { vec!["dependency-000-provider"] });
         }
     }
 }
@@ -332,7 +350,7 @@ fn readiness_is_transitive() {
         service("c", &[capability("c", 2)], &[dependency_on(Required, "b")], "c"),
     ];
     let ready =
-        |states: &[Health]| correlate_states(&chain, states).iter().map(|entry| entry.ready).collect::<Vec<_>>();
+        |states: &[Health]| statuses_for_health(&chain, states).iter().map(|entry| entry.ready).collect::<Vec<_>>();
     // Healthy services in a cycle are ready.
     assert_eq!(ready(&[Health::Active; 3]), [true; 3]);
     assert_eq!(ready(&[Health::Active, Health::Active, Health::Degraded]), [false; 3]);
@@ -343,20 +361,21 @@ fn external_dependencies_require_a_passing_health_check() {
     let dependency = dependency_on(DependencyKind::ExternalOperatorBinding, "mail");
     let external = ExternalProvider { endpoint: "tcp://10.0.0.1:25".to_owned(), health_path: None };
     let mut consumer = service("user", &[], std::slice::from_ref(&dependency), "user");
-    let reply = [(consumer.activation.as_ref().unwrap().digest(), response(presence_of(&consumer, Health::Active), 0))];
-    let is_ready = |consumer: &Incarnation, health_checks| {
-        let observed = Observations { heard: reply.clone().into(), reached: health_checks };
-        correlate(std::slice::from_ref(consumer), &observed, &daemon_key().public_key(), NOW)[0].ready
+    let reply =
+        [(consumer.certificate().as_ref().unwrap().digest(), response(report_of(&consumer, Health::Active), 0))];
+    let is_ready = |consumer: &RegisteredInstance, health_checks| {
+        let observed = Observations::new(reply.clone().into(), health_checks);
+        check_readiness(std::slice::from_ref(consumer), &observed, &daemon_key().public_key(), NOW)[0].ready
     };
     assert!(!is_ready(&consumer, BTreeMap::new()));
-    consumer.outside.insert(dependency, external.clone());
+    consumer.external_providers_mut().insert(dependency, external.clone());
     assert!(!is_ready(&consumer, BTreeMap::new()));
     assert!(!is_ready(&consumer, [(external.clone(), Err("refused".to_owned()))].into()));
     assert!(is_ready(&consumer, [(external, Ok(()))].into()));
 }
 
-fn member(target: &str, provides: &[&str], needs: &[(DependencyKind, &str)]) -> Member {
-    Member {
+fn member(target: &str, provides: &[&str], needs: &[(DependencyKind, &str)]) -> TargetInterfaces {
+    TargetInterfaces {
         target: name(target),
         capabilities: provides.iter().map(|label| capability(label, 2)).collect(),
         dependencies: needs.iter().map(|(kind, label)| dependency_on(*kind, label)).collect(),
@@ -364,8 +383,8 @@ fn member(target: &str, provides: &[&str], needs: &[(DependencyKind, &str)]) -> 
 }
 
 /// Formats the start order. Spaces separate targets that start together, and commas separate successive rounds.
-fn format_start_order(members: &[Member], admitted: &[Member]) -> Result<String, String> {
-    let order = order(members, admitted).map_err(|error| error.to_string())?;
+fn format_start_order(members: &[TargetInterfaces], deployed: &[TargetInterfaces]) -> Result<String, String> {
+    let order = order(members, deployed).map_err(|error| error.to_string())?;
     let round = |round: &Vec<Start>| round.iter().map(|start| start.target.as_str()).collect::<Vec<_>>().join(" ");
     Ok(order.rounds.iter().map(round).collect::<Vec<_>>().join(", "))
 }
@@ -405,11 +424,12 @@ fn reports_dependency_cycles() {
 fn skips_redundant_shared_providers() {
     use DependencyKind::{Private, Required, SharedInfrastructure};
     let odin = |target| member(target, &["verse"], &[]);
-    let order =
-        |kind, admitted: &[Member]| order(&[member("app", &[], &[(kind, "verse")]), odin("odin-2")], admitted).unwrap();
+    let order = |kind, deployed: &[TargetInterfaces]| {
+        order(&[member("app", &[], &[(kind, "verse")]), odin("odin-2")], deployed).unwrap()
+    };
     let redundant = [(name("odin-2"), name("odin"))];
-    assert_eq!(order(SharedInfrastructure, &[odin("odin")]).spare, redundant);
-    assert_eq!(order(SharedInfrastructure, &[]).spare, []);
-    assert_eq!(order(Required, &[odin("odin")]).spare, []);
-    assert_eq!(order(Private, &[odin("odin")]).spare, []);
+    assert_eq!(order(SharedInfrastructure, &[odin("odin")]).redundant_providers(), redundant);
+    assert_eq!(order(SharedInfrastructure, &[]).redundant_providers(), []);
+    assert_eq!(order(Required, &[odin("odin")]).redundant_providers(), []);
+    assert_eq!(order(Private, &[odin("odin")]).redundant_providers(), []);
 }

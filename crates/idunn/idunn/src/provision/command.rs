@@ -2,8 +2,8 @@
 //! unprivileged user who may pause one target's deployments).
 //!
 //! A target is a service or static site, and its binding is the operator's configuration file. A brake is a file that
-//! pauses deployments or, for the lifecycle brake, automatic restarts; the types `Stop` and `StopFile` represent
-//! brakes. The subcommands return `Ok(true)` for exit code 0 and `Ok(false)` for exit code 1.
+//! pauses deployments or, for the lifecycle brake, automatic restarts. The subcommands return `Ok(true)` for exit code
+//! 0 and `Ok(false)` for exit code 1.
 
 use super::{Requirement, RequirementStatus, drivers, identity, removal, requirements};
 use crate::cli::arguments::Host;
@@ -12,13 +12,13 @@ use crate::config::bindings::{BindingError, Bindings, host_name};
 use crate::config::document::Document;
 use crate::config::document::text::{Login, Word};
 use crate::daemon::{Drivers, now};
-use crate::release::incarnation::new_request_id;
-use crate::store::Control;
-use crate::store::brakes::{self, Scope, StopFile};
+use crate::release::instance::new_request_id;
+use crate::store::StateStore;
+use crate::store::brakes::{self, BrakeFile, Scope};
 use crate::system::accounts;
 use crate::system::paths::Paths;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use idunn_promotion::{Kind, Reading, Request, Stop};
+use idunn_promotion::{Brake, BrakeState, Kind, Request};
 use idunn_runtime::{Name, Role, SigningKey, TrustAnchor, unix_millis};
 use std::error::Error;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -209,7 +209,7 @@ pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<bool> 
         Command::Export { private_store, public_anchor, target, runtime_id } => {
             let key = SigningKey::open(private_store, Role::Service)?;
             let runtime = runtime_id.as_ref().unwrap_or(target);
-            let anchor = TrustAnchor::for_presence(target.clone(), runtime.clone(), key.public_key(), unix_millis());
+            let anchor = TrustAnchor::for_service(target.clone(), runtime.clone(), key.public_key(), unix_millis());
             identity::write_anchor(public_anchor, &anchor)?;
             print(&format!("wrote the trust anchor {} for key {}", public_anchor.display(), key.id()))
         }
@@ -230,9 +230,9 @@ pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<bool> 
 
 impl BrakeSelector {
     /// Returns the brake that the caller may change.
-    fn resolve(&self, bindings: &Bindings, scope: Scope) -> Result<StopFile> {
+    fn resolve(&self, bindings: &Bindings, scope: Scope) -> Result<BrakeFile> {
         if let (Some(store), Some(runtime)) = (&self.store, &self.runtime_id) {
-            return Ok(StopFile::new(store, scope, runtime.clone()));
+            return Ok(BrakeFile::new(store, scope, runtime.clone()));
         }
         let target = self.target.as_ref().ok_or("name a target")?;
         let binding = bindings.of(target)?;
@@ -245,7 +245,7 @@ impl BrakeSelector {
             (Scope::Deployment, None) => binding.deployment_brake(),
             (Scope::Restart, _) => binding.lifecycle_brake(),
         };
-        Ok(StopFile::new(path.as_path(), scope, binding.runtime_id().clone()))
+        Ok(BrakeFile::new(path.as_path(), scope, binding.runtime_id().clone()))
     }
 }
 
@@ -270,23 +270,23 @@ impl Status {
             for brake in &observed_brakes {
                 print(&brake.to_string())?;
                 if !brake.is_clear() {
-                    print(&format!("  try: {}", brake.clear))?;
+                    print(&format!("  try: {}", brake.clear_command()))?;
                 }
             }
-            return Ok(observed_brakes.iter().all(Stop::is_clear));
+            return Ok(observed_brakes.iter().all(Brake::is_clear));
         }
         let owner = match &self.owner_user {
             None => rustix::process::geteuid().as_raw(),
             Some(login) => accounts::user(login.as_str())?.ok_or_else(|| format!("there is no user {login}"))?.0,
         };
-        let reading = self.brake.resolve(bindings, scope)?.read(&[owner]);
-        print(&match &reading {
-            Reading::Absent => "absent".to_owned(),
-            Reading::Clear => "clear".to_owned(),
-            Reading::Engaged { by, reason } => format!("engaged by {by}: {reason}"),
-            Reading::Unreadable(cause) => format!("unreadable, which counts as engaged: {cause}"),
+        let brake_state = self.brake.resolve(bindings, scope)?.read(&[owner]);
+        print(&match &brake_state {
+            BrakeState::Absent => "absent".to_owned(),
+            BrakeState::Clear => "clear".to_owned(),
+            BrakeState::Engaged { by, reason } => format!("engaged by {by}: {reason}"),
+            BrakeState::Unreadable(cause) => format!("unreadable, which counts as engaged: {cause}"),
         })?;
-        Ok(matches!(reading, Reading::Absent | Reading::Clear))
+        Ok(matches!(brake_state, BrakeState::Absent | BrakeState::Clear))
     }
 }
 
@@ -337,11 +337,11 @@ fn remove(
     skip_confirmation: bool,
 ) -> Result<bool> {
     let target = &binding.target;
-    let control = Control::new(&paths.state);
-    if let Some(record) = control.target(target)? {
+    let state_store = StateStore::new(&paths.state);
+    if let Some(record) = state_store.target(target)? {
         record.check_removal()?;
     }
-    crate::config::bindings::check_against_running(binding, &control, &crate::store::Releases::new(&paths.state))?;
+    crate::config::bindings::check_against_running(binding, &state_store, &crate::store::Releases::new(&paths.state))?;
     let (mut resources, state_directories) =
         (removal::resources(binding, paths)?, removal::state_directories(binding)?);
     for state in state_directories {
@@ -362,10 +362,10 @@ fn remove(
         return Ok(false);
     }
     // The target may have been deployed again during the prompt.
-    if let Some(record) = control.target(target)? {
+    if let Some(record) = state_store.target(target)? {
         record.check_removal()?;
         if !record.is_removed() {
-            request_removal(&control, target)?;
+            request_removal(&state_store, target)?;
         }
     }
     for resource in &resources {
@@ -376,7 +376,7 @@ fn remove(
 
 /// Adds a hint if a deployed target has no binding, which removal needs in order to find the target's files.
 fn explain_missing_binding(paths: &Paths, target: &Name, error: BindingError) -> Box<dyn Error> {
-    let record = Control::new(&paths.state).target(target).ok().flatten();
+    let record = StateStore::new(&paths.state).target(target).ok().flatten();
     if !matches!(error, BindingError::Unknown { .. }) || record.is_none_or(|record| record.is_removed()) {
         return error.into();
     }
@@ -387,19 +387,19 @@ fn explain_missing_binding(paths: &Paths, target: &Name, error: BindingError) ->
 }
 
 /// Asks the daemon to remove a target, and waits for the result.
-fn request_removal(control: &Control, target: &Name) -> Result<()> {
-    if !control.has_daemon() {
+fn request_removal(state_store: &StateStore, target: &Name) -> Result<()> {
+    if !state_store.has_daemon() {
         return Err("removal needs a running daemon: start `idunn serve`".into());
     }
     let (id, submitted_at) = (new_request_id(target)?, now()?);
     let request = Request { id: id.clone(), kind: Kind::Remove, by: accounts::caller(), at: submitted_at };
-    let submitted = control.change::<Box<dyn Error>>(target, |state| {
+    let submitted = state_store.change::<Box<dyn Error>>(target, |state| {
         let state = state.ok_or("its record has just been removed")?;
         Ok(state.submit(request.clone(), 1)?)
     })?;
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
     while submitted && Instant::now() < deadline {
-        match control.target(target)?.filter(|state| !state.is_removed()) {
+        match state_store.target(target)?.filter(|state| !state.is_removed()) {
             None => return Ok(()),
             Some(state) if state.has_command(&id) => std::thread::sleep(POLL_INTERVAL),
             Some(_) => {

@@ -7,9 +7,9 @@ use super::{Requirement, RequirementStatus};
 use crate::build::runner;
 use crate::config::binding::{Binding, WorkloadDriver};
 use crate::daemon::Drivers;
-use crate::release::incarnation;
+use crate::release::instance;
 use crate::route;
-use idunn_promotion::Membership;
+use idunn_promotion::Backend;
 use idunn_runtime::Digest;
 
 /// Checks every runner, workload driver and route driver that a binding uses.
@@ -40,13 +40,13 @@ pub(super) fn requirements(binding: &Binding, drivers: &Drivers) -> Vec<Requirem
     requirements
 }
 
-/// Checks that the route could be set up, by a dry run with a placeholder backend (`Membership`) on the first private
+/// Checks that the route could be set up, by a dry run with a placeholder backend on the first private
 /// port.
 fn check_route(binding: &Binding, drivers: &Drivers) -> Result<(), route::Error> {
     route::firewall::check(binding)?;
-    let placeholder = Membership { instance: Digest::of("preflight"), slot: 0 };
-    match drivers.route(binding)?.zip(incarnation::route(binding, placeholder)) {
-        Some((driver, membership)) => driver.preflight_with(&membership, route::VirtualHost::of(binding).as_ref()),
+    let placeholder = Backend::new(Digest::of("preflight"), 0);
+    match drivers.route(binding)?.zip(instance::route_entry(binding, placeholder)) {
+        Some((driver, route_entry)) => driver.preflight_with(&route_entry, route::VirtualHost::of(binding).as_ref()),
         None => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 //! Checks and creates a service's signing key and its trust anchor (the public key with which Idunn verifies it).
 
 use super::RequirementStatus;
-use crate::config::binding::{Binding, PRESENCE_IDENTITY};
+use crate::config::binding::{Binding, SERVICE_KEY_ENV};
 use crate::config::document::text::AbsolutePath;
 use cultcache::{File, Options};
 use idunn_runtime::{KeyFileError, Name, PublicKey, Role, SigningKey, TrustAnchor, unix_millis};
@@ -22,9 +22,9 @@ pub(super) struct Identity {
 impl Identity {
     pub(super) fn of(binding: &Binding) -> Self {
         let secrets = &binding.workload.secret_files;
-        let configured = secrets.iter().find(|(name, _)| name.as_str() == PRESENCE_IDENTITY);
+        let configured = secrets.iter().find(|(name, _)| name.as_str() == SERVICE_KEY_ENV);
         Self {
-            key: configured.map_or_else(|| binding.presence_identity(), |(_, path)| path.clone()),
+            key: configured.map_or_else(|| binding.service_key_file(), |(_, path)| path.clone()),
             anchor: binding.trust_anchor(),
             target: binding.target.clone(),
             runtime: binding.runtime_id().clone(),
@@ -80,7 +80,7 @@ impl Identity {
     }
 
     fn anchor_for(&self, key: PublicKey, bound_at: u64) -> TrustAnchor {
-        TrustAnchor::for_presence(self.target.clone(), self.runtime.clone(), key, bound_at)
+        TrustAnchor::for_service(self.target.clone(), self.runtime.clone(), key, bound_at)
     }
 }
 

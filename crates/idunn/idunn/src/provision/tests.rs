@@ -50,7 +50,7 @@ fn creates_missing_resources() {
         }
         assert_eq!(requirement.check(), RequirementStatus::Present, "{requirement}");
     }
-    assert!(crate::store::brakes::deployment(&binding).iter().all(idunn_promotion::Stop::is_clear));
+    assert!(crate::store::brakes::deployment(&binding).iter().all(idunn_promotion::Brake::is_clear));
     let mode = |path| fs::metadata(directory.path().join(path)).unwrap().permissions().mode() & 0o7777;
     assert_eq!((mode("keys/lantern.cc"), mode("anchors/lantern.cc"), mode("stops")), (0o600, 0o644, 0o755));
     assert_eq!(mode("lantern/state"), if state_group_setting().is_empty() { 0o700 } else { 0o2770 });

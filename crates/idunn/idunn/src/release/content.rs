@@ -173,7 +173,7 @@ pub(super) fn verify(directory: &Path, release: &Digest) -> Option<Manifest> {
         return None;
     }
     let manifest: Manifest = serde_json::from_slice(&text).ok()?;
-    let is_intact = |artifact: &super::Sealed| {
+    let is_intact = |artifact: &super::ManifestArtifact| {
         digest(&directory.join(artifact.destination.as_str())).is_ok_and(|digest| digest == artifact.digest)
     };
     manifest.artifacts.iter().all(is_intact).then_some(manifest)

@@ -16,7 +16,7 @@ fn artifact(source: &str, destination: &str, extra: &str) -> Artifact {
     .unwrap()
 }
 
-fn manifest(transaction: &str, artifacts: Vec<super::Sealed>) -> Manifest {
+fn manifest(transaction: &str, artifacts: Vec<super::ManifestArtifact>) -> Manifest {
     Manifest {
         schema: ManifestSchema::V1,
         transaction: transaction.parse().unwrap(),

@@ -3,10 +3,10 @@
 //! A driver's tests implement [`Harness`] and call [`run`]. The backends are threads that answer datagrams or HTTP/1.0,
 //! which both TCP and HTTP proxies can forward.
 //!
-//! A route forwards a fixed (`stable`) address to one backend, and a `Membership` is that assignment. `preflight` is a
+//! A route forwards a fixed address to one backend, and a `RouteEntry` is that assignment. `preflight` is a
 //! dry run of `set`, and `withdraw` removes the route.
 
-use super::{Changed, Error, Membership, Route};
+use super::{Changed, Error, Route, RouteEntry};
 use idunn_runtime::{Digest, Name};
 use std::any::Any;
 use std::io::{self, Read, Write};
@@ -65,10 +65,10 @@ struct Fixture<'a> {
 
 impl Fixture<'_> {
     /// Returns an assignment of `route` to the backend "old" (index 0) or "new" (index 1).
-    fn membership(&self, route: &str, index: usize) -> Membership {
+    fn route_entry(&self, route: &str, index: usize) -> RouteEntry {
         let Instance { name, address, .. } = &self.instances[index];
         let route = route.parse().expect("the name is valid");
-        Membership { route, stable: self.stable, instance: Digest::of(name), backend: *address }
+        RouteEntry { route, stable: self.stable, instance: Digest::of(name), backend: *address }
     }
 }
 
@@ -97,7 +97,7 @@ pub fn free_address() -> SocketAddr {
 }
 
 /// Observes a route, retrying while the proxy is in transition.
-fn observe_settled(driver: &dyn Route, route: &Name) -> Option<Membership> {
+fn observe_settled(driver: &dyn Route, route: &Name) -> Option<RouteEntry> {
     let start = Instant::now();
     loop {
         match driver.observe(route) {
@@ -250,7 +250,7 @@ fn assert_refused(response: io::Result<String>) {
 }
 
 fn test_lifecycle(fixture: &Fixture<'_>) {
-    let (driver, first, second) = (&*fixture.driver, fixture.membership("life", 0), fixture.membership("life", 1));
+    let (driver, first, second) = (&*fixture.driver, fixture.route_entry("life", 0), fixture.route_entry("life", 1));
     let send_request = |stable| fixture.protocol.send_request(stable);
     let route = &first.route;
     assert_eq!(observe_settled(driver, route), None);
@@ -266,39 +266,43 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
     assert_eq!(expect_ok("the same after a restart", driver.set(&second)), Changed::No);
     assert_eq!(expect_ok("list", driver.routes()), std::slice::from_ref(route));
 
-    let moved = Membership { stable: free_address(), ..second.clone() };
+    let moved = RouteEntry { stable: free_address(), ..second.clone() };
     assert_eq!(expect_ok("another endpoint", driver.set(&moved)), Changed::Yes);
-    assert_eq!(expect_ok("request", send_request(moved.stable)), "new");
+    assert_eq!(expect_ok("request", send_request(moved.listen_address())), "new");
     assert_refused(send_request(fixture.stable));
 
     assert_eq!(expect_ok("withdraw", driver.withdraw(route)), Changed::Yes);
     assert_eq!(observe_settled(driver, route), None);
-    assert_refused(send_request(moved.stable));
+    assert_refused(send_request(moved.listen_address()));
     assert_eq!(expect_ok("a second withdrawal", driver.withdraw(route)), Changed::No);
 }
 
 fn test_preflight(fixture: &Fixture<'_>) {
-    let (driver, membership) = (&*fixture.driver, fixture.membership("preflight", 0));
-    expect_ok("a preflight", driver.preflight(&membership));
-    assert_eq!(observe_settled(driver, &membership.route), None);
+    let (driver, route_entry) = (&*fixture.driver, fixture.route_entry("preflight", 0));
+    expect_ok("a preflight", driver.preflight(&route_entry));
+    assert_eq!(observe_settled(driver, &route_entry.route), None);
     assert!(expect_ok("list", driver.routes()).is_empty(), "a preflight should create no route");
 
     let occupant = expect_ok("bind", fixture.protocol.occupy(fixture.stable));
-    let refused = driver.preflight(&membership);
+    let refused = driver.preflight(&route_entry);
     let address = fixture.stable.to_string();
     assert!(matches!(&refused, Err(Error::Refused(text)) if text.contains(&address)), "{refused:?}");
     drop(occupant);
 
-    expect_ok("set", driver.set(&membership));
-    let next = fixture.membership("preflight", 1);
+    expect_ok("set", driver.set(&route_entry));
+    let next = fixture.route_entry("preflight", 1);
     expect_ok("a preflight of a switch", driver.preflight(&next));
-    assert_eq!(observe_settled(driver, &membership.route), Some(membership), "a preflight should not change the route");
+    assert_eq!(
+        observe_settled(driver, &route_entry.route),
+        Some(route_entry),
+        "a preflight should not change the route"
+    );
     expect_ok("withdraw", driver.withdraw(&next.route));
 }
 
 fn test_repeated_switches(fixture: &Fixture<'_>) {
     let (driver, stable) = (&*fixture.driver, fixture.stable);
-    expect_ok("set", driver.set(&fixture.membership("switches", 0)));
+    expect_ok("set", driver.set(&fixture.route_entry("switches", 0)));
     let stop = AtomicBool::new(false);
     let request_count = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..2)
@@ -316,8 +320,8 @@ fn test_repeated_switches(fixture: &Fixture<'_>) {
         // Stop the clients even if a switch panics.
         let switched = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for switch in 1..=SWITCH_COUNT {
-                let membership = fixture.membership("switches", switch % 2);
-                assert_eq!(expect_ok("switch", driver.set(&membership)), Changed::Yes);
+                let route_entry = fixture.route_entry("switches", switch % 2);
+                assert_eq!(expect_ok("switch", driver.set(&route_entry)), Changed::Yes);
                 let response = expect_ok("request", fixture.protocol.send_request(stable));
                 assert_eq!(response, fixture.instances[switch % 2].name, "the new backend should respond");
             }
@@ -331,19 +335,19 @@ fn test_repeated_switches(fixture: &Fixture<'_>) {
     });
     eprintln!("route: {request_count} requests during {SWITCH_COUNT} switches, none failed");
     assert!(request_count > SWITCH_COUNT, "too few requests to show anything: {request_count}");
-    expect_ok("withdraw", driver.withdraw(&fixture.membership("switches", 0).route));
+    expect_ok("withdraw", driver.withdraw(&fixture.route_entry("switches", 0).route));
 }
 
 fn test_draining(fixture: &Fixture<'_>) {
     let (driver, stable) = (&*fixture.driver, fixture.stable);
-    expect_ok("set", driver.set(&fixture.membership("drain", 0)));
+    expect_ok("set", driver.set(&fixture.route_entry("drain", 0)));
     if fixture.protocol == Protocol::Datagrams {
         let client = expect_ok("a client", udp_client(stable));
         assert_eq!(expect_ok("request", exchange_datagram(&client)), "old");
-        expect_ok("switch", driver.set(&fixture.membership("drain", 1)));
+        expect_ok("switch", driver.set(&fixture.route_entry("drain", 1)));
         assert_eq!(expect_ok("a request of the same client", exchange_datagram(&client)), "old");
         assert_eq!(expect_ok("a request of another client", fixture.protocol.send_request(stable)), "new");
-        expect_ok("withdraw", driver.withdraw(&fixture.membership("drain", 0).route));
+        expect_ok("withdraw", driver.withdraw(&fixture.route_entry("drain", 0).route));
         return;
     }
     let slow_request = std::thread::spawn(move || send_request(stable, "/slow"));
@@ -352,21 +356,21 @@ fn test_draining(fixture: &Fixture<'_>) {
         assert!(start.elapsed() < TIMEOUT, "the slow request never came");
         std::thread::sleep(POLL_INTERVAL);
     }
-    expect_ok("switch", driver.set(&fixture.membership("drain", 1)));
+    expect_ok("switch", driver.set(&fixture.route_entry("drain", 1)));
     assert_eq!(expect_ok("request", send_request(stable, "/")), "new");
     old.unblock_slow.store(true, Ordering::SeqCst);
     assert_eq!(expect_ok("the slow request", expect_ok("its thread", slow_request.join())), "old");
-    expect_ok("withdraw", driver.withdraw(&fixture.membership("drain", 0).route));
+    expect_ok("withdraw", driver.withdraw(&fixture.route_entry("drain", 0).route));
 }
 
 fn test_independent_routes(fixture: &Fixture<'_>) {
-    let (driver, first) = (&*fixture.driver, fixture.membership("first", 0));
-    let second = Membership { stable: free_address(), ..fixture.membership("second", 1) };
+    let (driver, first) = (&*fixture.driver, fixture.route_entry("first", 0));
+    let second = RouteEntry { stable: free_address(), ..fixture.route_entry("second", 1) };
     expect_ok("one route", driver.set(&first));
     expect_ok("another route", driver.set(&second));
     assert_eq!(expect_ok("list", driver.routes()), [first.route.clone(), second.route.clone()]);
     expect_ok("withdraw", driver.withdraw(&first.route));
-    assert_eq!(expect_ok("request", fixture.protocol.send_request(second.stable)), "new");
+    assert_eq!(expect_ok("request", fixture.protocol.send_request(second.listen_address())), "new");
     assert_eq!(observe_settled(driver, &second.route).as_ref(), Some(&second));
     expect_ok("withdraw", driver.withdraw(&second.route));
 }

@@ -7,7 +7,7 @@
 //! UDP clients also stay on their backend, because a proxy is never reloaded. nginx would drop the sessions of all
 //! routes whenever one route changes.
 //!
-//! A stable endpoint is the fixed address that a service's clients use. A `Membership` names a route, its stable
+//! A stable endpoint is the fixed address that a service's clients use. A `RouteEntry` names a route, its stable
 //! endpoint and its current backend. The binding is the operator's configuration of the service.
 
 mod connections;
@@ -19,7 +19,7 @@ pub use crate::deprecated::l4::*;
 
 pub use process::{PROXY_SUBCOMMAND, run_proxy};
 
-use super::{Changed, Error, IoContext, Membership, Route};
+use super::{Changed, Error, IoContext, Route, RouteEntry};
 use crate::system::helper;
 use connections::has_connections;
 use idunn_runtime::{Digest, Name};
@@ -132,51 +132,51 @@ impl L4ProxyDriver {
         send().context(|| format!("query the proxy of route {route}"))
     }
 
-    fn start_proxy(&self, membership: &Membership) -> Result<(), Error> {
-        let directory = self.directory(&membership.route);
+    fn start_proxy(&self, route_entry: &RouteEntry) -> Result<(), Error> {
+        let directory = self.directory(&route_entry.route);
         let prepare = || -> io::Result<()> {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-            fs::write(directory.join(ROUTE_FILE), membership.route.as_str())
+            fs::write(directory.join(ROUTE_FILE), route_entry.route.as_str())
         };
         prepare().context(|| format!("use {}", directory.display()))?;
         let Options { kind, limits, .. } = self.0;
-        let request = serde_json::to_vec(&StartRequest { membership: membership.clone(), kind, limits });
+        let request = serde_json::to_vec(&StartRequest { route_entry: route_entry.clone(), kind, limits });
         let message = request.map_err(io::Error::from).and_then(|request| {
             helper::run(&self.0.program, PROXY_SUBCOMMAND, directory.as_os_str(), &request, self.0.timeout)
         });
-        match message.context(|| format!("start the proxy of route {}", membership.route))? {
+        match message.context(|| format!("start the proxy of route {}", route_entry.route))? {
             message if message.is_empty() => Ok(()),
-            message => Err(Error::Refused(format!("route {} is not served: {message}", membership.route))),
+            message => Err(Error::Refused(format!("route {} is not served: {message}", route_entry.route))),
         }
     }
 }
 
 impl Route for L4ProxyDriver {
-    fn preflight(&self, membership: &Membership) -> Result<(), Error> {
-        membership.validate()?;
-        match self.observe(&membership.route)? {
-            Some(current) if current.stable == membership.stable => Ok(()),
-            _ => {
-                Endpoint::bind(self.0.kind, membership.stable).map(drop).map_err(|error| membership.bind_error(&error))
-            }
+    fn preflight(&self, route_entry: &RouteEntry) -> Result<(), Error> {
+        route_entry.validate()?;
+        match self.observe(&route_entry.route)? {
+            Some(current) if current.listen_address() == route_entry.listen_address() => Ok(()),
+            _ => Endpoint::bind(self.0.kind, route_entry.listen_address())
+                .map(drop)
+                .map_err(|error| route_entry.bind_error(&error)),
         }
     }
 
-    fn set(&self, membership: &Membership) -> Result<Changed, Error> {
-        membership.validate()?;
-        match self.observe(&membership.route)? {
-            Some(current) if current == *membership => return Ok(Changed::No),
-            Some(current) if current.stable == membership.stable => {}
+    fn set(&self, route_entry: &RouteEntry) -> Result<Changed, Error> {
+        route_entry.validate()?;
+        match self.observe(&route_entry.route)? {
+            Some(current) if current == *route_entry => return Ok(Changed::No),
+            Some(current) if current.listen_address() == route_entry.listen_address() => {}
             Some(_) => {
-                self.withdraw(&membership.route)?;
-                self.start_proxy(membership)?;
+                self.withdraw(&route_entry.route)?;
+                self.start_proxy(route_entry)?;
             }
-            None => self.start_proxy(membership)?,
+            None => self.start_proxy(route_entry)?,
         }
         // Needed even after `start`, because a concurrent caller may have started the proxy first.
-        match self.send(&membership.route, &ControlRequest::SetBackend(membership.clone()))? {
-            Some(ControlResponse { membership: Some(current) }) if current == *membership => Ok(Changed::Yes),
-            _ => Err(Error::Unsettled(membership.route.clone(), "has lost its proxy".to_owned())),
+        match self.send(&route_entry.route, &ControlRequest::SetBackend(route_entry.clone()))? {
+            Some(ControlResponse { route_entry: Some(current) }) if current == *route_entry => Ok(Changed::Yes),
+            _ => Err(Error::Unsettled(route_entry.route.clone(), "has lost its proxy".to_owned())),
         }
     }
 
@@ -192,13 +192,13 @@ impl Route for L4ProxyDriver {
         Ok(if response.is_some() { Changed::Yes } else { Changed::No })
     }
 
-    fn observe(&self, route: &Name) -> Result<Option<Membership>, Error> {
-        Ok(self.send(route, &ControlRequest::Observe)?.and_then(|response| response.membership))
+    fn observe(&self, route: &Name) -> Result<Option<RouteEntry>, Error> {
+        Ok(self.send(route, &ControlRequest::Observe)?.and_then(|response| response.route_entry))
     }
 
     /// Whether all clients have left a former backend. The proxy holds one backend connection for each connected
     /// client.
-    fn is_left(&self, former: &Membership) -> bool {
+    fn is_left(&self, former: &RouteEntry) -> bool {
         self.0.kind == Kind::Connections && !has_connections(former.backend).unwrap_or(true)
     }
 

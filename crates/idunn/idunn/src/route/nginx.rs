@@ -4,12 +4,12 @@
 //! in `/proc` to learn which configuration the workers really use. It tests each fragment before installing it, and
 //! reloads nginx only after a change. Old workers finish their open connections.
 //!
-//! A `Membership` names a route, the fixed (`stable`) address that its clients use, and its current backend.
+//! A `RouteEntry` names a route, the fixed address that its clients use, and its current backend.
 
 mod fragment;
 mod workers;
 
-use super::{Changed, Error, IoContext, Membership, Route, VirtualHost};
+use super::{Changed, Error, IoContext, Route, RouteEntry, VirtualHost};
 use crate::system::command::{Bounds, Cancel, lock_file};
 use crate::system::helper;
 use crate::util::atomic_file::replace_file;
@@ -105,8 +105,8 @@ impl Nginx {
         self.options.fragments.join(format!("{route}.conf"))
     }
 
-    fn fragment(&self, membership: &Membership, host: Option<&VirtualHost>) -> Fragment {
-        Fragment::new(self.options.kind, membership, host, &self.options.state, &self.options.error_log)
+    fn fragment(&self, route_entry: &RouteEntry, host: Option<&VirtualHost>) -> Fragment {
+        Fragment::new(self.options.kind, route_entry, host, &self.options.state, &self.options.error_log)
     }
 
     fn read_fragment(&self, route: &Name) -> Result<Option<String>, Error> {
@@ -142,7 +142,7 @@ impl Nginx {
         // `nginx -t` recreates the marker, which proves that it read the fragment. Skip this check if the marker is in
         // use.
         let marker =
-            fragment.filter(|fragment| !self.workers.may_use(&fragment.membership)).map(|fragment| &fragment.marker);
+            fragment.filter(|fragment| !self.workers.may_use(&fragment.route_entry)).map(|fragment| &fragment.marker);
         marker.map_or(Ok(()), |marker| remove_if_exists(marker)).context(action)?;
         let (output, child_stderr) = io::pipe().context(action)?;
         let mut command = Command::new(&options.program);
@@ -193,7 +193,7 @@ impl Nginx {
     }
 
     /// Reloads nginx and waits until its workers have applied the change.
-    fn reload(&self, route: &Name, desired: Option<&Membership>) -> Result<(), Error> {
+    fn reload(&self, route: &Name, desired: Option<&RouteEntry>) -> Result<(), Error> {
         self.workers.reload()?;
         let deadline = Instant::now() + self.options.timeout;
         let mut consecutive_matches = 0;
@@ -231,17 +231,17 @@ impl Nginx {
 }
 
 impl Route for Nginx {
-    fn preflight(&self, membership: &Membership) -> Result<(), Error> {
-        self.preflight_with(membership, None)
+    fn preflight(&self, route_entry: &RouteEntry) -> Result<(), Error> {
+        self.preflight_with(route_entry, None)
     }
 
-    fn preflight_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<(), Error> {
-        membership.validate()?;
+    fn preflight_with(&self, route_entry: &RouteEntry, host: Option<&VirtualHost>) -> Result<(), Error> {
+        route_entry.validate()?;
         let _lock = self.lock()?;
-        let Membership { route, stable, .. } = membership;
-        if self.observe(route)?.is_none_or(|current| current.stable != *stable) {
+        let RouteEntry { route, stable, .. } = route_entry;
+        if self.observe(route)?.is_none_or(|current| current.listen_address() != *stable) {
             // `nginx -t` does not detect an address in use.
-            TcpListener::bind(stable).map_err(|error| membership.bind_error(&error))?;
+            TcpListener::bind(stable).map_err(|error| route_entry.bind_error(&error))?;
         }
         for address in host.iter().flat_map(|host| &host.addresses) {
             if let Err(error) = TcpListener::bind(address)
@@ -250,21 +250,21 @@ impl Route for Nginx {
                 return Err(Error::Refused(format!("`route.public_url` cannot be served at {address}: {error}")));
             }
         }
-        self.test_configuration(route, Some(&self.fragment(membership, host)))?;
+        self.test_configuration(route, Some(&self.fragment(route_entry, host)))?;
         // Fail now if nginx is down, before the deployment revokes the old process's write access.
         self.workers.require_master().map(drop)
     }
 
-    fn set(&self, membership: &Membership) -> Result<Changed, Error> {
-        self.set_with(membership, None)
+    fn set(&self, route_entry: &RouteEntry) -> Result<Changed, Error> {
+        self.set_with(route_entry, None)
     }
 
-    fn set_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<Changed, Error> {
-        membership.validate()?;
+    fn set_with(&self, route_entry: &RouteEntry, host: Option<&VirtualHost>) -> Result<Changed, Error> {
+        route_entry.validate()?;
         let _lock = self.lock()?;
-        let (route, fragment) = (&membership.route, self.fragment(membership, host));
+        let (route, fragment) = (&route_entry.route, self.fragment(route_entry, host));
         let is_unchanged = self.read_fragment(route)?.as_ref() == Some(&fragment.text);
-        if is_unchanged && self.observe(route)?.as_ref() == Some(membership) {
+        if is_unchanged && self.observe(route)?.as_ref() == Some(route_entry) {
             return Ok(Changed::No);
         }
         self.workers.require_master()?;
@@ -276,7 +276,7 @@ impl Route for Nginx {
             replace_file(&path, 0o644, fragment.text.as_bytes())
         };
         write().context(|| format!("write {}", path.display()))?;
-        self.reload(route, Some(membership))?;
+        self.reload(route, Some(route_entry))?;
         self.remove_markers(route, Some(&fragment.marker))?;
         Ok(Changed::Yes)
     }
@@ -297,8 +297,8 @@ impl Route for Nginx {
         Ok(if has_fragment || is_served { Changed::Yes } else { Changed::No })
     }
 
-    fn observe(&self, route: &Name) -> Result<Option<Membership>, Error> {
-        self.workers.membership(route)
+    fn observe(&self, route: &Name) -> Result<Option<RouteEntry>, Error> {
+        self.workers.route_entry(route)
     }
 
     fn routes(&self) -> Result<Vec<Name>, Error> {

@@ -120,7 +120,8 @@ impl<'a> Git<'a> {
         self.run(["lfs", "fetch", "origin", revision.as_str()]).map(drop)
     }
 
-    /// Reads a Git LFS object as Git's user. A local origin is read directly, because `git lfs` would need to write there.
+    /// Reads a Git LFS object as Git's user. A local origin is read directly, because `git lfs` would need to write
+    /// there.
     pub(super) fn lfs_object(&self, oid: &str) -> Result<Subprocess, SourceError> {
         let mut path = if self.origin.is_local() { self.origin.as_str().into() } else { self.mirror.clone() };
         if path.join(".git").is_dir() {

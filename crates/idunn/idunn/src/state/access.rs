@@ -38,8 +38,8 @@ struct Request {
     access: Access,
 }
 
-/// Changes the state mount of a running process. This takes a helper, because only a single-threaded process can enter a
-/// mount namespace. The kernel refuses [`Access::ReadOnly`] while a file is open for writing through the mount.
+/// Changes the state mount of a running process. This takes a helper, because only a single-threaded process can enter
+/// a mount namespace. The kernel refuses [`Access::ReadOnly`] while a file is open for writing through the mount.
 pub(crate) fn remount(keeper: &Path, process: ProcessId, state_dir: &Path, access: Access) -> io::Result<()> {
     let request = Request { pid: process.pid, start_ticks: process.start_ticks, state: state_dir.to_owned(), access };
     let output = helper::run(keeper, SUBCOMMAND, serde_json::to_string(&request)?.as_ref(), &[], HELPER_TIMEOUT)?;

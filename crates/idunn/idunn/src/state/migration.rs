@@ -20,7 +20,7 @@ use idunn_runtime::Name;
 
 /// How a new release gets its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Succession {
+pub enum DataTransition {
     /// The release uses compatible existing state, or starts without any.
     Keeps,
     /// The release migrates the previous state into a new directory.
@@ -31,8 +31,8 @@ pub enum Succession {
 ///
 /// # Errors
 /// Fails if the state is incompatible or its generation is unknown. The message suggests a fix.
-pub fn succession(current_plan: Option<&Plan>, new_plan: &Plan) -> Result<Succession, String> {
-    let Some(state) = &new_plan.recipe().state else { return Ok(Succession::Keeps) };
+pub fn data_transition(current_plan: Option<&Plan>, new_plan: &Plan) -> Result<DataTransition, String> {
+    let Some(state) = &new_plan.recipe().state else { return Ok(DataTransition::Keeps) };
     let current_plan = current_plan.filter(|current_plan| current_plan.recipe().state.is_some());
     let (root, expected) = (new_plan.binding().state_root(), &state.schema_generation);
     let root_changes = current_plan.is_some_and(|current_plan| current_plan.binding().state_root() != root);
@@ -54,7 +54,7 @@ pub fn succession(current_plan: Option<&Plan>, new_plan: &Plan) -> Result<Succes
             ));
         };
         if accepted.clone().any(|accepted| *accepted == actual) {
-            return Ok(Succession::Migrates);
+            return Ok(DataTransition::Migrates);
         }
         let accepted = accepted.map(ToString::to_string).collect::<Vec<_>>().join(", ");
         return Err(format!(
@@ -72,7 +72,7 @@ pub fn succession(current_plan: Option<&Plan>, new_plan: &Plan) -> Result<Succes
             "{root} contains the migration output of an abandoned deployment: remove it, or set \
              `previous_state_root` to migrate again"
         )),
-        _ => Ok(Succession::Keeps),
+        _ => Ok(DataTransition::Keeps),
     }
 }
 

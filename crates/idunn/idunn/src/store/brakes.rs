@@ -1,5 +1,5 @@
 //! Brakes: files with which the operator, or a steward (an unprivileged user responsible for one target), pauses
-//! deployments and restarts. The API calls them stops.
+//! deployments and restarts. Messages call them stops.
 //!
 //! A brake's authority comes from the owner of its file, not from its content. A missing file means that the brake is
 //! off. A file that cannot be verified counts as engaged until its owner clears it.
@@ -14,7 +14,7 @@ use crate::config::binding::Binding;
 use crate::system::accounts;
 use crate::system::permissions::check_permissions;
 use cultcache::{CommitError, File, Options};
-use idunn_promotion::{Owner, Reading, Stop};
+use idunn_promotion::{Brake, BrakeOwner, BrakeState};
 use idunn_runtime::{Name, unix_millis};
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -30,7 +30,7 @@ const MAX_DISPLAY_CHARS: usize = 400;
 pub enum Scope {
     /// Deployments and rollbacks: the deployment brake.
     Deployment,
-    /// Automatic restarts of the admitted release: the lifecycle brake.
+    /// Automatic restarts of the current release: the lifecycle brake.
     Restart,
 }
 
@@ -56,34 +56,34 @@ impl cultcache::Record for BrakeRecord {
 
 /// Reads a binding's deployment brakes: the operator's, and the steward's if there is one.
 #[must_use]
-pub fn deployment(binding: &Binding) -> Vec<Stop> {
-    let file = |path: &Path| StopFile::new(path, Scope::Deployment, binding.runtime_id().clone());
+pub fn deployment(binding: &Binding) -> Vec<Brake> {
+    let file = |path: &Path| BrakeFile::new(path, Scope::Deployment, binding.runtime_id().clone());
     let operator = file(binding.deployment_brake().as_path()).read_as_operator(&binding.target);
     let steward = binding.brakes.steward.as_ref().map(|steward| {
         let file = file(steward.store.as_path());
-        let reading = match accounts::user(steward.user.as_str()) {
+        let brake_state = match accounts::user(steward.user.as_str()) {
             Ok(Some((uid, _))) if uid != 0 => file.read(&[uid]),
-            Ok(Some(_)) => Reading::Unreadable(format!("{} has UID 0 and cannot be a steward", steward.user)),
-            Ok(None) => Reading::Unreadable(format!("this host has no user {}", steward.user)),
-            Err(error) => Reading::Unreadable(format!("the users of this host cannot be read: {error}")),
+            Ok(Some(_)) => BrakeState::Unreadable(format!("{} has UID 0 and cannot be a steward", steward.user)),
+            Ok(None) => BrakeState::Unreadable(format!("this host has no user {}", steward.user)),
+            Err(error) => BrakeState::Unreadable(format!("the users of this host cannot be read: {error}")),
         };
         // Stewards need not be able to read the binding.
         let clear_command = file.clear_command(&binding.target, &file.selector_flags());
-        Stop { owner: Owner::Steward(steward.user.to_string()), reading, clear: clear_command }
+        Brake { owner: BrakeOwner::Steward(steward.user.to_string()), reading: brake_state, clear: clear_command }
     });
     std::iter::once(operator).chain(steward).collect()
 }
 
 /// Reads a binding's lifecycle brake.
 #[must_use]
-pub fn lifecycle(binding: &Binding) -> Stop {
-    let file = StopFile::new(binding.lifecycle_brake().as_path(), Scope::Restart, binding.runtime_id().clone());
+pub fn lifecycle(binding: &Binding) -> Brake {
+    let file = BrakeFile::new(binding.lifecycle_brake().as_path(), Scope::Restart, binding.runtime_id().clone());
     file.read_as_operator(&binding.target)
 }
 
 /// A brake file, which need not exist.
 #[derive(Clone, Debug)]
-pub struct StopFile {
+pub struct BrakeFile {
     path: PathBuf,
     scope: Scope,
     runtime: Name,
@@ -91,7 +91,7 @@ pub struct StopFile {
 
 /// An error from changing a brake.
 #[derive(Debug, thiserror::Error)]
-pub enum StopError {
+pub enum BrakeError {
     /// The directory is missing, or is not exclusively the caller's.
     #[error("{0}; only the owner of a brake can engage or clear it")]
     Directory(String),
@@ -116,7 +116,7 @@ pub enum StopError {
     Write(#[from] CommitError),
 }
 
-impl StopFile {
+impl BrakeFile {
     /// Creates a handle without opening the file.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>, scope: Scope, runtime: Name) -> Self {
@@ -125,14 +125,14 @@ impl StopFile {
 
     /// Reads the brake. The file must belong to one of `owners`.
     #[must_use]
-    pub fn read(&self, owners: &[u32]) -> Reading {
+    pub fn read(&self, owners: &[u32]) -> BrakeState {
         match self.load(owners) {
-            Ok(None) => Reading::Absent,
+            Ok(None) => BrakeState::Absent,
             Ok(Some(BrakeRecord { engaged: true, by: changed_by, reason, .. })) => {
-                Reading::Engaged { by: sanitize(&changed_by), reason: sanitize(&reason) }
+                BrakeState::Engaged { by: sanitize(&changed_by), reason: sanitize(&reason) }
             }
-            Ok(Some(_)) => Reading::Clear,
-            Err(cause) => Reading::Unreadable(sanitize(&cause)),
+            Ok(Some(_)) => BrakeState::Clear,
+            Err(cause) => BrakeState::Unreadable(sanitize(&cause)),
         }
     }
 
@@ -140,10 +140,10 @@ impl StopFile {
     ///
     /// # Errors
     /// Fails if the file is invalid, belongs to another user, or cannot be written.
-    pub fn engage(&self, changed_by: &str, reason: &str) -> Result<(), StopError> {
+    pub fn engage(&self, changed_by: &str, reason: &str) -> Result<(), BrakeError> {
         let owner = self.check_own_directory()?;
         let previous =
-            self.load(&[owner]).map_err(|cause| StopError::Unreadable { path: self.path.clone(), why: cause })?;
+            self.load(&[owner]).map_err(|cause| BrakeError::Unreadable { path: self.path.clone(), why: cause })?;
         self.write(previous.as_ref(), true, changed_by, reason)
     }
 
@@ -151,14 +151,14 @@ impl StopFile {
     ///
     /// # Errors
     /// Fails if the file is not this user's, or cannot be written.
-    pub fn clear(&self, changed_by: &str, reason: &str) -> Result<Option<PathBuf>, StopError> {
+    pub fn clear(&self, changed_by: &str, reason: &str) -> Result<Option<PathBuf>, BrakeError> {
         let owner = self.check_own_directory()?;
         let (previous, backup) = match self.load(&[owner]) {
             Ok(previous) => (previous, None),
             Err(_) => {
                 let backup = self.path.with_added_extension(format!("unreadable-{}", unix_millis()));
                 let moved = fs::rename(&self.path, &backup);
-                moved.map_err(|source| StopError::Aside { path: self.path.clone(), source })?;
+                moved.map_err(|source| BrakeError::Aside { path: self.path.clone(), source })?;
                 (None, Some(backup))
             }
         };
@@ -182,9 +182,9 @@ impl StopFile {
     }
 
     /// Reads an operator's brake, which must belong to root or to the daemon's user.
-    fn read_as_operator(&self, target: &Name) -> Stop {
-        let reading = self.read(&[0, rustix::process::geteuid().as_raw()]);
-        Stop { owner: Owner::Operator, reading, clear: self.clear_command(target, target.as_str()) }
+    fn read_as_operator(&self, target: &Name) -> Brake {
+        let brake_state = self.read(&[0, rustix::process::geteuid().as_raw()]);
+        Brake { owner: BrakeOwner::Operator, reading: brake_state, clear: self.clear_command(target, target.as_str()) }
     }
 
     fn load(&self, owners: &[u32]) -> Result<Option<BrakeRecord>, String> {
@@ -217,7 +217,7 @@ impl StopFile {
         engaged: bool,
         changed_by: &str,
         reason: &str,
-    ) -> Result<(), StopError> {
+    ) -> Result<(), BrakeError> {
         let sequence = previous.map_or(0, |previous| previous.sequence).saturating_add(1);
         let (changed_by, reason) = (sanitize(changed_by), sanitize(reason));
         let (scope, runtime) = (self.scope, self.runtime.clone());
@@ -239,10 +239,10 @@ impl StopFile {
         self.path.parent().unwrap_or(&self.path)
     }
 
-    fn check_own_directory(&self) -> Result<u32, StopError> {
+    fn check_own_directory(&self) -> Result<u32, BrakeError> {
         let uid = rustix::process::geteuid().as_raw();
         check_permissions(self.directory(), &[uid], "directory")
-            .map_err(|reason| StopError::Directory(reason.to_string()))?;
+            .map_err(|reason| BrakeError::Directory(reason.to_string()))?;
         Ok(uid)
     }
 }

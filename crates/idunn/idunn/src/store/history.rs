@@ -54,7 +54,12 @@ impl History {
     /// Fails if the file cannot be written.
     pub fn add(&self, entry: &HistoryEntry) -> Result<(), StoreError> {
         // The key sorts by time, and uses only fields that are fixed once a transaction has finished.
-        let key = format!("{:020}.{}.{}", entry.transaction.since.unix_millis, entry.target, entry.transaction.id);
+        let key = format!(
+            "{:020}.{}.{}",
+            entry.transaction.phase_started_at().unix_millis,
+            entry.target,
+            entry.transaction.id
+        );
         loop {
             let snapshot = self.file.read()?;
             let mut change = snapshot.change();

@@ -28,7 +28,7 @@ impl Record for IncidentRecord {
 impl IncidentRecord {
     fn key(&self) -> String {
         let condition = match &self.incident.condition {
-            Condition::ContinuityExhausted => "continuity-exhausted",
+            &Condition::CrashLoop => "continuity-exhausted",
             Condition::OperatorRequired(transaction) => transaction.as_str(),
             Condition::Unresponsive => "unresponsive",
         };
@@ -40,7 +40,7 @@ impl IncidentRecord {
     pub fn text(&self) -> String {
         let target = &self.target;
         match &self.incident.condition {
-            Condition::ContinuityExhausted => {
+            &Condition::CrashLoop => {
                 format!("{target} is in a crash loop; see `idunn logs {target}`")
             }
             Condition::OperatorRequired(transaction) => {

@@ -1,7 +1,7 @@
-//! Build records: one file per release, with its plan and provenance.
+//! Build records: one file per release, with its source commit and the configuration (plan) that it was built with.
 //!
-//! The plan is the configuration that the release was built with, and `facts` describes its source commit. The daemon
-//! reads these records to restart or roll back a service (target) without depending on the current configuration files.
+//! The daemon reads these records to restart or roll back a service (target) without depending on the current
+//! configuration files.
 
 use super::StoreError;
 use crate::build::BuiltRelease;
@@ -65,7 +65,7 @@ impl Releases {
         let snapshot = file.read()?;
         let mut change = snapshot.change();
         change.put(RECORD_KEY, built)?;
-        change.put(RECORD_KEY, &Summary { revision: built.facts.revision.clone() })?;
+        change.put(RECORD_KEY, &Summary { revision: built.commit().revision.clone() })?;
         file.commit(change)?;
         Ok(())
     }

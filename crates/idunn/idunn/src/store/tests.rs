@@ -1,15 +1,13 @@
 //! Checks that the encoding of stored records stays compatible across versions.
 //!
 //! Each test encodes sample records and compares the bytes with a file in `tests/golden`. The values are arbitrary and
-//! serve only to cover fields and enum variants. `State` is the deployment state of one service or site, a
-//! `Transaction` is one deployment or restart, `Sealed` describes a built release, and `Membership` identifies a
-//! process.
+//! serve only to cover fields and enum variants.
 
 use super::{HistoryEntry, IncidentRecord, Summary};
 use crate::store::golden;
 use idunn_promotion::{
-    Condition, Deadlines, Failure, Generation, Incident, Kind, Lease, Membership, Outcome, Phase, Product, Request,
-    Restarts, Rollout, Sealed, Site, State, Terms, Time, Transaction,
+    Backend, Condition, Deadlines, DeployedInstance, Failure, Incident, Kind, Lease, Outcome, Phase, ReleaseSpec,
+    Request, Restarts, Rollout, RolloutPolicy, Site, State, TargetType, Time, Transaction,
 };
 use idunn_runtime::{Digest, Name};
 use std::time::Duration;
@@ -22,8 +20,8 @@ fn time(second: u64) -> Time {
     Time { boot: Digest::of("boot"), up_millis: second * 1000, unix_millis: 1_700_000_000_000 + second }
 }
 
-fn sealed(product: Product, rollout: Rollout) -> Sealed {
-    let terms = Terms {
+fn release(product: TargetType, rollout: Rollout) -> ReleaseSpec {
+    let policy = RolloutPolicy {
         product,
         routed: true,
         leased: true,
@@ -33,25 +31,25 @@ fn sealed(product: Product, rollout: Rollout) -> Sealed {
         deadlines: Deadlines::default(),
         drain: Duration::from_millis(1500),
     };
-    Sealed { release: Digest::of("release"), plan: Digest::of("plan"), terms }
+    ReleaseSpec::new(Digest::of("release"), Digest::of("plan"), policy)
 }
 
 fn transaction(kind: Kind, phase: Phase, outcome: Option<Outcome>) -> Transaction {
-    let member = Membership { instance: Digest::of("old"), slot: 1 };
+    let backend = Backend::new(Digest::of("old"), 1);
     Transaction {
         id: name("ledger-1"),
         kind,
         by: "operator".to_owned(),
         phase,
         since: time(3),
-        sealed: Some(sealed(Product::Service, Rollout::Fenced)),
+        sealed: Some(release(TargetType::Service, Rollout::Fenced)),
         attempt: 2,
         instance: Digest::of("new"),
         slot: Some(2),
         pause: Duration::from_secs(5),
         taken: Some(time(2)),
         leased: true,
-        replaced: Some(member),
+        replaced: Some(backend),
         outcome,
     }
 }
@@ -61,17 +59,16 @@ fn states_match_the_golden_file() {
     let empty = State::new(name("ledger"), time(1));
     let kinds = [Kind::Deploy, Kind::Redeploy, Kind::Rollback, Kind::Restart, Kind::Down, Kind::Remove];
     let request = |kind| Request { id: name("ledger-2"), kind, by: "operator".to_owned(), at: time(4) };
-    let member = Membership { instance: Digest::of("old"), slot: 1 };
-    let conditions =
-        [Condition::ContinuityExhausted, Condition::OperatorRequired(name("ledger-1")), Condition::Unresponsive];
+    let backend = Backend::new(Digest::of("old"), 1);
+    let conditions = [Condition::CrashLoop, Condition::OperatorRequired(name("ledger-1")), Condition::Unresponsive];
     let populated = State {
         revision: 7,
         queue: kinds.map(request).to_vec(),
         deployment: Some(transaction(Kind::Deploy, Phase::Routing, None)),
-        restart: Some(transaction(Kind::Restart, Phase::Complete, Some(Outcome::Admitted))),
-        admitted: Some(Generation { member, sealed: sealed(Product::Service, Rollout::Overlap), since: time(5) }),
+        restart: Some(transaction(Kind::Restart, Phase::Complete, Some(Outcome::Succeeded))),
+        admitted: Some(DeployedInstance::new(backend, release(TargetType::Service, Rollout::Overlap), time(5))),
         down: Some(time(6)),
-        site: Some(Site { shown: sealed(Product::Site, Rollout::StopFirst), before: None, since: time(7) }),
+        site: Some(Site::new(release(TargetType::Site, Rollout::StopFirst), None, time(7))),
         lease: Lease { epoch: 4, holder: Some(Digest::of("old")), since: time(8) },
         restarts: Restarts { streak: 2, charged: vec![time(9)] },
         incidents: conditions.map(|condition| Incident { condition, opened: time(10) }).to_vec(),
@@ -85,7 +82,7 @@ fn history_matches_the_golden_file() {
     let failures = [
         Failure::Cancelled("operator".to_owned()),
         Failure::Build("why".to_owned()),
-        Failure::Exited(Phase::Sealing),
+        Failure::Exited(Phase::Preparing),
         Failure::Exited(Phase::Starting),
         Failure::Exited(Phase::Warming),
         Failure::Exited(Phase::Fencing),
@@ -94,15 +91,15 @@ fn history_matches_the_golden_file() {
         Failure::Unhealthy,
         Failure::Deadline(Phase::Committing),
         Failure::Deadline(Phase::Draining),
-        Failure::Deadline(Phase::Ending),
+        Failure::Deadline(Phase::Stopping),
         Failure::Deadline(Phase::Removing),
         Failure::Unproven(Phase::Aborting, "why".to_owned()),
         Failure::Route("why".to_owned()),
         Failure::Rollback("why".to_owned()),
         Failure::Migration("why".to_owned()),
-        Failure::Yielded,
-        Failure::Up,
-        Failure::NothingRuns,
+        Failure::Superseded,
+        Failure::StillRunning,
+        Failure::NotDeployed,
     ];
     let outcomes = failures.into_iter().map(Outcome::FailedAfterFencing);
     let outcomes = outcomes.chain([Outcome::Unchanged, Outcome::FailedBeforeFencing(Failure::Unhealthy)]);

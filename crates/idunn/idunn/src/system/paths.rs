@@ -89,9 +89,9 @@ impl Paths {
         self.state.join("identity.cc")
     }
 
-    /// The projection: the world-readable list of all expected processes.
+    /// The registry: the world-readable list of all expected processes.
     #[must_use]
-    pub fn topology(&self) -> PathBuf {
+    pub fn registry(&self) -> PathBuf {
         self.state.join("projection/topology.cc")
     }
 

@@ -1,6 +1,6 @@
 //! Runs an unmodified program as an Idunn service.
 //!
-//! The supervisor answers Idunn's health probes (presence requests), proxies traffic and holds the write lease. A
+//! The supervisor answers Idunn's health probes, proxies traffic and holds the write lease. A
 //! program with state runs only while the supervisor holds the lease's lock. Requests that arrive while no program runs
 //! are held, and are then passed to the restarted program or to the instance that the route has moved to.
 //!
@@ -63,7 +63,7 @@ impl Supervisor {
         service.report(Health::Degraded, "the program is starting");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let proxy = Proxy::start(service.clone(), &config)?;
-        service.serve_presence_socket()?;
+        service.serve_probe_socket()?;
         Ok(Self { config, service, proxy })
     }
 

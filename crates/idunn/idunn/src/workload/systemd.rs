@@ -238,7 +238,7 @@ impl Workload for SystemdDriver {
             return Ok(Observed::LostToReboot);
         }
         match self.bus.state(&self.unit_name(instance))? {
-            None if !record.accepted => Ok(Observed::Exited(ProcessExit::Unseen)),
+            None if !record.accepted => Ok(Observed::Exited(ProcessExit::Unknown)),
             Some(unit_state) if unit_state.active_state == "failed" => Ok(Observed::Exited(unit_state.exit_status())),
             Some(unit_state) if unit_state.active_state != "inactive" => self.observe_active(instance, &unit_state),
             // The unit exited successfully or on SIGTERM. systemd unloads such units immediately.

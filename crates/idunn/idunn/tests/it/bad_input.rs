@@ -19,7 +19,7 @@ pub(crate) fn combined_output(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
-/// A host with an admitted service, and a snapshot of the state that must not change.
+/// A host with a deployed service, and a snapshot of the state that must not change.
 struct Baseline {
     env: TestEnv,
     before: (serde_json::Value, Vec<(idunn_runtime::Digest, u32)>),
@@ -96,7 +96,7 @@ fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
     fs::rename(&anchor, &backup).unwrap();
     let key = SigningKey::create(&env.path("other-key"), Role::Service).unwrap();
     let name: Name = "ledger".parse().unwrap();
-    let foreign_anchor = TrustAnchor::for_presence(name.clone(), name, key.public_key(), unix_millis());
+    let foreign_anchor = TrustAnchor::for_service(name.clone(), name, key.public_key(), unix_millis());
     let file = cultcache::File::new(&anchor, cultcache::Options::default());
     let snapshot = file.read().unwrap();
     let mut change = snapshot.change();
@@ -106,9 +106,9 @@ fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
     fs::rename(&backup, &anchor).unwrap();
 
     // Corrupt the store while the daemon is running.
-    let control = env.path("var/lib/idunn/control.cc");
-    let before = fs::read(&control).unwrap();
-    fs::write(&control, "no records").unwrap();
+    let state_store = env.path("var/lib/idunn/control.cc");
+    let before = fs::read(&state_store).unwrap();
+    fs::write(&state_store, "no records").unwrap();
     for arguments in [&["status"][..], &["up", "ledger"]] {
         let output = env.idunn(arguments);
         assert!(
@@ -121,7 +121,7 @@ fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
         (env.http("POST", "/entries", "meanwhile").unwrap().0, env.processes()),
         (201, baseline.before.1.clone())
     );
-    fs::write(&control, before).unwrap();
+    fs::write(&state_store, before).unwrap();
     baseline.assert_unchanged("damaged records");
 }
 

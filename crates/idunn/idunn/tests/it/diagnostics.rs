@@ -1,11 +1,11 @@
 //! Tests that `status`, `doctor` and `logs` report problems with a host or a target.
 //!
 //! The targets are the sample HTTP service `ledger` and the static site `pages`. A binding is the operator's
-//! configuration file for a target, the admitted release is the deployed one, and the lease record is the file that
+//! configuration file for a target, and the lease record is the file that
 //! permits a process to write. `doctor` prefixes errors with "wrong".
 
 use crate::bad_input::{SmallDisk, combined_output};
-use crate::odin::{http_get, incarnations};
+use crate::odin::{http_get, instances};
 use crate::test_env::{IDUNN, TestEnv};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -88,7 +88,7 @@ fn a_lost_lease_record_is_reissued_and_republished() {
         other => Err(format!("{other:?} {}", env.daemon_log())),
     });
     eventually_blocking("a service that is ready", || {
-        let status = incarnations(&env, "ledger").remove(0);
+        let status = instances(&env, "ledger").remove(0);
         if status["ready"] == true { Ok(()) } else { Err(format!("{status:#}\n{}", env.daemon_log())) }
     });
 }

@@ -1,11 +1,11 @@
 //! Tests of the L4 route driver, with real proxy processes.
 //!
-//! A `Membership` tells the driver to forward a client-facing (`stable`) address to a backend, and `withdraw` removes
+//! A `RouteEntry` tells the driver to forward a client-facing address to a backend, and `withdraw` removes
 //! that route. The proxies are run by the helper executable `idunn-keeper`.
 
 use idunn::route::conformance::{self, Harness, free_address};
 use idunn::route::l4::{Kind, L4ProxyDriver, Limits, Options};
-use idunn::route::{Changed, Membership, Route};
+use idunn::route::{Changed, Route, RouteEntry};
 use idunn_runtime::Digest;
 use os_linux::process::{Process, find_by_argument};
 use std::io::{Read, Write};
@@ -24,30 +24,30 @@ impl Harness for ProxyHarness {
     }
 
     fn takes_datagrams(&self) -> bool {
-        self.1 == Kind::Datagrams
+        self.1 == Kind::Udp
     }
 }
 
 #[test]
 fn tcp_proxy_passes_the_conformance_suite() {
     let directory = test_support::tempdir();
-    conformance::run(&ProxyHarness(directory.path().join("fronts"), Kind::Connections));
+    conformance::run(&ProxyHarness(directory.path().join("fronts"), Kind::Tcp));
 }
 
 #[test]
 fn udp_proxy_passes_the_conformance_suite() {
     let directory = test_support::tempdir();
-    conformance::run(&ProxyHarness(directory.path().join("fronts"), Kind::Datagrams));
+    conformance::run(&ProxyHarness(directory.path().join("fronts"), Kind::Udp));
 }
 
 #[test]
 fn a_connection_waits_for_an_instance_that_does_not_listen_yet() {
     let directory = test_support::tempdir();
-    let driver = ProxyHarness(directory.path().join("fronts"), Kind::Connections).open();
+    let driver = ProxyHarness(directory.path().join("fronts"), Kind::Tcp).open();
     let (stable, backend) = (free_address(), free_address());
     let route: idunn_runtime::Name = "waits".parse().unwrap();
-    let membership = Membership { route: route.clone(), stable, instance: Digest::of("later"), backend };
-    assert_eq!(driver.set(&membership).unwrap(), Changed::Yes);
+    let route_entry = RouteEntry { route: route.clone(), stable, instance: Digest::of("later"), backend };
+    assert_eq!(driver.set(&route_entry).unwrap(), Changed::Yes);
     let mut client = TcpStream::connect(stable).unwrap();
     client.write_all(b"early").unwrap();
     let (mut instance, _) = TcpListener::bind(backend).unwrap().accept().unwrap();
@@ -61,12 +61,12 @@ fn a_connection_waits_for_an_instance_that_does_not_listen_yet() {
 fn idle_udp_flows_expire_under_traffic() {
     let directory = test_support::tempdir();
     let limits = Limits { idle: Duration::from_secs(1), ..Limits::default() };
-    let options = Options::new(Kind::Datagrams, directory.path().join("fronts"), KEEPER_PATH);
+    let options = Options::new(Kind::Udp, directory.path().join("fronts"), KEEPER_PATH);
     let driver = L4ProxyDriver::open(Options { limits, ..options }).unwrap();
     let instance = UdpSocket::bind("127.0.0.1:0").unwrap();
     let (stable, backend) = (free_address(), instance.local_addr().unwrap());
     let route: idunn_runtime::Name = "talks".parse().unwrap();
-    driver.set(&Membership { route: route.clone(), stable, instance: Digest::of("one"), backend }).unwrap();
+    driver.set(&RouteEntry { route: route.clone(), stable, instance: Digest::of("one"), backend }).unwrap();
     let client = || {
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.connect(stable).unwrap();
@@ -86,11 +86,11 @@ fn idle_udp_flows_expire_under_traffic() {
 #[test]
 fn a_killed_proxy_is_detected_and_restarted() {
     let directory = test_support::tempdir();
-    let driver = ProxyHarness(directory.path().to_owned(), Kind::Connections).open();
+    let driver = ProxyHarness(directory.path().to_owned(), Kind::Tcp).open();
     let route: idunn_runtime::Name = "killed".parse().unwrap();
     let (stable, backend) = (free_address(), free_address());
-    let membership = Membership { route: route.clone(), stable, instance: Digest::of("one"), backend };
-    driver.set(&membership).unwrap();
+    let route_entry = RouteEntry { route: route.clone(), stable, instance: Digest::of("one"), backend };
+    driver.set(&route_entry).unwrap();
     let proxy_directory = std::fs::read_dir(directory.path()).unwrap().next().unwrap().unwrap().path();
     let proxies = find_by_argument(proxy_directory.to_str().unwrap()).unwrap();
     assert_eq!(proxies.len(), 1);
@@ -99,7 +99,7 @@ fn a_killed_proxy_is_detected_and_restarted() {
     assert!(proxy.wait_ended(test_support::WAIT_TIMEOUT).unwrap());
     assert_eq!(driver.observe(&route).unwrap(), None);
     assert_eq!(driver.routes().unwrap(), std::slice::from_ref(&route), "the dead proxy's route should still be listed");
-    assert_eq!(driver.set(&membership).unwrap(), Changed::Yes);
-    assert_eq!(driver.observe(&route).unwrap(), Some(membership));
+    assert_eq!(driver.set(&route_entry).unwrap(), Changed::Yes);
+    assert_eq!(driver.observe(&route).unwrap(), Some(route_entry));
     driver.withdraw(&route).unwrap();
 }

@@ -1,9 +1,9 @@
-//! Tests of Odin, the discovery service, as a target that Idunn manages: its setup, its readiness reports and its
-//! outages.
+//! Tests of Odin, the discovery service, as a target (service) that Idunn manages: its setup, its readiness reports and
+//! its outages.
 //!
-//! Once `odin.toml` names such a target (service), deployments wait for Odin to confirm their new process. Odin's
-//! catalogue lists the readiness of all processes, which `idunn status --incarnations` also computes on its own. The
-//! admitted instance is a service's deployed process. `ledger` and `ticker` are sample services.
+//! Once `odin.toml` names such a target, deployments wait for Odin to confirm their new process. Odin's catalogue lists
+//! the readiness of all processes, which `idunn status --incarnations` also computes on its own. `ledger` and `ticker`
+//! are sample services.
 
 use crate::odin::{dependency_toml, env_with_recipes, http_get, provides_toml, wait_until_blocked};
 use crate::test_env::{TestEnv, allocate_ports, git, init_repository};
@@ -41,16 +41,16 @@ fn deploy(env: &TestEnv, target: &str) -> String {
     output
 }
 
-fn admitted_instance(env: &TestEnv, target: &str) -> Value {
+fn current_instance(env: &TestEnv, target: &str) -> Value {
     env.target_status(target)["state"]["admitted"]["member"]["instance"].take()
 }
 
-/// Signals the target's admitted instance and returns it.
+/// Signals the target's deployed instance and returns it.
 fn signal_target(env: &TestEnv, target: &str, signal: Signal) -> Value {
-    let admitted = admitted_instance(env, target);
-    let (_, pid) = env.processes().into_iter().find(|(instance, _)| admitted == *instance.to_string()).unwrap();
+    let deployed = current_instance(env, target);
+    let (_, pid) = env.processes().into_iter().find(|(instance, _)| deployed == *instance.to_string()).unwrap();
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
-    admitted
+    deployed
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_hung_odin_blocks_deployments_but_not_routes_or_crash_recovery() {
     let crashed = signal_target(&env, "ledger", Signal::KILL);
     env.start_daemon();
     eventually_blocking("recovery", || {
-        if admitted_instance(&env, "ledger") == crashed { Err(env.daemon_log()) } else { Ok(()) }
+        if current_instance(&env, "ledger") == crashed { Err(env.daemon_log()) } else { Ok(()) }
     });
     assert_ne!(env.target_status("ledger")["commit"], commit);
 
@@ -133,11 +133,15 @@ pub(crate) fn check_relay(driver: &str) {
     if !rustix::process::geteuid().is_root() {
         fs::remove_file(env.path(ODIN_CONFIG)).unwrap();
     }
-    let header = format!("ticker {}", admitted_instance(&env, "ticker").as_str().unwrap());
+    let header = format!("ticker {}", current_instance(&env, "ticker").as_str().unwrap());
     let mut relay = UnixStream::connect(env.path("var/lib/idunn/projection/relay.sock")).unwrap();
     let _ = idunn_runtime::write_frame(&mut relay, header.as_bytes());
     let challenge = idunn_runtime::Challenge::new("test", idunn_runtime::unix_millis()).unwrap();
-    let result =
-        idunn_runtime::request_presence_over(relay, &"ticker".parse().unwrap(), &challenge, test_support::WAIT_TIMEOUT);
-    assert!(matches!(result, Err(idunn_runtime::AskError::Connection { .. })), "{result:?}");
+    let result = idunn_runtime::request_health_report_over(
+        relay,
+        &"ticker".parse().unwrap(),
+        &challenge,
+        test_support::WAIT_TIMEOUT,
+    );
+    assert!(matches!(result, Err(idunn_runtime::ProbeError::Connection { .. })), "{result:?}");
 }

@@ -2,7 +2,7 @@
 
 use idunn::route::conformance::{self, Harness, free_address};
 use idunn::route::nginx::{Kind, Nginx, Options};
-use idunn::route::{Error, Membership, Route};
+use idunn::route::{Error, Route, RouteEntry};
 use idunn_runtime::Digest;
 use std::fs;
 use std::path::Path;
@@ -103,10 +103,10 @@ impl Host {
         fs::read_to_string(self.path().join("error.log")).unwrap().matches(": reconfiguring").count()
     }
 
-    /// Returns a route from a free client-facing (`stable`) address to a backend on which nothing listens.
-    fn membership(&self) -> Membership {
+    /// Returns a route from a free client-facing address to a backend on which nothing listens.
+    fn route_entry(&self) -> RouteEntry {
         let route = "lantern".parse().unwrap();
-        Membership { route, stable: free_address(), instance: Digest::of("one"), backend: free_address() }
+        RouteEntry { route, stable: free_address(), instance: Digest::of("one"), backend: free_address() }
     }
 }
 
@@ -152,12 +152,12 @@ fn refusal_message(result: Result<impl std::fmt::Debug, Error>) -> String {
 #[test]
 fn a_stopped_nginx_is_an_error_and_nothing_is_written() {
     let host = Host::new(Kind::Stream, INCLUDES, InitialState::Stopped);
-    let (driver, membership) = (host.open(), host.membership());
-    for result in [driver.preflight(&membership), driver.set(&membership).map(drop)] {
+    let (driver, route_entry) = (host.open(), host.route_entry());
+    for result in [driver.preflight(&route_entry), driver.set(&route_entry).map(drop)] {
         let text = runtime::error_chain(&result.unwrap_err());
         assert!(text.contains("is not running") && text.contains("systemctl start nginx"), "{text}");
     }
-    assert_eq!(driver.observe(&membership.route).unwrap(), None);
+    assert_eq!(driver.observe(&route_entry.route).unwrap(), None);
     assert_eq!(driver.routes().unwrap(), []);
 }
 
@@ -167,8 +167,8 @@ fn preflight_rejects_invalid_configuration_and_a_missing_include() {
         [("nonsense on; include FRAGMENTS/*.conf;", "nonsense"), ("", "/fragments/*.conf;` to its block `stream`")]
     {
         let host = Host::new(Kind::Stream, block, InitialState::Stopped);
-        let (driver, membership) = (host.open(), host.membership());
-        let text = refusal_message(driver.preflight(&membership));
+        let (driver, route_entry) = (host.open(), host.route_entry());
+        let text = refusal_message(driver.preflight(&route_entry));
         assert!(text.contains(expected), "{text}");
         assert_eq!(fs::read_dir(host.path().join("fragments")).unwrap().count(), 0);
     }

@@ -1,9 +1,9 @@
-//! Tests of readiness, dependencies and profiles, with real processes.
+//! Tests of readiness, dependencies and profiles (named groups of services), with real processes.
 //!
-//! Each target (service) declares in its recipe the capabilities that it provides and needs. A profile is a named group
-//! of targets, and "admitted" means deployed. The daemon publishes the expected processes (incarnations) in a file, the
-//! projection. The catalogue reports whether each has proved its identity ("present") and is ready, and lists failed
-//! checks as `disagreements`. Promotion is the step in which a new process takes over.
+//! Each target (service) declares in its recipe the capabilities that it provides and needs. The daemon publishes its
+//! processes in a registry file, and the catalogue reports their status. In that output, `incarnations` lists the
+//! processes, `admitted` means in service, `present` means that the identity is verified, and `disagreements` are
+//! failed checks.
 
 use crate::stopping::interrupt_up;
 use crate::test_env::TestEnv;
@@ -41,17 +41,17 @@ fn append_to_file(env: &TestEnv, file: &str, extra: &str) {
 }
 
 /// Returns a target's entries from `idunn status --incarnations`.
-pub(crate) fn incarnations(env: &TestEnv, target: &str) -> Vec<Value> {
+pub(crate) fn instances(env: &TestEnv, target: &str) -> Vec<Value> {
     let text = env.run_ok(&["status", "--incarnations", "--output", "json"]);
     let status: Value = serde_json::from_str(&text).unwrap();
     let entries = status["incarnations"].as_array().unwrap().iter();
     entries.filter(|entry| entry["target"] == target).cloned().collect()
 }
 
-/// Like [`incarnations`], after the admitted process is published. The daemon publishes after a deployment's last step.
+/// Like [`instances`], after the current process is published. The daemon publishes after a deployment's last step.
 pub(crate) fn wait_until_published(env: &TestEnv, target: &str) -> Vec<Value> {
     eventually_blocking("the projection", || {
-        let entries = incarnations(env, target);
+        let entries = instances(env, target);
         let is_stale = |entry: &Value| {
             entry["instance"].is_null() || entry["disagreements"].to_string().contains("projected-write-lease")
         };
@@ -82,7 +82,7 @@ pub(crate) fn wait_until_blocked(env: &TestEnv, target: &str, reason: &str) {
 }
 
 #[test]
-fn a_profile_deploys_providers_first_and_skips_admitted_targets() {
+fn a_profile_deploys_providers_first_and_skips_deployed_targets() {
     let recipes = [
         ("app", dependency_toml("required", "books")),
         ("books", provides_toml("books") + &dependency_toml("bootstrap", "sql")),
@@ -220,15 +220,15 @@ fn an_external_dependency_must_pass_its_health_check() {
 }
 
 #[test]
-fn a_corrupt_projection_blocks_deployments_but_not_restarts() {
+fn a_corrupt_registry_blocks_deployments_but_not_restarts() {
     let (books, app) = (provides_toml("books"), dependency_toml("required", "books"));
     let env = env_with_recipes(&[("books", &books), ("app", &app)]);
     env.start_daemon();
     env.run_ok(&["up", "profile:all"]);
     ["books", "app"].iter().for_each(|target| drop(env.wait_idle(target)));
-    // Corrupt the projection, so that dependencies cannot be resolved.
-    let projection = env.path("var/lib/idunn/projection/topology.cc");
-    fs::write(&projection, "lost").unwrap();
+    // Corrupt the registry, so that dependencies cannot be resolved.
+    let registry = env.path("var/lib/idunn/projection/topology.cc");
+    fs::write(&registry, "lost").unwrap();
     let old = env.target_status("books")["state"]["admitted"]["member"]["instance"].as_str().unwrap().to_owned();
     let (_, pid) = env.processes().into_iter().find(|(instance, _)| instance.to_string() == old).unwrap();
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
@@ -241,7 +241,7 @@ fn a_corrupt_projection_blocks_deployments_but_not_restarts() {
     env.run_ok(&["up", "app", "--no-wait"]);
     wait_until_blocked(&env, "app", "the providers of required capabilities cannot be observed");
     assert!(env.target_status("app")["state"]["deployment"]["taken"].is_null());
-    // The next daemon republishes the projection.
+    // The next daemon republishes the registry.
     env.start_daemon();
     assert_eq!(env.wait_idle("app")["commit"], commit);
 }

@@ -53,7 +53,7 @@ fn killing_the_keeper_kills_the_service() {
         Ok(Observed::Exited(exit_status)) => Ok(exit_status),
         other => Err(other),
     });
-    assert_eq!(exit_status, ProcessExit::Unseen);
+    assert_eq!(exit_status, ProcessExit::Unknown);
     assert_eq!(find_by_argument(&marker).unwrap(), [], "no process should outlive its keeper");
     driver.remove(&launch.instance).unwrap();
 }

@@ -89,7 +89,7 @@ fn draining_ends_when_the_last_client_disconnects() {
     assert_eq!(env.processes(), []);
 }
 
-/// Suspends a candidate that has the write lease but is not admitted yet. Returns its deployment's ID.
+/// Suspends a candidate that has the write lease but is not deployed yet. Returns its deployment's ID.
 fn suspend_leased_candidate(env: &TestEnv) -> String {
     env.run_ok(&["up", "ledger", "--no-wait"]);
     for _ in 0..100 {

@@ -227,7 +227,7 @@ impl TestEnv {
         fs::create_dir_all(&target_dir).unwrap();
         let key = SigningKey::create(&target_dir.join("presence.cc"), Role::Service).unwrap();
         let name: Name = target.parse().unwrap();
-        let anchor = TrustAnchor::for_presence(name.clone(), name, key.public_key(), unix_millis());
+        let anchor = TrustAnchor::for_service(name.clone(), name, key.public_key(), unix_millis());
         let file = cultcache::File::new(target_dir.join("anchor.cc"), cultcache::Options::default());
         let snapshot = file.read().unwrap();
         let mut change = snapshot.change();

@@ -1,12 +1,12 @@
 //! Tests of provenance, of records in earlier formats, and of identity across restarts.
 //!
-//! For each process, the daemon publishes an `Expected` record in `topology.cc`, with the commit and the digests of the
-//! recipe (build instructions) and executable. `incarnations` returns the status of those records. In the status of the
-//! sample service `ledger`, `admitted.sealed` is the deployed release and `admitted.member` is its process.
+//! For each process, the daemon publishes a `ProcessSpec` record in `topology.cc`, with the commit and the digests of
+//! the recipe (build instructions) and executable. `instances` returns the status of those records. In the status of
+//! the sample service `ledger`, `admitted.sealed` is the deployed release and `admitted.member` is its process.
 
-use crate::odin::incarnations;
+use crate::odin::instances;
 use crate::test_env::TestEnv;
-use idunn_runtime::{Digest, Expected};
+use idunn_runtime::{Digest, ProcessSpec};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -20,28 +20,28 @@ fn published_identity_matches_source_recipe_artifact_and_process() {
     let commit = env.wait_idle("ledger")["commit"].as_str().unwrap().to_owned();
     let [(instance, pid)] = env.processes()[..] else { panic!("{:?}", env.processes()) };
     let file = cultcache::File::new(env.path("var/lib/idunn/projection/topology.cc"), cultcache::Options::default());
-    let expected = file.read().unwrap().list::<Expected>().records.into_values().next().unwrap();
-    assert_eq!(expected.source_revision, commit);
-    assert_eq!(expected.recipe, Digest::of(fs::read(env.path("origin/ledger.toml")).unwrap()));
-    assert_eq!(expected.artifact, Digest::of(fs::read(env.path("origin/ledger")).unwrap()));
-    assert_eq!(expected.artifact, Digest::of(fs::read(format!("/proc/{pid}/exe")).unwrap()));
+    let spec = file.read().unwrap().list::<ProcessSpec>().records.into_values().next().unwrap();
+    assert_eq!(spec.source_revision, commit);
+    assert_eq!(spec.recipe, Digest::of(fs::read(env.path("origin/ledger.toml")).unwrap()));
+    assert_eq!(spec.artifact, Digest::of(fs::read(env.path("origin/ledger")).unwrap()));
+    assert_eq!(spec.artifact, Digest::of(fs::read(format!("/proc/{pid}/exe")).unwrap()));
     let status = &crate::odin::wait_until_published(&env, "ledger")[0];
     assert_eq!(
         (&status["expected"], &status["instance"]),
-        (&expected.digest().to_string().into(), &instance.to_string().into())
+        (&spec.digest().to_string().into(), &instance.to_string().into())
     );
 
     // A record in the earlier format, keyed by target name, is ignored and later removed.
     let snapshot = file.read().unwrap();
     let mut change = snapshot.change();
-    change.put("ledger", &expected).unwrap();
+    change.put("ledger", &spec).unwrap();
     file.commit(change).unwrap();
-    assert_eq!(incarnations(&env, "ledger").len(), 1);
+    assert_eq!(instances(&env, "ledger").len(), 1);
     env.commit_ledger("2");
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
     eventually_blocking("the legacy record to be removed", || {
-        match file.read().unwrap().get::<Expected>("ledger").unwrap() {
+        match file.read().unwrap().get::<ProcessSpec>("ledger").unwrap() {
             None => Ok(()),
             Some(_) => Err(env.daemon_log()),
         }
@@ -90,7 +90,7 @@ fn a_restart_preserves_the_state_and_the_release() {
     }
     let journal_digest = || Digest::of(fs::read(env.path("srv/ledger/state/journal")).unwrap());
     let identity = || {
-        let status = incarnations(&env, "ledger").remove(0);
+        let status = instances(&env, "ledger").remove(0);
         (
             env.wait_idle("ledger")["state"]["admitted"]["sealed"].clone(),
             status["release"].clone(),

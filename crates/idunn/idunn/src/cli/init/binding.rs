@@ -6,7 +6,7 @@
 //! forwarded to the private port of the current process.
 
 use super::{CommandError, Init, Result, git, toml_array, toml_string};
-use crate::config::binding::{Binding, PRESENCE_IDENTITY};
+use crate::config::binding::{Binding, SERVICE_KEY_ENV};
 use crate::config::document::Document;
 use crate::config::document::text::{Origin, Program};
 use crate::config::recipe::{Recipe, Transport};
@@ -121,11 +121,11 @@ impl BindingWriter {
     }
 
     /// Lets Odin, the discovery service, run this executable and read the daemon's list of expected processes (the
-    /// projection), even if they are in directories that are hidden from services.
+    /// registry), even if they are in directories that are hidden from services.
     fn write_odin_settings(&mut self, root: &Path) -> Result<()> {
-        let (program, mut projection) = (std::env::current_exe()?, crate::system::paths::Paths::below(root).topology());
-        projection.pop();
-        self.set("workload.read_only_paths", toml_array([program.display(), projection.display()]));
+        let (program, mut registry) = (std::env::current_exe()?, crate::system::paths::Paths::below(root).registry());
+        registry.pop();
+        self.set("workload.read_only_paths", toml_array([program.display(), registry.display()]));
         self.set_string("workload.environment.PATH", program.parent().unwrap_or(&program).display());
         self.set_string("workload.environment.IDUNN_ROOT", root.display());
         Ok(())
@@ -170,7 +170,7 @@ impl BindingWriter {
         }
         if recipe.service.is_some() {
             set_path("workload.runtime_root", "runtime");
-            set_path(&format!("workload.secret_files.{PRESENCE_IDENTITY}"), "presence.cc");
+            set_path(&format!("workload.secret_files.{SERVICE_KEY_ENV}"), "presence.cc");
             set_path("runtime_identity.trust_anchor_store", "anchor.cc");
         } else {
             set_path("workload.current_link", "current");

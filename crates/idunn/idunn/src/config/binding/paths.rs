@@ -60,7 +60,7 @@ impl Binding {
 
     /// The signing key of the service, when `secret_files` does not name it.
     #[must_use]
-    pub fn presence_identity(&self) -> AbsolutePath {
+    pub fn service_key_file(&self) -> AbsolutePath {
         self.default_path("/etc/gamecult", "/presence.cc")
     }
 

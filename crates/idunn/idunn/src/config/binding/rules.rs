@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// The prefix of variables that only Idunn may set.
 pub(crate) const RESERVED_PREFIX: &str = "GAMECULT_IDUNN_";
 /// The variable with the path of a service's signing key.
-pub(crate) const PRESENCE_IDENTITY: &str = "GAMECULT_RUNTIME_PRESENCE_IDENTITY";
+pub(crate) const SERVICE_KEY_ENV: &str = "GAMECULT_RUNTIME_PRESENCE_IDENTITY";
 /// Suffixes of variable names that suggest a secret.
 const SECRET_SUFFIXES: [&str; 5] = ["PASSWORD", "PASSWD", "SECRET", "TOKEN", "PRIVATE_KEY"];
 
@@ -316,7 +316,7 @@ fn check_environment<T>(
         if secrets.contains_key(name) {
             add("environment", name, "is in `secret_files` too");
         }
-        if name.as_str().starts_with(RESERVED_PREFIX) || name.as_str() == PRESENCE_IDENTITY {
+        if name.as_str().starts_with(RESERVED_PREFIX) || name.as_str() == SERVICE_KEY_ENV {
             add("environment", name, "is reserved for Idunn: remove it");
         }
         if SECRET_SUFFIXES.iter().any(|suffix| name.as_str().to_ascii_uppercase().ends_with(suffix)) {

@@ -1,13 +1,13 @@
 //! The proxy process. It listens on one endpoint and receives backend changes on a control socket.
 //!
-//! The daemon starts one for each route, and it keeps running when the daemon exits. A `Membership` holds the route's
-//! client-facing (`stable`) address and its current backend. `Withdraw` closes the endpoint, drains open connections
+//! The daemon starts one for each route, and it keeps running when the daemon exits. A `RouteEntry` holds the route's
+//! client-facing address and its current backend. `Withdraw` closes the endpoint, drains open connections
 //! and ends the process.
 
 use super::tcp::{Backend, forward};
 use super::udp::relay;
 use super::{Kind, Limits};
-use crate::route::{Error, IoContext, Membership};
+use crate::route::{Error, IoContext, RouteEntry};
 use crate::system::helper;
 use os_linux::isolation::{Fork, drop_privileges, fork};
 use rustix::fs::{FlockOperation, flock};
@@ -49,7 +49,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// The initial configuration, read from stdin.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StartRequest {
-    pub(super) membership: Membership,
+    #[serde(rename = "membership")]
+    pub(super) route_entry: RouteEntry,
     pub(super) kind: Kind,
     pub(super) limits: Limits,
 }
@@ -63,12 +64,12 @@ pub(super) enum Endpoint {
 impl Endpoint {
     pub(super) fn bind(kind: Kind, stable: SocketAddr) -> io::Result<Self> {
         Ok(match kind {
-            Kind::Connections => {
+            Kind::Tcp => {
                 let listener = TcpListener::bind(stable)?;
                 rustix::net::listen(&listener, BACKLOG)?;
                 Self::Connections(listener)
             }
-            Kind::Datagrams => Self::Datagrams(UdpSocket::bind(stable)?),
+            Kind::Udp => Self::Datagrams(UdpSocket::bind(stable)?),
         })
     }
 }
@@ -79,14 +80,15 @@ impl Endpoint {
 pub(super) enum ControlRequest {
     Observe,
     #[serde(rename = "lead")]
-    SetBackend(Membership),
+    SetBackend(RouteEntry),
     Withdraw,
 }
 
 /// The proxy's current backend.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ControlResponse {
-    pub(super) membership: Option<Membership>,
+    #[serde(rename = "membership")]
+    pub(super) route_entry: Option<RouteEntry>,
 }
 
 /// Runs the proxy with the arguments that follow [`PROXY_SUBCOMMAND`]. The process must be single-threaded.
@@ -108,14 +110,14 @@ pub fn run_proxy(arguments: &[String]) -> ExitCode {
 
 fn start(directory: &Path) -> Result<(), Error> {
     let request = helper::read_request().context(|| "read the start request".to_owned())?;
-    let StartRequest { membership, kind, limits } =
+    let StartRequest { route_entry, kind, limits } =
         serde_json::from_slice(&request).context(|| "parse the start request".to_owned())?;
     let lock = File::open(directory).context(|| format!("open {}", directory.display()))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Err(Errno::WOULDBLOCK) => return Ok(()), // A proxy is already running.
         result => result.context(|| format!("lock {}", directory.display()))?,
     }
-    let stable = membership.stable;
+    let stable = route_entry.listen_address();
     let endpoint = Endpoint::bind(kind, stable).context(|| format!("listen at {stable}"))?;
     let path = directory.join(CONTROL_SOCKET);
     let _ = fs::remove_file(&path); // A killed proxy leaves its socket behind.
@@ -132,7 +134,7 @@ fn start(directory: &Path) -> Result<(), Error> {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.context(|| "create the async runtime".to_owned())?;
             let proxy = Proxy { endpoint, control, lock, limits };
-            runtime.block_on(proxy.serve(membership)).context(|| format!("serve {stable}"))
+            runtime.block_on(proxy.serve(route_entry)).context(|| format!("serve {stable}"))
         }
     }
 }
@@ -146,15 +148,15 @@ struct Proxy {
 }
 
 impl Proxy {
-    async fn serve(self, membership: Membership) -> io::Result<()> {
+    async fn serve(self, route_entry: RouteEntry) -> io::Result<()> {
         let Self { endpoint, control, lock, limits } = self;
         control.set_nonblocking(true)?;
         let control = tokio::net::UnixListener::from_std(control)?;
         helper::close_stdio()?;
 
-        let (backend_tx, backend_rx) = watch::channel(Backend::to(membership.backend));
-        let mut membership = membership;
-        let max_connections = limits.most_connections;
+        let (backend_tx, backend_rx) = watch::channel(Backend::to(route_entry.backend));
+        let mut route_entry = route_entry;
+        let max_connections = limits.max_connections();
         let permits = Arc::new(Semaphore::new(max_connections as usize));
         let forwarding: Pin<Box<dyn Future<Output = Infallible>>> = match endpoint {
             Endpoint::Connections(listener) => {
@@ -176,14 +178,16 @@ impl Proxy {
                 // Ignore an incomplete request, because the daemon may have crashed.
                 match tokio::time::timeout(REQUEST_TIMEOUT, read_request(&mut stream)).await {
                     Ok(Ok(ControlRequest::Withdraw)) => return stream,
-                    Ok(Ok(ControlRequest::SetBackend(next))) if next.stable == membership.stable => {
+                    Ok(Ok(ControlRequest::SetBackend(next)))
+                        if next.listen_address() == route_entry.listen_address() =>
+                    {
                         backend_tx.send_replace(Backend::to(next.backend));
-                        membership = next;
+                        route_entry = next;
                     }
                     Ok(Ok(_)) => {}
                     _ => continue,
                 }
-                let _ = respond(&mut stream, Some(&membership)).await;
+                let _ = respond(&mut stream, Some(&route_entry)).await;
             }
         };
         let mut withdraw_stream = tokio::select! {
@@ -227,8 +231,8 @@ async fn read_request(stream: &mut UnixStream) -> io::Result<ControlRequest> {
     Ok(serde_json::from_slice(&line)?)
 }
 
-async fn respond(stream: &mut UnixStream, membership: Option<&Membership>) -> io::Result<()> {
-    let mut line = serde_json::to_vec(&ControlResponse { membership: membership.cloned() })?;
+async fn respond(stream: &mut UnixStream, route_entry: Option<&RouteEntry>) -> io::Result<()> {
+    let mut line = serde_json::to_vec(&ControlResponse { route_entry: route_entry.cloned() })?;
     line.push(b'\n');
     stream.write_all(&line).await
 }

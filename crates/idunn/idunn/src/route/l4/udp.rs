@@ -156,7 +156,7 @@ impl Flows {
         if self.by_client.get(&client).is_none_or(|flow| flow.is_expired(self.limits)) {
             self.by_client.remove(&client);
             let backend_address = backend.ok_or(io::ErrorKind::NotConnected)?;
-            let max_flows = self.limits.most_connections as usize;
+            let max_flows = self.limits.max_connections() as usize;
             if self.by_client.len() >= max_flows {
                 self.evict_oldest();
             }

@@ -1,10 +1,10 @@
 //! Generates the nginx configuration for one route.
 //!
-//! A `Membership` names the route, its client-facing (`stable`) address and its backend. It is also saved as JSON in a
+//! A `RouteEntry` names the route, its client-facing address and its backend. It is also saved as JSON in a
 //! marker file, which the configuration declares as an extra error log. nginx therefore keeps the marker open, and
 //! Idunn can tell from `/proc` which backend each worker uses.
 
-use crate::route::{Membership, VirtualHost};
+use crate::route::{RouteEntry, VirtualHost};
 use idunn_runtime::{Digest, Name};
 use std::path::{Path, PathBuf};
 
@@ -30,7 +30,7 @@ impl Kind {
 /// A route's configuration, and the marker file that workers hold open while they use it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fragment {
-    pub(super) membership: Membership,
+    pub(super) route_entry: RouteEntry,
     pub(super) text: String,
     pub(super) marker: PathBuf,
     pub(super) marker_text: String,
@@ -39,13 +39,13 @@ pub(super) struct Fragment {
 impl Fragment {
     pub(super) fn new(
         kind: Kind,
-        membership: &Membership,
+        route_entry: &RouteEntry,
         host: Option<&VirtualHost>,
         state_dir: &Path,
         error_log: &Path,
     ) -> Self {
-        let Membership { route, stable, instance, backend } = membership;
-        let mut marker_text = serde_json::to_string(membership).expect("a membership is serializable");
+        let RouteEntry { route, stable, instance, backend } = route_entry;
+        let mut marker_text = serde_json::to_string(route_entry).expect("a route entry is serializable");
         marker_text.push('\n');
         let marker = state_dir.join(format!("{}{}", marker_prefix(route), short_hex(&Digest::of(&marker_text))));
         // Hash the name, which may contain characters that are special to nginx.
@@ -80,7 +80,7 @@ impl Fragment {
             "# {}\n# Route {route} to instance {instance}. Written by idunn: changes are lost.\n{body}",
             Digest::of(&body)
         );
-        Self { membership: membership.clone(), text, marker, marker_text }
+        Self { route_entry: route_entry.clone(), text, marker, marker_text }
     }
 }
 
@@ -124,13 +124,19 @@ mod tests {
     use super::*;
 
     fn fragment(kind: Kind, port: u16) -> Fragment {
-        let membership = Membership {
+        let route_entry = RouteEntry {
             route: "lantern".parse().unwrap(),
             stable: ([127, 0, 0, 1], 8840).into(),
             instance: Digest::of("an instance"),
             backend: ([127, 0, 0, 1], port).into(),
         };
-        Fragment::new(kind, &membership, None, Path::new("/var/lib/idunn/nginx"), Path::new("/var/log/nginx/error.log"))
+        Fragment::new(
+            kind,
+            &route_entry,
+            None,
+            Path::new("/var/lib/idunn/nginx"),
+            Path::new("/var/log/nginx/error.log"),
+        )
     }
 
     #[test]
@@ -144,9 +150,9 @@ mod tests {
             }
             assert_eq!(generated, fragment(kind, 18840));
             assert_ne!(generated.marker, fragment(kind, 18841).marker);
-            assert!(is_marker(&generated.marker, &generated.membership.route));
+            assert!(is_marker(&generated.marker, &generated.route_entry.route));
             assert!(!is_marker(&generated.marker, &"lamp".parse().unwrap()));
-            assert_eq!(serde_json::from_str::<Membership>(&generated.marker_text).unwrap(), generated.membership);
+            assert_eq!(serde_json::from_str::<RouteEntry>(&generated.marker_text).unwrap(), generated.route_entry);
         }
     }
 }

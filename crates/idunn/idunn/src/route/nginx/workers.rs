@@ -1,9 +1,9 @@
 //! Determines which routes the nginx workers serve, from the marker files that they hold open.
 //!
 //! Each route's configuration declares its marker file as an extra log, so workers that have loaded the configuration
-//! keep it open. The file contains a `Membership` as JSON: the route's name, listening address and backend.
+//! keep it open. The file contains a `RouteEntry` as JSON: the route's name, listening address and backend.
 
-use crate::route::{Error, IoContext, Membership};
+use crate::route::{Error, IoContext, RouteEntry};
 use idunn_runtime::Name;
 use os_linux::process::{Process, ProcessId, start_ticks};
 use std::collections::HashMap;
@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 const MAX_MARKER_BYTES: u64 = 4096;
 
-type WorkerRoutes = Arc<Vec<Membership>>;
+type WorkerRoutes = Arc<Vec<RouteEntry>>;
 
 /// Inspects the workers. Results are cached per process, because a worker's configuration never changes.
 #[derive(Debug)]
@@ -109,7 +109,7 @@ impl Workers {
         Ok(Some(workers))
     }
 
-    fn read_markers(&self, pid: u32) -> io::Result<Vec<Membership>> {
+    fn read_markers(&self, pid: u32) -> io::Result<Vec<RouteEntry>> {
         let mut routes = Vec::new();
         let directory = format!("/proc/{pid}/fd");
         let entries = match fs::read_dir(&directory) {
@@ -130,19 +130,19 @@ impl Workers {
     }
 
     /// Returns the route's backend. Fails if the workers disagree.
-    pub(super) fn membership(&self, route: &Name) -> Result<Option<Membership>, Error> {
+    pub(super) fn route_entry(&self, route: &Name) -> Result<Option<RouteEntry>, Error> {
         let unsettled = || Error::Unsettled(route.clone(), "is being reloaded by nginx".to_owned());
         let workers =
             self.routes_by_worker().context(|| "inspect the nginx workers".to_owned())?.ok_or_else(unsettled)?;
-        let mut backends = workers.iter().map(|routes| routes.iter().find(|membership| membership.route == *route));
+        let mut backends = workers.iter().map(|routes| routes.iter().find(|route_entry| route_entry.route == *route));
         let first = backends.next().flatten();
         if backends.all(|other| other == first) { Ok(first.cloned()) } else { Err(unsettled()) }
     }
 
     /// Whether some worker may use this membership.
-    pub(super) fn may_use(&self, membership: &Membership) -> bool {
+    pub(super) fn may_use(&self, route_entry: &RouteEntry) -> bool {
         match self.routes_by_worker() {
-            Ok(Some(workers)) => workers.iter().any(|routes| routes.contains(membership)),
+            Ok(Some(workers)) => workers.iter().any(|routes| routes.contains(route_entry)),
             // Assume so if the state is unknown.
             _ => true,
         }
@@ -151,7 +151,7 @@ impl Workers {
     /// Every route that some worker serves.
     pub(super) fn routes(&self) -> Result<Vec<Name>, Error> {
         let workers = self.routes_by_worker().context(|| "inspect the nginx workers".to_owned())?.unwrap_or_default();
-        Ok(workers.iter().flat_map(|routes| routes.iter().map(|membership| membership.route.clone())).collect())
+        Ok(workers.iter().flat_map(|routes| routes.iter().map(|route_entry| route_entry.route.clone())).collect())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Runs the migration script of a `[program]` on an output directory that the script's user owns.
 //!
-//! `cp -a`, `rsync -a` and `shutil.copytree` set the directory's mode and times, which only its owner may do. The daemon
-//! cannot create it with that owner, because the workload driver picks the user when it starts the process.
+//! `cp -a`, `rsync -a` and `shutil.copytree` set the directory's mode and times, which only its owner may do. The
+//! daemon cannot create it with that owner, because the workload driver picks the user when it starts the process.
 
 use crate::workload::Launch;
 use std::path::Path;

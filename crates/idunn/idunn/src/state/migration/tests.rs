@@ -1,10 +1,10 @@
 //! Tests of state generations and of the migration staging directory.
 //!
 //! A generation is a version of a service's data format, recorded in a marker file in the data directory (state root).
-//! `untouched` marks migration output that no service has written to. `succession` compares the configurations (plans)
-//! of the deployed and the new release, and decides whether the new one keeps or migrates the data.
+//! `untouched` marks migration output that no service has written to. `data_transition` compares the configurations
+//! (plans) of the deployed and the new release, and decides whether the new one keeps or migrates the data.
 
-use super::{GenerationMarker, StagingDir, Succession, succession};
+use super::{DataTransition, GenerationMarker, StagingDir, data_transition};
 use crate::config::admission::admit;
 use crate::config::document::Document;
 use crate::config::plan::Plan;
@@ -47,16 +47,16 @@ fn checks_the_state_generation() {
     write_marker(&v3_dir, "ledger-v3", false);
     write_marker(&abandoned_dir, "ledger-v2", true);
     for (current, generation, directory, source, expected) in [
-        (Some(&current), "ledger-v1", &v1_dir, None, Ok(Succession::Keeps)),
-        (Some(&current), "ledger-v2", &empty_dir, Some(&v1_dir), Ok(Succession::Migrates)),
-        (Some(&current), "ledger-v2", &empty_dir, None, Ok(Succession::Keeps)),
+        (Some(&current), "ledger-v1", &v1_dir, None, Ok(DataTransition::Keeps)),
+        (Some(&current), "ledger-v2", &empty_dir, Some(&v1_dir), Ok(DataTransition::Migrates)),
+        (Some(&current), "ledger-v2", &empty_dir, None, Ok(DataTransition::Keeps)),
         (Some(&current), "ledger-v2", &v1_dir, None, Err("one has ledger-v1: deploy a compatible release, or")),
         (Some(&current), "ledger-v2", &empty_dir, Some(&v3_dir), Err("one, and not in `workload.previous_state_root`")),
         // An existing directory can be reused only with its own generation.
-        (Some(&current), "ledger-v3", &v3_dir, None, Ok(Succession::Keeps)),
+        (Some(&current), "ledger-v3", &v3_dir, None, Ok(DataTransition::Keeps)),
         (Some(&current), "ledger-v2", &v3_dir, None, Err("three has ledger-v3")),
         // Unused migration output is migrated again.
-        (Some(&current), "ledger-v2", &abandoned_dir, Some(&v1_dir), Ok(Succession::Migrates)),
+        (Some(&current), "ledger-v2", &abandoned_dir, Some(&v1_dir), Ok(DataTransition::Migrates)),
         (
             Some(&current),
             "ledger-v2",
@@ -65,9 +65,9 @@ fn checks_the_state_generation() {
             Err("four contains the migration output of an abandoned deployment"),
         ),
         // State can remain after its target was removed.
-        (None, "ledger-v3", &v3_dir, Some(&v1_dir), Ok(Succession::Keeps)),
+        (None, "ledger-v3", &v3_dir, Some(&v1_dir), Ok(DataTransition::Keeps)),
         (None, "ledger-v2", &v3_dir, None, Err("three has ledger-v3")),
-        (None, "ledger-v1", &v1_dir, None, Ok(Succession::Keeps)),
+        (None, "ledger-v1", &v1_dir, None, Ok(DataTransition::Keeps)),
         (None, "ledger-v2", &empty_dir, Some(&v1_dir), Err("is unknown: write its name to")),
         (
             None,
@@ -77,7 +77,7 @@ fn checks_the_state_generation() {
             Err("has generation ledger-v3, but the migration accepts only ledger-v1"),
         ),
     ] {
-        let result = succession(current, &plan(generation, directory, source.map(String::as_str)));
+        let result = data_transition(current, &plan(generation, directory, source.map(String::as_str)));
         match (result, expected) {
             (Err(error), Err(expected)) => assert!(error.contains(expected), "{error}"),
             (result, expected) => assert_eq!(result, expected.map_err(str::to_owned), "{generation} in {directory}"),
@@ -99,7 +99,7 @@ fn rejects_invalid_markers() {
         Some(rustix::io::Errno::LOOP.raw_os_error())
     );
     let directory = root.path().display().to_string();
-    let error = succession(None, &plan("ledger-v1", &directory, None)).unwrap_err();
+    let error = data_transition(None, &plan("ledger-v1", &directory, None)).unwrap_err();
     assert!(error.contains("cannot determine the generation"), "{error}");
 }
 

@@ -1,6 +1,6 @@
 //! Tests of brake files, which pause deployments and restarts, and of their ownership checks.
 //!
-//! Types and messages also call a brake a "stop". The operator's configuration (binding) names a deployment brake, a
+//! Messages call a brake a "stop". The operator's configuration (binding) names a deployment brake, a
 //! lifecycle brake for restarts, and optionally the brake of a steward, a non-root user. `runtime` is the name of the
 //! service that a brake belongs to.
 #![allow(clippy::unwrap_used)]
@@ -12,23 +12,23 @@ use tempfile::TempDir;
 
 struct Fixture {
     directory: TempDir,
-    brake: StopFile,
+    brake: BrakeFile,
 }
 
 impl Fixture {
     fn new() -> Self {
         let directory = test_support::tempdir();
-        let brake = StopFile::new(directory.path().join("stop.cc"), Scope::Deployment, "lantern".parse().unwrap());
+        let brake = BrakeFile::new(directory.path().join("stop.cc"), Scope::Deployment, "lantern".parse().unwrap());
         Self { directory, brake }
     }
 
-    fn read(&self) -> Reading {
+    fn read(&self) -> BrakeState {
         self.brake.read(&[current_uid()])
     }
 
     fn unreadable_reason(&self) -> String {
         match self.read() {
-            Reading::Unreadable(reason) => reason,
+            BrakeState::Unreadable(reason) => reason,
             other => panic!("expected an unreadable brake: {other:?}"),
         }
     }
@@ -41,14 +41,14 @@ fn current_uid() -> u32 {
 #[test]
 fn engage_records_the_user_and_reason() {
     let fixture = Fixture::new();
-    assert_eq!(fixture.read(), Reading::Absent);
+    assert_eq!(fixture.read(), BrakeState::Absent);
     fixture.brake.engage("ada", "the disk is being\x1b[2J moved").unwrap();
-    let reading = Reading::Engaged { by: "ada".to_owned(), reason: "the disk is being [2J moved".to_owned() };
-    assert_eq!(fixture.read(), reading);
+    let brake_state = BrakeState::Engaged { by: "ada".to_owned(), reason: "the disk is being [2J moved".to_owned() };
+    assert_eq!(fixture.read(), brake_state);
     fixture.brake.engage("bob", "still").unwrap();
     assert_eq!(fixture.brake.load(&[current_uid()]).unwrap().unwrap().sequence, 2);
     assert_eq!(fixture.brake.clear("ada", "").unwrap(), None);
-    assert_eq!(fixture.read(), Reading::Clear);
+    assert_eq!(fixture.read(), BrakeState::Clear);
 }
 
 /// The expected message, and a function that damages a brake file.
@@ -74,7 +74,7 @@ fn an_invalid_file_counts_as_engaged_until_cleared() {
         ("others may write", |path| fs::set_permissions(path, PermissionsExt::from_mode(0o666)).unwrap()),
         ("for the runtime greeter", |path| {
             fs::remove_file(path).unwrap();
-            StopFile::new(path, Scope::Deployment, "greeter".parse().unwrap()).clear("ada", "").unwrap();
+            BrakeFile::new(path, Scope::Deployment, "greeter".parse().unwrap()).clear("ada", "").unwrap();
         }),
     ];
     for (expected, damage) in cases {
@@ -86,14 +86,14 @@ fn an_invalid_file_counts_as_engaged_until_cleared() {
         assert!(error.contains("clear it first"), "{error}");
         let backup = fixture.brake.clear("ada", "").unwrap().unwrap();
         assert!(fs::symlink_metadata(backup).is_ok(), "the invalid file should be kept");
-        assert_eq!(fixture.read(), Reading::Clear);
+        assert_eq!(fixture.read(), BrakeState::Clear);
     }
 }
 
 #[test]
 fn rejects_a_brake_of_another_scope() {
     let fixture = Fixture::new();
-    StopFile { scope: Scope::Restart, ..fixture.brake.clone() }.clear("ada", "").unwrap();
+    BrakeFile { scope: Scope::Restart, ..fixture.brake.clone() }.clear("ada", "").unwrap();
     assert_eq!(fixture.unreadable_reason(), "it contains another kind of brake");
 }
 
@@ -102,7 +102,7 @@ fn rejects_a_missing_or_world_writable_directory() {
     let fixture = Fixture::new();
     fs::set_permissions(fixture.directory.path(), PermissionsExt::from_mode(0o777)).unwrap();
     assert!(fixture.unreadable_reason().contains("others may write"));
-    assert!(matches!(fixture.brake.clear("ada", ""), Err(StopError::Directory(_))));
+    assert!(matches!(fixture.brake.clear("ada", ""), Err(BrakeError::Directory(_))));
     fs::remove_dir(fixture.directory.path()).unwrap();
     assert!(fixture.unreadable_reason().contains("is missing: `idunn-provision target` creates it"));
     fs::write(fixture.directory.path(), "").unwrap();
@@ -122,7 +122,7 @@ fn trusts_only_the_expected_owner() {
     assert!(fixture.unreadable_reason().contains("belongs to 65000"));
     // In a steward's directory, the steward's file is trusted and root cannot change it.
     chown(fixture.directory.path(), Some(65_000), None).unwrap();
-    assert_eq!(fixture.brake.read(&[65_000]), Reading::Clear);
+    assert_eq!(fixture.brake.read(&[65_000]), BrakeState::Clear);
     let error = fixture.brake.clear("root", "").unwrap_err().to_string();
     assert!(error.contains("belongs to 65000; only the owner of a brake"), "{error}");
 }
@@ -139,14 +139,14 @@ fn reads_a_bindings_brakes_with_their_clear_commands() {
     // The steward's directory must be apart from the others.
     let text = text.replace(&format!("{path}/steward"), "/var/lib/steward-of-greeter");
     let binding = Document::<Binding>::read("greeter.toml", text.as_bytes()).unwrap();
-    let file = StopFile { runtime: "greeter".parse().unwrap(), ..fixture.brake.clone() };
+    let file = BrakeFile { runtime: "greeter".parse().unwrap(), ..fixture.brake.clone() };
     file.engage("ada", "a reason").unwrap();
     let [operator, steward] = &deployment(&binding)[..] else { panic!("there should be two brakes") };
     assert_eq!(operator.to_string(), "the operator's stop was engaged by \"ada\": a reason");
-    assert_eq!(operator.clear, "idunn-provision deployment-brake-clear greeter");
+    assert_eq!(operator.clear_command(), "idunn-provision deployment-brake-clear greeter");
     assert!(!steward.is_clear() && steward.to_string().contains("this host has no user no-such-user"), "{steward}");
     assert!(lifecycle(&binding).is_clear());
-    assert!(lifecycle(&binding).clear.starts_with("idunn-provision lifecycle-brake-release"));
+    assert!(lifecycle(&binding).clear_command().starts_with("idunn-provision lifecycle-brake-release"));
 }
 
 #[test]

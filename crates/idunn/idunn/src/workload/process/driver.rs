@@ -179,7 +179,7 @@ impl ProcessDriver {
         if keeper.is_none() {
             // A keeper records the exit status before it exits, so this second read is final.
             let exit_status = directory.exit_status().context(action)?;
-            return Ok(Observed::Exited(exit_status.unwrap_or(ProcessExit::Unseen)));
+            return Ok(Observed::Exited(exit_status.unwrap_or(ProcessExit::Unknown)));
         }
         if !record.begun {
             return Err(Error::Unsettled(*instance, "is being started"));

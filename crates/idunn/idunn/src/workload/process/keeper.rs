@@ -150,7 +150,7 @@ fn wait_for_service(service: Pid) -> io::Result<ProcessExit> {
                 let code = status.exit_status().map(ProcessExit::Code);
                 return Ok(code
                     .or_else(|| status.terminating_signal().map(ProcessExit::Signal))
-                    .unwrap_or(ProcessExit::Unseen));
+                    .unwrap_or(ProcessExit::Unknown));
             }
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),

@@ -40,7 +40,7 @@ impl State {
         match self.exec_main_code {
             1 => ProcessExit::Code(self.exec_main_status),
             2 | 3 => ProcessExit::Signal(self.exec_main_status),
-            _ => ProcessExit::Unseen,
+            _ => ProcessExit::Unknown,
         }
     }
 

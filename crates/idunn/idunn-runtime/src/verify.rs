@@ -1,12 +1,11 @@
-//! Verifies that a presence (a service's signed statement of identity and health) is fresh and comes from the expected
-//! process.
+//! Verifies that a service's signed health report is fresh and comes from the expected process.
 //!
-//! The verifier sends a `Challenge`, collects the values that it expects in an `Evidence`, and compares the response
-//! with them. A presence has two signatures: one by the service's long-lived key, which the *trust anchor* record
-//! names, and one by a key unique to the process, which the *activation* record names.
+//! The caller sends a `Challenge`, puts the values that it expects in a `ReportVerifier`, and checks the response with
+//! it. A report has two signatures: one by the service's long-lived key, whose public half is the trust anchor, and one
+//! by a key unique to the process, whose public half is in the process's certificate.
 
 use crate::Digest;
-use crate::records::{Activation, Capability, Expected, Presence, TrustAnchor};
+use crate::records::{Capability, HealthReport, InstanceCertificate, ProcessSpec, TrustAnchor};
 use crate::signing::{IdentityId, Role, new_seed};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -16,7 +15,7 @@ use std::time::Duration;
 /// A request with a nonce, so that responses cannot be replayed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Challenge {
-    /// An unpredictable value with which [`Presence::detail`] must begin.
+    /// An unpredictable value with which [`HealthReport::detail`] must begin.
     pub nonce: String,
     /// The creation time, in Unix milliseconds.
     pub asked_at: u64,
@@ -32,7 +31,7 @@ impl Challenge {
     }
 }
 
-/// Limits on the timestamp of a presence.
+/// Limits on the timestamp of a health report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The maximum age.
@@ -47,13 +46,13 @@ impl Default for Limits {
     }
 }
 
-/// The expected values against which a presence is verified.
+/// The expected values against which a health report is verified.
 #[derive(Clone, Copy, Debug)]
-pub struct Evidence<'a> {
+pub struct ReportVerifier<'a> {
     /// The release and configuration that the process should be running.
-    pub expected: &'a Expected,
+    pub expected: &'a ProcessSpec,
     /// The record that was issued when the process was started.
-    pub activation: &'a Activation,
+    pub activation: &'a InstanceCertificate,
     /// The trusted service key.
     pub anchor: &'a TrustAnchor,
     /// The digest of the write lease (the right to write data) that the process must hold, or `None` if it must hold
@@ -61,7 +60,7 @@ pub struct Evidence<'a> {
     pub lease: Option<Digest>,
     /// The challenge that was sent. Passive observers pass `None`, which skips the nonce check.
     pub challenge: Option<&'a Challenge>,
-    /// The last sequence number seen from this activation, or 0.
+    /// The last sequence number seen from this process, or 0.
     pub after_sequence: u64,
     /// The current time, in Unix milliseconds.
     pub now: u64,
@@ -69,9 +68,9 @@ pub struct Evidence<'a> {
     pub limits: Limits,
 }
 
-/// A failed check of a presence.
+/// A failed check of a health report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Disagreement {
+pub struct FailedCheck {
     /// The name of the check, such as `signer-identity`.
     pub code: String,
     /// The expected value.
@@ -80,75 +79,71 @@ pub struct Disagreement {
     pub observed: Option<String>,
 }
 
-impl fmt::Display for Disagreement {
+impl fmt::Display for FailedCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let display = |value: &Option<String>| value.as_deref().unwrap_or("nothing").to_owned();
         write!(f, "{}: expected {}, found {}", self.code, display(&self.expected), display(&self.observed))
     }
 }
 
-impl Evidence<'_> {
-    /// Verifies a presence and returns the failed checks, so an empty result means that it is valid. The reported
-    /// health, [`Presence::state`], is not checked.
+impl ReportVerifier<'_> {
+    /// Verifies a health report and returns the failed checks, so an empty result means that it is valid. The reported
+    /// health, [`HealthReport::state`], is not checked.
     #[must_use]
-    pub fn failed_checks(&self, presence: &Presence) -> Vec<Disagreement> {
+    pub fn failed_checks(&self, report: &HealthReport) -> Vec<FailedCheck> {
         let mut findings = Findings::default();
-        self.check_identity(presence, &mut findings);
-        self.check_signatures(presence, &mut findings);
-        self.check_freshness(presence, &mut findings);
-        self.check_capabilities(presence, &mut findings);
+        self.check_identity(report, &mut findings);
+        self.check_signatures(report, &mut findings);
+        self.check_freshness(report, &mut findings);
+        self.check_capabilities(report, &mut findings);
         findings.0
     }
 
-    fn check_identity(&self, presence: &Presence, findings: &mut Findings) {
-        let (expected, activation) = (self.expected, self.activation);
-        let digest = expected.digest();
-        findings.check_eq("activation-witness", &digest, &activation.expected);
-        findings.check_eq("target", &expected.target, &presence.target);
-        findings.check_eq("expected-projection", &digest, &presence.expected);
-        findings.check_eq("plan-id", &expected.plan, &presence.plan);
-        findings.check_eq("incarnation-id", &expected.incarnation, &presence.incarnation);
-        findings.check_eq("release-id", &expected.release, &presence.release);
-        findings.check_eq("activation", &activation.digest(), &presence.activation);
-        findings.check_option_eq("state-generation", &expected.state_generation, &presence.state_generation);
-        findings.check_option_eq("state-contract", &expected.state_contract, &presence.state_contract);
-        findings.check_eq("runtime-id", &expected.runtime, &presence.runtime);
-        findings.check_eq("instance-id", &activation.instance, &presence.instance);
-        findings.check_eq("health-contract", &expected.health_contract, &presence.health_contract);
-        let endpoint = expected.route.as_ref().map(|route| &route.candidate_endpoint);
-        findings.check_option_eq("bound-endpoint", &endpoint, &presence.bound_endpoint.as_ref());
-        findings.check_option_eq("projected-write-lease", &self.lease, &presence.lease);
+    fn check_identity(&self, report: &HealthReport, findings: &mut Findings) {
+        let (spec, certificate) = (self.expected, self.activation);
+        let digest = spec.digest();
+        findings.check_eq("activation-witness", &digest, &certificate.spec_digest());
+        findings.check_eq("target", &spec.target, &report.target);
+        findings.check_eq("expected-projection", &digest, &report.spec_digest());
+        findings.check_eq("plan-id", &spec.plan, &report.plan);
+        findings.check_eq("incarnation-id", &spec.incarnation, &report.incarnation);
+        findings.check_eq("release-id", &spec.release, &report.release);
+        findings.check_eq("activation", &certificate.digest(), &report.certificate_digest());
+        findings.check_option_eq("state-generation", &spec.state_generation, &report.state_generation);
+        findings.check_option_eq("state-contract", &spec.state_contract, &report.state_contract);
+        findings.check_eq("runtime-id", &spec.runtime, &report.runtime);
+        findings.check_eq("instance-id", &certificate.instance, &report.instance);
+        findings.check_eq("health-contract", &spec.health_contract, &report.health_contract);
+        let endpoint = spec.route.as_ref().map(|route| route.private_endpoint());
+        findings.check_option_eq("bound-endpoint", &endpoint, &report.bound_endpoint.as_deref());
+        findings.check_option_eq("projected-write-lease", &self.lease, &report.lease);
     }
 
-    fn check_signatures(&self, presence: &Presence, findings: &mut Findings) {
-        let (expected, activation, anchor) = (self.expected, self.activation, self.anchor);
-        let canonical = TrustAnchor::for_presence(
-            expected.target.clone(),
-            expected.runtime.clone(),
-            anchor.public_key,
-            anchor.bound_at,
-        );
+    fn check_signatures(&self, report: &HealthReport, findings: &mut Findings) {
+        let (spec, certificate, anchor) = (self.expected, self.activation, self.anchor);
+        let canonical =
+            TrustAnchor::for_service(spec.target.clone(), spec.runtime.clone(), anchor.public_key, anchor.bound_at);
         if *anchor != (TrustAnchor { expires_at: anchor.expires_at, ..canonical }) {
-            findings.add("trust-anchor", format!("one for the presence of {}", expected.target), &anchor.id);
+            findings.add("trust-anchor", format!("one for the presence of {}", spec.target), &anchor.id);
         }
         if anchor.expires_at.is_some_and(|expiry| expiry <= self.now) {
             findings.add("trust-anchor", "one that holds", "one that expired");
         }
-        findings.check_eq("signer-identity", &expected.signer, &IdentityId::of(Role::Service, &anchor.public_key));
-        findings.check_eq("signer-identity", &expected.signer, &presence.signer);
-        findings.check_eq("activation-signer", &activation.signer, &presence.activation_signer);
-        if !presence.is_signed_by_service(&anchor.public_key) {
+        findings.check_eq("signer-identity", &spec.signer, &IdentityId::of(Role::Service, &anchor.public_key));
+        findings.check_eq("signer-identity", &spec.signer, &report.signer);
+        findings.check_eq("activation-signer", &certificate.signer, &report.instance_signer());
+        if !report.is_signed_by_service(&anchor.public_key) {
             findings.add("signature", "the service's", "another");
         }
-        if !presence.is_signed_by_activation(&activation.public_key) {
+        if !report.is_signed_by_instance(&certificate.public_key) {
             findings.add("activation-signature", "that of this start", "another");
         }
     }
 
-    fn check_freshness(&self, presence: &Presence, findings: &mut Findings) {
+    fn check_freshness(&self, report: &HealthReport, findings: &mut Findings) {
         let millis = |limit: Duration| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
         let (observed_at, max_age_ms, max_skew_ms) =
-            (presence.observed_at, millis(self.limits.age), millis(self.limits.skew));
+            (report.observed_at, millis(self.limits.age), millis(self.limits.skew));
         if observed_at.saturating_add(max_age_ms) < self.now {
             findings.add(
                 "observed-at",
@@ -163,8 +158,8 @@ impl Evidence<'_> {
                 format!("{} ms ahead", observed_at - self.now),
             );
         }
-        if presence.sequence <= self.after_sequence {
-            findings.add("sequence", format!("more than {}", self.after_sequence), presence.sequence);
+        if report.sequence <= self.after_sequence {
+            findings.add("sequence", format!("more than {}", self.after_sequence), report.sequence);
         }
         let Some(challenge) = self.challenge else { return };
         if observed_at < challenge.asked_at {
@@ -174,19 +169,19 @@ impl Evidence<'_> {
                 format!("{} ms before", challenge.asked_at - observed_at),
             );
         }
-        let echoed_nonce = presence.detail.split(' ').next().unwrap_or_default();
+        let echoed_nonce = report.detail.split(' ').next().unwrap_or_default();
         findings.check_eq("challenge", &challenge.nonce.as_str(), &echoed_nonce);
     }
 
-    fn check_capabilities(&self, presence: &Presence, findings: &mut Findings) {
+    fn check_capabilities(&self, report: &HealthReport, findings: &mut Findings) {
         let same_interface = |one: &Capability, other: &Capability| {
             (&one.capability, &one.schema, &one.compatibility)
                 == (&other.capability, &other.schema, &other.compatibility)
         };
         for (index, required) in self.expected.capabilities.iter().enumerate() {
-            let Some(offered) = presence.capabilities.iter().find(|offered| same_interface(required, offered)) else {
+            let Some(offered) = report.capabilities.iter().find(|offered| same_interface(required, offered)) else {
                 let code = format!("expected-capability-{index:03}-missing");
-                findings.0.push(Disagreement { code, expected: Some(required.capability.to_string()), observed: None });
+                findings.0.push(FailedCheck { code, expected: Some(required.capability.to_string()), observed: None });
                 continue;
             };
             if offered.capacity < required.capacity {
@@ -197,12 +192,12 @@ impl Evidence<'_> {
 }
 
 #[derive(Default)]
-struct Findings(Vec<Disagreement>);
+struct Findings(Vec<FailedCheck>);
 
 impl Findings {
     fn add(&mut self, code: &str, expected: impl ToString, observed: impl ToString) {
         let (expected, observed) = (Some(expected.to_string()), Some(observed.to_string()));
-        self.0.push(Disagreement { code: code.to_owned(), expected, observed });
+        self.0.push(FailedCheck { code: code.to_owned(), expected, observed });
     }
 
     fn check_eq<T: PartialEq + ToString>(&mut self, code: &str, expected: &T, observed: &T) {
@@ -215,7 +210,7 @@ impl Findings {
         if expected != observed {
             let display = |value: &Option<T>| value.as_ref().map(T::to_string);
             let (expected, observed) = (display(expected), display(observed));
-            self.0.push(Disagreement { code: code.to_owned(), expected, observed });
+            self.0.push(FailedCheck { code: code.to_owned(), expected, observed });
         }
     }
 }

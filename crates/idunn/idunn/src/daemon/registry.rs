@@ -1,19 +1,18 @@
-//! Publishes the projection: a world-readable file that lists the expected incarnations (releases with their
-//! configuration), their activations (process starts) and their write leases.
+//! Publishes the service discovery registry: a world-readable file that lists the processes (instances) that should be
+//! running for each service (target).
 //!
-//! The daemon writes it for each target (service). `idunn status` and Odin, the discovery service, compare it with the
-//! signed health reports (presence responses) of the running processes, using each service's public key (trust anchor).
-//! A write lease lets one process write the service's data, and its epoch numbers the grants. The admitted instance is
-//! the deployed process, and a candidate is its intended replacement.
+//! An entry has the instance's spec, its certificate once it has started, and its write lease if it may write the
+//! service's data. `idunn status` and Odin, the discovery service, compare these records with the signed health reports
+//! of the running processes.
 
 use super::host::{BoxError, Host, lease_file};
 use crate::build::BuiltRelease;
-use crate::odin::{self, Context};
-use crate::release::incarnation;
+use crate::odin::{self, InstanceContext};
+use crate::release::instance;
 use crate::store::{CachedFile, StoreError};
 use cultcache::{CommitError, File, Options, Record};
-use idunn_promotion::{Projected, State};
-use idunn_runtime::{Activation, Bundle, Digest, Expected, Issuer, Lease, TrustAnchor};
+use idunn_promotion::{RegistryEntry, State};
+use idunn_runtime::{Digest, IdentityBundle, InstanceCertificate, Issuer, Lease, ProcessSpec, TrustAnchor};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
@@ -24,13 +23,13 @@ struct TargetIndex {
     entries: Vec<IndexEntry>,
 }
 
-/// The index entry of one incarnation.
+/// The index entry of one instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct IndexEntry {
     key: String,
     release: Digest,
     instance: Digest,
-    activated: bool,
+    has_started: bool,
     epoch: Option<u64>,
 }
 
@@ -39,7 +38,7 @@ impl Record for TargetIndex {
     const SCHEMA: &'static str = "idunn.published_projection.v1";
 }
 
-/// Opens the projection and stores the daemon's public key in it. A corrupt file is moved aside, because its content
+/// Opens the registry and stores the daemon's public key in it. A corrupt file is moved aside, because its content
 /// can be republished.
 pub(super) fn open(path: &Path, issuer: Issuer) -> Result<CachedFile, StoreError> {
     let file = File::new(path, Options { mode: 0o644, ..Options::default() });
@@ -59,16 +58,16 @@ pub(super) fn open(path: &Path, issuer: Issuer) -> Result<CachedFile, StoreError
 }
 
 impl Host {
-    /// Returns the currently published incarnations of a target.
-    pub(super) fn observe_projection(
+    /// Returns the currently published instances of a target.
+    pub(super) fn observe_registry(
         &self,
         state: &State,
         releases_in_use: &[Arc<BuiltRelease>],
-    ) -> Result<Vec<Projected>, BoxError> {
-        let snapshot = self.projection_file.read()?;
+    ) -> Result<Vec<RegistryEntry>, BoxError> {
+        let snapshot = self.registry_file.read()?;
         let published: Option<TargetIndex> = snapshot.get(state.target.as_str())?;
-        let mut projected = Vec::new();
-        for IndexEntry { key, release, instance, activated, epoch } in
+        let mut entries = Vec::new();
+        for IndexEntry { key, release, instance, has_started, epoch } in
             published.into_iter().flat_map(|item| item.entries)
         {
             let built = releases_in_use.iter().find(|built| built.release == release).filter(|_| epoch.is_some());
@@ -77,43 +76,49 @@ impl Host {
             let is_stale = current.is_some_and(|lease| {
                 Some(lease.epoch) == epoch && snapshot.get::<Lease>(&key).ok().flatten().as_ref() != Some(&lease)
             });
-            let context = snapshot.get::<Context>(&key).ok().flatten();
-            let is_stale = is_stale || context.is_none_or(|context| context.admitted != admitted_instance(state));
+            let context = snapshot.get::<InstanceContext>(&key).ok().flatten();
+            let is_stale =
+                is_stale || context.is_none_or(|context| context.current_instance != current_instance(state));
             // No lease has epoch 0, so reporting it forces a republish.
-            projected.push(Projected { release, instance, activated, epoch: if is_stale { Some(0) } else { epoch } });
+            entries.push(RegistryEntry {
+                release,
+                instance,
+                activated: has_started,
+                epoch: if is_stale { Some(0) } else { epoch },
+            });
         }
-        Ok(projected)
+        Ok(entries)
     }
 
-    /// Replaces a target's published incarnations with `desired`.
-    pub(super) fn publish(&self, state: &State, desired: &[Projected]) -> Result<(), BoxError> {
+    /// Replaces a target's published instances with `desired`.
+    pub(super) fn publish(&self, state: &State, desired: &[RegistryEntry]) -> Result<(), BoxError> {
         let target = &state.target;
         let mut records = Vec::new();
-        for projected in desired {
-            records.push(self.records_of(state, *projected)?);
+        for entry in desired {
+            records.push(self.records_of(state, *entry)?);
         }
         loop {
-            let snapshot = self.projection_file.read()?;
+            let snapshot = self.registry_file.read()?;
             let mut change = snapshot.change();
             let old_index: Option<TargetIndex> = snapshot.get(target.as_str())?;
             for IndexEntry { key, .. } in old_index.iter().flat_map(|old_index| &old_index.entries) {
-                change.remove::<Expected>(key)?;
-                change.remove::<Activation>(key)?;
+                change.remove::<ProcessSpec>(key)?;
+                change.remove::<InstanceCertificate>(key)?;
                 change.remove::<Lease>(key)?;
-                change.remove::<Context>(key)?;
+                change.remove::<InstanceContext>(key)?;
             }
             // An earlier format keyed records by target name. Remove those that are readable.
             let legacy_key = target.as_str();
             let _ = (
-                change.remove::<Expected>(legacy_key),
-                change.remove::<Activation>(legacy_key),
+                change.remove::<ProcessSpec>(legacy_key),
+                change.remove::<InstanceCertificate>(legacy_key),
                 change.remove::<Lease>(legacy_key),
             );
-            for IncarnationRecords { index_entry, expected, activation, lease, anchor, context } in &records {
-                change.put(&index_entry.key, expected)?;
+            for InstanceRecords { index_entry, spec, certificate, lease, anchor, context } in &records {
+                change.put(&index_entry.key, spec)?;
                 change.put(&index_entry.key, context)?;
-                if let Some(activation) = activation {
-                    change.put(&index_entry.key, activation)?;
+                if let Some(certificate) = certificate {
+                    change.put(&index_entry.key, certificate)?;
                 }
                 if let Some(lease) = lease {
                     change.put(&index_entry.key, lease)?;
@@ -122,26 +127,26 @@ impl Host {
             }
             let entries = records.iter().map(|entry| entry.index_entry.clone()).collect();
             change.put(target.as_str(), &TargetIndex { entries })?;
-            match self.projection_file.commit(change) {
+            match self.registry_file.commit(change) {
                 Err(CommitError::Conflict(_)) => {}
                 result => return Ok(result?),
             }
         }
     }
 
-    /// Collects the records to publish for one incarnation. They come from the process's identity files (`Bundle`), or
-    /// are derived from the release if the process has not been started yet.
-    fn records_of(&self, state: &State, projected: Projected) -> Result<IncarnationRecords, BoxError> {
-        let Projected { release, instance, activated, epoch } = projected;
+    /// Collects the records to publish for one instance. They come from the process's identity files
+    /// (`IdentityBundle`), or are derived from the release if the process has not been started yet.
+    fn records_of(&self, state: &State, entry: RegistryEntry) -> Result<InstanceRecords, BoxError> {
+        let RegistryEntry { release, instance, activated: has_started, epoch } = entry;
         let built = self.release_store.get(&state.target, &release)?;
         let anchor = read_trust_anchor(built.plan.binding().trust_anchor().as_path())?;
-        let (expected, activation) = match Bundle::read(&self.options.paths.instance(&state.target, &instance)) {
-            Ok(Bundle { expected, activation }) => (expected, Some(activation)),
-            Err(_) if !activated => {
-                let members = state.transactions().filter_map(idunn_promotion::Transaction::membership);
-                let member = members.into_iter().find(|member| member.instance == instance);
-                let slot = member.ok_or("the candidate has no address yet")?.slot;
-                (incarnation::expected(&built, slot, anchor.signer), None)
+        let (spec, certificate) = match IdentityBundle::read(&self.options.paths.instance(&state.target, &instance)) {
+            Ok(IdentityBundle { expected: spec, activation: certificate }) => (spec, Some(certificate)),
+            Err(_) if !has_started => {
+                let candidates = state.transactions().filter_map(idunn_promotion::Transaction::candidate_backend);
+                let backend = candidates.into_iter().find(|backend| backend.instance == instance);
+                let port_index = backend.ok_or("the candidate has no address yet")?.port_index();
+                (instance::process_spec(&built, port_index, anchor.signer), None)
             }
             Err(error) => return Err(error.into()),
         };
@@ -153,36 +158,36 @@ impl Host {
             }
             None => None,
         };
-        let index_entry = IndexEntry { key: expected.key(), release, instance, activated, epoch };
-        let context = Context {
-            admitted: admitted_instance(state),
+        let index_entry = IndexEntry { key: spec.key(), release, instance, has_started, epoch };
+        let context = InstanceContext {
+            current_instance: current_instance(state),
             external: odin::external_providers(&built.plan).into_iter().collect(),
         };
-        Ok(IncarnationRecords {
+        Ok(InstanceRecords {
             context,
             index_entry,
-            expected,
-            activation: activation.filter(|_| activated),
+            spec,
+            certificate: certificate.filter(|_| has_started),
             lease,
             anchor,
         })
     }
 }
 
-fn admitted_instance(state: &State) -> Option<Digest> {
-    state.serving().map(|admitted| admitted.member.instance)
+fn current_instance(state: &State) -> Option<Digest> {
+    state.serving().map(|current| current.backend().instance)
 }
 
-struct IncarnationRecords {
-    context: Context,
+struct InstanceRecords {
+    context: InstanceContext,
     index_entry: IndexEntry,
-    expected: Expected,
-    activation: Option<Activation>,
+    spec: ProcessSpec,
+    certificate: Option<InstanceCertificate>,
     lease: Option<Lease>,
     anchor: TrustAnchor,
 }
 
-/// Reads the trust anchor, whose key must sign the service's presence responses.
+/// Reads the trust anchor, whose key must sign the service's health reports.
 pub(super) fn read_trust_anchor(path: &Path) -> Result<TrustAnchor, BoxError> {
     let snapshot = File::new(path, Options::default()).read()?;
     let mut anchors = snapshot.list::<TrustAnchor>().records.into_values();
@@ -199,16 +204,19 @@ mod tests {
 
     #[test]
     fn contexts_match_the_golden_file() {
-        crate::store::golden::check(&[super::Context { admitted: Some(Digest::of("instance")), external: Vec::new() }]);
+        crate::store::golden::check(&[super::InstanceContext {
+            current_instance: Some(Digest::of("instance")),
+            external: Vec::new(),
+        }]);
     }
 
     #[test]
-    fn projections_match_the_golden_file() {
+    fn registry_indexes_match_the_golden_file() {
         let entry = |epoch: Option<u64>| IndexEntry {
             key: "ledger".to_owned(),
             release: Digest::of("release"),
             instance: Digest::of("instance"),
-            activated: epoch.is_some(),
+            has_started: epoch.is_some(),
             epoch,
         };
         crate::store::golden::check(&[TargetIndex { entries: vec![entry(None), entry(Some(3))] }]);

@@ -26,18 +26,17 @@ pub(super) fn run(host: &Host) {
             tracing::warn!("incidents: {}", runtime::error_chain(&*error));
             true
         });
-        let resync_interval = host.options.look_again;
+        let resync_interval = host.options.resync_interval();
         host.notifier_signal.wait(&[], if needs_retry { RETRY_INTERVAL } else { resync_interval });
     }
 }
 
 /// Updates the incident log and sends pending notifications. Returns whether any need a retry.
 fn send_pending(host: &Host) -> Result<bool, BoxError> {
-    let states = host.control.targets()?.records;
+    let states = host.state_store.targets()?.records;
     host.incidents.update(states.values(), unix_millis())?;
     let mut needs_retry = false;
-    // `told` is set once the notification has been delivered.
-    for record in host.incidents.list()?.into_iter().filter(|record| !record.told) {
+    for record in host.incidents.list()?.into_iter().filter(|record| !record.is_notified()) {
         tracing::warn!(target = %record.target, closed = record.closed_at.is_some(), "incident: {}", record.text());
         // Use the current binding, so that an edit takes effect immediately.
         let result = match host.bindings.of(&record.target) {

@@ -1,10 +1,9 @@
-//! The client side of the presence protocol: sends a challenge (a probe with a nonce) to a service and reads its
-//! presence (a signed statement of its identity and health).
+//! The client side of health probes: sends a challenge (a nonce) to a service and reads its signed health report.
 
 use crate::Name;
-use crate::proof::Challenge;
-use crate::records::Presence;
-use crate::wire::{self, AnswerError};
+use crate::records::HealthReport;
+use crate::verify::Challenge;
+use crate::wire::{self, ResponseError};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::net::UnixStream;
@@ -16,9 +15,9 @@ const MAX_HEAD_BYTES: u64 = 32 << 10;
 /// Delay before a UDP request is resent.
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// An error requesting a presence.
+/// An error requesting a health report.
 #[derive(Debug, thiserror::Error)]
-pub enum AskError {
+pub enum ProbeError {
     /// The endpoint is not `http://`, `tcp://` or `udp://` followed by `<IP>:<port>`.
     #[error("invalid endpoint {0:?}: expected http://, tcp:// or udp://, an IP address and a port")]
     Endpoint(String),
@@ -39,27 +38,27 @@ pub enum AskError {
         /// The first line of the response.
         status: String,
     },
-    /// The response contains no valid presence.
+    /// The response contains no valid health report.
     #[error(transparent)]
-    Answer(#[from] AnswerError),
+    Answer(#[from] ResponseError),
 }
 
-/// Requests the presence of `target` from `endpoint`. `timeout` covers the whole exchange.
+/// Requests the health report of `target` from `endpoint`. `timeout` covers the whole exchange.
 ///
-/// The result is unverified. Check it with [`Evidence::failed_checks`](crate::Evidence::failed_checks).
+/// The result is unverified. Check it with [`ReportVerifier::failed_checks`](crate::ReportVerifier::failed_checks).
 ///
 /// # Errors
 /// If no valid response arrives in time.
-pub fn request_presence(
+pub fn request_health_report(
     endpoint: &str,
     target: &Name,
     challenge: &Challenge,
     timeout: Duration,
-) -> Result<Presence, AskError> {
-    let invalid_endpoint = || AskError::Endpoint(endpoint.to_owned());
+) -> Result<HealthReport, ProbeError> {
+    let invalid_endpoint = || ProbeError::Endpoint(endpoint.to_owned());
     let (scheme, address) = endpoint.split_once("://").ok_or_else(invalid_endpoint)?;
     let address: SocketAddr = address.trim_end_matches('/').parse().map_err(|_| invalid_endpoint())?;
-    let connection_error = |source| AskError::Connection { endpoint: endpoint.to_owned(), source };
+    let connection_error = |source| ProbeError::Connection { endpoint: endpoint.to_owned(), source };
     let request = wire::request(&challenge.nonce, target);
     let deadline = Instant::now() + timeout;
     let connect = || TcpStream::connect_timeout(&address, timeout).map(|stream| DeadlineStream { stream, deadline });
@@ -68,7 +67,7 @@ pub fn request_presence(
             let (status, body) =
                 connect().and_then(|stream| post(stream, address, &request)).map_err(connection_error)?;
             if status.split(' ').nth(1) != Some("200") {
-                return Err(AskError::Refused { endpoint: endpoint.to_owned(), status });
+                return Err(ProbeError::Refused { endpoint: endpoint.to_owned(), status });
             }
             body
         }
@@ -105,17 +104,17 @@ fn exchange_datagrams(address: SocketAddr, mut request: Vec<u8>, deadline: Insta
     }
 }
 
-/// Like [`request_presence`], but over the Unix socket of a service that has no route.
+/// Like [`request_health_report`], but over the Unix socket of a service that has no route.
 ///
 /// # Errors
 /// If no valid response arrives in time.
-pub fn request_presence_over(
+pub fn request_health_report_over(
     connection: UnixStream,
     target: &Name,
     challenge: &Challenge,
     timeout: Duration,
-) -> Result<Presence, AskError> {
-    let connection_error = |source| AskError::Connection { endpoint: "its socket".to_owned(), source };
+) -> Result<HealthReport, ProbeError> {
+    let connection_error = |source| ProbeError::Connection { endpoint: "its socket".to_owned(), source };
     let stream = DeadlineStream { stream: connection, deadline: Instant::now() + timeout };
     let response = exchange_frames(stream, &wire::request(&challenge.nonce, target)).map_err(connection_error)?;
     Ok(wire::parse_response(target, &challenge.nonce, &response)?)

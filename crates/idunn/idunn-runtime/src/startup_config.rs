@@ -1,42 +1,42 @@
 //! The startup configuration that Idunn passes to a process: identity records, keys and a listening address.
 //!
 //! Idunn, the deployment daemon, writes the records before it starts a service, and the service loads them through the
-//! environment variables below. The service signs its answers to health probes (*presence requests*) with two keys: its
-//! long-lived key and the *activation key*, which is unique to this process. A *routed* service receives traffic
-//! through Idunn's proxy. The *write lease* names the one process that may write the service's data.
+//! environment variables below. The service signs its health reports with two keys: its long-lived key and the instance
+//! key, which is unique to this process. A *routed* service receives traffic through Idunn's proxy. The *write lease*
+//! names the one process that may write the service's data.
 
-use crate::records::{Activation, Expected};
+use crate::records::{InstanceCertificate, ProcessSpec};
 use crate::signing::{KeyFileError, Role, SigningKey};
 use cultcache::{File, Options, Record};
 use std::io::{self, Read, Seek};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// Environment variable with the directory of the [`Bundle`].
+/// Environment variable with the directory of the [`IdentityBundle`].
 pub const BUNDLE: &str = "GAMECULT_IDUNN_RUNTIME_BUNDLE";
 /// Environment variable with the listening address (`<IP>:<port>`) of a routed service.
-pub const CANDIDATE_BIND: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
-/// Environment variable with the Unix socket path on which a service without a route serves presence requests.
-pub const PRESENCE_SOCKET: &str = "GAMECULT_IDUNN_PRESENCE_SOCKET";
+pub const LISTEN_ADDRESS_ENV: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
+/// Environment variable with the Unix socket path on which a service without a route serves health probes.
+pub const PROBE_SOCKET_ENV: &str = "GAMECULT_IDUNN_PRESENCE_SOCKET";
 /// Environment variable with the path of the write lease record.
 pub const WRITE_LEASE: &str = "GAMECULT_IDUNN_PROCESS_WRITE_LEASE";
 /// Environment variable with the path of this instance's 32-byte key seed. If it is unset, the seed is read from an
 /// inherited descriptor with the same name, in lower case with hyphens.
-pub const ACTIVATION_KEY: &str = "GAMECULT_IDUNN_RUNTIME_ACTIVATION_KEY";
-/// Like [`ACTIVATION_KEY`], for the service's long-lived key file.
-pub const PRESENCE_IDENTITY: &str = "GAMECULT_RUNTIME_PRESENCE_IDENTITY";
+pub const INSTANCE_KEY_ENV: &str = "GAMECULT_IDUNN_RUNTIME_ACTIVATION_KEY";
+/// Like [`INSTANCE_KEY_ENV`], for the service's long-lived key file.
+pub const SERVICE_KEY_ENV: &str = "GAMECULT_RUNTIME_PRESENCE_IDENTITY";
 const MAX_SECRET_BYTES: u64 = 4096;
 
 /// The two records that identify a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bundle {
-    /// The description of the incarnation: one release with its configuration.
-    pub expected: Expected,
-    /// The record of this particular start of the incarnation.
-    pub activation: Activation,
+pub struct IdentityBundle {
+    /// The release and configuration that the process should run.
+    pub expected: ProcessSpec,
+    /// The daemon's signed record of this process's ID and public key.
+    pub activation: InstanceCertificate,
 }
 
-impl Bundle {
+impl IdentityBundle {
     /// Writes `expected.cc` and `activation.cc` to `directory` with mode 0644. Idempotent.
     ///
     /// # Errors
@@ -50,13 +50,13 @@ impl Bundle {
     ///
     /// # Errors
     /// When one is missing, damaged, or does not belong to the other.
-    pub fn read(directory: &Path) -> Result<Self, HandoverError> {
-        let expected: Expected = read_single_record(&directory.join("expected.cc"))?;
-        let activation: Activation = read_single_record(&directory.join("activation.cc"))?;
-        if activation.expected != expected.digest() {
-            return Err(HandoverError::Mismatch("the activation belongs to another incarnation"));
+    pub fn read(directory: &Path) -> Result<Self, StartupConfigError> {
+        let spec: ProcessSpec = read_single_record(&directory.join("expected.cc"))?;
+        let certificate: InstanceCertificate = read_single_record(&directory.join("activation.cc"))?;
+        if certificate.spec_digest() != spec.digest() {
+            return Err(StartupConfigError::Mismatch("the activation belongs to another incarnation"));
         }
-        Ok(Self { expected, activation })
+        Ok(Self { expected: spec, activation: certificate })
     }
 }
 
@@ -68,7 +68,7 @@ fn write_record<R: Record>(directory: &Path, name: &str, key: &str, record: &R) 
     file.commit(change).map(drop)
 }
 
-fn read_single_record<R: Record>(path: &Path) -> Result<R, HandoverError> {
+fn read_single_record<R: Record>(path: &Path) -> Result<R, StartupConfigError> {
     let snapshot = File::new(path, Options::default()).read()?;
     let listing = snapshot.list::<R>();
     if let Some(unreadable) = listing.unreadable.into_iter().next() {
@@ -77,22 +77,22 @@ fn read_single_record<R: Record>(path: &Path) -> Result<R, HandoverError> {
     let mut records = listing.records.into_values();
     match (records.next(), records.next()) {
         (Some(record), None) => Ok(record),
-        _ => Err(HandoverError::NotOne { path: path.to_owned(), schema: R::SCHEMA }),
+        _ => Err(StartupConfigError::NotOne { path: path.to_owned(), schema: R::SCHEMA }),
     }
 }
 
 /// The startup configuration of a process managed by Idunn.
 #[derive(Debug)]
-pub struct Handover {
+pub struct StartupConfig {
     /// The identity records.
-    pub bundle: Bundle,
+    pub bundle: IdentityBundle,
     /// The service's long-lived key.
     pub service_key: SigningKey,
     /// This instance's key.
     pub activation_key: SigningKey,
     /// The listening address, if the service has a route.
     pub address: Option<SocketAddr>,
-    /// The socket for presence requests, if the service has no route.
+    /// The socket for health probes, if the service has no route.
     pub socket: Option<PathBuf>,
     /// The path of the write lease record, if the service is stateful.
     pub write_lease: Option<PathBuf>,
@@ -100,7 +100,7 @@ pub struct Handover {
 
 /// An error loading the startup configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum HandoverError {
+pub enum StartupConfigError {
     /// The process was not started by Idunn.
     #[error("{BUNDLE} is not set: this process was not started by Idunn")]
     NotUnderIdunn,
@@ -140,69 +140,69 @@ pub enum HandoverError {
         source: io::Error,
     },
     /// The service's key file is invalid.
-    #[error("the secret {PRESENCE_IDENTITY} is not a valid key")]
+    #[error("the secret {SERVICE_KEY_ENV} is not a valid key")]
     Key(#[from] KeyFileError),
     /// The configuration is inconsistent.
     #[error("inconsistent startup configuration: {0}")]
     Mismatch(&'static str),
 }
 
-impl Handover {
+impl StartupConfig {
     /// Loads the configuration from this process's environment.
     ///
     /// # Errors
     /// When something is missing, damaged, or not meant for this process.
-    pub fn from_environment() -> Result<Self, HandoverError> {
-        let directory = std::env::var_os(BUNDLE).ok_or(HandoverError::NotUnderIdunn)?;
-        let bundle = Bundle::read(Path::new(&directory))?;
-        let seed = read_secret(ACTIVATION_KEY)?;
+    pub fn from_environment() -> Result<Self, StartupConfigError> {
+        let directory = std::env::var_os(BUNDLE).ok_or(StartupConfigError::NotUnderIdunn)?;
+        let bundle = IdentityBundle::read(Path::new(&directory))?;
+        let seed = read_secret(INSTANCE_KEY_ENV)?;
         let seed = seed
             .as_slice()
             .try_into()
-            .map_err(|_| HandoverError::Mismatch("the activation key is not 32 bytes long"))?;
-        let identity = read_secret(PRESENCE_IDENTITY)?;
+            .map_err(|_| StartupConfigError::Mismatch("the activation key is not 32 bytes long"))?;
+        let identity = read_secret(SERVICE_KEY_ENV)?;
         Self {
             bundle,
             service_key: SigningKey::from_file_bytes(&identity, Role::Service)?,
-            activation_key: SigningKey::from_seed(Role::Activation, seed),
+            activation_key: SigningKey::from_seed(Role::Instance, seed),
             address: address_from_environment()?,
-            socket: std::env::var_os(PRESENCE_SOCKET).map(PathBuf::from),
+            socket: std::env::var_os(PROBE_SOCKET_ENV).map(PathBuf::from),
             write_lease: std::env::var_os(WRITE_LEASE).map(PathBuf::from),
         }
         .validated()
     }
 
     /// Checks consistency early, which gives a clearer error than a failed challenge later.
-    pub(crate) fn validated(self) -> Result<Self, HandoverError> {
-        let Bundle { expected, activation } = &self.bundle;
-        let problem = if self.activation_key.id() != activation.signer {
+    pub(crate) fn validated(self) -> Result<Self, StartupConfigError> {
+        let (spec, certificate) = (self.bundle.spec(), self.bundle.certificate());
+        let problem = if self.activation_key.id() != certificate.signer {
             "the activation key belongs to another instance"
-        } else if self.service_key.id() != expected.signer {
+        } else if self.service_key.id() != spec.signer {
             "the service's key is not the one that the operator bound"
-        } else if expected.route.is_some() != self.address.is_some() {
+        } else if spec.route.is_some() != self.address.is_some() {
             "a listening address must be set exactly when the service has a route"
-        } else if expected.route.is_none() != self.socket.is_some() {
+        } else if spec.route.is_none() != self.socket.is_some() {
             "a presence socket must be set exactly when the service has no route"
-        } else if expected.needs_write_lease != self.write_lease.is_some() {
+        } else if spec.needs_write_lease != self.write_lease.is_some() {
             "a write lease path must be set exactly when the service writes state"
         } else {
             return Ok(self);
         };
-        Err(HandoverError::Mismatch(problem))
+        Err(StartupConfigError::Mismatch(problem))
     }
 }
 
-fn address_from_environment() -> Result<Option<SocketAddr>, HandoverError> {
-    let Some(value) = std::env::var_os(CANDIDATE_BIND) else { return Ok(None) };
+fn address_from_environment() -> Result<Option<SocketAddr>, StartupConfigError> {
+    let Some(value) = std::env::var_os(LISTEN_ADDRESS_ENV) else { return Ok(None) };
     let value = value.to_string_lossy().into_owned();
     match value.parse() {
         Ok(address) => Ok(Some(address)),
-        Err(_) => Err(HandoverError::Variable { variable: CANDIDATE_BIND, value, must: "<IP>:<port>" }),
+        Err(_) => Err(StartupConfigError::Variable { variable: LISTEN_ADDRESS_ENV, value, must: "<IP>:<port>" }),
     }
 }
 
 /// Reads a secret from the file named by the environment variable, or else from an inherited descriptor.
-fn read_secret(name: &'static str) -> Result<Vec<u8>, HandoverError> {
+fn read_secret(name: &'static str) -> Result<Vec<u8>, StartupConfigError> {
     let read = || {
         let mut file = match std::env::var_os(name) {
             Some(path) => std::fs::File::open(path)?,
@@ -217,6 +217,6 @@ fn read_secret(name: &'static str) -> Result<Vec<u8>, HandoverError> {
         file.take(MAX_SECRET_BYTES).read_to_end(&mut bytes)?;
         Ok(Some(bytes))
     };
-    let secret = read().map_err(|source| HandoverError::Secret { name, source })?;
-    secret.ok_or(HandoverError::SecretMissing(name))
+    let secret = read().map_err(|source| StartupConfigError::Secret { name, source })?;
+    secret.ok_or(StartupConfigError::SecretMissing(name))
 }

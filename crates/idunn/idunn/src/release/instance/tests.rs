@@ -8,7 +8,7 @@
 use super::*;
 use crate::config::admission::admit;
 use crate::config::document::Document;
-use crate::release::{Manifest, ManifestSchema, Sealed as Artifact};
+use crate::release::{Manifest, ManifestArtifact as Artifact, ManifestSchema};
 use crate::source::SourceCommit;
 use idunn_promotion::State;
 use idunn_runtime::{Role, SigningKey};
@@ -26,7 +26,7 @@ fn built_release(recipe: &str, binding: &str) -> BuiltRelease {
     let (recipe, binding) = (Document::read("r", recipe.as_bytes()), Document::read("b", binding.as_bytes()));
     let plan = admit(&recipe.unwrap(), &binding.unwrap()).unwrap();
     let revision: crate::config::document::text::Revision = "1".repeat(40).parse().unwrap();
-    let facts = SourceCommit {
+    let commit = SourceCommit {
         revision: revision.clone(),
         tree: revision.clone(),
         recipe: revision.clone(),
@@ -48,15 +48,17 @@ fn built_release(recipe: &str, binding: &str) -> BuiltRelease {
         inputs: Vec::new(),
         artifacts: artifacts.collect(),
     };
-    BuiltRelease { plan, facts, release: Digest::of("release"), manifest }
+    BuiltRelease { plan, facts: commit, release: Digest::of("release"), manifest }
 }
 
 #[test]
-fn derives_terms_from_recipe_and_binding() {
-    let ledger = sealed(&example!("ledger")).unwrap().terms;
-    assert!(ledger.leased && ledger.routed && ledger.slots >= 2 && ledger.rollout == Rollout::Fenced);
-    assert_eq!(sealed(&example!("greeter")).unwrap().terms.rollout, Rollout::Overlap);
-    assert_eq!(sealed(&example!("website")).unwrap().terms.product, Product::Site);
+fn derives_the_rollout_policy_from_recipe_and_binding() {
+    let ledger = release_spec(&example!("ledger")).unwrap().policy();
+    assert!(
+        ledger.needs_lease() && ledger.has_route() && ledger.port_count() >= 2 && ledger.strategy() == Rollout::Fenced
+    );
+    assert_eq!(release_spec(&example!("greeter")).unwrap().policy().strategy(), Rollout::Overlap);
+    assert_eq!(release_spec(&example!("website")).unwrap().policy().target_type(), TargetType::Site);
 }
 
 #[test]
@@ -64,12 +66,12 @@ fn maps_between_slots_and_addresses() {
     let ledger = example!("ledger");
     let binding = ledger.plan.binding();
     let second_address = address(binding, 1).unwrap();
-    assert_eq!(slot(binding, second_address), Some(1));
+    assert_eq!(port_index(binding, second_address), Some(1));
     let signer = SigningKey::from_seed(Role::Service, &[1; 32]).id();
-    let identity = expected(&ledger, 1, signer);
-    assert_eq!(identity.route.as_ref().unwrap().candidate_endpoint, format!("http://{second_address}"));
-    assert_eq!(identity, expected(&ledger, 1, signer));
-    assert_ne!(identity.digest(), expected(&ledger, 0, signer).digest());
+    let identity = process_spec(&ledger, 1, signer);
+    assert_eq!(identity.route.as_ref().unwrap().private_endpoint(), format!("http://{second_address}"));
+    assert_eq!(identity, process_spec(&ledger, 1, signer));
+    assert_ne!(identity.digest(), process_spec(&ledger, 0, signer).digest());
 }
 
 #[test]
@@ -77,7 +79,7 @@ fn launch_has_paths_and_credentials_but_prints_no_secrets() {
     let ledger = example!("ledger");
     let secret = b"never printed".to_vec();
     let config = InstanceConfig {
-        member: Membership { instance: Digest::of("instance"), slot: 0 },
+        member: Backend::new(Digest::of("instance"), 0),
         bundle: Path::new("/bundle"),
         release: "/release".into(),
         activation_key: [7; 32],
@@ -88,7 +90,7 @@ fn launch_has_paths_and_credentials_but_prints_no_secrets() {
     assert_eq!(launch.environment[BUNDLE], "/bundle");
     assert_eq!(launch.environment[WRITE_LEASE], ledger.plan.binding().write_lease_record().to_string());
     assert!(launch.read_write.contains(&ledger.plan.binding().state_root().as_path().to_owned()));
-    assert!(launch.credentials.contains_key("A_KEY") && launch.credentials.contains_key(ACTIVATION_KEY));
+    assert!(launch.credentials.contains_key("A_KEY") && launch.credentials.contains_key(INSTANCE_KEY_ENV));
     let printed = format!("{launch:?}{}", serde_json::to_string(&launch).unwrap());
     assert!(!printed.contains("never printed") && !printed.contains("7, 7, 7"), "{printed}");
 }
@@ -109,23 +111,23 @@ fn release_and_state_records_round_trip() {
     releases.put(&ledger).unwrap();
     releases.put(&ledger).unwrap();
     assert_eq!(*crate::store::Releases::new(directory.path()).get(&name, &ledger.release).unwrap(), ledger);
-    assert_eq!(releases.summary(&name, &ledger.release).unwrap().revision, ledger.facts.revision);
+    assert_eq!(releases.summary(&name, &ledger.release).unwrap().revision, ledger.commit().revision);
     releases.retain(&name, &[]).unwrap();
     let removed = crate::store::Releases::new(directory.path()).get(&name, &ledger.release);
     assert!(matches!(removed, Err(crate::store::StoreError::NoRelease(_))), "{removed:?}");
 
-    let control = crate::store::Control::new(directory.path());
+    let state_store = crate::store::StateStore::new(directory.path());
     let time = crate::daemon::now().unwrap();
     let first = State::new(name.clone(), time);
-    assert!(control.replace(None, &first).unwrap());
-    assert!(!control.replace(None, &first).unwrap(), "a stale update must fail");
+    assert!(state_store.replace(None, &first).unwrap());
+    assert!(!state_store.replace(None, &first).unwrap(), "a stale update must fail");
     let mut second = first.clone();
     second.revision += 1;
-    assert!(control.replace(Some(&first), &second).unwrap());
-    assert_eq!(crate::store::Control::new(directory.path()).target(&name).unwrap(), Some(second));
-    assert!(!control.has_daemon());
-    let _daemon_lock = control.lock_for_daemon().unwrap();
-    assert!(control.has_daemon());
+    assert!(state_store.replace(Some(&first), &second).unwrap());
+    assert_eq!(crate::store::StateStore::new(directory.path()).target(&name).unwrap(), Some(second));
+    assert!(!state_store.has_daemon());
+    let _daemon_lock = state_store.lock_for_daemon().unwrap();
+    assert!(state_store.has_daemon());
 }
 
 #[test]

@@ -1,15 +1,11 @@
-//! Derives an incarnation, a built release as it runs on this host: its rollout parameters, expected identity and
-//! launch settings. A *slot* is an index into the target's range of private ports.
+//! Derives the settings for running a built release on this host: its rollout policy, the identity that its process
+//! must report, and its command line and sandbox.
 //!
 //! The inputs are the release's recipe (from the repository) and binding (the operator's configuration), which together
-//! form its plan. `sealed` produces the input of the deployment state machine. `expected` produces the identity that
-//! the process must report in its signed health responses (presence). `launch` produces its command and sandbox. A
-//! `Membership` is a process's instance ID with its slot, and the write lease is the exclusive right to write state.
+//! form its plan. Each process listens on one port of the binding's private port range.
 
 #[cfg(test)]
 mod tests;
-
-pub use crate::deprecated::incarnation::*;
 
 use crate::build::BuiltRelease;
 use crate::config::binding::{Binding, Strategy, Workload, WorkloadDriver};
@@ -17,10 +13,10 @@ use crate::config::document::text::EnvironmentName;
 use crate::config::plan::Plan;
 use crate::config::recipe::{self, Argument, DependencyStartup, STATE_ROOT};
 use crate::workload::{Launch, Limits, Network, Secret};
-use idunn_promotion::{Deadlines, Membership, Product, Rollout, Sealed, Terms};
+use idunn_promotion::{Backend, Deadlines, ReleaseSpec, Rollout, RolloutPolicy, TargetType};
 use idunn_runtime::{
-    ACTIVATION_KEY, BUNDLE, Capability, Dependency, DependencyKind, Digest, Expected, IdentityId, Name,
-    PRESENCE_SOCKET, Route, Startup, Transport, WRITE_LEASE, new_seed,
+    BUNDLE, Capability, Dependency, DependencyKind, Digest, INSTANCE_KEY_ENV, IdentityId, Name, PROBE_SOCKET_ENV,
+    ProcessSpec, Route, Startup, Transport, WRITE_LEASE, new_seed,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -35,11 +31,11 @@ const MAX_TASKS: u32 = 4096;
 ///
 /// # Errors
 /// Fails if the binding's route cannot work.
-pub fn sealed(built: &BuiltRelease) -> Result<Sealed, String> {
-    Ok(Sealed { release: built.release, plan: built.plan.id(), terms: terms(&built.plan)? })
+pub fn release_spec(built: &BuiltRelease) -> Result<ReleaseSpec, String> {
+    Ok(ReleaseSpec::new(built.release, built.plan.id(), rollout_policy(&built.plan)?))
 }
 
-fn terms(plan: &Plan) -> Result<Terms, String> {
+fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
     let binding = plan.binding();
     let is_static_site = binding.workload.driver == WorkloadDriver::StaticRelease;
     if binding.route.is_some() && binding.workload.network == crate::config::binding::Network::None {
@@ -59,8 +55,8 @@ fn terms(plan: &Plan) -> Result<Terms, String> {
     let port_count = binding.route.as_ref().map(|route| route.private_port_end - route.private_port_start + 1);
     let seconds = |seconds: u32| Duration::from_secs(seconds.into());
     let deadlines = &binding.deadlines;
-    Ok(Terms {
-        product: if is_static_site { Product::Site } else { Product::Service },
+    Ok(RolloutPolicy {
+        product: if is_static_site { TargetType::Site } else { TargetType::Service },
         routed: binding.route.is_some(),
         leased: plan.recipe().needs_write_lease(),
         rollout: match (binding.rollout.strategy, binding.rollout.overlap) {
@@ -84,39 +80,39 @@ fn terms(plan: &Plan) -> Result<Terms, String> {
     })
 }
 
-/// Returns the private address of a slot.
+/// Returns the private address for a port index.
 #[must_use]
-pub fn address(binding: &Binding, slot: u8) -> Option<SocketAddr> {
+pub fn address(binding: &Binding, port_index: u8) -> Option<SocketAddr> {
     let route = binding.route.as_ref()?;
-    Some((Ipv4Addr::LOCALHOST, route.private_port_start + u16::from(slot)).into())
+    Some((Ipv4Addr::LOCALHOST, route.private_port_start + u16::from(port_index)).into())
 }
 
-/// Returns the presence socket of a service without a route. The path is in its private `/tmp`, so no other process can
+/// Returns the probe socket of a service without a route. The path is in its private `/tmp`, so no other process can
 /// bind it.
 #[must_use]
-pub fn socket(instance: &Digest) -> PathBuf {
+pub fn probe_socket(instance: &Digest) -> PathBuf {
     format!("/tmp/idunn-{}", &instance.hex()[..16]).into()
 }
 
-/// Returns the slot of a private address.
+/// Returns the port index of a private address.
 #[must_use]
-pub fn slot(binding: &Binding, address: SocketAddr) -> Option<u8> {
+pub fn port_index(binding: &Binding, address: SocketAddr) -> Option<u8> {
     let route = binding.route.as_ref()?;
     address.port().checked_sub(route.private_port_start).and_then(|slot| u8::try_from(slot).ok())
 }
 
 /// Returns the route entry that forwards to `member`, or `None` if the binding has no route.
 #[must_use]
-pub fn route(binding: &Binding, member: Membership) -> Option<crate::route::Membership> {
-    let (route, backend) = binding.route.as_ref().zip(address(binding, member.slot))?;
+pub fn route_entry(binding: &Binding, member: Backend) -> Option<crate::route::RouteEntry> {
+    let (route, backend) = binding.route.as_ref().zip(address(binding, member.port_index()))?;
     let (_, stable) = route.stable_endpoint.parts();
     let id = binding.route_id()?.clone();
-    Some(crate::route::Membership { route: id, stable: stable.into(), instance: member.instance, backend })
+    Some(crate::route::RouteEntry { route: id, stable: stable.into(), instance: member.instance, backend })
 }
 
-/// Returns the expected identity of the release in a slot. The result is deterministic.
+/// Returns the expected identity of the release on a given private port. The result is deterministic.
 #[must_use]
-pub fn expected(built: &BuiltRelease, slot: u8, signer: IdentityId) -> Expected {
+pub fn process_spec(built: &BuiltRelease, port_index: u8, signer: IdentityId) -> ProcessSpec {
     let (plan, binding, recipe) = (&built.plan, built.plan.binding(), built.plan.recipe());
     let service = recipe.service.as_ref();
     let transport = service.map_or(Transport::Private, |service| match service.transport {
@@ -125,14 +121,14 @@ pub fn expected(built: &BuiltRelease, slot: u8, signer: IdentityId) -> Expected 
         recipe::Transport::Udp => Transport::Udp,
         recipe::Transport::Private => Transport::Private,
     });
-    let route = binding.route.as_ref().zip(binding.route_id()).zip(address(binding, slot));
-    Expected {
+    let route = binding.route.as_ref().zip(binding.route_id()).zip(address(binding, port_index));
+    ProcessSpec {
         target: plan.target().clone(),
         plan: plan.id(),
         incarnation: Digest::of(format!("idunn.incarnation.v1\0{}\0{}", plan.id(), built.release)),
         release: built.release,
         source_repository: binding.repository.origin.to_string(),
-        source_revision: built.facts.revision.to_string(),
+        source_revision: built.commit().revision.to_string(),
         recipe: Digest::of(recipe.text()),
         runtime: binding.runtime_id().clone(),
         signer,
@@ -179,7 +175,7 @@ fn dependency(binding: &Binding, declared: &recipe::Dependency) -> Dependency {
         recipe::DependencyKind::Private => DependencyKind::Private,
         recipe::DependencyKind::ExternalOperatorBinding => DependencyKind::ExternalOperatorBinding,
     };
-    // Only external providers are recorded. Managed providers may change during the incarnation's lifetime.
+    // Only external providers are recorded. Managed providers may change during the instance's lifetime.
     let external = binding.external_capabilities.iter().find(|external| {
         kind == DependencyKind::ExternalOperatorBinding
             && (&external.capability, &external.schema, &external.compatibility)
@@ -216,12 +212,12 @@ fn find_artifact<'a>(built: &BuiltRelease, name: &'a str) -> Option<(&'a str, Di
 #[derive(Debug)]
 pub struct InstanceConfig<'a> {
     /// The instance ID and its slot.
-    pub member: Membership,
+    pub member: Backend,
     /// The directory of the runtime bundle, which identifies the instance.
     pub bundle: &'a Path,
     /// The directory of the installed release.
     pub release: PathBuf,
-    /// The seed of this instance's activation key.
+    /// The seed of this instance's signing key.
     pub activation_key: [u8; 32],
     /// The other secrets, by variable name.
     pub secrets: BTreeMap<EnvironmentName, Vec<u8>>,
@@ -235,12 +231,12 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
     let (plan, binding) = (&built.plan, built.plan.binding());
     let workload = &binding.workload;
     let (name, digest) = executable(built).ok_or("the release has no program to start")?;
-    let Membership { instance, slot } = config.member;
+    let (instance, port_index) = (config.member.instance, config.member.port_index());
     let mut environment: BTreeMap<String, String> =
         workload.environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     environment.insert(BUNDLE.to_owned(), config.bundle.display().to_string());
     if binding.route.is_none() {
-        environment.insert(PRESENCE_SOCKET.to_owned(), socket(&instance).display().to_string());
+        environment.insert(PROBE_SOCKET_ENV.to_owned(), probe_socket(&instance).display().to_string());
     }
     let paths = |paths: &[crate::config::document::text::AbsolutePath]| -> Vec<PathBuf> {
         paths.iter().map(|path| path.as_path().to_owned()).collect()
@@ -259,7 +255,7 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
     }
     let mut credentials: BTreeMap<String, Secret> =
         config.secrets.into_iter().map(|(name, secret)| (name.to_string(), Secret::new(secret))).collect();
-    credentials.insert(ACTIVATION_KEY.to_owned(), Secret::new(config.activation_key));
+    credentials.insert(INSTANCE_KEY_ENV.to_owned(), Secret::new(config.activation_key));
     Ok(Launch {
         instance,
         target: plan.target().clone(),
@@ -268,7 +264,7 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
         arguments: plan.arguments(),
         environment,
         credentials,
-        listen: address(binding, slot),
+        listen: address(binding, port_index),
         working_directory: config.release,
         user: None,
         group: workload.state_group.as_ref().map(ToString::to_string),
@@ -285,7 +281,7 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
 
 /// Derives the instance ID of a candidate's migration process.
 #[must_use]
-pub fn migration_of(candidate: &Digest) -> Digest {
+pub fn migration_instance_id(candidate: &Digest) -> Digest {
     Digest::of(format!("idunn.migration.v1\0{candidate}"))
 }
 

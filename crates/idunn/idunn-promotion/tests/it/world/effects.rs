@@ -1,0 +1,147 @@
+//! Executes the actions (effects) that the deployment state machine requests, on the simulated host.
+//!
+//! An `Err` means that the action violated a safety invariant, such as having at most one writer.
+
+use super::{Behavior, DaemonMemory, DriverBug, MigratedCopy, SimProcess, World};
+use idunn_promotion::{
+    Backend, Build, Effect, Health, Preflight, ProbeResult, Progress, Rollout, RolloutPolicy, Versioned,
+};
+use idunn_runtime::Digest;
+
+impl World {
+    /// Executes an effect as a driver would.
+    pub(crate) fn apply(&mut self, effect: &Effect, memory: &mut DaemonMemory) -> Result<(), String> {
+        let revision = self.state.revision;
+        match effect {
+            Effect::Build(id) => {
+                if !self.workspaces.contains(id) {
+                    self.workspaces.push(id.clone());
+                }
+                memory.build = Some(Build { transaction: id.clone(), progress: Progress::Running });
+            }
+            Effect::Install(release) => {
+                if !self.releases.contains(release) {
+                    self.releases.insert(0, *release);
+                }
+            }
+            Effect::Prune(release) => self.releases.retain(|existing| existing != release),
+            Effect::RemoveWorkspace(id) => self.workspaces.retain(|existing| existing != id),
+            Effect::Start { member: backend, release } => self.start(*backend, *release)?,
+            Effect::Stop(instance) => self.kill_instance(*instance),
+            Effect::Remove(instance) => {
+                self.processes.retain(|process| process.is_running || process.backend.instance != *instance);
+            }
+            Effect::Challenge { member: backend, via } => {
+                let response = self.probe(*backend, *via).ok_or("no response".to_owned());
+                let failure_count =
+                    u32::from(response.as_ref().map_or(true, |response| response.health == Health::Failed));
+                let result = ProbeResult::new(backend.instance, *via, self.now, response, failure_count);
+                let results = memory.observed.probe_results_mut();
+                let is_same_probe =
+                    |old: &Versioned<ProbeResult>| (old.value().instance, old.value().via) == (backend.instance, *via);
+                let before = results.iter().position(is_same_probe).map(|index| results.swap_remove(index));
+                results.push(Versioned::new(
+                    revision,
+                    result.with_previous_failures(before.as_ref().map(Versioned::value)),
+                ));
+            }
+            Effect::Migrate(instance) => self.migrate(*instance)?,
+            &Effect::RevokeLease => self.lease_record = None,
+            Effect::Grant(lease) => {
+                for process in &mut self.processes {
+                    process.writable = process.backend.instance == lease.instance;
+                }
+                self.lease_record = Some(*lease);
+            }
+            Effect::Preflight(backend) => {
+                let behavior =
+                    self.processes.iter().find(|process| process.backend == *backend).map(|process| process.behavior);
+                let refused = (behavior == Some(Behavior::RouteRefused)).then(String::new);
+                let preflights = &mut memory.observed.preflights;
+                preflights.retain(|old| old.revision == revision && old.value().backend() != *backend);
+                preflights.push(Versioned::new(revision, Preflight::new(*backend, refused)));
+            }
+            Effect::Route(backend) => self.set_route(*backend)?,
+            &Effect::RemoveRoute => self.route = None,
+            Effect::Flip(release) => self.link = Some(*release),
+            Effect::Publish(registry) => self.registry.clone_from(registry),
+        }
+        self.check_invariants()
+    }
+
+    fn start(&mut self, backend: Backend, release: Digest) -> Result<(), String> {
+        if self.processes.iter().any(|process| process.backend.instance == backend.instance) {
+            return Ok(());
+        }
+        let built = self.built_releases.iter().find(|built| built.spec.id() == release).unwrap();
+        if self.state.is_down() && self.state.deployment.is_none() {
+            return Err("a process was started although the service is down".to_owned());
+        }
+        if !self.releases.contains(&release) {
+            return Err("a release was started that is not installed".to_owned());
+        }
+        let stops_first = |release| self.policy_of(release).strategy() == Rollout::StopFirst;
+        let mut others = self.processes.iter().filter(|process| process.is_running);
+        if stops_first(release) && others.any(|process| process.was_routed || stops_first(process.release)) {
+            return Err("a stop-first process overlapped with another".to_owned());
+        }
+        self.processes.push(SimProcess {
+            backend,
+            release,
+            behavior: built.behavior,
+            is_running: true,
+            age_ticks: 0,
+            lock_epoch: None,
+            journal_len: 0,
+            verified: false,
+            was_routed: false,
+            is_hung: false,
+            writable: self.bug == DriverBug::MountsWritableEarly,
+            locked_at_age: 0,
+        });
+        Ok(())
+    }
+
+    /// Migrates the data for a candidate.
+    fn migrate(&mut self, instance: Digest) -> Result<(), String> {
+        if let Some(writer) = self.processes.iter().find(|process| process.lock_epoch.is_some()) {
+            return Err(format!("two processes can write: a migration and {:?}", writer.backend));
+        }
+        let Some(tx) = self.state.deployment.as_ref().filter(|tx| tx.instance == instance) else { return Ok(()) };
+        let failed = self
+            .processes
+            .iter()
+            .any(|process| process.backend.instance == instance && process.behavior == Behavior::CannotMigrate);
+        let journal_len = if failed { Err("migration failed".to_owned()) } else { Ok(self.journal_len) };
+        // Replace the copy of any earlier attempt.
+        self.copies.retain(|copied| copied.transaction != tx.id);
+        self.copies.push(MigratedCopy { instance, transaction: tx.id.clone(), journal_len });
+        Ok(())
+    }
+
+    /// Points the proxy at `backend`. Fails if an old process that had to stop first is still running.
+    fn set_route(&mut self, backend: Backend) -> Result<(), String> {
+        self.route = Some(backend);
+        self.routed_transactions
+            .extend(self.state.deployment.iter().filter(|tx| tx.instance == backend.instance).map(|tx| tx.id.clone()));
+        let next = self
+            .processes
+            .iter()
+            .find(|process| process.is_running && process.backend == backend)
+            .map(|process| process.release);
+        let exclusive = next.is_some_and(|release| self.policy_of(release).strategy() == Rollout::Fenced);
+        let other =
+            self.processes.iter().find(|other| other.is_running && other.was_routed && other.backend != backend);
+        if let Some(other) = other.filter(|other| exclusive && !self.policy_of(other.release).needs_lease()) {
+            return Err(format!("{:?} serves concurrently with {:?}, which cannot be fenced", backend, other.backend));
+        }
+        for process in &mut self.processes {
+            process.was_routed |= process.backend == backend;
+        }
+        Ok(())
+    }
+
+    fn policy_of(&self, release: Digest) -> RolloutPolicy {
+        self.built_releases.iter().find(|built| built.spec.id() == release).unwrap().spec.policy()
+    }
+}

@@ -1,0 +1,126 @@
+//! Produces the deployment daemon's observations of the simulated host, each tagged with the stored state's revision.
+//!
+//! A `DriverBug` falsifies an observation deliberately, to show that the simulation's checks can fail.
+
+use super::{Behavior, DaemonMemory, DriverBug, MigratedCopy, SimProcess, World, migrating_deployment};
+use crate::random::Random;
+use idunn_promotion::{Migration, Process, Progress, Versioned, WriteLease};
+
+impl World {
+    /// Updates the daemon's observations. If `unreliable`, they may be lost or stale, and processes may advance
+    /// meanwhile.
+    pub(crate) fn observe(
+        &mut self,
+        memory: &mut DaemonMemory,
+        random: &mut Random,
+        unreliable: bool,
+    ) -> Result<(), String> {
+        let revision = self.state.revision;
+        let observed = &mut memory.observed;
+        let mut random_bits = if unreliable { random.next() } else { 0 };
+        // Each observation is lost with probability 1/8, in which case `clear` erases its previous value, and is late
+        // with probability 1/8, in which case the previous value stays.
+        let mut is_delivered = |clear: &mut dyn FnMut()| {
+            let (lost, late) = (random_bits & 7 == 1, random_bits & 7 == 2);
+            random_bits >>= 3;
+            if lost {
+                clear();
+            }
+            !lost && !late
+        };
+        if is_delivered(&mut || observed.lease = None) {
+            let is_locked = self.processes.iter().any(|process| process.lock_epoch.is_some());
+            let value = match self.lease_record {
+                Some(lease) => WriteLease::Granted(lease),
+                None if is_locked && self.bug != DriverBug::HidesHeldLock => WriteLease::Locked,
+                None => WriteLease::Free,
+            };
+            observed.lease = Some(Versioned::new(revision, value));
+        }
+        if is_delivered(&mut || observed.processes = None) {
+            let process =
+                |process: &SimProcess| Process { instance: process.backend.instance, runs: process.is_running };
+            set_list_observation(&mut observed.processes, revision, self.processes.iter().map(process));
+        }
+        if is_delivered(&mut || observed.route = None) {
+            let hidden = self.bug == DriverBug::HidesStaleRoute
+                && !self.route.is_some_and(|route| {
+                    self.processes.iter().any(|process| process.is_running && process.backend == route)
+                });
+            observed.route = Some(Versioned::new(revision, self.route.filter(|_| !hidden)));
+        }
+        if is_delivered(&mut || observed.link = None) {
+            observed.link = Some(Versioned::new(revision, self.link));
+        }
+        if is_delivered(&mut || observed.releases = None) {
+            set_list_observation(&mut observed.releases, revision, self.releases.iter().copied());
+        }
+        if is_delivered(&mut || observed.set_registry(None)) {
+            set_list_observation(observed.registry_mut(), revision, self.registry.iter().copied());
+        }
+        if is_delivered(&mut || observed.set_deployment_brakes(None)) {
+            set_list_observation(observed.deployment_brakes_mut(), revision, self.deployment_brake.iter().cloned());
+        }
+        if is_delivered(&mut || observed.set_lifecycle_brake(None)) {
+            observed.set_lifecycle_brake(Some(Versioned::new(revision, self.lifecycle_brake.clone())));
+        }
+        if is_delivered(&mut || observed.workspaces = None) {
+            set_list_observation(&mut observed.workspaces, revision, self.workspaces.iter().cloned());
+        }
+        if is_delivered(&mut || observed.migration = None) {
+            observed.migration = Some(Versioned::new(revision, self.migration()));
+            observed.set_writes_to_copy(Some(Versioned::new(revision, self.candidate_migrates())));
+        }
+        let drained = self.state.draining().filter(|_| self.clients_disconnected);
+        observed.set_drained_instance(drained.map(|backend| Versioned::new(revision, backend.instance)));
+        observed.odin = self.verdict.clone().map(|value| Versioned::new(revision, value));
+        if self.odin_reachable {
+            set_list_observation(observed.unmet_dependencies_mut(), revision, self.unmet_dependencies.iter().cloned());
+        } else {
+            observed.set_unmet_dependencies(None);
+        }
+        match (&mut observed.build, &memory.build) {
+            (Some(observed), Some(build)) => {
+                observed.revision = revision;
+                observed.value_mut().clone_from(build);
+            }
+            (observed, build) => *observed = build.clone().map(|value| Versioned::new(revision, value)),
+        }
+        if let Some(build) = &mut memory.build
+            && build.progress == Progress::Running
+            && random.one_in(2)
+        {
+            let built = self.built_releases.last().filter(|built| built.behavior != Behavior::CannotBeBuilt);
+            build.progress = built.map_or(Progress::Failed(String::new()), |built| Progress::Sealed(built.spec));
+        }
+        if unreliable && random.one_in(4) { self.tick(random) } else { Ok(()) }
+    }
+
+    fn candidate_migrates(&self) -> bool {
+        let release = self.state.deployment.as_ref().and_then(|tx| tx.release());
+        let built =
+            self.built_releases.iter().find(|built| release.is_some_and(|release| release.id() == built.spec.id()));
+        built.is_some_and(|built| migrating_deployment(&self.state, built.spec.id(), built.behavior).is_some())
+    }
+
+    fn migration(&self) -> Migration {
+        let Some(tx) = self.state.deployment.as_ref().filter(|_| self.bug != DriverBug::SkipsMigration) else {
+            return Migration::Done;
+        };
+        if !self.candidate_migrates() {
+            return Migration::Done;
+        }
+        match self.copies.iter().find(|copied| copied.instance == tx.instance) {
+            None => Migration::Pending,
+            Some(MigratedCopy { journal_len: Ok(_), .. }) => Migration::Done,
+            Some(MigratedCopy { journal_len: Err(error), .. }) => Migration::Failed(error.clone()),
+        }
+    }
+}
+
+fn set_list_observation<T>(value: &mut Option<Versioned<Vec<T>>>, revision: u64, items: impl Iterator<Item = T>) {
+    let observation = value.get_or_insert_with(|| Versioned::new(revision, Vec::new()));
+    observation.revision = revision;
+    observation.value_mut().clear();
+    observation.value_mut().extend(items);
+}

@@ -1,0 +1,108 @@
+//! The inputs and results of readiness checks: the processes (instances) in the service discovery registry, their
+//! responses to probes, and the status derived from both. A target is a service.
+//!
+//! The field names of [`InstanceStatus`] and [`ResolvedDependency`] are keys in the JSON output.
+
+use super::providers::UnresolvedReason;
+use idunn_runtime::{
+    Capability, Challenge, Dependency, DependencyKind, Digest, FailedCheck, Health, HealthReport, InstanceCertificate,
+    Lease, Name, ProcessSpec, Startup, TrustAnchor,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One instance, as Idunn publishes it.
+#[derive(Clone, Debug)]
+pub struct RegisteredInstance {
+    /// The release and configuration that the process should run.
+    pub expected: ProcessSpec,
+    /// The certificate, once the workload driver has observed the process.
+    pub activation: Option<InstanceCertificate>,
+    /// The write lease of that process.
+    pub lease: Option<Lease>,
+    /// The key that must sign its health reports.
+    pub anchor: Option<TrustAnchor>,
+    /// Whether the process is in service. A candidate that is still being deployed provides no capabilities yet.
+    pub admitted: bool,
+    /// The external provider of each external dependency.
+    pub outside: BTreeMap<Dependency, ExternalProvider>,
+}
+
+/// A provider that Idunn does not manage, as configured in the binding.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ExternalProvider {
+    /// `http://` or `tcp://`, an address and a port.
+    pub endpoint: String,
+    /// The path of its HTTP health check.
+    pub health_path: Option<String>,
+}
+
+/// A process's response to a health probe.
+#[derive(Clone, Debug)]
+pub struct ProbeResponse {
+    /// The signed response.
+    pub presence: HealthReport,
+    /// The challenge that was sent.
+    pub challenge: Challenge,
+    /// The highest sequence number seen earlier for this certificate, or 0 if none is known.
+    pub after_sequence: u64,
+}
+
+/// The results of a round of probes.
+#[derive(Clone, Debug, Default)]
+pub struct Observations {
+    /// Health reports, by certificate digest.
+    pub heard: BTreeMap<Digest, Result<ProbeResponse, String>>,
+    /// Health check results of external providers.
+    pub reached: BTreeMap<ExternalProvider, Result<(), String>>,
+}
+
+/// The status of one instance.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct InstanceStatus {
+    /// The target.
+    pub target: Name,
+    /// The digest of the expected identity, which distinguishes the instances of a target.
+    pub expected: Digest,
+    /// Its release.
+    pub release: Digest,
+    /// The commit that the release was built from.
+    pub revision: String,
+    /// Whether the process is in service, as opposed to a candidate that is still being deployed.
+    pub admitted: bool,
+    /// The instance ID, once the process has been observed.
+    pub instance: Option<Digest>,
+    /// Whether the process has proved its identity.
+    pub present: bool,
+    /// Whether the process is healthy, has no failed checks, and all its required dependencies are ready.
+    pub ready: bool,
+    /// The health that the process reports.
+    pub health: Option<Health>,
+    /// The capabilities that it provides.
+    pub capabilities: BTreeSet<Capability>,
+    /// Its dependencies and their providers.
+    pub dependencies: Vec<ResolvedDependency>,
+    /// All differences between the expected and the observed state.
+    pub disagreements: Vec<FailedCheck>,
+}
+
+/// A dependency and its current providers.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct ResolvedDependency {
+    /// The kind of dependency.
+    pub kind: DependencyKind,
+    /// The name of the capability.
+    pub capability: Name,
+    /// The schema of its interface.
+    pub schema: Name,
+    /// The version of the schema.
+    pub compatibility: String,
+    /// The minimum capacity of a provider.
+    pub minimum_capacity: u32,
+    /// When the provider must be ready.
+    pub startup: Startup,
+    /// The providers that are ready.
+    pub providers: Vec<Name>,
+    /// The reason that there is no provider.
+    pub lacks: Option<UnresolvedReason>,
+}
