@@ -1,0 +1,123 @@
+//! The HTTP API that the node agent of a rented VM calls before and beside the Kubernetes API.
+//!
+//! A VM's user data is public, so the agent must fetch its join credential. It authenticates with a *workload token*: a
+//! JWT in which the host of the VM (the *bidder*) states which VM it was issued to. A *contract* is the rental of one
+//! VM, and its name is public too.
+
+use crate::machine::{Machine, OWNER, secrets_path};
+use crate::spec::token_audience;
+use api::market::{BIDDER_LABEL, PROVIDER, PROVIDER_LABEL};
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use market::Contracts;
+use node_api::BootConfig;
+use node_api::rented::{BOOT_CONFIG_PATH, SecretFile};
+use serde_json::json;
+use std::fmt::Display;
+use std::sync::Arc;
+use vault::Vault;
+
+#[derive(Clone)]
+struct GuestApi {
+    contracts: Contracts,
+    vault: Arc<dyn Vault>,
+}
+
+impl GuestApi {
+    fn active_machine(&self, contract: &str) -> Option<Machine> {
+        self.contracts.get(contract).map(Machine).filter(Machine::is_active)
+    }
+}
+
+pub(crate) fn router(contracts: Contracts, vault: Arc<dyn Vault>) -> Router {
+    Router::new()
+        .route("/xrpc/com.publicdomainrelay.temp.compute.secrets.getSecrets/{contract}", get(get_secrets))
+        .route("/contracts/{contract}", get(check_contract))
+        .with_state(GuestApi { contracts, vault })
+}
+
+/// The agent powers its VM off on `410 Gone`. That frees the VM even if the bidder cannot be told to destroy it.
+async fn check_contract(State(api): State<GuestApi>, Path(contract): Path<String>) -> StatusCode {
+    if api.active_machine(&contract).is_some() { StatusCode::NO_CONTENT } else { StatusCode::GONE }
+}
+
+async fn get_secrets(
+    State(api): State<GuestApi>,
+    Path(contract): Path<String>,
+    headers: HeaderMap,
+) -> Result<Response, Rejection> {
+    let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    let token = token.ok_or_else(|| unauthorized("the request has no workload token"))?;
+    let machine = api.active_machine(&contract).ok_or_else(|| not_found("the contract does not exist or has ended"))?;
+    // Until it has confirmed, a winner can still be replaced by another bidder.
+    let bidder = machine.confirmed_at().and(machine.winner());
+    let bidder = bidder.ok_or_else(|| not_ready("the bidder's receipt has not arrived"))?;
+    let audience = token_audience(machine.annotation(OWNER));
+    if let Err(error) = api.contracts.network().verify_workload_token(token, machine.contract(), &audience).await {
+        tracing::debug!(contract, %error, "refused a workload token");
+        return Err(if error.is_retryable() { not_ready(error) } else { unauthorized(error) });
+    }
+    let stored = api.vault.get(&secrets_path(&contract)).await.map_err(|_| not_ready("cannot read the vault"))?;
+    let stored = stored.ok_or_else(|| not_found("the node has already joined"))?;
+    // The parser's message could quote the secret.
+    let files =
+        with_node_labels(stored.value.expose(), bidder).map_err(|_| not_found("the stored secrets are invalid"))?;
+    Ok(([(header::CACHE_CONTROL, "no-store")], Json(files)).into_response())
+}
+
+/// Parses the stored files, and adds the labels that depend on the auction's result to the boot configuration.
+fn with_node_labels(stored: &[u8], bidder: &str) -> serde_json::Result<Vec<SecretFile>> {
+    let mut files: Vec<SecretFile> = serde_json::from_slice(stored)?;
+    for file in files.iter_mut().filter(|file| file.path == BOOT_CONFIG_PATH) {
+        let mut config: BootConfig = serde_json::from_str(&file.value)?;
+        config.labels.insert(PROVIDER_LABEL.to_owned(), PROVIDER.to_owned());
+        config.labels.insert(BIDDER_LABEL.to_owned(), label_value(bidder));
+        file.value = serde_json::to_string(&config)?;
+    }
+    Ok(files)
+}
+
+/// Converts an account ID of the form `did:METHOD:ID` to a valid label value.
+fn label_value(did: &str) -> String {
+    let id = did.splitn(3, ':').last().unwrap_or_default().replace([':', '%'], "_");
+    format!("{id:.63}").trim_matches(|character: char| !character.is_ascii_alphanumeric()).to_owned()
+}
+
+struct Rejection {
+    status: StatusCode,
+    name: &'static str,
+    message: String,
+}
+
+impl IntoResponse for Rejection {
+    fn into_response(self) -> Response {
+        (self.status, Json(json!({"error": self.name, "message": self.message}))).into_response()
+    }
+}
+
+fn unauthorized(message: impl Display) -> Rejection {
+    Rejection { status: StatusCode::UNAUTHORIZED, name: "Unauthorized", message: message.to_string() }
+}
+
+fn not_found(message: impl Display) -> Rejection {
+    Rejection { status: StatusCode::NOT_FOUND, name: "NotFound", message: message.to_string() }
+}
+
+fn not_ready(message: impl Display) -> Rejection {
+    Rejection { status: StatusCode::SERVICE_UNAVAILABLE, name: "NotReady", message: message.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_did_becomes_a_valid_label_value() {
+        assert_eq!(label_value("did:plc:abc234"), "abc234");
+        assert_eq!(label_value("did:web:example.com%3A8443:host"), "example.com_3A8443_host");
+        assert_eq!(label_value(&format!("did:web:{}.com", "a".repeat(62))), "a".repeat(62));
+    }
+}

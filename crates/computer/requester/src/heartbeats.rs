@@ -1,0 +1,89 @@
+//! Detects rented nodes that have become unreachable.
+//!
+//! A node's heartbeat is the renewal of its Lease, or an update of its Ready condition. Silence is measured with the
+//! local monotonic clock and is not stored, so neither a node's clock nor the server's own downtime counts.
+
+use controller_runtime::{Informers, ObjectKey, Store};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+const LEASE_NAMESPACE: &str = "kube-node-lease";
+/// An outage can begin one heartbeat interval after the last heartbeat, and the node then needs time to reconnect.
+const RECONNECT_ALLOWANCE: Duration = Duration::from_secs(25);
+/// Nodes are checked every second. A longer gap means that this process was paused, and could not receive heartbeats.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The times in a node's Lease and Ready condition.
+type Heartbeat = [Option<Timestamp>; 2];
+
+pub(crate) struct Heartbeats {
+    nodes: Store<Node>,
+    leases: Store<Lease>,
+    silences: Mutex<BTreeMap<ObjectKey, Silence>>,
+}
+
+impl Heartbeats {
+    pub(crate) fn new(informers: &Informers) -> Self {
+        Self {
+            nodes: informers.of().store().clone(),
+            leases: informers.of().store().clone(),
+            silences: Mutex::default(),
+        }
+    }
+
+    /// Returns whether the node has been unreachable for longer than `grace_period`. Must be called periodically.
+    pub(crate) fn is_overdue(&self, cluster: &str, node: &str, grace_period: Duration) -> bool {
+        let (key, now) = (ObjectKey::new(cluster, "", node), Instant::now());
+        let lease = self.leases.get(&ObjectKey::new(cluster, LEASE_NAMESPACE, node));
+        let heartbeat = [
+            lease.and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)),
+            self.nodes.get(&key).and_then(|node| status_heartbeat(&node)),
+        ];
+        let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        let silence = silences.entry(key).or_insert(Silence { heartbeat, checked_at: now, duration: Duration::ZERO });
+        silence.update(heartbeat, now) > grace_period + RECONNECT_ALLOWANCE
+    }
+
+    pub(crate) fn remove(&self, cluster: &str, node: &str) {
+        self.silences.lock().unwrap_or_else(PoisonError::into_inner).remove(&ObjectKey::new(cluster, "", node));
+    }
+}
+
+fn status_heartbeat(node: &Node) -> Option<Timestamp> {
+    let ready = node.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == "Ready")?;
+    Some(ready.last_heartbeat_time.as_ref()?.0)
+}
+
+/// The time for which a node's heartbeat has not changed.
+struct Silence {
+    heartbeat: Heartbeat,
+    checked_at: Instant,
+    duration: Duration,
+}
+
+impl Silence {
+    fn update(&mut self, heartbeat: Heartbeat, now: Instant) -> Duration {
+        let elapsed = now.duration_since(self.checked_at).min(MAX_CHECK_INTERVAL);
+        let duration = if heartbeat == self.heartbeat { self.duration + elapsed } else { Duration::ZERO };
+        *self = Self { heartbeat, checked_at: now, duration };
+        duration
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_excludes_pauses_of_the_server_and_ends_at_any_new_heartbeat() {
+        let (start, heartbeat) = (Instant::now(), [Some(Timestamp::MAX), None]);
+        let mut silence = Silence { heartbeat, checked_at: start, duration: Duration::ZERO };
+        let mut check = |heartbeat, second| silence.update(heartbeat, start + Duration::from_secs(second)).as_secs();
+        assert_eq!([check(heartbeat, 1), check(heartbeat, 3), check(heartbeat, 3600)], [1, 3, 13]);
+        assert_eq!(check([Some(Timestamp::UNIX_EPOCH), None], 3601), 0, "the node's clock may go backwards");
+    }
+}

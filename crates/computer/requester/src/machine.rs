@@ -1,0 +1,87 @@
+//! The stored state of one rented machine: a market contract, and annotations that connect it to a cluster.
+//!
+//! Contracts are stored in the operator's root workspace and not with the cluster, because releasing a VM can take
+//! longer than deleting its cluster or account.
+
+use jiff::Timestamp;
+use market::Object;
+use market_protocol::requester::{Contract, Step};
+use std::sync::Arc;
+
+/// The annotation with the DID (AT Protocol account ID) of the cluster's owner.
+pub(crate) const OWNER: &str = "requester.socialweb.computer/owner";
+/// The annotation with the name of the `Cluster` object.
+pub(crate) const CLUSTER: &str = "requester.socialweb.computer/cluster";
+/// The annotation with the cluster's unique name on the server.
+pub(crate) const LOGICAL_CLUSTER: &str = "requester.socialweb.computer/logical-cluster";
+/// The annotation with the name of the Node and its NodeClaim.
+pub(crate) const NODE: &str = "requester.socialweb.computer/node";
+/// The annotation with the time at which the node became Ready.
+pub(crate) const JOINED_AT: &str = "requester.socialweb.computer/joined-at";
+/// The annotation that explains why the node was given up although its bidder reported no failure.
+pub(crate) const LOSS: &str = "requester.socialweb.computer/loss";
+/// The annotation with the time at which the cluster released the machine.
+pub(crate) const RELEASED_AT: &str = "requester.socialweb.computer/released-at";
+
+/// The prefix of the vault paths of join credentials. The machine's ID follows it.
+pub(crate) const SECRETS_PREFIX: &str = "requester/join/";
+
+#[derive(Clone)]
+pub(crate) struct Machine(pub(crate) Arc<Object<Contract>>);
+
+impl Machine {
+    /// The machine's ID, which is also the contract's name.
+    pub(crate) fn id(&self) -> &str {
+        &self.0.name
+    }
+
+    pub(crate) fn contract(&self) -> &Contract {
+        &self.0.state
+    }
+
+    /// Returns the value of an annotation, or an empty string.
+    pub(crate) fn annotation(&self, key: &str) -> &str {
+        self.0.annotations.get(key).map_or("", String::as_str)
+    }
+
+    /// Parses an annotation that holds a time.
+    pub(crate) fn time(&self, key: &str) -> Option<Timestamp> {
+        self.annotation(key).parse().ok()
+    }
+
+    pub(crate) fn workspace(&self) -> &str {
+        workspace_of(self.annotation(LOGICAL_CLUSTER))
+    }
+
+    pub(crate) fn is_released(&self) -> bool {
+        self.time(RELEASED_AT).is_some()
+    }
+
+    pub(crate) fn loss(&self) -> Option<&str> {
+        self.0.annotations.get(LOSS).map(String::as_str)
+    }
+
+    /// Whether the cluster still uses the machine, or is waiting for it.
+    pub(crate) fn is_active(&self) -> bool {
+        !self.is_released() && self.loss().is_none() && self.contract().outcome.is_none()
+    }
+
+    /// The DID of the winning bidder.
+    pub(crate) fn winner(&self) -> Option<&str> {
+        Some(self.contract().winner.as_ref()?.bid.bidder().as_str())
+    }
+
+    /// The time at which the winner confirmed that it is starting the VM.
+    pub(crate) fn confirmed_at(&self) -> Option<Timestamp> {
+        Some(self.contract().history.iter().find(|transition| transition.step == Step::Receipt)?.time)
+    }
+}
+
+/// Returns the partition of the API server that holds a cluster's `Cluster` object and NodeClaims.
+pub(crate) fn workspace_of(logical_cluster: &str) -> &str {
+    api::account::account_of(logical_cluster).unwrap_or(api::account::ROOT)
+}
+
+pub(crate) fn secrets_path(id: &str) -> String {
+    format!("{SECRETS_PREFIX}{id}")
+}

@@ -1,0 +1,29 @@
+//! The configuration for renting nodes from other hosts (bidders).
+
+use std::time::Duration;
+
+/// The configuration of a [`Requester`](crate::Requester).
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The iroh ticket with which rented VMs connect to this server.
+    pub ticket: String,
+    /// The CA certificates of the relays in the ticket, if they are not publicly trusted.
+    pub relay_ca_pem: Option<String>,
+    /// The URL from which a VM with an ordinary cloud image downloads the node agent.
+    pub agent_url: String,
+    /// The SHA-256 digest of the agent, in lower-case hexadecimal.
+    pub agent_sha256: String,
+    /// The timeouts.
+    pub timeouts: Timeouts,
+}
+
+/// The timeouts for rented nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// How long a VM may take to join its cluster after the bidder has confirmed the contract.
+    pub join: Duration,
+    /// How long a node may be unreachable without being replaced.
+    pub grace_period: Duration,
+    /// How long a cluster excludes a bidder after either of these timeouts.
+    pub bidder_cooldown: Duration,
+}

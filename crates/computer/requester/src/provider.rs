@@ -1,0 +1,266 @@
+//! The `NodeProvider` that rents each machine under the account of the cluster's owner.
+//!
+//! A machine is backed by one market *contract*, the agreement with the host (*bidder*) that runs its VM. Owners and
+//! bidders are identified by DID, their permanent AT Protocol ID.
+
+use crate::heartbeats::Heartbeats;
+use crate::machine::{
+    CLUSTER, JOINED_AT, LOGICAL_CLUSTER, LOSS, Machine, NODE, OWNER, RELEASED_AT, SECRETS_PREFIX, secrets_path,
+    workspace_of,
+};
+use crate::{Options, guest_api, rental, report, spec};
+use api::account::ROOT;
+use api::{Cluster, NodeClaim, Workspace};
+use async_trait::async_trait;
+use atproto::Did;
+use compute_api::{
+    Accepted, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions,
+};
+use controller_runtime::{BoxError, Client, Informer, Informers, ListOptions};
+use jiff::{SignedDuration, Timestamp};
+use market::Contracts;
+use market_protocol::ErrorKind;
+use runtime::{TaskSet, error_chain};
+use std::sync::Arc;
+use std::time::Duration;
+use vault::{Expected, Vault};
+
+/// How long `release` waits for the bidder. The contract continues to end in the background after this time.
+const RELEASE_WAIT: Duration = Duration::from_secs(3);
+const ACCOUNT_INDEX: &str = "requester.account";
+/// Contracts have no end date.
+const ACCEPTED: Accepted = Accepted { expiry: Some(NodeExpiry::Unlimited) };
+
+const NO_OWNER: &str = "this cluster has no owner, and nodes are rented under the owner's atproto account. Create the \
+                        cluster through the gateway after `socialweb-computer login`, or use `--node-provider local`";
+
+/// Rents machines from the compute market.
+pub struct Requester {
+    contracts: Contracts,
+    client: Client,
+    workspaces: Informer<Workspace>,
+    heartbeats: Heartbeats,
+    status: report::StatusWriter,
+    vault: Arc<dyn Vault>,
+    options: Options,
+}
+
+impl Requester {
+    /// Adopts the stored contracts and starts their tasks. `client` must have access to all clusters and workspaces.
+    /// The caller starts the informers afterwards.
+    ///
+    /// # Errors
+    /// If the vault or the contracts cannot be accessed.
+    pub async fn start(
+        contracts: Contracts,
+        client: Client,
+        informers: &Informers,
+        vault: Arc<dyn Vault>,
+        options: Options,
+        tasks: &mut TaskSet,
+    ) -> Result<Self, BoxError> {
+        let workspaces = informers.of::<Workspace>();
+        workspaces.store().add_index(ACCOUNT_INDEX, |workspace| workspace.spec.cluster.iter().cloned().collect());
+        // A crash can come between storing a credential and storing its contract.
+        for path in vault.list(SECRETS_PREFIX).await? {
+            if contracts.get(path.trim_start_matches(SECRETS_PREFIX)).is_none() {
+                vault.delete(&path, Expected::Any).await?;
+            }
+        }
+        contracts.start(tasks);
+        let status = report::spawn(contracts.clone(), client.clone(), tasks);
+        Ok(Self { contracts, client, workspaces, heartbeats: Heartbeats::new(informers), status, vault, options })
+    }
+
+    /// Returns the HTTP routes that rented VMs call.
+    pub fn guest_api(&self) -> axum::Router {
+        guest_api::router(self.contracts.clone(), self.vault.clone())
+    }
+
+    /// Returns whether the account has a contract, including one that is ending. Ending it needs the OAuth session.
+    pub fn has_contracts(&self, owner: &Did) -> bool {
+        self.machines().any(|machine| machine.annotation(OWNER) == owner.as_str())
+    }
+
+    fn machine(&self, id: &MachineId) -> Option<Machine> {
+        self.contracts.get(&id.0).map(Machine)
+    }
+
+    fn machines(&self) -> impl Iterator<Item = Machine> + use<> {
+        self.contracts.list().into_iter().map(Machine)
+    }
+
+    pub(crate) fn is_active(&self, id: &MachineId) -> bool {
+        self.machine(id).is_some_and(|machine| machine.is_active())
+    }
+
+    /// Lists the machines whose NodeClaim no longer exists.
+    pub(crate) async fn unclaimed(&self) -> Result<Vec<MachineId>, BoxError> {
+        let mut ids = Vec::new();
+        for machine in self.machines() {
+            let claims =
+                match self.client.cluster(machine.workspace()).list::<NodeClaim>("", &ListOptions::default()).await {
+                    Err(error) if error.is_not_found() => Vec::new(),
+                    claims => claims?,
+                };
+            if claims.iter().all(|claim| claim.metadata.uid.as_deref() != Some(machine.id())) {
+                ids.push(MachineId(machine.id().to_owned()));
+            }
+        }
+        Ok(ids)
+    }
+
+    async fn find_owner(&self, workspace: &str) -> Option<Did> {
+        self.workspaces.synced().await;
+        let (_, account) = self.workspaces.store().indexed(ACCOUNT_INDEX, &ROOT.into(), workspace).pop()?;
+        account.did()?.parse().ok()
+    }
+
+    async fn find_cluster(&self, logical_cluster: &str) -> Result<Cluster, ProvisionError> {
+        let workspace = self.client.cluster(workspace_of(logical_cluster));
+        let clusters: Vec<Cluster> = workspace.list("", &ListOptions::default()).await.map_err(failed)?;
+        let cluster =
+            clusters.into_iter().find(|cluster| cluster.status.logical_cluster.as_deref() == Some(logical_cluster));
+        cluster.ok_or_else(|| ProvisionError::Failed("its cluster does not exist".to_owned()))
+    }
+
+    /// Lists the bidders that have recently lost a node of the cluster.
+    fn bidders_in_cooldown(&self, cluster: &Cluster) -> Vec<String> {
+        // The status outlives the contracts, but can lag behind them.
+        let mut rentals = cluster.status.rentals.clone();
+        let logical_cluster = cluster.status.logical_cluster.as_deref();
+        let machines = self.machines().filter(|machine| Some(machine.annotation(LOGICAL_CLUSTER)) == logical_cluster);
+        rentals.extend(machines.map(|machine| rental::summarize(&machine)));
+        rental::bidders_lost_since(&rentals, Timestamp::now() - self.options.timeouts.bidder_cooldown)
+    }
+
+    /// Returns an explanation if the node has missed the deadline for joining or for its next heartbeat.
+    fn check_deadlines(&self, machine: &Machine) -> Option<String> {
+        let (bidder, timeouts) = (machine.winner()?, self.options.timeouts);
+        let (is_overdue, problem, timeout) = if machine.time(JOINED_AT).is_some() {
+            let (cluster, node) = (machine.annotation(LOGICAL_CLUSTER), machine.annotation(NODE));
+            let is_overdue = self.heartbeats.is_overdue(cluster, node, timeouts.grace_period);
+            (is_overdue, "has been unreachable for more than", timeouts.grace_period)
+        } else {
+            (
+                machine.confirmed_at()? + timeouts.join < Timestamp::now(),
+                "did not join the cluster within",
+                timeouts.join,
+            )
+        };
+        let timeout = SignedDuration::try_from(timeout).ok()?;
+        is_overdue.then(|| format!("the VM on bidder {bidder} {problem} {timeout:#}"))
+    }
+
+    /// Deletes the machine's join credential, and stores the current time in `annotation` unless it has a value.
+    async fn close_joining(&self, id: &MachineId, annotation: &str) -> Result<(), BoxError> {
+        let Some(machine) = self.machine(id) else { return Ok(()) };
+        self.vault.delete(&secrets_path(&id.0), Expected::Any).await?;
+        if machine.time(annotation).is_none() {
+            self.contracts.annotate(&id.0, annotation, Timestamp::now().to_string()).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts to end the machine's contract, without waiting for the bidder.
+    pub(crate) async fn begin_release(&self, id: &MachineId) -> Result<(), BoxError> {
+        let Some(machine) = self.machine(id) else { return Ok(()) };
+        self.close_joining(id, RELEASED_AT).await?;
+        // The cooldown of a bidder is read from the Cluster's status, which must be current before the replacement.
+        if rental::failure(&machine).is_some()
+            && let Err(error) = self.status.write(&machine, rental::summarize(&machine)).await
+        {
+            tracing::warn!(%id, %error, "cannot report a failed rental");
+        }
+        self.heartbeats.remove(machine.annotation(LOGICAL_CLUSTER), machine.annotation(NODE));
+        Ok(self.contracts.release(&id.0).await?)
+    }
+}
+
+fn failed(error: impl std::error::Error + 'static) -> ProvisionError {
+    ProvisionError::Failed(error_chain(&error))
+}
+
+#[async_trait]
+impl NodeProvider for Requester {
+    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
+        self.provision_with(request, &ProvisionOptions::default()).await
+    }
+
+    async fn provision_with(
+        &self,
+        request: &NodeRequest,
+        options: &ProvisionOptions,
+    ) -> Result<Accepted, ProvisionError> {
+        if self.is_rented(&request.id) {
+            return Ok(ACCEPTED);
+        }
+        let owner = self.find_owner(workspace_of(&request.cluster)).await;
+        let owner = owner.ok_or_else(|| ProvisionError::Declined(NO_OWNER.to_owned()))?;
+        let cluster = self.find_cluster(&request.cluster).await?;
+        let mut settings = cluster.spec.market.clone();
+        settings.denied_bidders.extend(self.bidders_in_cooldown(&cluster));
+        let spec = spec::build(&self.options, &owner, &settings, request, options).map_err(ProvisionError::Declined)?;
+        let annotations = [
+            (OWNER, owner.as_str()),
+            (CLUSTER, cluster.metadata.name.as_deref().unwrap_or_default()),
+            (LOGICAL_CLUSTER, &request.cluster),
+            (NODE, &request.node_name),
+        ];
+        let annotations = annotations.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+
+        let path = secrets_path(&request.id.0);
+        let files = node_api::rented::secret_files(&request.boot_config, request.join_secret.expose());
+        self.vault.put(&path, &serde_json::to_vec(&files).map_err(failed)?, Expected::Any).await.map_err(failed)?;
+        let Err(error) = self.contracts.request(&owner, spec, annotations).await else { return Ok(ACCEPTED) };
+        self.vault.delete(&path, Expected::Any).await.map_err(failed)?;
+        Err(match error.kind {
+            ErrorKind::Forbidden => ProvisionError::Declined(rental::sign_in_required(owner.as_str())),
+            _ => failed(error),
+        })
+    }
+
+    async fn observe(&self, id: &MachineId) -> MachineState {
+        let Some(machine) = self.machine(id).filter(|machine| !machine.is_released()) else {
+            return MachineState::Lost { reason: "the machine has no contract".to_owned() };
+        };
+        if let Some((_, reason)) = rental::failure(&machine) {
+            return MachineState::Lost { reason };
+        }
+        if let Some(reason) = self.check_deadlines(&machine) {
+            return match self.contracts.annotate(&id.0, LOSS, reason.clone()).await {
+                Ok(()) => MachineState::Lost { reason },
+                Err(error) => MachineState::Unknown { reason: error.message },
+            };
+        }
+        if machine.confirmed_at().is_some() { MachineState::Running } else { MachineState::Starting }
+    }
+
+    fn is_rented(&self, id: &MachineId) -> bool {
+        self.machine(id).is_some()
+    }
+
+    async fn joined(&self, id: &MachineId) {
+        if let Err(error) = self.close_joining(id, JOINED_AT).await {
+            tracing::warn!(%id, error = error_chain(&*error), "cannot record that a rented node has joined");
+        }
+    }
+
+    /// Succeeds once the release is stored, because an unreachable bidder must not delay the node's replacement.
+    async fn release(&self, id: &MachineId) -> Result<(), String> {
+        let mut changes = self.contracts.changes();
+        self.begin_release(id).await.map_err(|error| error_chain(&*error))?;
+        let finished = async {
+            while self.machine(id).is_some_and(|machine| machine.loss().is_none()) {
+                let _ = changes.recv().await;
+            }
+        };
+        let _ = tokio::time::timeout(RELEASE_WAIT, finished).await;
+        Ok(())
+    }
+
+    async fn list(&self) -> Result<Vec<MachineId>, String> {
+        let machines = self.machines().filter(|machine| !machine.is_released());
+        Ok(machines.map(|machine| MachineId(machine.id().to_owned())).collect())
+    }
+}

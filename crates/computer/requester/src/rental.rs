@@ -1,0 +1,200 @@
+//! Converts a market contract to a `Rental`, the summary in a Cluster's status, and explains its failures.
+//!
+//! A *contract* is one attempt to rent a VM from another host (a *bidder*). Either party's *policy* can deny the trade.
+//! The default policies need a *vouch*, a public statement of trust, in each direction.
+
+#[cfg(test)]
+mod tests;
+
+use crate::machine::{JOINED_AT, Machine, NODE, OWNER};
+use api::market::{Rental, RentalBid, RentalStep};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use market_protocol::ErrorKind;
+use market_protocol::requester::{Candidate, Contract, Outcome, Step};
+use std::collections::BTreeSet;
+
+/// The outcome of a rental that the cluster ended because it no longer needed the node.
+pub(crate) const COMPLETE: &str = "Complete";
+/// The outcome of a rental whose node became unreachable or never joined.
+const BIDDER_LOST: &str = "BidderLost";
+pub(crate) const JOINED: &str = "Joined";
+const RELEASING: &str = "Releasing";
+const RELEASED: &str = "Released";
+
+// These limits keep the Cluster object small, although bidders control the number and the text of the responses.
+const MAX_BIDS: usize = 8;
+const MAX_BID_MESSAGE_CHARS: usize = 200;
+const MAX_ACTIVE_RENTALS: usize = 32;
+const MAX_LOST_RENTALS: usize = 8;
+const MAX_OTHER_ENDED_RENTALS: usize = 5;
+
+pub(crate) fn summarize(machine: &Machine) -> Rental {
+    let (outcome, message) = match failure(machine) {
+        Some((outcome, message)) => (Some(outcome), Some(message)),
+        None if machine.is_active() => (None, None),
+        None => (Some(COMPLETE), release_problem(machine.contract())),
+    };
+    Rental {
+        node: machine.annotation(NODE).to_owned(),
+        contract: machine.id().to_owned(),
+        bids: bids(machine.contract()),
+        winner: machine.winner().map(str::to_owned),
+        steps: steps(machine),
+        outcome: outcome.map(str::to_owned),
+        message,
+    }
+}
+
+/// Lists one response per bidder, most relevant first.
+fn bids(contract: &Contract) -> Vec<RentalBid> {
+    let response = |bidder: &atproto::Did, result: &str| RentalBid {
+        bidder: bidder.to_string(),
+        result: result.to_owned(),
+        ..RentalBid::default()
+    };
+    let offer =
+        |bid: &Candidate, result| RentalBid { cost: bid.cost.try_into().ok(), ..response(bid.bidder(), result) };
+    let mut bids: Vec<_> = contract.winner.iter().map(|winner| offer(&winner.bid, "Won")).collect();
+    bids.extend(contract.bids.iter().map(|bid| offer(bid, "Offered")));
+    for (errors, result) in
+        [(&contract.replaced, "Replaced"), (&contract.denied, "Denied"), (&contract.declined, "Declined")]
+    {
+        for (bidder, error) in errors {
+            let message = single_line(&error.message).chars().take(MAX_BID_MESSAGE_CHARS).collect();
+            bids.push(RentalBid { message: Some(message), ..response(bidder, result) });
+        }
+    }
+    bids.extend(contract.invited.iter().map(|bidder| response(bidder, "Invited")));
+    let mut listed = BTreeSet::new();
+    bids.into_iter().filter(|bid| listed.insert(bid.bidder.clone())).take(MAX_BIDS).collect()
+}
+
+/// Removes the control characters from a bidder's text, which users will see in a terminal.
+fn single_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+fn steps(machine: &Machine) -> Vec<RentalStep> {
+    let mut steps = Vec::new();
+    for transition in &machine.contract().history {
+        let name = match transition.step {
+            Step::Requested => "Requested",
+            Step::RfpSubmitted => "Published",
+            Step::WinnerSelected => "WinnerSelected",
+            Step::Accepted => "Accepted",
+            Step::Receipt => "Confirmed",
+            // For a node, this step follows the receipt immediately.
+            Step::Held => continue,
+            Step::Releasing => RELEASING,
+            Step::Released => RELEASED,
+        };
+        steps.push(step(name, transition.time));
+    }
+    steps.extend(machine.time(JOINED_AT).map(|time| step(JOINED, time)));
+    steps.sort_by_key(|step| step.time.0);
+    steps
+}
+
+fn step(name: &str, time: Timestamp) -> RentalStep {
+    // Truncating to the stored precision lets an unchanged rental compare equal to its stored copy.
+    RentalStep {
+        name: name.to_owned(),
+        time: MicroTime(Timestamp::from_microsecond(time.as_microsecond()).unwrap_or(time)),
+    }
+}
+
+pub(crate) fn time_of(rental: &Rental, step_name: &str) -> Option<Timestamp> {
+    Some(rental.steps.iter().find(|step| step.name == step_name)?.time.0)
+}
+
+pub(crate) fn sign_in_required(owner: &str) -> String {
+    format!(
+        "the sign-in of {owner} has expired or does not permit renting. Sign in again on the cluster's Market tab in \
+         the web console"
+    )
+}
+
+/// Returns the outcome and its explanation if the machine has failed.
+pub(crate) fn failure(machine: &Machine) -> Option<(&'static str, String)> {
+    if let Some(reason) = machine.loss() {
+        return Some((BIDDER_LOST, reason.to_owned()));
+    }
+    let (contract, owner) = (machine.contract(), machine.annotation(OWNER));
+    let cause = single_line(&contract.message);
+    let from_winner = || format!("bidder {}: {cause}", machine.winner().unwrap_or_default());
+    let is_denied =
+        contract.declined.values().chain(contract.denied.values()).any(|error| error.kind == ErrorKind::Forbidden);
+    Some(match contract.outcome? {
+        Outcome::Complete => return None,
+        Outcome::NoBids | Outcome::BidsDenied if is_denied => {
+            let fix = "By default, the owner and the bidder must each run `socialweb-computer vouch add` for the other. \
+                       `cluster update --market-policy` changes the cluster's policy";
+            ("PolicyDenied", format!("a policy denied the rental: {cause}. {fix}"))
+        }
+        Outcome::NoBids | Outcome::BidsDenied => ("NoBids", explain_no_bids(contract, &cause)),
+        Outcome::WriteFailed => ("WriteFailed", format!("cannot publish the request as {owner}: {cause}")),
+        Outcome::NoReceipt => ("NotConfirmed", cause),
+        Outcome::ReceiptInvalid => (BIDDER_LOST, from_winner()),
+        // A bidder whose VMs never join must not win every retry.
+        Outcome::Terminated | Outcome::NetworkTimeout if machine.time(JOINED_AT).is_none() => {
+            (BIDDER_LOST, from_winner())
+        }
+        Outcome::Terminated | Outcome::NetworkTimeout => ("Terminated", from_winner()),
+    })
+}
+
+fn explain_no_bids(contract: &Contract, cause: &str) -> String {
+    let size = contract.spec.vm.resources().unwrap_or_default();
+    let excluded = match contract.spec.deny_bidder_dids.len() {
+        0 => String::new(),
+        count => format!(" ({count} excluded by --deny-bidder or for recently losing a node)"),
+    };
+    format!(
+        "no bids for {} CPU, {} MiB of memory and {} MiB of disk: {cause}{excluded}. Check that a bidder is online and \
+         has capacity, or request smaller nodes",
+        size.cpus, size.memory_mib, size.disk_mib
+    )
+}
+
+fn release_problem(contract: &Contract) -> Option<String> {
+    let error = contract.outbox.entries().iter().find_map(|entry| entry.last_error.as_ref())?;
+    Some(format!("the release will be retried: {}", single_line(&error.message)))
+}
+
+/// Marks a rental whose contract no longer exists as released.
+pub(crate) fn finish(rental: &mut Rental, now: Timestamp) {
+    if time_of(rental, RELEASED).is_none() {
+        rental.steps.push(step(RELEASED, now));
+    }
+    if rental.outcome.get_or_insert_with(|| COMPLETE.to_owned()) == COMPLETE {
+        rental.message = None;
+    }
+}
+
+/// Adds or replaces `rental`, and drops the oldest entries above the limits. Lost rentals have their own limit, because
+/// they determine which bidders are excluded.
+pub(crate) fn insert(rentals: &mut Vec<Rental>, rental: Rental) {
+    rentals.retain(|other| other.contract != rental.contract);
+    rentals.push(rental);
+    // An old rental that has just ended counts as recent.
+    rentals.sort_by_key(|rental| std::cmp::Reverse(rental.steps.last().map(|step| step.time.0)));
+    let (mut active, mut lost, mut ended) = (MAX_ACTIVE_RENTALS, MAX_LOST_RENTALS, MAX_OTHER_ENDED_RENTALS);
+    rentals.retain(|rental| {
+        let remaining = match rental.outcome.as_deref() {
+            None => &mut active,
+            Some(BIDDER_LOST) => &mut lost,
+            Some(_) => &mut ended,
+        };
+        std::mem::replace(remaining, remaining.saturating_sub(1)) > 0
+    });
+    rentals.sort_by_key(|rental| rental.steps.first().map(|step| step.time.0));
+}
+
+/// Lists the bidders that have lost a node after `since`.
+pub(crate) fn bidders_lost_since(rentals: &[Rental], since: Timestamp) -> Vec<String> {
+    let is_recent =
+        |rental: &&Rental| time_of(rental, RELEASING).or(time_of(rental, RELEASED)).is_none_or(|end| end > since);
+    let lost = rentals.iter().filter(|rental| rental.outcome.as_deref() == Some(BIDDER_LOST)).filter(is_recent);
+    lost.filter_map(|rental| rental.winner.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+}

@@ -1,0 +1,41 @@
+//! Tests the list of rentals (attempts to rent a VM from another host, the bidder) in a Cluster's status.
+
+use super::*;
+
+fn time(second: i64) -> Timestamp {
+    Timestamp::from_second(second).unwrap()
+}
+
+/// Returns a rental that is named after its start time. If it has an outcome, it ended at once.
+fn rental(start: i64, outcome: Option<&str>) -> Rental {
+    let mut steps = vec![step("Requested", time(start))];
+    steps.extend(outcome.map(|_| step(RELEASING, time(start))));
+    let winner = Some(format!("did:web:{start}.test"));
+    Rental { contract: start.to_string(), winner, steps, outcome: outcome.map(str::to_owned), ..Rental::default() }
+}
+
+fn names(rentals: &[Rental]) -> Vec<&str> {
+    rentals.iter().map(|rental| rental.contract.as_str()).collect()
+}
+
+#[test]
+fn failed_attempts_do_not_displace_active_or_lost_rentals() {
+    let mut rentals = vec![rental(1, None), rental(2, Some(BIDDER_LOST))];
+    (3..100).for_each(|start| insert(&mut rentals, rental(start, Some("NoBids"))));
+    assert_eq!(names(&rentals), ["1", "2", "95", "96", "97", "98", "99"]);
+
+    let mut oldest = rental(1, None);
+    finish(&mut oldest, time(100));
+    insert(&mut rentals, oldest);
+    assert_eq!(names(&rentals), ["1", "2", "96", "97", "98", "99"]);
+    assert_eq!(rentals[0].outcome.as_deref(), Some(COMPLETE));
+}
+
+#[test]
+fn a_bidder_is_excluded_from_the_time_of_its_loss() {
+    let mut rentals = [rental(10, Some(BIDDER_LOST)), rental(20, Some(BIDDER_LOST)), rental(30, Some(COMPLETE))];
+    // The late end of an unacknowledged release does not extend the exclusion.
+    finish(&mut rentals[0], time(600));
+    assert_eq!(bidders_lost_since(&rentals, time(15)), ["did:web:20.test"]);
+    assert_eq!(bidders_lost_since(&rentals, time(25)), [""; 0]);
+}
