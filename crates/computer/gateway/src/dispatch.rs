@@ -9,7 +9,7 @@ use crate::limits::{Leases, address_key};
 use crate::methods::{AnonymousCall, Call, Input};
 use crate::routes::{self, Handler, MAX_BODY_BYTES};
 use crate::service::Gateway;
-use crate::{Error, ErrorKind, Result, console, proxy, sign_in, subscription};
+use crate::{Error, ErrorKind, Result, console, proxy, renting, sign_in, subscription};
 use atproto::Did;
 use axum::Json;
 use axum::extract::Request;
@@ -32,6 +32,10 @@ pub(crate) async fn handle(gateway: Arc<Gateway>, peer: IpAddr, request: Request
 
 async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Result<Response> {
     let (parts, body) = request.into_parts();
+    if let Some(handler) = gateway.options.renting.as_deref().filter(|_| renting::is_route(parts.uri.path())) {
+        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+        return renting::serve(&gateway, handler, parts, body).await;
+    }
     let route = routes::find(parts.uri.path()).ok_or_else(not_found)?;
     if !matches!(route.handler, Handler::Health) {
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;

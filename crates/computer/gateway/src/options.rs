@@ -4,10 +4,11 @@
 //! identity, which has a permanent ID (DID) and a user name (handle). Programs can instead send a *service token*, a
 //! JWT that the user's atproto server signs. `/k8s` is the console's read-only proxy to a cluster.
 
-use crate::{SignInPolicy, TlsFiles};
+use crate::{Renting, SignInPolicy, TlsFiles};
 use atproto::{HttpOptions, ResolverOptions, Url};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The configuration of a gateway.
@@ -32,6 +33,8 @@ pub struct Options {
     pub sweep_interval: Duration,
     /// Resource limits.
     pub limits: Limits,
+    /// Enables renting nodes from the compute market.
+    pub renting: Option<Arc<dyn Renting>>,
 }
 
 impl Options {
@@ -47,6 +50,7 @@ impl Options {
             resolver,
             sweep_interval: Duration::from_secs(3600),
             limits: Limits::default(),
+            renting: None,
         }
     }
 }

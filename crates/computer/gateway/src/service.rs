@@ -9,7 +9,7 @@ use crate::methods::device_login::DeviceLogin;
 use crate::pending::PendingLogins;
 use crate::policy::PolicyChecker;
 use crate::sessions::Sessions;
-use crate::sign_in::{self, PendingSignIn};
+use crate::sign_in::PendingSignIn;
 use crate::site::Site;
 use crate::{Account, ControlPlane, ErrorKind, Options, Result, StartError, TlsFiles, listener, sweep};
 use api::account::Denial;
@@ -69,15 +69,18 @@ pub async fn start(
     let tls = options.tls.as_ref().map(TlsFiles::load).transpose()?;
     let site = Site::new(options.public_url.clone());
     let resolver = Resolver::new(HttpClient::new(options.http.clone()), options.resolver.clone());
+    let oauth = match &options.renting {
+        Some(renting) => renting.oauth_client(),
+        None => crate::oauth_client(&options, resolver.clone(), vault.clone(), "").await?,
+    };
     let sessions = Sessions::new(vault);
-    let client_config = sign_in::client_config(&site, &sessions).await?;
     let audiences = [site.audiences(), options.audiences.clone()].concat();
     let address = listener.local_addr().ok().map(tracing::field::display);
     tracing::info!(address, url = %site.origin, did = %site.did(), "serving the gateway");
     let gateway = Arc::new(Gateway {
         shutdown: tasks.shutdown().clone(),
         verifier: Verifier::new(resolver.clone(), VerifierOptions::new(audiences)),
-        oauth: oauth::Client::new(client_config, resolver.clone(), Arc::new(sessions.clone())),
+        oauth,
         policy: PolicyChecker::new(options.policy.clone(), resolver.clone()),
         sign_ins: PendingLogins::new(&options.limits),
         device_logins: PendingLogins::new(&options.limits),
@@ -173,10 +176,13 @@ impl Gateway {
         self.finish_sign_out(did).await
     }
 
-    /// Ends the streams of deleted sessions. Revokes the OAuth tokens if the account has no session left.
+    /// Ends the streams of deleted sessions. Revokes the OAuth tokens unless another session or a rental needs them.
     pub(crate) async fn finish_sign_out(&self, did: &Did) -> Result<()> {
         self.sign_outs.acquire(did).value.notify_waiters();
-        if self.sessions.list(did).await?.is_empty() {
+        if self.sessions.list(did).await?.is_empty() && !self.needs_tokens_for_renting(did).await? {
+            if let Some(renting) = &self.options.renting {
+                renting.forget_account(did).await.map_err(crate::Error::internal)?;
+            }
             let (oauth, did) = (self.oauth.clone(), did.clone());
             // The caller does not wait for the account's server.
             runtime::spawn(async move {

@@ -18,6 +18,7 @@ use vault::{Expected, Vault};
 
 pub(crate) const TOKEN_PREFIX: &str = "swc_";
 const SESSIONS_PREFIX: &str = "gateway/sessions/";
+const OAUTH_PREFIX: &str = "gateway/oauth/";
 const CLIENT_KEY_PATH: &str = "gateway/client-key";
 const ACCOUNT_KEY_BYTES: usize = 16;
 
@@ -62,7 +63,7 @@ fn session_path(account_key: &str, token: &str) -> String {
 }
 
 fn oauth_path(did: &Did) -> String {
-    format!("gateway/oauth/{}", account_key(did))
+    format!("{OAUTH_PREFIX}{}", account_key(did))
 }
 
 #[derive(Clone)]
@@ -144,6 +145,19 @@ impl Sessions {
 
     pub(crate) async fn all_paths(&self) -> Result<Vec<String>> {
         Ok(self.vault.list(SESSIONS_PREFIX).await?)
+    }
+
+    /// Lists the accounts that have OAuth tokens but no session.
+    pub(crate) async fn signed_out_with_tokens(&self) -> Result<Vec<Did>> {
+        let mut dids = Vec::new();
+        for path in self.vault.list(OAUTH_PREFIX).await? {
+            if let Some(tokens) = self.read::<oauth::Session>(&path).await?
+                && self.paths(&tokens.did).await?.is_empty()
+            {
+                dids.push(tokens.did);
+            }
+        }
+        Ok(dids)
     }
 
     /// Returns the key of the confidential OAuth client, and generates it on first use.

@@ -36,13 +36,18 @@ pub(crate) struct PendingSignIn {
     return_url: Url,
 }
 
-pub(crate) async fn client_config(site: &Site, sessions: &Sessions) -> Result<ClientConfig, StartError> {
+pub(crate) async fn client_config(
+    site: &Site,
+    sessions: &Sessions,
+    extra_scopes: &str,
+) -> Result<ClientConfig, StartError> {
     let callback = site.url(CALLBACK_PATH);
+    let scope = format!("{SCOPE} {extra_scopes}");
     if !site.is_https() {
-        return Ok(ClientConfig::loopback(callback, SCOPE)?);
+        return Ok(ClientConfig::loopback(callback, scope.trim())?);
     }
     let key = sessions.client_key().await.map_err(StartError::ClientKey)?;
-    Ok(ClientConfig::hosted(site.url(CLIENT_METADATA_PATH), callback, SCOPE, "socialweb.computer", key)?)
+    Ok(ClientConfig::hosted(site.url(CLIENT_METADATA_PATH), callback, scope.trim(), "socialweb.computer", key)?)
 }
 
 /// Resolves the handle or DID that a user typed, and checks that the account may sign in.

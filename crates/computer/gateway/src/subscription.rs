@@ -106,14 +106,28 @@ impl Subscriber {
     }
 
     fn claim_event(&self, claim: &NodeClaim, change: Change) -> Option<Event> {
+        let rental = claim.status.rental.as_ref();
         let fields = json!({
             "cluster": claim.spec.cluster_name,
             "name": claim.metadata.name,
             "nodeName": claim.spec.node_name,
             "phase": claim.status.phase,
             "message": claim.status.message,
+            "contractPhase": rental.map(contract_phase),
+            "outcome": rental.and_then(|rental| rental.outcome.as_ref()),
+            "bidder": rental.and_then(|rental| rental.winner.as_ref()),
         });
         self.filter.matches(&claim.spec.cluster_name).then(|| event("#nodeClaim", fields, change))
+    }
+}
+
+/// Returns the protocol's name for the state of a rented machine.
+fn contract_phase(rental: &api::market::Rental) -> &'static str {
+    match rental.outcome.as_deref() {
+        Some("Complete") => "Released",
+        Some(_) => "Failed",
+        None if rental.steps.iter().any(|step| step.name == "Confirmed") => "Held",
+        None => "Requesting",
     }
 }
 

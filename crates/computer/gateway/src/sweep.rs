@@ -1,4 +1,4 @@
-//! Periodically revokes the accounts of deleted DIDs, and deletes expired sessions.
+//! Periodically revokes the accounts of deleted DIDs, and deletes expired sessions and unneeded OAuth tokens.
 //!
 //! A DID is a user's permanent AT Protocol ID. Those that start with `did:plc:` are registered in a public service, the
 //! PLC directory, which reports a deleted one as *tombstoned*. The gateway is not notified of that, so it polls the
@@ -8,6 +8,7 @@ use crate::Result;
 use crate::service::Gateway;
 use api::account::Denial;
 use atproto::{Did, ResolveError, Resolver, ResolverOptions};
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +20,16 @@ const MAX_INITIAL_DELAY: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(gateway: Arc<Gateway>) {
     tokio::time::sleep(gateway.options.sweep_interval.min(MAX_INITIAL_DELAY)).await;
+    let mut signed_out = BTreeSet::new();
     loop {
         if let Err(error) = revoke_tombstoned(&gateway).await {
             tracing::warn!(%error, "the tombstone sweep failed");
         }
         if let Err(error) = delete_stale_sessions(&gateway).await {
             tracing::warn!(%error, "cannot delete expired sessions");
+        }
+        if let Err(error) = revoke_unneeded_tokens(&gateway, &mut signed_out).await {
+            tracing::warn!(%error, "cannot revoke unneeded OAuth tokens");
         }
         tokio::time::sleep(gateway.options.sweep_interval).await;
     }
@@ -53,6 +58,19 @@ async fn revoke_tombstoned(gateway: &Gateway) -> Result<()> {
     }
     if let Some(error) = last_error {
         tracing::warn!(unresolved, %error, "the tombstone sweep could not resolve some accounts; they stay active");
+    }
+    Ok(())
+}
+
+/// Revokes the tokens that were kept after a sign-out to rent and release nodes, once they are no longer needed.
+///
+/// A sign-in stores its tokens before its session, so an account must be `signed_out` in two consecutive sweeps.
+async fn revoke_unneeded_tokens(gateway: &Gateway, signed_out: &mut BTreeSet<Did>) -> Result<()> {
+    let current = gateway.sessions.signed_out_with_tokens().await?.into_iter().collect();
+    let previous = std::mem::replace(signed_out, current);
+    for did in previous.intersection(signed_out) {
+        let _lock = gateway.lock_account(did).await;
+        gateway.finish_sign_out(did).await?;
     }
     Ok(())
 }

@@ -16,10 +16,12 @@ use serde_json::{Value, json};
 /// `getSession`.
 pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
     let quota = caller.gateway.control_plane.usage(&caller.account).await?;
+    let market = caller.gateway.describe_renting(&caller.account.did).await;
     Ok(omit_nulls(json!({
         "did": caller.account.did,
         "handle": caller.account.handle,
         "expiresAt": caller.session.map(|session| datetime(session.expires_at)),
+        "market": market,
         "limits": resources(quota.limits),
         "usage": resources(quota.usage),
     })))

@@ -95,7 +95,8 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
         spec: Map<String, Value>,
     }
     let Update { name, spec } = input.parse()?;
-    check_settings(&spec, &caller.gateway.options.limits)?;
+    let other_settings = caller.gateway.check_renting_settings(spec.clone())?;
+    check_settings(&other_settings, &caller.gateway.options.limits)?;
     check_not_draining(&caller.cluster(&name).await?)?;
     let cluster = patch_spec(&caller, &name, spec.into()).await?;
     Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
@@ -105,7 +106,7 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
 fn check_settings(spec: &Map<String, Value>, limits: &Limits) -> Result<()> {
     for (section, fields) in spec {
         let Some(fields) = fields.as_object().filter(|_| matches!(section.as_str(), "nodes" | "storage")) else {
-            return Err(Error::invalid("spec may contain only the objects nodes and storage"));
+            return Err(Error::invalid("spec may contain only the objects market, nodes and storage"));
         };
         for (field, value) in fields {
             let maximum = match (section.as_str(), field.as_str()) {

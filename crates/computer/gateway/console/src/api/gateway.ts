@@ -2,6 +2,7 @@
 
 import type { Condition, KubeObject } from "../kubernetes/types";
 import { getJson, postJson, withQuery } from "./http";
+import type { MarketSettings, Rental } from "./market";
 
 const CLUSTER = "/xrpc/com.publicdomainrelay.temp.cluster";
 const GATEWAY = "/xrpc/computer.socialweb.gateway";
@@ -13,14 +14,16 @@ export interface Session {
   handle?: string;
   limits: Resources;
   usage: Resources;
+  /** Present if the gateway rents nodes. */
+  market?: { defaultProvider: string; signInRequired: boolean };
 }
 
-/** Numeric settings by section and name. In an update, null restores the default. */
-export type Settings = Partial<Record<"nodes" | "storage", Record<string, number | null>>>;
+/** Settings by section and name. In an update, null restores the default. */
+export type Settings = Partial<Record<"nodes" | "storage", Record<string, number | string | null>>>;
 
 export interface Cluster extends KubeObject {
-  spec?: Settings & { running?: boolean };
-  status?: { phase?: string; url?: string; nodes?: number; conditions?: Condition[] };
+  spec?: Settings & { running?: boolean; market?: MarketSettings };
+  status?: { phase?: string; url?: string; nodes?: number; conditions?: Condition[]; rentals?: Rental[] };
 }
 
 export interface NodeHistory {

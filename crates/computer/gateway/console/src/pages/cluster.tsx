@@ -11,6 +11,7 @@ import { accessTab, openDownloadDialog } from "../tabs/access";
 import { applyTab } from "../tabs/apply";
 import { eventsTab } from "../tabs/events";
 import { logsTab } from "../tabs/logs";
+import { marketTab } from "../tabs/market";
 import { overviewTab } from "../tabs/overview";
 import { settingsTab } from "../tabs/settings";
 import type { Tab } from "../tabs/tab";
@@ -19,7 +20,7 @@ import { Button } from "../ui/controls";
 import { Empty } from "../ui/display";
 import { ClusterBadge, StartStopButton } from "./cluster-actions";
 
-const TABS: Tab[] = [overviewTab, workloadsTab, logsTab, eventsTab, applyTab, accessTab, settingsTab];
+const TABS: Tab[] = [overviewTab, workloadsTab, logsTab, eventsTab, marketTab, applyTab, accessTab, settingsTab];
 
 export function createClusterPage(pageLifetime: AbortSignal, account: Account, initial: Cluster): View {
   const { name, uid } = initial.metadata;
@@ -48,7 +49,8 @@ export function createClusterPage(pageLifetime: AbortSignal, account: Account, i
   }
 
   return () => {
-    const tab = TABS.find(({ id }) => id === currentRoute().segments[2]) ?? overviewTab;
+    const tabs = TABS.filter((tab) => tab !== marketTab || account.value?.market);
+    const tab = tabs.find(({ id }) => id === currentRoute().segments[2]) ?? overviewTab;
     const state = clusterState(cluster());
     setTitle(tab.title, name);
     return (
@@ -74,7 +76,7 @@ export function createClusterPage(pageLifetime: AbortSignal, account: Account, i
           </div>
         </header>
         <nav class="tabs" aria-label="Cluster">
-          {TABS.map(({ id, title }) => (
+          {tabs.map(({ id, title }) => (
             <a href={clusterLink(name, id)} aria-current={id === tab.id && "page"}>
               {title}
             </a>

@@ -1,0 +1,109 @@
+// The Market tab: the nodes that the cluster has rented from other hosts (bidders), and the settings for renting.
+
+import { gateway } from "../api/gateway";
+import type { Rental } from "../api/market";
+import { Action } from "../core/action";
+import { Fragment, type View, h } from "../core/dom";
+import { formatNumber, sentence } from "../core/format";
+import type { Status } from "../kubernetes/status";
+import { Button } from "../ui/controls";
+import { Age, Badge, Card, ErrorNotice, Notice } from "../ui/display";
+import { Table } from "../ui/table";
+import { createMarketSettings } from "./market-settings";
+import type { Tab, TabContext } from "./tab";
+
+const BID_TONES: Partial<Record<string, Status["tone"]>> = {
+  Won: "good",
+  Denied: "warning",
+  Declined: "warning",
+  Replaced: "warning",
+};
+
+export const marketTab: Tab = { id: "market", title: "Market", availableWhenStopped: true, create };
+
+function create(context: TabContext): View {
+  const { account, cluster } = context;
+  const settings = createMarketSettings(context);
+  const action = new Action();
+
+  async function signInAgain() {
+    const { url } = await gateway.login(account.value?.did ?? "", location.pathname + location.hash);
+    location.assign(url);
+  }
+
+  return () => (
+    <>
+      {account.value?.market?.signInRequired && (
+        <Card
+          title="Sign in again to rent nodes"
+          description="Your sign-in has expired or does not permit renting. Running nodes are not affected."
+          actions={
+            <Button variant="primary" busy={action.busy} onclick={() => action.run(signInAgain)}>
+              Sign in again
+            </Button>
+          }
+        />
+      )}
+      <ErrorNotice error={action.error} />
+      <div key="rentals" class="stack">
+        {[...(cluster().status?.rentals ?? [])].reverse().map((rental) => (
+          <RentalCard rental={rental} />
+        ))}
+        {!cluster().status?.rentals && (
+          <Card title="No rented nodes yet" description="Bids appear here when a Pod needs a node from the market." />
+        )}
+      </div>
+      <div key="settings">{settings()}</div>
+    </>
+  );
+}
+
+function RentalCard({ rental }: { rental: Rental }) {
+  const { node, bids = [], steps = [], message } = rental;
+  const start = steps[0]?.time ?? "";
+  return (
+    <Card title={node} actions={[start && <Age time={start} />, <Badge {...rentalStatus(rental)} />]}>
+      <div class="card-body stack tight">
+        <ol class="rental-steps" aria-label="Steps">
+          {steps.map(({ name, time }) => (
+            <li>
+              <p class="hint">{toWords(name)}</p>
+              <time datetime={time}>+{formatDuration(Date.parse(time) - Date.parse(start))}</time>
+            </li>
+          ))}
+        </ol>
+        {message && <Notice tone="warning">{sentence(message)}</Notice>}
+      </div>
+      <Table
+        rows={bids}
+        columns={{
+          Bidder: ({ bidder }) => <code>{bidder}</code>,
+          Result: (bid) => [
+            <Badge label={bid.result} tone={BID_TONES[bid.result] ?? "neutral"} />,
+            bid.message && <p class="hint">{sentence(bid.message)}</p>,
+          ],
+          Price: ({ cost }) => (cost === 0 ? "Free" : (cost ?? "–")),
+        }}
+      />
+    </Card>
+  );
+}
+
+function rentalStatus({ outcome, winner, steps = [] }: Rental): Status {
+  if (outcome === "Complete") return { label: "Released", tone: "neutral" };
+  if (outcome) return { label: toWords(outcome), tone: "bad" };
+  if (steps.some(({ name }) => name === "Joined")) return { label: "Running", tone: "good" };
+  return { label: winner ? "Starting" : "Waiting for bids", tone: "warning" };
+}
+
+/** Converts `WinnerSelected` to `Winner selected`. */
+function toWords(name: string): string {
+  return name.replace(/\B[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
+}
+
+function formatDuration(milliseconds: number): string {
+  if (milliseconds < 1000) return `${milliseconds} ms`;
+  const seconds = milliseconds / 1000;
+  if (seconds < 120) return `${formatNumber(seconds)} s`;
+  return seconds < 7200 ? `${formatNumber(seconds / 60)} min` : `${formatNumber(seconds / 3600)} h`;
+}

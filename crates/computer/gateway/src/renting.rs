@@ -1,0 +1,144 @@
+//! The gateway's part in renting nodes from other hosts (bidders) on the compute market.
+//!
+//! Nodes are rented with the OAuth tokens of the cluster's owner, who is identified by DID (AT Protocol account ID). So
+//! a gateway that rents requests more scopes at sign-in, and keeps the tokens after sign-out while clusters need them.
+
+use crate::routes::MAX_BODY_BYTES;
+use crate::service::Gateway;
+use crate::sessions::Sessions;
+use crate::site::Site;
+use crate::{Error, Options, Result, StartError, sign_in};
+use api::Cluster;
+use api::market::{MarketSettings, NodeSource};
+use async_trait::async_trait;
+use atproto::{Did, Resolver, oauth};
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use controller_runtime::ListOptions;
+use http::request::Parts;
+use serde_json::{Map, Value, json};
+use std::sync::Arc;
+use vault::Vault;
+
+/// The path prefix of the node agent's download.
+pub const AGENT_PATH: &str = "/agent/";
+/// The path prefix of the methods that bidders call.
+const MARKET_METHODS_PATH: &str = "/xrpc/com.publicdomainrelay.temp.market.submit";
+
+/// The component that rents nodes.
+#[async_trait]
+pub trait Renting: Send + Sync + 'static {
+    /// The client from [`oauth_client`]. The gateway shares it, because refresh tokens are single-use.
+    fn oauth_client(&self) -> oauth::Client;
+
+    /// The provider of clusters that do not set `spec.nodes.provider`.
+    fn default_source(&self) -> NodeSource;
+
+    /// Validates the value of `spec.market.policy`.
+    fn check_policy(&self, policy: &str) -> Result<(), String>;
+
+    /// Returns whether the account must sign in again before it can rent.
+    async fn needs_sign_in(&self, account: &Did) -> bool;
+
+    /// Returns whether the account has a rented VM, or one whose release is not complete.
+    fn has_contracts(&self, account: &Did) -> bool;
+
+    /// Deletes the account's market signing key. A later rental creates a new one.
+    async fn forget_account(&self, account: &Did) -> Result<(), String>;
+
+    /// Serves a bidder's call or a download of the agent. The gateway has not authenticated the request.
+    async fn serve(&self, request: Request) -> Response;
+}
+
+impl std::fmt::Debug for dyn Renting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Renting")
+    }
+}
+
+/// Creates the gateway's OAuth client, which requests the space-separated `extra_scopes` besides `atproto`.
+pub async fn oauth_client(
+    options: &Options,
+    resolver: Resolver,
+    vault: Arc<dyn Vault>,
+    extra_scopes: &str,
+) -> Result<oauth::Client, StartError> {
+    let sessions = Sessions::new(vault);
+    let config = sign_in::client_config(&Site::new(options.public_url.clone()), &sessions, extra_scopes).await?;
+    Ok(oauth::Client::new(config, resolver, Arc::new(sessions)))
+}
+
+/// These routes use no cookies, so they need no Host or Origin check.
+pub(crate) fn is_route(path: &str) -> bool {
+    path.starts_with(AGENT_PATH) || path.starts_with(MARKET_METHODS_PATH)
+}
+
+/// Reads the body within the gateway's limits, and forwards the request.
+pub(crate) async fn serve(gateway: &Gateway, renting: &dyn Renting, parts: Parts, body: Body) -> Result<Response> {
+    let read = tokio::time::timeout(gateway.options.limits.read_timeout, axum::body::to_bytes(body, MAX_BODY_BYTES));
+    let Ok(Ok(bytes)) = read.await else {
+        return Err(Error::invalid(format!(
+            "the request body is incomplete or larger than {} KiB",
+            MAX_BODY_BYTES >> 10
+        )));
+    };
+    Ok(renting.serve(Request::from_parts(parts, bytes.into())).await)
+}
+
+impl Gateway {
+    /// Returns the `market` field of `getSession`.
+    pub(crate) async fn describe_renting(&self, did: &Did) -> Option<Value> {
+        let renting = self.options.renting.as_ref()?;
+        Some(json!({"defaultProvider": renting.default_source(), "signInRequired": renting.needs_sign_in(did).await}))
+    }
+
+    /// Returns whether the account has VMs to release, or a running cluster that may rent one at any time.
+    pub(crate) async fn needs_tokens_for_renting(&self, did: &Did) -> Result<bool> {
+        let Some(renting) = &self.options.renting else { return Ok(false) };
+        if renting.has_contracts(did) {
+            return Ok(true);
+        }
+        let Some(account) = self.control_plane.account(did).await? else { return Ok(false) };
+        if account.deleting || self.control_plane.denial(did).await?.is_some() {
+            return Ok(false);
+        }
+        let clusters: Vec<Cluster> =
+            self.control_plane.workspace_client(&account).list("", &ListOptions::default()).await?;
+        let source = |cluster: &Cluster| cluster.spec.nodes.provider.unwrap_or(renting.default_source());
+        Ok(clusters.iter().any(|cluster| cluster.is_running() && source(cluster) != NodeSource::Local))
+    }
+
+    /// Validates the settings for renting in a merge patch of a Cluster's `spec`, and returns the remaining settings.
+    pub(crate) fn check_renting_settings(&self, mut spec: Map<String, Value>) -> Result<Map<String, Value>> {
+        let renting = self.options.renting.as_ref();
+        let provider = spec.get_mut("nodes").and_then(Value::as_object_mut).and_then(|nodes| nodes.remove("provider"));
+        let provider: Option<NodeSource> = serde_json::from_value(provider.unwrap_or_default())
+            .map_err(|_| Error::invalid("spec.nodes.provider must be local, market or local-first"))?;
+        if renting.is_none() && provider.is_some_and(|provider| provider != NodeSource::Local) {
+            return Err(Error::invalid("this gateway does not rent nodes, so spec.nodes.provider must be local"));
+        }
+        let mut fields = match spec.remove("market") {
+            None | Some(Value::Null) => return Ok(spec),
+            Some(Value::Object(fields)) => fields,
+            Some(_) => return Err(Error::invalid("spec.market must be an object")),
+        };
+        if let Some(field) =
+            fields.keys().find(|field| !matches!(field.as_str(), "policy" | "bidders" | "deniedBidders"))
+        {
+            return Err(Error::invalid(format!("spec.market.{field} is not a setting")));
+        }
+        fields.retain(|_, value| !value.is_null());
+        let settings: MarketSettings =
+            serde_json::from_value(fields.into()).map_err(|error| Error::invalid(format!("spec.market: {error}")))?;
+        for bidder in settings.bidders.iter().chain(&settings.denied_bidders) {
+            bidder
+                .parse::<Did>()
+                .map_err(|error| Error::invalid(format!("spec.market lists an invalid bidder: {error}")))?;
+        }
+        if let (Some(renting), Some(policy)) = (renting, &settings.policy) {
+            renting.check_policy(policy).map_err(|error| Error::invalid(format!("spec.market.policy: {error}")))?;
+        }
+        Ok(spec)
+    }
+}
