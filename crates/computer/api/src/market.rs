@@ -91,7 +91,7 @@ pub struct Rental {
     /// The steps so far, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<RentalStep>,
-    /// Why the rental ended, such as `Complete`, `NoBids`, `PolicyDenied`, `SignInRequired` or `BidderLost`.
+    /// Why the rental ended, such as `Complete`, `NoBids`, `PolicyDenied` or `BidderLost`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<String>,
     /// The cause of a failure, and how to fix it.

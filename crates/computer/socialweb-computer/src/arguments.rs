@@ -13,6 +13,7 @@ pub(crate) mod link;
 mod reference;
 pub(crate) mod relay;
 pub(crate) mod remote;
+pub(crate) mod renting;
 pub(crate) mod run;
 mod units;
 
@@ -163,6 +164,8 @@ pub(crate) struct ServeOptions {
     pub(crate) log: Option<String>,
     #[command(flatten)]
     pub(crate) gateway: gateway::GatewayFlags,
+    #[command(flatten)]
+    pub(crate) renting: renting::RentingFlags,
 }
 
 /// Flags for the audit log.

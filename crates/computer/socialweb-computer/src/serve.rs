@@ -11,6 +11,7 @@ pub(crate) mod images;
 pub(crate) mod link;
 mod listen;
 mod node_services;
+mod renting;
 mod retained_logs;
 mod volume_flush;
 mod wiring;
@@ -30,6 +31,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<ExitCode> {
     let started = Instant::now();
     runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
+    renting::check_flags(&options)?;
     file_limit::raise();
     let state_dir = paths.state()?;
     private_directory(&state_dir)?;

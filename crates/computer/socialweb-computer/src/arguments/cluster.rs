@@ -1,6 +1,7 @@
 //! Arguments of the `cluster` commands.
 
 use super::remote::RemoteFlags;
+use super::renting::ClusterMarketFlags;
 use super::units;
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -139,11 +140,17 @@ pub(crate) struct NodeFlags {
     /// Maximum total size of the cluster's persistent volumes [default and maximum: the server's limit]
     #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
     pub(crate) storage_limit: Option<u32>,
+    #[command(flatten)]
+    pub(crate) market: ClusterMarketFlags,
 }
 
 /// Names one flag of [`NodeFlags`], for `--reset`.
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Setting {
+    NodeProvider,
+    MarketPolicy,
+    Bidder,
+    DenyBidder,
     MaxNodes,
     PodsPerNode,
     Hold,
@@ -157,6 +164,10 @@ impl Setting {
     /// The path of the setting below the Cluster's `spec`.
     pub(crate) fn field(self) -> (&'static str, &'static str) {
         match self {
+            Self::NodeProvider => ("nodes", "provider"),
+            Self::MarketPolicy => ("market", "policy"),
+            Self::Bidder => ("market", "bidders"),
+            Self::DenyBidder => ("market", "deniedBidders"),
             Self::MaxNodes => ("nodes", "max"),
             Self::PodsPerNode => ("nodes", "podsPerNode"),
             Self::Hold => ("nodes", "holdSeconds"),

@@ -65,7 +65,7 @@ pub(crate) struct GatewayFlags {
     pub(crate) tombstone_sweep_interval: u32,
 }
 
-fn parse_origin(text: &str) -> Result<Url, String> {
+pub(super) fn parse_origin(text: &str) -> Result<Url, String> {
     let is_origin = |url: &Url| url.as_str().strip_suffix('/') == Some(&atproto::http::origin(url));
     let url = text.parse().ok().filter(|url: &Url| matches!(url.scheme(), "http" | "https") && is_origin(url));
     url.ok_or_else(|| "expected a URL without a path, such as https://k8s.example.com".to_owned())

@@ -6,6 +6,7 @@
 mod backend;
 mod exec_plugin;
 mod kubeconfigs;
+mod rentals;
 mod target;
 
 pub(super) use backend::connect;
@@ -40,6 +41,11 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) 
         None if options.local => " --local".to_owned(),
         None => String::new(),
     };
+    if let ClusterCommand::Create { nodes, .. } | ClusterCommand::Update { nodes, .. } = &options.command
+        && matches!(backend, Backend::Local(_))
+    {
+        rentals::warn_about_missing_owner(nodes.market.node_provider);
+    }
     match options.command {
         ClusterCommand::Create { name, nodes } => create(backend, output, &name, &nodes, &target_flag).await?,
         ClusterCommand::Update { name, nodes, reset } => update(backend, output, &name, &nodes, &reset).await?,
@@ -155,9 +161,9 @@ fn spec(flags: &NodeFlags) -> ClusterSpec {
     let signed = |value: Option<u32>| value.map(u32::cast_signed);
     ClusterSpec {
         running: None,
-        market: Default::default(),
+        market: flags.market.settings(),
         nodes: NodeScaling {
-            provider: None,
+            provider: flags.market.node_provider,
             max: flags.max_nodes,
             pods_per_node: flags.pods_per_node,
             hold_seconds: signed(flags.hold),
@@ -204,8 +210,9 @@ fn settings(spec: &ClusterSpec) -> String {
         ("disk", spec.nodes.disk_mi_b, "Mi"),
         ("storage-limit", spec.storage.limit_mi_b, "Mi"),
     ];
-    let set: Vec<_> =
+    let mut set: Vec<_> =
         all.into_iter().filter_map(|(flag, value, unit)| Some(format!("--{flag} {}{unit}", value?))).collect();
+    set.extend(rentals::flags(spec));
     if set.is_empty() { "defaults".to_owned() } else { set.join(" ") }
 }
 
@@ -265,5 +272,6 @@ fn describe(cluster: &Cluster) -> String {
             condition.type_, condition.status, condition.reason, condition.message
         ));
     }
+    lines.extend(status.rentals.iter().flat_map(rentals::describe));
     lines.join("\n")
 }

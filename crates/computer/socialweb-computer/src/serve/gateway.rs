@@ -26,7 +26,7 @@ use tokio::net::TcpListener;
 /// A gateway whose socket is bound.
 pub(super) struct BoundGateway {
     listener: TcpListener,
-    options: gateway::Options,
+    pub(super) options: gateway::Options,
     /// The origin of the Kubernetes API in kubeconfigs.
     api_url: Url,
     url_file: PathBuf,

@@ -1,14 +1,15 @@
 //! Creates the components of the control plane and connects them.
 //!
 //! One API server hosts every tenant cluster as an isolated *logical cluster*, and one set of controllers serves them
-//! all. Nodes are QEMU VMs on this host. Each keeps a *tunnel* open to the API server for logs, exec and port
-//! forwarding. The optional *gateway* is the public API and web console for users.
+//! all. Nodes are QEMU VMs on this host, or rented from other hosts. Each keeps a *tunnel* open to the API server for
+//! logs, exec and port forwarding. The optional *gateway* is the public API and web console for users.
 
 use super::accounts::UsageReader;
 use super::cluster_files::ClusterFileCleanup;
 use super::credential::{AdminKubeconfigIssuer, KubeconfigHandler};
 use super::gateway::BoundGateway;
 use super::node_services::{NodeServiceRouter, NodeServices};
+use super::renting::{self, RentedDisks};
 use super::retained_logs::ArchiveReader;
 use super::volume_flush::TunnelFlusher;
 use crate::arguments::{AuditOptions, ServeOptions};
@@ -22,6 +23,8 @@ use clusters::{Clusters, LogArchive, MachineIndex};
 use compute_api::NodeProvider;
 use controller_runtime::{Client, InformerOptions, Informers, LogicalClusters};
 use microvm::{HostOptions, HostProvider};
+use remote_disks::RemoteDisks;
+use requester::ProviderRouter;
 use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -49,12 +52,14 @@ pub(super) struct ControlPlane {
 pub(super) async fn start(
     store: Arc<dyn Store>,
     listener: TcpListener,
-    gateway: Option<BoundGateway>,
+    mut gateway: Option<BoundGateway>,
     mut vm_options: HostOptions,
     options: &ServeOptions,
     shutdown: Shutdown,
 ) -> Result<ControlPlane> {
     let state_dir = vm_options.state_dir.clone();
+    // This locks the files that rented nodes have attached, so it must precede the cleanup of the image store.
+    let disks = RemoteDisks::open(&state_dir).await.context("cannot open the disks of rented nodes")?;
     let image_store = super::images::prepare_store(&state_dir, options).await?;
     let address = listener.local_addr()?;
     let (url, node_url) = (local_url(address), format!("https://{}", address_from_guest(address)));
@@ -98,10 +103,13 @@ pub(super) async fn start(
     });
 
     vm_options.egress = options.machines.egress.options();
+    vm_options.egress.relays = options.link.relay_urls();
     vm_options.insecure_registries.clone_from(&options.insecure_registries);
-    let provider = Arc::new(HostProvider::open(vm_options).await.context("cannot start the VM provider")?);
-    if !options.no_prepare {
-        let (task_provider, task_shutdown) = (provider.clone(), shutdown.clone());
+    vm_options.max_machines = options.renting.max_local_nodes;
+    let agent = vm_options.agent_binary.clone();
+    let host = Arc::new(HostProvider::open(vm_options).await.context("cannot start the VM provider")?);
+    if !options.no_prepare && options.renting.max_local_nodes > 0 {
+        let (task_provider, task_shutdown) = (host.clone(), shutdown.clone());
         tasks.spawn("guest image", TaskPolicy::Restart(BackoffOptions::default()), move || {
             let (task_provider, task_shutdown) = (task_provider.clone(), task_shutdown.clone());
             async move {
@@ -118,8 +126,25 @@ pub(super) async fn start(
 
     // This client spans all logical clusters.
     let client = Client::wildcard(Arc::new(server.local(controller_user())));
-    super::link::start(options, store.clone(), address, &client, &mut tasks).await?;
+    let endpoint = super::link::start(options, store.clone(), address, &client, &mut tasks).await?;
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
+    let mut market = None;
+    if let (true, Some(endpoint), Some(gateway)) = (options.renting.is_enabled(), &endpoint, &mut gateway) {
+        let vault = Arc::new(vault::Embedded::new(store.clone()));
+        let dependencies =
+            renting::Dependencies { client: &client, informers: &informers, vault, endpoint, disks: &disks, agent };
+        market = Some(renting::start(dependencies, &options.renting, &mut gateway.options, &mut tasks).await?);
+    }
+    let provider = Arc::new(ProviderRouter {
+        client: client.clone(),
+        local: host,
+        market,
+        remote_disks: Arc::new(RentedDisks(disks)),
+        default_source: options.renting.default_node_provider,
+    });
+    if let Err(error) = provider.release_unclaimed().await {
+        tracing::warn!(error = runtime::error_chain(&*error), "cannot release unused rented VMs");
+    }
     let controller_options = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
     controllers::run(&client, &informers, controller_options, &mut tasks);
     let mut services = NodeServices::new();
@@ -142,6 +167,7 @@ pub(super) async fn start(
             scale: clusters::scale::Options { hold: i64::from(options.hold), ..defaults.scale.clone() },
             url: url.clone(),
             node_url,
+            join_token_lifetime: renting::join_token_lifetime(&options.renting).unwrap_or(defaults.join_token_lifetime),
             logs: Some(logs),
             volume_flusher: Some(Arc::new(TunnelFlusher::new(tunnel_hub))),
             max_node_cpus: options.node_limits.max_node_cpus,
@@ -253,6 +279,7 @@ fn audit_options(options: &AuditOptions) -> Option<audit::Options> {
 fn definitions() -> Vec<ResourceDefinition> {
     let mut definitions = apimachinery::builtin::definitions();
     definitions.extend(api::definitions());
+    definitions.extend(market::definitions());
     definitions
 }
 

@@ -1,0 +1,89 @@
+//! The flags of `serve` and `cluster` for renting nodes from other hosts (bidders) on the compute market.
+//!
+//! Bidders are identified by DID, the permanent ID of an AT Protocol (atproto) account.
+
+use super::units;
+use api::market::{MarketSettings, NodeSource};
+use atproto::{Did, Url};
+use clap::Args;
+
+/// The flags of `serve`.
+#[derive(Args, Clone)]
+#[command(next_help_heading = "Compute market")]
+pub(crate) struct RentingFlags {
+    /// An atproto relay that lists bidders and streams their records. Enables renting
+    #[arg(long = "market-relay", value_name = "URL", requires = "gateway_listen", value_parser = super::gateway::parse_origin)]
+    pub(crate) market_relays: Vec<Url>,
+    /// A Jetstream server to stream records from, instead of the relays
+    #[arg(long = "market-jetstream", value_name = "URL")]
+    pub(crate) market_jetstreams: Vec<Url>,
+    /// A bidder to invite even if no relay lists it. Enables renting
+    #[arg(long = "market-bidder", value_name = "DID", value_delimiter = ',', requires = "gateway_listen")]
+    pub(crate) market_bidders: Vec<Did>,
+    /// The provider for accounts' clusters that do not set --node-provider: local, market or local-first
+    #[arg(long, value_name = "PROVIDER", default_value = "local")]
+    pub(crate) default_node_provider: NodeSource,
+    /// Maximum number of nodes on this host. Above it, local-first clusters rent their nodes. 0 disables local VMs
+    #[arg(long, value_name = "N", default_value_t = 64)]
+    pub(crate) max_local_nodes: usize,
+    /// How long to wait for bids. The first allowed free bid wins immediately
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_timeout)]
+    pub(crate) market_bid_window: u32,
+    /// How long a rented VM may take to boot and join its cluster
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_timeout)]
+    pub(crate) market_join_timeout: u32,
+    /// How long a rented node may be unreachable before it is replaced
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_timeout)]
+    pub(crate) market_grace_period: u32,
+    /// How long a cluster excludes a bidder whose node became unreachable or never joined
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::seconds)]
+    pub(crate) market_bidder_cooldown: u32,
+    /// The gateway's URL for rented VMs that download the node agent [default: --public-url]
+    #[arg(long, value_name = "URL", value_parser = super::gateway::parse_origin)]
+    pub(crate) market_agent_url: Option<Url>,
+}
+
+impl RentingFlags {
+    pub(crate) fn is_enabled(&self) -> bool {
+        !self.market_relays.is_empty() || !self.market_bidders.is_empty()
+    }
+}
+
+/// The flags of `cluster create` and `cluster update`.
+#[derive(Args, Clone, Default)]
+pub(crate) struct ClusterMarketFlags {
+    /// Where new nodes run: local, market or local-first [default: `serve --default-node-provider`]
+    #[arg(long, value_name = "PROVIDER")]
+    pub(crate) node_provider: Option<NodeSource>,
+    /// The policy that bids must satisfy: a built-in name or a workflow file [default: requester-tangled-vouch]
+    #[arg(long, value_name = "NAME|FILE", value_parser = parse_policy)]
+    market_policy: Option<String>,
+    /// Rent only from these bidders
+    #[arg(long = "bidder", value_name = "DID", value_delimiter = ',')]
+    bidders: Vec<Did>,
+    /// Never rent from these bidders
+    #[arg(long = "deny-bidder", value_name = "DID", value_delimiter = ',')]
+    denied_bidders: Vec<Did>,
+}
+
+impl ClusterMarketFlags {
+    pub(crate) fn settings(&self) -> MarketSettings {
+        MarketSettings {
+            policy: self.market_policy.clone(),
+            bidders: self.bidders.iter().map(Did::to_string).collect(),
+            denied_bidders: self.denied_bidders.iter().map(Did::to_string).collect(),
+        }
+    }
+}
+
+fn parse_timeout(text: &str) -> Result<u32, String> {
+    let seconds = Some(units::seconds(text)?).filter(|seconds| (1..=86_400).contains(seconds));
+    seconds.ok_or_else(|| "must be from 1s to 24h".to_owned())
+}
+
+/// Returns the name of a built-in policy, or the content of a valid workflow file.
+fn parse_policy(argument: &str) -> Result<String, String> {
+    let policy = market::policy::load(argument).map_err(|error| error.message)?;
+    let is_built_in = market_protocol::records::Policy::named(argument).is_ok();
+    Ok(if is_built_in { argument } else { policy.workflow.as_str().unwrap_or_default() }.to_owned())
+}

@@ -1,0 +1,44 @@
+//! Formats a cluster's compute market settings, and its attempts to rent nodes, for the `cluster` commands.
+
+use api::ClusterSpec;
+use api::market::{NodeSource, Rental};
+
+/// Warns if one of the operator's own clusters selects the market.
+pub(super) fn warn_about_missing_owner(provider: Option<NodeSource>) {
+    if provider.is_some_and(|provider| provider != NodeSource::Local) {
+        eprintln!(
+            "warning: this cluster has no owner's account to rent nodes with; run `socialweb-computer login`, and \
+             create it with --gateway"
+        );
+    }
+}
+
+/// Returns the market settings that the cluster specifies, as flags.
+pub(super) fn flags(spec: &ClusterSpec) -> Vec<String> {
+    let market = &spec.market;
+    let mut flags = Vec::new();
+    flags.extend(spec.nodes.provider.map(|provider| format!("--node-provider {}", provider.as_str())));
+    if let Some(policy) = &market.policy {
+        let name = requester::parse_policy(policy).map_or_else(|_| "(invalid)".to_owned(), |policy| policy.name);
+        flags.push(format!("--market-policy {name}"));
+    }
+    flags.extend(market.bidders.iter().map(|did| format!("--bidder {did}")));
+    flags.extend(market.denied_bidders.iter().map(|did| format!("--deny-bidder {did}")));
+    flags
+}
+
+/// Returns the lines of `cluster get` for one rental.
+pub(super) fn describe(rental: &Rental) -> Vec<String> {
+    let state = rental.outcome.as_ref().or(rental.steps.last().map(|step| &step.name));
+    let mut lines = vec![format!("rental:           {} ({})", rental.node, state.map_or("Requested", String::as_str))];
+    for bid in &rental.bids {
+        let price = bid.cost.map(|cost| if cost == 0 { "free".to_owned() } else { format!("cost {cost}") });
+        let detail = price.or(bid.message.clone()).map(|text| format!(": {text}")).unwrap_or_default();
+        lines.push(format!("  bidder:         {} {}{detail}", bid.bidder, bid.result));
+    }
+    let steps: Vec<_> =
+        rental.steps.iter().map(|step| format!("{} +{:.2}s", step.name, rental.seconds_until(step))).collect();
+    lines.push(format!("  steps:          {}", steps.join(", ")));
+    lines.extend(rental.message.iter().map(|message| format!("  message:        {message}")));
+    lines
+}

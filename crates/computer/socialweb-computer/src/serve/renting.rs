@@ -1,0 +1,195 @@
+//! Sets up the renting of nodes from other hosts (bidders) on the compute market.
+//!
+//! The *requester* rents VMs with the OAuth tokens that cluster owners grant when they sign in to the *gateway*, the
+//! public API. Rented VMs connect back through the server's *link endpoint*, an iroh endpoint that needs no open port.
+
+mod agent_download;
+
+use crate::arguments::ServeOptions;
+use crate::arguments::renting::RentingFlags;
+use agent_download::AgentDownload;
+use anyhow::{Context, Result, anyhow, ensure};
+use api::market::NodeSource;
+use async_trait::async_trait;
+use atproto::http::origin;
+use atproto::{Did, HttpClient, Resolver, Url, oauth};
+use axum::extract::Request;
+use axum::response::Response;
+use compute_api::{DiskAccess, DiskAttacher, DiskError, MachineId};
+use controller_runtime::{Client, Informers};
+use jiff::SignedDuration;
+use market::{Contracts, DriverOptions, Network, Repository, Source};
+use node_api::disk::DiskAddress;
+use remote_disks::RemoteDisks;
+use requester::{Requester, RevocableDisks, Timeouts};
+use runtime::TaskSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tower_service::Service;
+use vault::Vault;
+
+/// The time for a winning bidder to confirm. The next bid is tried afterwards.
+const RECEIPT_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+/// The console checks the sign-in on every poll, which must not wait for a slow account server.
+const SIGN_IN_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Rejects flags that cannot work together.
+pub(super) fn check_flags(options: &ServeOptions) -> Result<()> {
+    let flags = &options.renting;
+    ensure!(
+        flags.is_enabled() || flags.default_node_provider == NodeSource::Local,
+        "--default-node-provider {} needs --market-relay or --market-bidder",
+        flags.default_node_provider.as_str()
+    );
+    ensure!(
+        !flags.is_enabled() || options.link.is_configured(),
+        "renting needs --link-relay, through which nodes reach this server. `socialweb-computer run relay` starts one"
+    );
+    Ok(())
+}
+
+/// Returns a lifetime for join tokens that covers every round of the auction, and the VM's boot.
+pub(super) fn join_token_lifetime(flags: &RentingFlags) -> Option<Duration> {
+    let options = auction_options(flags, None);
+    let round = (options.write_timeout + options.bid_window + options.receipt_timeout).unsigned_abs();
+    let lifetime =
+        round * (options.max_replacements as u32 + 1) + Duration::from_secs(flags.market_join_timeout.into());
+    flags.is_enabled().then_some(lifetime)
+}
+
+fn auction_options(flags: &RentingFlags, callback: Option<&Url>) -> market_protocol::requester::Options {
+    let mut options = market_protocol::requester::Options::default();
+    options.callback = callback.map(origin);
+    options.bid_window = SignedDuration::from_secs(flags.market_bid_window.into());
+    options.receipt_timeout = RECEIPT_TIMEOUT;
+    options
+}
+
+/// The parts of the server that the requester uses.
+pub(super) struct Dependencies<'a> {
+    pub(super) client: &'a Client,
+    pub(super) informers: &'a Informers,
+    pub(super) vault: Arc<dyn Vault>,
+    pub(super) endpoint: &'a links::Endpoint,
+    pub(super) disks: &'a RemoteDisks,
+    pub(super) agent: PathBuf,
+}
+
+/// Starts the requester, and adds it to the options of the gateway.
+pub(super) async fn start(
+    Dependencies { client, informers, vault, endpoint, disks, agent }: Dependencies<'_>,
+    flags: &RentingFlags,
+    gateway: &mut gateway::Options,
+    tasks: &mut TaskSet,
+) -> Result<Arc<Requester>> {
+    let agent = runtime::spawn_blocking(move || AgentDownload::open(&agent)).await??;
+    let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
+    let oauth = gateway::oauth_client(gateway, resolver.clone(), vault.clone(), &market::scopes::requester()).await?;
+    let role = market::Requester {
+        accounts: Arc::new(oauth.clone()),
+        vault: vault.clone(),
+        options: auction_options(flags, Some(&gateway.public_url)),
+        relays: flags.market_relays.clone(),
+        bidders: flags.market_bidders.clone(),
+    };
+    // A Jetstream carries the same records as the relays, with far less other traffic.
+    let sources = if flags.market_jetstreams.is_empty() {
+        flags.market_relays.iter().cloned().map(Source::Firehose).collect()
+    } else {
+        flags.market_jetstreams.iter().cloned().map(Source::Jetstream).collect()
+    };
+    let driver_options = DriverOptions { sources, public_url: Some(gateway.public_url.clone()) };
+    let network = Network::new(resolver, Some(endpoint.clone()));
+    let contracts = Contracts::open(role, network, client.cluster(api::account::ROOT), driver_options)
+        .await
+        .context("cannot load the market contracts")?;
+
+    let options = requester::Options {
+        ticket: endpoint.ticket().to_string(),
+        relay_ca_pem: endpoint.options().relay_ca_pem.clone(),
+        agent_url: origin(flags.market_agent_url.as_ref().unwrap_or(&gateway.public_url)) + &agent.url_path(),
+        agent_sha256: agent.sha256.clone(),
+        timeouts: Timeouts {
+            join: Duration::from_secs(flags.market_join_timeout.into()),
+            grace_period: Duration::from_secs(flags.market_grace_period.into()),
+            bidder_cooldown: Duration::from_secs(flags.market_bidder_cooldown.into()),
+        },
+    };
+    let requester = Requester::start(contracts.clone(), client.clone(), informers, vault, options, tasks).await;
+    let requester = Arc::new(requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?);
+    endpoint.serve(links::http::ALPN, links::http::server(requester.guest_api()));
+    endpoint.serve(remote_disks::ALPN, disks.handler());
+    gateway.renting = Some(Arc::new(GatewayRenting {
+        routes: contracts.router().merge(agent.router()),
+        default_source: flags.default_node_provider,
+        requester: requester.clone(),
+        contracts,
+        oauth,
+    }));
+    Ok(requester)
+}
+
+struct GatewayRenting {
+    routes: axum::Router,
+    default_source: NodeSource,
+    requester: Arc<Requester>,
+    contracts: Contracts,
+    oauth: oauth::Client,
+}
+
+#[async_trait]
+impl gateway::Renting for GatewayRenting {
+    fn oauth_client(&self) -> oauth::Client {
+        self.oauth.clone()
+    }
+
+    fn default_source(&self) -> NodeSource {
+        self.default_source
+    }
+
+    fn check_policy(&self, policy: &str) -> Result<(), String> {
+        requester::parse_policy(policy).map(drop)
+    }
+
+    async fn needs_sign_in(&self, account: &Did) -> bool {
+        let (repository, scopes) =
+            (Repository::oauth(self.oauth.clone(), account.clone()), market::scopes::requester());
+        let access = tokio::time::timeout(SIGN_IN_CHECK_TIMEOUT, repository.check_access(&scopes)).await;
+        matches!(access, Ok(Err(error)) if !error.is_retryable())
+    }
+
+    fn has_contracts(&self, account: &Did) -> bool {
+        self.requester.has_contracts(account)
+    }
+
+    async fn forget_account(&self, account: &Did) -> Result<(), String> {
+        self.contracts.forget_account(account).await.map_err(|error| error.message)
+    }
+
+    async fn serve(&self, request: Request) -> Response {
+        let Ok(response) = self.routes.clone().call(request).await;
+        response
+    }
+}
+
+/// Adapts the server of network block devices to the requester's trait.
+pub(super) struct RentedDisks(pub(super) RemoteDisks);
+
+#[async_trait]
+impl DiskAttacher for RentedDisks {
+    async fn attach(&self, machine: &MachineId, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
+        self.0.attach(machine, file, access).await
+    }
+
+    async fn detach(&self, machine: &MachineId, file: &Path) -> Result<(), DiskError> {
+        self.0.detach(machine, file).await
+    }
+}
+
+#[async_trait]
+impl RevocableDisks for RentedDisks {
+    async fn revoke(&self, machine: &MachineId) -> std::io::Result<()> {
+        self.0.revoke(machine).await
+    }
+}
