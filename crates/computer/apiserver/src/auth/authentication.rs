@@ -7,6 +7,7 @@
 
 mod bootstrap;
 pub(crate) mod certificate;
+mod expired_node;
 pub(crate) mod oidc;
 pub(crate) mod tokens;
 
@@ -128,7 +129,7 @@ impl Authenticator {
         let cached = match &*verified {
             Some((verified_at, cached)) if verified_at.elapsed() < self.certificate_cache_ttl => cached.clone(),
             _ => {
-                let fresh = self.verify(certificate).await?;
+                let fresh = self.verify_at(certificate, jiff::Timestamp::now()).await?;
                 *verified = Some((Instant::now(), fresh.clone()));
                 fresh
             }
@@ -143,11 +144,14 @@ impl Authenticator {
         }
     }
 
-    async fn verify(&self, certificate: &CertificateDer<'_>) -> Result<Option<Identity>, ApiError> {
+    async fn verify_at(
+        &self,
+        certificate: &CertificateDer<'_>,
+        time: jiff::Timestamp,
+    ) -> Result<Option<Identity>, ApiError> {
         let Some(cluster) = certificate::issuing_cluster(certificate) else { return Ok(None) };
         let Some(cluster_record) = self.reader.logical_cluster(&cluster).await? else { return Ok(None) };
-        let now = jiff::Timestamp::now().as_second();
-        let user = certificate::verify(certificate, &cluster_record.authority.certificate(), now);
+        let user = certificate::verify(certificate, &cluster_record.authority.certificate(), time.as_second());
         Ok(user.map(|mut user| {
             // The controllers group is reserved for in-process clients.
             user.groups.retain(|group| group != GROUP_CONTROLLERS);

@@ -1,7 +1,7 @@
 //! The join endpoint, which issues and renews the client certificates of nodes.
 //!
 //! A node agent sends a certificate request. A new node authenticates with a single-use *join token*, which is bound to
-//! its cluster and name. For a renewal, it authenticates with its current certificate.
+//! its cluster and name. For a renewal, it authenticates with its latest certificate, even if that has expired.
 
 use crate::auth::authentication::tokens::Claims;
 use crate::auth::authentication::{Authenticator, Peer, bearer_token};
@@ -60,7 +60,10 @@ impl JoiningNode {
                 )
             }
             None => {
-                let identity = authenticator.authenticate_certificate(peer).await?;
+                let identity = match authenticator.authenticate_certificate(peer).await? {
+                    None => authenticator.authenticate_expired_node(peer, node).await?,
+                    valid => valid,
+                };
                 let is_same_node = identity
                     .is_some_and(|i| i.cluster == cluster && i.user.name == user && i.user.in_group(GROUP_NODES));
                 if !is_same_node {

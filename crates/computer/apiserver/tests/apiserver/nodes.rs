@@ -2,7 +2,8 @@
 //!
 //! A node joins a cluster by exchanging a single-use token and a CSR for a client certificate.
 
-use crate::support::{TestResponse, TestServer, get, post, send, start};
+use crate::support::{TestResponse, TestServer, builder, get, post, send, start, start_with};
+use apiserver::Options;
 use controller_runtime::{ClientCredential, LogicalClusters as _, Transport};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -65,6 +66,38 @@ async fn a_node_renews_its_own_certificate() {
     let node = env.with_certificate(&ClientCredential { certificate, key });
     let review = post(&node, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.json();
     assert_eq!(review["status"]["userInfo"]["username"], "system:node:n1");
+}
+
+#[tokio::test]
+async fn node_renews_a_certificate_that_expired_during_an_outage() {
+    let lifetime = Duration::from_secs(2);
+    let env = start_with(builder(Options { node_certificate_lifetime: lifetime, ..Options::default() }).await).await;
+    let admin = env.admin("root").await;
+    let register = async |name: &str, last_heartbeat: jiff::Timestamp| {
+        assert_eq!(post(&admin, "/api/v1/nodes", json!({"metadata": {"name": name}})).await.status, 201);
+        let lease = json!({"metadata": {"name": name}, "spec": {"renewTime": format!("{last_heartbeat:.6}")}});
+        let leases_path = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+        assert_eq!(post(&admin, leases_path, lease).await.status, 201);
+    };
+    let before_expiry = jiff::Timestamp::now();
+    register("disconnected", before_expiry).await;
+    // A heartbeat long after the expiry means that the node has a newer certificate.
+    register("already-renewed", before_expiry + Duration::from_secs(3600)).await;
+    let disconnected = join_node(&env, "root", "disconnected").await;
+    let mut rejected = Vec::new();
+    for name in ["already-renewed", "deleted", "recreated"] {
+        rejected.push((name, join_node(&env, "root", name).await));
+    }
+    tokio::time::sleep(lifetime + Duration::from_millis(1500)).await;
+    register("recreated", before_expiry).await;
+
+    let (_, csr) = generate_csr();
+    assert_eq!(join(&disconnected, "root", "disconnected", &csr).await.status, 201);
+    assert_eq!(get(&disconnected, "/api/v1/services").await.status, 401, "only renewal accepts an expired certificate");
+    for (name, node) in rejected {
+        assert_eq!(join(&node, "root", name, &csr).await.status, 401, "{name}");
+        assert_eq!(join(&node, "root", "disconnected", &csr).await.status, 401, "{name} as another node");
+    }
 }
 
 #[tokio::test]
