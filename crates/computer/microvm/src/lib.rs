@@ -31,7 +31,7 @@ mod template;
 mod vmm;
 
 pub use acceleration::Acceleration;
-pub use check::{Finding, Severity, check_host};
+pub use check::{Finding, Severity, available_memory_mib, check_host};
 pub use error::Error;
 pub use guest::Size;
 pub use ipnet::Ipv4Net;

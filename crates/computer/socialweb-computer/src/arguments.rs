@@ -2,6 +2,7 @@
 
 pub(crate) mod account;
 mod accounts;
+pub(crate) mod bidder;
 mod cluster;
 pub(crate) mod dev;
 mod egress;
@@ -64,6 +65,8 @@ pub(crate) enum Command {
     /// List, limit, suspend and delete the accounts of the gateway
     #[command(subcommand)]
     Account(account::AccountCommand),
+    /// Inspect, suspend and drain this host's `run bidder`
+    Bidder(bidder::BidderArguments),
     /// Import, list and remove container images
     #[command(subcommand)]
     Image(images::ImageCommand),

@@ -1,6 +1,7 @@
 //! Implementations of the subcommands other than `serve`.
 
 pub(crate) mod account;
+pub(crate) mod bidder;
 pub(crate) mod check_host;
 pub(crate) mod cluster;
 pub(crate) mod dev;

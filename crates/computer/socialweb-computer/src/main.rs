@@ -46,6 +46,8 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             let _ = os_linux::sched::set_batch_policy();
             block_on(serve::run(&arguments.paths, *options))
         }
+        Command::Bidder(command) => block_on(commands::bidder::run(&arguments.paths, output, command)),
+        Command::Run(RunCommand::Bidder(options)) => block_on(serve::bidder::run(&arguments.paths, *options)),
         Command::Run(RunCommand::Relay(options)) => block_on(commands::relay::run(output, *options)),
         Command::Cluster(options) => block_on(commands::cluster::run(&arguments.paths, output, *options)),
         Command::Login(options) => block_on(commands::login::login(&arguments.paths, output, options)),

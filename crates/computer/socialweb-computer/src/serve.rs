@@ -2,6 +2,7 @@
 
 mod accounts;
 mod agent;
+pub(crate) mod bidder;
 mod cluster_files;
 mod credential;
 pub(crate) mod encryption;

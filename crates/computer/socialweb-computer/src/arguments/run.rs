@@ -1,10 +1,13 @@
 //! The subcommands of `run`, each of which runs one server in the foreground.
 
+use super::bidder::BidderOptions;
 use super::relay::RelayOptions;
 use clap::Subcommand;
 
 #[derive(Subcommand)]
 pub(crate) enum RunCommand {
+    /// Rent out this host's VMs on the compute market
+    Bidder(Box<BidderOptions>),
     /// Run an iroh relay, through which gateways, bidders and rented nodes reach each other
     Relay(Box<RelayOptions>),
 }

@@ -188,7 +188,7 @@ pub(super) async fn start(
 }
 
 /// Periodically returns free heap pages, such as those of deleted clusters, to the kernel.
-async fn trim_heap_periodically(shutdown: Shutdown) -> Result<(), runtime::BoxError> {
+pub(super) async fn trim_heap_periodically(shutdown: Shutdown) -> Result<(), runtime::BoxError> {
     while shutdown.unless_triggered(tokio::time::sleep(HEAP_TRIM_INTERVAL)).await.is_some() {
         runtime::spawn_blocking(os_linux::memory::trim).await?;
     }
@@ -284,7 +284,7 @@ fn definitions() -> Vec<ResourceDefinition> {
 }
 
 /// The identity of the in-process controllers.
-fn controller_user() -> UserInfo {
+pub(super) fn controller_user() -> UserInfo {
     UserInfo {
         name: "system:socialweb:controller".to_owned(),
         groups: vec![GROUP_MASTERS.to_owned(), apiserver::GROUP_CONTROLLERS.to_owned()],
@@ -300,7 +300,7 @@ pub(super) fn local_url(address: SocketAddr) -> String {
 }
 
 /// Translates a listen address to the address that nodes and Pods connect to.
-fn address_from_guest(address: SocketAddr) -> SocketAddr {
+pub(super) fn address_from_guest(address: SocketAddr) -> SocketAddr {
     let ip = address.ip();
     let guest_ip = if ip.is_unspecified() || ip.is_loopback() { IpAddr::from(HOST_IP_FROM_GUEST) } else { ip };
     SocketAddr::new(guest_ip, address.port())

@@ -1,0 +1,89 @@
+//! Compares the host's VMs with the accepted bids. It ends the contracts of VMs that have exited, destroys VMs that have
+//! no contract, and maintains a ComputeVM object for each VM so that the operator can list them.
+
+use crate::service::terminate;
+use crate::vms::Vms;
+use crate::{VmStatus, unavailable};
+use compute_api::{MachineId, MachineState};
+use market::{Bids, Object, Table, VmHost};
+use market_protocol::Result;
+use market_protocol::records::TerminationReason;
+use runtime::{BackoffOptions, TaskPolicy, TaskSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the VMs and objects are listed although no bid has changed.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(crate) struct Monitor {
+    pub(crate) bids: Bids,
+    pub(crate) vms: Arc<Vms>,
+    pub(crate) objects: Table<VmStatus>,
+}
+
+impl Monitor {
+    pub(crate) fn spawn(self, tasks: &mut TaskSet) {
+        let (monitor, shutdown) = (Arc::new(self), tasks.shutdown().clone());
+        tasks.spawn("VM monitor", TaskPolicy::Restart(BackoffOptions::default()), move || {
+            let (monitor, shutdown) = (monitor.clone(), shutdown.clone());
+            async move { Ok(shutdown.unless_triggered(monitor.run()).await.unwrap_or(Ok(()))?) }
+        });
+    }
+
+    async fn run(&self) -> Result<()> {
+        let (mut synced, mut next_resync) = (BTreeMap::new(), Instant::now());
+        loop {
+            let expected = self.expected_vms();
+            for vm in expected.values().filter(|vm| vm.is_running()) {
+                self.report_if_exited(vm).await?;
+            }
+            if expected != synced || Instant::now() >= next_resync {
+                self.sync_objects(expected.clone()).await?;
+                self.destroy_orphans().await?;
+                (synced, next_resync) = (expected, Instant::now() + RESYNC_INTERVAL);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the VMs that have a contract, by name.
+    fn expected_vms(&self) -> BTreeMap<String, VmStatus> {
+        self.bids.list().iter().filter_map(|bid| VmStatus::of(&bid.state)).map(|vm| (vm.name.clone(), vm)).collect()
+    }
+
+    async fn report_if_exited(&self, vm: &VmStatus) -> Result<()> {
+        // A VM whose state is `Unknown` may still be running.
+        if let MachineState::Lost { reason } = self.vms.provider.observe(&MachineId(vm.name.clone())).await {
+            tracing::info!(vm = vm.name, reason, "a VM has exited");
+            terminate(&self.bids, &vm.bid, TerminationReason::VmmExited).await?;
+        }
+        Ok(())
+    }
+
+    async fn sync_objects(&self, mut unwritten: BTreeMap<String, VmStatus>) -> Result<()> {
+        for object in self.objects.list().await? {
+            match unwritten.get(&object.name) {
+                None => self.objects.delete(&object.name).await?,
+                Some(status) if *status == object.state => drop(unwritten.remove(&object.name)),
+                Some(_) => {}
+            }
+        }
+        for (name, status) in unwritten {
+            self.objects.put(&Object::new(name, status)).await?;
+        }
+        Ok(())
+    }
+
+    /// Destroys VMs whose Bid object was deleted, because their requesters can no longer release them.
+    async fn destroy_orphans(&self) -> Result<()> {
+        // A bid is stored before its VM starts, so reading the bids last cannot mistake a new VM for an orphan.
+        let machines = self.vms.provider.list().await.map_err(unavailable)?;
+        let expected = self.expected_vms();
+        for MachineId(id) in machines.iter().filter(|id| !expected.contains_key(&id.0)) {
+            self.vms.destroy(id).await?;
+        }
+        Ok(())
+    }
+}

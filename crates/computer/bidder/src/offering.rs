@@ -1,0 +1,110 @@
+//! Advertises the bidder in its account's public repository.
+//!
+//! The *offering* record holds the bidder's address and capacity. Requesters find it through AT Protocol relays, which
+//! index (crawl) repositories, and ignore it unless the *heartbeat* record is recent.
+
+use crate::{Bidder, Phase};
+use jiff::Timestamp;
+use market_protocol::records::{Endpoint, Heartbeat, Offering};
+use market_protocol::{ErrorKind, Record, RecordType, RecordUri, Result, association, rkey};
+use runtime::{BoxError, Shutdown};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+const RELAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Keeps the records current until the shutdown, and then withdraws the offering.
+pub(crate) async fn run(bidder: Arc<Bidder>, shutdown: Shutdown) -> Result<(), BoxError> {
+    shutdown.unless_triggered(publish_periodically(&bidder)).await.transpose()?;
+    // If this fails, requesters notice the stale heartbeat instead.
+    let _ = timeout(WITHDRAW_TIMEOUT, publish_offering(&bidder, true)).await;
+    Ok(())
+}
+
+async fn publish_periodically(bidder: &Bidder) -> Result<()> {
+    let has_relays = !bidder.endpoint.options().relays.is_empty();
+    if has_relays && timeout(RELAY_CONNECT_TIMEOUT, bidder.endpoint.online()).await.is_err() {
+        tracing::warn!("no link relay is reachable yet, so requesters cannot call this bidder");
+    }
+    let interval = Heartbeat::INTERVAL.unsigned_abs();
+    let (mut published, mut retry_delay) = (Published::default(), INITIAL_RETRY_DELAY);
+    loop {
+        let result = published.refresh(bidder).await;
+        report(bidder, &result).await?;
+        let delay = if result.is_ok() { interval } else { retry_delay };
+        retry_delay = if result.is_ok() { INITIAL_RETRY_DELAY } else { interval.min(retry_delay * 2) };
+        let _ = timeout(delay, bidder.republish.notified()).await;
+    }
+}
+
+/// The writes that this process has completed and does not need to repeat.
+#[derive(Default)]
+struct Published {
+    /// The setting in the published offering. `None` if the offering must be written.
+    suspended: Option<bool>,
+    is_crawl_requested: bool,
+}
+
+impl Published {
+    async fn refresh(&mut self, bidder: &Bidder) -> Result<()> {
+        let did = bidder.repository.did();
+        // The heartbeat comes first, so that a new offering never appears stale.
+        put(bidder, &Heartbeat { offering: RecordUri::new::<Offering>(did, rkey::singleton()) }).await?;
+        let suspended = bidder.status().await.suspended;
+        if self.suspended.take() != Some(suspended) {
+            publish_offering(bidder, suspended).await?;
+        }
+        self.suspended = Some(suspended);
+        if !self.is_crawl_requested {
+            self.is_crawl_requested = true;
+            for relay in &bidder.options.relays {
+                if let Err(error) = bidder.bids.network().request_crawl(relay, did).await {
+                    tracing::warn!(%relay, %error, "the relay may not list this bidder");
+                    self.is_crawl_requested &= !error.is_retryable();
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn publish_offering(bidder: &Bidder, is_withdrawn: bool) -> Result<()> {
+    let mut options = Arc::unwrap_or_clone(bidder.bids.role().options());
+    options.suspended = is_withdrawn;
+    let endpoint = Endpoint { kind: "iroh".into(), address: bidder.endpoint.ticket().to_string() };
+    put(bidder, &options.offering(vec![endpoint], Timestamp::now())).await
+}
+
+/// Replaces the repository's only record of type `T`.
+async fn put<T: RecordType + Sync>(bidder: &Bidder, fields: &T) -> Result<()> {
+    bidder.repository.put(&Record::new(bidder.repository.did(), rkey::singleton(), fields, Timestamp::now())?).await
+}
+
+/// Stores the result of a refresh and the bidder's current operators in its status, and logs changes.
+async fn report(bidder: &Bidder, result: &Result<()>) -> Result<()> {
+    let previous = bidder.status().await;
+    let did = &previous.did;
+    let (phase, message) = match (result, &previous.sign_in_url) {
+        (Ok(()), _) => (Phase::Ready, String::new()),
+        (Err(error), _) if error.kind != ErrorKind::Forbidden => (Phase::Unavailable, error.to_string()),
+        (Err(_), Some(url)) => (Phase::SignInRequired, format!("open {url} in a browser to sign in")),
+        (Err(error), None) => (Phase::SignInRequired, error.to_string()),
+    };
+    let chain = bidder.bids.network().evaluate(|facts| association::resolve(facts, did, Timestamp::now())).await;
+    let update = bidder.update_status(|status| {
+        (status.phase, status.message) = (phase, message.clone());
+        if let Ok(chain) = chain {
+            status.operators = chain.operators.into_iter().filter(|operator| operator != did).collect();
+        }
+    });
+    update.await?;
+    if result.is_err() && message != previous.message {
+        tracing::warn!(%did, "the bidder cannot publish its offering: {message}");
+    } else if result.is_ok() && !matches!(previous.phase, Phase::Ready | Phase::Suspended) {
+        tracing::info!(%did, suspended = previous.suspended, "the bidder is ready");
+    }
+    Ok(())
+}

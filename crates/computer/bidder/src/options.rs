@@ -1,0 +1,70 @@
+//! The configuration of a bidder, which rents out this host's VMs, and the components that it uses.
+
+use atproto::{Handle, Resolver, Url};
+use compute_api::NodeProvider;
+use controller_runtime::Client;
+use market::{Repository, Source};
+use market_protocol::policy::Perspective;
+use market_protocol::records::{Policy, Resources};
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use vault::Vault;
+
+/// Checks that the host can start a VM of this size now. The error is sent to the party that requested the VM.
+pub type HostCheck = Box<dyn Fn(Resources) -> Result<(), String> + Send + Sync>;
+
+/// The settings of a [`Bidder`](crate::Bidder).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The total resources of all VMs.
+    pub capacity: Resources,
+    /// The URL of [`Dependencies::guest_listener`] from inside a VM. It must not change while VMs are running.
+    pub guest_url: String,
+    /// Decides which accounts may rent VMs.
+    pub policy: Policy,
+    /// The user name of the bidder's account, for its status.
+    pub handle: Option<Handle>,
+    /// The AT Protocol relays that index this bidder's records, and from which it streams requests.
+    pub relays: Vec<Url>,
+    /// Jetstream servers to stream requests from instead. They send only the market's records.
+    pub jetstreams: Vec<Url>,
+}
+
+impl Options {
+    /// Returns options with the default policy and no event streams.
+    pub fn new(capacity: Resources, guest_url: String) -> Self {
+        let policy = Policy::default_for(Perspective::Bidder);
+        Self { capacity, guest_url, policy, handle: None, relays: Vec::new(), jetstreams: Vec::new() }
+    }
+
+    pub(crate) fn event_sources(&self) -> Vec<Source> {
+        if self.jetstreams.is_empty() {
+            self.relays.iter().cloned().map(Source::Firehose).collect()
+        } else {
+            self.jetstreams.iter().cloned().map(Source::Jetstream).collect()
+        }
+    }
+}
+
+/// The components that a [`Bidder`](crate::Bidder) uses.
+pub struct Dependencies {
+    /// The public repository of the bidder's account.
+    pub repository: Repository,
+    /// The page at which the operator signs in, if the repository uses OAuth.
+    pub sign_in: Option<crate::SignIn>,
+    /// Resolves other accounts.
+    pub resolver: Resolver,
+    /// The peer-to-peer endpoint at which requesters call the bidder. VMs may connect to its relays.
+    pub endpoint: links::Endpoint,
+    /// The socket of the API for VMs.
+    pub guest_listener: TcpListener,
+    /// A client for an API server that serves [`market::definitions`].
+    pub client: Client,
+    /// Stores the bidder's keys and the secrets of its VMs.
+    pub vault: Arc<dyn Vault>,
+    /// Runs the VMs. It must not be shared, because the bidder destroys VMs that belong to no contract.
+    pub provider: Arc<dyn NodeProvider>,
+    /// Runs before each bid.
+    pub check_host: HostCheck,
+}

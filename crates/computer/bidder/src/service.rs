@@ -1,0 +1,141 @@
+//! Starts a bidder's tasks, and implements the operator's actions.
+//!
+//! A bidder rents out this host's VMs. `Bids` negotiates with the renters (requesters) and stores one `Bid` per
+//! request. The *offering* is the public record that advertises the bidder.
+
+use crate::guest_api::{self, GuestApi};
+use crate::guests::Guests;
+use crate::monitor::Monitor;
+use crate::vms::Vms;
+use crate::{Dependencies, IDENTITY_NAME, Options, Phase, Status, http_server, offering};
+use market::{Bids, DriverOptions, Kind, Network, Object, Repository, Table, TokenIssuer};
+use market_protocol::records::{TerminationReason, WorkloadIdentity};
+use market_protocol::{Result, bidder};
+use runtime::{BackoffOptions, TaskPolicy, TaskSet};
+use std::sync::Arc;
+use tokio::sync::{Mutex, Notify};
+
+/// A running bidder.
+pub struct Bidder {
+    pub(crate) bids: Bids,
+    pub(crate) repository: Repository,
+    pub(crate) endpoint: links::Endpoint,
+    pub(crate) options: Options,
+    /// Makes the offering's task publish immediately.
+    pub(crate) republish: Notify,
+    /// A copy of the stored status. The lock is held while it is written.
+    status: Mutex<Status>,
+    identities: Table<Status>,
+}
+
+impl Bidder {
+    /// Loads the stored bids and starts the tasks. It does not wait for the network.
+    pub async fn start(dependencies: Dependencies, options: Options, tasks: &mut TaskSet) -> Result<Arc<Self>> {
+        let Dependencies {
+            repository,
+            sign_in,
+            resolver,
+            endpoint,
+            guest_listener,
+            client,
+            vault,
+            provider,
+            check_host,
+        } = dependencies;
+        let identities = Table::<Status>::new(client.clone(), Kind::MarketIdentity);
+        let status = Status {
+            did: repository.did().clone(),
+            handle: options.handle.clone(),
+            role: "bidder".into(),
+            phase: Phase::Starting,
+            message: String::new(),
+            suspended: identities.get(IDENTITY_NAME).await?.is_some_and(|stored| stored.state.suspended),
+            capacity: options.capacity,
+            policy: options.policy.name.clone(),
+            operators: Default::default(),
+            ticket: endpoint.ticket().to_string(),
+            sign_in_url: sign_in.as_ref().map(|sign_in| sign_in.url.clone()),
+        };
+        identities.put(&Object::new(IDENTITY_NAME, status.clone())).await?;
+
+        let vms = Arc::new(Vms {
+            provider,
+            check_host,
+            guests: Guests::load(vault.clone()).await?,
+            guest_url: options.guest_url.clone(),
+            relays: endpoint.options().relays.clone(),
+        });
+        // The bidder has no public HTTP address, so its endpoint's ID names the issuer of the VMs' tokens.
+        let public_url = format!("iroh://{}", endpoint.id());
+        let issuer_uri = WorkloadIdentity::new(repository.did(), &public_url).issuer_uri;
+        let mut bid_options = bidder::Options::new(options.capacity, public_url);
+        bid_options.policy = options.policy.clone();
+        bid_options.suspended = status.suspended;
+        let role = market::Bidder::open(repository.clone(), &*vault, bid_options, vms.clone()).await?;
+        let driver_options = DriverOptions { sources: options.event_sources(), ..DriverOptions::default() };
+        let network = Network::new(resolver, Some(endpoint.clone()));
+        let bids = Bids::open(role, network, client.clone(), driver_options).await?;
+        let issuer = TokenIssuer::open(&*vault).await?;
+
+        let issuer_routes = guest_api::issuer_routes(&issuer, &issuer_uri);
+        endpoint.serve(links::dumbpipe::ALPN, links::http::server(bids.router().merge(issuer_routes.clone())));
+        let guest_routes = GuestApi { bids: bids.clone(), vms: vms.clone(), issuer }.into_router();
+        http_server::spawn(tasks, "guest control plane", guest_listener, guest_routes.merge(issuer_routes));
+        Monitor { bids: bids.clone(), vms, objects: Table::new(client, Kind::ComputeVm) }.spawn(tasks);
+        bids.start(tasks);
+
+        let (status, republish) = (Mutex::new(status), Notify::new());
+        let bidder = Arc::new(Self { bids, repository, endpoint, options, republish, status, identities });
+        if let Some(sign_in) = sign_in {
+            sign_in.spawn(bidder.clone(), tasks);
+        }
+        let (task_bidder, shutdown) = (bidder.clone(), tasks.shutdown().clone());
+        tasks.spawn("offering", TaskPolicy::Restart(BackoffOptions::default()), move || {
+            offering::run(task_bidder.clone(), shutdown.clone())
+        });
+        Ok(bidder)
+    }
+
+    /// Returns the current status.
+    pub async fn status(&self) -> Status {
+        self.status.lock().await.clone()
+    }
+
+    /// Stops or resumes bidding. The setting persists across restarts, and does not affect running VMs.
+    pub async fn set_suspended(&self, suspended: bool) -> Result<()> {
+        self.update_status(|status| status.suspended = suspended).await?;
+        self.republish.notify_one();
+        Ok(())
+    }
+
+    /// Begins to destroy the VM of a bid, and notifies its requester. Has no effect if the bid has no VM.
+    pub async fn terminate(&self, bid_name: &str) -> Result<()> {
+        // The protocol has no reason code for an operator's decision.
+        terminate(&self.bids, bid_name, TerminationReason::Expired).await
+    }
+
+    /// Stores a change to the status, and then applies its `suspended` setting.
+    pub(crate) async fn update_status(&self, change: impl FnOnce(&mut Status)) -> Result<()> {
+        let mut stored = self.status.lock().await;
+        let mut status = stored.clone();
+        change(&mut status);
+        if matches!(status.phase, Phase::Ready | Phase::Suspended) {
+            status.phase = if status.suspended { Phase::Suspended } else { Phase::Ready };
+        }
+        self.identities.put(&Object::new(IDENTITY_NAME, status.clone())).await?;
+        let mut bid_options = Arc::unwrap_or_clone(self.bids.role().options());
+        bid_options.suspended = status.suspended;
+        self.bids.role().set_options(bid_options);
+        *stored = status;
+        Ok(())
+    }
+}
+
+/// Ends the contract of a bid. `bids` then destroys the VM and publishes `reason`.
+pub(crate) async fn terminate(bids: &Bids, bid_name: &str, reason: TerminationReason) -> Result<()> {
+    bids.update(bid_name, |bid, context| {
+        bid.terminate(reason, None, context.now);
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,160 @@
+//! Arguments of `run bidder`, which rents out this host's VMs, and of the `bidder` commands that manage it.
+//!
+//! A bidder acts as an AT Protocol account, which has a permanent ID (DID), a user name (handle) and a public
+//! *repository* of records on a server (PDS). The PLC directory is the public registry of DIDs.
+
+use super::encryption::EncryptionFlags;
+use super::gateway::parse_origin;
+use super::link::LinkArguments;
+use super::{MachineOptions, egress, existing_file, units};
+use crate::commands::refresh_kernel::KernelFlags;
+use crate::paths::Paths;
+use atproto::{AtIdentifier, Network, Url};
+use clap::{ArgGroup, Args, Subcommand};
+use market_protocol::records::Resources;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+#[derive(Args, Clone)]
+pub(crate) struct StateDirFlag {
+    /// The bidder's state directory [default: `bidder` in the directory of --state]
+    #[arg(long, global = true, value_name = "DIR")]
+    state_dir: Option<PathBuf>,
+}
+
+impl StateDirFlag {
+    /// Returns `paths` with the bidder's state directory.
+    pub(crate) fn apply(&self, paths: &Paths) -> anyhow::Result<Paths> {
+        Ok(paths.with_state(match &self.state_dir {
+            Some(directory) => directory.clone(),
+            None => paths.state()?.join("bidder"),
+        }))
+    }
+}
+
+#[derive(Args, Clone)]
+#[command(args_override_self = true, mut_arg("link_relay", |flag| flag.required(true)))]
+pub(crate) struct BidderOptions {
+    #[command(flatten)]
+    pub(crate) state_dir: StateDirFlag,
+    /// Total virtual CPUs of all VMs. It may exceed the host's CPUs
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    cpus: u32,
+    /// Total memory of all VMs, such as 16Gi
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
+    memory: u32,
+    /// Total disk size of all VMs, such as 200Gi. A default node has 20Gi
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
+    disk: u32,
+    /// The policy that decides which accounts may rent VMs: a built-in name or a workflow file
+    #[arg(long, value_name = "NAME|FILE", default_value = "bidder-tangled-vouch")]
+    pub(crate) policy: String,
+    /// An atproto relay that lists this bidder and streams requests to it
+    #[arg(long = "market-relay", value_name = "URL", value_parser = parse_origin)]
+    pub(crate) relays: Vec<Url>,
+    /// A Jetstream server that streams requests to this bidder, instead of the relays
+    #[arg(long = "market-jetstream", value_name = "URL")]
+    pub(crate) jetstreams: Vec<Url>,
+    #[command(flatten)]
+    pub(crate) link: LinkArguments,
+    /// The node agent, a static executable [default: the embedded one, or socialweb-node beside this program]
+    #[arg(long, value_name = "FILE", env = "SOCIALWEB_AGENT", value_parser = existing_file)]
+    agent: Option<PathBuf>,
+    #[command(flatten)]
+    kernel: KernelFlags,
+    #[command(flatten)]
+    egress: egress::EgressFlags,
+    /// Bid without first preparing the guest image, which also checks that this host can run VMs
+    #[arg(long)]
+    pub(crate) no_prepare: bool,
+    #[command(flatten)]
+    pub(crate) encryption: EncryptionFlags,
+    /// Log format: human or json
+    #[arg(long, value_name = "FORMAT", default_value = "human")]
+    pub(crate) log_format: String,
+    /// Log filter, such as info or "info,market=debug"
+    #[arg(long, value_name = "FILTER")]
+    pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) identity: IdentityFlags,
+}
+
+impl BidderOptions {
+    pub(crate) fn capacity(&self) -> Resources {
+        Resources { cpus: self.cpus, memory_mib: self.memory, disk_mib: self.disk }
+    }
+
+    pub(crate) fn machines(&self) -> MachineOptions {
+        let Self { agent, kernel, egress, .. } = self.clone();
+        MachineOptions { agent, kernel, egress, images: Vec::new() }
+    }
+
+    /// Copies the VM flags of a `serve`.
+    pub(crate) fn set_machines(&mut self, machines: MachineOptions) {
+        (self.agent, self.kernel, self.egress) = (machines.agent, machines.kernel, machines.egress);
+    }
+}
+
+#[derive(Args, Clone)]
+#[command(next_help_heading = "Identity")]
+#[command(group(ArgGroup::new("identity").args(["account", "local_repository"]).required(true)))]
+pub(crate) struct IdentityFlags {
+    /// The handle or DID to bid as. Without --password-file, the bidder logs a page at which to sign in
+    #[arg(long, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input)]
+    pub(crate) account: Option<AtIdentifier>,
+    /// A file with the account's password or app password
+    #[arg(long, value_name = "FILE", value_parser = existing_file, conflicts_with = "local_repository")]
+    pub(crate) password_file: Option<PathBuf>,
+    /// The port of the sign-in page on 127.0.0.1 [default: a free one]
+    #[arg(long, value_name = "PORT", conflicts_with_all = ["password_file", "local_repository"])]
+    pub(crate) sign_in_port: Option<u16>,
+    /// Create an account for the bidder, and serve its repository over HTTP on this address
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub(crate) local_repository: Option<SocketAddr>,
+    /// The URL at which other hosts reach --local-repository. Required unless --plc-url uses plain HTTP
+    #[arg(long, value_name = "URL", value_parser = parse_origin, conflicts_with = "account")]
+    pub(crate) local_repository_url: Option<Url>,
+    /// Declare that the bidder acts for this account, which then confirms with `identity associate`
+    #[arg(long, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input)]
+    pub(crate) operator: Option<AtIdentifier>,
+    /// The PLC directory that resolves did:plc
+    #[arg(long, value_name = "URL", default_value = "https://plc.directory", value_parser = parse_origin)]
+    pub(crate) plc_url: Url,
+    /// A PDS that resolves handles [default: DNS and HTTPS]
+    #[arg(long, value_name = "URL", value_parser = parse_origin)]
+    pub(crate) handle_resolver: Option<Url>,
+    /// A private network that atproto servers may be in. Any requester can then make the bidder send requests into it
+    #[arg(long = "atproto-allow-network", value_name = "CIDR")]
+    pub(crate) atproto_networks: Vec<Network>,
+}
+
+#[derive(Args)]
+pub(crate) struct BidderArguments {
+    #[command(flatten)]
+    pub(crate) state_dir: StateDirFlag,
+    #[command(subcommand)]
+    pub(crate) command: BidderCommand,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum BidderCommand {
+    /// Show the bidder's account, capacity and VMs
+    Status,
+    /// Stop bidding, also after a restart. VMs keep running
+    Suspend,
+    /// Start bidding again after `suspend` or `drain`
+    Resume,
+    /// Suspend the bidder, and wait until its VMs have been released
+    Drain {
+        /// Destroy the VMs that remain after this time, such as 10m or 0. Their unflushed writes are lost
+        #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
+        terminate_after: Option<u32>,
+    },
+    /// Destroy one VM and notify its requester. Its unflushed writes are lost
+    Terminate {
+        /// The VM's name, as shown by `bidder status`
+        vm: String,
+    },
+    /// Print a kubeconfig for the bidder's own API, which has its Bid and ComputeVM objects
+    Kubeconfig,
+}

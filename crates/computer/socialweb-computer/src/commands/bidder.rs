@@ -1,0 +1,155 @@
+//! The `bidder` commands, with which an operator manages a running `run bidder` through its local API.
+//!
+//! A bidder rents out this host's VMs to other accounts (*requesters*). It stores a Bid object for each request.
+
+use crate::arguments::bidder::{BidderArguments, BidderCommand};
+use crate::kubeconfig;
+use crate::output::{Format, Progress, table};
+use crate::paths::Paths;
+use crate::serve::bidder::OperatorAction;
+use anyhow::{Context, Result, ensure};
+use bidder::{IDENTITY_NAME, Status, VmStatus};
+use controller_runtime::Client;
+use market::{Kind, Table};
+use market_protocol::bidder::{Bid, Usage};
+use market_protocol::records::Resources;
+use serde::Serialize;
+use serde_json::json;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// The same exit code as that of `status`.
+const EXIT_NOT_RUNNING: u8 = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const DESTROY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Runs one of the commands.
+pub(crate) async fn run(paths: &Paths, output: Format, arguments: BidderArguments) -> Result<ExitCode> {
+    let paths = arguments.state_dir.apply(paths)?;
+    kubeconfig::check_permission(&paths.admin_kubeconfig()?)?;
+    let client = match connect(&paths).await {
+        Err(error) if matches!(arguments.command, BidderCommand::Status) => {
+            output.print(&json!({"running": false}), || error.to_string())?;
+            return Ok(ExitCode::from(EXIT_NOT_RUNNING));
+        }
+        client => client?,
+    };
+    match arguments.command {
+        BidderCommand::Status => {}
+        BidderCommand::Suspend => OperatorAction::Suspend.invoke(&client, IDENTITY_NAME).await?,
+        BidderCommand::Resume => OperatorAction::Resume.invoke(&client, IDENTITY_NAME).await?,
+        BidderCommand::Drain { terminate_after } => {
+            drain(&client, terminate_after.map(|seconds| Duration::from_secs(seconds.into()))).await?
+        }
+        BidderCommand::Terminate { vm: name } => {
+            let vm = Report::read(&client).await?.vms.into_iter().find(|vm| vm.name == name);
+            terminate(&client, &[vm.with_context(|| format!("no VM is called {name:?}; see `bidder status`"))?]).await?
+        }
+        BidderCommand::Kubeconfig => {
+            let text = std::fs::read_to_string(paths.admin_kubeconfig()?)?;
+            output.print(&serde_yaml_ng::from_str::<serde_json::Value>(&text)?, || text.clone())?;
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    let report = Report::read(&client).await?;
+    output.print(&report, || report.describe())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Connects to the bidder in the state directory of `paths`.
+pub(super) async fn connect(paths: &Paths) -> Result<Client> {
+    let state_dir = paths.state()?;
+    let connect = async {
+        let client = kubeconfig::client(&paths.admin_kubeconfig()?)?;
+        tokio::time::timeout(CONNECT_TIMEOUT, read_status(&client)).await??;
+        anyhow::Ok(client)
+    };
+    connect.await.with_context(|| {
+        format!("no bidder is running in {}; start one with `run bidder`, or pass --state-dir", state_dir.display())
+    })
+}
+
+pub(super) async fn read_status(client: &Client) -> Result<Status> {
+    let identity = Table::<Status>::new(client.clone(), Kind::MarketIdentity).get(IDENTITY_NAME).await?;
+    Ok(identity.context("the server is not a bidder")?.state)
+}
+
+async fn drain(client: &Client, terminate_after: Option<Duration>) -> Result<()> {
+    OperatorAction::Suspend.invoke(client, IDENTITY_NAME).await?;
+    let (started, mut progress) = (Instant::now(), Progress::new());
+    loop {
+        let Report { status, vms, .. } = Report::read(client).await?;
+        ensure!(status.suspended, "the drain was cancelled by `bidder resume`");
+        if vms.is_empty() {
+            return Ok(());
+        }
+        if terminate_after.is_some_and(|delay| started.elapsed() >= delay) {
+            terminate(client, &vms).await?;
+        } else {
+            progress.update(&format!("waiting for requesters to release their VMs: {} left", vms.len()));
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Ends the contracts of `vms`, and waits until they have been destroyed.
+async fn terminate(client: &Client, vms: &[VmStatus]) -> Result<()> {
+    for vm in vms {
+        OperatorAction::Terminate.invoke(client, &vm.bid).await?;
+    }
+    let started = Instant::now();
+    while Report::read(client).await?.vms.iter().any(|remaining| vms.iter().any(|vm| vm.name == remaining.name)) {
+        ensure!(started.elapsed() < DESTROY_TIMEOUT, "the bidder is still trying to destroy a VM; see its log");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// The output of the commands.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Report {
+    running: bool,
+    #[serde(flatten)]
+    status: Status,
+    reserved: Resources,
+    open_bids: usize,
+    vms: Vec<VmStatus>,
+}
+
+impl Report {
+    /// Reads the VMs from their Bids, because the ComputeVM objects are updated with a delay.
+    async fn read(client: &Client) -> Result<Self> {
+        let bids = Table::<Bid>::new(client.clone(), Kind::Bid).list().await.context("cannot list the bids")?;
+        let Usage { reserved, open_bids } = Usage::of(bids.iter().map(|bid| &bid.state));
+        let vms = bids.iter().filter_map(|bid| VmStatus::of(&bid.state)).collect();
+        Ok(Self { running: true, status: read_status(client).await?, reserved, open_bids, vms })
+    }
+
+    fn describe(&self) -> String {
+        let Self { status, reserved, .. } = self;
+        let handle = status.handle.as_ref().map(|handle| format!(" ({handle})")).unwrap_or_default();
+        let operators: Vec<_> = status.operators.iter().map(|operator| operator.as_str()).collect();
+        let separator = if status.message.is_empty() { "" } else { ": " };
+        let mut lines = vec![
+            format!("phase:      {:?}{separator}{}", status.phase, status.message),
+            format!("account:    {}{handle}", status.did),
+            format!("operators:  {}", if operators.is_empty() { "none".into() } else { operators.join(", ") }),
+            format!("policy:     {}", status.policy),
+            format!("CPUs:       {} of {} rented", reserved.cpus, status.capacity.cpus),
+            format!("memory:     {} of {} MiB rented", reserved.memory_mib, status.capacity.memory_mib),
+            format!("disk:       {} of {} MiB rented", reserved.disk_mib, status.capacity.disk_mib),
+            format!("open bids:  {}\n", self.open_bids),
+        ];
+        let row = |vm: &VmStatus| {
+            let (cpus, memory) = (vm.resources.cpus.to_string(), format!("{}Mi", vm.resources.memory_mib));
+            vec![vm.name.clone(), vm.phase.clone(), vm.requester.to_string(), cpus, memory]
+        };
+        if !self.vms.is_empty() {
+            let rows: Vec<_> = self.vms.iter().map(row).collect();
+            lines.push(table(&["VM", "PHASE", "REQUESTER", "CPUS", "MEMORY"], &rows));
+        }
+        lines.join("\n")
+    }
+}

@@ -1,0 +1,94 @@
+//! `run bidder`: assembles the server that rents out this host's VMs on the compute market.
+//!
+//! It consists of the `bidder` crate, the local VM provider, an iroh endpoint at which renters call it, and a small API
+//! server that stores its state.
+
+mod control_plane;
+mod host;
+mod identity;
+mod local_repository;
+mod ports;
+
+pub(crate) use control_plane::OperatorAction;
+
+use super::{SHUTDOWN_TIMEOUT, encryption, file_limit, link, wiring};
+use crate::arguments::bidder::BidderOptions;
+use crate::paths::{Paths, private_directory};
+use anyhow::{Context, Result};
+use bidder::{Bidder, Dependencies};
+use control_plane::ControlPlane;
+use host::Host;
+use identity::Identity;
+use ports::Ports;
+use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet};
+use std::process::ExitCode;
+use std::sync::Arc;
+use vault::Vault;
+
+/// Runs the command until SIGINT or SIGTERM.
+pub(crate) async fn run(paths: &Paths, options: BidderOptions) -> Result<ExitCode> {
+    runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
+    file_limit::raise();
+    serve(&options.state_dir.apply(paths)?, &options).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs a bidder in the state directory of `paths` until SIGINT or SIGTERM. Its VMs keep running.
+pub(crate) async fn serve(paths: &Paths, options: &BidderOptions) -> Result<()> {
+    let shutdown = Shutdown::new();
+    shutdown.trigger_on_signals().context("cannot handle signals")?;
+    let mut tasks = TaskSet::new(shutdown.clone());
+    let Some(started) = shutdown.unless_triggered(Box::pin(start(paths, options, &mut tasks))).await else {
+        return Ok(());
+    };
+    let Connections { endpoint, local_repository } = started?;
+    tasks.spawn("memory", TaskPolicy::Restart(BackoffOptions::default()), move || {
+        wiring::trim_heap_periodically(shutdown.clone())
+    });
+    let result = tasks.join(SHUTDOWN_TIMEOUT).await.context("the bidder stopped");
+    endpoint.close().await;
+    drop(local_repository);
+    tracing::info!("the bidder has stopped; its VMs keep running, and the next start adopts them");
+    result
+}
+
+/// The servers that must outlive the bidder's tasks.
+struct Connections {
+    endpoint: links::Endpoint,
+    local_repository: Option<atproto_server::LocalNetwork>,
+}
+
+async fn start(paths: &Paths, options: &BidderOptions, tasks: &mut TaskSet) -> Result<Connections> {
+    let policy = market::policy::load(&options.policy).context("invalid --policy")?;
+    let link_options = options.link.options(&options.identity.atproto_networks)?;
+    let vm_options = host::vm_options(paths, options)?;
+    let state_dir = paths.state()?;
+    private_directory(&state_dir)?;
+    let mut ports = Ports::load_or_create(&state_dir)?;
+    let store = encryption::open_store(&state_dir, options.encryption.encryption_key_file.as_deref()).await?;
+    let vault: Arc<dyn Vault> = Arc::new(vault::Embedded::new(store.clone()));
+    let control_plane = ControlPlane::open(store.clone()).await?;
+    let client = control_plane.client();
+
+    let Identity { resolver, repository, handle, sign_in, local_repository } =
+        Identity::open(&options.identity, &client, store, &vault, &mut ports.repository).await?;
+    let Host { provider, check_host, has_vms } = Host::open(vm_options, options).await?;
+    let guest_listener = ports.bind_guest_port(has_vms).await?;
+    let api_listener = ports.bind_api_port().await?;
+    ports.save(&state_dir)?;
+
+    let endpoint = link::bind(&*vault, link_options).await?;
+    let connections = Connections { endpoint: endpoint.clone(), local_repository };
+    let guest_url = format!("http://{}", wiring::address_from_guest(guest_listener.local_addr()?));
+    let mut bidder_options = bidder::Options::new(options.capacity(), guest_url);
+    bidder_options.policy = policy;
+    bidder_options.handle = handle;
+    bidder_options.relays.clone_from(&options.relays);
+    bidder_options.jetstreams.clone_from(&options.jetstreams);
+    control_plane.write_kubeconfig(&api_listener, paths.admin_kubeconfig()?, tasks).await?;
+    let dependencies =
+        Dependencies { repository, sign_in, resolver, endpoint, guest_listener, client, vault, provider, check_host };
+    let bidder = Bidder::start(dependencies, bidder_options, tasks).await.context("cannot start the bidder")?;
+    control_plane.serve(api_listener, bidder, tasks);
+    Ok(connections)
+}

@@ -1,0 +1,153 @@
+//! The Kubernetes API server that is embedded in `run bidder`. It stores the bidder's objects and runs no controllers.
+//!
+//! The operator reads those objects with kubectl, and controls the bidder through subresources.
+
+use crate::serve::credential::{self, AdminKubeconfigIssuer};
+use crate::serve::wiring;
+use anyhow::{Context, Result};
+use apimachinery::definition::{ConnectSubresource, GroupResource};
+use apimachinery::status::ApiError;
+use apiserver::connect::ConnectHandler;
+use apiserver::request::{ROOT_CLUSTER, RequestContext};
+use apiserver::{Server, ServerBuilder};
+use async_trait::async_trait;
+use bidder::Bidder;
+use bytes::Bytes;
+use controller_runtime::{Body, Client};
+use http_body_util::{BodyExt, Full};
+use runtime::{TaskPolicy, TaskSet};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use store::Store;
+use tokio::net::TcpListener;
+
+/// How long open requests may take to finish at shutdown. It is short, because watches never finish.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
+
+/// A subresource that the operator invokes with POST.
+#[derive(Clone, Copy)]
+pub(crate) enum OperatorAction {
+    Suspend,
+    Resume,
+    Terminate,
+}
+
+impl OperatorAction {
+    const ALL: [Self; 3] = [Self::Suspend, Self::Resume, Self::Terminate];
+
+    fn resource_and_subresource(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Suspend => ("marketidentities", "suspend"),
+            Self::Resume => ("marketidentities", "resume"),
+            Self::Terminate => ("bids", "terminate"),
+        }
+    }
+
+    /// Invokes the action on the object called `name`.
+    pub(crate) async fn invoke(self, client: &Client, name: &str) -> Result<()> {
+        let (resource, subresource) = self.resource_and_subresource();
+        let path = format!("/apis/{}/{resource}/{name}/{subresource}", market::Kind::Bid.api_kind().api_version());
+        match client.post_json::<Value>(&path, &json!({})).await {
+            // The VM has just been released.
+            Err(error) if error.is_not_found() && matches!(self, Self::Terminate) => Ok(()),
+            result => result.map(drop).with_context(|| format!("cannot {subresource} {name}")),
+        }
+    }
+}
+
+/// Filled in after the server is built, because the bidder is itself a client of the server.
+type BidderSlot = Arc<OnceLock<Weak<Bidder>>>;
+
+pub(super) struct ControlPlane {
+    server: Server,
+    bidder: BidderSlot,
+}
+
+impl ControlPlane {
+    pub(super) async fn open(store: Arc<dyn Store>) -> Result<Self> {
+        let mut definitions = market::definitions();
+        for (resource, subresource) in OperatorAction::ALL.map(OperatorAction::resource_and_subresource) {
+            let definition = definitions.iter_mut().find(|definition| definition.names.plural == resource);
+            let definition = definition.expect("the market defines this resource");
+            let (name, kind, verbs) = (subresource.into(), definition.gvk.clone(), vec!["create".into()]);
+            definition.subresources.connect.push(ConnectSubresource { name, kind, verbs });
+        }
+        definitions.extend(apimachinery::builtin::definitions());
+        let options = apiserver::Options { shutdown_grace: SHUTDOWN_GRACE, ..apiserver::Options::default() };
+        let mut builder = ServerBuilder::open(store, definitions, |_| Vec::new(), options, Default::default())
+            .await
+            .context("cannot open the API server")?;
+        let bidder = BidderSlot::default();
+        for action in OperatorAction::ALL {
+            let (resource, subresource) = action.resource_and_subresource();
+            let resource = GroupResource { group: market::GROUP.into(), resource: resource.into() };
+            builder =
+                builder.connect(resource, subresource, Arc::new(ActionHandler { action, bidder: bidder.clone() }));
+        }
+        Ok(Self { server: builder.build(), bidder })
+    }
+
+    /// Returns an in-process client.
+    pub(super) fn client(&self) -> Client {
+        Client::new(Arc::new(self.server.local(wiring::controller_user())), ROOT_CLUSTER)
+    }
+
+    /// Writes the operator's kubeconfig, and keeps renewing it.
+    pub(super) async fn write_kubeconfig(
+        &self,
+        listener: &TcpListener,
+        file: PathBuf,
+        tasks: &mut TaskSet,
+    ) -> Result<()> {
+        let url = wiring::local_url(listener.local_addr()?);
+        let issuer = AdminKubeconfigIssuer { logical_clusters: Arc::new(self.server.administration()), url };
+        issuer.refresh(&file).await?;
+        credential::spawn_renewal(tasks, issuer, file);
+        Ok(())
+    }
+
+    /// Accepts the operator's connections until the shutdown.
+    pub(super) fn serve(self, listener: TcpListener, bidder: Arc<Bidder>, tasks: &mut TaskSet) {
+        self.bidder.get_or_init(|| Arc::downgrade(&bidder));
+        let mut first_run = Some((self.server, listener, tasks.shutdown().clone()));
+        tasks.spawn("api server", TaskPolicy::Fail, move || {
+            let (server, listener, shutdown) = first_run.take().expect("this task is never restarted");
+            async move { Ok(server.serve(listener, shutdown).await?) }
+        });
+    }
+}
+
+struct ActionHandler {
+    action: OperatorAction,
+    bidder: BidderSlot,
+}
+
+#[async_trait]
+impl ConnectHandler for ActionHandler {
+    async fn connect(
+        &self,
+        _context: &RequestContext,
+        object: Value,
+        request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, ApiError> {
+        if request.method() != http::Method::POST {
+            return Err(ApiError::bad_request("this subresource accepts only POST"));
+        }
+        let bidder = self.bidder.get().and_then(Weak::upgrade);
+        let bidder = bidder.ok_or_else(|| ApiError::unavailable("the bidder is stopping"))?;
+        let result = match self.action {
+            OperatorAction::Suspend => bidder.set_suspended(true).await,
+            OperatorAction::Resume => bidder.set_suspended(false).await,
+            OperatorAction::Terminate => {
+                bidder.terminate(object["metadata"]["name"].as_str().unwrap_or_default()).await
+            }
+        };
+        result.map_err(|error| ApiError::internal(error.to_string()))?;
+        let status = json!({"apiVersion": "v1", "kind": "Status", "status": "Success"});
+        let body = Full::new(Bytes::from(status.to_string())).map_err(|never| match never {}).boxed_unsync();
+        let response = http::Response::builder().header(http::header::CONTENT_TYPE, "application/json").body(body);
+        response.map_err(|error| ApiError::internal(error.to_string()))
+    }
+}

@@ -1,0 +1,96 @@
+//! `run bidder --local-repository`: hosts the bidder's AT Protocol account on an embedded account server (PDS).
+//!
+//! An account's ID (DID) is defined by a log of signed *operations* in a PLC directory. The embedded server writes that
+//! log to a private directory of its own, and [`LocalRepository::register`] copies it to the one that other parties use.
+
+use super::ports::bind_preferred;
+use crate::arguments::bidder::IdentityFlags;
+use anyhow::{Context, Result, ensure};
+use atproto::http::Request;
+use atproto::{HttpClient, Resolver, Secret, Url};
+use atproto_server::{Listener, Listeners, LocalNetwork};
+use market::Repository;
+use serde_json::Value;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use store::Store;
+use tokio::net::TcpListener;
+use vault::{Expected, Vault};
+
+/// An account needs a user name. This one does not resolve, so other parties use the DID.
+const HANDLE: &str = "bidder.test";
+const PASSWORD_PATH: &str = "bidder/repository-password";
+
+pub(super) struct LocalRepository {
+    pub(super) server: LocalNetwork,
+    /// Resolves the account in the private directory.
+    pub(super) resolver: Resolver,
+    pub(super) repository: Repository,
+}
+
+impl LocalRepository {
+    /// Starts the server, and creates the account if necessary. For port 0, prefers and updates `last_port`.
+    pub(super) async fn start(
+        flags: &IdentityFlags,
+        store: Arc<dyn Store>,
+        vault: &dyn Vault,
+        last_port: &mut u16,
+    ) -> Result<Self> {
+        let address = flags.local_repository.context("pass --account or --local-repository")?;
+        // The directory publishes the URL permanently, so a private address is acceptable only on a test network.
+        ensure!(
+            flags.local_repository_url.is_some() || flags.plc_url.scheme() == "http" && !address.ip().is_unspecified(),
+            "other hosts must reach the repository; pass its public address as --local-repository-url"
+        );
+        let mut pds = Listener::new(match address.port() {
+            0 => bind_preferred(address.ip(), last_port).await?,
+            _ => TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?,
+        })?;
+        pds.url = flags.local_repository_url.clone().unwrap_or(pds.url);
+        let listeners = Listeners { pds, plc: Listener::loopback(0).await?, relay: Listener::loopback(0).await? };
+        // The password is a long random value, which needs no slow hash.
+        let mut options = atproto_server::Options { password_iterations: NonZeroU32::MIN, ..Default::default() };
+        let mut own_http = options.http.clone();
+        own_http.allowed_networks.extend(flags.atproto_networks.clone());
+        // Visitors can make the server fetch URLs, so it gets no implicit access to loopback.
+        options.http.allowed_networks.clone_from(&flags.atproto_networks);
+        let server = LocalNetwork::start(store, listeners, options).await.context("cannot start the repository")?;
+
+        let password = load_or_generate_password(vault).await?;
+        let did = server.ensure_account(HANDLE, password.expose()).await?.did;
+        let handles = atproto::HandleResolution::Service(server.pds_url().clone());
+        let resolver_options = atproto::ResolverOptions::new(server.plc_url().clone(), handles);
+        let resolver = Resolver::new(HttpClient::new(own_http), resolver_options);
+        Ok(Self { repository: Repository::password(resolver.clone(), did, password), resolver, server })
+    }
+
+    /// Submits the operations that the directory at `plc_url` does not have yet.
+    pub(super) async fn register(&self, http: &HttpClient, plc_url: &Url) -> Result<()> {
+        let failed = || format!("cannot register {} at {plc_url}", self.repository.did());
+        let registered = self.read_log(http, plc_url).await.with_context(failed)?.len();
+        for operation in self.read_log(self.resolver.http(), self.server.plc_url()).await?.iter().skip(registered) {
+            let url = plc_url.join(&format!("/{}", self.repository.did()))?;
+            let request = Request::post(url, "application/json", operation.to_string());
+            let status = http.send(request).await.with_context(failed)?.status;
+            ensure!(status.is_success(), "{}: the directory returned {status}", failed());
+        }
+        Ok(())
+    }
+
+    async fn read_log(&self, http: &HttpClient, plc_url: &Url) -> Result<Vec<Value>> {
+        let response = http.send(Request::get(plc_url.join(&format!("/{}/log", self.repository.did()))?)).await?;
+        if response.status == http::StatusCode::NOT_FOUND {
+            return Ok(Vec::new());
+        }
+        response.json().with_context(|| format!("the directory returned {} and no log", response.status))
+    }
+}
+
+async fn load_or_generate_password(vault: &dyn Vault) -> Result<Secret> {
+    if let Some(stored) = vault.get(PASSWORD_PATH).await? {
+        return Ok(Secret::new(std::str::from_utf8(stored.value.expose())?));
+    }
+    let password = atproto::random_token();
+    vault.put(PASSWORD_PATH, password.as_bytes(), Expected::Absent).await?;
+    Ok(Secret::new(password))
+}
