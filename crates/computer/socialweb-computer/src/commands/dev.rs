@@ -1,11 +1,12 @@
-//! The `dev` commands: a local atproto network, a gateway and sample accounts in one background process.
+//! The `dev` commands: a local atproto network, a gateway, two bidders and sample accounts in one background process.
 //!
 //! The gateway is the product's public API and web console. Its users sign in with AT Protocol (atproto) accounts, so
-//! the environment runs its own account server (PDS). The *record* is the file `dev.json`, in which the background
-//! process saves its addresses, flags and sample password.
+//! the environment runs its own account server (PDS). *Bidders* rent out VMs to those accounts. The *record* is the file
+//! `dev.json`, in which the background process saves its addresses, flags and sample password.
 
 mod daemon;
 mod environment;
+mod market;
 mod nodes;
 mod process;
 mod status;
@@ -14,13 +15,15 @@ use super::login::{PendingLogin, ensure_login, print_login};
 use crate::arguments::dev::DevCommand;
 use crate::output::{Format, Progress};
 use crate::paths::{Paths, private_directory};
-use crate::remote::{Connection, LoginStore, gateway_nsid};
+use crate::remote::{LoginStore, gateway_nsid};
 use crate::serve::images;
 use anyhow::{Context, Result, bail, ensure};
-use atproto::xrpc::{self, Call};
-use atproto::{Handle, HttpClient, HttpOptions, Secret};
+use atproto::http::{Request, Response, origin};
+use atproto::xrpc::Call;
+use atproto::{Handle, HttpClient, HttpOptions};
 use controller_runtime::Client;
 use environment::Environment;
+use http::header;
 use os_linux::process::Process;
 use serde_json::{Value, json};
 use status::Status;
@@ -47,7 +50,6 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: DevCommand) -> R
     }
 }
 
-/// Imports the images, starts the daemon unless it is running, and waits until it is ready.
 /// Returns a line to append to an error about a missing server, or nothing if there is no development environment.
 pub(super) fn state_hint(paths: &Paths) -> String {
     let existing = Environment::new(paths).ok().filter(|environment| environment.record_file().exists());
@@ -56,9 +58,10 @@ pub(super) fn state_hint(paths: &Paths) -> String {
     })
 }
 
+/// Imports the images, starts the daemon unless it is running, and waits until it is ready.
 async fn up(environment: &Environment, archives: &[PathBuf], serve_flags: &[String]) -> Result<()> {
     // Report usage errors here, not in the daemon's log.
-    daemon::parse_serve_flags(serve_flags).unwrap_or_else(|error| error.exit());
+    daemon::check_serve_flags(serve_flags);
     private_directory(&environment.directory)?;
     let _lock = environment.lock()?;
     let (previous, previous_gateway) = (environment.read_record()?, environment.gateway_url().ok());
@@ -86,14 +89,16 @@ async fn up(environment: &Environment, archives: &[PathBuf], serve_flags: &[Stri
     nodes::resume_clusters(&client).await.context("cannot start the clusters that `dev down` stopped")
 }
 
-/// Waits until the daemon's server responds, and returns the operator's client.
+/// Waits until the daemon's server and bidders respond, and returns the operator's client.
 async fn wait_until_ready(environment: &Environment, daemon: &Process, progress: &mut Progress) -> Result<Client> {
     let started = Instant::now();
     loop {
         if daemon.wait_ended(Duration::ZERO)? {
             bail!("the environment failed to start. {}", environment.log_tail());
         }
-        if let Ok(client) = environment.connect().await {
+        if let Ok(client) = environment.connect().await
+            && market::check_bidders(environment).await.is_ok()
+        {
             return Ok(client);
         }
         ensure!(
@@ -142,8 +147,7 @@ async fn down(environment: &Environment, output: Format) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Logs the CLI in with the device flow. Instead of a user in a browser, a JWT from the sample account's PDS (a service
-/// token) approves the login.
+/// Logs the CLI in with the device flow. It sends the requests of a user who signs in and approves in a browser.
 async fn login(
     environment: &Environment,
     paths: &Paths,
@@ -154,27 +158,34 @@ async fn login(
     let status = Status::read(environment).await?;
     let handles = daemon::SAMPLE_HANDLES;
     ensure!(handles.contains(&handle.as_str()), "{handle} is not a sample account; use {}", handles.join(" or "));
+    let http = HttpClient::new(HttpOptions::loopback());
+    // This runs even if the CLI is logged in, because it renews the gateway's permission to rent nodes.
+    let session_cookie = sign_in(&http, &status, &handle).await.with_context(|| format!("{handle} cannot sign in"))?;
     let approve = async |pending: &PendingLogin| {
-        let method = gateway_nsid("approveDeviceLogin");
-        let token = service_token(&status, &handle, &method).await?;
-        let call = Call::procedure(&method).json(&json!({"userCode": pending.user_code}));
-        Connection::new(&status.gateway, None)?.with_token(token).call::<Value>(&call).await.map(drop)
+        let call = Call::procedure(&gateway_nsid("approveDeviceLogin")).json(&json!({"userCode": pending.user_code}));
+        let url = status.gateway.as_url();
+        let request = call.to_request(url).header(header::COOKIE, &session_cookie).header(header::ORIGIN, origin(url));
+        let response = http.send(request).await?;
+        ensure!(response.status.is_success(), "cannot approve the login: {}", String::from_utf8_lossy(&response.body));
+        Ok(())
     };
     let login = ensure_login(store, status.gateway.clone(), None, &handle.clone().into(), approve).await?;
     print_login(paths, output, store, &login)
 }
 
-/// Signs in to the local PDS, and requests a token for one method of the gateway.
-async fn service_token(status: &Status, handle: &Handle, method: &str) -> Result<Secret> {
-    let http = HttpClient::new(HttpOptions::loopback());
-    let request = atproto::http::Request::get(status.gateway.as_url().join("/.well-known/did.json")?);
-    let document: Value = http.send(request).await?.json().unwrap_or_default();
-    let audience = document["id"].as_str().context("the gateway has no DID document")?;
-    let secret = |value: &Value| value.as_str().map(Secret::new).context("the PDS returned no token");
+/// Signs in to the gateway with OAuth, and returns the session cookie.
+async fn sign_in(http: &HttpClient, status: &Status, handle: &Handle) -> Result<String> {
+    let (login_url, input) = (status.gateway.as_url().join("/oauth/login")?, json!({"handle": handle}));
+    let started = http.send(Request::post(login_url, "application/json", input.to_string())).await?;
+    let body: Value = started.json().unwrap_or_default();
+    let form_url = body["url"].as_str().with_context(|| format!("the gateway returned {body}"))?.parse()?;
+    let callback_url = atproto_server::submit_sign_in_form(http, &form_url, handle.as_str(), &status.record.password);
+    cookie(&http.send(Request::get(callback_url.await?).header(header::COOKIE, cookie(&started)?)).await?)
+}
 
-    let pds = xrpc::Client::new(http, status.record.network.pds.parse()?);
-    let input = json!({"identifier": handle, "password": status.record.password});
-    let session: Value = pds.call(&Call::procedure("com.atproto.server.createSession").json(&input)).await?;
-    let call = Call::query("com.atproto.server.getServiceAuth").param("aud", audience).param("lxm", method);
-    secret(&pds.with_bearer(secret(&session["accessJwt"])?).call::<Value>(&call).await?["token"])
+/// Returns the `name=value` of the cookie that a response sets. The gateway reports a failure in a redirect.
+fn cookie(response: &Response) -> Result<String> {
+    let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next());
+    let location = response.header("location").unwrap_or_default();
+    cookie.map(String::from).with_context(|| format!("the gateway returned {} {location}", response.status))
 }

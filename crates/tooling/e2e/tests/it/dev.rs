@@ -70,7 +70,7 @@ fn up_is_idempotent_and_a_restart_keeps_addresses_accounts_and_logins() -> Resul
     cli.run("logout")?.expect_error("still logged in")?;
 
     let second = cli.json(up)?;
-    for field in ["gateway", "network", "accounts", "password"] {
+    for field in ["gateway", "network", "accounts", "password", "bidders", "linkRelay"] {
         ensure!(second[field] == first[field], "{field} changed: {first} {second}");
     }
     ensure!(cli.json("cluster get kept")?["spec"]["running"] == false);
@@ -81,16 +81,28 @@ fn up_is_idempotent_and_a_restart_keeps_addresses_accounts_and_logins() -> Resul
 
 #[test]
 fn down_flushes_volumes_and_leaves_no_vm_even_after_a_crash() -> Result<()> {
+    check_down("local")
+}
+
+#[test]
+fn sample_accounts_rent_nodes_and_down_leaves_no_rented_vm() -> Result<()> {
+    check_down("market")
+}
+
+/// Runs `dev down` while a Pod has unflushed writes, first normally and then after killing the daemon.
+fn check_down(node_provider: &str) -> Result<()> {
     let artifacts = Artifacts::from_environment()?;
     let cli = Cli::new(artifacts.clone())?;
     std::fs::copy(artifacts.image, cli.home().join("image.tar"))?;
     cli.output("dev up --image image.tar")?;
     cli.output("dev login")?;
-    cli.output("cluster create app --max-nodes 1")?;
+    cli.output(&format!("cluster create app --max-nodes 1 --node-provider {node_provider}"))?;
     let kubectl = cli.kubectl("kubeconfig", "app --exec")?;
     kubectl.apply(&volumes::claim("data", "64Mi").to_string())?;
     volumes::start(&kubectl, &volumes::pod("writer", "data"))?;
     volumes::shell(&kubectl, "writer", "echo unsynced > /data/file")?;
+    let rented_nodes = kubectl.names(&["nodes", "-l", "socialweb.computer/provider=market"])?;
+    ensure!(rented_nodes.len() == usize::from(node_provider == "market"), "{rented_nodes:?}");
     let vm = vm_process(&cli)?;
     cli.output("dev down")?;
     ensure!(vm.wait_ended(Duration::ZERO)? && cli.dev_machines()?.is_empty());

@@ -1,11 +1,11 @@
-//! The background process: the local atproto network, and a server whose gateway uses it.
+//! The background process: the local atproto network, a server whose gateway uses it, and a compute market.
 //!
 //! `dev up` starts this process so that developers can sign in to the gateway (the public API and web console) offline.
 //! The AT Protocol network consists of an identity directory (PLC), an account server (PDS) and an event relay. The
 //! `Record` is the file `dev.json`, which keeps their ports and the sample accounts across restarts.
 
 use super::environment::{Environment, Record};
-use super::process;
+use super::{market, process};
 use crate::arguments::ServeOptions;
 use crate::paths::private_directory;
 use crate::serve;
@@ -26,7 +26,7 @@ struct ServeArguments {
 }
 
 /// Parses flags of `serve`, with the gateway enabled. A later flag overrides an earlier one.
-pub(super) fn parse_serve_flags(flags: &[String]) -> Result<ServeOptions, clap::Error> {
+fn parse_serve_flags(flags: &[String]) -> Result<ServeOptions, clap::Error> {
     let prefix =
         ["socialweb-computer dev up --", "--gateway-listen=127.0.0.1:0", "--atproto-allow-network=127.0.0.1/32"];
     Ok(ServeArguments::try_parse_from(prefix.into_iter().chain(flags.iter().map(String::as_str)))?.options)
@@ -41,20 +41,29 @@ pub(super) async fn run(environment: &Environment, serve_flags: Vec<String>) -> 
     // Persist the password before any account uses it.
     environment.write_record(&record)?;
     let network = start_network(environment, &mut record).await.context("cannot start the atproto network")?;
+    let link_relay = market::start_link_relay(&mut record.link_relay).await?;
     environment.write_record(&record)?;
 
-    let mut flags =
-        vec![format!("--plc-url={}", record.network.plc), format!("--handle-resolver={}", record.network.pds)];
-    flags.extend(record.serve_flags);
-    let mut options = parse_serve_flags(&flags)?;
+    let mut options = parse_serve_flags(&[record.network_flags(), record.serve_flags.clone()].concat())?;
     let gateway = &mut options.gateway;
     // Unless the flags set a sign-in policy, allow the local network's accounts.
     if !gateway.allow_anyone && gateway.allowed_accounts.is_empty() && gateway.vouchers.is_empty() {
-        gateway.allowed_accounts = record.accounts.into_iter().map(|account| account.did.into()).collect();
+        gateway.allowed_accounts = record.accounts.iter().map(|account| account.did.clone().into()).collect();
     }
-    let result = Box::pin(serve::run(&environment.server_paths, options)).await;
+    let [first_bidder, second_bidder] = market::BIDDER_HANDLES
+        .map(|handle| Box::pin(market::run_bidder(environment, &record, handle, options.machines.clone())));
+    let server = Box::pin(serve::run(&environment.server_paths, options));
+    let result = tokio::try_join!(server, first_bidder, second_bidder);
+    link_relay.shutdown().await;
     network.shutdown().await;
-    result
+    result.map(|(exit_code, (), ())| exit_code)
+}
+
+/// Exits with a usage error if the daemon would reject these flags of `serve`.
+pub(super) fn check_serve_flags(flags: &[String]) {
+    // Market flags require a link relay, whose port is not known yet.
+    let placeholder = "--link-relay=http://127.0.0.1:0".to_owned();
+    parse_serve_flags(&[&[placeholder], flags].concat()).unwrap_or_else(|error| error.exit());
 }
 
 /// The password is random, because all users of the host can reach the loopback ports.
@@ -78,6 +87,8 @@ async fn start_network(environment: &Environment, record: &mut Record) -> Result
         network.ensure_account(handle, &record.password).await?;
     }
     record.accounts = network.accounts().await?;
+    record.accounts.retain(|account| !market::BIDDER_HANDLES.contains(&account.handle.as_str()));
+    record.bidders = market::create_bidder_accounts(&network, record).await?;
     Ok(network)
 }
 

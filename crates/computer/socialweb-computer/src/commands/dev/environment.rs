@@ -36,6 +36,24 @@ pub(super) struct Record {
     pub(super) accounts: Vec<Account>,
     pub(super) network: NetworkUrls,
     pub(super) serve_flags: Vec<String>,
+    /// The accounts that rent out VMs.
+    #[serde(default)]
+    pub(super) bidders: Vec<Account>,
+    /// The URL of the iroh relay through which rented VMs reach the server.
+    #[serde(default)]
+    pub(super) link_relay: String,
+}
+
+impl Record {
+    /// The flags that connect `serve` or `run bidder` to the environment's services.
+    pub(super) fn network_flags(&self) -> Vec<String> {
+        vec![
+            format!("--plc-url={}", self.network.plc),
+            format!("--handle-resolver={}", self.network.pds),
+            format!("--market-relay={}", self.network.relay),
+            format!("--link-relay={}", self.link_relay),
+        ]
+    }
 }
 
 /// The origins of the atproto services. Empty before the first start.

@@ -6,6 +6,7 @@
 
 use super::POLL_INTERVAL;
 use super::environment::Environment;
+use super::market::{BIDDER_HANDLES, bidder_paths};
 use crate::commands::account::workspace_clients;
 use anyhow::{Context, Result, anyhow};
 use api::{Cluster, NodeClaim};
@@ -62,24 +63,32 @@ pub(super) async fn resume_clusters(root: &Client) -> Result<()> {
 
 /// Destroys the VMs that are left after the daemon has exited, for example after a crash.
 pub(super) async fn destroy_machines(environment: &Environment) -> Result<()> {
-    let (provider, ids) = list_machines(environment).await?;
-    for id in ids {
-        provider.release(&id).await.map_err(|error| anyhow!("cannot destroy VM {id}: {error}"))?;
+    for (provider, ids) in list_machines(environment).await? {
+        for id in ids {
+            provider.release(&id).await.map_err(|error| anyhow!("cannot destroy VM {id}: {error}"))?;
+        }
     }
     Ok(())
 }
 
 /// Whether VMs are left after the daemon has exited.
 pub(super) async fn has_machines(environment: &Environment) -> Result<bool> {
-    let (_, ids) = list_machines(environment).await?;
-    Ok(!ids.is_empty())
+    Ok(list_machines(environment).await?.iter().any(|(_, ids)| !ids.is_empty()))
 }
 
-async fn list_machines(environment: &Environment) -> Result<(HostProvider, Vec<MachineId>)> {
-    // This provider starts no VM, so it never reads the agent.
-    let agent = PathBuf::from("/dev/null");
-    let options = HostOptions::new(&environment.directory, environment.server_paths.cache()?, agent);
-    let provider = HostProvider::open(options).await.context("cannot check for remaining VMs")?;
-    let ids = provider.list().await.map_err(|error| anyhow!("cannot list the VMs: {error}"))?;
-    Ok((provider, ids))
+/// Lists the server's own VMs, and those that each bidder rents out to it.
+async fn list_machines(environment: &Environment) -> Result<Vec<(HostProvider, Vec<MachineId>)>> {
+    let bidders = BIDDER_HANDLES.map(|handle| bidder_paths(environment, handle));
+    let mut machines = Vec::new();
+    for paths in bidders.iter().chain([&environment.server_paths]) {
+        if !paths.state()?.join("machines").try_exists()? {
+            continue;
+        }
+        // This provider starts no VM, so it never reads the agent.
+        let options = HostOptions::new(paths.state()?, paths.cache()?, PathBuf::from("/dev/null"));
+        let provider = HostProvider::open(options).await.context("cannot check for remaining VMs")?;
+        let ids = provider.list().await.map_err(|error| anyhow!("cannot list the VMs: {error}"))?;
+        machines.push((provider, ids));
+    }
+    Ok(machines)
 }

@@ -48,16 +48,19 @@ impl Status {
     }
 
     fn describe(&self) -> String {
-        let Record { password, accounts, network, .. } = &self.record;
-        let handles: Vec<_> = accounts.iter().map(|account| account.handle.as_str()).collect();
+        let Record { password, accounts, network, bidders, link_relay, .. } = &self.record;
+        let [accounts, bidders] = [accounts, bidders]
+            .map(|accounts| accounts.iter().map(|account| account.handle.as_str()).collect::<Vec<_>>().join(", "));
         [
             format!("the development environment is running as process {}\n", self.pid),
             format!("console:   {}", self.gateway),
-            format!("accounts:  {}", handles.join(", ")),
+            format!("accounts:  {accounts}"),
+            format!("bidders:   {bidders}"),
             format!("password:  {password}\n"),
             format!("PLC:       {}", network.plc),
             format!("PDS:       {}", network.pds),
             format!("relay:     {}", network.relay),
+            format!("links:     {link_relay}"),
             format!("state:     {}", self.state.display()),
             format!("log:       {}\n", self.log.display()),
             "next: open the console and sign in with one of the accounts, or run `socialweb-computer dev login`".into(),
@@ -88,6 +91,7 @@ pub(super) async fn print_variables(environment: &Environment, output: Format) -
         ("SOCIALWEB_DEV_PLC", record.network.plc),
         ("SOCIALWEB_DEV_PDS", record.network.pds),
         ("SOCIALWEB_DEV_RELAY", record.network.relay),
+        ("SOCIALWEB_DEV_LINK_RELAY", record.link_relay),
     ]);
     output.print(&variables, || {
         variables.iter().map(|(name, value)| format!("export {name}='{}'\n", value.replace('\'', r"'\''"))).collect()
