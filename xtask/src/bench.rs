@@ -1,5 +1,6 @@
 //! `cargo xtask bench`: runs the benchmarks of `docs/performance.md`.
 
+mod market;
 mod wake;
 
 use crate::step::{cargo, run_step, target_directory};
@@ -10,7 +11,7 @@ use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The benchmark (`api`, `density`, `fairness`, `gateway`, `idunn` or `wake`), followed by its options
+    /// The benchmark (`api`, `density`, `fairness`, `gateway`, `idunn`, `market` or `wake`), followed by its options
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }
@@ -25,6 +26,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     if options.arguments.first().is_some_and(|benchmark| benchmark == "wake") {
         return wake::run(&wake::Options::parse_from(&options.arguments));
+    }
+    if options.arguments.first().is_some_and(|benchmark| benchmark == "market") {
+        return market::run(&market::Options::parse_from(&options.arguments));
     }
     run_step(
         "building with optimisations",

@@ -1,4 +1,5 @@
-//! `cargo xtask demo`: scales a cluster from zero nodes to a running Pod and back, or deploys a service with Idunn.
+//! `cargo xtask demo`: signs in to a local compute market, and scales a cluster from zero nodes to a Pod on a rented
+//! VM and back. `cargo xtask demo idunn` deploys a service with Idunn instead.
 
 mod idunn;
 mod timings;
@@ -9,7 +10,7 @@ use crate::host;
 use crate::step::{run_step, workspace_root};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
-use e2e::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Cli, Kubectl, WAIT_TIMEOUT, until};
 use std::process::Command;
 use std::time::Instant;
 use timings::Timings;
@@ -33,7 +34,7 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 enum Scenario {
-    /// Scale a cluster from zero nodes to a running Pod and back
+    /// Scale a cluster from zero nodes to a Pod on a rented VM and back
     #[default]
     Clusters,
     /// Deploy, upgrade and recover a service with Idunn
@@ -58,9 +59,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     run_step("preparing this host for VMs", &mut prepare, "Try `socialweb-computer check-host`.")?;
     let mut timings = Timings::default();
     let demo_started = Instant::now();
-    let env = TestEnv::new(artifacts, &[])?;
-    let transcript = Transcript::new(&env, demo_started);
-    transcript.log("the control plane is up");
+    let cli = Cli::new(artifacts.clone())?;
+    std::fs::copy(&artifacts.image, cli.home().join("busybox.tar"))?;
+    let transcript = Transcript::new(&cli, demo_started);
+    transcript.heading("Start a gateway, an atproto network and two bidders, which rent out VMs");
+    transcript.run_program("dev up --image busybox.tar")?;
+    transcript.heading("Sign in with an atproto account that trusts both bidders");
+    transcript.run_program("dev login")?;
+    transcript.run_program("vouch list")?;
 
     for round in 1..=options.runs {
         if options.runs > 1 {
@@ -68,24 +74,25 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
         transcript.heading("Create a cluster, which is Ready with no nodes");
         let create_started = Instant::now();
-        transcript.run_program(&["cluster", "create", "demo", "--hold", HOLD_SECONDS])?;
+        transcript.run_program(&format!("cluster create demo --node-provider market --hold {HOLD_SECONDS}"))?;
         timings.record("create to Ready", create_started.elapsed());
-        let kubectl = env.kubectl("demo")?;
+        let kubectl = cli.kubectl("demo.kubeconfig", "demo")?;
         transcript.run_kubectl(&kubectl, &["get", "nodes"])?;
         transcript.run_kubectl(&kubectl, &["get", "namespaces"])?;
 
-        demo_workload(&env, &transcript, &kubectl, &mut timings, round == 1)?;
+        demo_workload(&cli, &transcript, &kubectl, &mut timings, round == 1)?;
         if round == 1 {
-            demo_persistent_data(&env, &transcript, &kubectl)?;
+            demo_persistent_data(&cli, &transcript, &kubectl)?;
         }
 
         transcript.heading("Delete the cluster");
-        transcript.run_program(&["cluster", "delete", "demo"])?;
+        transcript.run_program("cluster delete demo")?;
     }
-    env.teardown()?;
-    println!("the control plane has stopped and its files are deleted\n");
+    cli.teardown()?;
+    println!("the environment has stopped and its files are deleted\n");
     timings.print();
     println!("\nThe demo took {:.0} s. Next:", demo_started.elapsed().as_secs_f32());
+    println!("  {BIN_DIR}/socialweb-computer dev up           try the web console; see docs/local-network.md");
     println!("  {BIN_DIR}/socialweb-computer serve --help     run your own server; see docs/getting-started.md");
     println!("  cargo xtask test                              run every check and test");
     Ok(())
@@ -93,7 +100,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Runs a Deployment from zero nodes and back. With `verbose`, also shows events, logs, exec and port-forward.
 fn demo_workload(
-    env: &TestEnv,
+    cli: &Cli,
     transcript: &Transcript<'_>,
     kubectl: &Kubectl,
     timings: &mut Timings,
@@ -117,8 +124,9 @@ fn demo_workload(
         show_kubectl(&["get", "events", "--field-selector", "reason=FailedScheduling"])?;
     }
 
-    transcript.heading("A VM starts and joins as a node");
-    let vm_started_at = env.wait_for_machine()?.started()?;
+    transcript.heading("The bidders bid, and the winner's VM joins as a node");
+    until("a VM", WAIT_TIMEOUT, || Ok(!cli.dev_machines()?.is_empty()))?;
+    let vm_started_at = cli.dev_machines()?.first().context("the VM has exited")?.started()?;
     timings.record("apply to VM start", vm_started_at.saturating_duration_since(applied_at));
     until("a node", WAIT_TIMEOUT, || Ok(!kubectl.names(&["nodes"])?.is_empty()))?;
     kubectl.wait(&["node", "--all"], "--for=condition=Ready")?;
@@ -130,6 +138,7 @@ fn demo_workload(
     timings.record("apply to Pod Running", applied_at.elapsed());
     show_kubectl(&["wait", "deployment/hello", "--for=condition=Available", "--timeout=60s"])?;
     show_kubectl(&["get", "pods", "-o", "wide"])?;
+    transcript.run_program("cluster get demo")?;
 
     if verbose {
         transcript.heading("Use logs, exec and port-forward");
@@ -146,11 +155,10 @@ fn demo_workload(
         ensure!(page.contains("hello from a cluster"), "port-forward returned {page:?}");
     }
 
-    transcript.heading("Delete the Deployment: the idle node is released");
+    transcript.heading("Delete the Deployment: the contract ends, and the bidder destroys the VM");
     show_kubectl(&["delete", "-f", manifest])?;
     let deleted_at = Instant::now();
-    until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
-    env.wait_for_no_machines()?;
+    wait_for_zero_nodes(cli, kubectl)?;
     timings.record("delete to zero nodes (5 s idle included)", deleted_at.elapsed());
     show_kubectl(&["get", "nodes"])?;
     show_kubectl(&["get", "namespaces"])?;
@@ -158,8 +166,12 @@ fn demo_workload(
     Ok(())
 }
 
+fn wait_for_zero_nodes(cli: &Cli, kubectl: &Kubectl) -> Result<()> {
+    until("zero nodes", WAIT_TIMEOUT, || Ok(cli.dev_machines()?.is_empty() && kubectl.names(&["nodes"])?.is_empty()))
+}
+
 /// Runs a Job twice on one volume, with zero nodes in between.
-fn demo_persistent_data(env: &TestEnv, transcript: &Transcript<'_>, kubectl: &Kubectl) -> Result<()> {
+fn demo_persistent_data(cli: &Cli, transcript: &Transcript<'_>, kubectl: &Kubectl) -> Result<()> {
     let show_kubectl = |arguments: &[&str]| transcript.run_kubectl(kubectl, arguments);
     let manifest = workspace_root().join("examples/counter.yaml");
     let manifest = manifest.to_str().context("the workspace's path is not UTF-8")?;
@@ -168,8 +180,7 @@ fn demo_persistent_data(env: &TestEnv, transcript: &Transcript<'_>, kubectl: &Ku
         transcript.heading(title);
         show_kubectl(&["apply", "-f", manifest])?;
         show_kubectl(&["wait", "job/counter", "--for=condition=Complete", "--timeout=120s"])?;
-        until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
-        env.wait_for_no_machines()?;
+        wait_for_zero_nodes(cli, kubectl)?;
         show_kubectl(&["get", "nodes"])?;
         show_kubectl(&["logs", "job/counter"])?;
         let log = kubectl.output(&["logs", "job/counter"])?;

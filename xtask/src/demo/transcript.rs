@@ -1,20 +1,20 @@
 //! Runs the demo's commands, and prints them with their output like a terminal session.
 
 use anyhow::Result;
-use e2e::{Kubectl, TestEnv};
+use e2e::{Cli, Kubectl};
 use std::time::Instant;
 
 pub(super) struct Transcript<'a> {
-    env: &'a TestEnv,
+    cli: &'a Cli,
     start_time: Instant,
 }
 
 impl<'a> Transcript<'a> {
-    pub(super) fn new(env: &'a TestEnv, start_time: Instant) -> Self {
-        Self { env, start_time }
+    pub(super) fn new(cli: &'a Cli, start_time: Instant) -> Self {
+        Self { cli, start_time }
     }
 
-    pub(super) fn log(&self, text: &str) {
+    fn log(&self, text: &str) {
         println!("[{:6.2} s] {text}", self.start_time.elapsed().as_secs_f32());
     }
 
@@ -24,9 +24,9 @@ impl<'a> Transcript<'a> {
     }
 
     /// Runs `socialweb-computer`.
-    pub(super) fn run_program(&self, arguments: &[&str]) -> Result<()> {
-        println!("$ socialweb-computer {}", shell_join(arguments));
-        print_indented(&self.env.run(arguments)?);
+    pub(super) fn run_program(&self, line: &str) -> Result<()> {
+        println!("$ socialweb-computer {line}");
+        print_indented(&self.cli.output(line)?);
         Ok(())
     }
 
