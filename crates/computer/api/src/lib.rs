@@ -8,9 +8,11 @@
 pub mod account;
 pub mod cluster_link;
 mod definitions;
+pub mod ingress;
 pub mod market;
 mod resource;
 mod rules;
+pub mod sleep;
 mod workspace;
 
 pub use definitions::{KUBECONFIG, USAGE, definitions};
@@ -69,7 +71,8 @@ impl Cluster {
         self.spec.running != Some(false)
     }
 
-    /// The phase to show to users: `Stopped`, `Suspended` while the account is denied, or else `status.phase`.
+    /// The phase to show to users: `Stopped`, `Suspended` while the account is denied, a sleep phase, or else
+    /// `status.phase`.
     #[must_use]
     pub fn display_phase(&self) -> &'static str {
         match self.status.phase {
@@ -77,7 +80,12 @@ impl Cluster {
             _ if !self.is_running() => STOPPED,
             _ if self.status.conditions.iter().any(|condition| condition.reason == SUSPENDED) => SUSPENDED,
             ClusterPhase::Initializing => "Initializing",
-            ClusterPhase::Ready => "Ready",
+            ClusterPhase::Ready => match self.sleep_phase() {
+                None => "Ready",
+                Some(sleep::SleepPhase::Asleep) => "Asleep",
+                Some(sleep::SleepPhase::Waking) => "Waking",
+                Some(sleep::SleepPhase::WakeFailed) => "WakeFailed",
+            },
         }
     }
 }
@@ -93,6 +101,9 @@ pub struct ClusterSpec {
     /// Node scaling settings.
     #[serde(default)]
     pub nodes: NodeScaling,
+    /// Stops the Pods of the cluster while it has no traffic.
+    #[serde(default, skip_serializing_if = "sleep::SleepSpec::is_unset")]
+    pub sleep: sleep::SleepSpec,
     /// Limits on its persistent volumes.
     #[serde(default, skip_serializing_if = "ClusterStorage::is_unset")]
     pub storage: ClusterStorage,
@@ -169,6 +180,15 @@ pub struct ClusterStatus {
     /// The URL for clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
+    /// The URL of the cluster's subdomain, if the server serves Ingresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ingress_url: Option<String>,
+    /// The public ports of the cluster's LoadBalancer Services.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub load_balancers: Vec<ingress::LoadBalancerPort>,
+    /// Present while the cluster is asleep or waking.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sleep: Option<sleep::SleepStatus>,
     /// Number of nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<i32>,
@@ -179,7 +199,7 @@ pub struct ClusterStatus {
     /// The current and the most recent attempts to rent a node from the compute market, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rentals: Vec<market::Rental>,
-    /// Conditions: `Ready`, `Scaling`, `DiskLimited`.
+    /// Conditions: `Ready`, `Scaling`, `Asleep`, `DiskLimited`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }

@@ -5,6 +5,7 @@
 //! which the server stores a cluster's objects.
 
 use crate::account::{DENIED_ANNOTATION, DID_ANNOTATION, Denial, LIMIT_ANNOTATIONS, parse_limit, workspace_name};
+use crate::ingress::{HOSTS_ANNOTATION, is_host_pattern, split_hosts};
 use crate::market::{MAX_LISTED_BIDDERS, MAX_POLICY_BYTES, NodeSource};
 use apimachinery::definition::Rules;
 use apimachinery::status::{FieldError, FieldErrorKind};
@@ -46,6 +47,12 @@ fn prepare_cluster(new: &mut Value, old: Option<&Value>) {
 
 fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = validate_name(new);
+    check_minimum(&mut errors, "spec.sleep.afterSeconds", &new["spec"]["sleep"]["afterSeconds"], 1);
+    let hosts = &new["metadata"]["annotations"][HOSTS_ANNOTATION];
+    if !split_hosts(hosts.as_str().unwrap_or_default()).all(is_host_pattern) {
+        let detail = "must be a comma-separated list of lowercase DNS names, each with an optional `*.` prefix";
+        errors.push(invalid(&format!("metadata.annotations[{HOSTS_ANNOTATION}]"), hosts, detail.into()));
+    }
     for (field, minimum) in SCALING_MINIMUMS {
         check_minimum(&mut errors, &format!("spec.nodes.{field}"), &new["spec"]["nodes"][field], minimum);
     }

@@ -23,6 +23,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
+/// The HTTP/2 receive window of one stream, which limits the data that is buffered for a slow Pod.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// Much larger than one stream's window, so that a slow Pod does not stall the other streams.
+const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+
 /// Limits and timeouts of the tunnel.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TunnelOptions {
@@ -31,7 +36,7 @@ pub(crate) struct TunnelOptions {
     pub(crate) open_timeout: Duration,
     /// The interval and timeout of HTTP/2 pings.
     pub(crate) ping_interval: Duration,
-    /// Maximum number of concurrent requests.
+    /// Maximum number of concurrent requests. Each Ingress or LoadBalancer connection to a Pod is one.
     pub(crate) max_streams: u32,
 }
 
@@ -45,7 +50,7 @@ impl Default for TunnelOptions {
             },
             open_timeout: Duration::from_secs(15),
             ping_interval: Duration::from_secs(15),
-            max_streams: 128,
+            max_streams: 4096,
         }
     }
 }
@@ -118,6 +123,11 @@ where
         .keep_alive_interval(options.ping_interval)
         .keep_alive_timeout(options.ping_interval)
         .max_concurrent_streams(options.max_streams)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // Cancelled requests reset their streams, which must never close the tunnel.
+        .max_pending_accept_reset_streams(usize::MAX)
+        .max_local_error_reset_streams(None)
         .serve_connection(
             io,
             hyper::service::service_fn(move |request| {

@@ -1,5 +1,6 @@
 //! Forwards one HTTP request over a dedicated connection, with support for streaming and protocol upgrades.
 
+use super::tunnel::StreamGuard;
 use crate::http_util::headers;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -22,11 +23,12 @@ pub(crate) fn unreachable(message: impl std::fmt::Display) -> ApiError {
 }
 
 /// Sends a request and returns the response. After a protocol upgrade, copies data in both directions until the
-/// connection closes or has no traffic for `idle_timeout`.
+/// connection closes or has no traffic for `idle_timeout`. `stream_guard` is dropped when the exchange ends.
 pub(crate) async fn forward(
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     mut request: Request<Body>,
     idle_timeout: Duration,
+    stream_guard: Option<StreamGuard>,
 ) -> Result<Response<Body>, ApiError> {
     headers::remove_hop_by_hop(request.headers_mut());
     let client = headers::upgrade_protocol(request.headers()).map(|_| hyper::upgrade::on(&mut request));
@@ -40,6 +42,7 @@ pub(crate) async fn forward(
         let client = client.ok_or_else(|| unreachable("the backend switched protocols without an upgrade request"))?;
         let backend = hyper::upgrade::on(&mut response);
         runtime::spawn(async move {
+            let _stream_guard = stream_guard;
             if let Err(error) = relay_upgraded(client, backend, idle_timeout).await {
                 tracing::debug!(error = runtime::error_chain(&*error), "upgraded connection failed");
             }
@@ -47,7 +50,15 @@ pub(crate) async fn forward(
         return Ok(response.map(|_| Empty::<Bytes>::new().map_err(|never| match never {}).boxed_unsync()));
     }
     // Hide the body's size, because the filters assume that a body of known size is already in memory.
-    Ok(response.map(|body| StreamBody::new(BodyStream::new(body.map_err(BoxError::from))).boxed_unsync()))
+    Ok(response.map(|body| StreamBody::new(BodyStream::new(hold_until_end(body, stream_guard))).boxed_unsync()))
+}
+
+/// Returns a body that owns `guard`.
+pub(crate) fn hold_until_end(body: hyper::body::Incoming, guard: impl Send + 'static) -> Body {
+    Body::new(body.map_err(move |error| {
+        let _owned_by_closure = &guard;
+        BoxError::from(error)
+    }))
 }
 
 async fn relay_upgraded(client: OnUpgrade, backend: OnUpgrade, idle_timeout: Duration) -> Result<(), BoxError> {

@@ -22,13 +22,21 @@ use serde_json::Value;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tokio::sync::Notify;
 
 const NODE_USER_PREFIX: &str = "system:node:";
 const MAX_STATUS_BYTES: usize = 64 * 1024;
+/// The HTTP/2 receive window of one stream, which limits the data that is buffered for a slow client.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// The sum of the windows of 4096 streams, so that slow clients cannot stall the other streams of a tunnel.
+const CONNECTION_WINDOW_BYTES: u32 = 4096 * STREAM_WINDOW_BYTES;
 
 type ClusterAndNode = (String, String);
+type StreamObserver = Box<dyn Fn(&str) -> StreamGuard + Send + Sync>;
+
+/// Marks a client's stream as open until it is dropped.
+pub(crate) type StreamGuard = Box<dyn Send + Sync>;
 
 /// A connection through a tunnel.
 pub(crate) type Connection = TokioIo<hyper::upgrade::Upgraded>;
@@ -45,6 +53,7 @@ pub struct TunnelHub {
     /// Notified when a node connects.
     connected: Notify,
     next_id: AtomicU64,
+    stream_observer: OnceLock<StreamObserver>,
 }
 
 impl std::fmt::Debug for TunnelHub {
@@ -57,7 +66,23 @@ impl TunnelHub {
     /// Creates an empty hub.
     #[must_use]
     pub fn new(options: StreamOptions) -> Arc<Self> {
-        Arc::new(Self { options, tunnels: Mutex::default(), connected: Notify::new(), next_id: AtomicU64::new(0) })
+        Arc::new(Self {
+            options,
+            tunnels: Mutex::default(),
+            connected: Notify::new(),
+            next_id: AtomicU64::new(0),
+            stream_observer: OnceLock::new(),
+        })
+    }
+
+    /// Calls `observer` with the cluster's name whenever a client starts an exec, attach, port-forward, proxy or
+    /// followed log stream to a Pod. The returned value is dropped when the stream ends. Only one observer can be set.
+    pub fn observe_streams(&self, observer: impl Fn(&str) -> Box<dyn Send + Sync> + Send + Sync + 'static) {
+        self.stream_observer.get_or_init(|| Box::new(observer));
+    }
+
+    pub(crate) fn begin_stream(&self, cluster: &str) -> Option<StreamGuard> {
+        self.stream_observer.get().map(|observer| observer(cluster))
     }
 
     fn tunnels(&self) -> std::sync::MutexGuard<'_, HashMap<ClusterAndNode, Tunnel>> {
@@ -136,8 +161,11 @@ impl TunnelHub {
         self.send(cluster, node, request).await.map(drop)
     }
 
-    /// Opens a TCP connection from a node to `address`. Fails like [`Self::send`].
-    pub(crate) async fn connect(&self, cluster: &str, node: &str, address: SocketAddr) -> Result<Connection, ApiError> {
+    /// Opens a TCP connection from a node to `address`.
+    ///
+    /// # Errors
+    /// If the node has no tunnel, times out, or cannot connect.
+    pub async fn connect(&self, cluster: &str, node: &str, address: SocketAddr) -> Result<Connection, ApiError> {
         let request = Request::connect(address.to_string()).body(empty()).map_err(ApiError::internal)?;
         let response = self.send(cluster, node, request).await?;
         Ok(TokioIo::new(hyper::upgrade::on(response).await.map_err(ApiError::internal)?))
@@ -150,6 +178,10 @@ impl TunnelHub {
             .keep_alive_interval(self.options.keep_alive_interval)
             .keep_alive_timeout(self.options.keep_alive_timeout)
             .keep_alive_while_idle(true)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            // Cancelled requests reset their streams, which must never close the tunnel.
+            .max_local_error_reset_streams(None)
             .handshake::<_, Body>(connection)
             .await?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);

@@ -112,7 +112,7 @@ impl Aggregator {
             stream_options.answer_timeout,
         )
         .await;
-        forward(tls_stream.map_err(unreachable)?, request, stream_options.idle_timeout).await
+        forward(tls_stream.map_err(unreachable)?, request, stream_options.idle_timeout, None).await
     }
 
     /// The cluster's extension API servers with their APIService objects, highest priority first.

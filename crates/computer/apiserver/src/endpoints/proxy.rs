@@ -103,14 +103,15 @@ pub(crate) async fn serve(
     let connection =
         registry.dialer().dial(cluster_record, &backend).await.map_err(|error| unreachable(error.message))?;
     let stream_options = tunnels.options;
+    let stream_guard = tunnels.begin_stream(&cluster_record.name);
     let mut response = if target.use_tls {
         let name = backend.address.ip().into();
         let tls_stream =
             tls::handshake(connection, name, ServerVerification::SkipVerification, None, stream_options.answer_timeout)
                 .await;
-        forward(tls_stream.map_err(unreachable)?, request, stream_options.idle_timeout).await?
+        forward(tls_stream.map_err(unreachable)?, request, stream_options.idle_timeout, stream_guard).await?
     } else {
-        forward(connection, request, stream_options.idle_timeout).await?
+        forward(connection, request, stream_options.idle_timeout, stream_guard).await?
     };
     headers::remove_cors_headers(response.headers_mut());
     let backend_host = backend.address.to_string();

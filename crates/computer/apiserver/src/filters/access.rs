@@ -5,6 +5,7 @@
 
 use super::FilterChain;
 use crate::auth::authentication::certificate;
+use crate::auth::authorization::node::node_name;
 use crate::concurrency::sessions::{ConnectionSessions, Session};
 use crate::http_util::respond::GuardedBody;
 use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext};
@@ -30,7 +31,10 @@ impl FilterChain {
         let session = self.storage().sessions().register(cluster, serial);
         // Health checks go to the operator's cluster `root`, and must be answered even if the store fails.
         if cluster != ROOT_CLUSTER {
-            self.storage().check_access(cluster, serial).await?;
+            match (node_name(&context.user), serial) {
+                (Some(node), None) => self.storage().check_node_access(cluster, node).await?,
+                _ => self.storage().check_access(cluster, serial).await?,
+            }
         }
         if let Some(connection) = connection {
             connection.insert(&session);

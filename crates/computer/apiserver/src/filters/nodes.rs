@@ -60,7 +60,7 @@ impl FilterChain {
             service if request.method() == http::Method::POST => {
                 let handler = self.endpoints.node_requests.as_ref().ok_or_else(ApiError::no_such_path)?;
                 let user = self.authenticate_node(peer, cluster, &path.node).await?;
-                self.storage().check_access(cluster, None).await?;
+                self.storage().check_node_access(cluster, &path.node).await?;
                 // These requests may wait for an image registry or a disk, so they count as long-running.
                 let _permit =
                     self.stream_limiter.acquire(FlowKey::from_request(&parsed.resolve(ROOT_CLUSTER), &user)).await?;

@@ -45,6 +45,8 @@ pub(crate) enum Key<'a> {
     Nodes { cluster: &'a str },
 }
 
+const STOPPED_MESSAGE: &str = "the cluster is stopped; start it with `cluster start`";
+
 /// Keys below `<prefix>/<logical cluster>/` are purged with that logical cluster.
 pub(crate) const PURGED_PREFIX: &str = "tenancy/lc";
 
@@ -168,6 +170,19 @@ impl Storage {
         self.tenancy_entry(Key::LastDenied { account }).await
     }
 
+    /// Like [`Self::check_access`], but admits the remaining nodes of a stopped cluster, so that they can terminate
+    /// their Pods.
+    pub(crate) async fn check_node_access(&self, cluster: &str, node: &str) -> Result<(), ApiError> {
+        match self.check_access(cluster, None).await {
+            Err(error)
+                if error.message == STOPPED_MESSAGE && self.joined_nodes(cluster).await?.names.contains(node) =>
+            {
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
     /// Fails if the owner certificate `serial` is revoked or has no record, the account is denied, or the cluster is
     /// closed.
     pub(crate) async fn check_access(&self, cluster: &str, serial: Option<&str>) -> Result<(), ApiError> {
@@ -183,9 +198,7 @@ impl Storage {
         }
         match self.tenancy_record(Key::Closed { cluster }).await? {
             None => Ok(()),
-            Some(Closed::Stopped) => {
-                Err(ApiError::unavailable("the cluster is stopped; start it with `cluster start`"))
-            }
+            Some(Closed::Stopped) => Err(ApiError::unavailable(STOPPED_MESSAGE)),
             Some(Closed::Deleted) => Err(ApiError::unauthorized()),
         }
     }

@@ -13,6 +13,7 @@ use crate::request::RequestContext;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use controller_runtime::Body;
+use futures_util::FutureExt;
 use http::{Request, Response};
 use node_api::tunnel::ExecOptions;
 use process::NodeRequest;
@@ -49,16 +50,18 @@ impl ConnectHandler for RemoteCommand {
             node: target.node()?.to_owned(),
             path: target.path(verb, Some(&container), &options),
         };
+        let stream_guard = self.hub.begin_stream(target.cluster);
         // The upgrade completes without waiting for the node, whose errors are sent on the error channel. After a failed
         // upgrade, kubectl would retry with SPDY and could run the command twice.
         if websocket::is_requested(request.headers()) {
             let handshake = Handshake::new(&mut request, over_websocket::PROTOCOLS)?;
             let response = handshake.response();
-            spawn_session(over_websocket::serve(handshake, node_request));
+            spawn_session(over_websocket::serve(handshake, node_request).inspect(|_| drop(stream_guard)));
             return Ok(response);
         }
         let (protocol, response) = spdy::negotiate(request.headers(), over_spdy::PROTOCOLS)?;
-        spawn_session(over_spdy::serve(hyper::upgrade::on(&mut request), protocol, options, node_request));
+        let session = over_spdy::serve(hyper::upgrade::on(&mut request), protocol, options, node_request);
+        spawn_session(session.inspect(|_| drop(stream_guard)));
         Ok(response)
     }
 }

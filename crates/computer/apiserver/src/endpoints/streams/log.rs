@@ -4,6 +4,7 @@
 use super::pod::{Target, flag};
 use super::spawn_session;
 use super::websocket::{self, Handshake};
+use crate::backends::forward::hold_until_end;
 use crate::backends::tunnel::{TunnelHub, empty};
 use crate::connect::ConnectHandler;
 use crate::request::RequestContext;
@@ -90,7 +91,8 @@ impl Log {
         let request = Request::get(path).body(empty()).map_err(ApiError::internal)?;
         let from_node = async {
             let node_response = self.hub.send(target.cluster, node, request).await?;
-            text_response(node_response.into_body().map_err(Into::into).boxed_unsync())
+            let stream_guard = options.follow.then(|| self.hub.begin_stream(target.cluster));
+            text_response(hold_until_end(node_response.into_body(), stream_guard))
         };
         let is_finished = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
         let Some(retained) = self.retained.as_ref().filter(|_| is_finished) else { return from_node.await };

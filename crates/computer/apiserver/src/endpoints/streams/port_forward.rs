@@ -125,6 +125,7 @@ impl Destination {
     where
         IO: tokio::io::AsyncRead + tokio::io::AsyncWrite,
     {
+        let _stream_guard = self.hub.begin_stream(&self.cluster);
         let limits = self.hub.options;
         let (stream_sender, mut stream_receiver) = mpsc::channel::<SpdyStream>(limits.queue);
         let session = Session {

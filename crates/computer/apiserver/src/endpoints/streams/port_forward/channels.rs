@@ -37,6 +37,7 @@ pub(super) async fn serve(
     destination: Arc<Destination>,
     ports: Vec<u16>,
 ) -> Result<(), BoxError> {
+    let _stream_guard = destination.hub.begin_stream(&destination.cluster);
     let (codec, limits) = (ChannelCodec::for_protocol(&handshake.protocol), destination.hub.options);
     let (mut sink, mut source) = handshake.socket(limits.max_message_bytes).await?.split();
     let (output, mut messages) = mpsc::channel::<ChannelMessage>(limits.queue);
