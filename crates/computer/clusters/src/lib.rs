@@ -4,6 +4,7 @@
 //! - The lifecycle controller initializes, stops and deletes `Cluster`s.
 //! - The scaler simulates the scheduler to create and delete `NodeClaim`s.
 //! - The NodeClaim controller provisions machines from a `compute_api::NodeProvider`.
+//! - The sleep controller stops the Pods of clusters without traffic, and wakes the clusters on demand.
 //! - The log collector archives the logs of finished Pods.
 //!
 //! The [`scale`] module is a legacy API that is kept for compatibility.
@@ -21,6 +22,8 @@ pub mod scale;
 mod scaler;
 mod service;
 mod settings;
+mod shutdown;
+mod sleep;
 mod update;
 mod workspaces;
 
@@ -29,3 +32,4 @@ pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;
 pub use service::Clusters;
+pub use sleep::{Traffic, TrafficGuard};

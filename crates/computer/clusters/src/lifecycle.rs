@@ -7,9 +7,10 @@
 
 use crate::accounts::Accounts;
 use crate::conditions;
-use crate::observe::CLUSTER_LABEL;
+use crate::observe::{CLUSTER_LABEL, observe};
 use crate::options::Options;
 use crate::scale::{check_teardown, earliest_expiry};
+use crate::shutdown::{self, Step};
 use crate::update::update_object;
 use api::{CLUSTER_FINALIZER, Cluster, ClusterPhase, NodeClaim};
 use async_trait::async_trait;
@@ -17,6 +18,10 @@ use controller_runtime::{
     Action, BoxError, Client, DeleteOptions, Informer, ListOptions, LogicalClusters, ObjectKey, Reconciler,
 };
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum time that a stop waits for the cluster's Pods to exit.
+const POD_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct LifecycleReconciler {
     pub(crate) client: Client,
@@ -77,6 +82,7 @@ impl LifecycleReconciler {
             conditions::set(&mut status.conditions, "Ready", true, "Answering", "the API is available");
         }
         status.url = Some(format!("{}/clusters/{logical_cluster}", self.options.url));
+        status.ingress_url = self.options.ingress_url.as_ref().map(|url| url.replace('*', logical_cluster));
         let max_disk_mib = self.options.max_node_disk_mib;
         if let Some(requested_mib) =
             cluster.spec.nodes.disk_mi_b.filter(|requested_mib| requested_mib.unsigned_abs() > max_disk_mib)
@@ -122,6 +128,15 @@ impl LifecycleReconciler {
             let retry_interval = self.options.gate_interval;
             return Ok(Some(Action::After(retry_interval)));
         }
+        // The nodes of a denied account have lost their API access, so they cannot stop their Pods.
+        if reason == api::STOPPED && !self.accounts.is_denied(&key.cluster) {
+            match self.stop_pods(workspace, &key.name).await {
+                Ok(Step::Done) => {}
+                Ok(_) => return Ok(Some(Action::After(self.options.observe_interval))),
+                // A failing webhook must not prevent the stop.
+                Err(error) => tracing::warn!(cluster = %key, %error, "cannot stop the Pods gracefully"),
+            }
+        }
         for claim in to_delete {
             let name = claim.metadata.name.as_deref().unwrap_or_default();
             match workspace.delete::<NodeClaim>("", name, &DeleteOptions::default()).await {
@@ -130,6 +145,20 @@ impl LifecycleReconciler {
             }
         }
         Ok(Some(Action::After(self.options.observe_interval)))
+    }
+
+    /// Takes and returns the next step of a graceful shutdown of the Pods.
+    async fn stop_pods(&self, workspace: &Client, name: &str) -> Result<Step, BoxError> {
+        let status = workspace.get::<Cluster>("", name).await?.unwrap_or_default().status;
+        // The Ready condition became false when the stop began.
+        let ready = status.conditions.iter().find(|condition| condition.type_ == "Ready");
+        let (Some(ready), Some(logical_cluster)) = (ready, status.logical_cluster) else { return Ok(Step::Done) };
+        let (tenant, now) = (self.client.cluster(logical_cluster), jiff::Timestamp::now());
+        let elapsed = now.duration_since(ready.last_transition_time.0).unsigned_abs();
+        let Some(time_left) = POD_SHUTDOWN_TIMEOUT.checked_sub(elapsed) else { return Ok(Step::Done) };
+        let step = shutdown::next_step(&observe(&tenant, workspace, name, &self.options).await?, now.as_second());
+        tokio::time::timeout(time_left, shutdown::execute(&tenant, &step, now.as_second())).await??;
+        Ok(step)
     }
 
     /// Releases all machines, purges the logical cluster, and then removes the finalizer.

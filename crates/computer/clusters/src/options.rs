@@ -34,6 +34,12 @@ pub struct Options {
     pub url: String,
     /// The API server as nodes reach it, `https://host:port`.
     pub node_url: String,
+    /// The URL of a cluster's Ingresses, with `*` in place of its logical cluster name, if the server serves them.
+    pub ingress_url: Option<String>,
+    /// The source of the traffic reports that keep clusters awake.
+    pub traffic: crate::Traffic,
+    /// The time that the workloads of a waking cluster have to become ready.
+    pub wake_timeout: Duration,
     /// Range of Service addresses, CIDR.
     pub service_cidr: String,
     /// Address on which nodes answer cluster DNS.
@@ -80,6 +86,9 @@ impl Default for Options {
             node_reserved_mib: 96,
             url: String::new(),
             node_url: String::new(),
+            ingress_url: None,
+            traffic: crate::Traffic::default(),
+            wake_timeout: Duration::from_secs(120),
             service_cidr: "10.96.0.0/16".to_owned(),
             cluster_dns: "10.96.0.10".to_owned(),
             cluster_domain: "cluster.local".to_owned(),

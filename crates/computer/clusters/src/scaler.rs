@@ -3,7 +3,7 @@
 //! This is the node autoscaler for all tenant clusters. As in Karpenter, a NodeClaim requests one machine. The `tenant`
 //! client accesses the cluster that is being scaled (its *logical cluster* in the shared API server). The `workspace`
 //! client accesses the owner's management API, which holds the Cluster and its NodeClaims. Clusters that are stopped,
-//! being deleted or owned by a denied (blocked) account are skipped.
+//! asleep, being deleted or owned by a denied (blocked) account are skipped.
 
 mod consolidation;
 mod decide;
@@ -86,6 +86,7 @@ impl Reconciler for Scaler {
             cluster.metadata.deletion_timestamp.is_none()
                 && cluster.status.phase != ClusterPhase::Draining
                 && cluster.is_running()
+                && !cluster.is_asleep()
                 && !self.accounts.is_denied(&key.cluster)
         };
         let Some(cluster) = self.clusters.store().get(key).filter(is_active) else {

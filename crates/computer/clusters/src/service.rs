@@ -10,6 +10,7 @@ use crate::cluster_index::ClusterIndex;
 use crate::lifecycle::LifecycleReconciler;
 use crate::options::Options;
 use crate::scaler::Scaler;
+use crate::sleep::SleepReconciler;
 use crate::workspaces::WorkspaceReconciler;
 use api::{Cluster, NodeClaim, Workspace};
 use compute_api::NodeProvider;
@@ -106,10 +107,14 @@ impl Clusters {
         if let Some(archive) = options.logs.clone() {
             crate::logs::collector::spawn(&self.client, &self.informers, archive, events.clone(), tasks);
         }
+        SleepReconciler::new(self.client.clone(), self.informers.clone(), cluster_index.clone(), options.clone())
+            .spawn(controller_options, tasks);
         // The scaler has no primary watch, so an empty cluster is never reconciled.
         Controller::new("scaler", controller_options)
             .watch(&clusters, |change| match (&change.before, &change.after) {
-                (Some(before), Some(after)) if before.spec != after.spec => vec![change.key.clone()],
+                (Some(before), Some(after)) if before.spec != after.spec || before.is_asleep() != after.is_asleep() => {
+                    vec![change.key.clone()]
+                }
                 // After a restart, the cluster's Pods may have been listed before the cluster was indexed.
                 (None, Some(after)) if after.status.nodes.is_some() => vec![change.key.clone()],
                 (Some(_), None) => vec![change.key.clone()],

@@ -12,10 +12,10 @@ use crate::settings::Settings;
 use api::{Cluster, NodeClaim};
 use controller_runtime::{BoxError, Client, ClientError, DeleteOptions, EventRecorder, ListOptions, Patch};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use scheduling::POD_LIMIT_LABEL;
 use scheduling::meta::{name, namespace, uid};
 use scheduling::pods::{is_daemon, is_finished, is_pending, node_of};
 use scheduling::taints::is_cordoned;
-use scheduling::{POD_LIMIT_LABEL, SCALE_IN_ANNOTATION};
 use serde_json::{Value, json};
 
 pub(super) struct Executor<'a> {
@@ -103,11 +103,7 @@ impl Executor<'_> {
 
     /// Cordons the node as of `since`, or uncordons it.
     async fn set_cordon(&self, node: &str, since: Option<i64>) -> Result<(), ClientError> {
-        let patch = json!({
-            "metadata": {"annotations": {SCALE_IN_ANNOTATION: since.map(|since| since.to_string())}},
-            "spec": {"unschedulable": since.map(|_| true)},
-        });
-        self.patch_node(node, patch).await
+        crate::shutdown::set_cordon(self.tenant, node, since).await
     }
 
     async fn patch_node(&self, node: &str, patch: Value) -> Result<(), ClientError> {

@@ -1,0 +1,143 @@
+//! Summarizes a cluster's workloads from the informer caches, as the input of a sleep decision.
+
+use super::blockers::{self, qualified_name};
+use api::Cluster;
+use api::sleep::WAKE_ANNOTATION;
+use controller_runtime::{ApiResource, Informers};
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use scheduling::Storage;
+use scheduling::meta::{annotation, controller_of, uid};
+use scheduling::pods::{is_finished, is_terminating, node_of};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// Reasons of the Cluster's `Scaling` condition which mean that no node will start for a pending Pod.
+const PERMANENT_SCALING_REASONS: [&str; 4] = ["PodTooLarge", "Unschedulable", "MaxNodesReached", "AccountLimitReached"];
+/// Reasons of a waiting container that need a fix by the user. `CrashLoopBackOff` is not among them, because an
+/// application may exit until its database is up.
+const PERMANENT_CONTAINER_REASONS: [&str; 4] =
+    ["ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName", "CreateContainerConfigError"];
+
+#[derive(Debug, Default)]
+pub(super) struct Snapshot {
+    /// The workloads that should have at least one Pod.
+    pub(super) workloads: Vec<Workload>,
+    /// Changes when a workload's spec or the wake annotation does.
+    pub(super) fingerprint: String,
+    /// Describes an object that must not be stopped.
+    pub(super) blocker: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Workload {
+    /// For example, `Deployment default/web`.
+    pub(super) name: String,
+    pub(super) is_stateful: bool,
+    pub(super) desired_pods: i32,
+    pub(super) ready_pods: i32,
+    /// The reason why one of its Pods is not ready.
+    pub(super) delay: Option<Delay>,
+}
+
+#[derive(Debug)]
+pub(super) struct Delay {
+    pub(super) message: String,
+    /// Whether waiting will not help.
+    pub(super) is_permanent: bool,
+}
+
+/// Reads the objects of `cluster`, which are stored under the name `logical_cluster`.
+pub(super) fn read(informers: &Informers, cluster: &Cluster, logical_cluster: &str) -> Snapshot {
+    let mut reader = Reader {
+        informers,
+        logical_cluster,
+        checksum: crc32fast::Hasher::new(),
+        workloads: Vec::new(),
+        index_by_uid: HashMap::new(),
+    };
+    reader.checksum.update(annotation(&cluster.metadata, WAKE_ANNOTATION).unwrap_or_default().as_bytes());
+    reader.add_workloads(|deployment: &Deployment| deployment.spec.as_ref()?.replicas);
+    reader.add_workloads(|replica_set: &ReplicaSet| replica_set.spec.as_ref()?.replicas);
+    reader.add_workloads(|stateful_set: &StatefulSet| stateful_set.spec.as_ref()?.replicas);
+    reader.add_workloads(|controller: &ReplicationController| controller.spec.as_ref()?.replicas);
+    // DaemonSets never start a node, so they count only toward the fingerprint.
+    reader.add_workloads(|_: &DaemonSet| Some(0));
+
+    let pods = reader.list::<Pod>();
+    for pod in pods.iter().filter(|pod| !is_terminating(pod) && !is_finished(pod)) {
+        let index = controller_of(&pod.metadata).and_then(|owner| reader.index_by_uid.get(&owner.uid));
+        let Some(workload) = index.map(|index| &mut reader.workloads[*index]) else { continue };
+        if is_ready(pod) {
+            workload.ready_pods += 1;
+        } else if workload.delay.as_ref().is_none_or(|delay| delay.is_permanent) {
+            // A Pod that can still start takes precedence over one that cannot.
+            workload.delay = Some(delay_of(pod, cluster));
+        }
+    }
+    let storage = Storage::new(reader.list(), reader.list(), Vec::new());
+    let blocker = blockers::find(&reader.list(), &pods, &reader.list(), &storage);
+    reader.workloads.retain(|workload| workload.desired_pods > 0);
+    Snapshot { workloads: reader.workloads, fingerprint: format!("{:08x}", reader.checksum.finalize()), blocker }
+}
+
+struct Reader<'a> {
+    informers: &'a Informers,
+    logical_cluster: &'a str,
+    checksum: crc32fast::Hasher,
+    workloads: Vec<Workload>,
+    /// Positions in `workloads`. The ReplicaSets of a Deployment map to the Deployment.
+    index_by_uid: HashMap<String, usize>,
+}
+
+impl Reader<'_> {
+    fn list<K: ApiResource>(&self) -> Vec<Arc<K>> {
+        self.informers.of::<K>().store().in_cluster(self.logical_cluster)
+    }
+
+    fn add_workloads<K: ApiResource>(&mut self, replicas: fn(&K) -> Option<i32>) {
+        for object in self.list::<K>() {
+            let metadata = object.metadata();
+            let owner_index = controller_of(metadata).and_then(|owner| self.index_by_uid.get(&owner.uid)).copied();
+            self.index_by_uid.insert(uid(metadata).to_owned(), owner_index.unwrap_or(self.workloads.len()));
+            if owner_index.is_none() {
+                self.checksum.update(uid(metadata).as_bytes());
+                self.checksum.update(&metadata.generation.unwrap_or(0).to_le_bytes());
+                self.workloads.push(Workload {
+                    name: format!("{} {}", K::KIND, qualified_name(metadata)),
+                    is_stateful: K::KIND == "StatefulSet",
+                    desired_pods: replicas(&object).unwrap_or(1),
+                    ..Workload::default()
+                });
+            }
+        }
+    }
+}
+
+fn is_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+/// Explains why a Pod is not ready. Anonymous clients see the text, so it omits the messages of containers.
+fn delay_of(pod: &Pod, cluster: &Cluster) -> Delay {
+    if node_of(pod).is_empty() {
+        let scaling = cluster.status.conditions.iter().find(|condition| condition.type_ == "Scaling");
+        return Delay {
+            message: scaling.map_or("its Pod has no node", |scaling| &scaling.message).to_owned(),
+            is_permanent: scaling.is_some_and(|scaling| PERMANENT_SCALING_REASONS.contains(&scaling.reason.as_str())),
+        };
+    }
+    let mut containers = pod
+        .status
+        .iter()
+        .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses))
+        .flatten();
+    match containers.find_map(|container| container.state.as_ref()?.waiting.as_ref()?.reason.as_deref()) {
+        Some(reason) => Delay {
+            message: format!("a container is in the state {reason:.64}"),
+            is_permanent: PERMANENT_CONTAINER_REASONS.contains(&reason),
+        },
+        None => Delay { message: "its Pod is not ready".to_owned(), is_permanent: false },
+    }
+}

@@ -1,0 +1,128 @@
+//! Tests of the decision to put a cluster to sleep or to wake it, with a simulated clock.
+
+use super::decide::{Input, Timers, decide};
+use super::snapshot::{Delay, Snapshot, Workload};
+use api::sleep::SleepStatus;
+use jiff::Timestamp;
+use std::time::Duration;
+
+/// A cluster with a web server and a database of two Pods each. It sleeps after 60 s, and a wake times out after 120 s.
+#[derive(Default)]
+struct TestCluster {
+    snapshot: Snapshot,
+    status: Option<SleepStatus>,
+    timers: Timers,
+    traffic_age: Option<Duration>,
+    now: Timestamp,
+}
+
+impl TestCluster {
+    fn awake() -> Self {
+        let mut cluster = Self::default();
+        cluster.snapshot.fingerprint = "original".into();
+        cluster.snapshot.workloads.extend([("web", false), ("database", true)].map(|(name, is_stateful)| Workload {
+            name: name.into(),
+            is_stateful,
+            desired_pods: 2,
+            ready_pods: 2,
+            delay: None,
+        }));
+        assert_eq!(cluster.reason_after(0), "Active");
+        cluster
+    }
+
+    fn asleep() -> Self {
+        let mut cluster = Self::awake();
+        assert_eq!(cluster.reason_after(60), "Idle");
+        cluster.set_ready_pods(0, 0);
+        cluster
+    }
+
+    fn waking() -> Self {
+        let mut cluster = Self::asleep();
+        cluster.traffic_age = Some(Duration::ZERO);
+        assert_eq!(cluster.reason_after(0), "Waking");
+        cluster.traffic_age = None;
+        cluster
+    }
+
+    fn set_ready_pods(&mut self, web: i32, database: i32) {
+        self.snapshot.workloads[0].ready_pods = web;
+        self.snapshot.workloads[1].ready_pods = database;
+    }
+
+    /// Advances the clock, applies one decision, and returns the reason of the `Asleep` condition.
+    fn reason_after(&mut self, seconds: u64) -> &'static str {
+        self.now += Duration::from_secs(seconds);
+        let input = Input {
+            status: self.status.as_ref(),
+            snapshot: &self.snapshot,
+            traffic_age: self.traffic_age,
+            sleep_after: Duration::from_secs(60),
+            wake_timeout: Duration::from_secs(120),
+            now: self.now,
+        };
+        let decision = decide(&input, &mut self.timers);
+        self.status = decision.status;
+        decision.reason
+    }
+}
+
+#[test]
+fn the_idle_timer_starts_when_a_job_ends_and_traffic_extends_it() {
+    let mut cluster = TestCluster::awake();
+    cluster.snapshot.blocker = Some("a Job".into());
+    assert_eq!(cluster.reason_after(100), "KeptAwake");
+    cluster.snapshot.blocker = None;
+    assert_eq!([100, 59].map(|seconds| cluster.reason_after(seconds)), ["Active", "Active"]);
+    cluster.traffic_age = Some(Duration::from_secs(59));
+    assert_eq!(cluster.reason_after(1), "Active");
+    cluster.traffic_age = None;
+    assert_eq!(cluster.reason_after(1), "Idle");
+}
+
+#[test]
+fn a_broken_rollout_delays_sleep_for_ten_minutes_and_is_not_awaited_on_wake() {
+    let mut cluster = TestCluster::awake();
+    cluster.snapshot.fingerprint = "changed".into();
+    cluster.set_ready_pods(2, 0);
+    let reasons = [0, 599, 1, 60].map(|seconds| cluster.reason_after(seconds));
+    assert_eq!(reasons, ["KeptAwake", "KeptAwake", "Active", "Idle"]);
+    assert_eq!(cluster.status.unwrap().required_pods, [("web".to_owned(), 1)].into());
+}
+
+#[test]
+fn a_workload_change_wakes_the_cluster_but_a_server_restart_does_not() {
+    let mut cluster = TestCluster::asleep();
+    cluster.timers = Timers::default();
+    assert_eq!(cluster.reason_after(1000), "Idle");
+    cluster.snapshot.fingerprint = "changed".into();
+    assert_eq!(cluster.reason_after(0), "Waking");
+}
+
+#[test]
+fn a_wake_waits_for_one_stateless_pod_and_all_stateful_pods() {
+    let mut cluster = TestCluster::waking();
+    cluster.set_ready_pods(1, 1);
+    assert_eq!([10, 10].map(|seconds| cluster.reason_after(seconds)), ["Waking", "Waking"]);
+    cluster.set_ready_pods(1, 2);
+    assert_eq!([0, 1].map(|seconds| cluster.reason_after(seconds)), ["Waking", "KeptAwake"]);
+    assert_eq!(cluster.status, None);
+}
+
+#[test]
+fn a_slow_wake_fails_at_the_timeout_and_can_still_finish() {
+    let mut cluster = TestCluster::waking();
+    assert_eq!([119, 1].map(|seconds| cluster.reason_after(seconds)), ["Waking", "WakeFailed"]);
+    cluster.set_ready_pods(2, 2);
+    assert_eq!([100, 1].map(|seconds| cluster.reason_after(seconds)), ["Waking", "Active"]);
+}
+
+#[test]
+fn an_impossible_wake_fails_early_and_the_cluster_sleeps_again() {
+    let mut cluster = TestCluster::waking();
+    cluster.snapshot.workloads[0].delay = Some(Delay { message: "no such image".into(), is_permanent: true });
+    assert_eq!(cluster.reason_after(10), "Waking", "the database can still start");
+    cluster.set_ready_pods(0, 2);
+    assert_eq!([0, 60].map(|seconds| cluster.reason_after(seconds)), ["WakeFailed", "Idle"]);
+}

@@ -1,0 +1,124 @@
+//! Records the open requests and streams of each cluster, for the sleep controller.
+//!
+//! Clusters are identified by `status.logicalCluster`, their unique name on the server. A cluster has an entry only
+//! while it has open traffic or its idle timer runs.
+
+use crate::cluster_index::ClusterIndex;
+use api::Cluster;
+use controller_runtime::{ObjectKey, Queue, Store};
+use runtime::Shrink;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Receives reports of the traffic that keeps clusters awake. Clones share their state.
+#[derive(Clone, Default)]
+pub struct Traffic(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    usage: Mutex<HashMap<Box<str>, Usage>>,
+    controller: OnceLock<ControllerHandle>,
+}
+
+/// The parts of the sleep controller that find and enqueue a `Cluster`.
+pub(super) struct ControllerHandle {
+    pub(super) index: ClusterIndex,
+    pub(super) clusters: Store<Cluster>,
+    pub(super) queue: Queue<ObjectKey>,
+}
+
+struct Usage {
+    open_count: usize,
+    last_closed_at: Instant,
+}
+
+/// Keeps a cluster awake until it is dropped.
+#[derive(Debug)]
+pub struct TrafficGuard {
+    traffic: Traffic,
+    logical_cluster: Box<str>,
+}
+
+impl std::fmt::Debug for Traffic {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Traffic").finish_non_exhaustive()
+    }
+}
+
+impl Traffic {
+    /// Records the start of a request or stream, and wakes the cluster if it is asleep.
+    ///
+    /// Call this before reading the cluster's sleep phase. If the cluster is awake then, its Pods keep running.
+    #[must_use]
+    pub fn begin(&self, logical_cluster: &str) -> TrafficGuard {
+        let mut is_first = false;
+        let new_usage = || {
+            is_first = true;
+            Usage { open_count: 0, last_closed_at: Instant::now() }
+        };
+        self.usage().entry(logical_cluster.into()).or_insert_with(new_usage).open_count += 1;
+        if is_first
+            && self.may_sleep(logical_cluster)
+            && let Some(controller) = self.0.controller.get()
+            && let Some(key) = controller.index.get(logical_cluster)
+        {
+            controller.queue.add(key);
+        }
+        TrafficGuard { traffic: self.clone(), logical_cluster: logical_cluster.into() }
+    }
+
+    /// Returns the cached `Cluster` object, or `None` if it does not exist or the controllers have not started.
+    #[must_use]
+    pub fn cluster(&self, logical_cluster: &str) -> Option<Arc<Cluster>> {
+        let controller = self.0.controller.get()?;
+        let cluster = controller.clusters.get(&controller.index.get(logical_cluster)?)?;
+        (cluster.status.logical_cluster.as_deref() == Some(logical_cluster)).then_some(cluster)
+    }
+
+    pub(super) fn attach(&self, controller: ControllerHandle) {
+        self.0.controller.get_or_init(|| controller);
+    }
+
+    /// Returns the time since the last traffic, which is zero while any is open. If that time has reached `max_age`,
+    /// removes the entry and returns `None`, so that the next traffic enqueues the cluster again.
+    pub(super) fn idle_time(&self, logical_cluster: &str, max_age: Duration) -> Option<Duration> {
+        let mut all_usage = self.usage();
+        let usage = all_usage.get(logical_cluster)?;
+        if usage.open_count > 0 {
+            return Some(Duration::ZERO);
+        }
+        let idle_time = Some(usage.last_closed_at.elapsed()).filter(|idle_time| *idle_time < max_age);
+        if idle_time.is_none() {
+            all_usage.remove(logical_cluster);
+            all_usage.shrink_if_sparse();
+        }
+        idle_time
+    }
+
+    /// Removes the cluster's entry, unless it has open traffic.
+    pub(super) fn forget(&self, logical_cluster: &str) {
+        self.idle_time(logical_cluster, Duration::ZERO);
+    }
+
+    fn may_sleep(&self, logical_cluster: &str) -> bool {
+        let cluster = self.cluster(logical_cluster);
+        cluster.is_some_and(|cluster| cluster.spec.sleep.after_seconds.is_some() && cluster.is_running())
+    }
+
+    fn usage(&self) -> MutexGuard<'_, HashMap<Box<str>, Usage>> {
+        self.0.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for TrafficGuard {
+    fn drop(&mut self) {
+        if let Some(usage) = self.traffic.usage().get_mut(&self.logical_cluster) {
+            usage.open_count -= 1;
+            usage.last_closed_at = Instant::now();
+        }
+        if !self.traffic.may_sleep(&self.logical_cluster) {
+            self.traffic.forget(&self.logical_cluster);
+        }
+    }
+}
