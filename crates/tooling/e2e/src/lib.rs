@@ -10,6 +10,7 @@ mod clients;
 mod debian_images;
 mod deprecated;
 pub mod gateway;
+pub mod hosts;
 pub mod idunn;
 pub mod interop;
 mod kubectl;

@@ -1,0 +1,120 @@
+//! Simulates several hosts with network namespaces. Requires root.
+//!
+//! A test runs in a namespace of its own, the *hub*, which has no route to the real network. Each further [`Host`] is
+//! connected only to the hub, and its firewall drops all inbound connections.
+
+use crate::{WAIT_TIMEOUT, program, until};
+use anyhow::{Context, Result, ensure};
+use std::net::Ipv4Addr;
+use std::process::{Child, Command, Stdio};
+use std::{env, fs};
+
+/// The address at which hosts reach servers in the hub.
+pub const HUB_IP: Ipv4Addr = Ipv4Addr::new(192, 168, 100, 1);
+
+/// Marks the test process that runs in the hub.
+const IN_HUB_VARIABLE: &str = "E2E_IN_HUB_NAMESPACE";
+
+const OUTBOUND_ONLY_RULES: &str = "table inet outbound_only {
+    chain input { type filter hook input priority 0; policy drop; iif lo accept; ct state established,related accept; }
+}";
+
+/// Drops packets as they arrive, so that the sender sees no error.
+const PARTITION_CHAIN: &str = "chain input { type filter hook input priority 0; iifname $LINK drop; }";
+
+/// Runs `test` in a new hub. Call it as the whole body of a `#[test]` function.
+///
+/// The function is run again in a child process, because the tests of one process share the threads of a tokio runtime.
+pub fn with_hub(test: impl FnOnce(&Hub) -> Result<()>) -> Result<()> {
+    if env::var_os(IN_HUB_VARIABLE).is_some() {
+        run_script(Command::new("sh"), &format!("ip link set lo up; ip address add {HUB_IP}/32 dev lo"))?;
+        return test(&Hub(()));
+    }
+    let thread = std::thread::current();
+    let test_name = thread.name().context("the test's thread has no name")?;
+    let mut command = Command::new("unshare");
+    command.arg("--net").arg(env::current_exe()?).args(["--exact", test_name, "--nocapture"]);
+    let output = command.env(IN_HUB_VARIABLE, "1").output().context("cannot run unshare")?;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    eprintln!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success() && stdout.contains(" 1 passed"), "the test failed in its network namespace");
+    Ok(())
+}
+
+/// The network namespace of the test process.
+pub struct Hub(());
+
+impl Hub {
+    /// Adds a host on the subnet `192.168.NUMBER.0/24`.
+    pub fn add_host(&self, number: u8) -> Result<Host> {
+        let process = Command::new("unshare").args(["--net", "cat"]).stdin(Stdio::piped()).spawn()?;
+        let host = Host { link: format!("host{number}"), process };
+        let (link, pid) = (&host.link, host.process.id());
+        until("the host's network namespace", WAIT_TIMEOUT, || {
+            Ok(fs::read_link(format!("/proc/{pid}/ns/net"))? != fs::read_link("/proc/self/ns/net")?)
+        })?;
+        let hub_script = format!(
+            "echo 0 > /proc/sys/net/ipv4/ip_forward
+            ip link add name {link} up type veth peer name {link} netns {pid}
+            ip address add 192.168.{number}.1/24 dev {link}"
+        );
+        run_script(Command::new("sh"), &hub_script)?;
+        let host_script = format!(
+            "ip link set lo up; ip link set dev {link} up
+            ip address add 192.168.{number}.2/24 dev {link}
+            ip route add default via 192.168.{number}.1
+            echo '{OUTBOUND_ONLY_RULES}' | nft -f -"
+        );
+        run_script(host.shell(), &host_script)?;
+        Ok(host)
+    }
+}
+
+/// A network namespace that can only make outbound connections to the hub.
+pub struct Host {
+    /// The name of both ends of the veth pair.
+    link: String,
+    /// Keeps the namespace alive. It exits when its stdin closes, even if the test is killed.
+    process: Child,
+}
+
+impl Host {
+    /// The command prefix that runs a program on this host.
+    pub fn launcher(&self) -> Vec<String> {
+        vec!["nsenter".to_owned(), format!("--net=/proc/{}/ns/net", self.process.id())]
+    }
+
+    /// Silently drops all packets between this host and the hub.
+    pub fn disconnect(&self) -> Result<()> {
+        self.run_on_both_ends(&format!("echo \"table inet $LINK {{ {PARTITION_CHAIN}; }}\" | nft -f -"))
+    }
+
+    /// Reverts [`Self::disconnect`].
+    pub fn reconnect(&self) -> Result<()> {
+        self.run_on_both_ends("nft delete table inet $LINK")
+    }
+
+    /// Runs a script in the hub and on this host, with the name of the veth pair in `$LINK`.
+    fn run_on_both_ends(&self, script: &str) -> Result<()> {
+        let script = format!("LINK={}; {script}", self.link);
+        [Command::new("sh"), self.shell()].into_iter().try_for_each(|shell| run_script(shell, &script))
+    }
+
+    fn shell(&self) -> Command {
+        let launcher = self.launcher();
+        let mut command = Command::new(&launcher[0]);
+        command.args(&launcher[1..]).arg("sh");
+        command
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        // `wait` closes stdin first.
+        let _ = self.process.wait();
+    }
+}
+
+fn run_script(mut shell: Command, script: &str) -> Result<()> {
+    program::run(shell.args(["-ec", script]), b"", WAIT_TIMEOUT)?.ok().map(drop)
+}
