@@ -68,8 +68,9 @@ impl Contracts {
         if self.get(&spec.name).is_some() {
             return Ok(());
         }
+        let mut reads = Reads::new(self.network());
         let (signer, bidders) =
-            tokio::try_join!(Box::pin(self.check_account(account)), Box::pin(self.discover(&spec)))?;
+            tokio::try_join!(Box::pin(self.check_account(account)), Box::pin(self.discover(&spec, &mut reads)))?;
         let create = |facts: &dyn Facts, object: &mut Option<Object<Contract>>| {
             if object.is_none() {
                 let context = context(Inputs { driver: self, facts, signer: &signer }, &bidders);
@@ -78,7 +79,7 @@ impl Contracts {
             }
             Ok(())
         };
-        self.transition(&spec.name, Reads::new(self.network()), create).await?
+        self.transition(&spec.name, reads, create).await?
     }
 
     /// Releases a contract's VM, and then deletes the contract, both in the background. Ignores an unknown name.
@@ -150,9 +151,9 @@ impl Contracts {
         }
     }
 
-    async fn discover(&self, spec: &Spec) -> Result<Vec<Did>> {
+    async fn discover(&self, spec: &Spec, reads: &mut Reads) -> Result<Vec<Did>> {
         if spec.bidder_dids.is_empty() {
-            self.network().online_bidders(&self.role().relays, &self.role().bidders).await
+            self.network().online_bidders(&self.role().relays, &self.role().bidders, reads).await
         } else {
             Ok(spec.bidder_dids.clone())
         }

@@ -8,6 +8,7 @@ mod summary;
 
 pub use summary::{Related, Summary};
 
+use crate::network::get_record_call;
 use crate::{ErrorKind, Network, Repository, Result, unavailable};
 use atproto::xrpc::Call;
 use atproto::{AtIdentifier, Did, DidDocument, RecordKey, ResolveError};
@@ -58,15 +59,19 @@ impl Change {
 /// Vouches for `subject`. Keeps the content of an existing vouch, which another application may have written.
 pub async fn vouch(repository: &Repository, subject: &Did) -> Result<()> {
     let record = record_about(repository, subject, &Vouch { kind: "vouch".into() })?;
-    match repository.call(&crate::network::get_record_call(&record.uri)).await {
+    match repository.call(&get_record_call(&record.uri)).await {
         Ok(existing) if existing["value"]["kind"] == "vouch" => Ok(()),
         _ => repository.put(&record).await,
     }
 }
 
-/// Withdraws a vouch, if it exists.
+/// Withdraws a vouch, if it exists. Keeps a statement of distrust, which other applications store at the same address.
 pub async fn remove_vouch(repository: &Repository, subject: &Did) -> Result<()> {
-    repository.delete(&RecordUri::new::<Vouch>(repository.did(), key_for(subject)?)).await
+    let uri = RecordUri::new::<Vouch>(repository.did(), key_for(subject)?);
+    match repository.call(&get_record_call(&uri)).await {
+        Ok(existing) if existing["value"]["kind"] == "denounce" => Ok(()),
+        _ => repository.delete(&uri).await,
+    }
 }
 
 /// Lists the accounts that `account` vouches for.

@@ -12,7 +12,7 @@ use axum::body::Bytes;
 use axum::http::{self, header};
 use market_protocol::outbox::Call;
 use market_protocol::records::Offering;
-use market_protocol::{Message, RecordUri, rkey};
+use market_protocol::{Message, MessageKind, RecordUri, rkey};
 use serde_json::Value;
 
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
@@ -38,15 +38,21 @@ impl Network {
         let (addresses, token) = tokio::join!(self.recipient_addresses(call), sender.service_token(&audience, method));
         // Only the peer can reject a message, so a failure of the sender's own server is always retryable.
         let post = Post { token: token.map_err(unavailable)?, body: call.message.body().to_string() };
-        let mut failure = ErrorKind::Unavailable.error(format!("{} publishes no usable address", call.peer));
+        let mut failures = Vec::new();
         for address in addresses? {
             let response = self.send(&address, &format!("/xrpc/{method}"), Some(&post)).await;
-            match response.and_then(|(status, body)| Message::parse_response(status, &body)) {
-                Err(error) if error.is_retryable() => failure = error,
-                decision => return decision,
-            }
+            let failure = match response.map(|(status, body)| Message::parse_response(status, &body)) {
+                Ok(Err(error)) if error.is_retryable() => error,
+                Ok(decision) => return decision,
+                // A final error would withdraw the accept, although the bidder may still see it in an event stream.
+                Err(error) if call.message.kind == MessageKind::Accept => unavailable(error),
+                Err(error) => error,
+            };
+            failures.push(failure);
         }
-        Err(failure)
+        let failure = failures.into_iter().max_by_key(crate::Error::is_retryable);
+        Err(failure
+            .unwrap_or_else(|| ErrorKind::Unavailable.error(format!("{} publishes no usable address", call.peer))))
     }
 
     /// Fetches the JSON Web Keys of a bidder's token issuer: over iroh if the bidder serves them there, else by URL.
@@ -120,10 +126,20 @@ impl Network {
                     None => Request::get(url),
                 };
                 let request = request.max_response_bytes(MAX_RESPONSE_BYTES);
-                let response = self.resolver.http().send(request).await.map_err(unavailable)?;
+                let response = self.resolver.http().send(request).await.map_err(http_error)?;
                 (response.status, response.body)
             }
         };
         Ok((status.as_u16(), serde_json::from_slice(&body).unwrap_or_default()))
+    }
+}
+
+/// A URL that the address guard refuses is not worth retrying.
+fn http_error(error: atproto::http::Error) -> crate::Error {
+    use atproto::http::ErrorKind::{Forbidden, UnsupportedUrl};
+    if matches!(error.kind, Forbidden | UnsupportedUrl) {
+        ErrorKind::InvalidRequest.error(error)
+    } else {
+        unavailable(error)
     }
 }

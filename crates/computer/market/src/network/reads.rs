@@ -25,7 +25,8 @@ const MAX_TOTAL_BYTES: usize = 2 << 20;
 pub(crate) struct Reads {
     pub(crate) snapshot: Snapshot,
     network: Network,
-    deadline: Instant,
+    /// Set when the first read starts.
+    deadline: Option<Instant>,
     total_bytes: usize,
     started: BTreeSet<Query>,
     running: FuturesUnordered<BoxFuture<'static, Response>>,
@@ -42,7 +43,7 @@ impl Reads {
         Self {
             snapshot: Snapshot::default(),
             network: network.clone(),
-            deadline: Instant::now() + TIMEOUT,
+            deadline: None,
             total_bytes: 0,
             started: BTreeSet::new(),
             running: FuturesUnordered::new(),
@@ -76,7 +77,8 @@ impl Reads {
         if !self.started.insert(query.clone()) {
             return;
         }
-        let (network, deadline) = (self.network.clone(), self.deadline);
+        let (network, deadline) =
+            (self.network.clone(), *self.deadline.get_or_insert_with(|| Instant::now() + TIMEOUT));
         let read = async move {
             match query {
                 Query::Record(uri) => {

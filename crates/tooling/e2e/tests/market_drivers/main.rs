@@ -157,9 +157,26 @@ async fn a_callback_outside_the_allowed_networks_is_not_contacted() -> Result<()
     let callback = Some(format!("https://{}", target.local_addr()?));
     let call = Call { peer: fixture.bidder.repository.did().clone(), callback, message };
     let error = public_only.deliver(&fixture.requester.repository, &call).await.unwrap_err();
-    assert!(error.message.contains("private addresses"), "{error}");
+    assert!(error.message.contains("private addresses") && !error.is_retryable(), "{error}");
     assert_eq!(target.accept().unwrap_err().kind(), WouldBlock);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_bid_is_dropped_when_its_rfp_is_deleted() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let bidder = fixture.start_bidder(&[Source::Firehose(fixture.servers.relay_url().clone())]).await?;
+    fixture.bidder.wait_for_cursor().await?;
+    // Without a stream, the requester never learns of the bid.
+    let requester = fixture.start_requester(&[]).await?;
+    fixture.request(&requester, "vm").await?;
+    until("an open bid", async || Ok(bidder.usage().open_bids == 1)).await?;
+    requester.release("vm").await?;
+    until("the deletion of the contract", async || Ok(requester.list().is_empty())).await?;
+    // A restart makes the bidder poll immediately.
+    bidder.stop().await?;
+    let bidder = fixture.start_bidder(&[]).await?;
+    until("the deletion of the bid", async || Ok(bidder.list().is_empty())).await
 }
 
 async fn has_stored_message(party: &Party) -> Result<bool> {
