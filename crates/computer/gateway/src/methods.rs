@@ -9,6 +9,7 @@ pub(crate) mod device_login;
 pub(crate) mod jobs;
 pub(crate) mod kubeconfigs;
 pub(crate) mod objects;
+pub(crate) mod trust;
 
 use crate::auth::Caller;
 use crate::cluster::ClusterName;

@@ -7,7 +7,7 @@
 
 use crate::Result;
 use crate::auth::Access;
-use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects};
+use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust};
 use futures_util::future::BoxFuture;
 use http::Method;
 use serde_json::Value;
@@ -100,6 +100,8 @@ pub static ROUTES: &[Route] = &[
     xrpc!(GET, "computer.socialweb.gateway.getNodeHistory", Cleanup, clusters::node_history),
     xrpc!(POST, "computer.socialweb.gateway.applyManifests", Full, objects::apply_all, MAX_MANIFEST_BODY_BYTES),
     xrpc!(POST, "computer.socialweb.gateway.deleteObject", Full, objects::delete),
+    xrpc!(GET, "computer.socialweb.gateway.getTrust", Full, trust::get),
+    xrpc!(POST, "computer.socialweb.gateway.updateTrust", Full, trust::update),
     xrpc!(POST, "computer.socialweb.gateway.startDeviceLogin", Anonymous, device_login::start),
     xrpc!(GET, "computer.socialweb.gateway.getDeviceLogin", Full, device_login::get),
     xrpc!(POST, "computer.socialweb.gateway.approveDeviceLogin", Full, device_login::approve),

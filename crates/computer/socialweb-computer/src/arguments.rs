@@ -16,6 +16,7 @@ pub(crate) mod relay;
 pub(crate) mod remote;
 pub(crate) mod renting;
 pub(crate) mod run;
+pub(crate) mod trust;
 mod units;
 
 pub(crate) use cluster::{ClusterCommand, ClusterOptions, CredentialOptions, KubeconfigOptions, NodeFlags, Setting};
@@ -59,6 +60,13 @@ pub(crate) enum Command {
     Logout(remote::LogoutOptions),
     /// Show the account that is logged in, with its usage and limits
     Whoami(remote::RemoteFlags),
+    /// Choose the accounts that you trust to host your nodes or to rent your machines
+    Vouch(Box<trust::VouchOptions>),
+    /// Show your market identity, and link a bidder's account to its operator's
+    Identity(Box<trust::IdentityOptions>),
+    /// Check the policies that decide whom to rent from or to
+    #[command(subcommand)]
+    Policy(trust::PolicyCommand),
     /// Run a development environment: a local atproto network, a gateway and sample accounts
     #[command(subcommand)]
     Dev(dev::DevCommand),

@@ -46,6 +46,26 @@ async fn accounts_sessions_records_and_cursors_survive_restarts() {
 }
 
 #[tokio::test]
+async fn an_alias_needs_a_password_session_and_survives_a_move() {
+    let directory = test_support::tempdir();
+    let [socket, other_socket] = ["127.0.0.1:0"; 2].map(|address| std::net::TcpListener::bind(address).unwrap());
+    let fixture = Fixture::with_network(start(directory.path(), &socket).await).await;
+    let names = [format!("at://{HANDLE}"), "https://alias.test".into()];
+    let sign = |names: &[String]| {
+        Call::procedure("com.atproto.identity.signPlcOperation").json(&json!({"alsoKnownAs": names}))
+    };
+    let (oauth_client, _) = oauth::signed_in(&fixture).await;
+    assert_error(oauth_client.call::<Value>(&fixture.did, &sign(&names)).await, "needs a sign-in with the password");
+    assert_error(fixture.pds.call::<Value>(&sign(&names[1..])).await, "the first entry of alsoKnownAs");
+    let signed = fixture.pds.call(&sign(&names)).await.unwrap();
+    fixture.pds.call::<()>(&Call::procedure("com.atproto.identity.submitPlcOperation").json(&signed)).await.unwrap();
+    fixture.network.shutdown().await;
+
+    let moved = start(directory.path(), &other_socket).await;
+    assert_eq!(moved.resolver().resolve_did(&fixture.did).await.unwrap().also_known_as, names);
+}
+
+#[tokio::test]
 async fn keys_stay_under_the_secret_prefix_and_passwords_and_tokens_are_hashed() {
     let store = Arc::new(store::Memory::new(Default::default()));
     let network = LocalNetwork::start(store.clone(), Listeners::loopback().await.unwrap(), Options::for_tests()).await;

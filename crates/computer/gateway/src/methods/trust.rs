@@ -1,0 +1,47 @@
+//! The methods with which a user chooses the accounts that they trust on the compute market.
+//!
+//! Trust is declared in public records of the user's AT Protocol account. The gateway writes them with the OAuth
+//! session from the user's sign-in.
+
+use super::Call;
+use crate::{Error, ErrorKind, Result};
+use atproto::AtIdentifier;
+use market::trust::{Change, Summary};
+use market::{Network, Repository};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// `getTrust`.
+pub(crate) async fn get(Call { caller, .. }: Call) -> Result<Value> {
+    let network = Network::new(caller.gateway.resolver.clone(), None);
+    Ok(json!(Summary::read(&network, &caller.account.did).await.map_err(market_error)?))
+}
+
+/// `updateTrust`.
+pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Update {
+        change: Change,
+        subject: AtIdentifier,
+    }
+    let gateway = &caller.gateway;
+    if gateway.options.renting.is_none() {
+        return Err(ErrorKind::Forbidden.with(
+            "this gateway does not use the compute market, so it has no permission to write your records; \
+             in the CLI, pass --account and --password-file",
+        ));
+    }
+    let Update { change, subject } = input.parse()?;
+    let repository = Repository::oauth(gateway.oauth.clone(), caller.account.did.clone());
+    repository.check_access(&market::scopes::trust()).await.map_err(market_error)?;
+    let network = Network::new(gateway.resolver.clone(), None);
+    Ok(json!({"did": change.apply(&network, &repository, &subject).await.map_err(market_error)?}))
+}
+
+fn market_error(error: market::Error) -> Error {
+    match error.kind {
+        market::ErrorKind::Forbidden => ErrorKind::Forbidden.with(error),
+        market::ErrorKind::Unavailable => ErrorKind::ClusterUnavailable.with(error),
+        _ => Error::invalid(error),
+    }
+}

@@ -1,0 +1,106 @@
+//! Arguments of `vouch`, `identity` and `policy`, which control whom an account rents VMs from or to.
+//!
+//! An AT Protocol account has a user name (handle), a permanent ID (DID) and a home server (PDS). The PLC directory is
+//! the public registry of DIDs. A *bidder* is a host that rents out VMs.
+
+use super::existing_file;
+use super::remote::RemoteFlags;
+use atproto::{AtIdentifier, Network, Url};
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+
+/// Selects the acting account: the one that is logged in to a gateway, unless `--account` is given.
+#[derive(Args)]
+pub(crate) struct ActingAccountFlags {
+    #[command(flatten)]
+    pub(crate) remote: RemoteFlags,
+    /// Act as this handle or DID, without a gateway [default: the account of `login`]
+    #[arg(long, global = true, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input, conflicts_with = "gateway")]
+    pub(crate) account: Option<AtIdentifier>,
+    /// A file with the password or an app password of --account. Needed only for changes
+    #[arg(long, global = true, value_name = "FILE", value_parser = existing_file)]
+    pub(crate) password_file: Option<PathBuf>,
+    /// With --account: the PLC directory that resolves did:plc
+    #[arg(long, global = true, value_name = "URL", default_value = "https://plc.directory")]
+    pub(crate) plc_url: Url,
+    /// With --account: a PDS that resolves handles [default: DNS and HTTPS]
+    #[arg(long, global = true, value_name = "URL")]
+    pub(crate) handle_resolver: Option<Url>,
+    /// With --account: a private network that atproto servers may be in
+    #[arg(long = "atproto-allow-network", global = true, value_name = "CIDR")]
+    pub(crate) allowed_networks: Vec<Network>,
+}
+
+#[derive(Args)]
+pub(crate) struct OtherAccount {
+    /// The other account's handle or DID
+    #[arg(value_name = "ACCOUNT", value_parser = AtIdentifier::from_input)]
+    pub(crate) subject: AtIdentifier,
+}
+
+#[derive(Args)]
+pub(crate) struct VouchOptions {
+    #[command(flatten)]
+    pub(crate) flags: ActingAccountFlags,
+    #[command(subcommand)]
+    pub(crate) command: VouchCommand,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum VouchCommand {
+    /// Publish that you trust an account. By default, a rental needs a vouch in each direction
+    Add(OtherAccount),
+    /// Withdraw a vouch. Running VMs are not affected
+    Remove(OtherAccount),
+    /// List your vouches, and whether each is mutual
+    List,
+}
+
+#[derive(Args)]
+pub(crate) struct IdentityOptions {
+    #[command(flatten)]
+    pub(crate) flags: ActingAccountFlags,
+    #[command(subcommand)]
+    pub(crate) command: IdentityCommand,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum IdentityCommand {
+    /// Show your DID, the accounts that you act for (operators) and those that act for you (agents)
+    Show,
+    /// As an operator, confirm that an account such as your bidder's acts for you and shares your vouches
+    Associate(OtherAccount),
+    /// Withdraw the confirmation of `associate`
+    Dissociate(OtherAccount),
+    /// As an agent, name your operator. Needs --account and its main password
+    #[command(subcommand)]
+    AgentOf(AgentOfCommand),
+}
+
+#[derive(Subcommand)]
+pub(crate) enum AgentOfCommand {
+    /// Add an operator to your DID document
+    Add(AgentOfOptions),
+    /// Remove an operator from your DID document
+    Remove(AgentOfOptions),
+}
+
+#[derive(Args)]
+pub(crate) struct AgentOfOptions {
+    /// The operator's handle or DID
+    #[arg(value_parser = AtIdentifier::from_input)]
+    pub(crate) operator: AtIdentifier,
+    /// The confirmation code that your server emails after a first attempt
+    #[arg(long, value_name = "CODE")]
+    pub(crate) email_token: Option<String>,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum PolicyCommand {
+    /// Check a policy for mistakes, without contacting any server
+    Check {
+        /// The name of a built-in policy, or a workflow file
+        #[arg(value_name = "NAME|FILE")]
+        policy: String,
+    },
+}

@@ -1,0 +1,121 @@
+//! `vouch`, `identity` and `policy`, which control whom an account rents VMs from or to.
+//!
+//! A *vouch* is a public statement of trust in another AT Protocol account. An *agent*, such as a host's own account,
+//! shares the vouches of its *operator* once both have confirmed the association. An account has a user name (handle)
+//! and a permanent ID (DID).
+
+mod acting_account;
+
+use crate::arguments::trust::{
+    ActingAccountFlags, AgentOfCommand, IdentityCommand, IdentityOptions, OtherAccount, PolicyCommand, VouchCommand,
+    VouchOptions,
+};
+use crate::output::{Format, table};
+use acting_account::{ActingAccount, DirectAccess};
+use anyhow::{Context, Result, bail};
+use atproto::{AtIdentifier, Handle};
+use market::trust::{self, Change, Related, Summary};
+use serde_json::json;
+use std::process::ExitCode;
+
+/// Runs `vouch`.
+pub(crate) async fn vouch(output: Format, VouchOptions { flags, command }: VouchOptions) -> Result<ExitCode> {
+    match command {
+        VouchCommand::Add(other) => apply(output, &flags, Change::Vouch, other).await?,
+        VouchCommand::Remove(other) => apply(output, &flags, Change::RemoveVouch, other).await?,
+        VouchCommand::List => {
+            let vouches = ActingAccount::select(&flags).await?.summary().await?.vouches;
+            output.print(&vouches, || match vouches[..] {
+                [] => "no vouches; add one with `socialweb-computer vouch add ACCOUNT`".into(),
+                _ => accounts_table("HANDLE", "MUTUAL", &vouches),
+            })?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs `identity`.
+pub(crate) async fn identity(output: Format, IdentityOptions { flags, command }: IdentityOptions) -> Result<ExitCode> {
+    match command {
+        IdentityCommand::Show => {
+            let summary = ActingAccount::select(&flags).await?.summary().await?;
+            output.print(&summary, || describe(&summary))?;
+        }
+        IdentityCommand::Associate(other) => apply(output, &flags, Change::Associate, other).await?,
+        IdentityCommand::Dissociate(other) => apply(output, &flags, Change::Dissociate, other).await?,
+        IdentityCommand::AgentOf(command) => set_operator(output, &flags, command).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs `policy`.
+pub(crate) fn policy(output: Format, PolicyCommand::Check { policy }: PolicyCommand) -> Result<ExitCode> {
+    output.print(&market::policy::load(&policy)?, || "the policy is valid".into())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn apply(output: Format, flags: &ActingAccountFlags, change: Change, other: OtherAccount) -> Result<()> {
+    let (account, subject) = (ActingAccount::select(flags).await?, other.subject);
+    let did = account.apply(change, &subject).await?;
+    let name = account.name();
+    output.print(&json!({"change": change, "did": did}), || match change {
+        Change::Vouch => format!("{name} vouches for {subject}"),
+        Change::RemoveVouch => format!("{name} does not vouch for {subject}"),
+        Change::Associate => format!(
+            "{name} confirms {subject} as its agent\nthe agent must also name its operator; check with `identity show`"
+        ),
+        Change::Dissociate => format!("{subject} is not an agent of {name}"),
+    })
+}
+
+/// Adds an operator to the account's DID document, or removes one.
+async fn set_operator(output: Format, flags: &ActingAccountFlags, command: AgentOfCommand) -> Result<()> {
+    let (is_agent, options) = match command {
+        AgentOfCommand::Add(options) => (true, options),
+        AgentOfCommand::Remove(options) => (false, options),
+    };
+    let agent =
+        flags.account.as_ref().context("a gateway cannot change a DID document; pass --account and --password-file")?;
+    let access = DirectAccess::new(flags, agent).await?;
+    let operator = match &options.operator {
+        AtIdentifier::Did(did) if !is_agent => did.clone(),
+        operator => access.network.resolver().resolve(operator).await?.did,
+    };
+    let (repository, token) = (access.repository()?, options.email_token.as_deref());
+    match trust::set_agent_of(&access.network, &repository, &operator, is_agent, token).await {
+        // The protocol defines no error name for a missing code.
+        Err(error) if token.is_none() && error.message.contains("email") => {
+            trust::request_email_token(&repository).await?;
+            bail!("the server of {agent} has emailed a confirmation code; repeat the command with --email-token CODE");
+        }
+        result => result.with_context(|| format!("cannot change the DID document of {agent}"))?,
+    }
+    output.print(&json!({"did": repository.did(), "operator": operator, "isAgent": is_agent}), || {
+        let operator = &options.operator;
+        if is_agent {
+            format!("{agent} names {operator} as its operator\nnext, as {operator}: socialweb-computer identity associate {agent}")
+        } else {
+            format!("{agent} is not an agent of {operator}")
+        }
+    })
+}
+
+fn describe(summary: &Summary) -> String {
+    let Summary { did, handle, vouches, agents, operators } = summary;
+    let handle = handle.as_ref().map_or("-", Handle::as_str);
+    let mut sections = vec![format!("handle:   {handle}\ndid:      {did}\nvouches:  {}\n", vouches.len())];
+    for (heading, accounts) in [("OPERATOR", operators), ("AGENT", agents)] {
+        if !accounts.is_empty() {
+            sections.push(accounts_table(heading, "CONFIRMED", accounts));
+        }
+    }
+    sections.join("\n")
+}
+
+fn accounts_table(handle_heading: &str, confirmed_heading: &str, accounts: &[Related]) -> String {
+    let row = |account: &Related| {
+        let confirmed = account.confirmed.map_or("unknown", |confirmed| if confirmed { "yes" } else { "no" });
+        [account.handle.as_ref().map_or("-", Handle::as_str), account.did.as_str(), confirmed].map(String::from).into()
+    };
+    table(&[handle_heading, "DID", confirmed_heading], &accounts.iter().map(row).collect::<Vec<_>>())
+}

@@ -1,0 +1,89 @@
+//! Reads and changes the trust records of the AT Protocol account that a command acts as.
+//!
+//! After `login`, the gateway (a remote server's public API) does so on the user's behalf. With `--account`, the CLI
+//! contacts the account's own server instead.
+
+use crate::arguments::trust::ActingAccountFlags;
+use crate::remote::{Session, gateway_nsid};
+use anyhow::{Context, Result, ensure};
+use atproto::xrpc::Call;
+use atproto::{
+    AtIdentifier, Did, HandleResolution, HttpClient, HttpOptions, Identity, Resolver, ResolverOptions, Secret,
+};
+use market::trust::{Change, Summary};
+use market::{Network, Repository};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+pub(super) enum ActingAccount {
+    Gateway(Box<Session>),
+    Direct(Box<DirectAccess>),
+}
+
+impl ActingAccount {
+    pub(super) async fn select(flags: &ActingAccountFlags) -> Result<Self> {
+        if let Some(account) = &flags.account {
+            return Ok(Self::Direct(DirectAccess::new(flags, account).await?.into()));
+        }
+        ensure!(flags.password_file.is_none(), "--password-file needs --account");
+        let login = flags.remote.config.login_store()?.select(flags.remote.selected_gateway()?.as_ref());
+        Ok(Self::Gateway(Session::new(login.context("this command needs a login or --account")?)?.into()))
+    }
+
+    /// The account's user name, or else its DID.
+    pub(super) fn name(&self) -> &str {
+        match self {
+            Self::Gateway(session) => session.login.account(),
+            Self::Direct(access) => {
+                access.identity.handle.as_ref().map_or(access.identity.did.as_str(), |handle| handle.as_str())
+            }
+        }
+    }
+
+    pub(super) async fn summary(&self) -> Result<Summary> {
+        match self {
+            Self::Gateway(session) => session.call(&Call::query(&gateway_nsid("getTrust"))).await,
+            Self::Direct(access) => Ok(Summary::read(&access.network, &access.identity.did).await?),
+        }
+    }
+
+    /// Applies a change, and returns the DID of `subject`.
+    pub(super) async fn apply(&self, change: Change, subject: &AtIdentifier) -> Result<Did> {
+        match self {
+            Self::Gateway(session) => {
+                let call =
+                    Call::procedure(&gateway_nsid("updateTrust")).json(&json!({"change": change, "subject": subject}));
+                Ok(Did::deserialize(&session.call::<Value>(&call).await?["did"])?)
+            }
+            Self::Direct(access) => Ok(change.apply(&access.network, &access.repository()?, subject).await?),
+        }
+    }
+}
+
+/// Access to an account without a gateway.
+pub(super) struct DirectAccess {
+    pub(super) network: Network,
+    identity: Identity,
+    password_file: Option<PathBuf>,
+}
+
+impl DirectAccess {
+    pub(super) async fn new(flags: &ActingAccountFlags, account: &AtIdentifier) -> Result<Self> {
+        let http =
+            HttpClient::new(HttpOptions { allowed_networks: flags.allowed_networks.clone(), ..HttpOptions::default() });
+        let handles = flags.handle_resolver.clone().map_or(HandleResolution::DnsAndHttps, HandleResolution::Service);
+        let resolver = Resolver::new(http, ResolverOptions::new(flags.plc_url.clone(), handles));
+        let identity = resolver.resolve(account).await?;
+        Ok(Self { network: Network::new(resolver, None), identity, password_file: flags.password_file.clone() })
+    }
+
+    /// Returns write access to the account's records.
+    pub(super) fn repository(&self) -> Result<Repository> {
+        let file = self.password_file.as_ref().context("a change with --account needs --password-file")?;
+        let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+        let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        ensure!(!password.is_empty(), "{} is empty", file.display());
+        Ok(Repository::password(self.network.resolver().clone(), self.identity.did.clone(), Secret::new(password)))
+    }
+}
