@@ -185,6 +185,8 @@ await checkKubeconfigs();
 await checkApply();
 await checkJob();
 await checkDeviceLogin();
+assert.deepEqual(await call("getTrust"), { did: pds.did, handle, vouches: [], agents: [], operators: [] });
+await assert.rejects(call("updateTrust", { change: "vouch", subject: handle }), /does not use the compute market/);
 assert.deepEqual(await call("deleteCluster", { name }), { phase: "Draining" });
 await waitForEvent("#cluster", { name, deleted: true });
 assert(events.every((event) => event.name !== "filtered"));

@@ -2,6 +2,7 @@
 //
 // Prints their addresses and accounts as one line of JSON, then "network ready".
 // The input line "tombstone DID" tombstones an account and prints "tombstoned DID".
+// Instead of emailing the code that confirms an identity change, the PDS prints "emailed code CODE".
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -61,6 +62,7 @@ const env = {
 const pds = await PDS.create(envToCfg(env), envToSecrets(env));
 // The PDS would look up the handles of other domains in the public DNS.
 pds.ctx.idResolver.handle.resolve = () => Promise.resolve(undefined);
+pds.ctx.mailer.sendPlcOperation = ({ token }) => Promise.resolve(console.log(`emailed code ${token}`));
 await pds.ctx.sequencer.start();
 serve(pds.app, pdsListener.socket);
 const pdsUrl = pds.ctx.cfg.service.publicUrl;

@@ -112,6 +112,13 @@ impl ReferenceNetwork {
         xrpc::Client::new(http_client(), self.pds_url.clone()).with_bearer(account.access_jwt.clone())
     }
 
+    /// Waits for the code that the PDS would email to confirm a change to an account's identity.
+    pub fn emailed_code(&self) -> Result<String> {
+        const PREFIX: &str = "emailed code ";
+        let output = self.process.wait_for_output(PREFIX, REQUEST_TIMEOUT)?;
+        Ok(output.lines().find_map(|line| line.strip_prefix(PREFIX)).context("the PDS printed no code")?.into())
+    }
+
     /// Permanently deactivates a DID in the PLC directory.
     pub fn tombstone(&mut self, did: &Did) -> Result<()> {
         self.process.write_stdin(&format!("tombstone {did}\n"))?;

@@ -28,6 +28,7 @@ mod isolation;
 mod kernel;
 mod lifecycle;
 mod market_hosts;
+mod market_protocol;
 mod network;
 mod oidc_proxy;
 mod preemption;

@@ -92,6 +92,8 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     "revokeKubeconfig" => "404 KubeconfigNotFound",
                     "getJob" | "deleteObject" => "404 NotFound",
                     "getDeviceLogin" | "approveDeviceLogin" => "404 LoginNotFound",
+                    // This gateway does not use the compute market.
+                    "updateTrust" => "403 Forbidden",
                     _ => "200",
                 };
                 let response = match method {
