@@ -1,5 +1,6 @@
 //! `cargo xtask bench`: runs the benchmarks of `docs/performance.md`.
 
+mod ingress;
 mod market;
 mod wake;
 
@@ -11,7 +12,7 @@ use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The benchmark (`api`, `density`, `fairness`, `gateway`, `idunn`, `market` or `wake`), followed by its options
+    /// The benchmark (`api`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `market` or `wake`) and its options
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }
@@ -23,6 +24,9 @@ const IDUNN_SERVICE_COUNT: &str = "100";
 pub(crate) fn run(options: &Options) -> Result<()> {
     if options.arguments.first().is_some_and(|benchmark| benchmark == "idunn") {
         return run_idunn_benchmark();
+    }
+    if options.arguments.first().is_some_and(|benchmark| benchmark == "ingress") {
+        return ingress::run(&ingress::Options::parse_from(&options.arguments));
     }
     if options.arguments.first().is_some_and(|benchmark| benchmark == "wake") {
         return wake::run(&wake::Options::parse_from(&options.arguments));

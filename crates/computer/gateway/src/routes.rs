@@ -97,6 +97,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(GET, "computer.socialweb.gateway.getCluster", Cleanup, clusters::get),
     xrpc!(GET, "computer.socialweb.gateway.listClusterDetails", Cleanup, clusters::list_details),
     xrpc!(POST, "computer.socialweb.gateway.updateCluster", Full, clusters::update),
+    xrpc!(POST, "computer.socialweb.gateway.wakeCluster", Full, clusters::wake),
     xrpc!(GET, "computer.socialweb.gateway.getNodeHistory", Cleanup, clusters::node_history),
     xrpc!(POST, "computer.socialweb.gateway.applyManifests", Full, objects::apply_all, MAX_MANIFEST_BODY_BYTES),
     xrpc!(POST, "computer.socialweb.gateway.deleteObject", Full, objects::delete),

@@ -9,6 +9,7 @@ mod egress;
 pub(crate) mod encryption;
 pub(crate) mod gateway;
 pub(crate) mod images;
+pub(crate) mod ingress;
 pub(crate) mod link;
 #[cfg(test)]
 mod reference;
@@ -78,6 +79,9 @@ pub(crate) enum Command {
     /// Import, list and remove container images
     #[command(subcommand)]
     Image(images::ImageCommand),
+    /// Grant host names to the Ingresses of clusters
+    #[command(subcommand)]
+    Ingress(ingress::IngressCommand),
     /// Manage the keys that encrypt secrets in the store
     #[command(subcommand)]
     Key(encryption::KeyCommand),
@@ -173,6 +177,8 @@ pub(crate) struct ServeOptions {
     /// Log filter, such as info or "info,apiserver=debug"
     #[arg(long, value_name = "FILTER")]
     pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) ingress: ingress::IngressFlags,
     #[command(flatten)]
     pub(crate) gateway: gateway::GatewayFlags,
     #[command(flatten)]

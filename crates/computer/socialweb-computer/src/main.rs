@@ -59,6 +59,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Dev(command) => block_on(commands::dev::run(&arguments.paths, output, command)),
         Command::Account(command) => block_on(commands::account::run(&arguments.paths, output, command)),
         Command::Image(command) => commands::image::run(&arguments.paths, output, command),
+        Command::Ingress(command) => block_on(commands::ingress::run(&arguments.paths, output, command)),
         Command::Key(command) => commands::key::run(&arguments.paths, output, command),
         Command::Status => block_on(commands::status::run(&arguments.paths, output)),
         Command::PrepareHost(options) => block_on(commands::prepare_host::run(&arguments.paths, output, options)),

@@ -9,6 +9,7 @@ pub(crate) mod encryption;
 pub(crate) mod file_limit;
 mod gateway;
 pub(crate) mod images;
+mod ingress;
 pub(crate) mod link;
 mod listen;
 mod node_services;

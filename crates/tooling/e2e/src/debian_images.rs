@@ -24,6 +24,8 @@ pub struct DebianImage {
 impl DebianImage {
     /// A PostgreSQL server: about 450 MiB.
     pub const POSTGRES: Self = Self { name: "postgres:1", packages: "postgresql", user: "postgres" };
+    /// The nginx web server.
+    pub const NGINX: Self = Self { name: "nginx:1", packages: "nginx", user: "root" };
     /// A web server and the PostgreSQL client.
     pub const WEB: Self = Self { name: "web:1", packages: "busybox,postgresql-client", user: "www-data" };
 

@@ -12,6 +12,7 @@ mod deprecated;
 pub mod gateway;
 pub mod hosts;
 pub mod idunn;
+pub mod ingress;
 pub mod interop;
 mod kubectl;
 mod machines;

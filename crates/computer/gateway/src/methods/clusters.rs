@@ -35,6 +35,14 @@ pub(crate) async fn stop(Call { caller, input }: Call) -> Result<Value> {
     Ok(json!({"phase": Phase::of(&set_running(&caller, cluster, false).await?)}))
 }
 
+/// `wakeCluster`.
+pub(crate) async fn wake(Call { caller, input }: Call) -> Result<Value> {
+    let name = input.cluster_name()?;
+    caller.ready_cluster(&name).await?;
+    let cluster = caller.workspace().patch("", &name, &Patch::Merge(api::sleep::wake_patch())).await?;
+    Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
+}
+
 async fn set_running(caller: &Caller, cluster: Cluster, running: bool) -> Result<Cluster> {
     if cluster.is_running() == running || Phase::of(&cluster) == Phase::Draining {
         return Ok(cluster);
@@ -105,16 +113,17 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
 /// Allows only known settings, because a privileged client writes the patch. The API server checks the minimums.
 fn check_settings(spec: &Map<String, Value>, limits: &Limits) -> Result<()> {
     for (section, fields) in spec {
-        let Some(fields) = fields.as_object().filter(|_| matches!(section.as_str(), "nodes" | "storage")) else {
-            return Err(Error::invalid("spec may contain only the objects market, nodes and storage"));
+        let Some(fields) = fields.as_object().filter(|_| matches!(section.as_str(), "nodes" | "sleep" | "storage"))
+        else {
+            return Err(Error::invalid("spec may contain only the objects market, nodes, sleep and storage"));
         };
         for (field, value) in fields {
             let maximum = match (section.as_str(), field.as_str()) {
                 ("nodes", "cpus") => limits.node_cpus,
                 ("nodes", "memoryMiB") => limits.node_memory_mib,
-                ("nodes", "max" | "podsPerNode" | "holdSeconds" | "diskMiB") | ("storage", "limitMiB") => {
-                    i32::MAX.cast_unsigned()
-                }
+                ("nodes", "max" | "podsPerNode" | "holdSeconds" | "diskMiB")
+                | ("sleep", "afterSeconds")
+                | ("storage", "limitMiB") => i32::MAX.cast_unsigned(),
                 _ => return Err(Error::invalid(format!("spec.{section}.{field} is not a setting"))),
             };
             if !value.is_null() && value.as_u64().is_none_or(|value| value > maximum.into()) {

@@ -57,6 +57,14 @@ pub(crate) enum ClusterCommand {
         /// The cluster's name
         name: String,
     },
+    /// Wake a sleeping cluster and wait until its workloads are ready
+    Wake {
+        /// The cluster's name
+        name: String,
+        /// Do not wait for the workloads
+        #[arg(long)]
+        no_wait: bool,
+    },
     /// Print a kubeconfig with a short-lived client certificate
     Kubeconfig(KubeconfigOptions),
     /// List the kubeconfigs that the gateway has issued for a cluster
@@ -128,6 +136,9 @@ pub(crate) struct NodeFlags {
     /// How long an unneeded node is kept, such as 30s or 5m [default: `serve --hold`]
     #[arg(long, value_name = "DURATION", value_parser = parse_hold)]
     pub(crate) hold: Option<u32>,
+    /// Stop the Pods and release the nodes after this long without traffic; a request wakes them [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = super::ingress::parse_positive_duration)]
+    pub(crate) sleep_after: Option<u32>,
     /// Virtual CPUs of a node [default: 1, or more if a Pod needs it]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) cpus: Option<i32>,
@@ -154,6 +165,7 @@ pub(crate) enum Setting {
     MaxNodes,
     PodsPerNode,
     Hold,
+    SleepAfter,
     Cpus,
     Memory,
     Disk,
@@ -171,6 +183,7 @@ impl Setting {
             Self::MaxNodes => ("nodes", "max"),
             Self::PodsPerNode => ("nodes", "podsPerNode"),
             Self::Hold => ("nodes", "holdSeconds"),
+            Self::SleepAfter => ("sleep", "afterSeconds"),
             Self::Cpus => ("nodes", "cpus"),
             Self::Memory => ("nodes", "memoryMiB"),
             Self::Disk => ("nodes", "diskMiB"),

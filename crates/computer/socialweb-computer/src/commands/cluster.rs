@@ -8,6 +8,7 @@ mod exec_plugin;
 mod kubeconfigs;
 mod rentals;
 mod target;
+mod wake;
 
 pub(super) use backend::connect;
 pub(super) use target::has_local_server;
@@ -62,6 +63,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) 
         }
         ClusterCommand::Stop { name, no_wait } => stop(backend, output, &name, no_wait).await?,
         ClusterCommand::Start { name } => start(backend, output, &name).await?,
+        ClusterCommand::Wake { name, no_wait } => wake::run(backend, output, &name, no_wait).await?,
         ClusterCommand::Kubeconfig(options) => kubeconfigs::issue(backend, paths, config, output, options).await?,
         ClusterCommand::ListKubeconfigs { name } => kubeconfigs::list(backend, output, &name).await?,
         ClusterCommand::RevokeKubeconfig { name, serial } => {
@@ -171,6 +173,7 @@ fn spec(flags: &NodeFlags) -> ClusterSpec {
             memory_mi_b: signed(flags.memory),
             disk_mi_b: signed(flags.disk),
         },
+        sleep: api::sleep::SleepSpec { after_seconds: signed(flags.sleep_after) },
         storage: ClusterStorage { limit_mi_b: signed(flags.storage_limit) },
     }
 }
@@ -205,6 +208,7 @@ fn settings(spec: &ClusterSpec) -> String {
         ("max-nodes", spec.nodes.max, ""),
         ("pods-per-node", spec.nodes.pods_per_node, ""),
         ("hold", spec.nodes.hold_seconds, "s"),
+        ("sleep-after", spec.sleep.after_seconds, "s"),
         ("cpus", spec.nodes.cpus, ""),
         ("memory", spec.nodes.memory_mi_b, "Mi"),
         ("disk", spec.nodes.disk_mi_b, "Mi"),
@@ -266,6 +270,11 @@ fn describe(cluster: &Cluster) -> String {
         format!("nodes:            {}", status.nodes.unwrap_or(0)),
         format!("settings:         {}", settings(&cluster.spec)),
     ];
+    lines.extend(status.ingress_url.iter().map(|url| format!("ingress:          {url}")));
+    lines.extend(cluster.granted_hosts().map(|host| format!("granted host:     {host}")));
+    for api::ingress::LoadBalancerPort { namespace, service, service_port, port } in &status.load_balancers {
+        lines.push(format!("load balancer:    port {port} -> {namespace}/{service}:{service_port}"));
+    }
     for condition in &status.conditions {
         lines.push(format!(
             "condition:        {}={} ({}) {}",

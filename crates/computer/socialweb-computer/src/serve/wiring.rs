@@ -157,7 +157,8 @@ pub(super) async fn start(
         super::images::create_service(image_store, &state_dir, provider.clone(), options),
     );
     router.set(MachineIndex::new(&informers.of()), services);
-    let defaults = clusters::Options::default();
+    let defaults =
+        super::ingress::start(options, &state_dir, tunnel_hub.clone(), &client, &informers, &mut tasks).await?;
     Clusters {
         client,
         informers: informers.clone(),
@@ -235,13 +236,15 @@ async fn build_server(
     let service_network = registry_options.service_network;
     // The objects that every cluster starts with, such as the `kubernetes` Service.
     let base_objects = |ca_pem: &str| {
-        base::objects(&BaseParams {
+        let mut objects = base::objects(&BaseParams {
             root_ca_pem: ca_pem.to_owned(),
             kubernetes_ip: KUBERNETES_SERVICE_IP,
             dns_ip: DNS_SERVICE_IP,
             api_server: address_from_guest(address),
             service_network,
-        })
+        });
+        objects.extend((!options.ingress.ingress_listen.is_empty()).then(ingress::default_class));
+        objects
     };
     let builder = ServerBuilder::open(store, definitions(), base_objects, server_options, registry_options)
         .await

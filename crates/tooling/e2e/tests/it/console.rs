@@ -9,7 +9,7 @@ use e2e::interop::{ReferenceNetwork, run_script};
 use serde_json::json;
 
 const HANDLE: &str = "account1.test";
-const FLAGS: &[&str] = &["--allow-anyone", "--account-max-clusters=1"];
+const FLAGS: &[&str] = &["--allow-anyone", "--account-max-clusters=1", e2e::ingress::LISTEN_FLAG];
 
 /// Runs a scenario, which saves its screenshots in `target/tmp/console`.
 fn run_scenario(scenario: &str, gateway: GatewayEnv, pds: &str, password: &str) -> Result<()> {
@@ -48,6 +48,11 @@ fn a_user_of_the_local_pds_runs_a_pod_and_revokes_the_kubeconfig() -> Result<()>
 #[test]
 fn a_user_applies_manifests_and_manages_a_cluster() -> Result<()> {
     run_on_local_network("manage-cluster")
+}
+
+#[test]
+fn a_user_sees_the_address_of_an_ingress_and_wakes_the_cluster() -> Result<()> {
+    run_on_local_network("sleep")
 }
 
 #[test]

@@ -58,6 +58,22 @@ fn probe(kubectl: &Kubectl) -> Result<e2e::CommandOutput> {
 }
 
 #[test]
+fn a_remote_cluster_sleeps_and_wakes() -> Result<()> {
+    let Fixture { cli, gateway, network: _network, .. } = Fixture::new()?;
+    cli.run("cluster create app --sleep-after 0")?.expect_error("must be from 1 to")?;
+    cli.output("cluster create app --sleep-after 1s")?;
+    // No node is large enough for this Pod, so the test needs no VM.
+    let manifest = crate::ingress::SITE_MANIFEST.replace("env:", "resources: {requests: {cpu: 99}}\n          env:");
+    cli.kubectl("app.kubeconfig", "app")?.apply(&manifest)?;
+    e2e::until("sleep", WAIT_TIMEOUT, || Ok(cli.output("cluster list")?.contains("Asleep")))?;
+    cli.output("cluster update app --sleep-after 1h")?;
+    cli.run("cluster wake app")?.expect_error("could not wake: waiting for Deployment default/site")?;
+    cli.output("cluster update app --reset sleep-after")?;
+    ensure!(cli.output("cluster wake app")?.contains("is awake"), "disabling sleep did not end it");
+    gateway.env.teardown()
+}
+
+#[test]
 fn cluster_commands_print_the_same_locally_and_on_a_gateway() -> Result<()> {
     let fixture = Fixture::new()?;
     let Fixture { cli, gateway, .. } = &fixture;

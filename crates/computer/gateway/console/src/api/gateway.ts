@@ -19,11 +19,20 @@ export interface Session {
 }
 
 /** Settings by section and name. In an update, null restores the default. */
-export type Settings = Partial<Record<"nodes" | "storage", Record<string, number | string | null>>>;
+export type Settings = Partial<Record<"nodes" | "sleep" | "storage", Record<string, number | string | null>>>;
 
 export interface Cluster extends KubeObject {
   spec?: Settings & { running?: boolean; market?: MarketSettings };
-  status?: { phase?: string; url?: string; nodes?: number; conditions?: Condition[]; rentals?: Rental[] };
+  status?: {
+    phase?: string;
+    url?: string;
+    nodes?: number;
+    conditions?: Condition[];
+    rentals?: Rental[];
+    ingressUrl?: string;
+    loadBalancers?: { namespace: string; service: string; servicePort: number; port: number }[];
+    sleep?: { phase: "Asleep" | "Waking" | "WakeFailed" };
+  };
 }
 
 export interface NodeHistory {
@@ -75,6 +84,7 @@ export const gateway = {
   createCluster: (name: string) => postJson(`${CLUSTER}.createCluster`, { name }),
   controlPlaneUp: (name: string) => postJson(`${CLUSTER}.controlPlaneUp`, { name }),
   controlPlaneDown: (name: string) => postJson(`${CLUSTER}.controlPlaneDown`, { name }),
+  wakeCluster: (name: string) => postJson(`${GATEWAY}.wakeCluster`, { name }),
   deleteCluster: (name: string) => postJson(`${CLUSTER}.deleteCluster`, { name }),
   updateCluster: (name: string, spec: Settings) => postJson(`${GATEWAY}.updateCluster`, { name, spec }),
   getNodeHistory: (name: string, signal: AbortSignal) =>

@@ -81,6 +81,11 @@ export interface Service extends KubeObject {
   spec: { type?: string; clusterIP?: string; externalName?: string; ports?: { port: number; protocol?: string }[] };
 }
 
+export interface Ingress extends KubeObject {
+  spec: { rules?: { host?: string }[]; tls?: { hosts?: string[] }[] };
+  status?: { loadBalancer?: { ingress?: { hostname?: string }[] } };
+}
+
 export interface VolumeClaim extends KubeObject {
   spec: { resources?: { requests?: { storage?: string } } };
   status?: { phase?: string };

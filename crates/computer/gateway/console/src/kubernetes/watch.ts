@@ -3,7 +3,7 @@
 import { getJson, withQuery } from "../api/http";
 import { streamLines } from "../api/stream";
 import { Poller } from "../core/poller";
-import type { KubeEvent, KubeNode, KubeObject, Pod, Service, VolumeClaim, Workload } from "./types";
+import type { Ingress, KubeEvent, KubeNode, KubeObject, Pod, Service, VolumeClaim, Workload } from "./types";
 
 const MAX_OBJECTS = 5000;
 const WATCH_TIMEOUT_SECONDS = 300;
@@ -13,6 +13,7 @@ interface ObjectTypes {
   Node: KubeNode;
   Event: KubeEvent;
   Service: Service;
+  Ingress: Ingress;
   PersistentVolumeClaim: VolumeClaim;
   Deployment: Workload;
   StatefulSet: Workload;
@@ -28,6 +29,7 @@ export const RESOURCES: Record<Kind, { apiVersion: string; plural: string }> = {
   Node: { apiVersion: "v1", plural: "nodes" },
   Event: { apiVersion: "v1", plural: "events" },
   Service: { apiVersion: "v1", plural: "services" },
+  Ingress: { apiVersion: "networking.k8s.io/v1", plural: "ingresses" },
   PersistentVolumeClaim: { apiVersion: "v1", plural: "persistentvolumeclaims" },
   Deployment: { apiVersion: "apps/v1", plural: "deployments" },
   StatefulSet: { apiVersion: "apps/v1", plural: "statefulsets" },

@@ -11,9 +11,15 @@ import { toast, toastError } from "../ui/toast";
 
 const DNS_LABEL = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 const TONES = { Ready: "good", Stopped: "neutral", Deleting: "warning" } as const;
+const SLEEP_BADGES = {
+  Asleep: { label: "Asleep", tone: "neutral" },
+  Waking: { label: "Waking", tone: "warning" },
+  WakeFailed: { label: "Wake failed", tone: "warning" },
+} as const;
 
 export function ClusterBadge({ cluster }: { cluster: Cluster }) {
   const state = clusterState(cluster);
+  if (state === "Ready" && cluster.status?.sleep) return <Badge {...SLEEP_BADGES[cluster.status.sleep.phase]} />;
   return <Badge label={state} tone={TONES[state]} />;
 }
 
@@ -74,7 +80,7 @@ export function StartStopButton(props: { account: Account; cluster: Cluster; var
     openDialog({
       title: `Stop ${name}?`,
       description:
-        "Its nodes are released, so containers are killed and Pods without a controller are lost. " +
+        "Its Pods are terminated and its nodes are released. Pods without a controller are lost. " +
         "Its API is unavailable until you start it again. Objects and volumes are kept.",
       submitLabel: "Stop cluster",
       submit: () => gateway.controlPlaneDown(name).then(() => account.refresh()),

@@ -1,4 +1,4 @@
-// The Overview tab: totals, Pods that are not running, the node chart and the current nodes.
+// The Overview tab: totals, public addresses, Pods that are not running, the node chart and the current nodes.
 
 import { clusterState } from "../api/account";
 import { gateway } from "../api/gateway";
@@ -11,6 +11,7 @@ import type { KubeEvent, KubeNode, Pod } from "../kubernetes/types";
 import { objectKey, watch } from "../kubernetes/watch";
 import { Age, Badge, Card, Notice, Stat, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
+import { Addresses, SleepNotice } from "./addresses";
 import { createNodeChart } from "./node-chart";
 import type { Tab, TabContext } from "./tab";
 
@@ -18,7 +19,7 @@ const MAX_LISTED_PODS = 3;
 
 export const overviewTab: Tab = { id: "overview", title: "Overview", availableWhenStopped: true, create };
 
-function create({ lifetime, name, cluster }: TabContext): View {
+function create({ lifetime, account, name, cluster }: TabContext): View {
   const history = new Poller(lifetime, (signal) => gateway.getNodeHistory(name, signal));
   const chart = createNodeChart(history);
   if (clusterState(cluster()) === "Stopped") {
@@ -27,10 +28,12 @@ function create({ lifetime, name, cluster }: TabContext): View {
   const nodes = watch(lifetime, name, "Node");
   const pods = watch(lifetime, name, "Pod");
   const events = watch(lifetime, name, "Event");
+  const ingresses = watch(lifetime, name, "Ingress");
   const countPods = (phase: string) => pods.value?.filter(({ status }) => status?.phase === phase).length;
 
   return () => (
     <>
+      <SleepNotice account={account} cluster={cluster()} />
       {pods.value?.length === 0 && (
         <Card
           title="Run a workload"
@@ -52,7 +55,8 @@ function create({ lifetime, name, cluster }: TabContext): View {
           unit="in total"
         />
       </div>
-      <WaitingPods cluster={name} pods={pods.value ?? []} events={events.value} />
+      {!cluster().status?.sleep && <WaitingPods cluster={name} pods={pods.value ?? []} events={events.value} />}
+      <Addresses cluster={cluster()} ingresses={ingresses.value ?? []} />
       {chart()}
       <Card title="Nodes">
         {whenLoaded(nodes, (rows) => (

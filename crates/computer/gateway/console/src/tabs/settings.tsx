@@ -1,4 +1,4 @@
-// The Settings tab: scaling, node size, storage and deletion.
+// The Settings tab: scaling, sleep, node size, storage and deletion.
 
 import { type Settings, gateway } from "../api/gateway";
 import { Action } from "../core/action";
@@ -22,6 +22,10 @@ const SCALING: Setting[] = [
   { path: ["nodes", "max"], label: "Maximum nodes", min: 1, hint: "Your account's node limit also applies." },
   { path: ["nodes", "podsPerNode"], label: "Pods per node", min: 1, hint: "Another node starts above this number." },
   { path: ["nodes", "holdSeconds"], label: "Idle time (seconds)", min: 0, hint: "How long an unneeded node is kept." },
+];
+
+const SLEEP: Setting[] = [
+  { path: ["sleep", "afterSeconds"], label: "Sleep after (seconds)", min: 1, hint: "The time without traffic or Jobs." },
 ];
 
 const NODE_SIZE: Setting[] = [
@@ -81,6 +85,9 @@ function create({ account, name, cluster }: TabContext): View {
     <>
       <Form onSubmit={() => action.run(save)}>
         <Card title="Scaling">{fields(SCALING, "Default")}</Card>
+        <Card title="Sleep" description="A sleeping cluster stops its Pods and has no nodes. A request wakes it.">
+          {fields(SLEEP, "Never")}
+        </Card>
         <Card title="Node size" description="Applies to new nodes. By default, a node is sized to fit its Pods.">
           {fields(NODE_SIZE, "Automatic")}
         </Card>

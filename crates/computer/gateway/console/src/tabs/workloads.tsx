@@ -1,4 +1,4 @@
-// The Workloads tab: Pods, their controllers, Services and volume claims.
+// The Workloads tab: Pods, their controllers, Services, Ingresses and volume claims.
 
 import { gateway } from "../api/gateway";
 import { type Child, Fragment, type View, h } from "../core/dom";
@@ -6,12 +6,13 @@ import { formatQuantity } from "../core/format";
 import type { Poller } from "../core/poller";
 import { clusterLink } from "../core/router";
 import { containerStatuses, explainPod, podStatus, workloadStatus } from "../kubernetes/status";
-import type { KubeObject, Pod, Service, VolumeClaim, Workload } from "../kubernetes/types";
+import type { Ingress, KubeObject, Pod, Service, VolumeClaim, Workload } from "../kubernetes/types";
 import { type Kind, RESOURCES, objectKey, watch } from "../kubernetes/watch";
 import { IconButton, Search, bind, matches } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Age, Badge, Card, Empty, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
+import { SleepNotice } from "./addresses";
 import type { Tab, TabContext } from "./tab";
 
 type Columns<T> = Record<string, (object: T) => Child>;
@@ -27,6 +28,11 @@ const SERVICE_COLUMNS: Columns<Service> = {
   Ports: ({ spec }) => spec.ports?.map(({ port, protocol = "TCP" }) => `${port}/${protocol}`).join(", "),
 };
 
+const INGRESS_COLUMNS: Columns<Ingress> = {
+  Hosts: ({ spec }) => <code>{spec.rules?.map(({ host = "*" }) => host).join(", ") ?? "*"}</code>,
+  Address: ({ status }) => <code>{status?.loadBalancer?.ingress?.[0]?.hostname}</code>,
+};
+
 const CLAIM_COLUMNS: Columns<VolumeClaim> = {
   Status: ({ metadata, status }) => {
     const label = metadata.deletionTimestamp ? "Terminating" : (status?.phase ?? "Pending");
@@ -38,17 +44,19 @@ const CLAIM_COLUMNS: Columns<VolumeClaim> = {
 const DELETE_WARNINGS: Partial<Record<Kind, string>> = {
   Pod: "Its containers stop and its logs are deleted. If the Pod has a controller, the controller may replace it.",
   Service: "Its address and DNS name stop working.",
+  Ingress: "Its hosts and paths are no longer served.",
   PersistentVolumeClaim: "The volume's data is deleted too, unless its reclaim policy is Retain.",
 };
 
 export const workloadsTab: Tab = { id: "workloads", title: "Workloads", create };
 
-function create({ lifetime, name }: TabContext): View {
+function create({ lifetime, account, name, cluster }: TabContext): View {
   const filter = { text: "" };
   const pods = watch(lifetime, name, "Pod");
   const events = watch(lifetime, name, "Event");
   const controllers = CONTROLLER_KINDS.map((kind) => ({ kind, source: watch(lifetime, name, kind) }));
   const services = watch(lifetime, name, "Service");
+  const ingresses = watch(lifetime, name, "Ingress");
   const claims = watch(lifetime, name, "PersistentVolumeClaim");
 
   const podColumns: Columns<Pod> = {
@@ -71,7 +79,7 @@ function create({ lifetime, name }: TabContext): View {
     const failedToLoad = source.error && !source.value;
     if (kind !== "Pod" && rows.length === 0 && !failedToLoad) return null;
     return (
-      <Card title={`${kind}s`}>
+      <Card title={kind === "Ingress" ? "Ingresses" : `${kind}s`}>
         {whenLoaded(source, () => (
           <Table
             rows={rows}
@@ -91,12 +99,14 @@ function create({ lifetime, name }: TabContext): View {
 
   return () => (
     <>
+      <SleepNotice account={account} cluster={cluster()} />
       <div class="row">
         <Search label="Filter by name or namespace" {...bind(filter, "text")} />
       </div>
       {section("Pod", pods, podColumns)}
       {controllers.map(({ kind, source }) => section(kind, source, controllerColumns(kind)))}
       {section("Service", services, SERVICE_COLUMNS)}
+      {section("Ingress", ingresses, INGRESS_COLUMNS)}
       {section("PersistentVolumeClaim", claims, CLAIM_COLUMNS)}
     </>
   );

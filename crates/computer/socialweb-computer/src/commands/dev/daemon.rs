@@ -45,6 +45,9 @@ pub(super) async fn run(environment: &Environment, serve_flags: Vec<String>) -> 
     environment.write_record(&record)?;
 
     let mut options = parse_serve_flags(&[record.network_flags(), record.serve_flags.clone()].concat())?;
+    if options.ingress.ingress_listen.is_empty() {
+        options.ingress.ingress_listen.push((std::net::Ipv4Addr::LOCALHOST, 0).into());
+    }
     let gateway = &mut options.gateway;
     // Unless the flags set a sign-in policy, allow the local network's accounts.
     if !gateway.allow_anyone && gateway.allowed_accounts.is_empty() && gateway.vouchers.is_empty() {

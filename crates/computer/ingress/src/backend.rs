@@ -1,0 +1,206 @@
+//! Selects the Pod that receives a request or connection, and waits for one while the cluster wakes from sleep.
+
+use crate::Stream;
+use crate::context::Context;
+use crate::error::Error;
+use api::sleep::SleepPhase;
+use controller_runtime::{ObjectKey, Store};
+use k8s_openapi::api::core::v1::{Service, ServicePort};
+use k8s_openapi::api::discovery::v1::{self as discovery, EndpointSlice};
+use k8s_openapi::api::networking::v1::{IngressBackend, ServiceBackendPort};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+/// Indexes EndpointSlices by `<namespace>/<Service name>`.
+const SERVICE_INDEX: &str = "ingress.service";
+/// How often a waiting request checks the caches.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause before another attempt on an endpoint that has already failed.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// A request gets this many attempts even after the endpoint timeout, because one failed attempt can outlast it.
+const MIN_ATTEMPTS: usize = 3;
+
+pub(crate) fn index_by_service(slices: &Store<EndpointSlice>) {
+    slices.add_index(SERVICE_INDEX, |slice| {
+        let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
+        let service = slice.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/service-name"));
+        service.map(|service| format!("{namespace}/{service}")).into_iter().collect()
+    });
+}
+
+pub(crate) fn service_ports(service: &Service) -> &[ServicePort] {
+    service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default()
+}
+
+pub(crate) fn is_tcp(port: &ServicePort) -> bool {
+    port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")
+}
+
+/// One TCP port of a Service.
+pub(crate) struct Backend {
+    service: ObjectKey,
+    port_name: String,
+    has_client_affinity: bool,
+    uses_http2: bool,
+}
+
+impl Backend {
+    /// Resolves a backend of the Ingress with the key `ingress`.
+    pub(crate) fn of_ingress(context: &Context, ingress: &ObjectKey, backend: &IngressBackend) -> Result<Self, Error> {
+        let unsupported = || Error::Unavailable("resource backends are not supported; use a Service".to_owned());
+        let service = backend.service.as_ref().ok_or_else(unsupported)?;
+        Self::resolve(context, ingress.sibling(&service.name), &service.port.clone().unwrap_or_default())
+    }
+
+    pub(crate) fn resolve(context: &Context, key: ObjectKey, wanted: &ServiceBackendPort) -> Result<Self, Error> {
+        let unusable = |reason: &str| Error::Unavailable(format!("Service {}/{} {reason}", key.namespace, key.name));
+        let service = context.services.store().get(&key).ok_or_else(|| unusable("does not exist"))?;
+        let spec = service.spec.as_ref().filter(|spec| spec.type_.as_deref() != Some("ExternalName"));
+        let spec = spec.ok_or_else(|| unusable("has the type ExternalName, which an Ingress cannot use"))?;
+        let port = service_ports(&service)
+            .iter()
+            .filter(|port| is_tcp(port))
+            .find(|port| wanted.number == Some(port.port) || (wanted.name.is_some() && wanted.name == port.name))
+            .ok_or_else(|| unusable("has no TCP port with the backend's name or number"))?;
+        Ok(Self {
+            service: key,
+            port_name: port.name.clone().unwrap_or_default(),
+            has_client_affinity: spec.session_affinity.as_deref() == Some("ClientIP"),
+            uses_http2: matches!(port.app_protocol.as_deref(), Some("kubernetes.io/h2c" | "h2c" | "grpc")),
+        })
+    }
+}
+
+/// One port of a Pod.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Endpoint {
+    address: SocketAddr,
+    node: String,
+    /// Distinguishes Pods that reuse an address.
+    pod_uid: Option<String>,
+    pub(crate) uses_http2: bool,
+}
+
+/// Chooses an endpoint for each attempt to deliver one request or connection.
+pub(crate) struct Balancer<'a> {
+    context: &'a Context,
+    backend: Backend,
+    client: IpAddr,
+    /// The address and error message of each failed attempt.
+    failures: Vec<(SocketAddr, String)>,
+    wake_deadline: Instant,
+    endpoint_deadline: Instant,
+}
+
+impl<'a> Balancer<'a> {
+    pub(crate) fn new(context: &'a Context, backend: Backend, client: IpAddr) -> Self {
+        let (now, options) = (Instant::now(), &context.options);
+        let (wake_deadline, endpoint_deadline) = (now + options.wake_timeout, now + options.endpoint_timeout);
+        Self { context, backend, client, failures: Vec::new(), wake_deadline, endpoint_deadline }
+    }
+
+    /// Waits until the cluster is awake and the Service has an endpoint.
+    pub(crate) async fn next_endpoint(&mut self) -> Result<Endpoint, Error> {
+        loop {
+            let Some(endpoint) = self.try_next_endpoint()? else {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            if self.failure_count(endpoint.address) > 0 {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            return Ok(endpoint);
+        }
+    }
+
+    /// Connects through the endpoint's node. On failure, records the error and returns `None`.
+    pub(crate) async fn connect(&mut self, endpoint: &Endpoint) -> Option<Box<dyn Stream>> {
+        let cluster = &self.backend.service.cluster;
+        let result = self.context.clusters.connect(cluster, &endpoint.node, endpoint.address).await;
+        result.map_err(|error| self.record_failure(endpoint, error.to_string())).ok()
+    }
+
+    /// Makes later attempts prefer other endpoints.
+    pub(crate) fn record_failure(&mut self, endpoint: &Endpoint, message: String) {
+        self.failures.push((endpoint.address, message));
+    }
+
+    fn failure_count(&self, address: SocketAddr) -> usize {
+        self.failures.iter().filter(|(failed, _)| *failed == address).count()
+    }
+
+    /// Returns `None` if the caller should wait and try again.
+    fn try_next_endpoint(&mut self) -> Result<Option<Endpoint>, Error> {
+        let (service, now) = (&self.backend.service, Instant::now());
+        let cluster = self.context.clusters.get(&service.cluster).ok_or(Error::NotFound)?;
+        if cluster.metadata.deletion_timestamp.is_some()
+            || matches!(cluster.display_phase(), api::STOPPED | api::SUSPENDED)
+        {
+            return Err(Error::Unavailable("the cluster is stopped".to_owned()));
+        }
+        let wake_failed = || Error::Unavailable(format!("the cluster could not wake: {}", cluster.sleep_message()));
+        let is_waking = matches!(cluster.sleep_phase(), Some(SleepPhase::Asleep | SleepPhase::Waking));
+        if is_waking && now < self.wake_deadline {
+            self.endpoint_deadline = now + self.context.options.endpoint_timeout;
+            return Ok(None);
+        }
+        let has_time_left = now < self.endpoint_deadline;
+        match (self.select(), self.failures.last()) {
+            (Some(endpoint), _) if has_time_left || self.failures.len() < MIN_ATTEMPTS => Ok(Some(endpoint)),
+            (None, _) if cluster.sleep_phase().is_some() => Err(wake_failed()),
+            (None, _) if has_time_left => Ok(None),
+            (_, Some((_, message))) => Err(Error::BadGateway(message.clone())),
+            (_, None) => {
+                Err(Error::Unavailable(format!("Service {}/{} has no ready Pod", service.namespace, service.name)))
+            }
+        }
+    }
+
+    /// Picks the endpoint with the fewest failures, and a ready one before one that is terminating but still serving.
+    /// Ties are broken by rendezvous hashing of the client's address, or of a random number.
+    fn select(&self) -> Option<Endpoint> {
+        let Backend { service, port_name, has_client_affinity, uses_http2 } = &self.backend;
+        let index_key = format!("{}/{}", service.namespace, service.name);
+        let slices = self.context.endpoint_slices.store().indexed(SERVICE_INDEX, &service.cluster, &index_key);
+        let seed = if *has_client_affinity { 0 } else { rand::random::<u64>() };
+        let candidates = slices.iter().flat_map(|(_, slice)| serving_endpoints(slice, port_name));
+        let (address, endpoint) = candidates.min_by_key(|(address, endpoint)| {
+            let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, self.client, address));
+            (self.failure_count(*address), !is_ready(endpoint), hash)
+        })?;
+        Some(Endpoint {
+            address,
+            node: endpoint.node_name.clone().or_else(|| self.node_of_pod_with(address.ip()))?,
+            pod_uid: endpoint.target_ref.as_ref().and_then(|pod| pod.uid.clone()),
+            uses_http2: *uses_http2,
+        })
+    }
+
+    /// Finds the node for a manually written endpoint that names none.
+    fn node_of_pod_with(&self, address: IpAddr) -> Option<String> {
+        let (service, address) = (&self.backend.service, address.to_string());
+        self.context.pods.store().in_namespace(&service.cluster, &service.namespace).iter().find_map(|pod| {
+            let status = pod.status.as_ref()?;
+            let matches = status.pod_ip.as_ref() == Some(&address) && status.phase.as_deref() == Some("Running");
+            pod.spec.as_ref().filter(|_| matches)?.node_name.clone()
+        })
+    }
+}
+
+fn serving_endpoints<'a>(
+    slice: &'a EndpointSlice,
+    port_name: &str,
+) -> impl Iterator<Item = (SocketAddr, &'a discovery::Endpoint)> + use<'a> {
+    let port = slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == port_name);
+    let number = port.and_then(|port| u16::try_from(port.port?).ok());
+    slice.endpoints.iter().flatten().filter_map(move |endpoint| {
+        let is_serving = endpoint.conditions.as_ref().is_some_and(|conditions| conditions.serving == Some(true));
+        let address = SocketAddr::new(endpoint.addresses.first()?.parse().ok()?, number?);
+        (is_serving || is_ready(endpoint)).then_some((address, endpoint))
+    })
+}
+
+fn is_ready(endpoint: &discovery::Endpoint) -> bool {
+    endpoint.conditions.as_ref().is_none_or(|conditions| conditions.ready != Some(false))
+}

@@ -1,0 +1,73 @@
+//! The state that the listeners and the controllers of this crate share.
+
+use crate::hosts::Hosts;
+use crate::limits::Limiter;
+use crate::proxy::Pool;
+use crate::routes::Routes;
+use crate::tls::SecretCertificates;
+use crate::{Clusters, Options, backend};
+use api::Cluster;
+use controller_runtime::{Client, Informer, Informers};
+use k8s_openapi::api::core::v1::{Pod, Secret, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use runtime::Shutdown;
+use std::sync::Arc;
+
+pub(crate) struct Context {
+    pub(crate) options: Options,
+    pub(crate) shutdown: Shutdown,
+    /// May act in every cluster.
+    pub(crate) client: Client,
+    pub(crate) clusters: Arc<dyn Clusters>,
+    pub(crate) cluster_objects: Informer<Cluster>,
+    pub(crate) services: Informer<Service>,
+    pub(crate) endpoint_slices: Informer<EndpointSlice>,
+    pub(crate) pods: Informer<Pod>,
+    pub(crate) secrets: Informer<Secret>,
+    pub(crate) hosts: Hosts,
+    pub(crate) routes: Routes,
+    pub(crate) certificates: SecretCertificates,
+    pub(crate) pool: Arc<Pool>,
+    pub(crate) connection_limiter: Arc<Limiter>,
+    pub(crate) request_limiter: Arc<Limiter>,
+}
+
+impl Context {
+    pub(crate) fn new(
+        clusters: Arc<dyn Clusters>,
+        client: Client,
+        informers: &Informers,
+        options: Options,
+        shutdown: Shutdown,
+    ) -> Self {
+        backend::index_by_service(informers.of().store());
+        Self {
+            cluster_objects: informers.of(),
+            services: informers.of(),
+            endpoint_slices: informers.of(),
+            pods: informers.of(),
+            secrets: informers.of(),
+            hosts: Hosts::new(&options, clusters.clone(), informers.of().store()),
+            routes: Routes::new(informers),
+            certificates: SecretCertificates::new(client.clone(), informers.of().store().clone()),
+            pool: Arc::default(),
+            connection_limiter: Limiter::new(&options),
+            request_limiter: Limiter::new(&options),
+            options,
+            shutdown,
+            client,
+            clusters,
+        }
+    }
+
+    /// Waits until all caches are filled. Before that, valid requests would get 404.
+    pub(crate) async fn synced(&self) {
+        self.cluster_objects.synced().await;
+        self.services.synced().await;
+        self.endpoint_slices.synced().await;
+        self.pods.synced().await;
+        self.secrets.synced().await;
+        self.routes.ingresses.synced().await;
+        self.routes.classes.synced().await;
+    }
+}

@@ -1,0 +1,45 @@
+//! The errors with which the proxy itself responds to clients.
+
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, header};
+use http_body_util::Full;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0}")]
+    BadRequest(&'static str),
+    #[error("no Ingress matches this host name and path")]
+    NotFound,
+    #[error("this TLS connection was opened for another site")]
+    Misdirected,
+    #[error("too many connections or requests {0}; try again later")]
+    LimitReached(&'static str),
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("the application did not respond: {0}")]
+    BadGateway(String),
+}
+
+impl Error {
+    /// Builds a plain-text response that closes an HTTP/1 connection.
+    pub(crate) fn into_response(self) -> Response<Full<Bytes>> {
+        let status = match self {
+            Self::BadRequest(_) => StatusCode::BAD_REQUEST,
+            Self::NotFound => StatusCode::NOT_FOUND,
+            Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
+            Self::LimitReached(_) | Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::BadGateway(_) => StatusCode::BAD_GATEWAY,
+        };
+        let mut response = Response::new(Full::from(format!("{self}\n")));
+        *response.status_mut() = status;
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        if status == StatusCode::SERVICE_UNAVAILABLE {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from_static("5"));
+        }
+        response
+    }
+}

@@ -1,0 +1,142 @@
+//! Serves HTTP/1.1 and HTTP/2, with or without TLS, on one port.
+//!
+//! A new connection is *unassigned* until its first request names a cluster. From then on, it counts against the limits
+//! of that cluster's owner. Unassigned connections have a short timeout, and the oldest is closed when there are too
+//! many, so that silent connections cannot lock out other clients.
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::limits::Permit;
+use crate::socket::ClientSocket;
+use crate::{Stream, proxy, tls};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use runtime::BoxError;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, watch};
+
+const MAX_HEADER_BYTES: u32 = 64 << 10;
+const MAX_HTTP2_STREAMS: u32 = 128;
+/// The time that a connection without requests gets to send its buffered data before it is dropped.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The state of one client connection, which its requests share.
+pub(crate) struct Connection {
+    pub(crate) peer: IpAddr,
+    /// The cluster that the TLS handshake named. It is unset on a plain connection.
+    pub(crate) tls_cluster: OnceLock<Arc<str>>,
+    pub(crate) open_requests: watch::Sender<usize>,
+    permit: OnceLock<Permit>,
+    evicted: Notify,
+}
+
+impl Connection {
+    /// Counts the connection against the limits of a cluster, unless it is already assigned.
+    pub(crate) fn assign(&self, context: &Context, cluster: &str) -> Result<(), Error> {
+        if !self.is_assigned() {
+            let permit = context.connection_limiter.try_acquire(cluster, self.peer)?;
+            self.permit.get_or_init(|| permit);
+        }
+        Ok(())
+    }
+
+    fn is_assigned(&self) -> bool {
+        self.permit.get().is_some()
+    }
+
+    /// Completes if the connection is still unassigned when it is evicted or `timeout` expires.
+    async fn expired_unassigned(&self, timeout: Duration) {
+        let _ = tokio::time::timeout(timeout, self.evicted.notified()).await;
+        if self.is_assigned() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Completes when the connection has had no open request for `period`. It checks once per period.
+    async fn unused_for(&self, period: Duration) {
+        let mut open_requests = self.open_requests.subscribe();
+        loop {
+            tokio::time::sleep(period).await;
+            let count = open_requests.borrow_and_update();
+            if *count == 0 && !count.has_changed() {
+                return;
+            }
+        }
+    }
+}
+
+/// Accepts connections until shutdown.
+pub(crate) async fn serve(context: Arc<Context>, listener: Arc<TcpListener>) -> Result<(), BoxError> {
+    let (options, shutdown) = (&context.options, &context.shutdown);
+    shutdown.unless_triggered(context.synced()).await;
+    let mut unassigned = VecDeque::new();
+    while let Some(socket) = shutdown.unless_triggered(ClientSocket::accept(&listener, options.idle_timeout)).await {
+        let connection = Arc::new(Connection {
+            peer: socket.peer,
+            tls_cluster: OnceLock::new(),
+            open_requests: watch::Sender::new(0),
+            permit: OnceLock::new(),
+            evicted: Notify::new(),
+        });
+        evict_oldest_if_full(&mut unassigned, options.max_unassigned_connections);
+        unassigned.push_back(Arc::downgrade(&connection));
+        let context = context.clone();
+        runtime::spawn(async move {
+            tokio::select! {
+                result = serve_connection(context.clone(), connection.clone(), socket) => if let Err(error) = result {
+                    tracing::debug!(peer = %connection.peer, %error, "an ingress connection failed");
+                },
+                () = connection.expired_unassigned(context.options.first_request_timeout) => {}
+                () = context.shutdown.triggered() => {}
+            }
+        });
+    }
+    Ok(())
+}
+
+fn evict_oldest_if_full(unassigned: &mut VecDeque<Weak<Connection>>, capacity: usize) {
+    if unassigned.len() >= capacity {
+        unassigned.retain(|entry| entry.upgrade().is_some_and(|connection| !connection.is_assigned()));
+    }
+    if unassigned.len() >= capacity
+        && let Some(oldest) = unassigned.pop_front().and_then(|entry| entry.upgrade())
+    {
+        oldest.evicted.notify_one();
+    }
+}
+
+async fn serve_connection(
+    context: Arc<Context>,
+    connection: Arc<Connection>,
+    socket: ClientSocket,
+) -> Result<(), BoxError> {
+    let stream: Box<dyn Stream> = if socket.starts_with_tls().await? {
+        let (stream, cluster) = tls::accept(&context, socket).await?;
+        connection.tls_cluster.get_or_init(|| cluster);
+        stream
+    } else {
+        Box::new(socket)
+    };
+    let (keep_alive_timeout, service_connection) = (context.options.keep_alive_timeout, connection.clone());
+    let service = hyper::service::service_fn(move |request| {
+        let (context, connection) = (context.clone(), service_connection.clone());
+        async move { Ok::<_, Infallible>(proxy::handle(&context, connection, request).await) }
+    });
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().max_buf_size(MAX_HEADER_BYTES as usize);
+    builder.http2().max_header_list_size(MAX_HEADER_BYTES).max_concurrent_streams(MAX_HTTP2_STREAMS);
+    let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    tokio::select! {
+        result = serving.as_mut() => return result,
+        () = connection.unused_for(keep_alive_timeout) => serving.as_mut().graceful_shutdown(),
+    }
+    tokio::select! {
+        result = serving => result,
+        () = connection.unused_for(CLOSE_TIMEOUT) => Ok(()),
+    }
+}

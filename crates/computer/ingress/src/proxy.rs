@@ -1,0 +1,182 @@
+//! Routes one HTTP request, forwards it to a Pod, and streams the response back. Bodies are never buffered.
+
+mod headers;
+mod pool;
+
+pub(crate) use pool::Pool;
+
+use crate::backend::{Backend, Balancer};
+use crate::context::Context;
+use crate::error::Error;
+use crate::limits::Permit;
+use crate::listener::Connection;
+use crate::socket::relay;
+use bytes::Bytes;
+use headers::Target;
+use http::request::Parts;
+use http::{Request, Response, StatusCode, Version};
+use http_body_util::{Either, Empty, Full};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use pool::Sender;
+use runtime::BoxError;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+/// How often an idempotent request is sent again after a Pod has closed the connection without a response.
+const MAX_REPLAYS: usize = 3;
+
+/// Returns the application's response, or an error page.
+pub(crate) async fn handle(
+    context: &Context,
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Response<Either<ResponseBody, Full<Bytes>>> {
+    match forward(context, connection, request).await {
+        Ok(response) => response.map(Either::Left),
+        Err(error) => error.into_response().map(Either::Right),
+    }
+}
+
+async fn forward(
+    context: &Context,
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Result<Response<ResponseBody>, Error> {
+    let (mut head, body) = request.into_parts();
+    let target = Target::parse(&head)?;
+    let cluster = context.hosts.owner(&target.host).ok_or(Error::NotFound)?;
+    // One cluster's TLS key must never protect another cluster's traffic.
+    if connection.tls_cluster.get().is_some_and(|tls_cluster| *tls_cluster != cluster) {
+        return Err(Error::Misdirected);
+    }
+    let (ingress, backend) = context.routes.find(&cluster, &target.host, &target.path).ok_or(Error::NotFound)?;
+    let backend = Backend::of_ingress(context, &ingress, &backend)?;
+    let guard = RequestGuard::acquire(context, &connection, &cluster)?;
+
+    let is_trusted = context.options.trusted_proxies.contains(&connection.peer);
+    let is_upgrade = headers::remove_hop_by_hop(&mut head.headers);
+    let client_upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| is_upgrade);
+    headers::set_forwarding_headers(&mut head.headers, &target, &connection, is_trusted)?;
+    let balancer = Balancer::new(context, backend, connection.peer);
+    let mut response = send(&context.pool, &cluster, balancer, &head, &target, body).await?;
+
+    *response.version_mut() = Version::HTTP_11;
+    headers::remove_hop_by_hop(response.headers_mut());
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(response.map(|body| ResponseBody { body, _guard: Some(guard) }));
+    }
+    let unexpected = || Error::BadGateway("it switched protocols without an upgrade request".to_owned());
+    spawn_relay(context, client_upgrade.ok_or_else(unexpected)?, hyper::upgrade::on(&mut response), guard);
+    Ok(response.map(|body| ResponseBody { body, _guard: None }))
+}
+
+/// Sends the request to an endpoint. Tries another one if nothing was sent, or if the request is safe to repeat.
+async fn send(
+    pool: &Arc<Pool>,
+    cluster: &Arc<str>,
+    mut balancer: Balancer<'_>,
+    head: &Parts,
+    target: &Target,
+    body: Incoming,
+) -> Result<Response<Incoming>, Error> {
+    let mut replays_left = if head.method.is_idempotent() && body.is_end_stream() { MAX_REPLAYS } else { 0 };
+    let mut body = Either::Left(body);
+    loop {
+        let endpoint = balancer.next_endpoint().await?;
+        let mut sender = match pool.take(cluster, &endpoint) {
+            Some(sender) => sender,
+            None => {
+                let Some(stream) = balancer.connect(&endpoint).await else { continue };
+                Sender::handshake(stream, &endpoint).await.map_err(|error| Error::BadGateway(error.to_string()))?
+            }
+        };
+        let mut request = Request::new(body);
+        *request.method_mut() = head.method.clone();
+        *request.uri_mut() = if endpoint.uses_http2 { target.absolute_uri()? } else { target.relative_uri() };
+        *request.headers_mut() = head.headers.clone();
+        let mut failure = match sender.send(request).await {
+            Ok(response) => {
+                pool.put_when_ready(cluster.clone(), endpoint, sender);
+                return Ok(response);
+            }
+            Err(failure) => failure,
+        };
+        pool.remove(cluster, &endpoint);
+        let (unsent_request, message) = (failure.take_message(), failure.into_error().to_string());
+        body = match unsent_request {
+            Some(request) => request.into_body(),
+            None if replays_left > 0 => {
+                replays_left -= 1;
+                Either::Right(Empty::new())
+            }
+            None => return Err(Error::BadGateway(message)),
+        };
+        balancer.record_failure(&endpoint, message);
+    }
+}
+
+/// Relays an upgraded connection, such as a WebSocket, in a new task.
+fn spawn_relay(context: &Context, client: OnUpgrade, backend: OnUpgrade, guard: RequestGuard) {
+    let (shutdown, idle_timeout) = (context.shutdown.clone(), context.options.idle_timeout);
+    let relaying = async move {
+        let _guard = guard;
+        let (client, backend) = tokio::try_join!(client, backend)?;
+        relay(TokioIo::new(client), TokioIo::new(backend), idle_timeout).await.map_err(BoxError::from)
+    };
+    runtime::spawn(async move {
+        if let Some(Err(error)) = shutdown.unless_triggered(relaying).await {
+            tracing::debug!(%error, "an upgraded ingress connection failed");
+        }
+    });
+}
+
+/// Counts an open request against the limits, and keeps its connection open and its cluster awake.
+struct RequestGuard {
+    connection: Arc<Connection>,
+    _permit: Permit,
+    _keep_awake: Box<dyn Send + Sync>,
+}
+
+impl RequestGuard {
+    fn acquire(context: &Context, connection: &Arc<Connection>, cluster: &str) -> Result<Self, Error> {
+        connection.assign(context, cluster)?;
+        let _permit = context.request_limiter.try_acquire(cluster, connection.peer)?;
+        connection.open_requests.send_modify(|count| *count += 1);
+        Ok(Self { connection: connection.clone(), _permit, _keep_awake: context.clusters.keep_awake(cluster) })
+    }
+}
+
+impl Drop for RequestGuard {
+    fn drop(&mut self) {
+        self.connection.open_requests.send_modify(|count| *count -= 1);
+    }
+}
+
+/// The application's response body. The request counts as open until it has been sent.
+pub(crate) struct ResponseBody {
+    body: Incoming,
+    _guard: Option<RequestGuard>,
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut std::task::Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

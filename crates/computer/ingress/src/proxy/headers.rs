@@ -1,0 +1,131 @@
+//! Validates the target of a proxied request, and rewrites the headers of requests and responses.
+
+use crate::error::Error;
+use crate::listener::Connection;
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
+use http::request::Parts;
+use http::uri::{Authority, PathAndQuery};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const INVALID_HOST: Error = Error::BadRequest("the request needs exactly one valid Host header");
+
+/// The host and path that a request addresses.
+pub(super) struct Target {
+    /// Lowercase, without a port or a trailing dot.
+    pub(super) host: String,
+    /// Percent-decoded and without repeated slashes. It is used only for routing.
+    pub(super) path: String,
+    authority: Authority,
+    original_path_and_query: PathAndQuery,
+}
+
+impl Target {
+    pub(super) fn parse(head: &Parts) -> Result<Self, Error> {
+        let from_header = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
+        let authority = head.uri.authority().cloned().or_else(from_header).ok_or(INVALID_HOST)?;
+        if head.headers.get_all(HOST).iter().count() > 1 || authority.as_str().contains(['@', '*']) {
+            return Err(INVALID_HOST);
+        }
+        let original = head.uri.path_and_query().filter(|original| original.path().starts_with('/'));
+        let Some(original) = original.filter(|_| head.method != http::Method::CONNECT) else {
+            return Err(Error::BadRequest("the request target must be a path, and CONNECT is not supported"));
+        };
+        let mut path: Vec<u8> = percent_encoding::percent_decode_str(original.path()).collect();
+        path.dedup_by(|next, previous| *next == b'/' && *previous == b'/');
+        let path = String::from_utf8_lossy(&path).into_owned();
+        // The application would resolve `/public/../admin` to a path that no rule exposes. Some servers also accept a
+        // backslash as the separator, or ignore `;` and the rest of a segment.
+        if path.split(['/', '\\']).any(|segment| matches!(segment.split(';').next(), Some("." | ".."))) {
+            return Err(Error::BadRequest("the path must not contain `.` or `..` segments"));
+        }
+        let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
+        Ok(Self { host, path, authority, original_path_and_query: original.clone() })
+    }
+
+    /// The URI for an HTTP/1 backend.
+    pub(super) fn relative_uri(&self) -> Uri {
+        self.original_path_and_query.clone().into()
+    }
+
+    /// The URI for an HTTP/2 backend.
+    pub(super) fn absolute_uri(&self) -> Result<Uri, Error> {
+        let origin = Uri::builder().scheme("http").authority(self.authority.clone());
+        origin.path_and_query(self.original_path_and_query.clone()).build().map_err(|_| INVALID_HOST)
+    }
+}
+
+/// Removes the headers that apply to one connection only. Keeps a WebSocket upgrade, and returns whether there is one.
+/// Other upgrades are dropped, because `h2c` would let the client send further requests past the path rules.
+pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) -> bool {
+    let contains = |name, token: &str| tokens(headers, name).any(|listed| listed.eq_ignore_ascii_case(token));
+    let is_websocket = contains(CONNECTION, "upgrade") && contains(UPGRADE, "websocket");
+    let accepts_trailers = contains(TE, "trailers");
+    if headers.remove(TRANSFER_ENCODING).is_some() {
+        headers.remove(CONTENT_LENGTH);
+    }
+    let listed: Vec<HeaderName> = tokens(headers, CONNECTION).filter_map(|name| name.parse().ok()).collect();
+    for name in listed.into_iter().chain([CONNECTION, UPGRADE, TE]) {
+        headers.remove(name);
+    }
+    // A CGI server would turn `Proxy` into the variable `HTTP_PROXY`.
+    for name in ["keep-alive", "proxy", "proxy-authorization", "proxy-connection"] {
+        headers.remove(name);
+    }
+    if accepts_trailers {
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+    }
+    if is_websocket {
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    }
+    is_websocket
+}
+
+/// Sets `Host` and the headers that describe the client. Existing values are kept only if the peer `is_trusted`.
+pub(super) fn set_forwarding_headers(
+    headers: &mut HeaderMap,
+    target: &Target,
+    connection: &Connection,
+    is_trusted: bool,
+) -> Result<(), Error> {
+    if !is_trusted {
+        for name in headers.keys().filter(|name| describes_client(name)).cloned().collect::<Vec<_>>() {
+            headers.remove(name);
+        }
+    }
+    let host = header_value(target.authority.as_str().as_bytes())?;
+    let peer = header_value(connection.peer.to_string().as_bytes())?;
+    let scheme = if connection.tls_cluster.get().is_some() { "https" } else { "http" };
+    headers.entry("x-forwarded-proto").or_insert(HeaderValue::from_static(scheme));
+    headers.entry("x-forwarded-host").or_insert(host.clone());
+    headers.entry("x-real-ip").or_insert(peer.clone());
+    headers.insert(HOST, host);
+    headers.append(FORWARDED_FOR, peer);
+    join_values(headers, FORWARDED_FOR, b", ")?;
+    // HTTP/2 clients may split their cookies over several headers, which HTTP/1 does not allow.
+    join_values(headers, COOKIE, b"; ")
+}
+
+/// Also matches names with underscores, which CGI and WSGI servers do not distinguish from hyphens.
+fn describes_client(name: &HeaderName) -> bool {
+    let name = name.as_str().replace('_', "-");
+    name.starts_with("x-forwarded-") || name == "forwarded" || name == "x-real-ip"
+}
+
+fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    headers.get_all(name).into_iter().flat_map(|value| value.to_str().unwrap_or_default().split(',')).map(str::trim)
+}
+
+fn join_values(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) -> Result<(), Error> {
+    let values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
+    if values.len() > 1 {
+        let joined = header_value(&values.join(separator))?;
+        headers.insert(name, joined);
+    }
+    Ok(())
+}
+
+fn header_value(bytes: &[u8]) -> Result<HeaderValue, Error> {
+    HeaderValue::from_bytes(bytes).map_err(|_| Error::BadRequest("a header has an invalid value"))
+}

@@ -1,0 +1,131 @@
+//! Matches a host name and a path against the Ingresses of one cluster.
+
+use crate::hosts::wildcard_for;
+use controller_runtime::{Informer, Informers, ObjectKey};
+use k8s_openapi::api::networking::v1::{
+    HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressRule, IngressTLS,
+};
+use serde_json::{Value, json};
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+const CLASS_NAME: &str = "socialweb";
+const CONTROLLER_NAME: &str = "socialweb.computer/ingress";
+const LEGACY_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+/// Indexes Ingresses by the hosts of their rules and TLS entries.
+const HOST_INDEX: &str = "ingress.host";
+/// The index value of a rule without a host, and of a default backend.
+const ANY_HOST: &str = "";
+
+/// The built-in IngressClass, which the API server should serve in every cluster.
+#[must_use]
+pub fn default_class() -> Value {
+    json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "IngressClass",
+        "metadata": {"name": CLASS_NAME, "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}},
+        "spec": {"controller": CONTROLLER_NAME},
+    })
+}
+
+pub(crate) struct Routes {
+    pub(crate) ingresses: Informer<Ingress>,
+    pub(crate) classes: Informer<IngressClass>,
+}
+
+impl Routes {
+    pub(crate) fn new(informers: &Informers) -> Self {
+        let ingresses = informers.of::<Ingress>();
+        ingresses.store().add_index(HOST_INDEX, |ingress| {
+            let tls_hosts = tls_entries(ingress).flat_map(|tls| tls.hosts.iter().flatten().map(String::as_str));
+            let hosts = rules(ingress).map(host_of).chain(tls_hosts).chain(default_backend(ingress).map(|_| ANY_HOST));
+            hosts.map(str::to_owned).collect()
+        });
+        Self { ingresses, classes: informers.of() }
+    }
+
+    /// Whether the Ingress has no class, or a class of this controller.
+    pub(crate) fn is_served(&self, cluster: &Arc<str>, ingress: &Ingress) -> bool {
+        let annotated = ingress.metadata.annotations.as_ref().and_then(|all| all.get(LEGACY_CLASS_ANNOTATION));
+        match annotated.or_else(|| ingress.spec.as_ref()?.ingress_class_name.as_ref()).map(String::as_str) {
+            None | Some(CLASS_NAME) => true,
+            Some(name) => self.classes.store().get(&ObjectKey::new(cluster.clone(), "", name)).is_some_and(|class| {
+                class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER_NAME)
+            }),
+        }
+    }
+
+    /// Returns the key of the matching Ingress, and its backend.
+    ///
+    /// The order of precedence is: the most specific host, the longest path, `Exact` before `Prefix`, and the oldest
+    /// Ingress. Default backends apply only if no rule matches.
+    pub(crate) fn find(&self, cluster: &Arc<str>, host: &str, path: &str) -> Option<(ObjectKey, IngressBackend)> {
+        let mut fallback = None;
+        for pattern in [host, &wildcard_for(host), ANY_HOST] {
+            let ingresses = self.with_host(cluster, pattern);
+            let candidates = ingresses.iter().flat_map(|(key, ingress)| {
+                let entries = rules(ingress).filter(|rule| host_of(rule) == pattern).flat_map(paths);
+                entries.filter_map(move |entry| Some((match_rank(entry, path)?, key, &entry.backend)))
+            });
+            if let Some((_, key, backend)) = candidates.min_by_key(|(rank, ..)| Reverse(*rank)) {
+                return Some((key.clone(), backend.clone()));
+            }
+            fallback = fallback.or_else(|| {
+                ingresses.iter().find_map(|(key, ingress)| Some((key.clone(), default_backend(ingress)?.clone())))
+            });
+        }
+        fallback
+    }
+
+    /// Returns the key of the Secret with the certificate for a host name.
+    pub(crate) fn tls_secret(&self, cluster: &Arc<str>, host: &str) -> Option<ObjectKey> {
+        [host, &wildcard_for(host), ANY_HOST].into_iter().find_map(|pattern| {
+            self.with_host(cluster, pattern).iter().find_map(|(key, ingress)| {
+                let entry = tls_entries(ingress)
+                    .find(|tls| tls.hosts.iter().flatten().any(|listed| listed == pattern))
+                    .or_else(|| tls_entries(ingress).find(|tls| tls.hosts.as_ref().is_none_or(Vec::is_empty)))?;
+                Some(key.sibling(entry.secret_name.as_deref()?))
+            })
+        })
+    }
+
+    /// The served Ingresses that mention a host pattern, oldest first.
+    fn with_host(&self, cluster: &Arc<str>, pattern: &str) -> Vec<(ObjectKey, Arc<Ingress>)> {
+        let mut ingresses = self.ingresses.store().indexed(HOST_INDEX, cluster, pattern);
+        ingresses.retain(|(_, ingress)| self.is_served(cluster, ingress));
+        ingresses.sort_by_key(|(_, ingress)| ingress.metadata.creation_timestamp.clone());
+        ingresses
+    }
+}
+
+pub(crate) fn rules(ingress: &Ingress) -> impl Iterator<Item = &IngressRule> {
+    ingress.spec.as_ref().and_then(|spec| spec.rules.as_deref()).unwrap_or_default().iter()
+}
+
+pub(crate) fn paths(rule: &IngressRule) -> impl Iterator<Item = &HTTPIngressPath> {
+    rule.http.iter().flat_map(|http| &http.paths)
+}
+
+pub(crate) fn tls_entries(ingress: &Ingress) -> std::slice::Iter<'_, IngressTLS> {
+    ingress.spec.as_ref().and_then(|spec| spec.tls.as_deref()).unwrap_or_default().iter()
+}
+
+pub(crate) fn default_backend(ingress: &Ingress) -> Option<&IngressBackend> {
+    ingress.spec.as_ref()?.default_backend.as_ref()
+}
+
+/// The rule's host, or an empty string if it applies to every host.
+pub(crate) fn host_of(rule: &IngressRule) -> &str {
+    rule.host.as_deref().unwrap_or(ANY_HOST)
+}
+
+/// If the entry matches, returns the length of its path and whether it is exact. A prefix matches whole segments.
+fn match_rank(entry: &HTTPIngressPath, request_path: &str) -> Option<(usize, bool)> {
+    let path = percent_encoding::percent_decode_str(entry.path.as_deref().unwrap_or_default()).decode_utf8_lossy();
+    if entry.path_type == "Exact" {
+        return (path == request_path).then_some((path.len(), true));
+    }
+    let prefix = path.trim_end_matches('/');
+    let rest = request_path.strip_prefix(prefix)?;
+    (rest.is_empty() || rest.starts_with('/')).then_some((prefix.len(), false))
+}

@@ -1,0 +1,119 @@
+//! The Ingress status controller: publishes each Ingress's address, and records an Event for each part of it that has
+//! no effect. Routing does not depend on this controller.
+
+use crate::backend::Backend;
+use crate::context::Context;
+use crate::routes::{default_backend, host_of, paths, rules, tls_entries};
+use api::Cluster;
+use async_trait::async_trait;
+use controller_runtime::{
+    Action, BoxError, Change, Controller, ControllerOptions, EventRecorder, ObjectKey, Patch, Reconciler, Store,
+};
+use k8s_openapi::api::networking::v1::Ingress;
+use runtime::TaskSet;
+use serde_json::json;
+use std::sync::Arc;
+
+/// Other controllers' annotations contain this, as in `nginx.ingress.kubernetes.io/auth-url`.
+const FOREIGN_ANNOTATION_MARKER: &str = "ingress.kubernetes.io/";
+/// Limits the Secrets that one reconcile reads, and the Events that it records.
+const MAX_CHECKS: usize = 16;
+
+pub(crate) fn spawn(context: Arc<Context>, events: EventRecorder, tasks: &mut TaskSet) {
+    let ingresses = &context.routes.ingresses;
+    let [for_clusters, for_classes, for_secrets] = std::array::from_fn(|_| ingresses.store().clone());
+    Controller::new("ingress-status", ControllerOptions::default())
+        .primary(ingresses)
+        .watch(&context.cluster_objects, move |change| {
+            cluster_with_changed_grants(change).map(|cluster| keys_in(&for_clusters, cluster)).unwrap_or_default()
+        })
+        .watch(&context.routes.classes, move |change| keys_in(&for_classes, &change.key.cluster))
+        .watch(&context.secrets, move |change| {
+            let ObjectKey { cluster, namespace, name } = &change.key;
+            let mut users = for_secrets.in_namespace(cluster, namespace);
+            users.retain(|ingress| tls_entries(ingress).any(|tls| tls.secret_name.as_deref() == Some(name)));
+            users.iter().map(|ingress| ObjectKey::of(cluster.clone(), &ingress.metadata)).collect()
+        })
+        .require(&context.services)
+        .spawn(tasks, Arc::new(StatusReconciler { context, events }));
+}
+
+/// Returns the cluster's name on the server if it is new, or the operator has changed its host names.
+fn cluster_with_changed_grants(change: &Change<Cluster>) -> Option<&str> {
+    let after = change.after.as_ref()?;
+    let is_changed = change.before.as_ref().is_none_or(|before| before.granted_hosts().ne(after.granted_hosts()));
+    after.status.logical_cluster.as_deref().filter(|_| is_changed)
+}
+
+fn keys_in(ingresses: &Store<Ingress>, cluster: &str) -> Vec<ObjectKey> {
+    ingresses.in_cluster(cluster).iter().map(|ingress| ObjectKey::of(cluster, &ingress.metadata)).collect()
+}
+
+struct StatusReconciler {
+    context: Arc<Context>,
+    events: EventRecorder,
+}
+
+#[async_trait]
+impl Reconciler for StatusReconciler {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
+        let Context { routes, hosts, clusters, client, .. } = &*self.context;
+        let (Some(ingress), Some(_)) = (routes.ingresses.store().get(key), clusters.get(&key.cluster)) else {
+            return Ok(Action::Done);
+        };
+        let is_served = routes.is_served(&key.cluster, &ingress);
+        let is_reachable = is_served
+            && (default_backend(&ingress).is_some() || rules(&ingress).any(|rule| self.may_use(key, host_of(rule))));
+        let subdomain = hosts.subdomain_of(&key.cluster);
+        let addresses = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref());
+        let is_published =
+            addresses.unwrap_or_default().iter().any(|entry| entry.hostname.as_ref() == Some(&subdomain));
+        if is_published != is_reachable {
+            let addresses = is_reachable.then(|| json!([{"hostname": subdomain}]));
+            let patch = Patch::Merge(json!({"status": {"loadBalancer": {"ingress": addresses}}}));
+            // This write causes another reconcile, which records the warnings.
+            client.cluster(key.cluster.clone()).patch_status::<Ingress>(&key.namespace, &key.name, &patch).await?;
+        } else if is_served {
+            for (reason, message) in self.warnings(key, &ingress).await?.into_iter().take(MAX_CHECKS) {
+                self.events.warning(&key.cluster, &*ingress, reason, message);
+            }
+        }
+        Ok(Action::Done)
+    }
+}
+
+impl StatusReconciler {
+    fn may_use(&self, ingress: &ObjectKey, host: &str) -> bool {
+        host.is_empty() || self.context.hosts.owner(host).as_ref() == Some(&ingress.cluster)
+    }
+
+    /// Returns the reason and message of an Event for each problem.
+    async fn warnings(&self, key: &ObjectKey, ingress: &Ingress) -> Result<Vec<(&'static str, String)>, BoxError> {
+        let (context, mut warnings) = (&self.context, Vec::new());
+        for host in rules(ingress).map(host_of).filter(|host| !self.may_use(key, host)) {
+            let message = format!(
+                "this cluster does not own the host {host}; use {} or a name below it, or ask the operator for a grant",
+                context.hosts.subdomain_of(&key.cluster)
+            );
+            warnings.push(("HostNotGranted", message));
+        }
+        for backend in rules(ingress).flat_map(paths).map(|path| &path.backend).chain(default_backend(ingress)) {
+            if let Err(error) = Backend::of_ingress(context, key, backend) {
+                warnings.push(("InvalidBackend", error.to_string()));
+            }
+        }
+        for (annotation, _) in ingress.metadata.annotations.iter().flatten() {
+            if annotation.contains(FOREIGN_ANNOTATION_MARKER) {
+                warnings.push(("UnsupportedAnnotation", format!("the built-in controller ignores {annotation}")));
+            }
+        }
+        for tls in tls_entries(ingress).take(MAX_CHECKS) {
+            if let Some(secret) = &tls.secret_name
+                && let Err(error) = context.certificates.get(&key.sibling(secret)).await?
+            {
+                warnings.push(("InvalidCertificate", format!("cannot use Secret {secret}: {error}")));
+            }
+        }
+        Ok(warnings)
+    }
+}

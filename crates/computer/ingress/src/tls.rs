@@ -1,0 +1,141 @@
+//! Terminates TLS with the certificate from an Ingress's Secret, or else with the operator's default certificate.
+
+use crate::Stream;
+use crate::context::Context;
+use crate::socket::ClientSocket;
+use controller_runtime::{Client, ClientError, ObjectKey, Store};
+use k8s_openapi::api::core::v1::Secret;
+use lru::LruCache;
+use runtime::BoxError;
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio_rustls::LazyConfigAcceptor;
+
+const MAX_CACHED_SECRETS: NonZeroUsize = NonZeroUsize::new(256).expect("256 is not zero");
+const MAX_CHAIN_BYTES: usize = 64 << 10;
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The reason why a certificate cannot be used. It never quotes the key.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct CertificateError(String);
+
+type ParsedCertificate = Result<Arc<ServerConfig>, CertificateError>;
+
+/// Performs the handshake. Returns the decrypted stream, and the cluster that owns the requested server name.
+pub(crate) async fn accept(context: &Context, socket: ClientSocket) -> Result<(Box<dyn Stream>, Arc<str>), BoxError> {
+    let handshake = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+    let host = handshake.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
+    let cluster = context.hosts.owner(&host).ok_or("no cluster owns the TLS server name")?;
+    let from_secret = match context.routes.tls_secret(&cluster, &host) {
+        Some(secret) => context.certificates.get(&secret).await?.ok(),
+        None => None,
+    };
+    let config = from_secret
+        .or_else(|| context.options.default_certificate.as_ref().map(DefaultCertificate::current))
+        .ok_or("the TLS server name has no certificate")?;
+    Ok((Box::new(handshake.into_stream(config).await?), cluster))
+}
+
+/// A cache of the certificates in TLS Secrets.
+pub(crate) struct SecretCertificates {
+    client: Client,
+    /// Provides only the current resource versions, because the shared informer strips the data of Secrets.
+    secrets: Store<Secret>,
+    cache: Mutex<LruCache<ObjectKey, CacheEntry>>,
+}
+
+struct CacheEntry {
+    resource_version: Option<String>,
+    certificate: ParsedCertificate,
+}
+
+impl SecretCertificates {
+    pub(crate) fn new(client: Client, secrets: Store<Secret>) -> Self {
+        Self { client, secrets, cache: Mutex::new(LruCache::new(MAX_CACHED_SECRETS)) }
+    }
+
+    /// Returns the certificate of a Secret. The inner error means that the Secret is missing or invalid.
+    pub(crate) async fn get(&self, key: &ObjectKey) -> Result<ParsedCertificate, ClientError> {
+        let Some(current) = self.secrets.get(key) else {
+            return Ok(Err(CertificateError("it does not exist".to_owned())));
+        };
+        if let Some(entry) = lock(&self.cache).get(key)
+            && entry.resource_version == current.metadata.resource_version
+        {
+            return Ok(entry.certificate.clone());
+        }
+        let secret = self.client.cluster(key.cluster.clone()).get(&key.namespace, &key.name).await?;
+        let Secret { metadata, data, .. } = secret.unwrap_or_default();
+        let field = |name: &str| data.as_ref().and_then(|data| data.get(name)).map_or(&[][..], |value| &value.0);
+        let certificate = parse(field("tls.crt"), field("tls.key"));
+        let entry = CacheEntry { resource_version: metadata.resource_version, certificate: certificate.clone() };
+        lock(&self.cache).put(key.clone(), entry);
+        Ok(certificate)
+    }
+}
+
+/// A certificate in PEM files, which are read again at most once a minute.
+#[derive(Debug)]
+pub struct DefaultCertificate {
+    chain_file: PathBuf,
+    key_file: PathBuf,
+    loaded: Mutex<(Instant, Arc<ServerConfig>)>,
+}
+
+impl DefaultCertificate {
+    /// Loads the certificate chain and its private key.
+    ///
+    /// # Errors
+    /// If a file is unreadable or invalid, or the key does not match the certificate.
+    pub fn load(chain_file: PathBuf, key_file: PathBuf) -> Result<Self, CertificateError> {
+        let loaded = Mutex::new((Instant::now(), parse_files(&chain_file, &key_file)?));
+        Ok(Self { chain_file, key_file, loaded })
+    }
+
+    fn current(&self) -> Arc<ServerConfig> {
+        let (loaded_at, config) = &mut *lock(&self.loaded);
+        if loaded_at.elapsed() > RELOAD_INTERVAL {
+            *loaded_at = Instant::now();
+            match parse_files(&self.chain_file, &self.key_file) {
+                Ok(reloaded) => *config = reloaded,
+                Err(error) => tracing::warn!(%error, "the ingress keeps its previous default certificate"),
+            }
+        }
+        config.clone()
+    }
+}
+
+fn parse_files(chain_file: &Path, key_file: &Path) -> ParsedCertificate {
+    let read =
+        |path: &Path| std::fs::read(path).map_err(|error| CertificateError(format!("{}: {error}", path.display())));
+    parse(&read(chain_file)?, &read(key_file)?)
+}
+
+fn parse(chain_pem: &[u8], key_pem: &[u8]) -> ParsedCertificate {
+    let invalid = |message: &str| CertificateError(message.to_owned());
+    if chain_pem.len() > MAX_CHAIN_BYTES {
+        return Err(invalid("the certificate chain is larger than 64 KiB"));
+    }
+    let chain = CertificateDer::pem_slice_iter(chain_pem).collect::<Result<Vec<_>, _>>().unwrap_or_default();
+    if chain.is_empty() {
+        return Err(invalid("the certificate is missing or not in PEM format"));
+    }
+    let key = PrivateKeyDer::from_pem_slice(key_pem)
+        .map_err(|_| invalid("the private key is missing, encrypted or not in PEM format"))?;
+    let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+        .map_err(|error| invalid(&format!("the key is unsupported or does not match the certificate ({error})")))?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,6 @@
+//! Tests the proxy over real sockets, with an in-memory API server and in-process applications in place of Pods.
+
+mod fixture;
+mod protocols;
+mod routing;
+mod tenants;

@@ -1,0 +1,89 @@
+//! The `serve` flags for Ingresses, LoadBalancer Services and waking clusters, and the arguments of `ingress`.
+
+use super::{existing_file, units};
+use clap::{Args, Subcommand, value_parser};
+use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+/// Leaves room for a cluster's label in a DNS name of 253 characters.
+const MAX_DOMAIN_LENGTH: usize = 189;
+
+#[derive(Args, Clone)]
+#[command(next_help_heading = "Ingress")]
+pub(crate) struct IngressFlags {
+    /// Serve Ingresses over HTTP and HTTPS on this address (repeatable). Port 0 is the port of the last run, else a
+    /// free one
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub(crate) ingress_listen: Vec<SocketAddr>,
+    /// The domain in which each cluster gets a subdomain. Required except on loopback [default: localhost]
+    #[arg(long, value_name = "DOMAIN", value_parser = parse_domain, requires = "ingress_listen")]
+    pub(crate) ingress_domain: Option<String>,
+    /// The certificate chain (PEM) for hosts without a TLS Secret, usually a wildcard. It is reloaded every minute
+    #[arg(long, value_name = "FILE", value_parser = existing_file, requires_all = ["ingress_tls_key", "ingress_listen"])]
+    pub(crate) ingress_tls_cert: Option<PathBuf>,
+    /// The certificate's private key (PEM)
+    #[arg(long, value_name = "FILE", value_parser = existing_file, requires = "ingress_tls_cert")]
+    pub(crate) ingress_tls_key: Option<PathBuf>,
+    /// A reverse proxy whose X-Forwarded headers are passed on to applications
+    #[arg(long, value_name = "IP", requires = "ingress_listen")]
+    pub(crate) ingress_trusted_proxy: Vec<IpAddr>,
+    /// The TCP ports for LoadBalancer Services, such as 20000-20999, on the first --ingress-listen address
+    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_port_range, requires = "ingress_listen")]
+    pub(crate) load_balancer_ports: Option<RangeInclusive<u16>>,
+    /// Maximum LoadBalancer ports of one account, or of one of the operator's clusters
+    #[arg(long, value_name = "N", default_value_t = 8)]
+    pub(crate) account_max_ports: u16,
+    /// Maximum Ingress and LoadBalancer connections of one account, or of one of the operator's clusters
+    #[arg(long, value_name = "N", default_value_t = 1024, value_parser = value_parser!(u16).range(1..=3072))]
+    pub(crate) account_max_connections: u16,
+    /// How long a request waits for a sleeping cluster before it gets 503
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_positive_duration)]
+    pub(crate) wake_timeout: u32,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum IngressCommand {
+    /// Let the Ingresses of a cluster serve a host name outside its subdomain
+    Grant {
+        /// A host name, or a wildcard for one label such as `*.example.com`
+        #[arg(value_parser = parse_host)]
+        host: String,
+        /// The name of one of the operator's clusters, or the logical cluster that `cluster get` shows for any cluster
+        #[arg(long)]
+        cluster: String,
+    },
+    /// Withdraw the grant of a host name
+    Revoke {
+        /// The host name or wildcard, as it was granted
+        #[arg(value_parser = parse_host)]
+        host: String,
+    },
+    /// List the granted host names
+    #[command(visible_alias = "ls")]
+    List,
+}
+
+/// Parses a duration into seconds that are at least 1 and fit an `i32`.
+pub(super) fn parse_positive_duration(text: &str) -> Result<u32, String> {
+    let seconds = Some(units::seconds(text)?).filter(|seconds| seconds.cast_signed() > 0);
+    seconds.ok_or_else(|| format!("the duration must be from 1 to {} seconds", i32::MAX))
+}
+
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    let host = Some(text.trim_end_matches('.').to_ascii_lowercase()).filter(|host| api::ingress::is_host_pattern(host));
+    host.ok_or("expected an ASCII DNS name such as apps.example.com, without a scheme or port")
+}
+
+fn parse_domain(text: &str) -> Result<String, String> {
+    let domain = Some(parse_host(text)?).filter(|domain| !domain.starts_with('*') && domain.len() <= MAX_DOMAIN_LENGTH);
+    domain.ok_or_else(|| format!("the domain must have no wildcard, and at most {MAX_DOMAIN_LENGTH} characters"))
+}
+
+fn parse_port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.parse(), last.parse()) {
+        (Ok(first), Ok(last)) if 0 < first && first <= last => Ok(first..=last),
+        _ => Err("expected ascending ports from 1 to 65535, such as 20000-20999"),
+    }
+}

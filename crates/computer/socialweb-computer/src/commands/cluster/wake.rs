@@ -1,0 +1,52 @@
+//! `cluster wake`: wakes a sleeping cluster, on this host or through a remote server's public API (the gateway).
+
+use super::POLL_INTERVAL;
+use super::backend::Backend;
+use crate::output::{Format, Progress};
+use crate::remote::{gateway_nsid, printable};
+use anyhow::{Result, bail, ensure};
+use api::Cluster;
+use api::sleep::{SleepPhase, wake_patch};
+use atproto::xrpc::Call;
+use controller_runtime::Patch;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// The server normally reports a failure much earlier, after `serve --wake-timeout`.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
+
+pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
+    // The fingerprint changes when the server has seen this request. Until then, a failure is that of an earlier wake.
+    let old_fingerprint = get_running(backend, name).await?.status.sleep.map(|sleep| sleep.fingerprint);
+    match backend {
+        Backend::Local(client) => {
+            client.patch::<Cluster>("", name, &Patch::Merge(wake_patch())).await?;
+        }
+        Backend::Gateway(session) => {
+            let call = Call::procedure(&gateway_nsid("wakeCluster")).json(&json!({"name": name}));
+            session.call::<Value>(&call).await?;
+        }
+    }
+    let (started, mut progress) = (Instant::now(), Progress::new());
+    let mut cluster = get_running(backend, name).await?;
+    while !no_wait && let Some(sleep) = &cluster.status.sleep {
+        let message = printable(cluster.sleep_message());
+        let has_failed = sleep.phase == SleepPhase::WakeFailed && old_fingerprint.as_ref() != Some(&sleep.fingerprint);
+        if has_failed || started.elapsed() > WAIT_TIMEOUT {
+            bail!("cluster {name:?} could not wake: {message}");
+        }
+        progress.update(&format!("waking {name}"));
+        tokio::time::sleep(POLL_INTERVAL).await;
+        cluster = get_running(backend, name).await?;
+    }
+    drop(progress);
+    let state = if cluster.status.sleep.is_some() { "waking" } else { "awake" };
+    output.print(&cluster, || format!("cluster {name} is {state}"))
+}
+
+async fn get_running(backend: &Backend, name: &str) -> Result<Cluster> {
+    let cluster = backend.get(name).await?;
+    ensure!(cluster.metadata.deletion_timestamp.is_none(), "cluster {name:?} is being deleted");
+    ensure!(cluster.is_running(), "cluster {name:?} is stopped; start it with `cluster start`");
+    Ok(cluster)
+}

@@ -1,0 +1,149 @@
+//! A cluster with `--sleep-after` stops its Pods and releases its VMs when it is idle, and wakes on demand.
+
+use crate::ingress::{SITE_MANIFEST, expose_load_balancer};
+use anyhow::{Context, Result, ensure};
+use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag, wait_until_asleep};
+use e2e::{Artifacts, DebianImage, IMAGE, Kubectl, Registry, TestEnv, WAIT_TIMEOUT, until};
+use serde_json::json;
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+const CLUSTER: &str = "app";
+/// Three times the idle time that [`enable_sleep`] sets.
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(6);
+
+#[test]
+fn a_hundred_concurrent_requests_wake_a_postgresql_application_once() -> Result<()> {
+    let registry = Registry::start()?;
+    for image in [DebianImage::POSTGRES, DebianImage::WEB] {
+        image.push(&registry, Path::new(env!("CARGO_TARGET_TMPDIR")))?;
+    }
+    let (env, kubectl, site) = start_cluster(&registry.serve_flag())?;
+    registry.create_secret(&kubectl, "registry")?;
+    kubectl.apply(&include_str!("manifests/guestbook.yaml").replace("REGISTRY", registry.address()))?;
+    kubectl.apply(include_str!("manifests/guestbook-ingress.yaml"))?;
+    until("the database", 3 * WAIT_TIMEOUT, || Ok(kubectl.wait(&["pod/db-0"], "--for=condition=Ready").is_ok()))?;
+    kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
+    let insert = "insert into visits select from generate_series(1, 1000)";
+    kubectl.run_ok(&["exec", "db-0", "--", "psql", "--host=/tmp", "--command", insert])?;
+    let generations = || kubectl.output(&["get", "deployment,statefulset", "-o=jsonpath={..metadata.generation}"]);
+    let original_generations = generations()?;
+
+    enable_sleep(&env)?;
+    wait_until_asleep(&env, CLUSTER)?;
+    // None of these wakes the cluster: a server crash, new settings, API reads, and a request that matches no rule.
+    env.crash();
+    env.start()?;
+    env.run(&["cluster", "update", CLUSTER, "--sleep-after=1h"])?;
+    kubectl.run_ok(&["get", "all"])?;
+    site.expect("/robots.txt", 404, "no Ingress matches")?;
+    thread::sleep(OBSERVATION_PERIOD);
+    ensure!(env.machines()?.is_empty() && env.run(&["cluster", "list"])?.contains("Asleep"), "the cluster woke");
+
+    thread::scope(|scope| {
+        let clients = [(); 100].map(|()| scope.spawn(|| site.expect("/cgi-bin/visits", 200, "1000 visits")));
+        clients.into_iter().try_for_each(|client| client.join().expect("the client does not panic"))
+    })?;
+    let wake_count = std::fs::read_to_string(env.directory().join("serve.log"))?.matches("Waking").count();
+    ensure!(wake_count == 1 && env.machines()?.len() == 1, "expected one wake with one VM, got {wake_count} wakes");
+    ensure!(generations()? == original_generations, "a workload's spec was edited");
+    let log = kubectl.output(&["logs", "db-0"])?;
+    ensure!(log.contains("database system was shut down at"), "PostgreSQL did not shut down cleanly: {log}");
+    delete_cluster(env)
+}
+
+#[test]
+fn a_wake_that_cannot_succeed_answers_503_with_the_reason() -> Result<()> {
+    let (env, kubectl, site) = start_cluster("--max-node-cpus=1")?;
+    kubectl.apply(&SITE_MANIFEST.replace("env:", "resources: {requests: {cpu: 2}}\n          env:"))?;
+    enable_sleep(&env)?;
+    wait_until_asleep(&env, CLUSTER)?;
+    let reason = "it requests cpu 2, but the largest node has";
+    site.expect("/", 503, reason)?;
+    let error = env.run(&["cluster", "wake", CLUSTER]).err().context("the wake succeeded")?;
+    ensure!(format!("{error:#}").contains(reason), "unexpected error: {error:#}");
+
+    // Fixing the Deployment wakes the cluster without a request.
+    wait_until_asleep(&env, CLUSTER)?;
+    kubectl.run_ok(&["set", "resources", "deployment/site", "--requests=cpu=100m"])?;
+    env.wait_for_machine()?;
+    site.wait_for("/", 200, "version 1")?;
+    delete_cluster(env)
+}
+
+#[test]
+fn bare_pods_and_streams_prevent_sleep_and_a_due_cron_job_ends_it() -> Result<()> {
+    let (env, kubectl, site) = start_cluster("--hold=1h")?;
+    kubectl.apply(SITE_MANIFEST)?;
+    kubectl.run_ok(&["run", "bare", "--image", IMAGE, "--command", "--", "sleep", "9999"])?;
+    site.wait_for("/", 200, "version 1")?;
+    enable_sleep(&env)?;
+    let ensure_stays_awake = |condition: &str| {
+        let describe = || env.run(&["cluster", "get", CLUSTER]);
+        until(condition, WAIT_TIMEOUT, || Ok(describe()?.contains(condition)))?;
+        thread::sleep(OBSERVATION_PERIOD);
+        ensure!(describe()?.contains(condition), "the cluster did not stay awake");
+        Ok(())
+    };
+    ensure_stays_awake("Asleep=False (KeptAwake) Pod default/bare has no built-in controller")?;
+    let shell = kubectl.stream(&["exec", "-i", "deployment/site", "--", "sh", "-c", "echo started; cat"])?;
+    shell.wait_for_output("started", WAIT_TIMEOUT)?;
+    kubectl.run_ok(&["delete", "pod/bare", "--now"])?;
+    ensure_stays_awake("Asleep=False (Active)")?;
+    drop(shell);
+    wait_until_asleep(&env, CLUSTER)?;
+
+    kubectl.run_ok(&["create", "cronjob", "report", "--image", IMAGE, "--schedule=* * * * *", "--", "true"])?;
+    env.wait_for_machine()?;
+    kubectl.until("cronjob/report", |cron_job| cron_job["status"]["lastSuccessfulTime"].is_string())?;
+    delete_cluster(env)
+}
+
+#[test]
+fn pods_get_sigterm_on_stop_and_on_sleep_and_a_tcp_connection_wakes_them() -> Result<()> {
+    let (env, kubectl, site) = start_cluster(&single_port_flag()?)?;
+    // The server appends each signal to /www/signals, which this volume preserves.
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "www"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}}});
+    kubectl.apply(&claim.to_string())?;
+    let manifest = SITE_MANIFEST
+        .replace("env:", "volumeMounts: [{name: www, mountPath: /www}]\n          env:")
+        .replace("containers:", "volumes: [{name: www, persistentVolumeClaim: {claimName: www}}]\n      containers:");
+    kubectl.apply(&manifest)?;
+    expose_load_balancer(&kubectl, "public")?;
+    site.wait_for("/", 200, "version 1")?;
+
+    env.run(&["cluster", "stop", CLUSTER])?;
+    site.expect("/", 503, "the cluster is stopped")?;
+    env.run(&["cluster", "start", CLUSTER])?;
+    site.wait_for("/signals", 200, "SIGTERM;")?;
+
+    enable_sleep(&env)?;
+    wait_until_asleep(&env, CLUSTER)?;
+    Site::of_service(&kubectl, "public")?.expect("/signals", 200, "SIGTERM;SIGTERM;")?;
+
+    // This wake usually interrupts the shutdown.
+    env.root_kubectl().wait(&["cluster", CLUSTER], "--for=condition=Asleep")?;
+    env.run(&["cluster", "update", CLUSTER, "--sleep-after=1h"])?;
+    env.run(&["cluster", "wake", CLUSTER])?;
+    ensure!(kubectl.output(&["get", "pods"])?.contains("1/1"), "`cluster wake` returned before the Pod was ready");
+    site.expect("/", 200, "version 1")?;
+    delete_cluster(env)
+}
+
+fn start_cluster(serve_flag: &str) -> Result<(TestEnv, Kubectl, Site)> {
+    let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG, "--wake-timeout=5m", serve_flag])?;
+    let kubectl = env.cluster(CLUSTER, &[])?;
+    let site = Site::of_cluster(&env.root_kubectl().get(&format!("cluster/{CLUSTER}"))?)?;
+    Ok((env, kubectl, site))
+}
+
+fn enable_sleep(env: &TestEnv) -> Result<String> {
+    env.run(&["cluster", "update", CLUSTER, "--sleep-after=2s"])
+}
+
+fn delete_cluster(env: TestEnv) -> Result<()> {
+    env.run(&["cluster", "delete", CLUSTER])?;
+    env.teardown()
+}

@@ -1,0 +1,29 @@
+// Shows the address of an Ingress, enables sleep, and wakes the cluster. Its Pod fits no node, so no node starts.
+
+import { runScenario, screenshot } from "./harness.ts";
+import { IMAGE, button, createCluster, downloadKubeconfig, field, openTab, row, signIn, waitForText } from "./steps.ts";
+
+await runScenario(async (page) => {
+  await signIn(page);
+  await createCluster(page, "shop");
+  const kubectl = await downloadKubeconfig(page);
+  await kubectl("create", "deployment", "web", `--image=${IMAGE}`, "--replicas=0");
+  await kubectl("set", "resources", "deployment/web", "--requests=cpu=99");
+  await kubectl("scale", "deployment/web", "--replicas=1");
+  await kubectl("create", "ingress", "web", "--rule=/*=web:80");
+  await row(page, /http:\/\/shop-.*\.localhost:\d+/, "Ingress default/web").waitFor();
+
+  await openTab(page, "Settings");
+  await field(page, "Sleep after (seconds)").fill("15");
+  await button(page, "Save changes").click();
+  await waitForText(page, "Settings saved");
+  await openTab(page, "Overview");
+  await waitForText(page, "This cluster is asleep");
+  await screenshot(page, "asleep");
+
+  await button(page, "Wake").click();
+  await waitForText(page, /Waiting for Deployment default\/web.*requests cpu 99/);
+  await openTab(page, "Workloads");
+  await row(page, "web", ".localhost").waitFor();
+  await screenshot(page, "waking");
+});
