@@ -13,6 +13,7 @@ mod metrics;
 pub(crate) mod nodes;
 mod openid;
 pub(crate) mod paths;
+pub(crate) mod pod_peers;
 pub(crate) mod proxy;
 mod resource_metrics;
 mod resources;

@@ -10,6 +10,7 @@ pub mod cloud_config;
 pub mod disk;
 pub mod frame;
 pub mod join_drive;
+pub mod peers;
 pub mod rented;
 pub mod size;
 pub mod stats;

@@ -10,8 +10,9 @@
 //! | `POST /portforward/<ns>/<pod>/<uid>?port=N` | raw bytes both ways |
 //! | `CONNECT <address>:<port>` | a TCP connection from the node, to a Pod or to the node itself |
 //! | `POST /flush` | `ok`, after the cached data of all persistent volumes is on their disks |
+//! | `GET /stats` | a [`Summary`](crate::stats::Summary) of CPU and memory usage |
 //! | `GET /healthz` | `ok` |
-//! | `GET /kubelet/...` | kubelet endpoints for `nodes/proxy`; only `healthz` is supported |
+//! | `GET /kubelet/...` | the endpoints of `nodes/proxy`: `healthz`, and `usage`, which equals `/stats` |
 //!
 //! `<uid>` guards against a Pod recreated under the same name. A failure before streaming starts is
 //! an HTTP error whose body is a Kubernetes `Status`.

@@ -1,8 +1,9 @@
 //! Authentication and flow control for `/clusters/<cluster>/nodes/<node>/...`, which is outside the Kubernetes API.
 //!
 //! Node agents call these endpoints. `join` exchanges a single-use token, or the node's current certificate, for a new
-//! client certificate. `tunnel` opens the connection through which the server reaches the node. All other paths go to a
-//! handler that the embedding program registers. `check_access` refuses stopped clusters and suspended accounts.
+//! client certificate. `tunnel` opens the connection through which the server reaches the node. `pod-peers` streams
+//! the addresses of Pods. All other paths go to a handler that the embedding program registers.
+//! `check_access` refuses stopped clusters and suspended accounts.
 
 use super::audit::AuditAnnotations;
 use super::{FilterChain, deadline};
@@ -10,6 +11,7 @@ use crate::auth::authentication::Peer;
 use crate::auth::authorization::node;
 use crate::concurrency::limiter::{self, FlowKey};
 use crate::endpoints::nodes::JoiningNode;
+use crate::endpoints::pod_peers;
 use crate::http_util::respond::{self, GuardedBody};
 use crate::request::{NodePath, ParsedRequest, ROOT_CLUSTER, RequestContext, RequestInfo};
 use apimachinery::auth::UserInfo;
@@ -57,6 +59,14 @@ impl FilterChain {
                 deadline::with_timeout(self.options.request_timeout, work).await
             }
             "tunnel" => self.open_tunnel(peer, cluster, &path.node, parsed.resolve(ROOT_CLUSTER), request).await,
+            node_api::peers::ENDPOINT if request.method() == http::Method::GET => {
+                let user = self.authenticate_node(peer, cluster, &path.node).await?;
+                self.storage().check_access(cluster, None).await?;
+                let permit =
+                    self.stream_limiter.acquire(FlowKey::from_request(&parsed.resolve(ROOT_CLUSTER), &user)).await?;
+                let events = pod_peers::stream(&self.endpoints.registry, cluster).await?;
+                Ok(Response::new(GuardedBody::wrap(events, permit, &self.stopping)))
+            }
             service if request.method() == http::Method::POST => {
                 let handler = self.endpoints.node_requests.as_ref().ok_or_else(ApiError::no_such_path)?;
                 let user = self.authenticate_node(peer, cluster, &path.node).await?;

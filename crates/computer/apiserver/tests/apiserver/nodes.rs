@@ -206,3 +206,35 @@ async fn node_reads_only_the_claims_and_volumes_of_its_pods() {
         assert_eq!(response.status, status, "{path}: {}", response.text());
     }
 }
+
+#[tokio::test]
+async fn node_sees_only_the_addresses_labels_and_ports_of_other_pods() {
+    use http_body_util::BodyExt as _;
+    let env = start().await;
+    let (admin, node) = (env.admin("root").await, join_node(&env, "root", "n1").await);
+    let ports = json!([{"name": "http", "containerPort": 80}, {"containerPort": 81}]);
+    let container = json!({"name": "c", "image": "i", "ports": ports, "env": [{"name": "PASSWORD", "value": "x"}]});
+    let pod = json!({"metadata": {"name": "web", "labels": {"app": "web"}}, "spec": {"containers": [container]}});
+    let uid = post(&admin, "/api/v1/namespaces/default/pods", pod).await.json()["metadata"]["uid"].clone();
+    let set_status =
+        |status: Value| send(&admin, "PATCH", "/api/v1/namespaces/default/pods/web/status", json!({"status": status}));
+    assert_eq!(set_status(json!({"podIP": "10.244.1.2"})).await.status, 200);
+
+    let path = "/clusters/root/nodes/n1/pod-peers";
+    assert_eq!(get(&admin, path).await.status, 401, "only the node itself may open its stream");
+    let mut stream = node.send(http::Request::get(path).body(bytes::Bytes::new()).unwrap()).await.unwrap();
+    let mut received = Vec::new();
+    let mut next_event = async || loop {
+        if let Some(end) = received.iter().position(|byte| *byte == b'\n') {
+            return serde_json::from_slice::<Value>(received.drain(..=end).as_slice()).unwrap();
+        }
+        let frame = tokio::time::timeout(test_support::WAIT_TIMEOUT, stream.frame()).await.unwrap();
+        received.extend_from_slice(&frame.unwrap().unwrap().into_data().unwrap());
+    };
+    let port = json!({"name": "http", "protocol": "TCP", "containerPort": 80});
+    let peer = json!({"namespace": "default", "labels": {"app": "web"}, "address": "10.244.1.2", "ports": [port]});
+    assert_eq!(next_event().await, json!({"set": [uid, peer]}));
+    assert_eq!(next_event().await, json!("synced"));
+    assert_eq!(set_status(json!({"phase": "Succeeded"})).await.status, 200);
+    assert_eq!(next_event().await, json!({"removed": uid}));
+}

@@ -44,6 +44,7 @@ pub(crate) fn decide(node: &str, attributes: &Attributes, node_selector: Option<
     let full_resource = attributes.full_resource();
     match (attributes.group.as_str(), full_resource.as_str(), attributes.verb.as_str()) {
         ("", "services" | "endpoints" | "namespaces", _) if is_read => Decision::Allow,
+        ("networking.k8s.io", "networkpolicies", _) if is_read => Decision::Allow,
         ("", "configmaps" | "secrets" | "serviceaccounts", _) if is_read && !attributes.name.is_empty() => {
             Decision::IfReferenced
         }
