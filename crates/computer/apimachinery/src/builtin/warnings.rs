@@ -1,5 +1,7 @@
 //! API warnings for valid objects that use deprecated fields or contain likely mistakes. Covers the most common
-//! upstream warnings, with the same messages.
+//! upstream warnings, with the same messages, and the fields that nodes do not implement.
+
+mod unsupported;
 
 use crate::builtin::admission::classes::{INGRESS_CLASS_ANNOTATION, STORAGE_CLASS_ANNOTATION};
 use crate::builtin::admission::security;
@@ -57,6 +59,7 @@ pub fn warnings(kind: &GroupResource, new: &Value, old: Option<&Value>) -> Vec<S
             let data = &new["data"];
             key_pair_error(str_field(data, "tls.crt"), str_field(data, "tls.key")).into_iter().collect()
         }
+        ("", "pods") => old.map(|old| ephemeral_container_warnings(new, old)).unwrap_or_default(),
         ("", "services") => service_warnings(&new["spec"]),
         ("discovery.k8s.io", "endpointslices") if str_field(new, "addressType") == "FQDN" => {
             vec!["spec.addressType: FQDN endpoints are deprecated".to_owned()]
@@ -83,6 +86,10 @@ fn storage_warnings(object: &Value) -> Vec<String> {
 
 fn service_warnings(spec: &Value) -> Vec<String> {
     let mut messages = Vec::new();
+    unsupported::warn(&mut messages, unsupported::SERVICE, spec, "spec");
+    if str_field(spec, "type") == "LoadBalancer" && !is_set(spec, "loadBalancerClass") {
+        unsupported::warn(&mut messages, unsupported::LOAD_BALANCER, spec, "spec");
+    }
     if str_field(spec, "type") != "ExternalName" && !str_field(spec, "externalName").is_empty() {
         messages.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".to_owned());
     }
@@ -112,6 +119,9 @@ fn pod_warnings(pod_template: &Value, prefix: &str) -> Vec<String> {
         let message = "must be >= 0; negative values are invalid and will be treated as 1";
         messages.push(format!("{prefix}spec.terminationGracePeriodSeconds: {message}"));
     }
+    for fields in [unsupported::POD, unsupported::POD_OR_CONTAINER] {
+        unsupported::warn(&mut messages, fields, spec, &format!("{prefix}spec"));
+    }
     let mut secrets = HashSet::new();
     for (i, secret) in list_field(spec, "imagePullSecrets").iter().enumerate() {
         let (name, path) = (str_field(secret, "name"), format!("{prefix}spec.imagePullSecrets[{i}].name"));
@@ -127,6 +137,7 @@ fn pod_warnings(pod_template: &Value, prefix: &str) -> Vec<String> {
         for (i, container) in list_field(spec, field).iter().enumerate() {
             let path = format!("{prefix}spec.{field}[{i}]");
             warn_fractional_resources(&mut messages, container, &path);
+            warn_unsupported_fields(&mut messages, container, &path);
             warn_duplicate_env(&mut messages, container, &path);
             for (j, port) in list_field(container, "ports").iter().enumerate() {
                 let path = format!("{path}.ports[{j}]");
@@ -141,6 +152,22 @@ fn pod_warnings(pod_template: &Value, prefix: &str) -> Vec<String> {
         }
     }
     messages
+}
+
+/// Checks the ephemeral containers that an update adds to a Pod.
+fn ephemeral_container_warnings(new: &Value, old: &Value) -> Vec<String> {
+    let [new, old] = [new, old].map(|pod| list_field(&pod["spec"], "ephemeralContainers"));
+    let mut messages = Vec::new();
+    for (i, container) in new.iter().enumerate().filter(|(_, container)| !old.contains(container)) {
+        warn_unsupported_fields(&mut messages, container, &format!("spec.ephemeralContainers[{i}]"));
+    }
+    messages
+}
+
+fn warn_unsupported_fields(messages: &mut Vec<String>, container: &Value, path: &str) {
+    for fields in [unsupported::CONTAINER, unsupported::POD_OR_CONTAINER] {
+        unsupported::warn(messages, fields, container, path);
+    }
 }
 
 /// Warns about fractional bytes, such as `100m` of memory written instead of `100M`.

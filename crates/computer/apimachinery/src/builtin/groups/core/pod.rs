@@ -7,6 +7,7 @@ pub(crate) mod defaults;
 pub(crate) mod edit;
 mod profile;
 mod resources;
+mod restart;
 pub(crate) mod spec;
 mod system;
 pub(crate) mod update;

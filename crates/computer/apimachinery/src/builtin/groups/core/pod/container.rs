@@ -50,6 +50,7 @@ pub(super) fn validate(errors: &mut Errors, container: &Value, path: &str, kind:
     validate_resources(errors, &container["resources"], &format!("{path}.resources"));
     resources::validate_claims(errors, container, &pod.claims, &format!("{path}.resources.claims"));
     validate_resize_policy(errors, container, &format!("{path}.resizePolicy"), str_field(spec, "restartPolicy"));
+    super::restart::validate(errors, container, path);
     validate_probes_and_hooks(errors, container, path, kind, int_field(spec, "terminationGracePeriodSeconds"));
     validate_security_context(errors, &container["securityContext"], &format!("{path}.securityContext"), spec);
     if kind == ContainerKind::Ephemeral {

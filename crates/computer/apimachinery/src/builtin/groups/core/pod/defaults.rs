@@ -29,6 +29,10 @@ pub(crate) fn default_pod_spec(spec: &mut Value) {
             }
         }
     }
+    for image in list_items_mut(spec, "volumes").filter_map(|volume| object_field_mut(volume, "image")) {
+        let policy = pull_policy_for(str_field(image, "reference"));
+        set_default_str(image, "pullPolicy", policy);
+    }
     default_pod_level_resources(spec);
     set_explicit_zeros(spec);
 }

@@ -156,9 +156,10 @@ fn validate_container_resize(errors: &mut Errors, path: &str, field: &str, new: 
     }
 }
 
-/// Returns the container without its CPU and memory resources.
+/// Returns the container without its CPU and memory resources and its resize policy.
 fn immutable_part(container: &Value) -> Value {
     let mut stripped = container.clone();
+    remove_field(&mut stripped, "resizePolicy");
     if let Some(resources) = object_field_mut(&mut stripped, "resources") {
         for section in ["limits", "requests"] {
             if let Some(amounts) = object_field_mut(resources, section) {

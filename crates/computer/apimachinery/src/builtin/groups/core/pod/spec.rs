@@ -16,6 +16,7 @@ pub(crate) fn validate(errors: &mut Errors, spec: &Value, path: &str) {
         ("serviceAccountName", dns1123_subdomain as fn(&str) -> Vec<String>),
         ("nodeName", dns1123_subdomain),
         ("hostname", dns1123_label),
+        ("hostnameOverride", dns1123_subdomain),
         ("subdomain", dns1123_label),
         ("priorityClassName", dns1123_subdomain),
     ] {

@@ -72,6 +72,12 @@ fn validate_source(errors: &mut Errors, volume: &Value, path: &str) {
                     errors.invalid(&format!("{path}.path"), file_path, "must be an absolute path");
                 }
             }
+            "image" => {
+                let (policy, supported) = (str_field(source, "pullPolicy"), ["Always", "IfNotPresent", "Never"]);
+                if !policy.is_empty() && !supported.contains(&policy) {
+                    errors.unsupported(&format!("{path}.pullPolicy"), policy, &supported);
+                }
+            }
             "csi" => validate_csi(errors, source, &path),
             "ephemeral" => {
                 let (claim, path) = (&source["volumeClaimTemplate"], format!("{path}.volumeClaimTemplate"));
