@@ -27,7 +27,7 @@ struct PendingEvent {
     involved_object: Value,
     namespace: String,
     is_warning: bool,
-    reason: &'static str,
+    reason: String,
     message: String,
 }
 
@@ -47,12 +47,12 @@ pub(crate) fn recorder(
 
 impl Recorder {
     /// Records a `Normal` Event about a Pod or one of its containers.
-    pub(crate) fn normal(&self, pod: &Pod, container: Option<&str>, reason: &'static str, message: impl Into<String>) {
+    pub(crate) fn normal(&self, pod: &Pod, container: Option<&str>, reason: &str, message: impl Into<String>) {
         self.pod_event(pod, container, false, reason, message);
     }
 
     /// Records a `Warning` Event about a Pod or one of its containers.
-    pub(crate) fn warning(&self, pod: &Pod, container: Option<&str>, reason: &'static str, message: impl Into<String>) {
+    pub(crate) fn warning(&self, pod: &Pod, container: Option<&str>, reason: &str, message: impl Into<String>) {
         self.pod_event(pod, container, true, reason, message);
     }
 
@@ -61,7 +61,7 @@ impl Recorder {
         pod: &Pod,
         container: Option<&str>,
         is_warning: bool,
-        reason: &'static str,
+        reason: &str,
         message: impl Into<String>,
     ) {
         let metadata = &pod.metadata;
@@ -76,16 +76,22 @@ impl Recorder {
             involved_object,
             namespace: metadata.namespace.clone().unwrap_or_default(),
             is_warning,
-            reason,
+            reason: reason.to_owned(),
             message: message.into(),
         });
     }
 
     /// Records an Event about the node.
-    pub(crate) fn node_event(&self, name: &str, uid: &str, reason: &'static str, message: impl Into<String>) {
+    pub(crate) fn node_event(&self, name: &str, uid: &str, reason: &str, message: impl Into<String>) {
         let involved_object = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid});
         let namespace = "default".to_owned();
-        self.enqueue(PendingEvent { involved_object, namespace, is_warning: false, reason, message: message.into() });
+        self.enqueue(PendingEvent {
+            involved_object,
+            namespace,
+            is_warning: false,
+            reason: reason.to_owned(),
+            message: message.into(),
+        });
     }
 
     fn enqueue(&self, pending: PendingEvent) {

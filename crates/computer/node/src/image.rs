@@ -8,6 +8,7 @@ mod model;
 pub(crate) mod pull_secrets;
 mod registry;
 mod store;
+mod volumes;
 
 #[cfg(test)]
 mod tests;

@@ -15,6 +15,7 @@ mod net;
 mod node_object;
 mod pod;
 mod rootdir;
+mod selectors;
 mod tunnel;
 mod watch;
 

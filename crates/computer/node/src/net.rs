@@ -1,16 +1,52 @@
-//! Node networking: the uplink, the Pod bridge, nftables rules for Services, and cluster DNS.
+//! Node networking: the uplink, Pod interfaces, Services, NetworkPolicies and cluster DNS.
 
 pub(crate) mod address;
 pub(crate) mod cluster;
-pub(crate) mod dns;
+mod conntrack;
+pub(crate) mod controller;
+mod dns;
 pub(crate) mod dns_server;
+pub(crate) mod host_ports;
 pub(crate) mod link;
 pub(crate) mod netlink;
-pub(crate) mod nft;
+mod nft;
 pub(crate) mod pods;
-pub(crate) mod services;
+mod policy;
+mod ruleset;
+mod services;
+mod state;
 
+#[cfg(test)]
+mod dns_tests;
 #[cfg(test)]
 mod kernel_tests;
 #[cfg(test)]
 mod tests;
+
+use address::Cidr;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+/// The names and addresses that are fixed for the lifetime of a node.
+#[derive(Clone, Debug)]
+pub(crate) struct NetworkConfig {
+    pub(crate) node_name: String,
+    /// The range of this node's Pods.
+    pub(crate) pod_cidr: Cidr,
+    /// The range of all nodes' Pods.
+    pub(crate) cluster_cidr: Cidr,
+    pub(crate) service_cidr: Cidr,
+    pub(crate) cluster_domain: String,
+    /// The Service address on which the node itself serves DNS.
+    pub(crate) cluster_dns: Ipv4Addr,
+    /// The target of the `kubernetes` Service, if the node reaches the API server at an IPv4 address.
+    pub(crate) api_server: Option<SocketAddrV4>,
+    /// Image registries on the VM's host, which the node may reach and its Pods may not.
+    pub(crate) host_registries: Vec<SocketAddrV4>,
+}
+
+impl NetworkConfig {
+    /// The node's `InternalIP`, which is also the gateway of its Pods.
+    fn node_ip(&self) -> Ipv4Addr {
+        self.pod_cidr.nth(1).unwrap_or(self.pod_cidr.base)
+    }
+}

@@ -1,10 +1,12 @@
 //! Runs the node's Pods. A worker per Pod reconciles its containers with its spec.
 
+mod admission;
 pub(crate) mod claims;
 pub(crate) mod context;
 pub(crate) mod disk;
 pub(crate) mod engine;
 pub(crate) mod env;
+mod env_files;
 mod ephemeral;
 pub(crate) mod host_paths;
 pub(crate) mod manager;
@@ -13,6 +15,7 @@ pub(crate) mod node_engine;
 pub(crate) mod persistent;
 pub(crate) mod plan;
 mod probe;
+mod resize;
 mod resources;
 mod sandbox;
 mod shared;
@@ -24,6 +27,8 @@ pub(crate) mod views;
 mod volumes;
 mod worker;
 
+#[cfg(test)]
+mod admission_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -5,6 +5,7 @@ mod frames;
 mod reply;
 mod route;
 mod service;
+mod stats;
 
 #[cfg(test)]
 mod tests;

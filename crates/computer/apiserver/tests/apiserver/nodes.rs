@@ -228,7 +228,7 @@ async fn node_sees_only_the_addresses_labels_and_ports_of_other_pods() {
         if let Some(end) = received.iter().position(|byte| *byte == b'\n') {
             return serde_json::from_slice::<Value>(received.drain(..=end).as_slice()).unwrap();
         }
-        let frame = tokio::time::timeout(test_support::WAIT_TIMEOUT, stream.frame()).await.unwrap();
+        let frame = tokio::time::timeout(Duration::from_secs(60), stream.frame()).await.unwrap();
         received.extend_from_slice(&frame.unwrap().unwrap().into_data().unwrap());
     };
     let port = json!({"name": "http", "protocol": "TCP", "containerPort": 80});

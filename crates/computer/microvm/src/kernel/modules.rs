@@ -15,6 +15,7 @@ pub(super) const MODULE_SETS: &[(&str, &[&str])] = &[
         "nft",
         &["crc32c_generic", "nf_tables", "nft_chain_nat", "nft_nat", "nft_masq", "nft_redir", "nft_ct", "nft_numgen"],
     ),
+    ("conntrack", &["crc32c_generic", "nf_conntrack_netlink"]),
     ("nft-filter", &["crc32c_generic", "nf_tables", "nft_ct", "nft_limit", "nft_reject_inet"]),
     ("disk", &["crc32c_generic", "virtio_scsi", "sd_mod", "erofs"]),
     ("iso", &["isofs"]),

@@ -3,18 +3,14 @@
 use super::{JoinedNode, Tasks};
 use crate::boot::resolver;
 use crate::net::address::Cidr;
+use crate::net::controller::NetworkController;
 use crate::net::dns_server::{self, DnsOptions, SharedZone};
-use crate::net::nft::ClusterCidrs;
-use crate::net::services::{self, ServiceOptions, ServicesHandle};
-use crate::net::{cluster, link};
+use crate::net::pods::PodNetworks;
+use crate::net::{NetworkConfig, cluster, link};
 use node_api::BootConfig;
 use runtime::BoxError;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::time::Duration;
-
-/// Service changes within this interval are applied together.
-const SERVICE_DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// Assigns the node's address, and keeps traffic for other nodes' Pods off the uplink.
 pub(super) fn join_cluster_network(cluster_cidr: Cidr, node_ip: Ipv4Addr) -> io::Result<()> {
@@ -27,20 +23,24 @@ pub(super) fn join_cluster_network(cluster_cidr: Cidr, node_ip: Ipv4Addr) -> io:
     links.add_unreachable_route(cluster_cidr)
 }
 
-/// Starts the network tasks, and returns the node's cache of Services.
-pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<ServicesHandle, BoxError> {
+/// Starts the network tasks, and returns the handles through which Pods join the network.
+pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<(NetworkController, PodNetworks), BoxError> {
     let JoinedNode { config, client, .. } = node;
     let cluster_dns: Ipv4Addr = config.cluster_dns.parse()?;
     let zone = SharedZone::default();
-    let ranges = ClusterCidrs { pods: node.pod_cidr, services: config.service_cidr.parse()? };
-    let service_options = ServiceOptions {
+    let mut host_endpoints = host_endpoints(config).into_iter();
+    let network_config = NetworkConfig {
+        node_name: config.node_name.clone(),
+        pod_cidr: node.pod_cidr,
+        cluster_cidr: config.cluster_cidr.parse()?,
+        service_cidr: config.service_cidr.parse()?,
         cluster_domain: config.cluster_domain.clone(),
-        host_endpoints: host_endpoints(config),
-        local_addresses: vec![cluster_dns],
+        cluster_dns,
+        api_server: host_endpoints.next(),
+        host_registries: host_endpoints.collect(),
     };
-    let (services, sync_services) =
-        services::start_sync(client.clone(), service_options, ranges, zone.clone(), SERVICE_DEBOUNCE);
-    tasks.spawn("services", sync_services);
+    let controller = NetworkController::new(client.clone());
+    tasks.spawn("network", controller.clone().run(network_config, zone.clone()));
 
     link::Links::open()?.add_address(link::index("lo")?, cluster_dns, 32)?;
     let udp = tokio::net::UdpSocket::bind((cluster_dns, 53)).await?;
@@ -51,7 +51,7 @@ pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<Servic
             tracing::error!(%error, "the DNS server failed");
         }
     });
-    Ok(services)
+    Ok((controller, PodNetworks::new(node.pod_cidr, "/run/netns")?))
 }
 
 /// Returns the API server's endpoint, followed by the registries on the same IP address. Empty if the server is not at

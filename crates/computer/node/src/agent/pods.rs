@@ -7,8 +7,8 @@ use crate::container::Runtime;
 use crate::control_plane::ControlPlane;
 use crate::events::Recorder;
 use crate::image::ImageManager;
+use crate::net::controller::NetworkController;
 use crate::net::pods::PodNetworks;
-use crate::net::services::ServicesHandle;
 use crate::pod::context::{Context, PodOptions};
 use crate::pod::manager;
 use crate::pod::node_engine::NodeEngine;
@@ -24,19 +24,24 @@ pub(super) struct Dependencies {
     pub(super) runtime: Runtime,
     pub(super) log_root: PathBuf,
     pub(super) images: LocalImages,
-    pub(super) services: ServicesHandle,
+    pub(super) network: NetworkController,
+    pub(super) pod_networks: PodNetworks,
     pub(super) recorder: Recorder,
 }
 
 pub(super) fn start(node: &JoinedNode, tasks: &mut Tasks, dependencies: Dependencies) {
     let JoinedNode { config, client, machine, .. } = node;
-    let Dependencies { runtime, log_root, images: mut local_images, services, recorder } = dependencies;
+    let Dependencies { runtime, log_root, images: mut local_images, network, pod_networks, recorder } = dependencies;
     let state_dir = Path::new(init::STATE_DIR);
     let control_plane = ControlPlane::new(client.clone(), &config.node_name);
 
     let pod_views = PodViews::default();
-    let tunnel_handler =
-        TunnelHandler { runtime: runtime.clone(), pod_views: pod_views.clone(), log_root: log_root.clone() };
+    let tunnel_handler = TunnelHandler {
+        runtime: runtime.clone(),
+        pod_views: pod_views.clone(),
+        log_root: log_root.clone(),
+        usage: Default::default(),
+    };
     tasks
         .spawn("tunnel", tunnel::run(config.clone(), node.transport.clone(), tunnel_handler, TunnelOptions::default()));
 
@@ -53,8 +58,8 @@ pub(super) fn start(node: &JoinedNode, tasks: &mut Tasks, dependencies: Dependen
         persistent_volumes: Some(PersistentVolumes::start(control_plane, recorder.clone())),
         client: client.clone(),
         engine: Arc::new(NodeEngine { runtime, images, images_imported }),
-        pod_networks: Some(Arc::new(PodNetworks::new(node.pod_cidr, "/run/netns"))),
-        services: Some(services),
+        pod_networks: Some(Arc::new(pod_networks)),
+        network: Some(network),
         recorder,
         pod_views,
         options: PodOptions::default(),

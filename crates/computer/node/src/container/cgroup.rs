@@ -25,7 +25,37 @@ pub(super) fn create(cgroup_mount: &Path, cgroup: &Path, resources: &Resources) 
         // A missing controller is an error only if a limit needs it, which is detected below.
         let _ = write_existing(&directory.join("cgroup.subtree_control"), &to_enable.join(" "));
     }
-    for (file, value) in limit_files(resources) {
+    write_limits(cgroup, limit_files(resources))
+}
+
+/// Changes the limits of a container's cgroup.
+pub(super) fn resize(cgroup: &Path, resources: &Resources) -> Result<(), Error> {
+    check_memory_fits(cgroup, resources)?;
+    write_limits(cgroup, limit_files(resources))
+}
+
+/// Sets the limits of the Pod's cgroup, which is the parent of `container_cgroup`.
+pub(super) fn resize_pod(container_cgroup: &Path, resources: &Resources) -> Result<(), Error> {
+    let Some(cgroup) = container_cgroup.parent() else { return Ok(()) };
+    check_memory_fits(cgroup, resources)?;
+    let mut limits = limit_files(resources);
+    // An OOM kill must end one container, not the whole Pod.
+    limits.retain(|(file, _)| *file != "memory.oom.group");
+    write_limits(cgroup, limits)
+}
+
+/// Refuses a memory limit that would cause an immediate OOM kill. The kernel can reclaim the page cache.
+fn check_memory_fits(cgroup: &Path, resources: &Resources) -> Result<(), Error> {
+    let Some(limit) = resources.memory_limit else { return Ok(()) };
+    let active_file_bytes = stat_value(&read_or_empty(&cgroup.join("memory.stat")), "active_file");
+    if read_usage(cgroup).memory_working_set.saturating_sub(active_file_bytes) > limit {
+        return Err(Error::Invalid(format!("the memory limit of {limit} bytes is below the current usage")));
+    }
+    Ok(())
+}
+
+fn write_limits(cgroup: &Path, limits: Vec<(&str, String)>) -> Result<(), Error> {
+    for (file, value) in limits {
         let path = cgroup.join(file);
         match write_existing(&path, &value) {
             // A kernel without swap has nothing to limit.
@@ -88,8 +118,13 @@ pub struct Usage {
 /// Reads the usage counters. Those of a missing controller are zero.
 pub(super) fn read_usage(cgroup: &Path) -> Usage {
     let read_counter = |file: &str| read_or_empty(&cgroup.join(file)).trim().parse().unwrap_or(0);
-    let memory: u64 = read_counter("memory.current");
-    let inactive_file_bytes = stat_value(&read_or_empty(&cgroup.join("memory.stat")), "inactive_file");
+    let memory_stat = read_or_empty(&cgroup.join("memory.stat"));
+    let memory: u64 = match read_counter("memory.current") {
+        // The root cgroup has no `memory.current`.
+        0 => stat_value(&memory_stat, "anon") + stat_value(&memory_stat, "file"),
+        bytes => bytes,
+    };
+    let inactive_file_bytes = stat_value(&memory_stat, "inactive_file");
     Usage {
         memory,
         memory_working_set: memory.saturating_sub(inactive_file_bytes),

@@ -21,7 +21,9 @@ use super::launch::{StdioOptions, launch};
 use super::logs::{self, LogOptions, LogStream, LogWriter};
 use super::shim::{self, ExecRequest, JobFiles, RunRequest};
 use super::user::UserRequest;
-use super::{ContainerSpec, Error, ExecSpec, ExitStatus, RuntimeOptions, Session, Started, plan};
+use super::{
+    ContainerSpec, Error, ExecSpec, ExitStatus, PodSettings, Resources, RuntimeOptions, Session, Started, plan,
+};
 
 /// The container runtime. Clones are cheap and share state.
 #[derive(Clone)]
@@ -48,6 +50,11 @@ impl Runtime {
 
     /// Creates and starts a container. On failure, removes everything except its log.
     pub async fn create_and_start(&self, spec: &ContainerSpec) -> Result<Started, Error> {
+        self.start_in_pod(spec, &PodSettings::default()).await
+    }
+
+    /// Like [`Self::create_and_start`], and also applies the settings of the container's Pod.
+    pub(crate) async fn start_in_pod(&self, spec: &ContainerSpec, pod: &PodSettings) -> Result<Started, Error> {
         let options = &self.inner.options;
         let container_permit = self.inner.container_permits.clone().try_acquire_owned();
         let container_permit =
@@ -68,11 +75,17 @@ impl Runtime {
                 gid: spec.user.gid,
                 supplemental_groups: spec.user.supplemental_groups.clone(),
                 non_root: spec.user.non_root,
+                strict_groups: pod.strict_groups,
             },
         };
         let directory = options.root.join(&id);
         let launching = async {
             cgroup::create(&options.cgroup_mount, &cgroup, &spec.resources)?;
+            match cgroup::resize_pod(&cgroup, &pod.resources) {
+                // The Pod's other containers still use too much memory. Their resize sets the Pod's limits later.
+                Err(Error::Invalid(_)) => {}
+                result => result?,
+            }
             create_container_directory(&directory, &request)?;
             launch(options, &directory, "run", StdioOptions { tty: spec.tty, stdin: spec.stdin }).await
         };
@@ -235,6 +248,18 @@ impl Runtime {
         Ok(cgroup::read_usage(&self.get(id)?.cgroup))
     }
 
+    /// Returns the resource usage of the whole machine.
+    pub(crate) fn node_usage(&self) -> Usage {
+        cgroup::read_usage(&self.inner.options.cgroup_mount)
+    }
+
+    /// Changes the limits of a running container and of its Pod. Fails if a memory limit is below the current usage.
+    pub(crate) fn resize(&self, id: &str, resources: &Resources, pod_resources: &Resources) -> Result<(), Error> {
+        let container = self.running_container(id)?;
+        cgroup::resize(&container.cgroup, resources)?;
+        cgroup::resize_pod(&container.cgroup, pod_resources)
+    }
+
     /// Returns the runtime's options.
     pub fn options(&self) -> &RuntimeOptions {
         &self.inner.options
@@ -277,22 +302,23 @@ impl Runtime {
     }
 }
 
-/// Parses an image's `StopSignal`, which is a name or a number. Defaults to `TERM`.
+/// The names of the signals 1 to 31 on x86-64.
+const SIGNAL_NAMES: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP \
+                            TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
+
+/// Parses a stop signal, which is a name or a number. Defaults to `TERM`.
 pub(super) fn parse_stop_signal(name: &str) -> Signal {
-    let signal = match name.strip_prefix("SIG").unwrap_or(name) {
-        "HUP" => Some(Signal::HUP),
-        "INT" => Some(Signal::INT),
-        "QUIT" => Some(Signal::QUIT),
-        "KILL" => Some(Signal::KILL),
-        "USR1" => Some(Signal::USR1),
-        "USR2" => Some(Signal::USR2),
-        "WINCH" => Some(Signal::WINCH),
-        other => {
-            let number = other.parse().ok().or_else(|| parse_real_time_signal(other));
-            number.and_then(|number| Signal::from_named_raw(number).or_else(|| real_time_signal(number)))
-        }
+    let name = match name.strip_prefix("SIG").unwrap_or(name) {
+        "IOT" => "ABRT",
+        "CLD" => "CHLD",
+        "POLL" => "IO",
+        other => other,
     };
-    signal.unwrap_or(Signal::TERM)
+    let named = SIGNAL_NAMES.split(' ').zip(1..).find_map(|(known, number)| (known == name).then_some(number));
+    let number = named.or_else(|| name.parse().ok()).or_else(|| parse_real_time_signal(name));
+    number
+        .and_then(|number| Signal::from_named_raw(number).or_else(|| real_time_signal(number)))
+        .unwrap_or(Signal::TERM)
 }
 
 /// Parses a real-time signal name such as `RTMIN+3`, which systemd images use.

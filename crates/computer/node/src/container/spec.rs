@@ -59,6 +59,15 @@ pub struct ContainerSpec {
     pub sysctls: BTreeMap<String, String>,
 }
 
+/// Settings that apply to all containers of a Pod.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PodSettings {
+    /// Limits of the Pod's cgroup, which is the parent of its containers' cgroups.
+    pub(crate) resources: Resources,
+    /// Ignore the group memberships in the image's `/etc/group` (`supplementalGroupsPolicy: Strict`).
+    pub(crate) strict_groups: bool,
+}
+
 /// The user settings of a Pod. Unset fields default to the image's.
 #[derive(Debug, Clone, Default)]
 pub struct UserSpec {

@@ -205,7 +205,8 @@ fn resolve_user(
     supplemental: &[u32],
 ) -> Result<ResolvedUser, String> {
     let groups = supplemental.to_vec();
-    let request = UserRequest { image_user: image_user.into(), uid, gid, supplemental_groups: groups, non_root: false };
+    let request =
+        UserRequest { image_user: image_user.into(), uid, gid, supplemental_groups: groups, ..UserRequest::default() };
     resolve(&request, PASSWD, GROUP).map_err(|error| error.to_string())
 }
 
@@ -361,4 +362,13 @@ async fn message_of_an_exited_shim_is_received() {
     let mut stream = try_accept(&control).unwrap().expect("a connection is pending");
     tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut message).await.unwrap();
     assert_eq!(message, "error");
+}
+
+#[test]
+fn strict_groups_exclude_the_memberships_in_the_image() {
+    for (strict_groups, expected) in [(false, vec![5, 7, 9]), (true, vec![5, 9])] {
+        let request =
+            UserRequest { uid: Some(5), supplemental_groups: vec![9], strict_groups, ..UserRequest::default() };
+        assert_eq!(resolve(&request, "app:x:5:5::/:", "staff:x:7:app").unwrap().groups, expected);
+    }
 }

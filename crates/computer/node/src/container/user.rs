@@ -17,6 +17,8 @@ pub(super) struct UserRequest {
     pub(super) gid: Option<u32>,
     pub(super) supplemental_groups: Vec<u32>,
     pub(super) non_root: bool,
+    /// Whether to ignore the memberships in `/etc/group`.
+    pub(super) strict_groups: bool,
 }
 
 /// Numeric IDs and the home directory.
@@ -85,7 +87,7 @@ pub(super) fn resolve(request: &UserRequest, passwd_file: &str, group_file: &str
         (None, _) => entry.as_ref().map_or(0, |entry| entry.gid),
     };
     let mut group_ids = vec![gid];
-    if let Some(entry) = &entry {
+    if let Some(entry) = entry.as_ref().filter(|_| !request.strict_groups) {
         group_ids.extend(
             parse_groups(group_file)
                 .filter(|(_, _, members)| members.split(',').any(|name| name == entry.name))

@@ -15,6 +15,7 @@ use runtime::{BoxError, error_chain};
 use tokio::sync::Mutex;
 
 use super::attached::AttachedImages;
+use super::volumes::ImageVolumes;
 use super::{DEFAULT_REGISTRY, Images, PreparedImage, Reference, RegistryAuth, direct};
 use crate::container::Runtime;
 use crate::control_plane::ControlPlane;
@@ -33,13 +34,21 @@ pub(crate) struct ImageManager {
     unpacked: Images,
     /// The lock serializes attach and detach operations.
     attached: Arc<Mutex<AttachedImages>>,
+    pub(crate) volumes: ImageVolumes,
 }
 
 impl ImageManager {
     /// `directory` is on the disk that holds the layers of `unpacked`.
     pub(crate) fn new(config: BootConfig, control_plane: ControlPlane, directory: &Path, unpacked: Images) -> Self {
         let attached = Arc::new(Mutex::new(AttachedImages::new(control_plane.clone(), "/run/images".into())));
-        Self { config, control_plane, directory: directory.to_owned(), unpacked, attached }
+        Self {
+            config,
+            control_plane,
+            directory: directory.to_owned(),
+            unpacked,
+            attached,
+            volumes: ImageVolumes::default(),
+        }
     }
 
     /// Returns the image if it is available without contacting a registry.
@@ -104,11 +113,12 @@ impl ImageManager {
 
     /// Collects unused images for as long as the node runs.
     pub(crate) async fn collect_garbage(self: Arc<Self>, runtime: Runtime) {
+        let layers_in_use = || runtime.layers_in_use().into_iter().chain(self.volumes.layers_in_use()).collect();
         loop {
             tokio::time::sleep(GC_INTERVAL).await;
-            let detached = self.attached.lock().await.detach_unused(&runtime.layers_in_use(), GC_MIN_AGE).await;
+            let detached = self.attached.lock().await.detach_unused(&layers_in_use(), GC_MIN_AGE).await;
             let collected =
-                self.unpacked.collect_garbage(&runtime.layers_in_use(), GC_MIN_AGE, || self.has_disk_pressure()).await;
+                self.unpacked.collect_garbage(&layers_in_use(), GC_MIN_AGE, || self.has_disk_pressure()).await;
             if let Err(error) = detached.and(collected.map_err(BoxError::from)) {
                 tracing::warn!(error = error_chain(&*error), "cannot collect unused images");
             }

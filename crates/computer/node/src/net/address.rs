@@ -1,4 +1,4 @@
-//! IPv4 CIDR ranges and address allocation.
+//! Transport protocols, IPv4 CIDR ranges and address allocation.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -6,6 +6,25 @@ use std::str::FromStr;
 
 /// Offset 0 in a range is the network address, and offset 1 is the gateway.
 const FIRST_POD_OFFSET: u32 = 2;
+
+/// A transport protocol. The value is its IP protocol number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Tcp = 6,
+    Udp = 17,
+    Sctp = 132,
+}
+
+impl Protocol {
+    /// Converts the validated `protocol` field of a Kubernetes port.
+    pub(crate) fn from_field(protocol: Option<&str>) -> Self {
+        match protocol {
+            Some("UDP") => Self::Udp,
+            Some("SCTP") => Self::Sctp,
+            _ => Self::Tcp,
+        }
+    }
+}
 
 /// An IPv4 range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +48,30 @@ impl FromStr for Cidr {
     }
 }
 
+impl From<Ipv4Addr> for Cidr {
+    fn from(address: Ipv4Addr) -> Self {
+        Self { base: address, prefix: 32 }
+    }
+}
+
 impl Cidr {
+    pub(crate) fn contains(self, address: Ipv4Addr) -> bool {
+        u32::from(address) & self.mask() == u32::from(self.base)
+    }
+
+    /// Returns ranges that cover exactly the addresses of this range that are not in `excluded`.
+    pub(crate) fn without(self, excluded: Self) -> Vec<Self> {
+        if !self.contains(excluded.base) && !excluded.contains(self.base) {
+            return vec![self];
+        }
+        // Halve the range repeatedly, and keep each half that does not contain the excluded range.
+        let other_half = |prefix: u8| {
+            let containing_half = u32::from(excluded.base) & Self { prefix, ..excluded }.mask();
+            Self { base: (containing_half ^ (1 << (32 - prefix))).into(), prefix }
+        };
+        (self.prefix + 1..=excluded.prefix).map(other_half).collect()
+    }
+
     /// Returns the network mask as an integer.
     pub(crate) fn mask(self) -> u32 {
         u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0)

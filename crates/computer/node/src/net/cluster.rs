@@ -12,7 +12,7 @@ pub(crate) const LINK: &str = "eth1";
 /// Configures the cluster link with this node's Pod gateway address.
 ///
 /// The whole cluster CIDR is on-link, and each node uses proxy ARP for its Pods, so no per-node routes are needed.
-/// Local Pods match the bridge's more specific route. If the link is missing, the CIDR is marked unreachable, so that
+/// Local Pods match their own, more specific routes. If the link is missing, the CIDR is marked unreachable, so that
 /// Pod traffic does not leak to the host's network.
 pub(crate) fn join(cluster_cidr: Cidr, gateway: Ipv4Addr) -> io::Result<()> {
     let mut links = Links::open()?;

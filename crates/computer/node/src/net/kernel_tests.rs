@@ -1,93 +1,153 @@
-//! Tests links and nftables rules against the kernel, in a private network namespace. Skipped if the process cannot
-//! create one or the kernel lacks a feature.
+//! Sends real packets through the node's routes and nftables rules. A test cluster has two nodes, each of which is a
+//! private network namespace. The tests are skipped if the process may not create namespaces.
+
+mod policies;
+mod services;
 
 use super::link::{self, Links};
-use super::nft::{self, ClusterCidrs, Forward, Protocol};
-use super::pods::PodNetworks;
+use super::pods::{PodNetwork, PodNetworks};
+use super::state::{Firewall, LocalPod, NetworkState};
+use super::tests::{node_config, set_service};
+use super::{NetworkConfig, cluster};
 use os_linux::namespace::{Namespace, within_new};
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::os::fd::AsFd;
-use std::process::Command;
-use std::time::Duration;
+use serde_json::{Value, json};
+use std::fs::File;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::os::fd::{AsFd, AsRawFd};
+use std::time::{Duration, Instant};
 
-const EPROTONOSUPPORT: i32 = 93;
-const EOPNOTSUPP: i32 = 95;
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// A packet between namespaces arrives within microseconds, so after this time it has been dropped.
+const DROP_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Runs `test` on a thread in a new network namespace.
-fn in_new_network_namespace(test: impl FnOnce() + Send) {
-    let result = within_new(Namespace::Network, || {
-        Links::open()?.bring_up("lo")?;
-        // Distinguish a failed test from a failure to create the namespace.
-        Ok(std::panic::catch_unwind(std::panic::AssertUnwindSafe(test)))
-    });
-    match result {
-        Ok(Err(panic)) => std::panic::resume_unwind(panic),
-        Ok(Ok(())) => {}
-        Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied, "{error}"),
+/// The network namespace of a node or a Pod.
+struct Host(File);
+
+impl Host {
+    fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(|| {
+                rustix::thread::move_into_link_name_space(self.0.as_fd(), None).unwrap();
+                work()
+            });
+            thread.join().unwrap()
+        })
     }
 }
 
-#[test]
-fn a_pod_reaches_a_service() {
-    in_new_network_namespace(|| {
-        let dir = tempfile::tempdir().unwrap();
-        let pod_cidr = "10.244.9.0/24".parse().unwrap();
-        let networks = PodNetworks::new(pod_cidr, dir.path().join("netns"));
-        let pod = match networks.add("uid") {
-            Ok(pod) => pod,
-            Err(error) if error.raw_os_error() == Some(EOPNOTSUPP) => return,
-            Err(error) => panic!("{error}"),
+struct Node {
+    host: Host,
+    config: NetworkConfig,
+    networks: PodNetworks,
+    pods: Vec<PodNetwork>,
+    state: NetworkState,
+    firewall: Firewall,
+}
+
+struct TestCluster {
+    nodes: [Node; 2],
+    /// All TCP servers, with their names.
+    listeners: Vec<(String, TcpListener)>,
+    _namespace_dir: tempfile::TempDir,
+}
+
+impl TestCluster {
+    /// Creates the nodes 10.244.0.1 and 10.244.1.1. Each has TCP servers named `node` (port 7000), `dns` and `api`.
+    fn new() -> Option<Self> {
+        let new_host = || match within_new(Namespace::Network, || File::open("/proc/thread-self/ns/net")) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                eprintln!("skipped: creating a network namespace needs root");
+                None
+            }
+            result => Some(Host(result.unwrap())),
         };
-        assert_eq!(pod.address, Ipv4Addr::new(10, 244, 9, 2));
-        // The bridge has a fixed MAC address, which does not change when a Pod is removed.
-        if let Ok(output) = Command::new("ip").args(["-o", "link", "show", "pods0"]).output() {
-            let output = String::from_utf8_lossy(&output.stdout);
-            assert!(output.contains("link/ether 02:00:00:00:00:01"), "{output}");
-        }
-        let listener = TcpListener::bind(("10.244.9.1", 0)).unwrap();
-        let SocketAddr::V4(endpoint) = listener.local_addr().unwrap() else { panic!() };
-        let service_ip = Ipv4Addr::new(10, 96, 0, 7);
-        let forward =
-            Forward { protocol: Protocol::Tcp, address: service_ip, port: 80, endpoints: vec![endpoint, endpoint] };
-        let ranges = ClusterCidrs { pods: pod_cidr, services: "10.96.0.0/16".parse().unwrap() };
-        let applied = nft::apply(ranges, &[endpoint], std::slice::from_ref(&forward));
-        if applied.as_ref().is_err_and(|error| matches!(error.raw_os_error(), Some(EPROTONOSUPPORT | EOPNOTSUPP))) {
-            networks.remove(&pod);
-            return;
-        }
-        applied.unwrap();
-        // Applying rules again replaces the table.
-        nft::apply(ranges, &[], &[forward]).unwrap();
-        // Add a default route. Service traffic must not use it.
-        let mut links = Links::open().unwrap();
-        links.add_bridge("out0").unwrap();
-        links.add_address(link::index("out0").unwrap(), Ipv4Addr::new(10, 0, 2, 15), 24).unwrap();
-        links.add_default_route(Ipv4Addr::new(10, 0, 2, 2)).unwrap();
-        let server = std::thread::spawn(move || {
-            let (mut stream, peer_address) = listener.accept().unwrap();
-            stream.write_all(b"hello").unwrap();
-            peer_address
+        let (first, second) = (new_host()?, new_host()?);
+        first.enter(|| Links::open()?.add_veth_pair(cluster::LINK, cluster::LINK, second.0.as_raw_fd())).unwrap();
+        let (namespace_dir, mut listeners) = (tempfile::tempdir().unwrap(), Vec::new());
+        let nodes = [(node_config(0), first), (node_config(1), second)].map(|(config, host)| {
+            let networks = host.enter(|| {
+                let mut links = Links::open()?;
+                links.bring_up("lo")?;
+                links.add_address(link::index("lo")?, config.cluster_dns, 32)?;
+                cluster::join(config.cluster_cidr, config.node_ip())?;
+                // Service addresses need a default route. Nothing answers on this uplink.
+                links.add_veth_pair("uplink", "unconnected", host.0.as_raw_fd())?;
+                links.add_address(link::index("uplink")?, Ipv4Addr::new(10, 0, 2, 15), 24)?;
+                links.add_default_route(Ipv4Addr::new(10, 0, 2, 2))?;
+                for (name, address) in [("node", "0.0.0.0:7000"), ("dns", "10.96.0.10:53"), ("api", "127.0.0.1:6443")] {
+                    listeners.push((name.to_owned(), TcpListener::bind(address)?));
+                }
+                PodNetworks::new(config.pod_cidr, namespace_dir.path())
+            });
+            let (pods, state, firewall) = Default::default();
+            Node { host, config, networks: networks.unwrap(), pods, state, firewall }
         });
-        let namespace = pod.namespace.clone();
-        let client = std::thread::spawn(move || {
-            let file = std::fs::File::open(namespace).unwrap();
-            rustix::thread::move_into_link_name_space(file.as_fd(), Some(rustix::thread::LinkNameSpaceType::Network))
-                .unwrap();
-            let refused = TcpStream::connect_timeout(&SocketAddr::from((service_ip, 81)), TIMEOUT).unwrap_err();
-            assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused, "a port without endpoints");
-            let mut stream = TcpStream::connect_timeout(&SocketAddr::from((service_ip, 80)), TIMEOUT).unwrap();
-            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-            let mut text = String::new();
-            stream.read_to_string(&mut text).unwrap();
-            text
-        });
-        assert_eq!(client.join().unwrap(), "hello");
-        assert_eq!(server.join().unwrap().ip(), pod.address);
-        networks.remove(&pod);
-        assert!(!pod.namespace.exists());
-        assert_ne!(networks.add("other").map(|next| next.address).unwrap(), pod.address);
-        rustix::mount::unmount(dir.path().join("netns/other"), rustix::mount::UnmountFlags::DETACH).unwrap();
-    });
+        let mut cluster = Self { nodes, listeners, _namespace_dir: namespace_dir };
+        cluster.set_service(
+            "kubernetes",
+            json!({"clusterIP": "10.96.0.1", "ports": [{"name": "http", "port": 443}]}),
+            &["192.0.2.1"],
+        );
+        Some(cluster)
+    }
+
+    /// Adds a Pod with the label `app=<name>` and TCP servers on ports 8080 and 9090. Addresses start at `.2`.
+    fn add_pod(&mut self, node_index: usize, namespace: &str, name: &str, ports: Value) -> Host {
+        let node = &mut self.nodes[node_index];
+        let network = node.host.enter(|| node.networks.add(name)).unwrap();
+        let (address, host) = (network.address, Host(File::open(&network.namespace).unwrap()));
+        node.pods.push(network);
+        let metadata = json!({"namespace": namespace, "labels": {"app": name}});
+        let pod = json!({"metadata": metadata, "spec": {"containers": [{"name": "c", "ports": ports}]}});
+        let local_pod = LocalPod::new(&test_support::from_value(pod).unwrap(), address);
+        let peer = local_pod.peer.clone();
+        node.state.local_pods.insert(address, local_pod);
+        self.update(|state| drop(state.peers.insert(name.to_owned(), peer.clone())));
+        for port in [8080, 9090] {
+            self.listeners.push((name.to_owned(), host.enter(|| TcpListener::bind((address, port))).unwrap()));
+        }
+        // The kernel activates a new link asynchronously.
+        for node_address in ["10.244.0.1:7000", "10.244.1.1:7000"] {
+            test_support::eventually_blocking("the Pod's link", || {
+                self.connect(&host, node_address).starts_with("node").then_some(()).ok_or("down")
+            });
+        }
+        host
+    }
+
+    fn set_service(&mut self, name: &str, spec: Value, endpoints: &[&str]) {
+        let endpoints: Value = endpoints.iter().map(|address| json!({"addresses": [address]})).collect();
+        self.update(|state| set_service(state, name, spec.clone(), endpoints.clone()));
+    }
+
+    /// Changes the state of both nodes, and writes their rules.
+    fn update(&mut self, change: impl Fn(&mut NetworkState)) {
+        for node in &mut self.nodes {
+            change(&mut node.state);
+            node.host.enter(|| node.firewall.apply(node.state.ruleset(&node.config))).unwrap();
+        }
+    }
+
+    /// Opens a TCP connection. Returns `<server> from <source address>`, `refused` or `dropped`.
+    fn connect(&self, client: &Host, target: &str) -> String {
+        let _stream = match client.enter(|| TcpStream::connect_timeout(&target.parse().unwrap(), DROP_TIMEOUT)) {
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => return "refused".into(),
+            Err(error) if error.kind() == ErrorKind::TimedOut => return "dropped".into(),
+            result => result.unwrap(),
+        };
+        let deadline = Instant::now() + test_support::WAIT_TIMEOUT;
+        for (name, listener) in self.listeners.iter().cycle().take_while(|_| Instant::now() < deadline) {
+            listener.set_nonblocking(true).unwrap();
+            if let Ok((_, source)) = listener.accept() {
+                return format!("{name} from {}", source.ip());
+            }
+        }
+        panic!("no server accepted the connection to {target}");
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.host.enter(|| self.pods.iter().for_each(|pod| self.networks.remove(pod)));
+    }
 }

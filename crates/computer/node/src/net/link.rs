@@ -13,12 +13,11 @@ const RTM_DELLINK: u16 = 17;
 const RTM_NEWADDR: u16 = 20;
 const RTM_NEWROUTE: u16 = 24;
 const RTM_DELROUTE: u16 = 25;
-/// A locally administered MAC address. It can be constant, because bridges never share a network segment.
-const BRIDGE_MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
+/// The MAC address of the node's end of every veth pair. Setting one keeps udev from changing it later.
+const GATEWAY_MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
 
 const IFLA_ADDRESS: u16 = 1;
 const IFLA_IFNAME: u16 = 3;
-const IFLA_MASTER: u16 = 10;
 const IFLA_LINKINFO: u16 = 18;
 const IFLA_NET_NS_FD: u16 = 28;
 const IFLA_INFO_KIND: u16 = 1;
@@ -73,27 +72,10 @@ impl Links {
         self.0.request(message)
     }
 
-    /// Adds a bridge and brings it up. Sets its MAC address, which would otherwise be taken from a port and change when
-    /// that port is removed.
-    pub(crate) fn add_bridge(&mut self, name: &str) -> io::Result<()> {
+    /// Adds a veth pair: `name` is up, and `peer` is in `namespace_fd`.
+    pub(crate) fn add_veth_pair(&mut self, name: &str, peer: &str, namespace_fd: i32) -> io::Result<()> {
         let mut message = Message::new(RTM_NEWLINK, flag::CREATE | flag::EXCLUSIVE);
-        message.raw(&link_header(IFF_UP)).string(IFLA_IFNAME, name).attribute(IFLA_ADDRESS, &BRIDGE_MAC);
-        message.nested(IFLA_LINKINFO, |info| {
-            info.string(IFLA_INFO_KIND, "bridge");
-        });
-        self.0.request(message)
-    }
-
-    /// Adds a veth pair: `name` is attached to the bridge and up, and `peer` is in `namespace_fd`.
-    pub(crate) fn add_veth_pair(
-        &mut self,
-        name: &str,
-        bridge_index: u32,
-        peer: &str,
-        namespace_fd: i32,
-    ) -> io::Result<()> {
-        let mut message = Message::new(RTM_NEWLINK, flag::CREATE | flag::EXCLUSIVE);
-        message.raw(&link_header(IFF_UP)).string(IFLA_IFNAME, name).native_u32(IFLA_MASTER, bridge_index);
+        message.raw(&link_header(IFF_UP)).string(IFLA_IFNAME, name).attribute(IFLA_ADDRESS, &GATEWAY_MAC);
         message.nested(IFLA_LINKINFO, |info| {
             info.string(IFLA_INFO_KIND, "veth").nested(IFLA_INFO_DATA, |data| {
                 data.nested(VETH_INFO_PEER, |peer_info| {

@@ -8,13 +8,18 @@ pub(crate) mod flag {
     pub(crate) const REQUEST: u16 = 1;
     pub(crate) const ACK: u16 = 4;
     pub(crate) const EXCLUSIVE: u16 = 0x200;
+    pub(crate) const DUMP: u16 = 0x300;
     pub(crate) const CREATE: u16 = 0x400;
     pub(crate) const APPEND: u16 = 0x800;
 }
 
+/// The netlink protocol of nftables and conntrack.
+pub(crate) const NETLINK_NETFILTER: isize = 12;
+
 const HEADER_BYTES: usize = 16;
 const NLA_F_NESTED: u16 = 0x8000;
 const NLMSG_ERROR: u16 = 2;
+const NLMSG_DONE: u16 = 3;
 
 /// A netlink message builder.
 #[derive(Clone, Debug)]
@@ -129,9 +134,28 @@ impl Connection {
             self.sequence += 1;
             bytes.extend(message.finish(self.sequence));
         }
+        // A transaction must fit in the send buffer. If it cannot be enlarged, `send` reports the error.
+        let _ = rustix::net::sockopt::set_socket_send_buffer_size_force(&self.socket, bytes.len());
         self.send(&bytes)?;
         // Only the last message before `end` requests an acknowledgement.
         self.wait_for_ack(self.sequence - 1)
+    }
+
+    /// Sends a dump request, and collects the values that `select` returns for the payloads of the responses.
+    pub(crate) fn dump<T>(&mut self, request: Message, select: impl Fn(&[u8]) -> Option<T>) -> io::Result<Vec<T>> {
+        self.sequence += 1;
+        self.send(&request.finish(self.sequence))?;
+        let mut selected = Vec::new();
+        loop {
+            let (data, _) = self.socket.recv_from_full()?;
+            parse_ack(&data, self.sequence).transpose()?;
+            for (kind, _, payload) in split_messages(&data) {
+                if kind == NLMSG_DONE {
+                    return Ok(selected);
+                }
+                selected.extend(select(payload));
+            }
+        }
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<()> {
@@ -152,23 +176,38 @@ impl Connection {
 }
 
 /// Returns the acknowledgement of `sequence` in a datagram, or the first error of any request.
-pub(crate) fn parse_ack(mut data: &[u8], sequence: u32) -> Option<io::Result<()>> {
-    while let Some(header) = data.get(..HEADER_BYTES) {
-        let read_u32 = |offset: usize| {
-            u32::from_ne_bytes([header[offset], header[offset + 1], header[offset + 2], header[offset + 3]])
-        };
-        let length = (read_u32(0) as usize).clamp(HEADER_BYTES, data.len());
-        if u16::from_ne_bytes([header[4], header[5]]) == NLMSG_ERROR {
-            let code = data.get(HEADER_BYTES..HEADER_BYTES + 4)?;
-            let code = i32::from_ne_bytes([code[0], code[1], code[2], code[3]]);
-            if code != 0 {
-                return Some(Err(io::Error::from_raw_os_error(code.wrapping_neg())));
-            }
-            if read_u32(8) == sequence {
-                return Some(Ok(()));
-            }
+pub(crate) fn parse_ack(data: &[u8], sequence: u32) -> Option<io::Result<()>> {
+    split_messages(data).filter(|(kind, ..)| *kind == NLMSG_ERROR).find_map(|(_, acknowledged, payload)| {
+        match i32::from_ne_bytes(*payload.first_chunk()?) {
+            0 => (acknowledged == sequence).then_some(Ok(())),
+            code => Some(Err(io::Error::from_raw_os_error(code.wrapping_neg()))),
         }
-        data = &data[length.next_multiple_of(4).min(data.len())..];
+    })
+}
+
+/// Yields the type, sequence number and payload of each message in a datagram.
+fn split_messages(mut data: &[u8]) -> impl Iterator<Item = (u16, u32, &[u8])> {
+    std::iter::from_fn(move || {
+        let header = data.get(..HEADER_BYTES)?;
+        let length = (u32::from_ne_bytes(*header.first_chunk()?) as usize).clamp(HEADER_BYTES, data.len());
+        let payload = &data[HEADER_BYTES..length];
+        data = data.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((
+            u16::from_ne_bytes(*header[4..].first_chunk()?),
+            u32::from_ne_bytes(*header[8..].first_chunk()?),
+            payload,
+        ))
+    })
+}
+
+/// Returns the value of the first attribute of this type.
+pub(crate) fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
+    loop {
+        let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
+        let value = attributes.get(4..length)?;
+        if u16::from_ne_bytes([attributes[2], attributes[3]]) & !NLA_F_NESTED == kind {
+            return Some(value);
+        }
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
     }
-    None
 }

@@ -1,4 +1,6 @@
-//! Creates a network namespace for each Pod and connects it to the node's bridge.
+//! Creates a network namespace for each Pod and connects it to the node with a veth pair.
+//!
+//! Pods are routed, not bridged, so that the node's firewall also sees the traffic between its own Pods.
 
 use super::address::{AddressPool, Cidr};
 use super::link::{self, Links};
@@ -12,9 +14,6 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-/// The name of the bridge to which all Pods are connected.
-pub(crate) const BRIDGE: &str = "pods0";
-
 /// A Pod's network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PodNetwork {
@@ -27,7 +26,7 @@ pub(crate) struct PodNetwork {
 /// Creates and removes Pod networks.
 #[derive(Debug)]
 pub(crate) struct PodNetworks {
-    pod_cidr: Cidr,
+    gateway: Ipv4Addr,
     namespace_dir: PathBuf,
     state: Mutex<State>,
 }
@@ -36,48 +35,35 @@ pub(crate) struct PodNetworks {
 struct State {
     pool: AddressPool,
     links_created: u64,
-    bridge_index: Option<u32>,
 }
 
 impl PodNetworks {
-    /// The bridge is created with the first Pod network.
-    pub(crate) fn new(pod_cidr: Cidr, namespace_dir: impl Into<PathBuf>) -> Self {
-        Self {
-            pod_cidr,
-            namespace_dir: namespace_dir.into(),
-            state: Mutex::new(State { pool: AddressPool::new(pod_cidr), links_created: 0, bridge_index: None }),
-        }
-    }
-
-    /// Returns the index of the bridge, creating it if necessary.
-    fn ensure_bridge(&self, state: &mut State) -> io::Result<u32> {
-        if let Some(bridge_index) = state.bridge_index {
-            return Ok(bridge_index);
-        }
-        Modules::system().load("pod")?;
-        fs::create_dir_all(&self.namespace_dir)?;
+    /// Makes the node the router of `pod_cidr`.
+    pub(crate) fn new(pod_cidr: Cidr, namespace_dir: impl Into<PathBuf>) -> io::Result<Self> {
+        let (pool, namespace_dir) = (AddressPool::new(pod_cidr), namespace_dir.into());
+        let gateway = pool.gateway().ok_or_else(|| io::Error::other("the Pod range has no gateway"))?;
+        fs::create_dir_all(&namespace_dir)?;
         let mut links = Links::open()?;
-        links.add_bridge(BRIDGE)?;
-        let bridge_index = link::index(BRIDGE)?;
-        let gateway = state.pool.gateway().ok_or_else(|| io::Error::other("the Pod range has no gateway"))?;
-        links.add_address(bridge_index, gateway, self.pod_cidr.prefix)?;
+        for result in [links.add_address(link::index("lo")?, gateway, 32), links.add_unreachable_route(pod_cidr)] {
+            result.or_else(|error| if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })?;
+        }
         fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
-        state.bridge_index = Some(bridge_index);
-        Ok(bridge_index)
+        // A global "loose" setting would override the strict setting of the Pods' interfaces.
+        fs::write("/proc/sys/net/ipv4/conf/all/rp_filter", "0")?;
+        Ok(Self { gateway, namespace_dir, state: Mutex::new(State { pool, links_created: 0 }) })
     }
 
     /// Creates a Pod's network. Blocks.
     pub(crate) fn add(&self, uid: &str) -> io::Result<PodNetwork> {
-        let (bridge_index, gateway, network) = {
+        Modules::system().load("pod")?;
+        let network = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-            let bridge_index = self.ensure_bridge(&mut state)?;
-            let gateway = state.pool.gateway().ok_or_else(|| io::Error::other("the Pod range has no gateway"))?;
             let address = state.pool.allocate().ok_or_else(|| io::Error::other("the node has no free Pod address"))?;
             state.links_created += 1;
             let veth_name = format!("pod{}", state.links_created);
-            (bridge_index, gateway, PodNetwork { address, namespace: self.namespace_dir.join(uid), veth_name })
+            PodNetwork { address, namespace: self.namespace_dir.join(uid), veth_name }
         };
-        match create_namespace(&network, bridge_index, gateway, self.pod_cidr.prefix) {
+        match create_namespace(&network, self.gateway).and_then(|()| route_to_pod(&network, self.gateway)) {
             Ok(()) => Ok(network),
             Err(error) => {
                 self.remove(&network);
@@ -101,20 +87,36 @@ fn remove_namespace(namespace: &Path) {
     let _ = fs::remove_file(namespace);
 }
 
-fn create_namespace(network: &PodNetwork, bridge_index: u32, gateway: Ipv4Addr, prefix: u8) -> io::Result<()> {
+fn create_namespace(network: &PodNetwork, gateway: Ipv4Addr) -> io::Result<()> {
     let mut node_links = Links::open()?;
     within_new(Namespace::Network, move || {
         File::create(&network.namespace)?;
         mount_bind("/proc/thread-self/ns/net", &network.namespace)?;
         let namespace = File::open(&network.namespace)?;
-        node_links.add_veth_pair(&network.veth_name, bridge_index, "eth0", namespace.as_raw_fd())?;
+        node_links.add_veth_pair(&network.veth_name, "eth0", namespace.as_raw_fd())?;
         // Images built for Docker and containerd bind low ports and ping without capabilities.
         fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
         fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647")?;
         let mut pod_links = Links::open()?;
         pod_links.bring_up("lo")?;
-        pod_links.add_address(link::index("eth0")?, network.address, prefix)?;
+        let link_index = link::index("eth0")?;
+        pod_links.add_address(link_index, network.address, 32)?;
         pod_links.bring_up("eth0")?;
+        pod_links.add_link_route(link_index, gateway.into())?;
         pod_links.add_default_route(gateway)
     })
+}
+
+/// Configures the node's end of a Pod's veth pair.
+fn route_to_pod(network: &PodNetwork, gateway: Ipv4Addr) -> io::Result<()> {
+    let name = &network.veth_name;
+    // NetworkPolicies identify a Pod by its address, so drop packets that have another source.
+    fs::write(format!("/proc/sys/net/ipv4/conf/{name}/rp_filter"), "1")?;
+    // Host ports are also served on 127.0.0.1.
+    fs::write(format!("/proc/sys/net/ipv4/conf/{name}/route_localnet"), "1")?;
+    // The firewall covers only IPv4. The file is missing if the kernel has no IPv6.
+    let _ = fs::write(format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "1");
+    let (mut links, link_index) = (Links::open()?, link::index(name)?);
+    links.add_address(link_index, gateway, 32)?;
+    links.add_link_route(link_index, network.address.into())
 }

@@ -1,277 +1,175 @@
-//! Converts Services and EndpointSlices to DNS records and forwarding rules.
+//! Converts a Service and its EndpointSlices to DNS records and port forwards. Does no I/O.
 
-use super::dns::{Endpoint, NamedPort, Record, Target, Zone};
-use super::dns_server::SharedZone;
-use super::nft::{self, ClusterCidrs, Forward, Protocol};
-use crate::boot::modules::Modules;
-use crate::watch::{Change, WatchOptions, list_and_watch};
-use controller_runtime::{Client, ListOptions};
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::{EndpointConditions, EndpointSlice};
-use std::collections::BTreeMap;
+use super::NetworkConfig;
+use super::address::Protocol;
+use super::dns::Zone;
+use super::ruleset::{Affinity, Forward};
+use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
 
-/// The namespace and name of an object.
-type Key = (String, String);
+const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 
-/// The node's cache of Services and EndpointSlices.
-#[derive(Debug, Default)]
-pub(crate) struct Services {
-    services: BTreeMap<Key, Service>,
-    slices: BTreeMap<Key, EndpointSlice>,
+/// A Service with its EndpointSlices.
+pub(super) struct ServiceEndpoints<'a> {
+    pub(super) namespace: &'a str,
+    pub(super) name: &'a str,
+    pub(super) spec: &'a ServiceSpec,
+    pub(super) slices: Vec<&'a EndpointSlice>,
 }
 
-/// Settings that come from the boot configuration.
-#[derive(Clone, Debug)]
-pub(crate) struct ServiceOptions {
-    /// The cluster's domain.
-    pub(crate) cluster_domain: String,
-    /// The API server, followed by the registries on its host. Empty if the server has no IPv4 address.
-    pub(crate) host_endpoints: Vec<SocketAddrV4>,
-    /// Service addresses that the node serves itself, such as cluster DNS.
-    pub(crate) local_addresses: Vec<Ipv4Addr>,
-}
-
-fn object_key<K: k8s_openapi::Metadata<Ty = k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta>>(
-    object: &K,
-) -> Key {
-    let metadata = object.metadata();
-    (metadata.namespace.clone().unwrap_or_default(), metadata.name.clone().unwrap_or_default())
-}
-
-fn apply_change<K: controller_runtime::ApiResource>(objects: &mut BTreeMap<Key, K>, change: Change<K>) {
-    match change {
-        Change::Listed(listed) => *objects = listed.into_iter().map(|object| (object_key(&object), object)).collect(),
-        Change::Applied(object) => drop(objects.insert(object_key(&object), object)),
-        Change::Deleted(object) => drop(objects.remove(&object_key(&object))),
-    }
-}
-
-impl Services {
-    /// Applies a Service change.
-    pub(crate) fn apply_service(&mut self, change: Change<Service>) {
-        apply_change(&mut self.services, change);
+impl ServiceEndpoints<'_> {
+    fn cluster_ip(&self) -> Option<Ipv4Addr> {
+        self.spec.cluster_ip.as_deref()?.parse().ok()
     }
 
-    /// Applies an EndpointSlice change.
-    pub(crate) fn apply_slice(&mut self, change: Change<EndpointSlice>) {
-        apply_change(&mut self.slices, change);
+    pub(super) fn is_api_server(&self) -> bool {
+        (self.namespace, self.name) == ("default", "kubernetes")
     }
 
-    /// Returns the Services of a namespace.
-    pub(crate) fn in_namespace(&self, namespace: &str) -> Vec<&Service> {
-        self.services
-            .iter()
-            .filter(|((service_namespace, _), _)| service_namespace == namespace)
-            .map(|(_, service)| service)
-            .collect()
+    /// Returns the ClusterIP and the endpoints of each port, as the API shows them.
+    pub(super) fn published_addresses(&self) -> Vec<SocketAddrV4> {
+        let frontend = |port: &ServicePort| Some(SocketAddrV4::new(self.cluster_ip()?, port.port.try_into().ok()?));
+        let ports = self.spec.ports.iter().flatten();
+        ports.flat_map(|port| self.serving_endpoints(port, |_| true).into_iter().chain(frontend(port))).collect()
     }
 
-    fn slices_of<'a>(&'a self, key: &'a Key) -> impl Iterator<Item = &'a EndpointSlice> {
-        self.slices
-            .iter()
-            .filter(move |((namespace, _), slice)| {
-                *namespace == key.0
-                    && slice.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/service-name"))
-                        == Some(&key.1)
-            })
-            .map(|(_, slice)| slice)
-    }
-
-    /// Computes the DNS zone and the forwarding rules.
-    pub(crate) fn zone_and_forwards(&self, options: &ServiceOptions) -> (Zone, Vec<Forward>) {
-        let mut zone = Zone { domain: options.cluster_domain.to_ascii_lowercase(), services: BTreeMap::new() };
-        let mut forwards = Vec::new();
-        for (key, service) in &self.services {
-            let Some(spec) = &service.spec else { continue };
-            let ports = spec.ports.as_deref().unwrap_or_default();
-            let named_ports = ports
-                .iter()
-                .filter_map(|port| {
-                    let protocol = if port.protocol.as_deref() == Some("UDP") { "udp" } else { "tcp" };
-                    Some(NamedPort { name: port.name.clone()?, protocol, port: u16::try_from(port.port).ok()? })
-                })
-                .collect();
-            let address: Option<Ipv4Addr> = spec.cluster_ip.as_deref().and_then(|ip| ip.parse().ok());
-            let target = if spec.type_.as_deref() == Some("ExternalName") {
-                Target::Name(spec.external_name.clone().unwrap_or_default())
-            } else if let Some(address) = address {
-                Target::Address(address)
-            } else if spec.cluster_ip.as_deref() == Some("None") {
-                Target::Headless(self.headless_endpoints(key))
-            } else {
-                continue;
+    /// Adds the records that the Kubernetes DNS specification defines for the Service.
+    pub(super) fn add_records(&self, zone: &mut Zone) {
+        let service = format!("{}.{}.svc", self.name, self.namespace);
+        if self.spec.type_.as_deref() == Some("ExternalName") {
+            return zone.add_alias(&service, self.spec.external_name.as_deref().unwrap_or_default());
+        }
+        let add_port =
+            |zone: &mut Zone, name: Option<&str>, protocol: Option<&str>, number: Option<i32>, host: &str| {
+                let Some(number) = number.and_then(|number| u16::try_from(number).ok()) else { return };
+                zone.add_srv(&service, number, host);
+                if let Some(name) = name.filter(|name| !name.is_empty()) {
+                    let protocol = protocol.unwrap_or("TCP").to_ascii_lowercase();
+                    zone.add_srv(&format!("_{name}._{protocol}.{service}"), number, host);
+                }
             };
-            zone.services.insert(key.clone(), Record { target, ports: named_ports });
-            let Some(address) = address.filter(|address| !options.local_addresses.contains(address)) else { continue };
-            for port in ports {
-                let protocol = match port.protocol.as_deref() {
-                    None | Some("TCP") => Protocol::Tcp,
-                    Some("UDP") => Protocol::Udp,
-                    _ => continue,
-                };
-                let Ok(port_number) = u16::try_from(port.port) else { continue };
-                let is_api_server = key.0 == "default" && key.1 == "kubernetes";
-                let endpoints = match options.host_endpoints.first().copied() {
-                    Some(server) if is_api_server => vec![server],
-                    _ => self.serving_endpoints(key, port.name.as_deref().unwrap_or_default()),
-                };
-                if !endpoints.is_empty() {
-                    forwards.push(Forward { protocol, address, port: port_number, endpoints });
+        let cluster_ip = self.cluster_ip();
+        if let Some(address) = cluster_ip {
+            zone.add_address(&service, address);
+            zone.add_pointer(address, &service);
+            for port in self.spec.ports.iter().flatten() {
+                add_port(zone, port.name.as_deref(), port.protocol.as_deref(), Some(port.port), &service);
+            }
+        }
+        for slice in &self.slices {
+            for (endpoint, address) in addresses(slice).filter(|(endpoint, _)| is_ready(endpoint)) {
+                let label = endpoint.hostname.clone().unwrap_or_else(|| address.to_string().replace('.', "-"));
+                let host = format!("{label}.{service}");
+                zone.add_address(&host, address);
+                if cluster_ip.is_none() || endpoint.hostname.is_some() {
+                    zone.add_pointer(address, &host);
+                }
+                if cluster_ip.is_none() {
+                    zone.add_address(&service, address);
+                    // Clients of a headless Service connect directly, so they need the target port.
+                    for port in slice.ports.iter().flatten() {
+                        add_port(zone, port.name.as_deref(), port.protocol.as_deref(), port.port, &host);
+                    }
                 }
             }
         }
-        (zone, forwards)
     }
 
-    fn headless_endpoints(&self, key: &Key) -> Vec<Endpoint> {
-        let mut endpoints = Vec::new();
-        for endpoint in self.slices_of(key).flat_map(|slice| slice.endpoints.iter().flatten()) {
-            if endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) == Some(false) {
-                continue;
-            }
-            for address in endpoint.addresses.iter().filter_map(|address| address.parse().ok()) {
-                endpoints.push(Endpoint { hostname: endpoint.hostname.clone(), address });
+    /// Returns the forwards of the Service's ClusterIP, node ports and external IPs.
+    pub(super) fn forwards(&self, config: &NetworkConfig) -> Vec<Forward> {
+        let Some(cluster_ip) = self.cluster_ip().filter(|address| *address != config.cluster_dns) else {
+            return Vec::new();
+        };
+        let is_local = |policy: &Option<String>| policy.as_deref() == Some("Local");
+        let mut forwards = Vec::new();
+        for port in self.spec.ports.iter().flatten() {
+            let Ok(port_number) = u16::try_from(port.port) else { continue };
+            let mut add = |frontend, clients, endpoints: &[SocketAddrV4]| {
+                let protocol = Protocol::from_field(port.protocol.as_deref());
+                forwards.push(Forward {
+                    protocol,
+                    frontend,
+                    clients,
+                    endpoints: endpoints.to_vec(),
+                    affinity: self.affinity(port),
+                });
+            };
+            let cluster_wide = self.cluster_wide_endpoints(config, port);
+            let local = self.serving_endpoints(port, |address| config.pod_cidr.contains(address));
+            let internal = if is_local(&self.spec.internal_traffic_policy) { &local } else { &cluster_wide };
+            add(SocketAddrV4::new(cluster_ip, port_number), None, internal);
+
+            let node_port = port.node_port.and_then(|number| u16::try_from(number).ok()).filter(|number| *number != 0);
+            let external_ips = self.spec.external_ips.iter().flatten().filter_map(|address| address.parse().ok());
+            let external = external_ips.map(|address| SocketAddrV4::new(address, port_number));
+            for frontend in external.chain(node_port.map(|number| SocketAddrV4::new(config.node_ip(), number))) {
+                if is_local(&self.spec.external_traffic_policy) {
+                    // As in kube-proxy, the policy does not apply to clients on this node.
+                    add(frontend, Some(config.pod_cidr), &cluster_wide);
+                    add(frontend, None, &local);
+                } else {
+                    add(frontend, None, &cluster_wide);
+                }
             }
         }
-        endpoints.sort();
-        endpoints.dedup();
+        forwards
+    }
+
+    fn affinity(&self, port: &ServicePort) -> Option<Affinity> {
+        let config = self.spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
+        let seconds = config.and_then(|config| config.timeout_seconds).unwrap_or(DEFAULT_AFFINITY_SECONDS);
+        (self.spec.session_affinity.as_deref() == Some("ClientIP")).then(|| Affinity {
+            key: format!("{}/{}/{}", self.namespace, self.name, port.name.as_deref().unwrap_or_default()),
+            timeout: Duration::from_secs(seconds.unsigned_abs().into()),
+        })
+    }
+
+    /// Returns the endpoints for the traffic policy `Cluster`.
+    fn cluster_wide_endpoints(&self, config: &NetworkConfig, port: &ServicePort) -> Vec<SocketAddrV4> {
+        if let Some(api_server) = config.api_server.filter(|_| self.is_api_server()) {
+            return vec![api_server];
+        }
+        // A loopback endpoint would expose the node's private listeners.
+        let mut endpoints = self.serving_endpoints(port, |address| !address.is_loopback());
+        let is_local = |endpoint: &SocketAddrV4| config.pod_cidr.contains(*endpoint.ip());
+        if self.spec.traffic_distribution.as_deref() == Some("PreferSameNode") && endpoints.iter().any(is_local) {
+            endpoints.retain(is_local);
+        }
         endpoints
     }
 
     /// Returns the ready endpoints or, if there are none, those that are terminating but still serving (KEP-1669).
-    fn serving_endpoints(&self, key: &Key, port_name: &str) -> Vec<SocketAddrV4> {
-        let ready = self.matching_endpoints(key, port_name, |conditions| conditions.ready != Some(false));
-        if !ready.is_empty() {
-            return ready;
-        }
-        let is_draining =
-            |conditions: &EndpointConditions| conditions.serving == Some(true) && conditions.terminating == Some(true);
-        self.matching_endpoints(key, port_name, is_draining)
-    }
-
-    fn matching_endpoints(
-        &self,
-        key: &Key,
-        port_name: &str,
-        predicate: impl Fn(&EndpointConditions) -> bool,
-    ) -> Vec<SocketAddrV4> {
-        let mut endpoints = Vec::new();
-        for slice in self.slices_of(key) {
-            let ports = slice.ports.iter().flatten();
-            let port_number = ports
-                .filter(|slice_port| slice_port.name.as_deref().unwrap_or_default() == port_name)
-                .find_map(|slice_port| slice_port.port);
-            let Some(port_number) = port_number.and_then(|port_number| u16::try_from(port_number).ok()) else {
-                continue;
-            };
-            for endpoint in slice.endpoints.iter().flatten() {
-                if !predicate(&endpoint.conditions.clone().unwrap_or_default()) {
-                    continue;
-                }
-                let addresses = endpoint.addresses.iter().filter_map(|address| address.parse().ok());
-                endpoints.extend(addresses.map(|address| SocketAddrV4::new(address, port_number)));
-            }
-        }
-        endpoints.sort();
-        endpoints.dedup();
-        endpoints
-    }
-}
-
-/// Read access to the Service cache.
-#[derive(Clone, Debug)]
-pub(crate) struct ServicesHandle {
-    cache: std::sync::Arc<std::sync::RwLock<Services>>,
-    rules_applied: watch::Receiver<bool>,
-}
-
-impl ServicesHandle {
-    /// Waits up to `timeout` for the rules of the initial sync to be applied.
-    pub(crate) async fn wait_until_synced(&self, timeout: Duration) {
-        let mut rules_applied = self.rules_applied.clone();
-        let _ = tokio::time::timeout(timeout, rules_applied.wait_for(|rules_applied| *rules_applied)).await;
-    }
-
-    /// Calls `read` with the cached Services.
-    pub(crate) fn with_cache<T>(&self, read: impl FnOnce(&Services) -> T) -> T {
-        read(&self.cache.read().unwrap_or_else(std::sync::PoisonError::into_inner))
-    }
-}
-
-/// Returns a handle and a future that watches Services and keeps DNS and nftables up to date.
-pub(crate) fn start_sync(
-    client: Client,
-    options: ServiceOptions,
-    ranges: ClusterCidrs,
-    zone: SharedZone,
-    debounce: Duration,
-) -> (ServicesHandle, impl Future<Output = ()>) {
-    let cache: std::sync::Arc<std::sync::RwLock<Services>> = std::sync::Arc::default();
-    let (rules_applied, rules_applied_rx) = watch::channel(false);
-    let handle = ServicesHandle { cache: cache.clone(), rules_applied: rules_applied_rx };
-    let sync_task = async move {
-        let (service_sender, mut service_changes) = mpsc::channel(64);
-        let (slice_sender, mut slice_changes) = mpsc::channel(64);
-        let watches = async {
-            tokio::join!(
-                list_and_watch(client.clone(), ListOptions::default(), WatchOptions::default(), service_sender),
-                list_and_watch(client.clone(), ListOptions::default(), WatchOptions::default(), slice_sender),
-            );
-        };
-        let apply = async {
-            let (mut services_listed, mut slices_listed) = (false, false);
-            let mut applied_forwards: Option<Vec<Forward>> = None;
-            loop {
-                tokio::select! {
-                    Some(change) = service_changes.recv() => {
-                        services_listed |= matches!(change, Change::Listed(_));
-                        cache.write().unwrap_or_else(std::sync::PoisonError::into_inner).apply_service(change);
-                    }
-                    Some(change) = slice_changes.recv() => {
-                        slices_listed |= matches!(change, Change::Listed(_));
-                        cache.write().unwrap_or_else(std::sync::PoisonError::into_inner).apply_slice(change);
-                    }
-                    // Debounce, because changes come in bursts.
-                    () = tokio::time::sleep(debounce), if services_listed => {
-                        let (new_zone, forwards) =
-                            cache.read().unwrap_or_else(std::sync::PoisonError::into_inner).zone_and_forwards(&options);
-                        zone.set(new_zone);
-                        if applied_forwards.as_ref() != Some(&forwards) {
-                            let (rules, host_endpoints) = (forwards.clone(), options.host_endpoints.clone());
-                            match runtime::spawn_blocking(move || {
-                                Modules::system().load("nft")?;
-                                Modules::system().load("nft-filter")?;
-                                nft::apply(ranges, &host_endpoints, &rules)
-                            }).await {
-                                Ok(Ok(())) => applied_forwards = Some(forwards),
-                                Ok(Err(error)) => tracing::warn!(%error, "cannot write the Service rules"),
-                                Err(_) => {}
-                            }
-                        }
-                        if applied_forwards.is_some() {
-                            let is_synced = services_listed && slices_listed;
-                            rules_applied.send_if_modified(|current| std::mem::replace(current, is_synced) != is_synced);
-                        }
-                        // Wait for the next change. A failure is retried then, or after a delay.
-                        let retry_delay = if applied_forwards.is_some() { Duration::from_secs(3600) } else { Duration::from_secs(1) };
-                        tokio::select! {
-                            Some(change) = service_changes.recv() => {
-                                cache.write().unwrap_or_else(std::sync::PoisonError::into_inner).apply_service(change);
-                            }
-                            Some(change) = slice_changes.recv() => {
-                                slices_listed |= matches!(change, Change::Listed(_));
-                                cache.write().unwrap_or_else(std::sync::PoisonError::into_inner).apply_slice(change);
-                            }
-                            () = tokio::time::sleep(retry_delay) => {}
-                        }
-                    }
+    fn serving_endpoints(&self, port: &ServicePort, is_eligible: impl Fn(Ipv4Addr) -> bool) -> Vec<SocketAddrV4> {
+        let port_name = port.name.as_deref().unwrap_or_default();
+        let (mut ready, mut draining) = (BTreeSet::new(), BTreeSet::new());
+        for slice in &self.slices {
+            let target =
+                slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == port_name);
+            let Some(target_port) = target.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
+            for (endpoint, address) in addresses(slice).filter(|(_, address)| is_eligible(*address)) {
+                let conditions = endpoint.conditions.clone().unwrap_or_default();
+                if is_ready(endpoint) {
+                    ready.insert(SocketAddrV4::new(address, target_port));
+                } else if conditions.serving == Some(true) && conditions.terminating == Some(true) {
+                    draining.insert(SocketAddrV4::new(address, target_port));
                 }
             }
-        };
-        tokio::join!(watches, apply);
-    };
-    (handle, sync_task)
+        }
+        Vec::from_iter(if ready.is_empty() { draining } else { ready })
+    }
+}
+
+fn is_ready(endpoint: &Endpoint) -> bool {
+    endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false)
+}
+
+/// Returns the IPv4 addresses in a slice.
+fn addresses(slice: &EndpointSlice) -> impl Iterator<Item = (&Endpoint, Ipv4Addr)> {
+    slice.endpoints.iter().flatten().flat_map(|endpoint| {
+        let addresses = endpoint.addresses.iter().filter_map(|address| address.parse::<Ipv4Addr>().ok());
+        addresses.map(move |address| (endpoint, address))
+    })
 }

@@ -1,14 +1,15 @@
 //! The state that Pod workers share, and the contents of a Pod's `/etc` files.
 
+use super::disk::Disk;
 use super::engine::Engine;
 use super::env::{ReferenceKind, ReferencedObjects, RuntimeInfo};
 use super::persistent::PersistentVolumes;
 use super::views::PodViews;
 use crate::events::Recorder;
+use crate::net::controller::NetworkController;
 use crate::net::pods::PodNetworks;
-use crate::net::services::ServicesHandle;
 use controller_runtime::{Client, ClientError};
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodSpec, Secret};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use std::time::Duration;
 pub(crate) struct PodOptions {
     /// Capacity of a worker's report channel.
     pub(crate) report_channel_capacity: usize,
-    /// How long a starting Pod waits for the initial Service rules.
-    pub(crate) service_sync_timeout: Duration,
+    /// How long a starting Pod waits for its Service and NetworkPolicy rules, before its setup is retried.
+    pub(crate) network_sync_timeout: Duration,
     /// How often ConfigMap, Secret and other generated volumes are refreshed.
     pub(crate) volume_refresh_interval: Duration,
     /// How often disk usage is checked.
@@ -36,7 +37,7 @@ impl Default for PodOptions {
     fn default() -> Self {
         Self {
             report_channel_capacity: 64,
-            service_sync_timeout: Duration::from_secs(10),
+            network_sync_timeout: Duration::from_secs(30),
             volume_refresh_interval: Duration::from_secs(90),
             disk_check_interval: Duration::from_secs(10),
             retry_delay: Duration::from_secs(1),
@@ -52,7 +53,7 @@ pub(crate) struct Context {
     pub(crate) engine: Arc<dyn Engine>,
     /// If `None`, Pods get no network namespace, IPC namespace or shared memory.
     pub(crate) pod_networks: Option<Arc<PodNetworks>>,
-    pub(crate) services: Option<ServicesHandle>,
+    pub(crate) network: Option<NetworkController>,
     /// `None` if the node cannot attach disks.
     pub(crate) persistent_volumes: Option<Arc<PersistentVolumes>>,
     pub(crate) recorder: Recorder,
@@ -88,6 +89,7 @@ impl Context {
             node_name: self.node_name.clone(),
             node_cpus: self.node_cpus,
             node_memory_bytes: self.node_memory_bytes,
+            node_storage_bytes: Disk::of(&self.log_root).map_or(0, |disk| disk.total_bytes.cast_signed()),
         }
     }
 
@@ -117,34 +119,50 @@ pub(crate) fn uses_host_network(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true)
 }
 
-/// Returns a Pod's host name, truncated to the 63 characters of a DNS label.
-pub(crate) fn hostname(pod: &Pod, node_name: &str) -> String {
-    let spec = pod.spec.as_ref();
-    if uses_host_network(pod) {
-        return node_name.to_owned();
+/// Returns a Pod's short host name, and its fully qualified name if it has a `subdomain`.
+fn host_names(pod: &Pod, cluster_domain: &str) -> (String, Option<String>) {
+    let field =
+        |select: fn(&PodSpec) -> &Option<String>| select(pod.spec.as_ref()?).as_deref().filter(|name| !name.is_empty());
+    if let Some(name) = field(|spec| &spec.hostname_override) {
+        return (name.to_owned(), None);
     }
-    let name = spec.and_then(|spec| spec.hostname.as_deref()).filter(|name| !name.is_empty());
-    let name = name.or(pod.metadata.name.as_deref()).unwrap_or_default();
-    name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).to_owned()
+    let name = field(|spec| &spec.hostname).or(pod.metadata.name.as_deref()).unwrap_or_default();
+    // A DNS label has at most 63 characters.
+    let name = name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).to_owned();
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let qualified =
+        field(|spec| &spec.subdomain).map(|subdomain| format!("{name}.{subdomain}.{namespace}.svc.{cluster_domain}"));
+    (name, qualified)
 }
 
-/// Returns the content of a Pod's `/etc/hosts`.
-pub(crate) fn hosts_file(pod: &Pod, pod_ip: &str, hostname: &str, cluster_domain: &str) -> String {
-    use std::fmt::Write;
-    let spec = pod.spec.as_ref();
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let mut text = String::from(
-        "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n",
-    );
-    let subdomain = spec.and_then(|spec| spec.subdomain.as_deref()).filter(|name| !name.is_empty());
-    let _ = match subdomain {
-        Some(subdomain) => {
-            writeln!(text, "{pod_ip}\t{hostname}.{subdomain}.{namespace}.svc.{cluster_domain}\t{hostname}")
-        }
-        None => writeln!(text, "{pod_ip}\t{hostname}"),
+/// Returns the host name that a Pod's processes see.
+pub(crate) fn hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> Result<String, String> {
+    const HOST_NAME_MAX: usize = 64;
+    if uses_host_network(pod) {
+        return Ok(node_name.to_owned());
+    }
+    let (short, qualified) = host_names(pod, cluster_domain);
+    let use_qualified = pod.spec.as_ref().and_then(|spec| spec.set_hostname_as_fqdn) == Some(true);
+    let name = qualified.filter(|_| use_qualified).unwrap_or(short);
+    if name.len() > HOST_NAME_MAX {
+        return Err(format!("the host name {name:?} is longer than {HOST_NAME_MAX} characters"));
+    }
+    Ok(name)
+}
+
+/// Returns the content of a Pod's `/etc/hosts`. A Pod on the host network gets the node's entries.
+pub(crate) fn hosts_file(pod: &Pod, runtime_info: &RuntimeInfo, cluster_domain: &str, node_hosts: &str) -> String {
+    let RuntimeInfo { pod_ip, node_name, .. } = runtime_info;
+    let mut text = if uses_host_network(pod) {
+        format!("# Kubernetes-managed hosts file (host network).\n{}\n{pod_ip}\t{node_name}\n", node_hosts.trim_end())
+    } else {
+        let (short, qualified) = host_names(pod, cluster_domain);
+        let names = qualified.into_iter().chain([short]).collect::<Vec<_>>().join("\t");
+        let loopback = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback";
+        format!("# Kubernetes-managed hosts file.\n{loopback}\n{pod_ip}\t{names}\n")
     };
-    for alias in spec.and_then(|spec| spec.host_aliases.as_deref()).unwrap_or_default() {
-        let _ = writeln!(text, "{}\t{}", alias.ip, alias.hostnames.as_deref().unwrap_or_default().join("\t"));
+    for alias in pod.spec.iter().flat_map(|spec| spec.host_aliases.iter().flatten()) {
+        text += &format!("{}\t{}\n", alias.ip, alias.hostnames.as_deref().unwrap_or_default().join("\t"));
     }
     text
 }
@@ -200,10 +218,10 @@ fn merge_dns_config(pod: &Pod, text: &str) -> String {
         }
         match lines.iter_mut().find(|line| line.starts_with(key)) {
             Some(line) => {
-                for value in values {
-                    line.push(' ');
-                    line.push_str(&value);
-                }
+                // Drop the entries that the Pod overrides, because musl uses the first `ndots` option.
+                let is_overridden = |old: &str| values.iter().any(|new| new.split(':').next() == old.split(':').next());
+                let kept: Vec<_> = line.split_whitespace().filter(|old| *old == key || !is_overridden(old)).collect();
+                *line = format!("{} {}", kept.join(" "), values.join(" "));
             }
             None => lines.push(format!("{key} {}", values.join(" "))),
         }

@@ -31,7 +31,7 @@ pub(crate) struct Usage {
 /// The size and free space of a disk, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Disk {
-    total_bytes: u64,
+    pub(super) total_bytes: u64,
     free_bytes: u64,
 }
 

@@ -1,10 +1,10 @@
 //! The interface from Pod workers to the image store and container runtime. Tests use a fake.
 
-use crate::container::{ContainerSpec, ExitStatus, Started};
+use crate::container::{ContainerSpec, ExitStatus, PodSettings, Resources, Started};
 use crate::image::{PreparedImage, RegistryAuth};
 use async_trait::async_trait;
 use oci::registry::Warn;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Image and container operations.
@@ -19,8 +19,14 @@ pub(crate) trait Engine: Send + Sync + 'static {
         credentials: Vec<RegistryAuth>,
         warn: Warn<'_>,
     ) -> Result<PreparedImage, String>;
+    /// Whether an image volume is mounted at `target`.
+    fn is_image_mounted(&self, target: &Path) -> bool;
+    /// Mounts an image read-only. The image is kept until `target` is unmounted and removed.
+    async fn mount_image(&self, image: PreparedImage, target: PathBuf) -> Result<(), String>;
     /// Starts a container.
-    async fn start(&self, spec: &ContainerSpec) -> Result<Started, String>;
+    async fn start(&self, spec: &ContainerSpec, pod: &PodSettings) -> Result<Started, String>;
+    /// Changes the limits of a running container and of its Pod.
+    fn resize(&self, id: &str, resources: &Resources, pod_resources: &Resources) -> Result<(), String>;
     /// Starts a Pod's pause container and returns its ID.
     async fn start_pause_container(
         &self,

@@ -1,6 +1,8 @@
 //! Builds a container's environment from literal values, references and Services, and expands `$(NAME)`.
 
+use super::env_files::{EnvFiles, find_value};
 use super::resources::{self, Requirement};
+use api_values::quantity::Quantity;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, ObjectFieldSelector, Pod, ResourceFieldSelector, Secret, Service,
 };
@@ -19,10 +21,11 @@ pub(crate) enum ReferenceKind {
 pub(crate) struct ReferencedObjects {
     pub(crate) config_maps: BTreeMap<String, Option<ConfigMap>>,
     pub(crate) secrets: BTreeMap<String, Option<Secret>>,
+    pub(crate) env_files: EnvFiles,
 }
 
 /// Downward API values that are known only at run time.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RuntimeInfo {
     pub(crate) host_ip: String,
     pub(crate) pod_ip: String,
@@ -30,6 +33,7 @@ pub(crate) struct RuntimeInfo {
     /// The node's capacity, which is the default for unset limits.
     pub(crate) node_cpus: i64,
     pub(crate) node_memory_bytes: i64,
+    pub(crate) node_storage_bytes: i64,
 }
 
 /// Returns the ConfigMaps and Secrets that a container's environment references.
@@ -158,6 +162,15 @@ fn resolve_value_from(
             },
         };
     }
+    if let Some(selector) = &source.file_key_ref {
+        let (key, path) = (&selector.key, &selector.path);
+        let content =
+            references.env_files.get(&(selector.volume_name.clone(), path.clone())).map_or("", String::as_str);
+        return match find_value(content, key).map_err(|error| format!("couldn't parse env file {path:?}: {error}"))? {
+            None if selector.optional != Some(true) => Err(format!("couldn't find key {key} in file {path:?}")),
+            value => Ok(value.map(str::to_owned)),
+        };
+    }
     Err("the source of an environment variable is not supported".to_owned())
 }
 
@@ -209,23 +222,23 @@ pub(crate) fn resource_value(
         None => current_container.map(Cow::Borrowed),
     };
     let container = container.ok_or_else(|| "the container of a resource field does not exist".to_owned())?;
-    let divisor = field.divisor.as_ref().and_then(|divisor| divisor.0.parse::<api_values::quantity::Quantity>().ok());
+    let divisor = field.divisor.as_ref().and_then(|divisor| divisor.0.parse::<Quantity>().ok());
     let (requirement, name) = match field.resource.split_once('.') {
         Some(("limits", name)) => (Requirement::Limit, name),
         Some(("requests", name)) => (Requirement::Request, name),
         _ => return Err(format!("unsupported container resource : {}", field.resource)),
     };
-    let div_ceil = |value: i64, divisor: i64| value.saturating_add(divisor - 1) / divisor;
-    if name == "cpu" {
-        let fallback = if requirement == Requirement::Limit { runtime_info.node_cpus.saturating_mul(1000) } else { 0 };
-        let millicores = resources::milli_cpu(&container, requirement).unwrap_or(fallback);
-        let divisor = divisor.map_or(1000, |divisor| divisor.milli_value()).max(1);
-        return Ok(div_ceil(millicores, divisor).to_string());
-    }
-    let fallback =
-        if requirement == Requirement::Limit && name == "memory" { runtime_info.node_memory_bytes } else { 0 };
-    let value = resources::resource_amount(&container, requirement, name).unwrap_or(fallback);
-    Ok(div_ceil(value, divisor.map_or(1, |divisor| divisor.value()).max(1)).to_string())
+    let amount = resources::effective_amount(pod, &container, requirement, name).unwrap_or(match (requirement, name) {
+        (Requirement::Limit, "cpu") => runtime_info.node_cpus.saturating_mul(1000),
+        (Requirement::Limit, "memory") => runtime_info.node_memory_bytes,
+        (Requirement::Limit, "ephemeral-storage") => runtime_info.node_storage_bytes,
+        _ => 0,
+    });
+    // Go clients encode an unset divisor as zero.
+    let divisor = divisor.filter(|divisor| !divisor.is_zero());
+    let divisor =
+        if name == "cpu" { divisor.map_or(1000, Quantity::milli_value) } else { divisor.map_or(1, Quantity::value) };
+    Ok(amount.unsigned_abs().div_ceil(divisor.unsigned_abs().max(1)).to_string())
 }
 
 /// Expands `$(NAME)` references. `$$` becomes a dollar sign, and references to unknown names are left unchanged.

@@ -1,11 +1,18 @@
-//! Runs a worker for each Pod that is bound to this node.
+//! Admits the Pods that are bound to this node, and runs a worker for each.
+//!
+//! The manager counts resources from the Pod watch alone. It therefore sees them released in the same order as the
+//! scheduler, and does not reject a Pod that the scheduler has placed correctly.
 
+use super::admission::{Refusal, admit, admit_resize};
 use super::context::Context;
 use super::disk;
+use super::model::has_terminal_phase;
+use super::resize::with_resources_of;
 use super::worker::{self, DesiredPod};
 use crate::watch::{Change, WatchOptions, list_and_watch};
 use controller_runtime::ListOptions;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -14,81 +21,155 @@ use tokio::time::MissedTickBehavior;
 
 /// Watches the node's Pods, forwards changes to their workers and checks disk usage. Runs until cancelled.
 pub(crate) async fn run(context: Arc<Context>) {
-    let (sender, mut changes) = mpsc::channel(64);
+    let (sender, changes) = mpsc::channel(64);
     let selector = ListOptions::fields(format!("spec.nodeName={}", context.node_name));
     let watcher = list_and_watch::<Pod>(context.client.clone(), selector, WatchOptions::default(), sender);
-    let dispatch = async {
-        let mut desired_by_uid: HashMap<String, watch::Sender<DesiredPod>> = HashMap::new();
-        let mut worker_tasks = JoinSet::new();
-        let mut uid_by_task: HashMap<Id, String> = HashMap::new();
-        let mut disk_check_timer = tokio::time::interval(context.options.disk_check_interval);
-        disk_check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut disk_checks = JoinSet::new();
-        loop {
-            tokio::select! {
-                _ = disk_check_timer.tick(), if disk_checks.is_empty() && !desired_by_uid.is_empty() => {
-                    let current_pods: Vec<_> = desired_by_uid.values().map(|desired| desired.borrow().pod.clone()).collect();
-                    let context = context.clone();
-                    disk_checks.spawn_blocking(move || disk::find_evictions(&context, &current_pods));
+    tokio::join!(watcher, dispatch(context, changes));
+}
+
+struct Manager {
+    context: Arc<Context>,
+    /// This node's object, as last read.
+    node: Node,
+    /// The Pods by UID.
+    pods: HashMap<String, ManagedPod>,
+    workers: JoinSet<()>,
+}
+
+struct ManagedPod {
+    /// The object in the API, which may request a resize that has not been admitted.
+    requested: Arc<Pod>,
+    desired: watch::Sender<DesiredPod>,
+    worker: Id,
+}
+
+async fn dispatch(context: Arc<Context>, mut changes: mpsc::Receiver<Change<Pod>>) {
+    let mut disk_check_timer = tokio::time::interval(context.options.disk_check_interval);
+    disk_check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut disk_checks = JoinSet::new();
+    let mut manager =
+        Manager { node: read_node(&context).await, context, pods: HashMap::new(), workers: JoinSet::new() };
+    loop {
+        tokio::select! {
+            _ = disk_check_timer.tick(), if disk_checks.is_empty() && !manager.pods.is_empty() => {
+                let pods: Vec<_> = manager.pods.values().map(|pod| pod.requested.clone()).collect();
+                let context = manager.context.clone();
+                disk_checks.spawn_blocking(move || disk::find_evictions(&context, &pods));
+            }
+            Some(evictions) = disk_checks.join_next() => for (uid, message) in evictions.unwrap_or_default() {
+                manager.update_desired(&uid, |desired| desired.eviction_message = Some(message));
+            },
+            change = changes.recv() => match change {
+                Some(change) => manager.apply(change).await,
+                None => return,
+            },
+            Some(joined) = manager.workers.join_next_with_id() => {
+                let joined = joined.inspect_err(|error| tracing::error!(%error, "a Pod's worker failed"));
+                let worker = joined.map_or_else(|error| error.id(), |(id, ())| id);
+                manager.pods.retain(|_, pod| pod.worker != worker);
+            }
+        }
+    }
+}
+
+/// Reads this node's object, retrying until the API server answers.
+async fn read_node(context: &Context) -> Node {
+    loop {
+        match context.client.get("", &context.node_name).await {
+            Ok(node) => return node.unwrap_or_default(),
+            Err(error) => tracing::warn!(error = runtime::error_chain(&error), "cannot read the Node"),
+        }
+        tokio::time::sleep(context.options.retry_delay).await;
+    }
+}
+
+fn uid(pod: &Pod) -> &str {
+    pod.metadata.uid.as_deref().unwrap_or_default()
+}
+
+impl Manager {
+    async fn apply(&mut self, change: Change<Pod>) {
+        let mark_removed = |desired: &mut DesiredPod| desired.removed_from_api = true;
+        match change {
+            Change::Applied(pod) => self.add_or_update(pod).await,
+            Change::Deleted(pod) => self.update_desired(uid(&pod), mark_removed),
+            Change::Listed(mut listed) => {
+                let listed_uids: HashSet<_> = listed.iter().map(uid).collect();
+                for uid in self.pods.keys().filter(|uid| !listed_uids.contains(uid.as_str())) {
+                    self.update_desired(uid, mark_removed);
                 }
-                Some(evictions) = disk_checks.join_next() => for (uid, message) in evictions.unwrap_or_default() {
-                    if let Some(desired) = desired_by_uid.get(&uid) {
-                        desired.send_modify(|desired| desired.eviction_message = Some(message));
-                    }
-                },
-                change = changes.recv() => match change {
-                    None => return,
-                    Some(Change::Applied(pod)) => update_or_spawn(&context, &mut desired_by_uid, &mut worker_tasks, &mut uid_by_task, pod),
-                    Some(Change::Deleted(pod)) => mark_removed_from_api(&desired_by_uid, pod.metadata.uid.as_deref().unwrap_or_default()),
-                    Some(Change::Listed(listed)) => {
-                        let listed_uids: HashSet<String> = listed.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
-                        for uid in desired_by_uid.keys().filter(|uid| !listed_uids.contains(*uid)) {
-                            mark_removed_from_api(&desired_by_uid, uid);
-                        }
-                        for pod in listed {
-                            update_or_spawn(&context, &mut desired_by_uid, &mut worker_tasks, &mut uid_by_task, pod);
-                        }
-                    }
-                },
-                Some(joined) = worker_tasks.join_next_with_id() => {
-                    let id = match joined {
-                        Ok((id, ())) => id,
-                        Err(error) => {
-                            tracing::error!(%error, "a Pod's worker failed");
-                            error.id()
-                        }
-                    };
-                    if let Some(uid) = uid_by_task.remove(&id) {
-                        desired_by_uid.remove(&uid);
-                    }
+                // Known Pods come first, because they may have released resources. Among new Pods, the older wins.
+                listed.sort_by_key(|pod| (!self.pods.contains_key(uid(pod)), pod.metadata.creation_timestamp.clone()));
+                for pod in listed {
+                    self.add_or_update(pod).await;
                 }
             }
         }
-    };
-    tokio::join!(watcher, dispatch);
-}
-
-fn mark_removed_from_api(desired_by_uid: &HashMap<String, watch::Sender<DesiredPod>>, uid: &str) {
-    if let Some(desired) = desired_by_uid.get(uid) {
-        desired.send_modify(|desired| desired.removed_from_api = true);
+        self.retry_pending_resizes();
     }
-}
 
-fn update_or_spawn(
-    context: &Arc<Context>,
-    desired_by_uid: &mut HashMap<String, watch::Sender<DesiredPod>>,
-    worker_tasks: &mut JoinSet<()>,
-    uid_by_task: &mut HashMap<Id, String>,
-    pod: Pod,
-) {
-    let Some(uid) = pod.metadata.uid.clone() else { return };
-    let pod = Arc::new(pod);
-    if let Some(desired) = desired_by_uid.get(&uid) {
-        desired.send_modify(|desired| desired.pod = pod);
-        return;
+    fn update_desired(&self, uid: &str, change: impl FnOnce(&mut DesiredPod)) {
+        if let Some(pod) = self.pods.get(uid) {
+            pod.desired.send_modify(change);
+        }
     }
-    let (sender, receiver) = watch::channel(DesiredPod { pod, removed_from_api: false, eviction_message: None });
-    let task = worker_tasks.spawn(worker::run(context.clone(), receiver));
-    uid_by_task.insert(task.id(), uid.clone());
-    desired_by_uid.insert(uid, sender);
+
+    async fn add_or_update(&mut self, pod: Pod) {
+        let (uid, requested) = (uid(&pod).to_owned(), Arc::new(pod));
+        if let Some(known) = self.pods.get_mut(&uid) {
+            known.requested = requested;
+            return self.allocate(&self.pods[&uid]);
+        }
+        let rejection = self.admit(&requested).await.err();
+        let (desired, receiver) =
+            watch::channel(DesiredPod { pod: requested.clone(), rejection, ..DesiredPod::default() });
+        let worker = self.workers.spawn(worker::run(self.context.clone(), receiver)).id();
+        self.pods.insert(uid, ManagedPod { requested, desired, worker });
+    }
+
+    async fn admit(&mut self, pod: &Pod) -> Result<(), Refusal> {
+        let others = self.other_active_pods(pod);
+        if has_terminal_phase(pod)
+            || pod.metadata.deletion_timestamp.is_some()
+            || admit(pod, &others, &self.node).is_ok()
+        {
+            return Ok(());
+        }
+        // A rejection is final, so it must not rest on outdated labels or extended resources.
+        self.node = read_node(&self.context).await;
+        admit(pod, &others, &self.node)
+    }
+
+    /// Returns the Pods that hold resources, except `pod`.
+    fn other_active_pods(&self, pod: &Pod) -> Vec<Arc<Pod>> {
+        let others = self.pods.values().map(|other| other.desired.borrow()).filter(|other| uid(&other.pod) != uid(pod));
+        let active = others
+            .filter(|other| !other.removed_from_api && other.rejection.is_none() && !has_terminal_phase(&other.pod));
+        active.map(|other| other.pod.clone()).collect()
+    }
+
+    /// Passes the latest object to its worker. If a resize does not fit, the Pod keeps its allocated resources.
+    fn allocate(&self, ManagedPod { requested, desired, .. }: &ManagedPod) {
+        let unresized = with_resources_of(requested, &desired.borrow().pod);
+        let is_resize = unresized.spec != requested.spec;
+        let pending_resize =
+            is_resize.then(|| admit_resize(requested, &self.other_active_pods(requested), &self.node).err()).flatten();
+        desired.send_modify(|desired| {
+            desired.pod = if pending_resize.is_some() { Arc::new(unresized) } else { requested.clone() };
+            desired.pending_resize = pending_resize;
+        });
+    }
+
+    /// Retries resizes in order of priority, and then of age.
+    fn retry_pending_resizes(&self) {
+        let mut pending: Vec<_> =
+            self.pods.values().filter(|pod| pod.desired.borrow().pending_resize.is_some()).collect();
+        pending.sort_by_key(|ManagedPod { requested, .. }| {
+            (
+                Reverse(requested.spec.as_ref().and_then(|spec| spec.priority)),
+                requested.metadata.creation_timestamp.clone(),
+            )
+        });
+        pending.into_iter().for_each(|pod| self.allocate(pod));
+    }
 }

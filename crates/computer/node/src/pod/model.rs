@@ -1,8 +1,10 @@
 //! The observed state of a Pod and its containers.
 
+use super::admission::Refusal;
 use super::ephemeral::{as_container, ephemeral_containers};
+use super::resources::CgroupLimits;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -38,6 +40,19 @@ pub(crate) fn find_container<'a>(pod: &'a Pod, name: &str) -> Option<(Role, Cow<
         let ephemeral = ephemeral_containers(pod).find(|container| container.name == name)?;
         Some((Role::Ephemeral, Cow::Owned(as_container(ephemeral))))
     })
+}
+
+/// Whether the API object reports that the Pod has succeeded or failed.
+pub(crate) fn has_terminal_phase(pod: &Pod) -> bool {
+    matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+}
+
+/// The resources with which a container was started or last resized.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct AppliedResources {
+    pub(crate) requirements: ResourceRequirements,
+    pub(crate) container_cgroup: CgroupLimits,
+    pub(crate) pod_cgroup: CgroupLimits,
 }
 
 /// The details of a container's termination.
@@ -79,8 +94,15 @@ pub(crate) enum Phase {
     Terminated(Terminated),
 }
 
+/// A change to the spec that takes effect only in a new container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RestartCause {
+    Image,
+    Resize,
+}
+
 /// The observed state of a container.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ContainerState {
     pub(crate) phase: Phase,
     /// The previous termination.
@@ -91,6 +113,12 @@ pub(crate) struct ContainerState {
     /// The earliest time of the next start.
     pub(crate) retry_at: Option<Timestamp>,
     pub(crate) image_id: String,
+    /// The `image` of the spec with which the container was started. `None` before the first start.
+    pub(crate) image: Option<String>,
+    /// `None` before the first start.
+    pub(crate) resources: Option<AppliedResources>,
+    /// The container is being restarted to apply a new spec, regardless of its restart policy.
+    pub(crate) restart_cause: Option<RestartCause>,
 }
 
 impl Default for ContainerState {
@@ -102,6 +130,9 @@ impl Default for ContainerState {
             consecutive_failures: 0,
             retry_at: None,
             image_id: String::new(),
+            image: None,
+            resources: None,
+            restart_cause: None,
         }
     }
 }
@@ -138,6 +169,10 @@ pub(crate) struct PodState {
     pub(crate) accepted_at: Option<Timestamp>,
     /// The reason and message of a permanent Pod-level failure.
     pub(crate) failure: Option<(String, String)>,
+    /// Why the node has not admitted the requested resize.
+    pub(crate) pending_resize: Option<Refusal>,
+    /// The error of the last attempt to apply a resize, and the time of the next attempt.
+    pub(crate) resize_error: Option<(String, Timestamp)>,
     /// The object is gone from the API server.
     pub(crate) removed_from_api: bool,
     /// The final status is written and the delete request has succeeded. A finalizer may still hold the object.

@@ -1,12 +1,14 @@
 //! Implements [`Engine`] with the node's image manager and container runtime.
 
 use super::engine::Engine;
-use crate::container::{ContainerSpec, ExecSpec, ExitStatus, Runtime, Started, pause_container};
+use crate::container::{
+    ContainerSpec, ExecSpec, ExitStatus, PodSettings, Resources, Runtime, Started, pause_container,
+};
 use crate::image::{ImageManager, PreparedImage, RegistryAuth};
 use async_trait::async_trait;
 use oci::registry::Warn;
 use rustix::process::Signal;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -41,8 +43,22 @@ impl Engine for NodeEngine {
         self.images.pull(name, credentials, warn).await.map_err(|error| runtime::error_chain(&*error))
     }
 
-    async fn start(&self, spec: &ContainerSpec) -> Result<Started, String> {
-        self.runtime.create_and_start(spec).await.map_err(|error| runtime::error_chain(&error).to_string())
+    fn is_image_mounted(&self, target: &Path) -> bool {
+        self.images.volumes.is_mounted(target)
+    }
+
+    async fn mount_image(&self, image: PreparedImage, target: PathBuf) -> Result<(), String> {
+        let images = self.images.clone();
+        let mounted = runtime::spawn_blocking(move || images.volumes.mount(image.layers, target)).await;
+        mounted.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| error.to_string())
+    }
+
+    async fn start(&self, spec: &ContainerSpec, pod: &PodSettings) -> Result<Started, String> {
+        self.runtime.start_in_pod(spec, pod).await.map_err(|error| runtime::error_chain(&error))
+    }
+
+    fn resize(&self, id: &str, resources: &Resources, pod_resources: &Resources) -> Result<(), String> {
+        self.runtime.resize(id, resources, pod_resources).map_err(|error| runtime::error_chain(&error))
     }
 
     async fn start_pause_container(
@@ -51,7 +67,8 @@ impl Engine for NodeEngine {
         network_namespace: Option<PathBuf>,
         log_path: PathBuf,
     ) -> Result<String, String> {
-        Ok(self.start(&pause_container(self.runtime.options(), pod_uid, network_namespace, log_path)).await?.id)
+        let spec = pause_container(self.runtime.options(), pod_uid, network_namespace, log_path);
+        Ok(self.start(&spec, &PodSettings::default()).await?.id)
     }
 
     fn namespace_path(&self, id: &str, kind: &str) -> Result<PathBuf, String> {

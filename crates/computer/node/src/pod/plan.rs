@@ -1,9 +1,10 @@
 //! Computes a Pod's next actions from its spec and observed state. Does no I/O and reads no clock.
 
 use super::ephemeral::ephemeral_containers;
-use super::model::{ContainerState, Phase, PodState, Role, SandboxPhase, containers};
+use super::model::{ContainerState, Phase, PodState, RestartCause, Role, SandboxPhase, containers};
+use super::resize::resize_actions;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod};
 
 /// An action for the Pod's worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +15,10 @@ pub(crate) enum Action {
     Start(String),
     /// Stop a container with a grace period in seconds.
     Stop { name: String, grace_seconds: i64 },
+    /// Change the CPU and memory of a running container.
+    Resize(String),
+    /// Replace a running container, because its spec has changed.
+    Restart(String, RestartCause),
     /// Cancel a start that is still pulling its image.
     CancelStart(String),
     /// Remove the network and the volumes.
@@ -50,19 +55,23 @@ pub(crate) fn start_backoff(failures: u32) -> SignedDuration {
     SignedDuration::from_secs((10 << failures.saturating_sub(1).min(5)).min(300))
 }
 
-/// Whether a container is restarted after exiting with `code`.
-pub(crate) fn should_restart(policy: &str, role: Role, code: i32) -> bool {
-    match (role, policy) {
+/// Whether a container has exited and must be started again.
+pub(crate) fn should_restart(pod: &Pod, role: Role, container: &Container, observed: &ContainerState) -> bool {
+    let Phase::Terminated(termination) = &observed.phase else { return false };
+    let matches_rule = container.restart_policy_rules.iter().flatten().any(|rule| {
+        rule.exit_codes.as_ref().is_some_and(|codes| {
+            codes.values.as_deref().unwrap_or_default().contains(&termination.code) == (codes.operator == "In")
+        })
+    });
+    let policy = container.restart_policy.as_deref().or_else(|| pod.spec.as_ref()?.restart_policy.as_deref());
+    match (role, policy.unwrap_or("Always")) {
         (Role::Ephemeral, _) => false,
-        (Role::Sidecar, _) | (Role::App, "Always") => true,
+        (Role::Init, _) if termination.code == 0 => false,
+        _ if matches_rule || observed.restart_cause.is_some() => true,
+        (_, "Always") => true,
         (_, "Never") => false,
-        _ => code != 0,
+        _ => termination.code != 0,
     }
-}
-
-/// The Pod's restart policy.
-pub(crate) fn restart_policy(pod: &Pod) -> &str {
-    pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).unwrap_or("Always")
 }
 
 /// Whether the Pod is being deleted.
@@ -75,12 +84,11 @@ pub(crate) fn is_finished(pod: &Pod, state: &PodState) -> bool {
     if state.failure.is_some() {
         return true;
     }
-    let policy = restart_policy(pod);
     let mut app_count = 0;
     for (role, container) in containers(pod) {
         let state = state.container(&container.name);
         let finished = match &state.phase {
-            Phase::Terminated(termination) => !should_restart(policy, role, termination.code),
+            Phase::Terminated(_) => !should_restart(pod, role, container, &state),
             _ => false,
         };
         match role {
@@ -108,7 +116,7 @@ pub(crate) fn is_evicted(state: &PodState) -> bool {
 }
 
 /// Returns the termination grace period in seconds.
-fn grace_period_seconds(pod: &Pod, state: &PodState) -> i64 {
+pub(super) fn grace_period_seconds(pod: &Pod, state: &PodState) -> i64 {
     if state.removed_from_api || is_evicted(state) {
         return 1;
     }
@@ -160,12 +168,28 @@ pub(crate) fn build_plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
         SandboxPhase::Failed(due_at) if due_at <= now => plan.actions.push(Action::SetUp),
         SandboxPhase::Failed(due_at) => plan.wake_no_later_than(due_at),
         SandboxPhase::Ready => {
+            update_running(pod, state, now, &mut plan);
             start_ephemeral(pod, state, now, &mut plan);
             start_in_order(pod, state, now, &mut plan);
         }
         SandboxPhase::Creating | SandboxPhase::Removing | SandboxPhase::Removed => {}
     }
     plan
+}
+
+/// Applies new resources and images to running containers.
+fn update_running(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
+    match &state.resize_error {
+        Some((_, retry_at)) if *retry_at > now => plan.wake_no_later_than(*retry_at),
+        _ => plan.actions.extend(resize_actions(pod, state)),
+    }
+    for (_, container) in containers(pod).filter(|(role, _)| *role != Role::Init) {
+        let observed = state.container(&container.name);
+        let has_new_image = observed.image.is_some() && observed.image != container.image;
+        if has_new_image && matches!(observed.phase, Phase::Running { stopping: false, .. }) {
+            plan.actions.push(Action::Restart(container.name.clone(), RestartCause::Image));
+        }
+    }
 }
 
 /// Starts each ephemeral container once, regardless of the state of the other containers.
@@ -179,12 +203,11 @@ fn start_ephemeral(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan)
 }
 
 fn start_in_order(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
-    let policy = restart_policy(pod);
     for (role, container) in containers(pod) {
         let observed = state.container(&container.name);
         let should_start = match &observed.phase {
             Phase::Waiting { .. } => true,
-            Phase::Terminated(termination) => should_restart(policy, role, termination.code),
+            Phase::Terminated(_) => should_restart(pod, role, container, &observed),
             Phase::Starting { .. } | Phase::Running { .. } => false,
         };
         if should_start {

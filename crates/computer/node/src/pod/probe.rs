@@ -1,4 +1,6 @@
-//! Runs probes and lifecycle hooks through exec, HTTP or TCP.
+//! Runs probes and lifecycle hooks through exec, HTTP, TCP or gRPC.
+
+mod grpc;
 
 use super::engine::Engine;
 use super::worker::{ProbeKind, Report};
@@ -11,6 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+
+const USER_AGENT: &str = "kube-probe/1.36";
 
 /// The container to probe.
 #[derive(Clone, Copy, Debug)]
@@ -91,16 +95,21 @@ async fn probe_once(engine: &dyn Engine, probe: &Probe, target: &Target<'_>, tim
     if let Some(action) = &probe.exec {
         return run_exec(engine, action, target.container_id, timeout).await;
     }
-    let network_probe = async {
-        if let Some(action) = &probe.http_get {
-            http_get(action, target).await
-        } else if let Some(action) = &probe.tcp_socket {
-            connect_tcp(action, target).await
-        } else {
-            Err("the probe is of a kind that this node does not support".to_owned())
-        }
-    };
+    let network_probe = probe_network(probe, target);
     tokio::time::timeout(timeout, network_probe).await.unwrap_or_else(|_| Err(format!("timed out after {timeout:?}")))
+}
+
+async fn probe_network(probe: &Probe, target: &Target<'_>) -> Result<(), String> {
+    if let Some(action) = &probe.http_get {
+        http_get(action, target).await
+    } else if let Some(action) = &probe.tcp_socket {
+        connect_tcp(action, target).await
+    } else if let Some(action) = &probe.grpc {
+        let (address, service) = (format!("{}:{}", target.pod_ip, action.port), action.service.as_deref());
+        grpc::check(&address, service.unwrap_or_default()).await.map_err(|error| runtime::error_chain(&*error))
+    } else {
+        Err("the probe is of a kind that this node does not support".to_owned())
+    }
 }
 
 /// Runs a lifecycle hook.
@@ -169,14 +178,16 @@ async fn http_get(action: &HTTPGetAction, target: &Target<'_>) -> Result<(), Str
         path if path.starts_with('/') => path.to_owned(),
         path => format!("/{path}"),
     };
-    let mut request = http::Request::get(path).header("User-Agent", "kube-probe/1.36").header("Accept", "*/*");
-    let mut has_host_header = false;
-    for header in action.http_headers.iter().flatten() {
-        has_host_header |= header.name.eq_ignore_ascii_case("host");
+    let mut request = http::Request::get(path);
+    let headers = action.http_headers.as_deref().unwrap_or_default();
+    for header in headers {
         request = request.header(&header.name, &header.value);
     }
-    if !has_host_header {
-        request = request.header("Host", format!("{host}:{port}"));
+    for (name, default) in [("Host", format!("{host}:{port}").as_str()), ("User-Agent", USER_AGENT), ("Accept", "*/*")]
+    {
+        if !headers.iter().any(|header| header.name.eq_ignore_ascii_case(name)) {
+            request = request.header(name, default);
+        }
     }
     let request = request.body(Empty::<bytes::Bytes>::new()).map_err(|error| request_error(&error))?;
     let status = if action.scheme.as_deref() == Some("HTTPS") {

@@ -5,15 +5,15 @@ use super::shared::{self, PauseContainer};
 use super::volumes::{self, Content, Tokens};
 use super::{claims, tmpfs};
 use crate::net::pods::PodNetwork;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
 /// Cached service account tokens and their refresh times, by volume and path.
-pub(crate) type TokenCache = Arc<Mutex<BTreeMap<(String, String), (String, Instant)>>>;
+pub(crate) type TokenCache = Arc<Mutex<BTreeMap<(String, String), (String, Timestamp)>>>;
 
 /// The resources that a Pod's containers share.
 #[derive(Clone, Debug, Default)]
@@ -43,9 +43,6 @@ async fn create_resources(
     sandbox: &mut PodSandbox,
 ) -> Result<(), String> {
     let uid = pod.metadata.uid.clone().unwrap_or_default();
-    if let Some(services) = &context.services {
-        services.wait_until_synced(context.options.service_sync_timeout).await;
-    }
     if let Some(networks) = context.pod_networks.clone() {
         let (uid, needs_network) = (uid.clone(), !uses_host_network(pod));
         let directory = context.pod_dir(&uid);
@@ -58,15 +55,34 @@ async fn create_resources(
     }
     let pod_ip = sandbox.network.as_ref().map(|network| network.address);
     write_etc_files(context, pod, &uid, pod_ip).map_err(|error| format!("cannot write the Pod's files: {error}"))?;
-    sync_volumes(context, pod, pod_ip, token_cache).await
+    let (rules, volumes) =
+        tokio::join!(install_network_rules(context, pod, pod_ip), sync_volumes(context, pod, pod_ip, token_cache));
+    rules.and(volumes)
+}
+
+/// Waits until Services, the Pod's host ports and its NetworkPolicies are in effect.
+async fn install_network_rules(context: &Context, pod: &Pod, pod_ip: Option<Ipv4Addr>) -> Result<(), String> {
+    let Some(controller) = &context.network else { return Ok(()) };
+    if let Some(address) = pod_ip {
+        controller.set_pod(pod, address);
+    }
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    match controller.wait_until_enforced(namespace, context.options.network_sync_timeout).await {
+        Err(error) if pod_ip.is_some() => Err(format!("failed to setup network for sandbox: {error}")),
+        // Policies do not apply on the host network, so such a Pod can run without the rules.
+        _ => Ok(()),
+    }
 }
 
 fn write_etc_files(context: &Context, pod: &Pod, uid: &str, pod_ip: Option<Ipv4Addr>) -> std::io::Result<()> {
     let dir = context.pod_dir(uid).join("etc");
-    let name = hostname(pod, &context.node_name);
-    let ip = pod_ip.map_or_else(|| context.host_ip.clone(), |pod_ip| pod_ip.to_string());
+    let name = hostname(pod, &context.node_name, &context.cluster_domain).map_err(std::io::Error::other)?;
+    let node_hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     write_file(&dir.join("hostname"), &format!("{name}\n"))?;
-    write_file(&dir.join("hosts"), &hosts_file(pod, &ip, &name, &context.cluster_domain))?;
+    write_file(
+        &dir.join("hosts"),
+        &hosts_file(pod, &context.runtime_info(pod_ip), &context.cluster_domain, &node_hosts),
+    )?;
     let node_resolv_conf = crate::boot::resolver::for_pods(&context.cluster_dns);
     write_file(
         &dir.join("resolv.conf"),
@@ -100,6 +116,8 @@ pub(crate) async fn sync_volumes(
             // A claim is resolved only once per Pod.
             Some(_) if std::fs::symlink_metadata(&dir).is_ok() => continue,
             Some(claim) => claims::resolve(context, pod, &claim).await.map(Content::Claimed),
+            // An image volume is pulled and mounted when a container needs it.
+            None if volume.image.is_some() => continue,
             None => volumes::volume_content(pod, volume, &references, &valid_tokens, &runtime_info),
         };
         let content =
@@ -135,7 +153,7 @@ async fn fresh_tokens(context: &Context, pod: &Pod, token_cache: &TokenCache) ->
         let key = (volume, source.path.clone());
         let cached = token_cache.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
         if let Some((token, refresh_at)) = cached
-            && Instant::now() < refresh_at
+            && Timestamp::now() < refresh_at
         {
             valid_tokens.insert(key, token);
             continue;
@@ -159,17 +177,26 @@ async fn fresh_tokens(context: &Context, pod: &Pod, token_cache: &TokenCache) ->
             .map_err(|error| format!("failed to fetch token: {}", runtime::error_chain(&error)))?;
         let token =
             response["status"]["token"].as_str().ok_or("failed to fetch token: the response has no token")?.to_owned();
-        let refresh_after = Duration::from_secs(u64::try_from(lifetime_seconds).unwrap_or(3600) / 5 * 4);
-        let entry = (token.clone(), Instant::now() + refresh_after);
+        let entry = (token.clone(), token_refresh_time(&response, Timestamp::now()));
         token_cache.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), entry);
         valid_tokens.insert(key, token);
     }
     Ok(valid_tokens)
 }
 
+/// Returns when to renew the token of a TokenRequest response: after 80% of the lifetime that the server granted, which
+/// may be shorter than requested, and at least daily.
+pub(super) fn token_refresh_time(response: &serde_json::Value, now: Timestamp) -> Timestamp {
+    let expiry = response["status"]["expirationTimestamp"].as_str().and_then(|time| time.parse().ok()).unwrap_or(now);
+    now + (expiry.duration_since(now) / 5 * 4).min(SignedDuration::from_hours(24))
+}
+
 /// Tears down the sandbox. Logs are kept until the Pod object is deleted.
 pub(crate) async fn tear_down(context: &Context, uid: &str, sandbox: PodSandbox) {
     sandbox.pause.remove(context).await;
+    if let (Some(controller), Some(network)) = (&context.network, &sandbox.network) {
+        controller.remove_pod(network.address);
+    }
     let networks = context.pod_networks.clone();
     let directory = context.pod_dir(uid);
     let _ = runtime::spawn_blocking(move || {

@@ -1,8 +1,9 @@
 //! Starts a container: pulls its image, builds its spec, starts the process and runs the `postStart` hook.
 
 use super::claims::claim_name;
-use super::context::{Context, hostname, uses_host_network};
+use super::context::{Context, hostname};
 use super::env::{self, build_environment, expand, service_variables};
+use super::env_files;
 use super::model::find_container;
 use super::probe::{self, Target};
 use super::resources;
@@ -10,7 +11,7 @@ use super::sandbox::PodSandbox;
 use super::shared::{SHM_PATH, shared_memory_dir, shared_namespaces};
 use super::volumes::validate_sub_path;
 use super::worker::Report;
-use crate::container::{BindMount, ContainerSpec, Resources, Seccomp, Security, UserSpec, logs};
+use crate::container::{BindMount, ContainerSpec, PodSettings, Resources, Seccomp, Security, UserSpec, logs};
 use crate::image::{PreparedImage, PullPolicy, pull_secrets};
 use crate::net::pods::PodNetwork;
 use jiff::Timestamp;
@@ -61,17 +62,26 @@ async fn pull_and_start(
         return Err(StartFailure("CreateContainerConfigError", format!("container {:?} is not in the spec", job.name)));
     };
     let container_name = Some(job.name.as_str());
-    let image = tokio::select! {
-        image = ensure_image(context, pod, &spec) => image?,
+    let pull = async {
+        let image = ensure_image(context, pod, &spec.name, spec.image.as_deref(), spec.image_pull_policy.as_deref());
+        Ok((image.await?, pull_image_volumes(context, pod, &spec).await?))
+    };
+    let (image, image_volumes) = tokio::select! {
+        pulled = pull => pulled?,
         () = job.cancel.notified() => return Ok(None),
     };
     let _ = reports.send(Report::Pulled { name: job.name.clone(), image_id: image_id(&image) }).await;
+    for (target, image) in image_volumes {
+        let mounted = context.engine.mount_image(image, target).await;
+        mounted
+            .map_err(|error| StartFailure("CreateContainerError", format!("cannot mount an image volume: {error}")))?;
+    }
     let result = build_spec(context, job, &spec, image).await;
     let runtime_spec = result.map_err(|message| {
         context.recorder.warning(pod, container_name, "Failed", format!("Error: {message}"));
         StartFailure("CreateContainerConfigError", message)
     })?;
-    match context.engine.start(&runtime_spec).await {
+    match context.engine.start(&runtime_spec, &pod_settings(pod)).await {
         Ok(started) => {
             context.recorder.normal(pod, container_name, "Created", format!("Container created: {}", spec.name));
             context.recorder.normal(pod, container_name, "Started", format!("Container started: {}", spec.name));
@@ -88,10 +98,43 @@ fn image_id(image: &PreparedImage) -> String {
     image.repo_digest.clone().unwrap_or_else(|| image.id.clone())
 }
 
-async fn ensure_image(context: &Context, pod: &Pod, spec: &Container) -> Result<PreparedImage, StartFailure> {
-    let image_name = spec.image.as_deref().unwrap_or_default();
-    let container_name = Some(spec.name.as_str());
-    let policy = match spec.image_pull_policy.as_deref() {
+fn pod_settings(pod: &Pod) -> PodSettings {
+    let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    PodSettings {
+        resources: resources::pod_cgroup_limits(pod).into(),
+        strict_groups: security.and_then(|security| security.supplemental_groups_policy.as_deref()) == Some("Strict"),
+    }
+}
+
+/// Pulls the container's image volumes that the Pod has not mounted yet, and returns them with their mount points.
+async fn pull_image_volumes(
+    context: &Context,
+    pod: &Pod,
+    spec: &Container,
+) -> Result<Vec<(PathBuf, PreparedImage)>, StartFailure> {
+    let mut pulled = Vec::new();
+    for volume in pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
+        let Some(source) = &volume.image else { continue };
+        let target = context.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), &volume.name);
+        let is_used = spec.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
+        if is_used && !context.engine.is_image_mounted(&target) {
+            let image =
+                ensure_image(context, pod, &spec.name, source.reference.as_deref(), source.pull_policy.as_deref());
+            pulled.push((target, image.await?));
+        }
+    }
+    Ok(pulled)
+}
+
+async fn ensure_image(
+    context: &Context,
+    pod: &Pod,
+    container_name: &str,
+    image_name: Option<&str>,
+    pull_policy: Option<&str>,
+) -> Result<PreparedImage, StartFailure> {
+    let (image_name, container_name) = (image_name.unwrap_or_default(), Some(container_name));
+    let policy = match pull_policy {
         Some("Always") => PullPolicy::Always,
         Some("Never") => PullPolicy::Never,
         _ => PullPolicy::IfNotPresent,
@@ -152,7 +195,7 @@ async fn build_spec(
     context: &Context,
     job: &StartJob,
     spec: &Container,
-    image: PreparedImage,
+    mut image: PreparedImage,
 ) -> Result<ContainerSpec, String> {
     let pod = &*job.pod;
     let pod_spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
@@ -160,24 +203,27 @@ async fn build_spec(
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
     let pod_name = pod.metadata.name.clone().unwrap_or_default();
     let runtime_info = context.runtime_info(job.sandbox.network.as_ref().map(|network| network.address));
-    let references = context
+    let mut references = context
         .fetch_references(&namespace, env::referenced_objects(spec))
         .await
         .map_err(|error| runtime::error_chain(&error).to_string())?;
+    references.env_files = env_files::read_all(&context.pod_dir(&uid).join("volumes"), spec)?;
     let service_links = service_link_variables(context, pod, &namespace);
     let variables = build_environment(pod, spec, &service_links, &references, &runtime_info)?;
     let variables_by_name: BTreeMap<String, String> = variables.iter().cloned().collect();
     let expand_all = |arguments: &Option<Vec<String>>| -> Vec<String> {
         arguments.iter().flatten().map(|argument| expand(argument, &variables_by_name)).collect()
     };
-    let pod_hostname = hostname(pod, &context.node_name);
+    let pod_hostname = hostname(pod, &context.node_name, &context.cluster_domain)?;
     let (command, args) = (expand_all(&spec.command), expand_all(&spec.args));
     // Later entries take precedence, so the Pod can override HOSTNAME.
     let mut environment = vec![("HOSTNAME".to_owned(), pod_hostname.clone())];
     environment.extend(variables);
     let (user, security) = resolve_security(pod, spec, &image)?;
     let shared_namespaces = shared_namespaces(context, pod, &spec.name, &job.sandbox).await?;
-    let limits = resources::cgroup_limits(spec);
+    if let Some(signal) = spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()) {
+        image.config.stop_signal = signal;
+    }
     let log_path = logs::path(&context.log_root, &namespace, &pod_name, &uid, &spec.name, job.attempt);
     let mounts = {
         let (pod, spec) = (job.pod.clone(), spec.clone());
@@ -203,11 +249,8 @@ async fn build_spec(
         pid_namespace: shared_namespaces.pid,
         mounts,
         resources: Resources {
-            cpu_shares: Some(limits.cpu_shares),
-            cpu_quota: limits.cpu_quota,
-            memory_limit: limits.memory_bytes,
-            pids_limit: None,
             oom_score_adj: Some(resources::oom_score(pod, spec, context.node_memory_bytes)),
+            ..resources::cgroup_limits(pod, spec).into()
         },
         read_only_root: spec.security_context.as_ref().and_then(|settings| settings.read_only_root_filesystem)
             == Some(true),
@@ -227,24 +270,11 @@ fn sysctls(spec: &k8s_openapi::api::core::v1::PodSpec) -> BTreeMap<String, Strin
 
 /// Returns the Pod's service link variables.
 fn service_link_variables(context: &Context, pod: &Pod, namespace: &str) -> Vec<(String, String)> {
-    let Some(services) = &context.services else { return Vec::new() };
+    let Some(network) = &context.network else { return Vec::new() };
     let links_enabled = pod.spec.as_ref().and_then(|spec| spec.enable_service_links) != Some(false);
-    services.with_cache(|cache| {
-        let mut variables = Vec::new();
-        for service in cache.in_namespace("default") {
-            if service.metadata.name.as_deref() == Some("kubernetes") {
-                variables.extend(service_variables(service));
-            }
-        }
-        if links_enabled {
-            for service in cache.in_namespace(namespace) {
-                if namespace != "default" || service.metadata.name.as_deref() != Some("kubernetes") {
-                    variables.extend(service_variables(service));
-                }
-            }
-        }
-        variables
-    })
+    let api_service = network.services(|namespace, name| (namespace, name) == ("default", "kubernetes"));
+    let linked = network.services(|service_namespace, _| links_enabled && service_namespace == namespace);
+    api_service.iter().chain(&linked).flat_map(service_variables).collect()
 }
 
 fn resolve_security(pod: &Pod, spec: &Container, image: &PreparedImage) -> Result<(UserSpec, Security), String> {
@@ -300,7 +330,8 @@ fn resolve_security(pod: &Pod, spec: &Container, image: &PreparedImage) -> Resul
         privileged,
         unmasked: container_level.and_then(|settings| settings.proc_mount.as_deref()) == Some("Unmasked"),
         seccomp: match profile.map(|profile| profile.type_.as_str()) {
-            Some("RuntimeDefault") if !privileged => Seccomp::RuntimeDefault,
+            // Nodes have no profile files. A container that asks for one must not run unconfined.
+            Some("RuntimeDefault" | "Localhost") if !privileged => Seccomp::RuntimeDefault,
             _ => Seccomp::Unconfined,
         },
     };
@@ -326,8 +357,7 @@ fn prepare_mounts(
     let volume_mounts = spec.volume_mounts.as_deref().unwrap_or_default();
     for (file, target) in [("hosts", "/etc/hosts"), ("hostname", "/etc/hostname"), ("resolv.conf", "/etc/resolv.conf")]
     {
-        let skip_for_host_network = file == "hosts" && uses_host_network(pod);
-        if !skip_for_host_network && !volume_mounts.iter().any(|mount| mount.mount_path == target) {
+        if !volume_mounts.iter().any(|mount| mount.mount_path == target) {
             mounts.push(writable_bind(pod_dir.join("etc").join(file), target));
         }
     }
@@ -358,6 +388,7 @@ fn prepare_mounts(
             None => mount.sub_path.clone().unwrap_or_default(),
         };
         let always_read_only = volume.config_map.is_some()
+            || volume.image.is_some()
             || volume.secret.is_some()
             || volume.projected.is_some()
             || volume.downward_api.is_some();

@@ -2,9 +2,8 @@
 
 use super::ephemeral::{as_container, ephemeral_containers};
 use super::model::{ContainerState, Phase, PodState, Role, SandboxPhase, Terminated, containers};
-use super::plan::{
-    crash_backoff, is_evicted, is_finished, is_initialized, is_terminating, restart_policy, should_restart,
-};
+use super::plan::{crash_backoff, is_evicted, is_finished, is_initialized, is_terminating, should_restart};
+use super::resize;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::{Value, json};
@@ -54,6 +53,12 @@ pub(crate) fn build_status(pod: &Pod, state: &PodState, host_ip: &str, now: Time
     if let Some(pod_ip) = pod_ip {
         status["podIP"] = pod_ip.clone().into();
         status["podIPs"] = json!([{"ip": pod_ip}]);
+    }
+    if let Some(resources) = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()) {
+        status["allocatedResources"] = json!(resources.requests);
+        if !resize::is_in_progress(pod, state) {
+            status["resources"] = json!(resources);
+        }
     }
     if let Some(accepted) = state.accepted_at {
         status["startTime"] = format_time(accepted).into();
@@ -108,10 +113,10 @@ fn container_status(
     let mut id =
         observed.last_termination.as_ref().map(|last_termination| last_termination.id.clone()).unwrap_or_default();
     let mut last_termination = observed.last_termination.as_ref();
-    let is_backing_off = |termination: &Terminated| {
+    let is_backing_off = || {
         !is_terminating(pod, state)
             && !is_finished(pod, state)
-            && should_restart(restart_policy(pod), role, termination.code)
+            && should_restart(pod, role, container, observed)
             && observed.consecutive_failures > 1
     };
     let current_state = match &observed.phase {
@@ -130,7 +135,7 @@ fn container_status(
         Phase::Terminated(termination) => {
             id.clone_from(&termination.id);
             ready = role == Role::Init && termination.code == 0;
-            if is_backing_off(termination) {
+            if is_backing_off() {
                 last_termination = Some(termination);
                 let delay = format_duration(crash_backoff(observed.consecutive_failures).as_secs());
                 let name = pod.metadata.name.as_deref().unwrap_or_default();
@@ -146,8 +151,9 @@ fn container_status(
             }
         }
     };
+    let image = observed.image.as_ref().or(container.image.as_ref());
     let mut status = json!({
-        "name": container.name, "image": container.image.clone().unwrap_or_default(), "imageID": observed.image_id,
+        "name": container.name, "image": image.cloned().unwrap_or_default(), "imageID": observed.image_id,
         "ready": ready, "restartCount": observed.restart_count, "state": current_state,
         "lastState": last_termination.map_or_else(|| json!({}), terminated_state),
     });
@@ -156,6 +162,12 @@ fn container_status(
         status["ready"] = false.into();
     } else {
         status["started"] = started.into();
+        let allocated = container.resources.clone().unwrap_or_default();
+        let applied = observed.resources.as_ref().filter(|_| observed.is_active());
+        status["resources"] = json!(applied.map_or(&allocated, |applied| &applied.requirements));
+        if let Some(requests) = allocated.requests {
+            status["allocatedResources"] = json!(requests);
+        }
     }
     if !id.is_empty() {
         status["containerID"] = format!("socialweb-node://{id}").into();
@@ -216,13 +228,13 @@ fn is_init_complete(pod: &Pod, state: &PodState) -> bool {
         })
 }
 
-struct Condition {
+struct Condition<'a> {
     status: bool,
-    reason: Option<&'static str>,
+    reason: Option<&'a str>,
     message: Option<String>,
 }
 
-impl Condition {
+impl Condition<'_> {
     fn met() -> Self {
         Self { status: true, reason: None, message: None }
     }
@@ -230,6 +242,16 @@ impl Condition {
     fn unmet(reason: &'static str, message: Option<String>) -> Self {
         Self { status: false, reason: Some(reason), message }
     }
+}
+
+/// Returns the conditions that exist only during a resize.
+fn resize_conditions<'a>(pod: &Pod, state: &'a PodState) -> [(&'static str, Option<Condition<'a>>); 2] {
+    let with_cause =
+        |reason, message: &str| Condition { status: true, reason: Some(reason), message: Some(message.into()) };
+    let pending = state.pending_resize.as_ref().map(|refusal| with_cause(refusal.reason.as_str(), &refusal.message));
+    let in_progress =
+        state.resize_error.as_ref().map_or_else(Condition::met, |(message, _)| with_cause("Error", message));
+    [("PodResizePending", pending), ("PodResizeInProgress", resize::is_in_progress(pod, state).then_some(in_progress))]
 }
 
 fn build_conditions(pod: &Pod, state: &PodState, phase: &str, unready_containers: &[String], now: Timestamp) -> Value {
@@ -288,7 +310,18 @@ fn build_conditions(pod: &Pod, state: &PodState, phase: &str, unready_containers
         let condition = Condition { status: true, reason: Some("TerminationByKubelet"), message: Some(message) };
         ("DisruptionTarget", condition)
     });
-    let rendered = standard.into_iter().chain(disruption_target).map(|(kind, condition)| {
+    let (mut resizing, mut deletions) = (Vec::new(), Vec::new());
+    for (kind, condition) in resize_conditions(pod, state) {
+        match condition.filter(|_| terminal_reason.is_none()) {
+            Some(condition) => resizing.push((kind, condition)),
+            // The status is sent as a strategic merge patch, which keeps the conditions that it does not mention.
+            None if old.iter().any(|old| old.type_ == kind) => {
+                deletions.push(json!({"type": kind, "$patch": "delete"}))
+            }
+            None => {}
+        }
+    }
+    let rendered = standard.into_iter().chain(disruption_target).chain(resizing).map(|(kind, condition)| {
         let status_text = if condition.status { "True" } else { "False" };
         let unchanged = old.iter().find(|old| old.type_ == kind && old.status == status_text);
         let transition_time = unchanged.and_then(|old| old.last_transition_time.as_ref()).map_or(now, |time| time.0);
@@ -302,5 +335,5 @@ fn build_conditions(pod: &Pod, state: &PodState, phase: &str, unready_containers
         }
         value
     });
-    rendered.collect()
+    rendered.chain(deletions).collect()
 }

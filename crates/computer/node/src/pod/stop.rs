@@ -3,11 +3,17 @@
 use super::context::Context;
 use super::model::find_container;
 use super::probe::{self, Target};
+use crate::container::logs::{self, LogOptions};
+use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
+
+/// The limits of a termination message that is taken from the log.
+const LOG_TAIL_LINES: u64 = 80;
+const LOG_TAIL_BYTES: usize = 2048;
 
 /// A request to stop a container.
 pub(crate) struct StopJob {
@@ -50,4 +56,17 @@ pub(crate) async fn read_termination_message(file: &Path, max_bytes: u64) -> Str
         let _ = file.take(max_bytes).read_to_end(&mut text).await;
     }
     String::from_utf8_lossy(&text).into_owned()
+}
+
+/// Reads the end of an exited container's log, for `terminationMessagePolicy: FallbackToLogsOnError`.
+pub(crate) async fn read_log_tail(log: &Path) -> String {
+    let options = LogOptions { tail_lines: Some(LOG_TAIL_LINES), ..LogOptions::default() };
+    let (_, log_complete) = tokio::sync::watch::channel(true);
+    let mut text = Vec::new();
+    if let Ok(mut chunks) = logs::read(log, options, log_complete, Duration::ZERO).await {
+        while let Some(Ok(chunk)) = chunks.next().await {
+            text.extend_from_slice(&chunk);
+        }
+    }
+    String::from_utf8_lossy(&text[text.len().saturating_sub(LOG_TAIL_BYTES)..]).into_owned()
 }

@@ -3,10 +3,12 @@
 //! A *plan* is the list of actions, such as starting or stopping a container, that the node agent derives from a Pod's
 //! spec, its observed state and the current time.
 
-use super::env::{ReferencedObjects, RuntimeInfo, build_environment, expand, service_variables};
+use super::context::{hostname, hosts_file, resolv_conf};
+use super::env::{ReferencedObjects, RuntimeInfo, build_environment, expand, resource_value, service_variables};
 use super::model::{ContainerState, Phase, PodState, SandboxPhase, Terminated};
 use super::plan::{Action, Plan, build_plan, crash_backoff};
 use super::resources::oom_score;
+use super::sandbox::token_refresh_time;
 use super::status::build_status;
 use super::volumes::{Content, validate_sub_path, volume_content, write_volume};
 use jiff::Timestamp;
@@ -17,7 +19,7 @@ fn at_second(second: i64) -> Timestamp {
     Timestamp::from_second(1_800_000_000 + second).unwrap()
 }
 
-fn pod(spec: Value) -> Pod {
+pub(super) fn pod(spec: Value) -> Pod {
     test_support::from_value(json!({
         "metadata": {"name": "p", "namespace": "d", "uid": "u", "labels": {"app": "web"}}, "spec": spec,
     }))
@@ -250,6 +252,7 @@ fn the_environment_resolves_references_in_order() {
         node_name: "n".into(),
         node_cpus: 1,
         node_memory_bytes: 1,
+        node_storage_bytes: 1,
     };
     let container = &pod.spec.as_ref().unwrap().containers[0];
     let variables =
@@ -293,6 +296,7 @@ fn volume_files_are_updated_atomically() {
         node_name: "n".into(),
         node_cpus: 1,
         node_memory_bytes: 1,
+        node_storage_bytes: 1,
     };
     let content_with = |text: &str| {
         let mut references = ReferencedObjects::default();
@@ -348,4 +352,65 @@ fn oom_score_follows_qos_class_and_memory_request() {
     ] {
         assert_eq!(score(class, priority, memory), expected, "{class} {memory}");
     }
+}
+
+#[test]
+fn the_default_cpu_divisor_is_one_core() {
+    let pod = pod(json!({"containers": [{"name": "c", "resources": {"limits": {"cpu": "1250m"}}}]}));
+    for (divisor, expected) in [(None, "2"), (Some("0"), "2"), (Some("1m"), "1250")] {
+        let field = json!({"containerName": "c", "resource": "limits.cpu", "divisor": divisor});
+        let value = resource_value(&pod, None, &test_support::from_value(field).unwrap(), &RuntimeInfo::default());
+        assert_eq!(value.unwrap(), expected, "{divisor:?}");
+    }
+}
+
+#[test]
+fn container_restart_rules_override_the_pod_policy() {
+    for (operator, exit_code, restarts) in
+        [("In", 42, true), ("In", 1, false), ("NotIn", 42, false), ("NotIn", 0, true)]
+    {
+        let rules = json!([{"action": "Restart", "exitCodes": {"operator": operator, "values": [42]}}]);
+        let container = json!({"name": "c", "restartPolicy": "Never", "restartPolicyRules": rules});
+        let pod = pod(json!({"restartPolicy": "Always", "containers": [container]}));
+        let actions = build_plan(&pod, &state_with(&[("c", exited(exit_code))]), at_second(10)).actions;
+        assert_eq!(
+            actions,
+            if restarts { start_action("c") } else { vec![Action::TearDown] },
+            "{operator} {exit_code}"
+        );
+    }
+}
+
+#[test]
+fn tokens_are_renewed_before_the_granted_expiry() {
+    const DAY: i64 = 86_400;
+    for (granted_seconds, renew_after) in [(600, 480), (DAY, DAY / 5 * 4), (30 * DAY, DAY)] {
+        let status = json!({"expirationTimestamp": at_second(granted_seconds).to_string()});
+        let response = json!({"spec": {"expirationSeconds": 30 * DAY}, "status": status});
+        assert_eq!(token_refresh_time(&response, at_second(0)), at_second(renew_after));
+    }
+}
+
+#[test]
+fn host_name_fields_determine_the_name_and_the_hosts_file() {
+    let runtime_info = RuntimeInfo { pod_ip: "10.244.0.2".into(), node_name: "node".into(), ..RuntimeInfo::default() };
+    for (spec, expected_name, expected_entry) in [
+        (json!({"subdomain": "db"}), "p", "10.244.0.2\tp.db.d.svc.local\tp"),
+        (json!({"subdomain": "db", "setHostnameAsFQDN": true}), "p.db.d.svc.local", "10.244.0.2\tp.db.d.svc.local\tp"),
+        (json!({"hostname": "a", "hostnameOverride": "b.example"}), "b.example", "10.244.0.2\tb.example"),
+        (json!({"hostNetwork": true}), "node", "192.0.2.1 from-node"),
+    ] {
+        let pod = pod(spec);
+        assert_eq!(hostname(&pod, "node", "local").unwrap(), expected_name);
+        let hosts = hosts_file(&pod, &runtime_info, "local", "192.0.2.1 from-node\n");
+        assert!(hosts.lines().any(|line| line == expected_entry), "{hosts}");
+    }
+    let too_long = pod(json!({"subdomain": "a".repeat(60), "setHostnameAsFQDN": true}));
+    assert!(hostname(&too_long, "node", "local").unwrap_err().contains("longer than 64"));
+}
+
+#[test]
+fn dns_options_replace_the_defaults() {
+    let pod = pod(json!({"dnsConfig": {"options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]}}));
+    assert_eq!(resolv_conf(&pod, "10.96.0.10", "local", "").lines().last(), Some("options ndots:2 edns0"));
 }

@@ -42,6 +42,10 @@ impl PodViews {
         pod_views.get(uid).filter(|view| view.namespace == namespace && view.name == name).cloned()
     }
 
+    pub(crate) fn all(&self) -> HashMap<String, PodView> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     pub(crate) fn set(&self, uid: &str, view: PodView) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).insert(uid.to_owned(), view);
     }

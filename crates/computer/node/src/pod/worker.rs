@@ -4,24 +4,24 @@
 //! actions, such as starting a container, run as tasks that send their results back as *reports*. The worker applies
 //! each report to the state and plans again.
 
+mod publish;
 mod reports;
+mod updates;
 
+use super::admission::Refusal;
 use super::context::Context;
-use super::ephemeral::{as_container, ephemeral_containers};
-use super::model::{ContainerState, Phase, PodState, Role, SandboxPhase, containers, find_container};
+use super::model::{ContainerState, Phase, PodState, SandboxPhase, find_container, has_terminal_phase};
 use super::plan::{Action, EVICTED, build_plan, is_finished, is_terminating, start_backoff};
+use super::resize::allocated_resources;
 use super::sandbox::{self, PodSandbox, TokenCache};
 use super::start::{self, StartJob};
-use super::status::{build_status, waiting_reason};
 use super::stop::{self, StopJob};
-use super::views::{ContainerView, PodView};
 use super::{probe, start::pod_ip};
 use crate::container::ExitStatus;
-use controller_runtime::{ApiKind, DeleteOptions, Patch};
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,14 +34,18 @@ const MAX_PLAN_ROUNDS: usize = 64;
 const IDLE_WAKE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The desired state of a Pod.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct DesiredPod {
-    /// The object, as last seen.
+    /// The object, as last seen, with the resources that the node has allocated to it.
     pub(crate) pod: Arc<Pod>,
     /// Whether the object has been removed from the API server.
     pub(crate) removed_from_api: bool,
     /// The eviction message, if the Pod must be evicted.
     pub(crate) eviction_message: Option<String>,
+    /// Why the node has not admitted the Pod.
+    pub(crate) rejection: Option<Refusal>,
+    /// Why the node has not admitted the requested resize.
+    pub(crate) pending_resize: Option<Refusal>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,10 +121,10 @@ struct Worker {
 
 /// Runs a Pod until its object is removed, which a finalizer can delay. Dropping the future aborts the Pod's tasks.
 pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<DesiredPod>) {
-    let pod = desired.borrow_and_update().pod.clone();
+    let initial = desired.borrow_and_update().clone();
+    let pod = initial.pod.clone();
     let (reports, mut report_receiver) = mpsc::channel(context.options.report_channel_capacity);
-    let already_terminal =
-        matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
+    let already_terminal = has_terminal_phase(&pod);
     let now = Timestamp::now();
     let mut worker = Worker {
         refresh_at: now + to_signed(context.options.volume_refresh_interval),
@@ -142,8 +146,17 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
         worker.state.sandbox = SandboxPhase::Removed;
         // Prevent its containers from running again.
         worker.state.failure = Some((String::new(), String::new()));
+    } else if let Some(Refusal { reason, message }) = initial.rejection.clone() {
+        worker.context.recorder.warning(&worker.pod, None, &reason, message.clone());
+        worker.state.sandbox = SandboxPhase::Removed;
+        worker.state.failure = Some((reason, message));
     }
+    worker.set_desired(initial);
     loop {
+        // NetworkPolicies must see changes to the Pod's labels.
+        if let (Some(controller), Some(network)) = (&worker.context.network, &worker.sandbox.network) {
+            controller.set_pod(&worker.pod, network.address);
+        }
         let wake_at = worker.reconcile(Timestamp::now()).await;
         if worker.state.delete_accepted && worker.state.removed_from_api {
             break;
@@ -165,11 +178,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
                     break;
                 }
                 let next = desired.borrow_and_update().clone();
-                worker.pod = next.pod;
-                worker.state.removed_from_api |= next.removed_from_api;
-                if let Some(message) = next.eviction_message {
-                    worker.evict(message);
-                }
+                worker.set_desired(next);
             }
             Some(_) = worker.tasks.join_next() => {}
             () = tokio::time::sleep(sleep_time.max(Duration::from_millis(1))) => worker.handle_timers(Timestamp::now()),
@@ -198,6 +207,18 @@ impl Worker {
 
     fn container_mut(&mut self, name: &str) -> &mut ContainerState {
         self.state.containers.entry(name.to_owned()).or_default()
+    }
+
+    fn set_desired(&mut self, desired: DesiredPod) {
+        if desired.pod.metadata.generation != self.pod.metadata.generation {
+            self.state.resize_error = None;
+        }
+        self.pod = desired.pod;
+        self.state.removed_from_api |= desired.removed_from_api;
+        self.set_pending_resize(desired.pending_resize);
+        if let Some(message) = desired.eviction_message {
+            self.evict(message);
+        }
     }
 
     /// Executes plans until no action is left. Returns when to reconcile again.
@@ -288,6 +309,8 @@ impl Worker {
                 self.context.recorder.normal(&self.pod, Some(&name), "Killing", event_message);
                 self.stop_container(&name, grace_seconds);
             }
+            Action::Resize(name) => self.resize_container(&name),
+            Action::Restart(name, cause) => self.restart_container(&name, cause),
             Action::CancelStart(name) => {
                 if let Some(cancel) = self.cancellations.get(&name) {
                     cancel.notify_one();
@@ -321,7 +344,11 @@ impl Worker {
     }
 
     fn start_container(&mut self, name: String) {
-        let observed = self.container_mut(&name);
+        let observed = self.state.containers.entry(name.clone()).or_default();
+        if let Some((_, container)) = find_container(&self.pod, &name) {
+            observed.resources = Some(allocated_resources(&self.pod, &container));
+            observed.image.clone_from(&container.image);
+        }
         if let Phase::Terminated(termination) = &observed.phase {
             observed.last_termination = Some(termination.clone());
             observed.restart_count = observed.restart_count.saturating_add(1);
@@ -336,7 +363,7 @@ impl Worker {
     }
 
     fn stop_container(&mut self, name: &str, grace_seconds: i64) {
-        let Phase::Running { id, stopping, .. } = &mut self.container_mut(name).phase else { return };
+        let Phase::Running { id, stopping: stopping @ false, .. } = &mut self.container_mut(name).phase else { return };
         *stopping = true;
         let id = id.clone();
         // A stopping container may still serve traffic, so its readiness probe continues.
@@ -388,104 +415,6 @@ impl Worker {
         self.probes.entry(name.to_owned()).or_default().extend(probe_tasks);
     }
 
-    /// Publishes the state of the containers for logs, exec and attach.
-    fn publish_view(&self) {
-        let metadata = &self.pod.metadata;
-        let view = |role, spec: &k8s_openapi::api::core::v1::Container| {
-            let observed = self.state.container(&spec.name);
-            let id = match &observed.phase {
-                Phase::Running { id, .. } => Some(id.clone()),
-                _ => None,
-            };
-            let has_started =
-                id.is_some() || observed.last_termination.is_some() || matches!(observed.phase, Phase::Terminated(_));
-            // During a restart, the newest log belongs to the previous attempt.
-            let is_restarting = matches!(observed.phase, Phase::Starting { .. }) && observed.restart_count > 0;
-            let attempt = if is_restarting { observed.restart_count - 1 } else { observed.restart_count };
-            let reason = if let Phase::Waiting { reason, .. } = &observed.phase { reason } else { "" };
-            let waiting_reason = waiting_reason(&self.pod, &self.state, role, reason);
-            ContainerView {
-                id,
-                attempt,
-                has_started,
-                waiting_reason,
-                tty: spec.tty == Some(true),
-                stdin: spec.stdin == Some(true),
-            }
-        };
-        let regular = containers(&self.pod).map(|(role, spec)| (spec.name.clone(), view(role, spec)));
-        let ephemeral =
-            ephemeral_containers(&self.pod).map(|spec| (spec.name.clone(), view(Role::Ephemeral, &as_container(spec))));
-        let view = PodView {
-            namespace: metadata.namespace.clone().unwrap_or_default(),
-            name: metadata.name.clone().unwrap_or_default(),
-            network_namespace: self.sandbox.network.as_ref().map(|network| network.namespace.clone()),
-            containers: regular.chain(ephemeral).collect(),
-        };
-        self.context.pod_views.set(&self.uid(), view);
-    }
-
-    /// Writes the status if it has changed. Returns false if the write must be retried.
-    async fn write_status(&mut self) -> bool {
-        if self.already_terminal || self.state.removed_from_api {
-            return true;
-        }
-        let status = build_status(&self.pod, &self.state, &self.context.host_ip, Timestamp::now());
-        // Ignore changes that affect only transition times.
-        if self
-            .written_status
-            .as_ref()
-            .is_some_and(|written| without_transition_times(written) == without_transition_times(&status))
-        {
-            return true;
-        }
-        let metadata = &self.pod.metadata;
-        let (namespace, name) =
-            (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default());
-        let patch = Patch::Strategic(json!({"metadata": {"uid": metadata.uid}, "status": status}));
-        let pods = self.context.client.dynamic(ApiKind::of::<Pod>());
-        match pods.patch_subresource(namespace, name, "status", &patch).await {
-            Ok(_) => {
-                self.written_status = Some(status);
-                true
-            }
-            Err(error) if error.is_not_found() || error.is_conflict() => {
-                // The watch will deliver the deletion or replacement.
-                tracing::debug!(pod = name, error = runtime::error_chain(&error), "the status update was rejected");
-                !error.is_conflict()
-            }
-            Err(error) => {
-                tracing::warn!(pod = name, error = runtime::error_chain(&error), "cannot write a Pod's status");
-                // Retrying an invalid status would fail again.
-                error.is_invalid()
-            }
-        }
-    }
-
-    /// Writes the final status, which a finalizer's controller may need, and then deletes the object. Failures are
-    /// retried until the watch reports the deletion.
-    async fn delete(&mut self) {
-        self.state.delete_accepted =
-            self.state.removed_from_api || (self.write_status().await && self.delete_object().await);
-        self.state.retry_delete_at = Some(Timestamp::now() + to_signed(self.context.options.retry_delay));
-    }
-
-    /// Returns false if the request must be retried.
-    async fn delete_object(&self) -> bool {
-        let metadata = &self.pod.metadata;
-        let options = DeleteOptions::of_uid(self.uid()).with_grace_period(0);
-        let (namespace, name) =
-            (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default());
-        match self.context.client.delete::<Pod>(namespace, name, &options).await {
-            Ok(()) => true,
-            Err(error) if error.is_not_found() => true,
-            Err(error) => {
-                tracing::warn!(pod = name, error = runtime::error_chain(&error), "cannot delete a Pod");
-                false
-            }
-        }
-    }
-
     /// Removes the Pod's sandbox, logs and directory.
     async fn clean_up(&mut self) {
         let uid = self.uid();
@@ -509,11 +438,3 @@ impl Worker {
 
 /// How long a failed pull shows as `ErrImagePull`.
 const PULL_ERROR_DURATION: SignedDuration = SignedDuration::from_secs(2);
-
-fn without_transition_times(status: &Value) -> Value {
-    let mut status = status.clone();
-    for condition in status["conditions"].as_array_mut().into_iter().flatten() {
-        condition["lastTransitionTime"] = Value::Null;
-    }
-    status
-}

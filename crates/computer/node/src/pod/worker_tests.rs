@@ -7,7 +7,7 @@ use super::context::{Context, PodOptions};
 use super::engine::Engine;
 use super::views::PodViews;
 use super::worker::{DesiredPod, run};
-use crate::container::{ContainerSpec, ExitStatus, Started};
+use crate::container::{ContainerSpec, ExitStatus, PodSettings, Resources, Started};
 use crate::events::{EventOptions, recorder};
 use crate::image::{ImageConfig, PreparedImage, RegistryAuth};
 use async_trait::async_trait;
@@ -20,7 +20,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use oci::registry::Warn;
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -72,6 +72,7 @@ struct FakeEngine {
     image_missing: bool,
     /// Whether containers ignore the stop signal.
     ignores_stop: AtomicBool,
+    refuses_resize: AtomicBool,
 }
 
 impl FakeEngine {
@@ -99,7 +100,19 @@ impl Engine for FakeEngine {
         })
     }
 
-    async fn start(&self, spec: &ContainerSpec) -> Result<Started, String> {
+    fn is_image_mounted(&self, _: &Path) -> bool {
+        false
+    }
+
+    async fn mount_image(&self, _: PreparedImage, _: PathBuf) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn resize(&self, _: &str, _: &Resources, _: &Resources) -> Result<(), String> {
+        if self.refuses_resize.load(Ordering::Relaxed) { Err("memory in use".into()) } else { Ok(()) }
+    }
+
+    async fn start(&self, spec: &ContainerSpec, _: &PodSettings) -> Result<Started, String> {
         *self.joined_namespaces.lock().unwrap() = [spec.ipc_namespace.clone(), spec.pid_namespace.clone()];
         let mut id = String::new();
         self.start_count.send_modify(|count| {
@@ -173,7 +186,7 @@ fn start_worker(spec: Value, image_missing: bool) -> Harness {
         client,
         engine: engine.clone(),
         pod_networks: None,
-        services: None,
+        network: None,
         persistent_volumes: None,
         recorder,
         pod_views: PodViews::default(),
@@ -187,8 +200,7 @@ fn start_worker(spec: Value, image_missing: bool) -> Harness {
         pods_dir: dir.path().join("pods"),
         log_root: dir.path().join("logs"),
     };
-    let (desired, receiver) =
-        watch::channel(DesiredPod { pod: Arc::new(pod(spec)), removed_from_api: false, eviction_message: None });
+    let (desired, receiver) = watch::channel(DesiredPod { pod: Arc::new(pod(spec)), ..DesiredPod::default() });
     let task = tokio::spawn(run(Arc::new(context), receiver));
     Harness { api, engine, desired, task, dir }
 }
@@ -374,4 +386,54 @@ async fn pod_with_pre_stop_hook_receives_the_stop_signal() {
     assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], 143);
     harness.desired.send_modify(|desired| desired.removed_from_api = true);
     tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn resize_is_retried_and_follows_the_resize_policy() {
+    let requests = |cpu: &str, memory: &str| json!({"cpu": cpu, "memory": memory});
+    let spec = |requests: &Value| {
+        let policy = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+        json!({"containers": [{"name": "c", "image": "i", "resizePolicy": policy, "resources": {"requests": requests}}]})
+    };
+    let harness = start_worker(spec(&requests("1", "2Mi")), false);
+    harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
+
+    harness.engine.refuses_resize.store(true, Ordering::Relaxed);
+    harness.update_pod(|current| *current = pod(spec(&requests("1", "1Mi"))));
+    let status = harness.wait_for_status("the error", |status| status["conditions"][5]["reason"] == "Error").await;
+    assert_eq!(status["conditions"][5]["type"], "PodResizeInProgress");
+    assert_eq!(status["containerStatuses"][0]["allocatedResources"]["memory"], "1Mi");
+    assert_eq!(status["containerStatuses"][0]["resources"]["requests"]["memory"], "2Mi");
+
+    harness.engine.refuses_resize.store(false, Ordering::Relaxed);
+    for (requests, restarts) in [(requests("1", "1Mi"), 0), (requests("2", "1Mi"), 1), (requests("3", "1Mi"), 2)] {
+        harness.update_pod(|current| *current = pod(spec(&requests)));
+        let is_resized = |status: &Value| {
+            status["containerStatuses"][0]["resources"]["requests"] == requests && status["conditions"][5].is_null()
+        };
+        let container = harness.wait_for_status("the resize", is_resized).await["containerStatuses"][0].take();
+        assert_eq!((&container["restartCount"], &container["ready"]), (&json!(restarts), &json!(true)));
+    }
+    harness.task.abort();
+}
+
+#[tokio::test]
+async fn changing_the_image_restarts_the_container() {
+    let harness = start_worker(single_container_spec("Never"), false);
+    harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
+    harness.update_pod(|pod| pod.spec.as_mut().unwrap().containers[0].image = Some("new".into()));
+    let status = harness.wait_for_status("the image", |status| status["containerStatuses"][0]["image"] == "new").await;
+    assert_eq!(status["containerStatuses"][0]["restartCount"], 1);
+    harness.wait_for_starts(2).await;
+    harness.task.abort();
+}
+
+#[tokio::test]
+async fn a_failed_probe_uses_its_own_grace_period() {
+    let probe = json!({"tcpSocket": {"port": "undefined"}, "failureThreshold": 1, "terminationGracePeriodSeconds": 1});
+    let container = json!({"name": "c", "image": "i", "livenessProbe": probe});
+    let harness = start_worker(json!({"terminationGracePeriodSeconds": 600, "containers": [container]}), false);
+    harness.engine.ignores_stop.store(true, Ordering::Relaxed);
+    harness.wait_for_starts(2).await;
+    harness.task.abort();
 }

@@ -17,6 +17,7 @@ pub(super) struct Target {
 pub(super) enum Route {
     Health,
     Flush,
+    Stats,
     Logs(Target),
     Exec(Target),
     Attach(Target),
@@ -36,6 +37,7 @@ pub(super) fn parse_route(path: &str) -> Option<Route> {
     match segments.as_slice() {
         // Kubelet endpoints have their own prefix, because any user of `nodes/proxy` can reach them.
         ["healthz"] | ["kubelet", "healthz"] => Some(Route::Health),
+        ["stats"] | ["kubelet", "usage"] => Some(Route::Stats),
         ["flush"] => Some(Route::Flush),
         ["logs", namespace, pod, uid, container] => Some(Route::Logs(target(namespace, pod, uid, container))),
         ["exec", namespace, pod, uid, container] => Some(Route::Exec(target(namespace, pod, uid, container))),

@@ -1,10 +1,11 @@
-//! Handles the API server's requests: logs, exec, attach, port forwarding, CONNECT and health checks.
+//! Handles the API server's requests: logs, exec, attach, port forwarding, CONNECT, usage and health checks.
 
 // The error type is an HTTP response.
 #![allow(clippy::result_large_err)]
 
 use super::reply::{Body, error_response, full_response, streaming_response};
 use super::route::{Route, Target, parse_options, parse_route, query_parameter};
+use super::stats::UsageSampler;
 use super::{dial, frames};
 use crate::container::{ExecSpec, Runtime, logs};
 use crate::pod::views::{ContainerView, PodView, PodViews};
@@ -29,6 +30,7 @@ pub(crate) struct TunnelHandler {
     pub(crate) runtime: Runtime,
     pub(crate) pod_views: PodViews,
     pub(crate) log_root: PathBuf,
+    pub(crate) usage: UsageSampler,
 }
 
 type HandlerResult = Result<Response<Body>, Response<Body>>;
@@ -49,6 +51,9 @@ impl TunnelHandler {
                 Ok(()) => Ok(full_response(StatusCode::OK, "text/plain", "ok")),
                 Err(cause) => Err(error_response(500, "InternalError", cause.to_string())),
             },
+            Some(Route::Stats) => serde_json::to_vec(&self.usage.summary(&self.runtime, &self.pod_views).await)
+                .map(|summary| full_response(StatusCode::OK, "application/json", summary))
+                .map_err(|cause| error_response(500, "InternalError", cause.to_string())),
             Some(Route::Logs(target)) => self.logs(&target, query).await,
             Some(Route::Exec(target)) => self.exec(&target, query, body).await,
             Some(Route::Attach(target)) => self.attach(&target, query, body),

@@ -1,7 +1,7 @@
 //! Reads a log, following appends and rotations.
 
 use std::io::{self, SeekFrom};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -55,11 +55,11 @@ pub async fn read(
     log_complete: watch::Receiver<bool>,
     follow_interval: Duration,
 ) -> io::Result<LogStream> {
-    let (first_file, offset) = {
+    let Start { file, offset, bytes_to_end } = {
         let (path, tail_lines) = (path.to_owned(), options.tail_lines);
         run_blocking(move || find_start(&path, tail_lines)).await?
     };
-    let mut file = File::open(&first_file).await?;
+    let mut file = File::from_std(file);
     file.seek(SeekFrom::Start(offset)).await?;
     let (sender, receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     let filter = Filter {
@@ -76,6 +76,7 @@ pub async fn read(
         sender,
         follow_interval,
         follow: options.follow,
+        remaining_bytes: if options.follow { u64::MAX } else { bytes_to_end },
     };
     runtime::spawn(reader.run());
     Ok(LogStream(receiver))
@@ -89,6 +90,8 @@ struct Reader {
     sender: mpsc::Sender<io::Result<Bytes>>,
     follow_interval: Duration,
     follow: bool,
+    /// Ends the stream at the size that the log had when it was opened, unless it is followed.
+    remaining_bytes: u64,
 }
 
 impl Reader {
@@ -123,10 +126,11 @@ impl Reader {
     async fn drain(&mut self) -> io::Result<bool> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            if self.formatter.is_limit_reached() {
+            if self.formatter.is_limit_reached() || self.remaining_bytes == 0 {
                 return Ok(false);
             }
-            let count = self.file.read(&mut chunk).await?;
+            let count = (&mut self.file).take(self.remaining_bytes).read(&mut chunk).await?;
+            self.remaining_bytes -= count as u64;
             if count == 0 {
                 return Ok(true);
             }
@@ -182,54 +186,50 @@ fn find_next_file(path: &Path, current_id: (u64, u64)) -> io::Result<Option<Path
     })
 }
 
-/// Returns the file and offset at which the last `tail_lines` lines start.
-fn find_start(path: &Path, tail_lines: Option<u64>) -> io::Result<(PathBuf, u64)> {
-    let files = list_files(path)?;
-    let not_found = || io::Error::from(io::ErrorKind::NotFound);
-    let Some(mut remaining_lines) = tail_lines else {
-        return Ok((files.into_iter().next().ok_or_else(not_found)?, 0));
-    };
-    for file in files.iter().rev() {
-        match find_tail_offset(file, &mut remaining_lines)? {
-            Some(offset) => return Ok((file.clone(), offset)),
-            None => continue,
-        }
-    }
-    Ok((files.into_iter().next().ok_or_else(not_found)?, 0))
+/// The position at which reading starts.
+struct Start {
+    file: std::fs::File,
+    offset: u64,
+    /// The distance to the current end of the log, across all files.
+    bytes_to_end: u64,
 }
 
-/// Returns the offset of the last `remaining_lines` lines. If the file has fewer, subtracts them and returns `None`.
-fn find_tail_offset(file: &Path, remaining_lines: &mut u64) -> io::Result<Option<u64>> {
-    use std::io::{Read, Seek};
-    let mut file = std::fs::File::open(file)?;
-    let mut end = file.metadata()?.len();
-    if *remaining_lines == 0 {
-        return Ok(Some(end));
+/// Finds the start of the last `tail_lines` complete lines, or of the whole log.
+fn find_start(path: &Path, tail_lines: Option<u64>) -> io::Result<Start> {
+    let (mut start, mut bytes_to_end, mut remaining_lines) = (None, 0, tail_lines);
+    for path in list_files(path)?.iter().rev() {
+        let file = match std::fs::File::open(path) {
+            // The log has been rotated since it was listed.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            file => file?,
+        };
+        let size = file.metadata()?.len();
+        let tail_offset = remaining_lines.as_mut().map_or(Ok(None), |lines| find_tail_offset(&file, size, lines))?;
+        let offset = tail_offset.unwrap_or(0);
+        bytes_to_end += size - offset;
+        start = Some(Start { file, offset, bytes_to_end });
+        if tail_offset.is_some() {
+            break;
+        }
     }
-    let file_size = end;
+    start.ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
+/// Returns the offset of the last `remaining_lines` complete lines before `end`. If the file has fewer, subtracts them
+/// and returns `None`.
+fn find_tail_offset(file: &std::fs::File, mut end: u64, remaining_lines: &mut u64) -> io::Result<Option<u64>> {
     let mut chunk = vec![0; CHUNK_BYTES];
     while end > 0 {
         let begin = end.saturating_sub(CHUNK_BYTES as u64);
         let count = usize::try_from(end - begin).unwrap_or(CHUNK_BYTES);
-        file.seek(SeekFrom::Start(begin))?;
-        file.read_exact(&mut chunk[..count])?;
+        file.read_exact_at(&mut chunk[..count], begin)?;
         for (index, _) in chunk[..count].iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
-            let line_start = begin + index as u64 + 1;
-            if line_start == file_size {
-                continue; // The final newline does not start another line.
+            if *remaining_lines == 0 {
+                return Ok(Some(begin + index as u64 + 1));
             }
             *remaining_lines -= 1;
-            if *remaining_lines == 0 {
-                return Ok(Some(line_start));
-            }
         }
         end = begin;
     }
-    if file_size > 0 {
-        *remaining_lines -= 1; // Count the first line, which follows no newline.
-        if *remaining_lines == 0 {
-            return Ok(Some(0));
-        }
-    }
-    Ok(None)
+    Ok((*remaining_lines == 0).then_some(0))
 }

@@ -172,3 +172,14 @@ fn malformed_lines_are_skipped() {
     formatter.feed(b"\n2026-01-01T00:00:00Z stdout F \n", &mut out);
     assert_eq!(out, b"good\n\n");
 }
+
+#[tokio::test]
+async fn tail_excludes_lines_that_are_written_during_the_request() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = write_log(directory.path(), 3, 1 << 20);
+    let (_sender, log_complete) = watch::channel(false);
+    let options = LogOptions { tail_lines: Some(1), ..LogOptions::default() };
+    let stream = read(&log, options, log_complete, FOLLOW_INTERVAL).await.unwrap();
+    LogWriter::open(&log, 1 << 20, 3).unwrap().write(Stream::Stdout, b"later\n").unwrap();
+    assert_eq!(read_to_string(stream).await, "line 2\n");
+}

@@ -4,10 +4,10 @@
 //! message in which such a task returns its result.
 
 use super::{ProbeKind, Report, Worker, to_signed};
-use crate::container::ExitStatus;
-use crate::pod::model::{Phase, Role, SandboxPhase, Terminated, find_container};
+use crate::container::{ExitStatus, logs};
+use crate::pod::model::{Phase, SandboxPhase, Terminated, find_container};
 use crate::pod::plan::{
-    MAX_GRACE_SECONDS, crash_backoff, is_finished, is_terminating, restart_policy, should_restart, start_backoff,
+    MAX_GRACE_SECONDS, crash_backoff, grace_period_seconds, is_finished, is_terminating, should_restart, start_backoff,
 };
 use crate::pod::start::termination_message_file;
 use crate::pod::stop;
@@ -49,6 +49,7 @@ impl Worker {
                 observed.phase = Phase::Waiting { reason: reason.to_owned(), message };
             }
             Report::ProcessStartFailed { name, message } => {
+                self.container_mut(&name).restart_cause = None;
                 self.record_termination(
                     &name,
                     String::new(),
@@ -76,7 +77,10 @@ impl Worker {
             })
         };
         let (has_startup_probe, ready) = (has_probe(ProbeKind::Startup), !has_probe(ProbeKind::Readiness));
+        let falls_back_to_log =
+            spec.is_some_and(|spec| spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
         let observed = self.container_mut(name);
+        observed.restart_cause = None;
         observed.phase =
             Phase::Running { id: id.clone(), started_at, started: !has_startup_probe, ready, stopping: false };
         let kinds: &[ProbeKind] =
@@ -86,10 +90,16 @@ impl Worker {
         let message_path = termination_message_file(&self.context.pod_dir(&self.uid()), name, attempt);
         let (context, reports, name) = (self.context.clone(), self.reports.clone(), name.to_owned());
         let uid = self.uid();
+        let [namespace, pod_name] =
+            [&self.pod.metadata.namespace, &self.pod.metadata.name].map(|text| text.as_deref().unwrap_or_default());
+        let log_path = logs::path(&context.log_root, namespace, pod_name, &uid, &name, attempt);
         self.spawn(async move {
             let status = context.engine.wait(&id).await;
-            let message =
+            let mut message =
                 stop::read_termination_message(&message_path, context.options.max_termination_message_bytes).await;
+            if message.is_empty() && falls_back_to_log && status.as_ref().is_none_or(|status| status.code != 0) {
+                message = stop::read_log_tail(&log_path).await;
+            }
             context.engine.remove(&id).await;
             // Flush the volumes before reporting the exit, because the autoscaler may destroy this node as soon as the
             // Pod is reported finished.
@@ -134,7 +144,11 @@ impl Worker {
         let reset_after = to_signed(self.context.options.backoff_reset_after);
         let observed = self.container_mut(name);
         let was_stable = finished_at.duration_since(started_at) >= reset_after;
-        observed.consecutive_failures = if was_stable { 1 } else { observed.consecutive_failures.saturating_add(1) };
+        observed.consecutive_failures = if was_stable || observed.restart_cause.is_some() {
+            1
+        } else {
+            observed.consecutive_failures.saturating_add(1)
+        };
         observed.retry_at = Some(finished_at + crash_backoff(observed.consecutive_failures));
         let backs_off = observed.consecutive_failures > 1;
         observed.phase = Phase::Terminated(Terminated {
@@ -146,9 +160,9 @@ impl Worker {
             started_at,
             finished_at,
         });
-        let role = find_container(&self.pod, name).map_or(Role::App, |(role, _)| role);
+        let Some((role, container)) = find_container(&self.pod, name) else { return };
         if backs_off
-            && should_restart(restart_policy(&self.pod), role, code)
+            && should_restart(&self.pod, role, &container, &self.state.container(name))
             && !is_terminating(&self.pod, &self.state)
             && !is_finished(&self.pod, &self.state)
         {
@@ -191,8 +205,12 @@ impl Worker {
             let event_message =
                 format!("Container {name} failed {} probe, will be restarted", probe_name.to_ascii_lowercase());
             self.context.recorder.normal(&self.pod, container_name, "Killing", event_message);
-            let spec = self.pod.spec.as_ref();
-            let grace_seconds = spec.and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
+            let probe_grace_seconds = find_container(&self.pod, name).and_then(|(_, container)| {
+                let probe =
+                    if kind == ProbeKind::Startup { &container.startup_probe } else { &container.liveness_probe };
+                probe.as_ref()?.termination_grace_period_seconds
+            });
+            let grace_seconds = probe_grace_seconds.unwrap_or_else(|| grace_period_seconds(&self.pod, &self.state));
             self.stop_container(name, grace_seconds.clamp(1, MAX_GRACE_SECONDS));
         }
     }

@@ -1,0 +1,133 @@
+//! Tests Services and host ports with real packets.
+
+use super::{Host, TestCluster};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::net::UdpSocket;
+use std::time::Duration;
+
+#[test]
+fn cluster_ips_preserve_the_client_address() {
+    let Some(mut cluster) = TestCluster::new() else { return };
+    let [web, near, far] =
+        [(0, "web"), (0, "near"), (1, "far")].map(|(node, name)| cluster.add_pod(node, "default", name, json!([])));
+    cluster.set_service("web", json!({"clusterIP": "10.96.0.7", "externalIPs": ["192.0.2.7"]}), &["10.244.0.2"]);
+    cluster.set_service("empty", json!({"clusterIP": "10.96.0.8", "externalIPs": ["192.0.2.8"]}), &[]);
+    for (client, target, expected) in [
+        (&near, "10.96.0.7:80", "web from 10.244.0.3"),
+        (&far, "10.96.0.7:80", "web from 10.244.1.2"),
+        (&far, "192.0.2.7:80", "web from 10.244.1.2"),
+        (&web, "10.96.0.7:80", "web from 10.244.0.1"),
+        (&cluster.nodes[1].host, "10.96.0.7:80", "web from 10.244.1.1"),
+        (&near, "10.96.0.1:443", "api from 10.244.0.3"),
+        (&near, "10.96.0.7:81", "refused"),
+        (&near, "10.96.0.8:80", "refused"),
+        (&near, "192.0.2.8:80", "refused"),
+    ] {
+        assert_eq!(cluster.connect(client, target), expected, "{target}");
+    }
+}
+
+#[test]
+fn every_node_forwards_node_ports() {
+    let Some(mut cluster) = TestCluster::new() else { return };
+    let [_, near, far] =
+        [(0, "web"), (0, "near"), (1, "far")].map(|(node, name)| cluster.add_pod(node, "default", name, json!([])));
+    for (policy, through_node_without_endpoint) in [("Cluster", "web from 10.244.1.1"), ("Local", "refused")] {
+        let ports = json!([{"name": "http", "port": 80, "nodePort": 30080}]);
+        let spec = json!({"clusterIP": "10.96.0.7", "externalTrafficPolicy": policy, "ports": ports});
+        cluster.set_service("web", spec, &["10.244.0.2"]);
+        for (client, target, expected) in [
+            (&near, "10.244.0.1:30080", "web from 10.244.0.3"),
+            (&far, "10.244.0.1:30080", "web from 10.244.1.2"),
+            (&far, "10.244.1.1:30080", "web from 10.244.1.2"),
+            (&cluster.nodes[1].host, "10.244.1.1:30080", "web from 10.244.1.1"),
+            (&near, "10.244.1.1:30080", through_node_without_endpoint),
+        ] {
+            assert_eq!(cluster.connect(client, target), expected, "{policy} {target}");
+        }
+    }
+}
+
+#[test]
+fn host_ports_are_forwarded_by_address_and_protocol() {
+    let Some(mut cluster) = TestCluster::new() else { return };
+    let port = |host_ip: &str, host_port: u16, protocol: &str| json!([{"hostIP": host_ip, "hostPort": host_port, "protocol": protocol, "containerPort": 8080}]);
+    let udp = cluster.add_pod(0, "default", "udp", port("10.244.0.1", 5000, "UDP"));
+    cluster.add_pod(0, "default", "loopback", port("127.0.0.1", 5000, "TCP"));
+    cluster.add_pod(0, "default", "internal", port("10.244.0.1", 5000, "TCP"));
+    let wildcard = cluster.add_pod(0, "default", "wildcard", port("", 5001, "TCP"));
+    let far = cluster.add_pod(1, "default", "far", json!([]));
+    let node = &cluster.nodes[0].host;
+    for (client, target, expected) in [
+        (node, "127.0.0.1:5000", "loopback from 10.244.0.1"),
+        (node, "10.244.0.1:5000", "internal from 10.244.0.1"),
+        (node, "127.0.0.1:5001", "wildcard from 10.244.0.1"),
+        (&wildcard, "10.244.0.1:5001", "wildcard from 10.244.0.1"),
+        (&far, "10.244.0.1:5001", "wildcard from 10.244.1.2"),
+        (&far, "10.244.1.1:5001", "refused"),
+    ] {
+        assert_eq!(cluster.connect(client, target), expected, "{target}");
+    }
+    assert_datagram_arrives(&udp_socket(&far), "10.244.0.1:5000", &udp_socket(&udp));
+}
+
+#[test]
+fn session_affinity_survives_updates_expires_and_can_be_disabled() {
+    let Some(mut cluster) = TestCluster::new() else { return };
+    let [_, _, client] =
+        [(0, "a"), (1, "b"), (0, "client")].map(|(node, name)| cluster.add_pod(node, "default", name, json!([])));
+    let configure = |cluster: &mut TestCluster, affinity: &str, timeout_seconds: u32| {
+        let spec = json!({
+            "clusterIP": "10.96.0.7", "ports": [{"name": "http", "port": 80, "nodePort": 30080}],
+            "sessionAffinity": affinity, "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": timeout_seconds}},
+        });
+        cluster.set_service("web", spec, &["10.244.0.2", "10.244.1.2"]);
+    };
+    for (affinity, expected_backends) in [("ClientIP", 1), ("None", 2)] {
+        let mut backends = BTreeSet::new();
+        for _ in 0..16 {
+            configure(&mut cluster, affinity, 600);
+            backends.extend(["10.96.0.7:80", "10.244.0.1:30080"].map(|target| cluster.connect(&client, target)));
+        }
+        assert!(backends.iter().all(|backend| backend.ends_with("from 10.244.0.3")), "{backends:?}");
+        assert_eq!(backends.len(), expected_backends, "{affinity}");
+    }
+    configure(&mut cluster, "ClientIP", 1);
+    let first = cluster.connect(&client, "10.96.0.7:80");
+    let is_reassigned = |_| {
+        std::thread::sleep(Duration::from_millis(1100));
+        cluster.connect(&client, "10.96.0.7:80") != first
+    };
+    assert!((0..30).any(is_reassigned), "the assignment does not expire");
+}
+
+#[test]
+fn a_udp_flow_moves_to_the_replacement_endpoint() {
+    let Some(mut cluster) = TestCluster::new() else { return };
+    let [old, new, client] =
+        ["old", "new", "client"].map(|name| udp_socket(&cluster.add_pod(0, "default", name, json!([]))));
+    for (address, server) in [("10.244.0.2", &old), ("10.244.0.3", &new)] {
+        cluster.set_service("statsd", json!({"clusterIP": "10.96.0.7"}), &[address]);
+        assert_datagram_arrives(&client, "10.96.0.7:80", server);
+    }
+}
+
+#[test]
+fn a_ruleset_may_exceed_the_default_netlink_buffer() {
+    let Some(mut cluster) = TestCluster::new() else { return };
+    let web = cluster.add_pod(0, "default", "web", json!([]));
+    let ports: Vec<_> = (1..=2000).map(|port| json!({"name": "http", "port": port})).collect();
+    cluster.set_service("web", json!({"clusterIP": "10.96.0.7", "ports": ports}), &["10.244.0.2"]);
+    assert_eq!(cluster.connect(&web, "10.96.0.7:2000"), "web from 10.244.0.1");
+}
+
+fn udp_socket(host: &Host) -> UdpSocket {
+    host.enter(|| UdpSocket::bind("0.0.0.0:8080")).unwrap()
+}
+
+fn assert_datagram_arrives(client: &UdpSocket, target: &str, server: &UdpSocket) {
+    client.send_to(b"ping", target).unwrap();
+    server.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    assert_eq!(server.recv(&mut [0; 16]).unwrap(), 4);
+}

@@ -1,0 +1,132 @@
+//! Builds the node's nftables chains for Services, host ports, source NAT and NetworkPolicies. Does no I/O.
+//!
+//! The rules match addresses, so they work over any interface that connects the nodes.
+
+use super::NetworkConfig;
+use super::address::{Cidr, Protocol};
+use super::nft::Field::{Destination, Source};
+use super::nft::Statement::{self, In, InSet, Jump, NotIn, Ports};
+use super::nft::{Chain, ChainKind, Hook, Rule, Set};
+use super::policy::PolicyRules;
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
+
+const LOOPBACK: Cidr = Cidr { base: Ipv4Addr::new(127, 0, 0, 0), prefix: 8 };
+
+// The standard priorities of netfilter.
+const RAW: i32 = -300;
+const DESTINATION_NAT: i32 = -100;
+const FILTER: i32 = 0;
+const SOURCE_NAT: i32 = 100;
+
+/// An address and port whose connections are distributed over endpoints.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Forward {
+    pub(super) protocol: Protocol,
+    pub(super) frontend: SocketAddrV4,
+    /// Restricts the forward to clients in this range.
+    pub(super) clients: Option<Cidr>,
+    /// If there are none, connections are refused.
+    pub(super) endpoints: Vec<SocketAddrV4>,
+    pub(super) affinity: Option<Affinity>,
+}
+
+/// Keeps each client address on one endpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Affinity {
+    /// Identifies the Service port, whose ClusterIP and node port share their assignments.
+    pub(super) key: String,
+    /// A client that opens no connection for this long is assigned again.
+    pub(super) timeout: Duration,
+}
+
+impl Forward {
+    /// Returns a rule that applies `statements` to the connections of this forward.
+    fn rule(&self, statements: impl IntoIterator<Item = Statement>) -> Rule {
+        let clients = self.clients.map(|clients| In(Source, clients));
+        match_destination(self.protocol, self.frontend).into_iter().chain(clients).chain(statements).collect()
+    }
+
+    fn dnat_rules(&self) -> Vec<Rule> {
+        let (mut for_known_clients, mut for_new_clients) = (Vec::new(), Vec::new());
+        for (index, endpoint) in self.endpoints.iter().enumerate() {
+            let mut actions = vec![Statement::Dnat(*endpoint)];
+            if let Some(Affinity { key, timeout }) = &self.affinity {
+                let clients = Set::Dynamic(format!("{key}/{endpoint}/{timeout:?}"));
+                actions.insert(0, Statement::RememberSource(clients.clone(), *timeout));
+                for_known_clients.push(self.rule([InSet(Source, clients)].into_iter().chain(actions.clone())));
+            }
+            // Each endpoint takes an equal share of the connections that the earlier rules left.
+            let remaining = u32::try_from(self.endpoints.len() - index).unwrap_or(u32::MAX);
+            let share = (remaining > 1).then_some(Statement::OneIn(remaining));
+            for_new_clients.push(self.rule(share.into_iter().chain(actions)));
+        }
+        for_known_clients.extend(for_new_clients);
+        for_known_clients
+    }
+}
+
+/// Builds all chains of the node's table.
+pub(super) fn build_chains(config: &NetworkConfig, forwards: &[Forward], policy: PolicyRules) -> Vec<Chain> {
+    let skip_established = vec![Statement::Established, Statement::Return];
+    let mut forward = vec![skip_established.clone(), vec![Jump("no-endpoints")]];
+    // The VM's host filters outgoing traffic too, but cannot tell the traffic of Pods from that of the node.
+    for registry in &config.host_registries {
+        forward.push([match_destination(Protocol::Tcp, *registry), vec![Statement::Drop]].concat());
+    }
+    forward.extend([vec![Jump("policy-egress")], vec![Jump("policy-ingress")]]);
+    // NetworkPolicies never block traffic between a Pod and its own node's address.
+    let allow_node = vec![In(Destination, config.node_ip().into()), Statement::NotDnat, Statement::Return];
+    let input = vec![skip_established.clone(), allow_node, vec![Jump("policy-egress")]];
+    let output = vec![skip_established, vec![Statement::NotToLoopback, Jump("no-endpoints")]];
+    // Pod interfaces route 127.0.0.0/8 for host ports. That must not expose the node's loopback listeners to Pods.
+    let protect_loopback = vec![In(Destination, LOOPBACK), Statement::NotFromLoopback, Statement::Drop];
+    let chains = [
+        ("protect-loopback", ChainKind::Filter(Hook::Prerouting, RAW), vec![protect_loopback]),
+        ("prerouting", ChainKind::Nat(Hook::Prerouting, DESTINATION_NAT), vec![vec![Jump("services")]]),
+        ("output", ChainKind::Nat(Hook::Output, DESTINATION_NAT), vec![vec![Jump("services")]]),
+        ("postrouting", ChainKind::Nat(Hook::Postrouting, SOURCE_NAT), source_nat_rules(config, forwards)),
+        ("forward", ChainKind::Filter(Hook::Forward, FILTER), forward),
+        ("input", ChainKind::Filter(Hook::Input, FILTER), input),
+        ("output-filter", ChainKind::Filter(Hook::Output, FILTER), output),
+        ("services", ChainKind::Regular, forwards.iter().flat_map(Forward::dnat_rules).collect()),
+        ("no-endpoints", ChainKind::Regular, reject_rules(config, forwards)),
+        ("policy-egress", ChainKind::Regular, policy.egress),
+        ("policy-ingress", ChainKind::Regular, policy.ingress),
+    ];
+    chains.map(|(name, kind, rules)| Chain { name, kind, rules }).into()
+}
+
+/// Returns the conditions that match packets to an address and port.
+pub(super) fn match_destination(protocol: Protocol, destination: SocketAddrV4) -> Rule {
+    vec![In(Destination, (*destination.ip()).into()), Ports(protocol, destination.port()..=destination.port())]
+}
+
+/// Rejects packets that still have a Service's address after destination NAT.
+fn reject_rules(config: &NetworkConfig, forwards: &[Forward]) -> Vec<Rule> {
+    let external = forwards.iter().filter(|forward| !config.service_cidr.contains(*forward.frontend.ip()));
+    let without_endpoints = external.filter(|forward| forward.endpoints.is_empty());
+    let rules = without_endpoints.map(|forward| forward.rule([Statement::Reject]));
+    rules.chain([vec![In(Destination, config.service_cidr), Statement::Reject]]).collect()
+}
+
+/// Rewrites the source address only where replies would otherwise not return through this node.
+fn source_nat_rules(config: &NetworkConfig, forwards: &[Forward]) -> Vec<Rule> {
+    let (cluster, local) = (config.cluster_cidr, config.pod_cidr);
+    let use_node_ip = || Statement::Snat(config.node_ip());
+    let mut rules = vec![
+        // Traffic that leaves the cluster.
+        vec![In(Source, cluster), NotIn(Destination, cluster), Statement::NotToLoopback, Statement::Masquerade],
+        // Traffic from the node's loopback or uplink address.
+        vec![NotIn(Source, cluster), In(Destination, cluster), use_node_ip()],
+        // Traffic to a node port, if both the client and the endpoint are on other nodes.
+        vec![NotIn(Source, local), In(Destination, cluster), NotIn(Destination, local), use_node_ip()],
+    ];
+    // Hairpin traffic: a Pod that reaches itself through a Service or a host port.
+    let endpoints = forwards.iter().flat_map(|forward| &forward.endpoints).map(|endpoint| *endpoint.ip());
+    for address in endpoints.filter(|address| local.contains(*address)).collect::<BTreeSet<_>>() {
+        rules.push(vec![In(Source, address.into()), In(Destination, address.into()), use_node_ip()]);
+    }
+    rules
+}

@@ -1,0 +1,119 @@
+//! Publishes a Pod's state: to the node's request handlers, and to the API server as its status and final deletion.
+
+use super::{Worker, to_signed};
+use crate::pod::ephemeral::{as_container, ephemeral_containers};
+use crate::pod::model::{Phase, Role, containers};
+use crate::pod::status::{build_status, waiting_reason};
+use crate::pod::views::{ContainerView, PodView};
+use controller_runtime::{ApiKind, DeleteOptions, Patch};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+
+impl Worker {
+    /// Publishes the state of the containers for logs, exec and attach.
+    pub(super) fn publish_view(&self) {
+        let metadata = &self.pod.metadata;
+        let view = |role, spec: &k8s_openapi::api::core::v1::Container| {
+            let observed = self.state.container(&spec.name);
+            let id = match &observed.phase {
+                Phase::Running { id, .. } => Some(id.clone()),
+                _ => None,
+            };
+            let has_started =
+                id.is_some() || observed.last_termination.is_some() || matches!(observed.phase, Phase::Terminated(_));
+            // During a restart, the newest log belongs to the previous attempt.
+            let is_restarting = matches!(observed.phase, Phase::Starting { .. }) && observed.restart_count > 0;
+            let attempt = if is_restarting { observed.restart_count - 1 } else { observed.restart_count };
+            let reason = if let Phase::Waiting { reason, .. } = &observed.phase { reason } else { "" };
+            let waiting_reason = waiting_reason(&self.pod, &self.state, role, reason);
+            ContainerView {
+                id,
+                attempt,
+                has_started,
+                waiting_reason,
+                tty: spec.tty == Some(true),
+                stdin: spec.stdin == Some(true),
+            }
+        };
+        let regular = containers(&self.pod).map(|(role, spec)| (spec.name.clone(), view(role, spec)));
+        let ephemeral =
+            ephemeral_containers(&self.pod).map(|spec| (spec.name.clone(), view(Role::Ephemeral, &as_container(spec))));
+        let view = PodView {
+            namespace: metadata.namespace.clone().unwrap_or_default(),
+            name: metadata.name.clone().unwrap_or_default(),
+            network_namespace: self.sandbox.network.as_ref().map(|network| network.namespace.clone()),
+            containers: regular.chain(ephemeral).collect(),
+        };
+        self.context.pod_views.set(&self.uid(), view);
+    }
+
+    /// Writes the status if it has changed. Returns false if the write must be retried.
+    pub(super) async fn write_status(&mut self) -> bool {
+        if self.already_terminal || self.state.removed_from_api {
+            return true;
+        }
+        let status = build_status(&self.pod, &self.state, &self.context.host_ip, Timestamp::now());
+        // Ignore changes that affect only transition times.
+        if self
+            .written_status
+            .as_ref()
+            .is_some_and(|written| without_transition_times(written) == without_transition_times(&status))
+        {
+            return true;
+        }
+        let metadata = &self.pod.metadata;
+        let (namespace, name) =
+            (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default());
+        let patch = Patch::Strategic(json!({"metadata": {"uid": metadata.uid}, "status": status}));
+        let pods = self.context.client.dynamic(ApiKind::of::<Pod>());
+        match pods.patch_subresource(namespace, name, "status", &patch).await {
+            Ok(_) => {
+                self.written_status = Some(status);
+                true
+            }
+            Err(error) if error.is_not_found() || error.is_conflict() => {
+                // The watch will deliver the deletion or replacement.
+                tracing::debug!(pod = name, error = runtime::error_chain(&error), "the status update was rejected");
+                !error.is_conflict()
+            }
+            Err(error) => {
+                tracing::warn!(pod = name, error = runtime::error_chain(&error), "cannot write a Pod's status");
+                // Retrying an invalid status would fail again.
+                error.is_invalid()
+            }
+        }
+    }
+
+    /// Writes the final status, which a finalizer's controller may need, and then deletes the object. Failures are
+    /// retried until the watch reports the deletion.
+    pub(super) async fn delete(&mut self) {
+        self.state.delete_accepted =
+            self.state.removed_from_api || (self.write_status().await && self.delete_object().await);
+        self.state.retry_delete_at = Some(Timestamp::now() + to_signed(self.context.options.retry_delay));
+    }
+
+    /// Returns false if the request must be retried.
+    async fn delete_object(&self) -> bool {
+        let metadata = &self.pod.metadata;
+        let options = DeleteOptions::of_uid(self.uid()).with_grace_period(0);
+        let (namespace, name) =
+            (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default());
+        match self.context.client.delete::<Pod>(namespace, name, &options).await {
+            Ok(()) => true,
+            Err(error) if error.is_not_found() => true,
+            Err(error) => {
+                tracing::warn!(pod = name, error = runtime::error_chain(&error), "cannot delete a Pod");
+                false
+            }
+        }
+    }
+}
+
+fn without_transition_times(status: &Value) -> Value {
+    let mut status = status.clone();
+    for condition in status["conditions"].as_array_mut().into_iter().flatten() {
+        condition["lastTransitionTime"] = Value::Null;
+    }
+    status
+}
