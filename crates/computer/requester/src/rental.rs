@@ -25,6 +25,7 @@ const RELEASED: &str = "Released";
 // These limits keep the Cluster object small, although bidders control the number and the text of the responses.
 const MAX_BIDS: usize = 8;
 const MAX_BID_MESSAGE_CHARS: usize = 200;
+const MAX_DENIALS_IN_MESSAGE: usize = 3;
 const MAX_ACTIVE_RENTALS: usize = 32;
 const MAX_LOST_RENTALS: usize = 8;
 const MAX_OTHER_ENDED_RENTALS: usize = 5;
@@ -123,16 +124,18 @@ pub(crate) fn failure(machine: &Machine) -> Option<(&'static str, String)> {
     let (contract, owner) = (machine.contract(), machine.annotation(OWNER));
     let cause = single_line(&contract.message);
     let from_winner = || format!("bidder {}: {cause}", machine.winner().unwrap_or_default());
-    let is_denied =
-        contract.declined.values().chain(contract.denied.values()).any(|error| error.kind == ErrorKind::Forbidden);
+    // Revoked tokens are noticed only when a write fails. Retrying it until the contract's timeout would not help.
+    let writes = contract.outbox.entries().iter().filter(|entry| entry.action.is_write());
+    let is_signed_out = writes.flat_map(|entry| &entry.last_error).any(|error| error.kind == ErrorKind::Forbidden);
+    if is_signed_out && machine.confirmed_at().is_none() {
+        return Some(("SignInRequired", sign_in_required(owner)));
+    }
     Some(match contract.outcome? {
         Outcome::Complete => return None,
-        Outcome::NoBids | Outcome::BidsDenied if is_denied => {
-            let fix = "By default, the owner and the bidder must each run `socialweb-computer vouch add` for the other. \
-                       `cluster update --market-policy` changes the cluster's policy";
-            ("PolicyDenied", format!("a policy denied the rental: {cause}. {fix}"))
-        }
-        Outcome::NoBids | Outcome::BidsDenied => ("NoBids", explain_no_bids(contract, &cause)),
+        Outcome::NoBids | Outcome::BidsDenied => match explain_denials(contract) {
+            Some(message) => ("PolicyDenied", message),
+            None => ("NoBids", explain_no_bids(contract, &cause)),
+        },
         Outcome::WriteFailed => ("WriteFailed", format!("cannot publish the request as {owner}: {cause}")),
         Outcome::NoReceipt => ("NotConfirmed", cause),
         Outcome::ReceiptInvalid => (BIDDER_LOST, from_winner()),
@@ -142,6 +145,20 @@ pub(crate) fn failure(machine: &Machine) -> Option<(&'static str, String)> {
         }
         Outcome::Terminated | Outcome::NetworkTimeout => ("Terminated", from_winner()),
     })
+}
+
+/// Returns `None` if neither party's policy denied a bid.
+fn explain_denials(contract: &Contract) -> Option<String> {
+    let errors = contract.denied.values().chain(contract.declined.values());
+    let denials = errors.filter(|error| error.kind == ErrorKind::Forbidden).take(MAX_DENIALS_IN_MESSAGE);
+    let reasons =
+        denials.map(|error| single_line(&error.message)).reduce(|text, reason| format!("{text}; {reason}"))?;
+    let fix = if reasons.contains("vouch") {
+        "The owner and the bidder must each run `socialweb-computer vouch add` for the other"
+    } else {
+        "Change the cluster's policy with `cluster update --market-policy`, or contact the bidder's operator"
+    };
+    Some(format!("the rental was not allowed: {reasons}. {fix}"))
 }
 
 fn explain_no_bids(contract: &Contract, cause: &str) -> String {

@@ -32,6 +32,26 @@ fn failed_attempts_do_not_displace_active_or_lost_rentals() {
 }
 
 #[test]
+fn a_refused_write_fails_the_rental_at_once_but_an_outage_does_not() {
+    use market_protocol::requester::{Context, Options, Spec};
+    use market_protocol::{Signer, facts::Snapshot, records::Vm};
+
+    let key = atproto::SigningKey::generate(atproto::Curve::P256);
+    let (signer, options) = (&Signer { did: "did:web:owner.test".parse().unwrap(), key }, &Options::default());
+    let vm = Vm { role: "node".into(), user_data: "#cloud-config".into(), ..Vm::default() };
+    for (kind, outcome) in [(ErrorKind::Forbidden, Some("SignInRequired")), (ErrorKind::Unavailable, None)] {
+        let contract = Snapshot::default().run(|facts| {
+            let context = Context { facts, signer, options, discovered_bidders: &[], now: Timestamp::now() };
+            let mut contract = Contract::new(&context, Spec::new("node".into(), vm.clone())).unwrap();
+            contract.complete(&context, contract.outbox.entries()[0].id, &Err(kind.error("the write failed")));
+            contract
+        });
+        let object = market::Object { name: "node".into(), annotations: [].into(), state: contract.unwrap() };
+        assert_eq!(summarize(&Machine(object.into())).outcome.as_deref(), outcome);
+    }
+}
+
+#[test]
 fn a_bidder_is_excluded_from_the_time_of_its_loss() {
     let mut rentals = [rental(10, Some(BIDDER_LOST)), rental(20, Some(BIDDER_LOST)), rental(30, Some(COMPLETE))];
     // The late end of an unacknowledged release does not extend the exclusion.
