@@ -31,7 +31,7 @@ pub use cli::Cli;
 pub use clients::{Session, Shell, Tools};
 pub use debian_images::{DebianImage, debian_sources};
 pub use kubectl::Kubectl;
-pub use machines::Machine;
+pub use machines::{Machine, list as list_machines};
 pub use package::PackageFormat;
 pub use port_forward::PortForward;
 pub use program::CommandOutput;

@@ -69,7 +69,7 @@ impl Machine {
 }
 
 /// Lists the VMs in a state directory, oldest first.
-pub(crate) fn list(state_dir: &Path) -> Result<Vec<Machine>> {
+pub fn list(state_dir: &Path) -> Result<Vec<Machine>> {
     let directory = state_dir.join("machines");
     let entries = match fs::read_dir(&directory) {
         Ok(entries) => entries,

@@ -37,6 +37,7 @@ mod pod_features;
 mod preemption;
 mod proxies;
 mod remote_cli;
+mod renting;
 mod scaling;
 mod sleep;
 mod stateful;

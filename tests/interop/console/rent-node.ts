@@ -1,0 +1,52 @@
+// Switches a cluster to the compute market, and follows the auction for its first node on the Market tab.
+
+import { runScenario, screenshot } from "./harness.ts";
+import {
+  IMAGE,
+  button,
+  createCluster,
+  downloadKubeconfig,
+  field,
+  heading,
+  openTab,
+  row,
+  signIn,
+  submitDialog,
+  waitForText,
+} from "./steps.ts";
+
+await runScenario(
+  async (page) => {
+    await signIn(page);
+    await createCluster(page, "dev");
+    const kubectl = await downloadKubeconfig(page);
+    await openTab(page, "Market");
+    await heading(page, "No rented nodes yet").waitFor();
+
+    await field(page, "Provider").selectOption("market");
+    await field(page, "Policy").fill("cheapest");
+    await button(page, "Save changes").click();
+    await waitForText(page, 'unknown policy "cheapest"');
+    await field(page, "Policy").fill("requester-only-me");
+    await button(page, "Save changes").click();
+    await waitForText(page, "Settings saved.");
+
+    await kubectl("run", "hello", `--image=${IMAGE}`, "--command", "--", "sleep", "3600");
+    await row(page, "did:plc:", "Declined", "does not share an operator").first().waitFor();
+    await waitForText(page, "The rental was not allowed");
+
+    await field(page, "Policy").fill("");
+    await button(page, "Save changes").click();
+    await row(page, "did:plc:", "Won", "Free").waitFor();
+    await waitForText(page.getByRole("list", { name: "Steps" }), "Joined");
+    await screenshot(page, "market");
+    await page.setViewportSize({ width: 390, height: 800 });
+    await screenshot(page, "market-phone");
+
+    await openTab(page, "Events");
+    await row(page, "BidAccepted").waitFor();
+    await button(page, "Stop dev").click();
+    await submitDialog(page, "Stop cluster");
+  },
+  [/400/],
+);
