@@ -3,6 +3,7 @@
 use crate::ingress::{SITE_MANIFEST, expose_load_balancer};
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag, wait_until_asleep};
+use e2e::market::{Launch, Market, MarketOptions};
 use e2e::{Artifacts, DebianImage, IMAGE, Kubectl, Registry, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::json;
 use std::path::Path;
@@ -130,6 +131,22 @@ fn pods_get_sigterm_on_stop_and_on_sleep_and_a_tcp_connection_wakes_them() -> Re
     ensure!(kubectl.output(&["get", "pods"])?.contains("1/1"), "`cluster wake` returned before the Pod was ready");
     site.expect("/", 200, "version 1")?;
     delete_cluster(env)
+}
+
+#[test]
+fn a_request_wakes_a_cluster_whose_node_is_rented_from_another_host() -> Result<()> {
+    let gateway = Launch::with_flags(&[LISTEN_FLAG, "--wake-timeout=5m"]);
+    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::new(1) })?;
+    market.cluster(CLUSTER, &["--sleep-after=2s"])?.apply(SITE_MANIFEST)?;
+    let get_cluster = || market.cli.json(&format!("cluster get {CLUSTER}"));
+    market.wait_for_winner()?;
+    until("sleep", 2 * WAIT_TIMEOUT, || Ok(get_cluster()?["status"]["sleep"]["phase"] == "Asleep"))?;
+    market.wait_for_no_machines()?;
+
+    Site::of_cluster(&get_cluster()?)?.expect("/", 200, "version 1")?;
+    ensure!(market.gateway.env.machines()?.is_empty(), "the Pod ran on a local node");
+    // The teardown waits until the next sleep has returned the VM.
+    market.teardown()
 }
 
 fn start_cluster(serve_flag: &str) -> Result<(TestEnv, Kubectl, Site)> {
