@@ -3,6 +3,7 @@
 use crate::Stream;
 use crate::context::Context;
 use crate::error::Error;
+use crate::slow_start::Slot;
 use api::sleep::SleepPhase;
 use controller_runtime::{ObjectKey, Store};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
@@ -91,13 +92,25 @@ pub(crate) struct Balancer<'a> {
     failures: Vec<(SocketAddr, String)>,
     wake_deadline: Instant,
     endpoint_deadline: Instant,
+    /// Set while the request waits for a wake, after which it must also wait for a slow start slot.
+    needs_slot: bool,
+    _slot: Option<Slot>,
 }
 
 impl<'a> Balancer<'a> {
     pub(crate) fn new(context: &'a Context, backend: Backend, client: IpAddr) -> Self {
         let (now, options) = (Instant::now(), &context.options);
         let (wake_deadline, endpoint_deadline) = (now + options.wake_timeout, now + options.endpoint_timeout);
-        Self { context, backend, client, failures: Vec::new(), wake_deadline, endpoint_deadline }
+        Self {
+            context,
+            backend,
+            client,
+            failures: Vec::new(),
+            wake_deadline,
+            endpoint_deadline,
+            needs_slot: false,
+            _slot: None,
+        }
     }
 
     /// Waits until the cluster is awake and the Service has an endpoint.
@@ -107,6 +120,12 @@ impl<'a> Balancer<'a> {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
+            if std::mem::take(&mut self.needs_slot) {
+                self._slot = self.context.slow_start.clone().acquire(self.backend.service.cluster.clone()).await;
+                self.endpoint_deadline = Instant::now() + self.context.options.endpoint_timeout;
+                // More Pods may have become ready in the meantime.
+                continue;
+            }
             if self.failure_count(endpoint.address) > 0 {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -142,6 +161,7 @@ impl<'a> Balancer<'a> {
         let wake_failed = || Error::Unavailable(format!("the cluster could not wake: {}", cluster.sleep_message()));
         let is_waking = matches!(cluster.sleep_phase(), Some(SleepPhase::Asleep | SleepPhase::Waking));
         if is_waking && now < self.wake_deadline {
+            self.needs_slot = true;
             self.endpoint_deadline = now + self.context.options.endpoint_timeout;
             return Ok(None);
         }

@@ -4,6 +4,7 @@ use crate::hosts::Hosts;
 use crate::limits::Limiter;
 use crate::proxy::Pool;
 use crate::routes::Routes;
+use crate::slow_start::SlowStart;
 use crate::tls::SecretCertificates;
 use crate::{Clusters, Options, backend};
 use api::Cluster;
@@ -28,6 +29,7 @@ pub(crate) struct Context {
     pub(crate) routes: Routes,
     pub(crate) certificates: SecretCertificates,
     pub(crate) pool: Arc<Pool>,
+    pub(crate) slow_start: Arc<SlowStart>,
     pub(crate) connection_limiter: Arc<Limiter>,
     pub(crate) request_limiter: Arc<Limiter>,
 }
@@ -51,6 +53,7 @@ impl Context {
             routes: Routes::new(informers),
             certificates: SecretCertificates::new(client.clone(), informers.of().store().clone()),
             pool: Arc::default(),
+            slow_start: Arc::default(),
             connection_limiter: Limiter::new(&options),
             request_limiter: Limiter::new(&options),
             options,

@@ -21,6 +21,7 @@ mod load_balancer;
 mod options;
 mod proxy;
 mod routes;
+mod slow_start;
 mod socket;
 mod status;
 mod tls;
