@@ -5,6 +5,7 @@ mod applying;
 mod atproto_interop;
 mod autoscaling;
 mod bad_input;
+mod bidding;
 mod clients;
 mod cluster_link;
 mod cluster_settings;
