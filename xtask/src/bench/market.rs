@@ -49,7 +49,8 @@ pub(super) fn run(options: &Options) -> Result<()> {
     let market = Market::start_on(artifacts, Network::local()?, market_options)?;
 
     sleep(SETTLE_TIME);
-    println!("idle bidder: {:.1} MiB resident (target: at most 64)", resident_mib(market.bidders[0].pid()?)?);
+    println!("Memory is resident MiB, with the anonymous part in parentheses.\n");
+    println!("idle bidder: {}   (target: at most 64)", memory(market.bidders[0].pid()?)?);
     measure_idle_clusters(&market, options.idle_clusters)?;
     measure_pod_starts(&market, options.runs)?;
     measure_contracts(&market, options)?;
@@ -61,13 +62,13 @@ fn measure_idle_clusters(market: &Market, count: u32) -> Result<()> {
     let print_usage = |clusters: u32| {
         let targets = fs::read_dir(format!("/proc/{pid}/fd"))?.filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
         let sockets = targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count();
-        let metrics = market.gateway.env.root_kubectl().output(&["get", "--raw", "/clusters/root/metrics"])?;
+        let metrics = market.gateway.env.root_kubectl().output(&["get", "--raw", "/metrics"])?;
         let tasks =
             metrics.lines().find_map(|line| line.strip_prefix("tokio_alive_tasks ")).context("no task count")?;
-        println!("{clusters:>13} {sockets:>8} {tasks:>6} {:>12.1}", resident_mib(pid)?);
+        println!("{clusters:>13} {sockets:>8} {tasks:>6} {:>14}", memory(pid)?);
         anyhow::Ok(())
     };
-    println!("\nidle clusters  sockets  tasks  gateway MiB   (target: no socket or task per cluster)");
+    println!("\nidle clusters  sockets  tasks    gateway MiB   (target: no socket or task per cluster)");
     print_usage(0)?;
     for index in 0..count {
         market.gateway.call(&market.session, "createCluster", &json!({"name": format!("idle-{index}")}))?;
@@ -118,14 +119,14 @@ fn measure_contracts(market: &Market, options: &Options) -> Result<()> {
     let (bidder, cluster) = (&market.bidders[0], json!({"name": "churn"}));
     let print_memory = |contracts: u32| {
         sleep(SETTLE_TIME);
-        let (gateway_mib, bidder_mib) = (resident_mib(market.gateway.env.pid()?)?, resident_mib(bidder.pid()?)?);
+        let (gateway_mib, bidder_mib) = (memory(market.gateway.env.pid()?)?, memory(bidder.pid()?)?);
         println!(
-            "{contracts:>9} {gateway_mib:>12.1} {bidder_mib:>11.1} {:>12}",
+            "{contracts:>9} {gateway_mib:>14} {bidder_mib:>14} {:>12}",
             bidder.kubectl().names(&["bids"])?.len()
         );
         anyhow::Ok(())
     };
-    println!("\ncontracts  gateway MiB  bidder MiB  stored bids   (target: flat memory)");
+    println!("\ncontracts    gateway MiB     bidder MiB  stored bids   (target: flat memory)");
     print_memory(0)?;
     // A Deployment replaces its Pod if a node joins before the cluster is stopped.
     let kubectl = market.cluster("churn", &[])?;
@@ -173,8 +174,12 @@ fn print_distribution(label: &str, durations: &mut [Duration]) -> Duration {
     median
 }
 
-fn resident_mib(pid: u32) -> Result<f64> {
+/// Formats a process's resident memory in MiB. The anonymous part, in parentheses, excludes the program's code.
+fn memory(pid: u32) -> Result<String> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
-    Ok(kib.with_context(|| format!("process {pid} has exited"))?.parse::<f64>()? / 1024.0)
+    let mib = |label: &str| {
+        let kib = status.lines().find_map(|line| line.strip_prefix(label)?.split_whitespace().next());
+        anyhow::Ok(kib.with_context(|| format!("process {pid} has exited"))?.parse::<f64>()? / 1024.0)
+    };
+    Ok(format!("{:.1} ({:.1})", mib("VmRSS:")?, mib("RssAnon:")?))
 }
