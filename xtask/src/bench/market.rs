@@ -120,10 +120,7 @@ fn measure_contracts(market: &Market, options: &Options) -> Result<()> {
     let print_memory = |contracts: u32| {
         sleep(SETTLE_TIME);
         let (gateway_mib, bidder_mib) = (memory(market.gateway.env.pid()?)?, memory(bidder.pid()?)?);
-        println!(
-            "{contracts:>9} {gateway_mib:>14} {bidder_mib:>14} {:>12}",
-            bidder.kubectl().names(&["bids"])?.len()
-        );
+        println!("{contracts:>9} {gateway_mib:>14} {bidder_mib:>14} {:>12}", bidder.kubectl().names(&["bids"])?.len());
         anyhow::Ok(())
     };
     println!("\ncontracts    gateway MiB     bidder MiB  stored bids   (target: flat memory)");

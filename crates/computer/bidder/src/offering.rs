@@ -25,10 +25,6 @@ pub(crate) async fn run(bidder: Arc<Bidder>, shutdown: Shutdown) -> Result<(), B
 }
 
 async fn publish_periodically(bidder: &Bidder) -> Result<()> {
-    let has_relays = !bidder.endpoint.options().relays.is_empty();
-    if has_relays && timeout(RELAY_CONNECT_TIMEOUT, bidder.endpoint.online()).await.is_err() {
-        tracing::warn!("no link relay is reachable yet, so requesters cannot call this bidder");
-    }
     let interval = Heartbeat::INTERVAL.unsigned_abs();
     let (mut published, mut retry_delay) = (Published::default(), INITIAL_RETRY_DELAY);
     loop {
@@ -51,6 +47,11 @@ struct Published {
 impl Published {
     async fn refresh(&mut self, bidder: &Bidder) -> Result<()> {
         let did = bidder.repository.did();
+        let has_link_relays = !bidder.endpoint.options().relays.is_empty();
+        // VMs need the relay too, so requesters should not select a host that cannot reach it.
+        if has_link_relays && timeout(RELAY_CONNECT_TIMEOUT, bidder.endpoint.online()).await.is_err() {
+            return Err(crate::unavailable("no link relay is reachable; check --link-relay"));
+        }
         // The heartbeat comes first, so that a new offering never appears stale.
         put(bidder, &Heartbeat { offering: RecordUri::new::<Offering>(did, rkey::singleton()) }).await?;
         let suspended = bidder.status().await.suspended;

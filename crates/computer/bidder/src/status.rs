@@ -21,7 +21,7 @@ pub enum Phase {
     Suspended,
     /// The account's server rejects the bidder's credentials.
     SignInRequired,
-    /// The bidder cannot write to its account's server.
+    /// The bidder cannot reach its account's server or its iroh relay.
     Unavailable,
 }
 

@@ -58,6 +58,12 @@ struct Connections {
     local_repository: Option<atproto_server::LocalNetwork>,
 }
 
+/// The store's default buffers are sized for thousands of clusters and their watches, and a bidder has neither.
+fn store_options() -> store::embedded::Options {
+    let watch = store::WatchOptions { ring_bytes: 256 << 10, ..Default::default() };
+    store::embedded::Options { watch, cache_bytes: 1 << 20, history_bytes: 4 << 20, ..Default::default() }
+}
+
 async fn start(paths: &Paths, options: &BidderOptions, tasks: &mut TaskSet) -> Result<Connections> {
     let policy = market::policy::load(&options.policy).context("invalid --policy")?;
     let link_options = options.link.options(&options.identity.atproto_networks)?;
@@ -65,7 +71,8 @@ async fn start(paths: &Paths, options: &BidderOptions, tasks: &mut TaskSet) -> R
     let state_dir = paths.state()?;
     private_directory(&state_dir)?;
     let mut ports = Ports::load_or_create(&state_dir)?;
-    let store = encryption::open_store(&state_dir, options.encryption.encryption_key_file.as_deref()).await?;
+    let key_file = options.encryption.encryption_key_file.as_deref();
+    let store = encryption::open_store_with(&state_dir, key_file, store_options()).await?;
     let vault: Arc<dyn Vault> = Arc::new(vault::Embedded::new(store.clone()));
     let control_plane = ControlPlane::open(store.clone()).await?;
     let client = control_plane.client();

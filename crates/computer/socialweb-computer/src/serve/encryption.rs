@@ -23,7 +23,17 @@ const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens or creates the store in `state_dir`. Without `key_file`, the key is kept in `state_dir` too.
 pub(crate) async fn open_store(state_dir: &Path, key_file: Option<&Path>) -> Result<Arc<dyn Store>> {
-    let encryption = settings(state_dir, key_file);
+    open_store_with(state_dir, key_file, store::embedded::Options::default()).await
+}
+
+/// Like [`open_store`], with other limits.
+pub(super) async fn open_store_with(
+    state_dir: &Path,
+    key_file: Option<&Path>,
+    options: store::embedded::Options,
+) -> Result<Arc<dyn Store>> {
+    let mut encryption = settings(state_dir, key_file);
+    encryption.store_options = options;
     let store = runtime::spawn_blocking(move || retry_while_locked(|| encryption.open()))
         .await?
         .map_err(with_hint)

@@ -95,3 +95,16 @@ fn mistakes_are_explained_at_startup_and_leave_the_state_usable() -> Result<()> 
     ensure!(!bidder.log().contains(PASSWORD));
     market.teardown()
 }
+
+#[test]
+fn the_status_reports_an_unreachable_link_relay() -> Result<()> {
+    let market = Market::start(1)?;
+    let bidder = &market.bidders[0];
+    bidder.stop()?;
+    market.relay.crash();
+    bidder.start_until("no link relay is reachable")?;
+    ensure!(bidder.status()?["phase"] == "Unavailable" && is_offering_withdrawn(bidder)?);
+    market.relay.restart()?;
+    e2e::until("the bidder's recovery", e2e::WAIT_TIMEOUT, || Ok(bidder.status()?["phase"] == "Ready"))?;
+    market.teardown()
+}
