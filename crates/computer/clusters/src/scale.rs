@@ -1,4 +1,4 @@
-//! The legacy scaling algorithm, **kept only for compatibility** with existing users of this library.
+//! The legacy node autoscaling algorithm, **kept only for compatibility** with existing users of this library.
 //!
 //! The server does not call [`decide`], so changing it has no effect on how clusters scale. The server's scaler is the
 //! private `scaler` module, which simulates the scheduler. It shares only [`Options`], [`Claim`], [`ClaimState`],
@@ -10,8 +10,9 @@
 //!
 //! A *claim* is a request for one machine. It is `Coming` while the machine starts, and `Declined` if it could not be
 //! started. The *hold time* is how long an idle node is kept. The *baseline* is the set of built-in workloads, which do
-//! not justify a node by themselves. A `closed` node is unschedulable.
+//! not justify a node by themselves.
 
+mod accessors;
 mod backoff;
 mod baseline;
 mod demand;
@@ -159,7 +160,7 @@ pub fn decide(observation: &Observation, state: &State, baseline: &Baseline, now
     };
     let to_u32 = |node_count: usize| u32::try_from(node_count).unwrap_or(u32::MAX);
     let (unschedulable, schedulable): (Vec<_>, Vec<_>) =
-        observation.nodes.iter().filter(not_releasing).partition(|node| node.closed);
+        observation.nodes.iter().filter(not_releasing).partition(|node| node.is_unschedulable());
     let (unschedulable, node_count) = (to_u32(unschedulable.len()), to_u32(schedulable.len() + starting.count()));
 
     if target == 0 {
@@ -172,7 +173,7 @@ pub fn decide(observation: &Observation, state: &State, baseline: &Baseline, now
         // There is no surplus, so only unschedulable nodes may be released.
         next_state
             .node_idle_since
-            .retain(|name, _| observation.nodes.iter().any(|node| node.closed && node.name == *name));
+            .retain(|name, _| observation.nodes.iter().any(|node| node.is_unschedulable() && node.name == *name));
     }
     // Unschedulable nodes count toward the maximum until they have been empty for the hold time. This gives an operator
     // who drained a node time to uncordon it.
@@ -288,19 +289,17 @@ fn scale_in(
 ) -> Decision {
     let idle_since = &mut no_op.state.node_idle_since;
     // A recently created Pod may be about to be bound to any schedulable node.
-    let binding_expected_until = loads::unplaced_until(observation, now, options.hold);
+    let binding_expected_until = loads::binding_expected_until(observation, now, options.hold);
     let candidate = observation
         .nodes
         .iter()
-        .filter(|node| node.closed || binding_expected_until.is_none())
+        .filter(|node| node.is_unschedulable() || binding_expected_until.is_none())
         .filter_map(|node| {
-            let claim = observation.claims.iter().find(|c| c.node == node.name && c.state == ClaimState::Joined)?;
+            let claim =
+                observation.claims.iter().find(|claim| claim.node == node.name && claim.state == ClaimState::Joined)?;
             let since = *idle_since.get(&node.name)?;
-            Some(
-                (now - since >= options.hold).then(|| (load(observation, baseline, &node.name).evictable, node, claim)),
-            )
+            (now - since >= options.hold).then(|| (load(observation, baseline, &node.name).evictable, node, claim))
         })
-        .flatten()
         .min_by_key(|(evictable, node, _)| (*evictable, std::cmp::Reverse(node.created), node.name.clone()));
     if let Some((_, node, claim)) = candidate {
         idle_since.retain(|name, _| *name != node.name);

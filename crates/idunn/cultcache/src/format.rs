@@ -82,23 +82,30 @@ pub(crate) struct Contents {
     pub(crate) records: BTreeMap<Id, RawRecord>,
 }
 
-/// A catalogue entry: schema, record type, layout name, content hash, JSON description, compatible schemas and members.
+/// The description of one schema, stored as an array in field order. This crate reads only the first two fields; the
+/// others are for other implementations of the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct CatalogueEntry(String, String, String, String, String, Vec<String>, Vec<String>);
+struct CatalogueEntry {
+    schema: String,
+    record_type: String,
+    layout_name: String,
+    content_hash: String,
+    json_description: String,
+    compatible_schemas: Vec<String>,
+    members: Vec<String>,
+}
 
 impl CatalogueEntry {
     fn new(schema: &str, kind: &str) -> Self {
-        let owned = |text: &str| text.to_owned();
-        let description = format!(r#"{{"schema":"{schema}","type":"{kind}"}}"#);
-        Self(
-            owned(schema),
-            owned(kind),
-            format!("{schema}.v1"),
-            owned(schema),
-            description,
-            vec![owned(schema)],
-            vec![],
-        )
+        Self {
+            schema: schema.to_owned(),
+            record_type: kind.to_owned(),
+            layout_name: format!("{schema}.v1"),
+            content_hash: schema.to_owned(),
+            json_description: format!(r#"{{"schema":"{schema}","type":"{kind}"}}"#),
+            compatible_schemas: vec![schema.to_owned()],
+            members: Vec::new(),
+        }
     }
 }
 
@@ -123,15 +130,15 @@ impl Contents {
         }
         let mut contents = Self::default();
         for entry in entries {
-            if let Some(duplicate) = contents.catalogue.insert(entry.0.clone(), entry) {
-                return Err(FormatError::SchemaTwice(duplicate.0));
+            if let Some(duplicate) = contents.catalogue.insert(entry.schema.clone(), entry) {
+                return Err(FormatError::SchemaTwice(duplicate.schema));
             }
         }
         for (key, schema, stored_at, payload) in records {
             let Some(entry) = contents.catalogue.get(&schema) else {
                 return Err(FormatError::SchemaMissing { schema, key });
             };
-            let id = Id { kind: entry.1.clone(), key };
+            let id = Id { kind: entry.record_type.clone(), key };
             let raw = RawRecord { schema, stored_at, payload: payload.into_vec() };
             if contents.records.insert(id.clone(), raw).is_some() {
                 return Err(FormatError::RecordTwice(id));
@@ -142,7 +149,7 @@ impl Contents {
 
     /// Returns the record type of `schema` in this file.
     pub(crate) fn type_of(&self, schema: &str) -> Option<&str> {
-        self.catalogue.get(schema).map(|entry| entry.1.as_str())
+        self.catalogue.get(schema).map(|entry| entry.record_type.as_str())
     }
 
     /// Inserts or replaces a record, adding its schema to the catalogue if needed.

@@ -38,7 +38,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) 
     Ok(file)
 }
 
-/// Restores the previous generation without copying data. Returns `false` if there is none.
+/// Restores the backup `<path>.previous` without copying data. Returns `false` if there is none.
 pub(crate) fn restore_previous(path: &Path) -> io::Result<bool> {
     let staged = with_suffix(path, ".new");
     remove_if_exists(&staged)?;

@@ -100,6 +100,12 @@ impl Snapshot {
         self.contents.records.keys().filter(|id| !types.contains(&id.kind.as_str()))
     }
 
+    /// Whether the snapshot was read from an existing file.
+    #[must_use]
+    pub fn file_exists(&self) -> bool {
+        self.generation.is_some()
+    }
+
     /// The user that owns the file, or `None` when there is no file.
     #[must_use]
     pub fn owner(&self) -> Option<u32> {

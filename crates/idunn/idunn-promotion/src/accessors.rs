@@ -9,13 +9,13 @@
 use crate::{
     Attempts, Backend, Brake, BrakeState, Condition, Deadlines, DeployedInstance, Effect, Failure, Migration,
     Observation, Observed, Outcome, Phase, Preflight, ProbeResult, Process, RegistryEntry, ReleaseSpec, ReportedStatus,
-    Request, Restarts, Rollout, RolloutPolicy, Site, State, TargetType, Time, Transaction, UnmetDependency, Versioned,
-    Via, Wait, WaitReason,
+    Request, Restarts, Rollout, RolloutPolicy, Site, TargetState, TargetType, Time, Transaction, UnmetDependency,
+    Versioned, Via, Wait, WaitReason,
 };
 use idunn_runtime::Digest;
 use std::time::Duration;
 
-impl State {
+impl TargetState {
     /// The process in service and its release. The daemon restarts that release if the process exits.
     #[must_use]
     pub fn current(&self) -> Option<DeployedInstance> {

@@ -6,7 +6,7 @@
 //! Afterwards only `expire` aborts it, which restores the old process.
 
 use super::transaction::abort;
-use super::{Failure, Kind, Outcome, Phase, Request, State, Time, Transaction};
+use super::{Failure, Operation, Outcome, Phase, Request, TargetState, Time, Transaction};
 use idunn_runtime::Name;
 
 /// The reason that a command is rejected.
@@ -68,7 +68,7 @@ pub enum Writes {
     Accept,
 }
 
-impl State {
+impl TargetState {
     /// Queues a command.
     ///
     /// # Errors
@@ -84,14 +84,16 @@ impl State {
         // Pending commands may change the state, so some checks apply only when there are none.
         let is_idle = self.is_idle();
         match request.kind {
-            Kind::Remove => self.check_removal()?,
-            Kind::Rollback if self.site.is_none() && self.current().is_none() => {
+            Operation::Remove => self.check_removal()?,
+            Operation::Rollback if self.site.is_none() && self.current().is_none() => {
                 return Err(CommandRejected::NotStatic(target()));
             }
-            Kind::Down | Kind::Restart if is_idle && self.current().is_none() => {
+            Operation::Down | Operation::Restart if is_idle && self.current().is_none() => {
                 return Err(CommandRejected::NothingRuns(target()));
             }
-            Kind::Down | Kind::Restart if is_idle && self.is_down() => return Err(CommandRejected::Down(target())),
+            Operation::Down | Operation::Restart if is_idle && self.is_down() => {
+                return Err(CommandRejected::Down(target()));
+            }
             _ => {}
         }
         Ok(self.next_revision_with(|state| state.queue.push(request)))
@@ -127,15 +129,15 @@ impl State {
             return Ok(self.next_revision_with(|state| drop(state.queue.remove(index))));
         }
         let tx = self.find_abortable(id)?;
-        if tx.kind == Kind::Remove {
+        if tx.kind == Operation::Remove {
             // Some resources may not be deleted yet. Clear `down`, so that the target is not reported as removed.
             return Ok(Self { down: None, ..self.force_complete(operator, now) });
         }
-        if tx.has_taken_over() && tx.kind != Kind::Down {
+        if tx.has_taken_over() && tx.kind != Operation::Down {
             return Err(CommandRejected::Taken(id.clone()));
         }
         let is_static_site = tx.release().is_some_and(|release| release.is_site());
-        if is_static_site && (tx.kind == Kind::Rollback || tx.phase > Phase::Preparing) {
+        if is_static_site && (tx.kind == Operation::Rollback || tx.phase > Phase::Preparing) {
             return Err(CommandRejected::Flipping(id.clone()));
         }
         Ok(self.abort_deployment(operator, now))
@@ -169,7 +171,7 @@ impl State {
             None => Err(CommandRejected::Unknown(id.clone())),
             Some(tx) if tx.phase == Phase::Complete => Err(CommandRejected::Over(id.clone())),
             Some(tx) if tx.phase == Phase::Aborting => Err(CommandRejected::Ending(id.clone())),
-            Some(tx) if tx.kind == Kind::Restart => Err(CommandRejected::Restart(id.clone())),
+            Some(tx) if tx.kind == Operation::Restart => Err(CommandRejected::Restart(id.clone())),
             Some(tx) => Ok(tx),
         }
     }

@@ -1,9 +1,12 @@
 //! Deprecated aliases of renamed items.
 
-use crate::{Brake, Phase, ProbeResult, State};
+use crate::{Brake, Phase, ProbeResult, TargetState};
 use idunn_runtime::Name;
 
 pub(crate) mod root {
+    #[doc(hidden)]
+    pub use crate::{BuildProgress as Progress, Operation as Kind, TargetState as State};
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `ReleaseSpec`")]
     pub type Sealed = crate::ReleaseSpec;
@@ -106,7 +109,7 @@ impl ProbeResult {
     }
 }
 
-impl State {
+impl TargetState {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `has_command`")]
     #[must_use]
@@ -124,7 +127,7 @@ impl Brake {
     }
 }
 
-impl State {
+impl TargetState {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `controlling_transaction`")]
     #[must_use]

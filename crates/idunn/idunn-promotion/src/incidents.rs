@@ -1,11 +1,13 @@
-//! Opens and closes incidents: entries in a service's stored state that alert the operator.
+//! The part of the deployment state machine that opens and closes incidents: entries in a service's stored state that
+//! alert the operator. It reads a `View` (that state, observations of the host and the time) and returns the daemon's
+//! next `Step`.
 //!
 //! `CrashLoop` and `Unresponsive` close once the service has run stably again. `OperatorRequired` reports a stuck
 //! transaction (a deployment or other command in progress), and closes when that transaction completes.
 
 use super::transaction::is_overdue;
 use super::view::View;
-use super::{Condition, Incident, Kind, Phase, Step, Transaction, Wait, recovery};
+use super::{Condition, Incident, Operation, Phase, Step, Transaction, Wait, recovery};
 use std::time::Duration;
 
 const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(3600);
@@ -69,7 +71,7 @@ fn is_resolved(view: &View<'_>, condition: &Condition) -> bool {
 
 /// Returns how long the service has run without a restart, or `None` if no service should be running.
 fn stable_uptime(view: &View<'_>) -> Option<Duration> {
-    let is_restarting = |tx: &Transaction| tx.phase.is_advancing() && (tx.kind == Kind::Restart || tx.attempt > 1);
+    let is_restarting = |tx: &Transaction| tx.phase.is_advancing() && (tx.kind == Operation::Restart || tx.attempt > 1);
     if view.state.transactions().any(is_restarting) {
         return Some(Duration::ZERO);
     }
@@ -80,9 +82,5 @@ fn stable_uptime(view: &View<'_>) -> Option<Duration> {
 fn schedule_wakeup(view: &View<'_>) -> Option<Step> {
     let closes_automatically = |incident: &Incident| !matches!(incident.condition, Condition::OperatorRequired(_));
     let remaining = recovery::STABLE_UPTIME.saturating_sub(stable_uptime(view)?);
-    view.state
-        .incidents
-        .iter()
-        .any(closes_automatically)
-        .then_some(Step::Wait(Wait { wake: Some(remaining), on: Vec::new() }))
+    view.state.incidents.iter().any(closes_automatically).then_some(Step::Wait(Wait::new(remaining, Vec::new())))
 }

@@ -44,13 +44,13 @@ pub use brakes::{Brake, BrakeOwner, BrakeState};
 pub use commands::{CommandRejected, Writes};
 pub use deprecated::root::*;
 pub use observed::{
-    Attempts, Build, Health, Migration, Observation, Observed, Preflight, ProbeResult, Process, Progress,
+    Attempts, Build, BuildProgress, Health, Migration, Observation, Observed, Preflight, ProbeResult, Process,
     ReportedStatus, UnmetDependency, Verdict, Versioned, Via, WriteLease,
 };
 pub use reconcile::registry_entries;
 pub use state::{
-    Backend, Condition, Deadlines, DeployedInstance, Failure, Grant, Incident, Kind, Lease, Outcome, Phase,
-    ReleaseSpec, Request, Restarts, Rollout, RolloutPolicy, Site, State, TargetType, Transaction,
+    Backend, Condition, Deadlines, DeployedInstance, Failure, Grant, Incident, Lease, Operation, Outcome, Phase,
+    ReleaseSpec, Request, Restarts, Rollout, RolloutPolicy, Site, TargetState, TargetType, Transaction,
 };
 pub use step::{Effect, RegistryEntry, Step, Wait, WaitReason};
 pub use time::Time;
@@ -78,7 +78,7 @@ const RECONCILERS: [Reconciler; 11] = [
 ///
 /// A reconciler that is waiting, or whose effect is in backoff, does not block the later ones.
 #[must_use]
-pub fn next(state: &State, observed: &Observed, now: Time) -> Step {
+pub fn next(state: &TargetState, observed: &Observed, now: Time) -> Step {
     let view = View { state, observed, now };
     let mut waits = Wait::default();
     for reconciler in RECONCILERS {

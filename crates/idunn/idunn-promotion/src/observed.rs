@@ -114,12 +114,12 @@ pub struct Build {
     /// The transaction's ID.
     pub transaction: Name,
     /// The build's status.
-    pub progress: Progress,
+    pub progress: BuildProgress,
 }
 
 /// The status of a build.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum BuildProgress {
     /// The build is in progress.
     Running,
     /// The build failed with this message.

@@ -1,15 +1,21 @@
-//! Makes a deployment wait until Odin, the discovery service, confirms its new process. This applies only when the
-//! Idunn daemon also manages Odin.
+//! The part of the deployment state machine that waits for Odin, the optional service discovery server, to confirm a
+//! new process.
 //!
-//! In the `Preparing` phase no new process exists, so Odin only has to respond. In later phases it must confirm that
-//! the process is running (`Verdict::Present`), and in `AwaitingReady` also that it is ready. Automatic restarts never
-//! wait for Odin.
+//! Odin probes the process independently, and its answer is a [`Verdict`]. What a deployment (`Transaction`) needs
+//! depends on its phase:
+//!
+//! - `Preparing`: no new process exists yet, so Odin only has to respond.
+//! - `Warming` and `Fencing`, while the new process starts and the old one stops writing: the new one must be running
+//!   (`Verdict::Present`).
+//! - `AwaitingReady`: it must also be ready.
+//!
+//! Automatic restarts never wait for Odin.
 
 use super::transaction::{
     abort_step, can_abort_safely, enforce_deadline, extend_deadline, is_overdue, truncate_message,
 };
 use super::view::View;
-use super::{Failure, Kind, Phase, Step, Transaction, Verdict, Wait, WaitReason};
+use super::{Failure, Operation, Phase, Step, Transaction, Verdict, Wait, WaitReason};
 use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,11 +29,11 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The verdict need not be stored. A transaction reaches [`Phase::Routing`] only after Odin reported its process as
 /// ready, and it goes back to [`Phase::Starting`] if that process is replaced.
 pub(super) fn check_verdict(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
-    if tx.kind == Kind::Restart || view.observed.odin.is_none() {
+    if tx.kind == Operation::Restart || view.observed.odin.is_none() {
         return Ok(());
     }
     let abort = |reason: &str| abort_step(view, tx, Failure::Unproven(tx.phase, truncate_message(reason)));
-    let wait_reason = match view.fresh(&view.observed.odin) {
+    let wait_reason = match view.if_fresh(&view.observed.odin) {
         None => WaitReason::Unknown("Odin's report"),
         Some(Verdict::Unavailable(outage)) => {
             let wait_reason = WaitReason::Missing(outage.clone());

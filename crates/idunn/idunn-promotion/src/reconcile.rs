@@ -6,11 +6,13 @@
 //! controls the lease and the route once it has taken over.
 
 use super::view::{POLL_INTERVAL, View};
-use super::{Backend, Effect, Kind, Outcome, Phase, RegistryEntry, Rollout, State, Step, Wait, WaitReason, WriteLease};
+use super::{
+    Backend, Effect, Operation, Outcome, Phase, RegistryEntry, Rollout, Step, TargetState, Wait, WaitReason, WriteLease,
+};
 use idunn_runtime::Digest;
 
 /// Returns whether a process may run: it is in service, is a candidate, or was just replaced and is draining.
-pub(super) fn may_run(state: &State, instance: Digest) -> bool {
+pub(super) fn may_run(state: &TargetState, instance: Digest) -> bool {
     let is_serving = || {
         state.current().is_some_and(|current| current.backend().instance == instance)
             && !current_process_must_stop(state)
@@ -26,14 +28,14 @@ pub(super) fn may_run(state: &State, instance: Digest) -> bool {
 }
 
 /// Returns whether the current process must stop, because of an operator or a transaction that has taken over.
-fn current_process_must_stop(state: &State) -> bool {
+fn current_process_must_stop(state: &TargetState) -> bool {
     if state.is_down() && state.transactions().all(|tx| tx.phase != Phase::Draining) {
         return true;
     }
     let Some((tx, current)) = state.controlling_transaction().zip(state.current()) else { return false };
     let rollout = tx.release().map(|release| release.policy().strategy());
     match rollout {
-        _ if tx.kind == Kind::Restart => true,
+        _ if tx.kind == Operation::Restart => true,
         Some(Rollout::Overlap) => false,
         Some(Rollout::Fenced) => !current.release().policy().needs_lease(),
         Some(Rollout::StopFirst) | None => true,
@@ -42,10 +44,10 @@ fn current_process_must_stop(state: &State) -> bool {
 
 /// Stops processes that may not run, and cleans up after those that have exited.
 pub(super) fn clean_up_processes(view: &View<'_>) -> Option<Step> {
-    let processes = view.fresh(&view.observed.processes)?;
+    let processes = view.if_fresh(&view.observed.processes)?;
     let current = view.state.current().map(|current| current.backend().instance);
     // The daemon needs a process's files to find the route to it, so keep them until the route points elsewhere.
-    let routed = view.fresh(&view.observed.route).copied().flatten().map(|backend| backend.instance);
+    let routed = view.if_fresh(&view.observed.route).copied().flatten().map(|backend| backend.instance);
     let must_keep_records = |instance: Digest| Some(instance) == current || Some(instance) == routed;
     let cleanup_effect = |process: &super::Process| match process.is_running() {
         true => Effect::Stop(process.instance),
@@ -74,7 +76,7 @@ pub(super) fn first_runnable(view: &View<'_>, effects: impl Iterator<Item = Effe
 }
 
 /// Whether this target has a write lease at all.
-pub(super) fn has_lease(state: &State) -> bool {
+pub(super) fn has_lease(state: &TargetState) -> bool {
     let mut releases =
         state.transactions().filter_map(|tx| tx.release()).chain(state.current().map(|current| current.release()));
     state.lease.epoch > 0 || releases.any(|release| release.policy().needs_lease())
@@ -86,7 +88,7 @@ pub(super) fn sync_lease(view: &View<'_>) -> Option<Step> {
     if !has_lease(state) {
         return None;
     }
-    match (*view.fresh(&view.observed.lease)?, state.lease.grant()) {
+    match (*view.if_fresh(&view.observed.lease)?, state.lease.grant()) {
         (WriteLease::Granted(observed), recorded) if recorded != Some(observed) => Some(Step::Do(Effect::RevokeLease)),
         // This is safe: the lease was free when this holder was recorded, and the holder has not changed since.
         (WriteLease::Free | WriteLease::Locked, Some(grant)) if view.is_running(grant.instance) => {
@@ -103,14 +105,13 @@ fn await_lock_release(view: &View<'_>) -> Step {
     let release =
         state.current().map(|current| current.release()).or_else(|| state.controlling_transaction()?.release());
     let timeout = release.map_or(POLL_INTERVAL, |release| release.policy().deadlines.lease_release());
-    if let Some(remaining) =
-        timeout.checked_sub(view.now.since(&state.lease.since)).filter(|remaining| !remaining.is_zero())
-    {
+    let remaining = timeout.saturating_sub(view.now.since(&state.lease.since));
+    if !remaining.is_zero() {
         return Wait::on(WaitReason::LeaseStillLocked, remaining);
     }
     // A current candidate cannot hold the lock: if it had the lease, it would still be the recorded holder.
     let is_candidate = |instance| state.transactions().any(|tx| tx.phase.is_advancing() && tx.instance == instance);
-    let holders = view.fresh(&view.observed.processes).into_iter().flatten();
+    let holders = view.if_fresh(&view.observed.processes).into_iter().flatten();
     let stop_effects = holders
         .filter(|process| process.is_running() && !is_candidate(process.instance))
         .map(|process| Effect::Stop(process.instance));
@@ -132,11 +133,11 @@ pub(super) fn return_lease_to_current_process(view: &View<'_>) -> Option<Step> {
     if state.lease.holder.is_some() {
         return Some(view.write_state(|state| state.clear_lease_holder(view.now)));
     }
-    let is_free = *view.fresh(&view.observed.lease)? == WriteLease::Free;
+    let is_free = *view.if_fresh(&view.observed.lease)? == WriteLease::Free;
     is_free.then(|| view.write_state(|state| state.set_lease_holder(instance, view.now)))
 }
 
-/// Points the stable endpoint at the process that should receive traffic.
+/// Points the proxy at the process that should receive traffic.
 pub(super) fn sync_route(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     let current = state.serving().filter(|current| current.release().policy().has_route());
@@ -146,7 +147,7 @@ pub(super) fn sync_route(view: &View<'_>) -> Option<Step> {
         Some(tx) => tx.candidate_backend().filter(|_| tx.release().is_some_and(|release| release.policy().has_route())),
         None => current.filter(|backend| view.is_running(backend.instance) && may_run(state, backend.instance)),
     };
-    match (*view.fresh(&view.observed.route)?, desired) {
+    match (*view.if_fresh(&view.observed.route)?, desired) {
         (observed, Some(backend)) => (observed != Some(backend)).then_some(Step::Do(Effect::Route(backend))),
         // If the current process has exited, keep its route until the replacement is ready. Its port stays reserved.
         (Some(observed), None) => (Some(observed) != current).then_some(Step::Do(Effect::RemoveRoute)),
@@ -164,7 +165,7 @@ pub(super) fn find_free_port(view: &View<'_>, port_count: u8) -> Result<u8, Step
     if view.has_stray_process().ok_or_else(|| unknown("processes"))? {
         return Err(Wait::on(WaitReason::ProcessStopping, POLL_INTERVAL));
     }
-    let routed = *view.fresh(&view.observed.route).ok_or_else(|| unknown("the route"))?;
+    let routed = *view.if_fresh(&view.observed.route).ok_or_else(|| unknown("the route"))?;
     let state = view.state;
     let is_in_use = |port_index| {
         let listens_on_port =
@@ -184,11 +185,11 @@ pub(super) fn find_free_port(view: &View<'_>, port_count: u8) -> Result<u8, Step
 
 /// Returns the entries that the service discovery registry should have for this target.
 #[must_use]
-pub fn registry_entries(state: &State) -> Vec<RegistryEntry> {
+pub fn registry_entries(state: &TargetState) -> Vec<RegistryEntry> {
     desired_entries(state).collect()
 }
 
-fn desired_entries(state: &State) -> impl Iterator<Item = RegistryEntry> {
+fn desired_entries(state: &TargetState) -> impl Iterator<Item = RegistryEntry> {
     let entry_for = |release, instance, has_started| {
         let epoch = state.lease.grant().filter(|grant| grant.instance == instance).map(|grant| grant.epoch);
         RegistryEntry { release, instance, activated: has_started, epoch }
@@ -206,7 +207,7 @@ fn desired_entries(state: &State) -> impl Iterator<Item = RegistryEntry> {
 
 /// Returns whether the published registry is up to date, or `None` if that is unknown.
 pub(super) fn is_published(view: &View<'_>) -> Option<bool> {
-    Some(view.fresh(view.observed.registry())?.iter().copied().eq(desired_entries(view.state)))
+    Some(view.if_fresh(view.observed.registry())?.iter().copied().eq(desired_entries(view.state)))
 }
 
 /// Publishes the registry if it is out of date.

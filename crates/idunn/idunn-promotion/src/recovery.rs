@@ -6,7 +6,7 @@
 
 use super::view::{POLL_INTERVAL, Status, View};
 use super::{
-    Backend, Condition, Effect, Incident, Kind, Outcome, Phase, Restarts, Step, Time, Transaction, Via, Wait,
+    Backend, Condition, Effect, Incident, Operation, Outcome, Phase, Restarts, Step, Time, Transaction, Via, Wait,
     WaitReason,
 };
 use std::time::Duration;
@@ -64,7 +64,7 @@ pub(super) fn begin_restart(view: &View<'_>) -> Option<Step> {
             state.incidents.push(Incident { condition: Condition::Unresponsive, opened: view.now });
         }
         state.clear_lease_holder(view.now);
-        let mut tx = Transaction::new(state, id, Kind::Restart, String::new(), view.now);
+        let mut tx = Transaction::new(state, id, Operation::Restart, String::new(), view.now);
         tx.phase = Phase::Starting;
         tx.set_release(Some(current.release()));
         tx.set_took_over_at(Some(view.now));
@@ -118,7 +118,7 @@ pub(super) fn record_restart(restarts: &mut Restarts, now: Time) -> Duration {
 
 /// Blocks a restart while the lifecycle brake is engaged or unreadable.
 pub(super) fn check_brake(view: &View<'_>) -> Result<(), Step> {
-    match view.fresh(view.observed.lifecycle_brake()) {
+    match view.if_fresh(view.observed.lifecycle_brake()) {
         None => Err(Wait::on(WaitReason::Unknown("the lifecycle brake"), POLL_INTERVAL)),
         Some(brake) if !brake.is_clear() => Err(Wait::on(WaitReason::Braked(brake.clone()), POLL_INTERVAL)),
         Some(_) => Ok(()),

@@ -1,4 +1,5 @@
-//! Disk retention: keeps releases in use, a few recent ones, and the source tree of the current build.
+//! The part of the deployment state machine that frees disk space. It reads a `View` (a service's stored state and
+//! observations of the host) and returns a step that removes one unused workspace or old release.
 //!
 //! A workspace is the source tree of one build, which is needed only in a deployment's `Preparing` phase. A release is
 //! in use if a deployment is rolling it out, the service runs it, or it is a static site's current or previous release.
@@ -7,7 +8,7 @@ use super::reconcile::first_runnable;
 use super::view::View;
 use super::{Effect, Phase, Step};
 
-/// Number of releases retained when no plan specifies it.
+/// The number of releases to retain if no release is in use to supply the setting.
 const DEFAULT_RETAINED_RELEASES: u8 = 2;
 
 /// Removes unused source trees and releases.
@@ -17,7 +18,7 @@ pub(super) fn prune(view: &View<'_>) -> Option<Step> {
 
 fn remove_unused_workspaces(view: &View<'_>) -> Option<Step> {
     let building = view.state.deployment.as_ref().filter(|tx| tx.phase == Phase::Preparing).map(|tx| &tx.id);
-    let unused = view.fresh(&view.observed.workspaces)?.iter().filter(|id| Some(*id) != building);
+    let unused = view.if_fresh(&view.observed.workspaces)?.iter().filter(|id| Some(*id) != building);
     first_runnable(view, unused.cloned().map(Effect::RemoveWorkspace))
 }
 
@@ -34,7 +35,7 @@ fn prune_old_releases(view: &View<'_>) -> Option<Step> {
         .map(|release_spec| release_spec.policy().retained_releases())
         .max()
         .unwrap_or(DEFAULT_RETAINED_RELEASES);
-    let prunable = view.fresh(&view.observed.releases)?.iter().skip(usize::from(retained_count));
+    let prunable = view.if_fresh(&view.observed.releases)?.iter().skip(usize::from(retained_count));
     let prunable = prunable.filter(|release| !releases_in_use().any(|release_spec| release_spec.id() == **release));
     first_runnable(view, prunable.copied().map(Effect::Prune))
 }

@@ -5,11 +5,11 @@
 
 use super::transaction::{abort_step, enforce_deadline, take_over_target};
 use super::view::{POLL_INTERVAL, View};
-use super::{Effect, Failure, Outcome, Phase, ReleaseSpec, Site, State, Step, Transaction, Wait, WaitReason};
+use super::{Effect, Failure, Outcome, Phase, ReleaseSpec, Site, Step, TargetState, Transaction, Wait, WaitReason};
 use idunn_runtime::Digest;
 
 /// Begins a rollback to the previous release.
-pub(super) fn begin_rollback(state: &State, tx: &mut Transaction) {
+pub(super) fn begin_rollback(state: &TargetState, tx: &mut Transaction) {
     tx.set_release(state.site.and_then(|site| site.previous()));
     if tx.release().is_none() {
         let reason = "no earlier release of a static target is known".to_owned();
@@ -29,7 +29,7 @@ pub(super) fn check_rollback(
     if !releases.contains(&release.id()) {
         return reject("the earlier release is missing or has been modified");
     }
-    let Some(linked_release) = view.fresh(&view.observed.link) else {
+    let Some(linked_release) = view.if_fresh(&view.observed.link) else {
         return Err(enforce_deadline(view, tx, Wait::on(WaitReason::Unknown("the link"), POLL_INTERVAL))?);
     };
     if *linked_release != view.state.site.map(|site| site.current().id()) {
@@ -40,16 +40,16 @@ pub(super) fn check_rollback(
 
 /// Switches the symlink, retrying until it is observed to point to the release.
 pub(super) fn switch_symlink(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> Result<Step, Step> {
-    match view.fresh(&view.observed.link) {
+    match view.if_fresh(&view.observed.link) {
         None => enforce_deadline(view, tx, Wait::on(WaitReason::Unknown("the link"), POLL_INTERVAL)),
         Some(linked_release) if *linked_release == Some(release.id()) => Ok(commit(view, tx, release)),
-        Some(_) => enforce_deadline(view, tx, Step::Do(Effect::Flip(release.id()))),
+        Some(_) => enforce_deadline(view, tx, Step::Do(Effect::switch_symlink(release.id()))),
     }
 }
 
 /// Resolves a switch that timed out. Only a new observation shows whether it took effect anyway.
 pub(super) fn advance_aborting(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> Result<Step, Step> {
-    match view.fresh(&view.observed.link) {
+    match view.if_fresh(&view.observed.link) {
         None => Ok(Wait::on(WaitReason::Unknown("the link"), POLL_INTERVAL)),
         Some(linked_release) if *linked_release == Some(release.id()) => Ok(commit(view, tx, release)),
         Some(_) => Ok(view.write_transaction(tx, |_, tx| tx.enter_phase(Phase::Complete, view.now))),

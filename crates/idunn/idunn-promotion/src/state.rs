@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// All durable state of one target. It is replaced atomically, by compare-and-swap on `revision`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct State {
+pub struct TargetState {
     /// The target's name.
     pub target: Name,
     /// Incremented on every change. Observations of the host that were made at an earlier revision are ignored.
@@ -42,12 +42,12 @@ pub struct State {
     pub incidents: Vec<Incident>,
 }
 
-impl Record for State {
+impl Record for TargetState {
     const TYPE: &'static str = "idunn.target_state";
     const SCHEMA: &'static str = "idunn.target_state.v1";
 }
 
-impl State {
+impl TargetState {
     /// Creates the state of a target that has never been deployed.
     #[must_use]
     pub fn new(target: Name, now: Time) -> Self {
@@ -116,8 +116,8 @@ impl State {
     }
 
     /// Returns the field that holds transactions of this kind.
-    pub(super) fn transaction_mut(&mut self, kind: Kind) -> &mut Option<Transaction> {
-        if kind == Kind::Restart { &mut self.restart } else { &mut self.deployment }
+    pub(super) fn transaction_mut(&mut self, kind: Operation) -> &mut Option<Transaction> {
+        if kind == Operation::Restart { &mut self.restart } else { &mut self.deployment }
     }
 
     /// Resets the restart backoff and closes the incidents about crashes, once the release that caused them is gone.
@@ -146,7 +146,7 @@ pub struct Request {
     /// The command's unique ID.
     pub id: Name,
     /// The operation.
-    pub kind: Kind,
+    pub kind: Operation,
     /// The user who submitted it.
     pub by: String,
     /// The submission time.
@@ -155,7 +155,7 @@ pub struct Request {
 
 /// The operation that a transaction performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
+pub enum Operation {
     /// Build and deploy a new release, unless its inputs are unchanged.
     Deploy,
     /// Build and deploy a new release, even if its inputs are unchanged.
@@ -172,7 +172,7 @@ pub enum Kind {
 }
 
 /// The phase of a transaction. A deployment or restart advances from `Sealing` to `Committing`, or moves to `Aborting`
-/// on failure. [`Kind::Down`] uses `Draining` and `Ending`, and [`Kind::Remove`] uses `Removing`.
+/// on failure. [`Operation::Down`] uses `Draining` and `Ending`, and [`Operation::Remove`] uses `Removing`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
     /// The release is built and installed.
@@ -217,7 +217,7 @@ pub struct Transaction {
     /// The command's id.
     pub id: Name,
     /// The operation.
-    pub kind: Kind,
+    pub kind: Operation,
     /// The user who submitted it.
     pub by: String,
     /// The current phase.
@@ -246,7 +246,7 @@ pub struct Transaction {
 
 impl Transaction {
     /// Creates a transaction in its first phase.
-    pub(super) fn new(state: &State, id: Name, kind: Kind, requested_by: String, now: Time) -> Self {
+    pub(super) fn new(state: &TargetState, id: Name, kind: Operation, requested_by: String, now: Time) -> Self {
         Self {
             instance: Self::next_instance(state, &id),
             id,
@@ -278,7 +278,7 @@ impl Transaction {
     }
 
     /// Derives the instance ID for the next attempt. It is unique because revisions are never reused.
-    pub(super) fn next_instance(state: &State, id: &Name) -> Digest {
+    pub(super) fn next_instance(state: &TargetState, id: &Name) -> Digest {
         Digest::of(format!("idunn.instance.v1\0{}\0{id}\0{}", state.target, state.revision))
     }
 
@@ -292,14 +292,14 @@ impl Transaction {
     #[must_use]
     pub fn crashed_with_lease(&self) -> bool {
         // `pause` is the restart backoff, which is zero when the retry follows a reboot and not a crash.
-        self.kind != Kind::Restart && self.leased && self.phase.is_advancing() && !self.pause.is_zero()
+        self.kind != Operation::Restart && self.leased && self.phase.is_advancing() && !self.pause.is_zero()
     }
 
     /// Returns whether the transaction can be undone safely, because no candidate has had the write lease. An automatic
     /// restart cannot be undone, because there is no working process to return to.
     #[must_use]
     pub fn is_reversible(&self) -> bool {
-        self.kind != Kind::Restart && !self.leased
+        self.kind != Operation::Restart && !self.leased
     }
 }
 

@@ -4,7 +4,7 @@
 //! in progress, and its *candidate* is the new process. The *write lease* is the exclusive right to write the service's
 //! data, and the *stable endpoint* is the proxy address that clients use.
 
-use super::{Backend, Brake, Grant, Kind, Phase, State, UnmetDependency, Via};
+use super::{Backend, Brake, Grant, Operation, Phase, TargetState, UnmetDependency, Via};
 use idunn_runtime::{Digest, Name};
 use std::fmt;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use std::time::Duration;
 pub enum Step {
     /// Store this state by compare-and-swap. Transactions that it no longer contains must be written to the history
     /// first.
-    Write(Box<State>),
+    Write(Box<TargetState>),
     /// Run this effect.
     Do(Effect),
     /// Nothing can be done now.
@@ -69,6 +69,10 @@ pub enum Effect {
 }
 
 impl Effect {
+    pub(super) fn switch_symlink(release: Digest) -> Self {
+        Self::Flip(release)
+    }
+
     pub(super) fn probe(backend: Backend, via: Via) -> Self {
         Self::Challenge { member: backend, via }
     }
@@ -97,8 +101,13 @@ pub struct Wait {
 }
 
 impl Wait {
+    pub(super) fn new(recheck_after: Duration, reasons: Vec<WaitReason>) -> Self {
+        Self { wake: Some(recheck_after), on: reasons }
+    }
+
+    /// Returns a step that waits for one reason.
     pub(super) fn on(reason: WaitReason, recheck_after: Duration) -> Step {
-        Step::Wait(Self { wake: Some(recheck_after), on: vec![reason] })
+        Step::Wait(Self::new(recheck_after, vec![reason]))
     }
 
     pub(super) fn add(&mut self, other: Self) {
@@ -119,9 +128,9 @@ pub enum WaitReason {
     /// The release is being built.
     Building,
     /// The phase is in progress.
-    Phase(Kind, Phase),
+    Phase(Operation, Phase),
     /// The phase is blocked because the process gave no valid response.
-    Unproven(Kind, Phase, String),
+    Unproven(Operation, Phase, String),
     /// A process must exit first.
     Ending,
     /// A person has engaged this switch to block deployments.
@@ -167,7 +176,7 @@ impl fmt::Display for WaitReason {
             Self::Tried(effect, None) => write!(f, "{effect} has not taken effect yet and will be retried"),
             Self::Projection => f.write_str("waiting for the candidate to be published in the projection"),
             Self::Building => f.write_str("the release is being built"),
-            Self::Phase(Kind::Restart, phase) => write!(f, "the service is restarted, {}", phase.status_text()),
+            Self::Phase(Operation::Restart, phase) => write!(f, "the service is restarted, {}", phase.status_text()),
             Self::Phase(_, phase) => f.write_str(phase.status_text()),
             Self::Unproven(kind, phase, reason) => write!(f, "{}: {reason}", Self::Phase(*kind, *phase)),
             Self::Ending => f.write_str("waiting for an old process to exit"),

@@ -7,11 +7,11 @@
 use super::reconcile::has_lease;
 use super::transaction::{is_overdue, take_over_target};
 use super::view::{POLL_INTERVAL, Status, View};
-use super::{Failure, Outcome, Phase, Restarts, State, Step, Transaction, Wait, WaitReason, WriteLease};
+use super::{Failure, Outcome, Phase, Restarts, Step, TargetState, Transaction, Wait, WaitReason, WriteLease};
 use idunn_runtime::Digest;
 
 /// Begins taking a service down. It is no longer restarted, and its route is withdrawn.
-pub(super) fn begin_down(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
+pub(super) fn begin_down(view: &View<'_>, state: &mut TargetState, tx: &mut Transaction) {
     // Earlier commands in the queue may have changed the state since this one was submitted.
     if state.serving().is_none() {
         tx.phase = Phase::Complete;
@@ -29,7 +29,7 @@ pub(super) fn begin_down(view: &View<'_>, state: &mut State, tx: &mut Transactio
 /// Waits for the route to be withdrawn and for existing connections to drain, with a deployment's drain timeout.
 pub(super) fn advance_draining(view: &View<'_>, tx: &Transaction) -> Step {
     let may_be_running = |instance: &Digest| !matches!(view.status(*instance), Some(Status::Absent | Status::Exited));
-    let is_route_removed = view.fresh(&view.observed.route).is_some_and(Option::is_none);
+    let is_route_removed = view.if_fresh(&view.observed.route).is_some_and(Option::is_none);
     let awaits_route_withdrawal = !is_route_removed && !is_overdue(view, tx);
     if let Some(instance) = view.state.current().map(|current| current.backend().instance).filter(may_be_running) {
         let poll_delay = view.drain_poll_delay(tx, instance);
@@ -45,7 +45,7 @@ pub(super) fn advance_draining(view: &View<'_>, tx: &Transaction) -> Step {
 
 /// Waits until all processes are observed to have stopped and the write lease is free.
 pub(super) fn advance_stopping(view: &View<'_>, tx: &Transaction) -> Step {
-    let lease_may_be_held = || has_lease(view.state) && view.fresh(&view.observed.lease) != Some(&WriteLease::Free);
+    let lease_may_be_held = || has_lease(view.state) && view.if_fresh(&view.observed.lease) != Some(&WriteLease::Free);
     match view.has_stray_process() {
         None => Wait::on(WaitReason::Unknown("processes"), POLL_INTERVAL),
         Some(false) if !lease_may_be_held() => finish(view, tx),
@@ -54,7 +54,7 @@ pub(super) fn advance_stopping(view: &View<'_>, tx: &Transaction) -> Step {
 }
 
 /// Begins removing a target by clearing its deployed release.
-pub(super) fn begin_removal(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
+pub(super) fn begin_removal(view: &View<'_>, state: &mut TargetState, tx: &mut Transaction) {
     if state.current().is_some() && !state.is_down() {
         // The service was deployed again after the removal was requested.
         tx.phase = Phase::Complete;
@@ -74,11 +74,11 @@ pub(super) fn begin_removal(view: &View<'_>, state: &mut State, tx: &mut Transac
 /// Waits until the other reconcilers have removed all of the target's resources.
 pub(super) fn advance_removing(view: &View<'_>, tx: &Transaction) -> Step {
     let observed = view.observed;
-    let all_removed = view.fresh(&observed.processes).is_some_and(Vec::is_empty)
-        && view.fresh(&observed.lease) == Some(&WriteLease::Free)
-        && view.fresh(&observed.route) == Some(&None)
-        && view.fresh(&observed.workspaces).is_some_and(Vec::is_empty)
-        && view.fresh(observed.registry()).is_some_and(Vec::is_empty);
+    let all_removed = view.if_fresh(&observed.processes).is_some_and(Vec::is_empty)
+        && view.if_fresh(&observed.lease) == Some(&WriteLease::Free)
+        && view.if_fresh(&observed.route) == Some(&None)
+        && view.if_fresh(&observed.workspaces).is_some_and(Vec::is_empty)
+        && view.if_fresh(observed.registry()).is_some_and(Vec::is_empty);
     if all_removed { finish(view, tx) } else { Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL) }
 }
 

@@ -16,12 +16,12 @@ fn name(text: &str) -> Name {
     text.parse().unwrap()
 }
 
-fn request(id: &str, kind: Kind) -> Request {
+fn request(id: &str, kind: Operation) -> Request {
     Request { id: name(id), kind, by: "ann".to_owned(), at: timestamp("a", 0, 0) }
 }
 
 /// Returns the state after the state machine's next step, which must be a state change.
-fn after_next_step(state: &State, now: Time) -> State {
+fn after_next_step(state: &TargetState, now: Time) -> TargetState {
     match next(state, &Observed::default(), now) {
         Step::Write(state) => *state,
         step => panic!("the state should change: {step:?}"),
@@ -60,7 +60,7 @@ fn brake_blocks_unless_absent_or_clear() {
         (BrakeState::Engaged { by: empty(), reason: empty() }, false),
         (BrakeState::Unreadable(empty()), false),
     ] {
-        let brake = Brake { owner: BrakeOwner::Steward("mind".to_owned()), reading: brake_state, clear: empty() };
+        let brake = Brake { owner: BrakeOwner::Steward("ann".to_owned()), reading: brake_state, clear: empty() };
         assert_eq!(brake.is_clear(), expected, "{brake}");
     }
 }
@@ -68,11 +68,11 @@ fn brake_blocks_unless_absent_or_clear() {
 #[test]
 fn invalid_commands_are_rejected_with_a_suggested_fix() {
     let now = timestamp("a", 0, 0);
-    let state = State::new(name("lantern"), now);
-    let queued = state.submit(request("up-1", Kind::Deploy), 1).unwrap();
-    assert_eq!(queued.submit(request("up-1", Kind::Deploy), 1), Err(CommandRejected::Repeated(name("up-1"))));
-    assert_eq!(queued.submit(request("up-2", Kind::Deploy), 1), Err(CommandRejected::Full(1)));
-    assert_eq!(state.submit(request("up-2", Kind::Rollback), 1), Err(CommandRejected::NotStatic(name("lantern"))));
+    let state = TargetState::new(name("lantern"), now);
+    let queued = state.submit(request("up-1", Operation::Deploy), 1).unwrap();
+    assert_eq!(queued.submit(request("up-1", Operation::Deploy), 1), Err(CommandRejected::Repeated(name("up-1"))));
+    assert_eq!(queued.submit(request("up-2", Operation::Deploy), 1), Err(CommandRejected::Full(1)));
+    assert_eq!(state.submit(request("up-2", Operation::Rollback), 1), Err(CommandRejected::NotStatic(name("lantern"))));
     assert_eq!(queued.cancel(&name("up-2"), "ann", now), Err(CommandRejected::Unknown(name("up-2"))));
     assert_eq!(queued.cancel(&name("up-1"), "ann", now).unwrap().queue, []);
 
@@ -93,7 +93,7 @@ fn invalid_commands_are_rejected_with_a_suggested_fix() {
 }
 
 /// Returns the state of a target with a deployed service or site.
-fn deployed(product: TargetType, now: Time) -> State {
+fn deployed(product: TargetType, now: Time) -> TargetState {
     let policy = RolloutPolicy {
         product,
         routed: false,
@@ -107,20 +107,21 @@ fn deployed(product: TargetType, now: Time) -> State {
     let release = ReleaseSpec::new(Digest::of("release"), Digest::of("plan"), policy);
     let backend = Backend::new(Digest::of("process"), 0);
     let is_service = product == TargetType::Service;
-    State {
+    TargetState {
         admitted: is_service.then_some(DeployedInstance::new(backend, release, now)),
         site: (!is_service).then_some(Site::new(release, None, now)),
-        ..State::new(name("lantern"), now)
+        ..TargetState::new(name("lantern"), now)
     }
 }
 
 #[test]
 fn down_is_revalidated_when_it_starts() {
     let now = timestamp("a", 0, 0);
-    let start_down = |state: &State| {
+    let start_down = |state: &TargetState| {
         // Queue it behind another command, so that it passes validation on submit.
-        let state = state.submit(request("up-1", Kind::Deploy), 2).unwrap();
-        let state = state.submit(request("down-2", Kind::Down), 2).unwrap().cancel(&name("up-1"), "ann", now).unwrap();
+        let state = state.submit(request("up-1", Operation::Deploy), 2).unwrap();
+        let state =
+            state.submit(request("down-2", Operation::Down), 2).unwrap().cancel(&name("up-1"), "ann", now).unwrap();
         after_next_step(&state, now)
     };
     let site = start_down(&deployed(TargetType::Site, now));
@@ -132,7 +133,7 @@ fn down_is_revalidated_when_it_starts() {
     assert_eq!((going_down.down_since(), cancelled.down_since()), (Some(now), None));
 
     let later = timestamp("a", 1, 1);
-    let already_down = start_down(&State { down: Some(later), ..deployed(TargetType::Service, now) });
+    let already_down = start_down(&TargetState { down: Some(later), ..deployed(TargetType::Service, now) });
     assert_eq!(already_down.cancel(&name("down-2"), "ann", now), Err(CommandRejected::Over(name("down-2"))));
     assert_eq!(
         (already_down.down_since(), already_down.deployment.unwrap().outcome),
@@ -143,10 +144,10 @@ fn down_is_revalidated_when_it_starts() {
 #[test]
 fn cancelled_removal_does_not_mark_the_target_removed() {
     let now = timestamp("a", 0, 0);
-    let down = State { down: Some(now), ..deployed(TargetType::Service, now) };
-    let queued = down.submit(request("remove-1", Kind::Remove), 1).unwrap();
+    let down = TargetState { down: Some(now), ..deployed(TargetType::Service, now) };
+    let queued = down.submit(request("remove-1", Operation::Remove), 1).unwrap();
     let started = after_next_step(&queued, now);
-    let is_removed = |state: State| {
+    let is_removed = |state: TargetState| {
         let finished = after_next_step(&state, now);
         assert!(!finished.has_command(&name("remove-1")));
         finished.is_removed()
@@ -160,18 +161,18 @@ fn cancelled_removal_does_not_mark_the_target_removed() {
 #[test]
 fn new_target_without_observations_waits() {
     let now = timestamp("a", 0, 0);
-    let state = State::new(name("lantern"), now);
+    let state = TargetState::new(name("lantern"), now);
     assert_eq!(next(&state, &Observed::default(), now), Step::Wait(Wait::default()));
 }
 
 #[test]
 fn the_state_is_stored_as_a_positional_array() {
     let now = timestamp("a", 0, 0);
-    let state = State::new(name("lantern"), now).submit(request("up-1", Kind::Deploy), 1).unwrap();
+    let state = TargetState::new(name("lantern"), now).submit(request("up-1", Operation::Deploy), 1).unwrap();
     let state = after_next_step(&state, now);
-    let state = state.submit(request("up-2", Kind::Deploy), 1).unwrap();
+    let state = state.submit(request("up-2", Operation::Deploy), 1).unwrap();
     let state = state.cancel(&name("up-1"), "ann", now).unwrap();
     let bytes = rmp_serde::to_vec(&state).unwrap();
     assert_eq!(bytes[0], 0x9b, "the state should be a MessagePack array of 11 fields");
-    assert_eq!(rmp_serde::from_slice::<State>(&bytes).unwrap(), state);
+    assert_eq!(rmp_serde::from_slice::<TargetState>(&bytes).unwrap(), state);
 }

@@ -9,9 +9,9 @@
 use super::reconcile::{self, find_free_port};
 use super::view::{POLL_INTERVAL, Status, View};
 use super::{
-    DeployedInstance, Effect, Failure, Health, Kind, Migration, Outcome, Phase, Progress, ReleaseSpec, ReportedStatus,
-    Rollout, RolloutPolicy, State, Step, Transaction, UnmetDependency, Via, Wait, WaitReason, WriteLease, odin,
-    recovery, site, teardown,
+    BuildProgress, DeployedInstance, Effect, Failure, Health, Migration, Operation, Outcome, Phase, ReleaseSpec,
+    ReportedStatus, Rollout, RolloutPolicy, Step, TargetState, Transaction, UnmetDependency, Via, Wait, WaitReason,
+    WriteLease, odin, recovery, site, teardown,
 };
 use idunn_runtime::Digest;
 use std::time::Duration;
@@ -37,18 +37,18 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
         state.queue.remove(0);
         let mut tx = Transaction::new(state, request.id, request.kind, request.by, view.now);
         match tx.kind {
-            Kind::Rollback if state.current().is_none() => site::begin_rollback(state, &mut tx),
-            Kind::Restart => {
+            Operation::Rollback if state.current().is_none() => site::begin_rollback(state, &mut tx),
+            Operation::Restart => {
                 // An operator's restart runs as a deployment of the current release.
-                tx.kind = Kind::Redeploy;
+                tx.kind = Operation::Redeploy;
                 tx.set_release(state.serving().map(|current| current.release()));
                 if tx.release().is_none() {
                     tx.phase = Phase::Complete;
                     tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::NotDeployed));
                 }
             }
-            Kind::Down => teardown::begin_down(view, state, &mut tx),
-            Kind::Remove => teardown::begin_removal(view, state, &mut tx),
+            Operation::Down => teardown::begin_down(view, state, &mut tx),
+            Operation::Remove => teardown::begin_removal(view, state, &mut tx),
             // Deploying to a removed target re-creates it.
             _ if state.current().is_none() => state.set_down_since(None),
             _ => {}
@@ -60,9 +60,10 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
 /// The next step of a transaction.
 pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
     // An older daemon may have started an operator's restart request without converting it to `Redeploy`.
-    if tx.kind == Kind::Restart && view.state.deployment.as_ref().is_some_and(|deployment| deployment.id == tx.id) {
+    if tx.kind == Operation::Restart && view.state.deployment.as_ref().is_some_and(|deployment| deployment.id == tx.id)
+    {
         return view.write_state(|state| {
-            let mut converted = Transaction { kind: Kind::Redeploy, ..tx.clone() };
+            let mut converted = Transaction { kind: Operation::Redeploy, ..tx.clone() };
             converted.set_release(state.current().map(|current| current.release()));
             state.deployment = Some(converted);
         });
@@ -104,15 +105,15 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
 type PhaseResult = Result<Step, Step>;
 
 fn advance_build(view: &View<'_>, tx: &Transaction) -> PhaseResult {
-    let build = view.fresh(&view.observed.build).filter(|build| build.transaction == tx.id);
+    let build = view.if_fresh(&view.observed.build).filter(|build| build.transaction == tx.id);
     Ok(match build.map(|build| &build.progress) {
         None => Step::Do(Effect::Build(tx.id.clone())),
-        Some(Progress::Running) => Wait::on(WaitReason::Building, POLL_INTERVAL),
-        Some(Progress::Failed(reason)) => abort_step(view, tx, Failure::Build(truncate_message(reason))),
-        Some(Progress::Sealed(release)) => view.write_transaction(tx, |state, tx| {
+        Some(BuildProgress::Running) => Wait::on(WaitReason::Building, POLL_INTERVAL),
+        Some(BuildProgress::Failed(reason)) => abort_step(view, tx, Failure::Build(truncate_message(reason))),
+        Some(BuildProgress::Sealed(release)) => view.write_transaction(tx, |state, tx| {
             tx.set_release(Some(*release));
             tx.set_phase_started_at(view.now);
-            if tx.kind == Kind::Deploy && is_deployed(state, release.id()) {
+            if tx.kind == Operation::Deploy && is_deployed(state, release.id()) {
                 tx.phase = Phase::Complete;
                 tx.outcome = Some(Outcome::Unchanged);
             }
@@ -121,15 +122,17 @@ fn advance_build(view: &View<'_>, tx: &Transaction) -> PhaseResult {
 }
 
 /// Returns whether `release` is currently deployed. A service that is down does not count.
-fn is_deployed(state: &State, release: Digest) -> bool {
+fn is_deployed(state: &TargetState, release: Digest) -> bool {
     let current = state.serving().map(|current| current.release());
     current.or(state.site.map(|site| site.current())).is_some_and(|release_spec| release_spec.id() == release)
 }
 
 /// Installs the built release and waits until nothing blocks its start.
 fn advance_preparing(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> PhaseResult {
-    let Some(releases) = view.fresh(&view.observed.releases) else { return wait_for_observation(view, tx, "releases") };
-    if tx.kind == Kind::Rollback && release.is_site() {
+    let Some(releases) = view.if_fresh(&view.observed.releases) else {
+        return wait_for_observation(view, tx, "releases");
+    };
+    if tx.kind == Operation::Rollback && release.is_site() {
         site::check_rollback(view, tx, release, releases)?;
     } else if !releases.contains(&release.id()) {
         return enforce_deadline(view, tx, Step::Do(Effect::Install(release.id())));
@@ -158,12 +161,11 @@ fn advance_starting(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> 
         Some(Status::Exited) => return Ok(on_candidate_exit(view, tx)),
         Some(Status::Absent) => {}
     }
-    if let Some(remaining) =
-        tx.start_delay().checked_sub(view.now.since(&tx.phase_started_at())).filter(|remaining| !remaining.is_zero())
-    {
+    let remaining = tx.start_delay().saturating_sub(view.now.since(&tx.phase_started_at()));
+    if !remaining.is_zero() {
         return Ok(Wait::on(WaitReason::Pause(tx.start_delay()), remaining));
     }
-    if tx.kind == Kind::Restart {
+    if tx.kind == Operation::Restart {
         recovery::check_brake(view)?;
     }
     if !tx.has_taken_over() {
@@ -180,7 +182,7 @@ fn advance_starting(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> 
         return Ok(view.write_transaction(tx, |_, tx| tx.set_port_index(Some(port_index))));
     };
     // The list of processes published for Odin includes their addresses, so wait for it only after choosing one.
-    if tx.kind != Kind::Restart && reconcile::is_published(view) != Some(true) {
+    if tx.kind != Operation::Restart && reconcile::is_published(view) != Some(true) {
         return enforce_deadline(view, tx, Wait::on(WaitReason::NotRegistered, POLL_INTERVAL));
     }
     enforce_deadline(view, tx, Step::Do(Effect::Start { member: backend, release: release.id() }))
@@ -214,7 +216,7 @@ fn advance_fencing(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> 
         Some(true) => return enforce_deadline(view, tx, Wait::on(WaitReason::ProcessStopping, POLL_INTERVAL)),
         Some(false) => {}
     }
-    if reconcile::has_lease(view.state) && view.fresh(&view.observed.lease) != Some(&WriteLease::Free) {
+    if reconcile::has_lease(view.state) && view.if_fresh(&view.observed.lease) != Some(&WriteLease::Free) {
         return enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL));
     }
     if policy.needs_lease() && tx.is_reversible() {
@@ -233,7 +235,7 @@ fn advance_fencing(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> 
 
 /// Ensures that the candidate's data is migrated. The current process's data is not modified, so this is reversible.
 fn check_migration(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
-    match view.fresh(&view.observed.migration) {
+    match view.if_fresh(&view.observed.migration) {
         None => Err(wait_for_observation(view, tx, "the state")?),
         Some(Migration::Done) => Ok(()),
         Some(&Migration::Pending) => {
@@ -258,7 +260,7 @@ fn check_migration(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
 /// Waits until the lease on disk names the candidate.
 fn advance_leasing(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> PhaseResult {
     let granted = view.state.lease.grant().map(WriteLease::Granted);
-    if policy.needs_lease() && view.fresh(&view.observed.lease).copied() != granted {
+    if policy.needs_lease() && view.if_fresh(&view.observed.lease).copied() != granted {
         return enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL));
     }
     Ok(view.write_transaction(tx, |_, tx| tx.enter_phase(Phase::AwaitingReady, view.now)))
@@ -286,7 +288,7 @@ fn advance_committing(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -
         state.set_current(Some(DeployedInstance::new(backend, release, view.now)));
         state.site = None;
         // A restart must not undo a concurrent `idunn down`.
-        if tx.kind != Kind::Restart {
+        if tx.kind != Operation::Restart {
             state.set_down_since(None);
             state.reset_crash_history();
         }
@@ -323,7 +325,7 @@ pub(super) fn truncate_message(text: &str) -> String {
 }
 
 /// Gives the transaction control of the target's processes, lease and route. Supersedes any restart in progress.
-pub(super) fn take_over_target(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
+pub(super) fn take_over_target(view: &View<'_>, state: &mut TargetState, tx: &mut Transaction) {
     tx.set_took_over_at(Some(view.now));
     state.clear_lease_holder(view.now);
     if let Some(restart) = &mut state.restart
@@ -355,14 +357,14 @@ fn check_blockers(
 }
 
 fn check_deployment_brakes(view: &View<'_>) -> Result<(), Step> {
-    let Some(brakes) = view.fresh(view.observed.deployment_brakes()) else {
+    let Some(brakes) = view.if_fresh(view.observed.deployment_brakes()) else {
         return Err(Wait::on(WaitReason::Unknown("the deployment stop"), POLL_INTERVAL));
     };
     block_on_any(brakes.iter().filter(|brake| !brake.is_clear()).cloned().map(WaitReason::Stopped))
 }
 
 fn check_dependencies(view: &View<'_>, is_required: impl Fn(&UnmetDependency) -> bool) -> Result<(), Step> {
-    let Some(unmet) = view.fresh(view.observed.unmet_dependencies()) else {
+    let Some(unmet) = view.if_fresh(view.observed.unmet_dependencies()) else {
         return Err(Wait::on(WaitReason::Unknown("the providers of required capabilities"), POLL_INTERVAL));
     };
     block_on_any(unmet.iter().filter(|unmet| is_required(unmet)).cloned().map(WaitReason::Missing))
@@ -382,7 +384,7 @@ pub(super) fn extend_deadline(view: &View<'_>, tx: &Transaction, blocked: Step) 
 
 fn block_on_any(blockers: impl Iterator<Item = WaitReason>) -> Result<(), Step> {
     let reasons: Vec<_> = blockers.collect();
-    if reasons.is_empty() { Ok(()) } else { Err(Step::Wait(Wait { wake: Some(POLL_INTERVAL), on: reasons })) }
+    if reasons.is_empty() { Ok(()) } else { Err(Step::Wait(Wait::new(POLL_INTERVAL, reasons))) }
 }
 
 /// Checks with a dry run that the proxy would accept the candidate as its backend.
@@ -401,7 +403,7 @@ fn check_route(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
 
 /// Checks that the candidate is ready, through the stable endpoint if it has one.
 fn check_serving(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> Result<(), Step> {
-    if policy.has_route() && view.fresh(&view.observed.route) != Some(&tx.candidate_backend()) {
+    if policy.has_route() && view.if_fresh(&view.observed.route) != Some(&tx.candidate_backend()) {
         return Err(enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL))?);
     }
     let via = if policy.has_route() { Via::Route } else { Via::Private };
@@ -450,8 +452,8 @@ pub(super) fn can_abort_safely(view: &View<'_>, tx: &Transaction) -> bool {
     let never_routed = tx.attempt == 1
         && matches!(tx.phase, Phase::Leasing | Phase::AwaitingReady)
         && tx.release().is_some_and(|release| release.policy().has_route());
-    let writes_to_copy = view.fresh(view.observed.writes_to_copy()) == Some(&true);
-    tx.is_reversible() || (never_routed && tx.kind != Kind::Restart && writes_to_copy)
+    let writes_to_copy = view.if_fresh(view.observed.writes_to_copy()) == Some(&true);
+    tx.is_reversible() || (never_routed && tx.kind != Operation::Restart && writes_to_copy)
 }
 
 /// Returns `step`, or aborts the transaction if it is past its deadline and can be aborted safely.
@@ -463,7 +465,7 @@ pub(super) fn enforce_deadline(view: &View<'_>, tx: &Transaction, step: Step) ->
         return Err(abort_step(view, tx, Failure::Deadline(tx.phase)));
     }
     Ok(match step {
-        Step::Wait(mut wait) if tx.kind != Kind::Restart => {
+        Step::Wait(mut wait) if tx.kind != Operation::Restart => {
             wait.reasons_mut().push(WaitReason::Operator(tx.id.clone()));
             Step::Wait(wait)
         }
@@ -524,14 +526,14 @@ pub(super) fn abort_step(view: &View<'_>, tx: &Transaction, failure: Failure) ->
 }
 
 /// Applies the state change of [`abort_step`] in place.
-pub(super) fn abort(state: &mut State, tx: &mut Transaction, failure: Failure, now: super::Time) {
+pub(super) fn abort(state: &mut TargetState, tx: &mut Transaction, failure: Failure, now: super::Time) {
     if state.lease.holder == Some(tx.instance) {
         state.clear_lease_holder(now);
     }
     if tx.crashed_with_lease() {
         state.reset_crash_history();
     }
-    if tx.kind == Kind::Down {
+    if tx.kind == Operation::Down {
         // Aborting `Down` brings the service back up.
         state.set_down_since(None);
     }

@@ -4,7 +4,9 @@
 //! An `Effect` is an action on the host, such as starting a process, and a `Transaction` is a deployment or other
 //! command in progress.
 
-use super::{Attempts, Effect, Observation, Observed, State, Step, Time, Transaction, Wait, WaitReason, reconcile};
+use super::{
+    Attempts, Effect, Observation, Observed, Step, TargetState, Time, Transaction, Wait, WaitReason, reconcile,
+};
 use idunn_runtime::Digest;
 use std::time::Duration;
 
@@ -21,7 +23,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The inputs of one decision.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
-    pub(super) state: &'a State,
+    pub(super) state: &'a TargetState,
     pub(super) observed: &'a Observed,
     pub(super) now: Time,
 }
@@ -36,14 +38,14 @@ pub(super) enum Status {
 
 impl<'a> View<'a> {
     /// Returns the observation if it was made at the current state revision.
-    pub(super) fn fresh<T>(&self, observation: &'a Observation<T>) -> Option<&'a T> {
+    pub(super) fn if_fresh<T>(&self, observation: &'a Observation<T>) -> Option<&'a T> {
         let observation = observation.as_ref()?;
         (observation.revision == self.state.revision).then(|| observation.value())
     }
 
     /// Returns the status of a process, or `None` if processes could not be observed.
     pub(super) fn status(&self, instance: Digest) -> Option<Status> {
-        let processes = self.fresh(&self.observed.processes)?;
+        let processes = self.if_fresh(&self.observed.processes)?;
         Some(match processes.iter().find(|process| process.instance == instance) {
             None => Status::Absent,
             Some(process) if process.is_running() => Status::Running,
@@ -58,7 +60,7 @@ impl<'a> View<'a> {
 
     /// Returns whether a process is running that is not allowed to run, or `None` if processes could not be observed.
     pub(super) fn has_stray_process(&self) -> Option<bool> {
-        let processes = self.fresh(&self.observed.processes)?;
+        let processes = self.if_fresh(&self.observed.processes)?;
         Some(processes.iter().any(|process| process.is_running() && !reconcile::may_run(self.state, process.instance)))
     }
 
@@ -68,7 +70,7 @@ impl<'a> View<'a> {
         let elapsed = self.now.since(&tx.phase_started_at());
         let remaining = tx.release()?.policy().drain_timeout().saturating_sub(elapsed);
         let grace = CONNECT_GRACE_PERIOD.saturating_sub(elapsed);
-        let drained = self.fresh(self.observed.drained_instance()) == Some(&instance) && grace.is_zero();
+        let drained = self.if_fresh(self.observed.drained_instance()) == Some(&instance) && grace.is_zero();
         if drained || remaining.is_zero() {
             return None;
         }
@@ -77,7 +79,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns a step that writes the modified state at the next revision.
-    pub(super) fn write_state(&self, change: impl FnOnce(&mut State)) -> Step {
+    pub(super) fn write_state(&self, change: impl FnOnce(&mut TargetState)) -> Step {
         let mut state = self.state.clone();
         change(&mut state);
         state.revision += 1;
@@ -88,7 +90,7 @@ impl<'a> View<'a> {
     pub(super) fn write_transaction(
         &self,
         tx: &Transaction,
-        change: impl FnOnce(&mut State, &mut Transaction),
+        change: impl FnOnce(&mut TargetState, &mut Transaction),
     ) -> Step {
         self.write_state(|state| {
             let mut changed = state.transaction_mut(tx.kind).take().expect("the transaction belongs to this state");
@@ -116,6 +118,6 @@ impl<'a> View<'a> {
         let is_cleanup = matches!(effect, Effect::Prune(_) | Effect::RemoveWorkspace(_));
         let reason = (!is_cleanup || attempts.error.is_some())
             .then(|| WaitReason::Tried(effect.clone(), attempts.error.clone()));
-        (!remaining.is_zero()).then(|| Wait { wake: Some(remaining), on: reason.into_iter().collect() })
+        (!remaining.is_zero()).then(|| Wait::new(remaining, reason.into_iter().collect()))
     }
 }

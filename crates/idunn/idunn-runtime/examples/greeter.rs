@@ -3,12 +3,12 @@
 //! `greeter --alone 127.0.0.1:8080` runs it without Idunn.
 //!
 //! Idunn is the deployment daemon. It builds the service from a *recipe* file, assigns the listening address, and posts
-//! health probes to `PATH`, which `Service::answer` handles.
+//! health probes to `PROBE_PATH`, which `Service::answer` handles.
 
 mod http;
 
 use http::{Request, Response, Server};
-use idunn_runtime::{CONTENT_TYPE, Health, PATH, Service, Termination};
+use idunn_runtime::{CONTENT_TYPE, Health, PROBE_PATH, Service, Termination};
 use std::error::Error;
 use std::net::TcpListener;
 use std::process::ExitCode;
@@ -54,7 +54,7 @@ fn run() -> Result<(), Box<dyn Error>> {
 fn handle(service: &Service, request: &Request) -> Response {
     match (request.method.as_str(), request.path.as_str()) {
         ("GET", "/") => Response::text("200 OK", format!("Hello from {COMMIT}\n")),
-        ("POST", PATH) => match service.answer(&request.body) {
+        ("POST", PROBE_PATH) => match service.answer(&request.body) {
             Ok(body) => Response { status: "200 OK", content_type: CONTENT_TYPE, retry_after_seconds: None, body },
             Err(error) => Response::text("400 Bad Request", format!("{error}\n")),
         },

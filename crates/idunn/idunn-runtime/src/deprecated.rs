@@ -131,3 +131,6 @@ impl HealthReport {
         Self::is_signed_by_instance(self, key)
     }
 }
+
+#[doc(hidden)]
+pub use crate::{IDENTITY_BUNDLE_ENV as BUNDLE, PROBE_PATH as PATH, WRITE_LEASE_ENV as WRITE_LEASE};

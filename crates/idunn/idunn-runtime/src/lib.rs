@@ -43,13 +43,13 @@ pub use records::{
 pub use service::{Service, ServiceError};
 pub use signing::{IdentityId, KeyFileError, ParseIdentityError, PublicKey, Role, SigningKey, new_seed};
 pub use startup_config::{
-    BUNDLE, INSTANCE_KEY_ENV, IdentityBundle, LISTEN_ADDRESS_ENV, PROBE_SOCKET_ENV, SERVICE_KEY_ENV, StartupConfig,
-    StartupConfigError, WRITE_LEASE,
+    IDENTITY_BUNDLE_ENV, INSTANCE_KEY_ENV, IdentityBundle, LISTEN_ADDRESS_ENV, PROBE_SOCKET_ENV, SERVICE_KEY_ENV,
+    StartupConfig, StartupConfigError, WRITE_LEASE_ENV,
 };
 pub use verify::{Challenge, FailedCheck, Limits, ReportVerifier};
 pub use wire::{
-    CONTENT_TYPE, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PATH, RequestError, ResponseError, parse_response, read_frame,
-    request, write_frame,
+    CONTENT_TYPE, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PROBE_PATH, RequestError, ResponseError, parse_response,
+    read_frame, request, write_frame,
 };
 
 /// Returns the Unix time in milliseconds, as used in records, or zero if the clock is before 1970.

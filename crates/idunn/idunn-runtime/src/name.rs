@@ -1,4 +1,4 @@
-//! Validated names of targets, runtimes, capabilities and other user-defined objects.
+//! A validated identifier for things that users name in Idunn's configuration, such as services and routes.
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::fmt;

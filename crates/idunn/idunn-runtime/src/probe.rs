@@ -31,7 +31,7 @@ pub enum ProbeError {
     },
     /// An HTTP service returned a status other than 200.
     #[error("{endpoint} answered the question with {status:?} (the request was `POST {path}`; \
-         a program that does not implement it needs `[program]` in its recipe)", path = wire::PATH)]
+         a program that does not implement it needs `[program]` in its recipe)", path = wire::PROBE_PATH)]
     Refused {
         /// The endpoint.
         endpoint: String,
@@ -130,7 +130,7 @@ fn post(mut stream: DeadlineStream<TcpStream>, host: SocketAddr, body: &[u8]) ->
     // HTTP/1.0 rules out chunked encoding and keep-alive.
     let head = format!(
         "POST {} HTTP/1.0\r\nHost: {host}\r\nContent-Type: {}\r\nContent-Length: {}\r\n\r\n",
-        wire::PATH,
+        wire::PROBE_PATH,
         wire::CONTENT_TYPE,
         body.len()
     );

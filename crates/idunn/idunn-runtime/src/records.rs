@@ -479,14 +479,14 @@ pub struct HealthReport {
 
 impl HealthReport {
     const PURPOSE: &str = "gamecult.runtime_presence_health.v2";
-    const ACTIVATION_PURPOSE: &str = "gamecult.runtime_presence.activation-proof.v1";
+    const INSTANCE_SIGNATURE_PURPOSE: &str = "gamecult.runtime_presence.activation-proof.v1";
 
     /// Signs it with both keys.
     #[must_use]
     pub fn signed(mut self, service: &SigningKey, instance_key: &SigningKey) -> Self {
         let payload = self.unsigned_bytes();
         self.signature = service.sign(Self::PURPOSE, &payload);
-        self.activation_signature = instance_key.sign(Self::ACTIVATION_PURPOSE, &payload);
+        self.activation_signature = instance_key.sign(Self::INSTANCE_SIGNATURE_PURPOSE, &payload);
         self
     }
 
@@ -500,7 +500,7 @@ impl HealthReport {
     #[must_use]
     pub fn is_signed_by_instance(&self, key: &PublicKey) -> bool {
         let payload = self.unsigned_bytes();
-        key.verifies(Role::Instance, Self::ACTIVATION_PURPOSE, &payload, &self.activation_signature)
+        key.verifies(Role::Instance, Self::INSTANCE_SIGNATURE_PURPOSE, &payload, &self.activation_signature)
     }
 
     fn unsigned_bytes(&self) -> Vec<u8> {

@@ -106,7 +106,8 @@ impl Service {
         detail.clone_into(&mut status.detail);
     }
 
-    /// Handles a health probe, given as the body of a `POST` to [`PATH`](crate::PATH) or as a frame's payload.
+    /// Handles a health probe, given as the body of a `POST` to [`PROBE_PATH`](crate::PROBE_PATH) or as a frame's
+    /// payload.
     ///
     /// # Errors
     /// If the request is invalid. An HTTP service should respond with status 400.

@@ -1,4 +1,8 @@
-//! Ed25519 keys with domain separation by role, the identities derived from them, and key files.
+//! The Ed25519 keys with which Idunn, the deployment daemon, and its services sign their messages, and the files that
+//! store them.
+//!
+//! Each key has a [`Role`], which is mixed into its fingerprint and its signatures (domain separation), so that a
+//! signature made in one role is invalid in another.
 
 #[cfg(test)]
 mod tests;
@@ -52,7 +56,8 @@ impl IdentityId {
     /// The identity that a key has in a role.
     #[must_use]
     pub fn of(role: Role, key: &PublicKey) -> Self {
-        Self(Digest::of([role.domain_prefixes().0.as_bytes(), key.0.as_slice()].concat()))
+        let (identity_prefix, _) = role.domain_prefixes();
+        Self(Digest::of([identity_prefix.as_bytes(), key.0.as_slice()].concat()))
     }
 }
 
@@ -150,7 +155,8 @@ impl fmt::Debug for SigningKey {
 
 /// Builds the message to sign. Length prefixes make the boundary between purpose and payload unambiguous.
 fn signed_bytes(role: Role, purpose: &str, payload: &[u8]) -> Vec<u8> {
-    let mut bytes = role.domain_prefixes().1.as_bytes().to_vec();
+    let (_, signature_prefix) = role.domain_prefixes();
+    let mut bytes = signature_prefix.as_bytes().to_vec();
     for part in [purpose.as_bytes(), payload] {
         bytes.extend((part.len() as u64).to_be_bytes());
         bytes.extend(part);
@@ -229,8 +235,7 @@ impl SigningKey {
         let exists_error = || KeyFileError::Exists(path.to_owned());
         let file = cultcache::File::new(path, cultcache::Options::default());
         let snapshot = file.read().map_err(|_| exists_error())?;
-        // A snapshot has an owner only if the file exists.
-        if snapshot.owner().is_some() {
+        if snapshot.file_exists() {
             return Err(exists_error());
         }
         let mut change = snapshot.change();

@@ -13,13 +13,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// Environment variable with the directory of the [`IdentityBundle`].
-pub const BUNDLE: &str = "GAMECULT_IDUNN_RUNTIME_BUNDLE";
+pub const IDENTITY_BUNDLE_ENV: &str = "GAMECULT_IDUNN_RUNTIME_BUNDLE";
 /// Environment variable with the listening address (`<IP>:<port>`) of a routed service.
 pub const LISTEN_ADDRESS_ENV: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
 /// Environment variable with the Unix socket path on which a service without a route serves health probes.
 pub const PROBE_SOCKET_ENV: &str = "GAMECULT_IDUNN_PRESENCE_SOCKET";
 /// Environment variable with the path of the write lease record.
-pub const WRITE_LEASE: &str = "GAMECULT_IDUNN_PROCESS_WRITE_LEASE";
+pub const WRITE_LEASE_ENV: &str = "GAMECULT_IDUNN_PROCESS_WRITE_LEASE";
 /// Environment variable with the path of this instance's 32-byte key seed. If it is unset, the seed is read from an
 /// inherited descriptor with the same name, in lower case with hyphens.
 pub const INSTANCE_KEY_ENV: &str = "GAMECULT_IDUNN_RUNTIME_ACTIVATION_KEY";
@@ -102,7 +102,7 @@ pub struct StartupConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum StartupConfigError {
     /// The process was not started by Idunn.
-    #[error("{BUNDLE} is not set: this process was not started by Idunn")]
+    #[error("{IDENTITY_BUNDLE_ENV} is not set: this process was not started by Idunn")]
     NotUnderIdunn,
     /// An environment variable has an invalid value.
     #[error("{variable} is {value:?}, but must be {must}")]
@@ -153,7 +153,7 @@ impl StartupConfig {
     /// # Errors
     /// When something is missing, damaged, or not meant for this process.
     pub fn from_environment() -> Result<Self, StartupConfigError> {
-        let directory = std::env::var_os(BUNDLE).ok_or(StartupConfigError::NotUnderIdunn)?;
+        let directory = std::env::var_os(IDENTITY_BUNDLE_ENV).ok_or(StartupConfigError::NotUnderIdunn)?;
         let bundle = IdentityBundle::read(Path::new(&directory))?;
         let seed = read_secret(INSTANCE_KEY_ENV)?;
         let seed = seed
@@ -167,7 +167,7 @@ impl StartupConfig {
             activation_key: SigningKey::from_seed(Role::Instance, seed),
             address: address_from_environment()?,
             socket: std::env::var_os(PROBE_SOCKET_ENV).map(PathBuf::from),
-            write_lease: std::env::var_os(WRITE_LEASE).map(PathBuf::from),
+            write_lease: std::env::var_os(WRITE_LEASE_ENV).map(PathBuf::from),
         }
         .validated()
     }

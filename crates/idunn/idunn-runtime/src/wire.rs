@@ -1,5 +1,9 @@
-//! The wire encoding (CultNet) of health probes and of their responses, which carry a service's signed health report.
-//! Messages are MessagePack maps, sent over HTTP or in length-prefixed frames.
+//! Encodes the health probes that Idunn, the deployment daemon, sends to a service (a *target*), and the responses,
+//! which carry the service's signed health report.
+//!
+//! The messages follow CultNet, a generic protocol for fetching documents: a *snapshot request* selects documents by
+//! schema and key, and here the only document is the health report ("presence" in error messages). Messages are
+//! MessagePack maps, sent over HTTP or in length-prefixed frames.
 
 use crate::Name;
 use crate::records::HealthReport;
@@ -8,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 
 /// The HTTP path to which health probes are posted.
-pub const PATH: &str = "/cultnet/snapshot";
+pub const PROBE_PATH: &str = "/cultnet/snapshot";
 /// The content type of requests and responses.
 pub const CONTENT_TYPE: &str = "application/msgpack";
 /// Maximum size of a request.

@@ -149,7 +149,7 @@ impl crate::odin::ResolvedDependency {
     }
 }
 
-impl crate::odin::Order {
+impl crate::odin::StartOrder {
     /// Redundant providers of shared infrastructure, each paired with the provider that is used instead.
     #[must_use]
     pub fn redundant_providers(&self) -> &[(Name, Name)] {

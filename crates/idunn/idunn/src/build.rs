@@ -1,8 +1,8 @@
-//! The build queue. Background threads turn a target's source into a sealed (finished and immutable) release.
+//! The daemon's build queue. Background threads fetch a service's source and build it into an immutable release.
 //!
-//! A target is a service or site, and a transaction is one deployment of it. The daemon requests one build per
-//! transaction. The repository's recipe lists the steps, and the operator's binding configures the source and the
-//! sandboxes (runners).
+//! The daemon starts one build for each deployment, identifies it by the deployment's ID, and polls its [`Progress`].
+//! The steps come from the recipe, a TOML file in the repository. The repository's URL and the build sandboxes come
+//! from the binding, the operator's configuration file.
 
 pub mod input;
 pub mod runner;
@@ -18,7 +18,7 @@ use crate::config::plan::Plan;
 use crate::release::{self, Manifest};
 use crate::source::{SourceCommit, Sources};
 use crate::system::cgroup::Cgroups;
-use crate::system::command::Cancel;
+use crate::system::command::CancelToken;
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -32,9 +32,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Directories and limits for builds.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The parent of each transaction's workspace. The runners' users must be able to traverse its ancestors.
+    /// The parent of each deployment's workspace. The sandboxes' users must be able to traverse its ancestors.
     pub workspaces: PathBuf,
-    /// The directory with one log per transaction.
+    /// The directory with one log per deployment.
     pub logs: PathBuf,
     /// How many logs are kept.
     pub retain_logs: usize,
@@ -108,7 +108,7 @@ struct State {
 
 #[derive(Debug)]
 struct BuildRequest {
-    transaction: Name,
+    deployment_id: Name,
     binding: Document<Binding>,
     current: Option<Arc<BuiltRelease>>,
     force: bool,
@@ -117,7 +117,7 @@ struct BuildRequest {
 #[derive(Debug)]
 struct BuildEntry {
     progress: Progress,
-    cancel: Cancel,
+    cancel: CancelToken,
 }
 
 impl Builds {
@@ -132,7 +132,7 @@ impl Builds {
         Ok(Self(Arc::new(Shared { options, state: Mutex::default() })))
     }
 
-    /// Queues the build of a transaction, unless it is already queued, running or sealed. A failed build is retried.
+    /// Queues the build of a deployment, unless it is already queued, running or complete. A failed build is retried.
     ///
     /// The new release must be compatible with the state of the `current` release. If the inputs are unchanged, the
     /// result is the `current` release, unless `force` is set.
@@ -141,12 +141,12 @@ impl Builds {
     /// Fails if the queue is full or no thread can be spawned.
     pub fn start(
         &self,
-        transaction: &Name,
+        deployment_id: &Name,
         binding: &Document<Binding>,
         current: Option<Arc<BuiltRelease>>,
         force: bool,
     ) -> Result<(), StartError> {
-        if matches!(self.observe(transaction), Progress::Waiting | Progress::Running(_) | Progress::Sealed(_)) {
+        if matches!(self.observe(deployment_id), Progress::Waiting | Progress::Running(_) | Progress::Sealed(_)) {
             return Ok(());
         }
         let mut state = self.0.state();
@@ -161,9 +161,11 @@ impl Builds {
             thread.map_err(StartError::Thread)?;
             state.worker_count += 1;
         }
-        state.builds.insert(transaction.clone(), BuildEntry { progress: Progress::Waiting, cancel: Cancel::default() });
+        state
+            .builds
+            .insert(deployment_id.clone(), BuildEntry { progress: Progress::Waiting, cancel: CancelToken::default() });
         state.queue.push_back(BuildRequest {
-            transaction: transaction.clone(),
+            deployment_id: deployment_id.clone(),
             binding: binding.clone(),
             current,
             force,
@@ -175,94 +177,96 @@ impl Builds {
     ///
     /// # Errors
     /// Fails if its workspace or its log cannot be created.
-    pub fn mark_failed(&self, transaction: &Name, reason: String) -> io::Result<()> {
-        self.finish_without_building(transaction, &reason, Progress::Failed(reason.clone()))
+    pub fn mark_failed(&self, deployment_id: &Name, reason: String) -> io::Result<()> {
+        self.finish_without_building(deployment_id, &reason, Progress::Failed(reason.clone()))
     }
 
-    /// Makes an installed release the result of a transaction, without building.
-    pub(crate) fn reuse(&self, transaction: &Name, built: &BuiltRelease) -> io::Result<()> {
+    /// Makes an installed release the result of a deployment, without building.
+    pub(crate) fn reuse(&self, deployment_id: &Name, built: &BuiltRelease) -> io::Result<()> {
         let message = format!("reusing release {} of commit {}", built.release, built.facts.revision);
-        self.finish_without_building(transaction, &message, Progress::Sealed(Box::new(built.clone())))
+        self.finish_without_building(deployment_id, &message, Progress::Sealed(Box::new(built.clone())))
     }
 
-    fn finish_without_building(&self, transaction: &Name, message: &str, progress: Progress) -> io::Result<()> {
+    fn finish_without_building(&self, deployment_id: &Name, message: &str, progress: Progress) -> io::Result<()> {
         let options = &self.0.options;
         // Create a workspace so that the normal cleanup also removes this build.
-        fs::create_dir_all(work::Workspace::of(options, transaction).0)?;
-        Log::create(&options.log_path(transaction))?.write_status(message);
-        let entry = BuildEntry { progress, cancel: Cancel::default() };
-        self.0.state().builds.insert(transaction.clone(), entry);
+        fs::create_dir_all(work::Workspace::of(options, deployment_id).0)?;
+        Log::create(&options.log_path(deployment_id))?.write_status(message);
+        let entry = BuildEntry { progress, cancel: CancelToken::default() };
+        self.0.state().builds.insert(deployment_id.clone(), entry);
         Ok(())
     }
 
-    /// Returns the status of a transaction's build.
+    /// Returns the status of a deployment's build.
     #[must_use]
-    pub fn observe(&self, transaction: &Name) -> Progress {
+    pub fn observe(&self, deployment_id: &Name) -> Progress {
         let mut state = self.0.state();
-        if let Some(entry) = state.builds.get(transaction) {
+        if let Some(entry) = state.builds.get(deployment_id) {
             return entry.progress.clone();
         }
-        let Some(built) = work::read_result(&self.0.options, transaction) else { return Progress::Unknown };
+        let Some(built) = work::read_result(&self.0.options, deployment_id) else { return Progress::Unknown };
         let progress = Progress::Sealed(Box::new(built));
-        state.builds.insert(transaction.clone(), BuildEntry { progress: progress.clone(), cancel: Cancel::default() });
+        state
+            .builds
+            .insert(deployment_id.clone(), BuildEntry { progress: progress.clone(), cancel: CancelToken::default() });
         progress
     }
 
     /// Cancels a build asynchronously. Has no effect on a finished build.
-    pub fn cancel(&self, transaction: &Name) {
-        if let Some(entry) = self.0.state().builds.get(transaction) {
+    pub fn cancel(&self, deployment_id: &Name) {
+        if let Some(entry) = self.0.state().builds.get(deployment_id) {
             entry.cancel.cancel();
         }
     }
 
-    /// Returns the directory from which a transaction's sealed release can be installed.
+    /// Returns the directory from which a deployment's finished release can be installed.
     #[must_use]
-    pub fn sealed_release(&self, transaction: &Name) -> PathBuf {
-        work::Workspace::of(&self.0.options, transaction).release()
+    pub fn release_dir(&self, deployment_id: &Name) -> PathBuf {
+        work::Workspace::of(&self.0.options, deployment_id).release()
     }
 
-    /// Returns the path of a transaction's build log.
+    /// Returns the path of a deployment's build log.
     #[must_use]
-    pub fn log(&self, transaction: &Name) -> PathBuf {
-        self.0.options.log_path(transaction)
+    pub fn log(&self, deployment_id: &Name) -> PathBuf {
+        self.0.options.log_path(deployment_id)
     }
 
-    /// The transactions that have a workspace.
+    /// The deployments that have a workspace.
     ///
     /// # Errors
     /// Fails if the directory cannot be listed.
     pub fn workspaces(&self) -> io::Result<Vec<Name>> {
-        let mut transactions = Vec::new();
+        let mut deployment_ids = Vec::new();
         for entry in fs::read_dir(&self.0.options.workspaces)? {
-            transactions.extend(entry?.file_name().to_str().and_then(|name| name.parse::<Name>().ok()));
+            deployment_ids.extend(entry?.file_name().to_str().and_then(|name| name.parse::<Name>().ok()));
         }
-        Ok(transactions)
+        Ok(deployment_ids)
     }
 
-    /// Removes a transaction's build and workspace. An unfinished build is cancelled, and the caller must retry.
+    /// Removes a deployment's build and workspace. An unfinished build is cancelled, and the caller must retry.
     ///
     /// # Errors
     /// Fails if the build is unfinished or the workspace cannot be removed.
-    pub fn remove_workspace(&self, transaction: &Name) -> io::Result<()> {
+    pub fn remove_workspace(&self, deployment_id: &Name) -> io::Result<()> {
         let mut state = self.0.state();
-        if let Some(entry) = state.builds.get(transaction) {
+        if let Some(entry) = state.builds.get(deployment_id) {
             if matches!(entry.progress, Progress::Waiting | Progress::Running(_)) {
                 entry.cancel.cancel();
                 return Err(io::Error::new(
                     io::ErrorKind::ResourceBusy,
-                    format!("the build {transaction} is being cancelled"),
+                    format!("the build {deployment_id} is being cancelled"),
                 ));
             }
-            state.builds.remove(transaction);
+            state.builds.remove(deployment_id);
         }
         drop(state);
-        release::remove(&work::Workspace::of(&self.0.options, transaction).0)
+        release::remove(&work::Workspace::of(&self.0.options, deployment_id).0)
     }
 }
 
 impl Options {
-    fn log_path(&self, transaction: &Name) -> PathBuf {
-        self.logs.join(format!("{transaction}.log"))
+    fn log_path(&self, deployment_id: &Name) -> PathBuf {
+        self.logs.join(format!("{deployment_id}.log"))
     }
 }
 
@@ -275,8 +279,8 @@ impl Shared {
     /// Runs builds until the queue is empty.
     fn run_worker(&self) {
         while let Some((request, cancel)) = self.next_request() {
-            let transaction = request.transaction.clone();
-            let report = |activity: &str| self.set_progress(&transaction, Progress::Running(activity.to_owned()));
+            let deployment_id = request.deployment_id.clone();
+            let report = |activity: &str| self.set_progress(&deployment_id, Progress::Running(activity.to_owned()));
             report("starting");
             // A panic must not leave the build running forever or block the queue.
             let build = || work::build(&self.options, &request, &cancel, &report);
@@ -284,24 +288,24 @@ impl Shared {
             let result = result
                 .unwrap_or_else(|_| Err("internal error: the build thread panicked; see the daemon's log".to_owned()));
             self.set_progress(
-                &transaction,
+                &deployment_id,
                 result.map_or_else(Progress::Failed, |built| Progress::Sealed(Box::new(built))),
             );
         }
     }
 
-    fn next_request(&self) -> Option<(BuildRequest, Cancel)> {
+    fn next_request(&self) -> Option<(BuildRequest, CancelToken)> {
         let mut state = self.state();
         let Some(request) = state.queue.pop_front() else {
             state.worker_count -= 1;
             return None;
         };
-        let cancel = state.builds.get(&request.transaction).map(|entry| entry.cancel.clone()).unwrap_or_default();
+        let cancel = state.builds.get(&request.deployment_id).map(|entry| entry.cancel.clone()).unwrap_or_default();
         Some((request, cancel))
     }
 
-    fn set_progress(&self, transaction: &Name, progress: Progress) {
-        if let Some(entry) = self.state().builds.get_mut(transaction) {
+    fn set_progress(&self, deployment_id: &Name, progress: Progress) {
+        if let Some(entry) = self.state().builds.get_mut(deployment_id) {
             entry.progress = progress;
         }
     }

@@ -21,9 +21,9 @@ use crate::config::document::Problems;
 use crate::daemon::{self, Drivers, NginxOptions, ServeError};
 use crate::odin::OrderError;
 use crate::source::SourceError;
-use crate::store::{History, Incidents, Releases, StateStore, StoreError};
+use crate::store::{History, Incidents, ReleaseStore, StateStore, StoreError};
 use arguments::{Arguments, Command, Output};
-use idunn_promotion::{CommandRejected, Kind};
+use idunn_promotion::{CommandRejected, Operation};
 use idunn_runtime::{Name, ParseNameError};
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -81,7 +81,7 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
     let paths = arguments.paths();
     let nginx = NginxOptions { configuration: "".into(), pid_file: "".into(), error_log: "".into() };
     let ctx = Context {
-        release_store: Releases::new(&paths.state),
+        release_store: ReleaseStore::new(&paths.state),
         // These drivers only inspect services, so the paths of the `idunn-keeper` helper and of nginx are left empty.
         drivers: Drivers::new(paths.clone(), "".into(), nginx),
         state_store: StateStore::new(&paths.state),
@@ -96,9 +96,9 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
             match daemon::serve(options.into_options(ctx.paths, arguments.node)?)? {}
         }
         Command::Up(up) => requests::up(&ctx, &up),
-        Command::Down(down) => requests::request_change(Kind::Down, &ctx, &down),
-        Command::Rollback(rollback) => requests::request_change(Kind::Rollback, &ctx, &rollback),
-        Command::Restart(restart) => requests::request_change(Kind::Restart, &ctx, &restart),
+        Command::Down(down) => requests::request_change(Operation::Down, &ctx, &down),
+        Command::Rollback(rollback) => requests::request_change(Operation::Rollback, &ctx, &rollback),
+        Command::Restart(restart) => requests::request_change(Operation::Restart, &ctx, &restart),
         Command::Init(options) => init::init(&ctx, &arguments.root, &options),
         Command::Odin => crate::odin::server::run(&ctx.paths.registry())
             .map(|()| 0)
@@ -132,7 +132,7 @@ struct Context {
     incidents: Incidents,
     /// The operator's configuration of each target.
     bindings: Bindings,
-    release_store: Releases,
+    release_store: ReleaseStore,
     drivers: Drivers,
 }
 

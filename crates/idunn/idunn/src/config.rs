@@ -1,4 +1,4 @@
-//! A target's configuration.
+//! The two TOML files that configure a service or static site.
 //!
 //! The repository's [`recipe`] requests resources, and the host's [`binding`] grants them. [`admission`] checks that
 //! the two match and combines them into a [`plan`].

@@ -4,14 +4,13 @@
 //! and the next daemon adopts them.
 //!
 //! A target is one service or static site, and `idunn-promotion` is the state machine that decides how to deploy and
-//! restart it. The CLI submits requests by updating the target's `State` in the `StateStore`. Other threads serve
+//! restart it. The CLI submits requests by updating the target's `TargetState` in the `StateStore`. Other threads serve
 //! metrics, send incident notifications, and relay the probes of Odin, the discovery service.
 
 mod drivers;
 mod effects;
 mod failpoints;
 mod handover;
-mod host;
 mod live;
 mod metrics;
 mod migrate;
@@ -21,18 +20,19 @@ mod odin;
 mod registry;
 mod reuse;
 mod schedule;
+mod shared;
 mod signal;
 mod target;
 
 pub use drivers::{Drivers, NginxOptions};
-pub use host::now;
 pub use live::{LiveStatus, Waiting};
+pub use shared::now;
 
 use crate::store::{StateStore, StoreError};
 use crate::system::paths::Paths;
-use host::Host;
-use idunn_promotion::State;
+use idunn_promotion::TargetState;
 use idunn_runtime::Name;
+use shared::Daemon;
 use signal::Signal;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -43,7 +43,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use target::Target;
+use target::Reconciler;
 
 /// The daemon's settings and limits.
 #[derive(Clone, Debug)]
@@ -130,32 +130,35 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
         Some(address) => Some(TcpListener::bind(address).map_err(|source| ServeError::Listen { address, source })?),
         None => None,
     };
-    let host = Arc::new(Host::open(options, state_store)?);
+    let daemon = Arc::new(Daemon::open(options, state_store)?);
     if let Some(listener) = listener {
-        let host = host.clone();
-        std::thread::spawn(move || metrics::run(&host, &listener));
+        let daemon = daemon.clone();
+        std::thread::spawn(move || metrics::run(&daemon, &listener));
     }
-    let relay_host = host.clone();
-    std::thread::spawn(move || relay_host.relay_for_odin());
-    let notifier_host = host.clone();
-    std::thread::spawn(move || notifier::run(&notifier_host));
+    let relay_daemon = daemon.clone();
+    std::thread::spawn(move || relay_daemon.relay_for_odin());
+    let notifier_daemon = daemon.clone();
+    std::thread::spawn(move || notifier::run(&notifier_daemon));
     tracing::info!(state = %state_dir.display(), "serving");
-    watch_store(&host)
+    watch_store(&daemon)
 }
 
 /// Polls the store, spawns a thread for each new target, and wakes a thread when its target's record changes.
-fn watch_store(host: &Arc<Host>) -> ! {
-    let (mut signals, mut last_snapshot, mut last_errors) = (BTreeMap::new(), None, Vec::new());
+fn watch_store(daemon: &Arc<Daemon>) -> ! {
+    let mut signals = BTreeMap::new();
+    let mut last_snapshot = None;
+    let mut last_errors = Vec::new();
     loop {
         let mut errors = Vec::new();
-        match host.state_store.snapshot() {
+        match daemon.state_store.snapshot() {
+            // The store is unchanged, and so are its errors.
             Ok(snapshot)
                 if last_snapshot.as_ref().is_some_and(|last_snapshot| Arc::ptr_eq(last_snapshot, &snapshot)) =>
             {
                 errors.clone_from(&last_errors)
             }
             Ok(snapshot) => {
-                let listing = snapshot.list::<State>();
+                let listing = snapshot.list::<TargetState>();
                 errors.extend(
                     listing
                         .unreadable
@@ -163,7 +166,7 @@ fn watch_store(host: &Arc<Host>) -> ! {
                         .map(|error| format!("{}; its target is not managed", runtime::error_chain(error))),
                 );
                 errors.extend(
-                    listing.records.values().filter_map(|state| wake_or_spawn(host, &mut signals, state).err()),
+                    listing.records.values().filter_map(|state| wake_or_spawn(daemon, &mut signals, state).err()),
                 );
                 last_snapshot = Some(snapshot);
             }
@@ -173,22 +176,26 @@ fn watch_store(host: &Arc<Host>) -> ! {
             errors.iter().for_each(|error| tracing::error!("{error}"));
             last_errors = errors;
         }
-        let poll_interval = host.options.notice;
+        let poll_interval = daemon.options.notice;
         std::thread::sleep(poll_interval);
     }
 }
 
-fn wake_or_spawn(host: &Arc<Host>, signals: &mut BTreeMap<Name, Arc<Signal>>, state: &State) -> Result<(), String> {
+fn wake_or_spawn(
+    daemon: &Arc<Daemon>,
+    signals: &mut BTreeMap<Name, Arc<Signal>>,
+    state: &TargetState,
+) -> Result<(), String> {
     if let Some(signal) = signals.get(&state.target) {
-        signal.wake_for(state.revision);
+        signal.wake_if_outdated(state.revision);
         return Ok(());
     }
     let spawn = || -> io::Result<Arc<Signal>> {
-        if let Err(error) = host.ensure_generation_marker(state) {
+        if let Err(error) = daemon.ensure_generation_marker(state) {
             tracing::warn!(target = %state.target, "cannot write the state generation marker: {}", runtime::error_chain(&*error));
         }
         let signal = Arc::new(Signal::new()?);
-        let target = Target::new(host.clone(), state.target.clone(), signal.clone());
+        let target = Reconciler::new(daemon.clone(), state.target.clone(), signal.clone());
         std::thread::Builder::new().name("target".to_owned()).spawn(move || target.run())?;
         Ok(signal)
     };

@@ -140,6 +140,14 @@ pub(crate) mod modules {
 
 pub(crate) mod odin {
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `StartOrder`")]
+    pub type Order = crate::odin::StartOrder;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `PlannedStart`")]
+    pub type Start = crate::odin::PlannedStart;
+
+    #[doc(hidden)]
     #[deprecated(note = "renamed to `Registry`")]
     pub type Topology<'a> = crate::odin::Registry<'a>;
 
@@ -177,6 +185,10 @@ pub(crate) mod odin {
 }
 
 pub(crate) mod store {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `ReleaseStore`")]
+    pub type Releases = crate::store::ReleaseStore;
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `StateStore`")]
     pub type Control = crate::store::StateStore;
@@ -303,6 +315,14 @@ pub(crate) mod source {
 
 pub(crate) mod command {
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `Deadline`")]
+    pub type Bounds = crate::system::command::Deadline;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `CancelToken`")]
+    pub type Cancel = crate::system::command::CancelToken;
+
+    #[doc(hidden)]
     pub use crate::system::command::Interruption as Ended;
 }
 
@@ -410,7 +430,7 @@ impl crate::store::StateStore {
     }
 }
 
-impl crate::store::Releases {
+impl crate::store::ReleaseStore {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `retain`")]
     pub fn keep(&self, target: &idunn_runtime::Name, needed: &[idunn_runtime::Digest]) -> std::io::Result<()> {
@@ -419,6 +439,13 @@ impl crate::store::Releases {
 }
 
 impl crate::build::Builds {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `release_dir`")]
+    #[must_use]
+    pub fn sealed_release(&self, deployment_id: &idunn_runtime::Name) -> std::path::PathBuf {
+        self.release_dir(deployment_id)
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `mark_failed`")]
     pub fn refuse(&self, transaction: &idunn_runtime::Name, reason: String) -> std::io::Result<()> {
@@ -477,6 +504,13 @@ impl Group {
 
 pub(crate) mod release {
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `InstalledReleases`")]
+    pub type Releases = crate::release::InstalledReleases;
+
+    #[doc(hidden)]
+    pub use crate::release::write_manifest as seal;
+
+    #[doc(hidden)]
     #[deprecated(note = "renamed to `ManifestArtifact`")]
     pub type Sealed = crate::release::ManifestArtifact;
 }
@@ -510,4 +544,19 @@ impl crate::config::binding::Binding {
     pub fn presence_identity(&self) -> crate::config::document::text::AbsolutePath {
         Self::service_key_file(self)
     }
+}
+
+pub(crate) mod binding {
+    #[doc(hidden)]
+    pub use crate::config::binding::StepPermission as Affordance;
+}
+
+pub(crate) mod arguments {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `DriverOptions`")]
+    pub type Host = crate::cli::arguments::DriverOptions;
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `DeploymentSelector`")]
+    pub type Order = crate::cli::arguments::DeploymentSelector;
 }

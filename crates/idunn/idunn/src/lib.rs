@@ -1,5 +1,8 @@
 //! Idunn deploys services and static sites from Git to one Linux host, and controls which process of a service runs,
-//! writes state and receives traffic.
+//! writes data and receives traffic.
+//!
+//! Each service or site is a *target*. Its *recipe*, in the repository, says how to build and run it. Its *binding* is
+//! the operator's configuration on the host.
 //!
 //! The modules follow the stages of a deployment:
 //!
@@ -9,7 +12,7 @@
 //! | [`provision`] | Check and create the host resources that a binding needs |
 //! | [`source`] | Fetch, select and verify a commit |
 //! | [`build`] | Run the build steps in a sandbox |
-//! | [`release`] | Seal and install the artifacts |
+//! | [`release`] | Hash and install the artifacts |
 //! | [`workload`] | Start and stop processes |
 //! | [`odin`] | Check readiness and resolve dependencies |
 //! | [`state`] | Migrate the state directory and hand it to the new process |
@@ -17,9 +20,6 @@
 //!
 //! The [`daemon`] drives these stages, following the decisions of `idunn-promotion`. The [`cli`] sends it requests
 //! through the [`store`].
-//!
-//! Each service or site is a *target*. Its *recipe*, in the repository, says how to build and run it, and its *binding*
-//! is the operator's configuration on the host. *Sealing* a release fixes its content under a digest.
 
 mod accessors;
 pub mod build;

@@ -23,7 +23,7 @@ mod types;
 
 pub use crate::deprecated::odin::*;
 
-pub use order::{Order, OrderError, Start, TargetInterfaces, order};
+pub use order::{OrderError, PlannedStart, StartOrder, TargetInterfaces, order};
 pub use prober::Prober;
 pub use providers::{Offer, UnresolvedReason, is_required, providers};
 pub use readiness::{check_readiness, offers};
@@ -35,9 +35,9 @@ use crate::config::binding::ExternalCapability;
 use crate::config::plan::Plan;
 use crate::daemon::Drivers;
 use crate::release::instance;
-use crate::store::Releases;
+use crate::store::ReleaseStore;
 use cultcache::{Record, Snapshot};
-use idunn_promotion::State;
+use idunn_promotion::TargetState;
 use idunn_runtime::{
     Dependency, DependencyKind, Digest, InstanceCertificate, Lease, Name, ProcessSpec, PublicKey, TrustAnchor,
     unix_millis,
@@ -57,9 +57,10 @@ pub struct Registry<'a> {
     daemon_key: PublicKey,
 }
 
-/// How services without a route are reached.
+/// How to probe workers: services that have no network address and listen on a Unix socket in their sandbox.
 enum WorkerAccess<'a> {
-    Direct(&'a Releases, &'a Drivers),
+    /// By connecting to the socket, which needs the daemon's privileges.
+    Direct(&'a ReleaseStore, &'a Drivers),
     /// Through the daemon that publishes this registry file.
     Relayed(&'a Path),
 }
@@ -84,15 +85,15 @@ impl<'a> Registry<'a> {
     #[must_use]
     pub fn read<'s>(
         registry_records: &Snapshot,
-        states: impl Iterator<Item = &'s State>,
-        releases: &'a Releases,
+        states: impl Iterator<Item = &'s TargetState>,
+        releases: &'a ReleaseStore,
         drivers: &'a Drivers,
         daemon_key: PublicKey,
     ) -> Self {
         let deployed: BTreeSet<Digest> =
-            states.filter_map(State::serving).map(|deployed| deployed.backend().instance).collect();
+            states.filter_map(TargetState::serving).map(|deployed| deployed.backend().instance).collect();
         let mut instances = read_instances(registry_records);
-        // The private records can be ahead of the registry.
+        // Prefer the daemon's own records, which can be newer than the published registry.
         for entry in &mut instances {
             let ProcessSpec { target, release, dependencies, .. } = entry.spec();
             let has_external =

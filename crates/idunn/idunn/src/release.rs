@@ -1,8 +1,8 @@
-//! Content-addressed releases: sealing, atomic read-only installation, verification and removal.
+//! Assembles, installs, verifies and removes releases. A release is the build output of a service or site (a target).
 //!
-//! A release is the build output of a service or site (target). Sealing writes a manifest with the digest of each
-//! artifact. The recipe is the repository's build instructions, a plan is a recipe with the operator's configuration,
-//! and a transaction is one deployment.
+//! A build copies the artifacts that the repository's recipe lists into a directory, and writes a manifest with their
+//! digests. The manifest's own digest is the release's ID. The daemon then installs the directory atomically and
+//! read-only.
 
 mod content;
 pub mod instance;
@@ -30,11 +30,11 @@ use std::path::{Path, PathBuf};
 pub struct Manifest {
     /// The format version.
     pub schema: ManifestSchema,
-    /// The transaction that built the release. It makes each build's ID unique.
+    /// The ID of the deployment that built the release. It makes each build's ID unique.
     pub transaction: Name,
     /// The name of the target.
     pub target: Name,
-    /// The ID of the plan.
+    /// The digest of the configuration that the release was built with.
     pub plan: Digest,
     /// The source commit.
     pub revision: Revision,
@@ -64,7 +64,7 @@ pub struct ManifestArtifact {
     pub digest: Digest,
 }
 
-/// A release cannot be sealed, installed or removed.
+/// A release cannot be assembled, installed or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReleaseError {
     /// An artifact is missing or invalid.
@@ -105,12 +105,12 @@ pub(crate) fn collect(
     budget: &WriteBudget,
 ) -> Result<ManifestArtifact, ReleaseError> {
     let invalid = |problem: String| ReleaseError::Artifact { artifact: artifact.id.to_string(), problem };
-    let source =
-        match tree.canonicalize().and_then(|tree| Ok((tree.join(artifact.source.as_str()).canonicalize()?, tree))) {
-            Ok((source, tree)) if source.starts_with(&tree) => source,
-            Ok(_) => return Err(invalid(format!("{} is a symlink that points outside the source", artifact.source))),
-            Err(error) => return Err(invalid(format!("{}: {error}", artifact.source))),
-        };
+    let resolve = |path: &Path| path.canonicalize().map_err(|error| invalid(format!("{}: {error}", artifact.source)));
+    let tree = resolve(tree)?;
+    let source = resolve(&tree.join(artifact.source.as_str()))?;
+    if !source.starts_with(&tree) {
+        return Err(invalid(format!("{} is a symlink that points outside the source", artifact.source)));
+    }
     let destination = release_dir.join(artifact.destination.as_str());
     let copied = content::copy(&source, &destination, artifact.executable, budget);
     let digest = copied.map_err(|error| invalid(format!("{}: {error}", artifact.source)))?;
@@ -125,7 +125,7 @@ pub(crate) fn collect(
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn seal(release_dir: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError> {
+pub fn write_manifest(release_dir: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError> {
     let text = serde_json::to_vec_pretty(manifest).expect("a manifest is JSON");
     let write = || {
         content::sync(release_dir)?;
@@ -137,11 +137,11 @@ pub fn seal(release_dir: &Path, manifest: &Manifest) -> Result<Digest, ReleaseEr
 
 /// The installed releases of one target. Each directory is named by the release ID in hex.
 #[derive(Clone, Debug)]
-pub struct Releases {
+pub struct InstalledReleases {
     root: PathBuf,
 }
 
-impl Releases {
+impl InstalledReleases {
     /// Opens the release directory `root`, creating it if necessary.
     ///
     /// # Errors
@@ -157,19 +157,19 @@ impl Releases {
         self.root.join(release.hex())
     }
 
-    /// Atomically installs the release in `sealed_dir`, or verifies it if already installed. Safe to retry after an
+    /// Atomically installs the release in `build_output`, or verifies it if already installed. Safe to retry after an
     /// interruption.
     ///
     /// # Errors
-    /// Fails if `sealed_dir` is not that release, or cannot be copied.
-    pub fn install(&self, release: &Digest, sealed_dir: &Path) -> Result<(), ReleaseError> {
+    /// Fails if `build_output` is not that release, or cannot be copied.
+    pub fn install(&self, release: &Digest, build_output: &Path) -> Result<(), ReleaseError> {
         if self.path(release).exists() {
             return self.verify(release).map(drop);
         }
         let staged = self.root.join(format!(".{}", release.hex()));
         let copy = || {
             content::remove(&staged)?;
-            content::copy(sealed_dir, &staged, false, &WriteBudget::unlimited())
+            content::copy(build_output, &staged, false, &WriteBudget::unlimited())
         };
         let install_error = || ReleaseError::io(format!("install release {release} in {}", self.root.display()));
         let result = copy().map_err(install_error()).and_then(|_| {
@@ -204,8 +204,8 @@ impl Releases {
             let id = entry.file_name().to_str().and_then(|name| format!("sha256-{name}").parse::<Digest>().ok());
             if let Some(id) = id {
                 // Use the manifest's mtime. The directory's changes when a host-specific file is copied into it.
-                let sealed_at = entry.path().join(MANIFEST).metadata().and_then(|metadata| metadata.modified());
-                releases.push((sealed_at.unwrap_or(std::time::UNIX_EPOCH), id));
+                let installed_at = entry.path().join(MANIFEST).metadata().and_then(|metadata| metadata.modified());
+                releases.push((installed_at.unwrap_or(std::time::UNIX_EPOCH), id));
             }
         }
         releases.sort_by(|one, other| other.cmp(one));

@@ -1,8 +1,8 @@
 //! Fetches repositories, selects and verifies the commit to deploy, and unpacks its tree.
 //!
 //! The rules come from the binding, the operator's configuration of a service or site (target). It names the one branch
-//! that may be deployed (the admitted branch), the oldest acceptable commit, and optionally the keys that sign release
-//! tags (the release authority). The recipe is the file of build instructions in the commit.
+//! that may be deployed, the oldest acceptable commit, and optionally the keys that must sign release tags. The recipe
+//! is the file of build instructions in the commit.
 
 mod git;
 pub(crate) mod lfs;
@@ -16,7 +16,7 @@ pub use crate::deprecated::source::*;
 
 use crate::config::binding::{Repository, Selection};
 use crate::config::document::text::{Origin, RelativePath, Revision};
-use crate::system::command::Bounds;
+use crate::system::command::Deadline;
 use git::Git;
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ pub struct SourceCommit {
     pub tree: Revision,
     /// The blob ID of the recipe.
     pub recipe: Revision,
-    /// The head of the admitted branch. The commit is on that branch, and descends from the minimum revision.
+    /// The head of the configured branch. The commit is on that branch, and descends from the minimum revision.
     pub head: Revision,
     /// The signed release tag, for the selection `signed-release`.
     pub release: Option<String>,
@@ -106,16 +106,16 @@ impl Sources {
     /// Fetches the repository, then selects and verifies a commit according to the binding. Also returns its recipe.
     ///
     /// # Errors
-    /// Fails if it cannot be fetched or is not admitted.
+    /// Fails if the fetch fails or the commit violates the binding's rules.
     pub fn select(
         &self,
         target: &Name,
         repository: &Repository,
-        bounds: &Bounds,
+        deadline: &Deadline,
     ) -> Result<(SourceCommit, Vec<u8>), SourceError> {
-        let git = self.open_mirror(target, repository, &repository.origin, bounds)?;
+        let git = self.open_mirror(target, repository, &repository.origin, deadline)?;
         let needs_signature = repository.selection == Selection::SignedRelease;
-        git.fetch_admitted(&repository.admitted_ref, needs_signature.then_some(&repository.release_tags))?;
+        git.fetch_branch(&repository.admitted_ref, needs_signature.then_some(&repository.release_tags))?;
         let head = git.head()?;
         let (revision, release_tag) = match (repository.selection, &repository.pinned_revision) {
             (Selection::PinnedObject, Some(revision)) => (revision.clone(), None),
@@ -165,9 +165,9 @@ impl Sources {
         repository: &Repository,
         commit: &SourceCommit,
         destination: &Path,
-        bounds: &Bounds,
+        deadline: &Deadline,
     ) -> Result<(), SourceError> {
-        let git = self.open_mirror(target, repository, &repository.origin, bounds)?;
+        let git = self.open_mirror(target, repository, &repository.origin, deadline)?;
         if !git.has_commit(&commit.revision)? {
             git.fetch_commit(&commit.revision)?;
         }
@@ -183,7 +183,7 @@ impl Sources {
             let origin = origins
                 .get(path)
                 .ok_or_else(|| SourceError::Refused(format!("the binding has no submodule {path}")))?;
-            let git = self.open_mirror(target, repository, origin, bounds)?;
+            let git = self.open_mirror(target, repository, origin, deadline)?;
             if !git.has_commit(revision)? {
                 git.fetch_commit(revision)?;
             }
@@ -200,9 +200,9 @@ impl Sources {
         target: &Name,
         repository: &'a Repository,
         origin: &'a Origin,
-        bounds: &Bounds,
+        deadline: &Deadline,
     ) -> Result<Git<'a>, SourceError> {
         let mirror = mirror_path(&self.root, target, repository, origin);
-        Git::open(&self.root, mirror, repository, origin, bounds.clone())
+        Git::open(&self.root, mirror, repository, origin, deadline.clone())
     }
 }

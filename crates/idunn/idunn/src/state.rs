@@ -1,4 +1,4 @@
-//! A service's state directory: access control, and migration between generations.
+//! Manages a service's data directory: which process may write to it, and migration to a new data format.
 
 pub mod access;
 pub mod migration;

@@ -18,10 +18,10 @@ pub use crate::deprecated::store::*;
 
 pub use history::{History, HistoryEntry};
 pub use incidents::{IncidentRecord, Incidents};
-pub use releases::{Releases, Summary};
+pub use releases::{ReleaseStore, Summary};
 
 use cultcache::{Change, ChangeError, CommitError, File, Listing, Lock, LockError, ReadError, Snapshot, Unreadable};
-use idunn_promotion::State;
+use idunn_promotion::TargetState;
 use idunn_runtime::Name;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -135,7 +135,7 @@ impl StateStore {
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn targets(&self) -> Result<Listing<State>, StoreError> {
+    pub fn targets(&self) -> Result<Listing<TargetState>, StoreError> {
         Ok(self.0.read()?.list())
     }
 
@@ -143,7 +143,7 @@ impl StateStore {
     ///
     /// # Errors
     /// Fails if it cannot be read.
-    pub fn target(&self, target: &Name) -> Result<Option<State>, StoreError> {
+    pub fn target(&self, target: &Name) -> Result<Option<TargetState>, StoreError> {
         Ok(self.0.read()?.get(target.as_str())?)
     }
 
@@ -154,7 +154,7 @@ impl StateStore {
     pub fn change<E: From<StoreError>>(
         &self,
         target: &Name,
-        change: impl Fn(Option<State>) -> Result<State, E>,
+        change: impl Fn(Option<TargetState>) -> Result<TargetState, E>,
     ) -> Result<bool, E> {
         for _ in 0..MAX_UPDATE_ATTEMPTS {
             let old = self.target(target)?;
@@ -169,10 +169,10 @@ impl StateStore {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn replace(&self, old: Option<&State>, new: &State) -> Result<bool, StoreError> {
+    pub fn replace(&self, old: Option<&TargetState>, new: &TargetState) -> Result<bool, StoreError> {
         let snapshot = self.0.read()?;
         let key = new.target.as_str();
-        if snapshot.get::<State>(key)?.as_ref() != old {
+        if snapshot.get::<TargetState>(key)?.as_ref() != old {
             return Ok(false);
         }
         let mut change = snapshot.change();

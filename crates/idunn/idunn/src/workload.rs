@@ -5,7 +5,7 @@
 //! Processes outlive the daemon, so a driver must be able to recover all its state from the host.
 
 pub mod conformance;
-mod facts;
+mod inspector;
 pub mod process;
 pub mod supervisor;
 #[cfg(feature = "systemd")]
@@ -30,7 +30,7 @@ pub(crate) use users::DYNAMIC_USERS;
 /// The variable with the directory of a service's credentials, as in systemd.
 pub const CREDENTIALS_DIRECTORY: &str = "CREDENTIALS_DIRECTORY";
 
-/// The variable with the address on which a candidate must listen.
+/// The variable with the address on which a service must listen.
 pub const LISTEN_ADDRESS_ENV: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
 
 /// The default `PATH` of services, as in systemd.

@@ -1,10 +1,7 @@
-//! Excludes built-in workloads from the demand for nodes. Part of the legacy algorithm.
+//! Determines which of a cluster's workloads and Pods need nodes (the *demand*), for the legacy node autoscaler.
 //!
-//! A workload is excluded only while its spec matches the recorded hash. If the tenant changes it, it counts as demand.
-//!
-//! The *baseline* is the set of those built-in workloads, and the *demand* is everything else that needs a node. A Pod
-//! or workload is *pinned* if it can run only on the existing nodes in its `only_on` list. `wants` is a desired Pod
-//! count, and `follows_node` marks DaemonSet and static Pods.
+//! The built-in workloads that every cluster starts with (the *baseline*) do not count, unless the tenant has changed
+//! their spec. A Pod or workload is *pinned* if it can run only on particular existing nodes.
 
 use super::Options;
 use super::observation::{Observation, Workload, WorkloadKey};
@@ -42,17 +39,20 @@ impl<'a> Demand<'a> {
     /// The part of the demand that a new node could run.
     pub(super) fn unpinned(&self) -> Self {
         Self {
-            workloads: self.workloads.iter().copied().filter(|(workload, _)| workload.only_on.is_none()).collect(),
-            bare_pods: self.bare_pods.iter().copied().filter(|pod| pod.only_on.is_none()).collect(),
+            workloads: self.workloads.iter().copied().filter(|(workload, _)| workload.pinned_to().is_none()).collect(),
+            bare_pods: self.bare_pods.iter().copied().filter(|pod| pod.pinned_to().is_none()).collect(),
             unschedulable_nodes: self.unschedulable_nodes.clone(),
         }
     }
 
     /// The number of schedulable nodes that at least one Pod or workload is pinned to.
     pub(super) fn pinned_nodes(&self) -> usize {
-        let workload_pins =
-            self.workloads.iter().filter(|(_, desired_pods)| *desired_pods > 0).map(|(workload, _)| &workload.only_on);
-        let pinned = workload_pins.chain(self.bare_pods.iter().map(|pod| &pod.only_on)).flatten().flatten();
+        let workload_pins = self
+            .workloads
+            .iter()
+            .filter(|(_, desired_pods)| *desired_pods > 0)
+            .map(|(workload, _)| workload.pinned_to());
+        let pinned = workload_pins.chain(self.bare_pods.iter().map(|pod| pod.pinned_to())).flatten().flatten();
         pinned
             .map(String::as_str)
             .filter(|node| !self.unschedulable_nodes.contains(node))
@@ -63,21 +63,21 @@ impl<'a> Demand<'a> {
     /// Removes demand that no new node would help: Pods that are too large, match no node or are bound to a deleted
     /// node. A workload with a bound Pod remains, such as a Deployment whose new template is too large.
     pub(super) fn retain_satisfiable(mut self, observation: &Observation, options: &Options) -> Self {
-        // `offers` is a node's allocatable resources, and `each` is the requests of one Pod of a workload.
-        let largest = observation.nodes.iter().map(|node| node.offers).fold(options.machine, Resources::component_max);
+        let largest =
+            observation.nodes.iter().map(|node| node.allocatable()).fold(options.machine, Resources::component_max);
         let fits = |requests| largest.has_room_for(Resources::default(), requests);
         let has_bound_pod = |workload: &Workload| {
             let pods = observation.pods.iter().filter(|pod| pod.workload.as_ref() == Some(&workload.key));
-            pods.filter(|pod| !pod.terminal).any(|pod| pod.node.is_some())
+            pods.filter(|pod| !pod.is_finished()).any(|pod| pod.node.is_some())
         };
         let has_eligible_node =
-            |eligible_nodes: &Option<Vec<String>>| eligible_nodes.as_ref().is_none_or(|nodes| !nodes.is_empty());
+            |eligible_nodes: Option<&[String]>| eligible_nodes.is_none_or(|nodes| !nodes.is_empty());
         self.workloads.retain(|(workload, _)| {
-            fits(workload.each) && has_eligible_node(&workload.only_on) || has_bound_pod(workload)
+            fits(workload.requests_per_pod()) && has_eligible_node(workload.pinned_to()) || has_bound_pod(workload)
         });
         self.bare_pods.retain(|pod| match &pod.node {
             Some(node) => observation.nodes.iter().any(|known| known.name == *node),
-            None => fits(pod.requests) && has_eligible_node(&pod.only_on),
+            None => fits(pod.requests) && has_eligible_node(pod.pinned_to()),
         });
         self
     }
@@ -91,13 +91,15 @@ pub(super) fn compute_demand<'a>(observation: &'a Observation, baseline: &Baseli
         .filter(|workload| {
             workload.key.kind != super::observation::WorkloadKind::DaemonSet && !baseline.covers(workload)
         })
-        .map(|workload| (workload, workload.wants))
+        .map(|workload| (workload, workload.desired_pods()))
         .collect();
     let is_observed = |key: &WorkloadKey| observation.workloads.iter().any(|workload| workload.key == *key);
     let bare_pods = observation
         .pods
         .iter()
-        .filter(|pod| !pod.follows_node && !pod.terminal && !pod.workload.as_ref().is_some_and(is_observed))
+        .filter(|pod| {
+            !pod.is_daemon_or_static() && !pod.is_finished() && !pod.workload.as_ref().is_some_and(is_observed)
+        })
         .collect();
     Demand { workloads, bare_pods, unschedulable_nodes: Vec::new() }
 }

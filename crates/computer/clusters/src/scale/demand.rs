@@ -1,8 +1,7 @@
-//! Converts Pod counts and requests into a number of nodes. Part of the legacy algorithm.
+//! Estimates how many nodes a cluster needs from its Pod counts and requests, for the legacy node autoscaler.
 //!
 //! A `Demand` lists the workloads that need nodes, with their desired Pod counts, and the bare Pods, which belong to no
-//! workload. A *pinned* Pod can run only on particular existing nodes, so a new node does not help it. `workload.each`
-//! is the requests of one Pod, and `options.node` is the capacity of one node.
+//! workload. A *pinned* Pod can run only on particular existing nodes, so a new node does not help it.
 
 use super::Options;
 use super::baseline::Demand;
@@ -42,11 +41,12 @@ const MAX_PACKED_PODS: u32 = 10_000;
 
 /// Bin-packs the requests with first-fit decreasing, up to `max_nodes`. Ignores Pods that fit no node.
 fn nodes_by_requests(demand: &Demand<'_>, options: &Options) -> u32 {
+    let node_capacity = options.node;
     let bare_requests = demand.bare_pods.iter().map(|pod| (pod.requests, 1));
     let mut sizes: Vec<(Resources, u32)> = bare_requests
-        .chain(demand.workloads.iter().map(|(workload, desired_pods)| (workload.each, *desired_pods)))
+        .chain(demand.workloads.iter().map(|(workload, desired_pods)| (workload.requests_per_pod(), *desired_pods)))
         .collect();
-    sizes.retain(|(size, _)| options.node.has_room_for(Resources::default(), *size));
+    sizes.retain(|(size, _)| node_capacity.has_room_for(Resources::default(), *size));
     sizes.sort_by(|a, b| b.cmp(a));
     let mut nodes: Vec<Resources> = Vec::new();
     let max_nodes = options.max_nodes.max(1);
@@ -57,7 +57,7 @@ fn nodes_by_requests(demand: &Demand<'_>, options: &Options) -> u32 {
             continue;
         }
         for _ in 0..count.min(max_pods) {
-            if let Some(used) = nodes.iter_mut().find(|used| options.node.has_room_for(**used, size)) {
+            if let Some(used) = nodes.iter_mut().find(|used| node_capacity.has_room_for(**used, size)) {
                 *used = used.plus(size);
             } else if nodes.len() < max_nodes as usize {
                 nodes.push(size);

@@ -1,7 +1,6 @@
-//! Counts the Pods of each node, for scale-in. Part of the legacy algorithm.
+//! Counts the Pods on a node, so that the legacy node autoscaler can tell whether it is idle and may be removed.
 //!
-//! The *baseline* is the set of built-in workloads, whose Pods do not keep a node alive. `names_node` is the node that
-//! an unbound Pod targets by nomination, selector or affinity. `hold_seconds` is how long an idle node is kept.
+//! The *baseline* is the set of built-in workloads, whose Pods do not keep a node alive.
 
 use super::baseline::Baseline;
 use super::observation::{Observation, Pod};
@@ -17,25 +16,27 @@ pub struct Load {
     pub incoming: bool,
 }
 
-/// Computes the load of a node. Ignores DaemonSet and static Pods (`follows_node`) and finished Pods (`terminal`).
+/// Computes the load of a node. Ignores DaemonSet, static and finished Pods.
 #[must_use]
 pub fn load(observation: &Observation, baseline: &Baseline, node: &str) -> Load {
     let mut load = Load::default();
-    for pod in observation.pods.iter().filter(|pod| !pod.terminal && !pod.follows_node) {
+    for pod in observation.pods.iter().filter(|pod| !pod.is_finished() && !pod.is_daemon_or_static()) {
         match pod.node.as_deref() {
             Some(bound) if bound == node && in_baseline(observation, baseline, pod) => load.evictable += 1,
             Some(bound) if bound == node => load.busy += 1,
-            None if pod.names_node.as_deref() == Some(node) => load.incoming = true,
+            None if pod.target_node() == Some(node) => load.incoming = true,
             _ => {}
         }
     }
     load
 }
 
-/// The time at which the newest unbound Pod without a target node is `hold_seconds` old, if that is in the future.
-/// Until then, the scheduler may be about to bind it to an idle node. A Pod of unknown age counts as new.
-pub(super) fn unplaced_until(observation: &Observation, now: i64, hold_seconds: i64) -> Option<i64> {
-    let is_pending = |pod: &&Pod| !pod.terminal && !pod.follows_node && pod.node.is_none() && pod.names_node.is_none();
+/// Returns the time until which scale-in should wait, because the scheduler may be about to bind a new Pod to an idle
+/// node. A pending Pod counts as new for `hold_seconds`, or always if its age is unknown.
+pub(super) fn binding_expected_until(observation: &Observation, now: i64, hold_seconds: i64) -> Option<i64> {
+    let is_pending = |pod: &&Pod| {
+        !pod.is_finished() && !pod.is_daemon_or_static() && pod.node.is_none() && pod.target_node().is_none()
+    };
     let pods = observation.pods.iter().filter(is_pending);
     pods.map(|pod| pod.created.unwrap_or(now) + hold_seconds).filter(|until| *until > now).max()
 }

@@ -1,8 +1,7 @@
-//! Accounts for cordoned, tainted and terminating nodes. Their Pods need no other node, but they accept no new Pods.
-//! Part of the legacy algorithm.
+//! Adjusts the legacy node autoscaler's demand for cordoned, tainted and terminating nodes. Such nodes accept no new
+//! Pods, but the Pods already on them need no other node.
 //!
-//! The autoscaler's `Demand` lists the Pods that need a node: a count per workload, and bare Pods that have no
-//! workload. `closed` marks an unschedulable node, and `terminal` a finished Pod.
+//! A `Demand` lists the Pods that need a node: a count per workload, and bare Pods that have no workload.
 
 use super::baseline::Demand;
 use super::observation::{Observation, Pod, WorkloadKey};
@@ -11,11 +10,13 @@ use std::collections::HashMap;
 /// Subtracts the Pods that run on unschedulable nodes from the demand.
 pub(super) fn exclude<'a>(observation: &'a Observation, demand: &Demand<'a>) -> Demand<'a> {
     let unschedulable_nodes: Vec<&str> =
-        observation.nodes.iter().filter(|node| node.closed).map(|node| node.name.as_str()).collect();
+        observation.nodes.iter().filter(|node| node.is_unschedulable()).map(|node| node.name.as_str()).collect();
     let on_unschedulable_node = |pod: &Pod| pod.node.as_deref().is_some_and(|node| unschedulable_nodes.contains(&node));
     let mut pods_by_workload: HashMap<&WorkloadKey, u32> = HashMap::new();
-    // A terminating (`going`) Pod is not subtracted, because its replacement needs another node.
-    for pod in observation.pods.iter().filter(|pod| !pod.terminal && !pod.going && on_unschedulable_node(pod)) {
+    // A terminating Pod is not subtracted, because its replacement needs another node.
+    for pod in
+        observation.pods.iter().filter(|pod| !pod.is_finished() && !pod.is_terminating() && on_unschedulable_node(pod))
+    {
         if let Some(key) = &pod.workload {
             *pods_by_workload.entry(key).or_default() += 1;
         }

@@ -1,4 +1,4 @@
-//! Helpers for reporting on unschedulable Pods. Part of the legacy algorithm.
+//! Queries with which a caller of the legacy node autoscaler can explain why Pods are still pending.
 //!
 //! An `Observation` is the node autoscaler's snapshot of a cluster. It has one claim per requested machine, which is
 //! `Coming` until its node has joined. `options.machine` is the total size of a new machine, and `options.node` is the
@@ -8,21 +8,26 @@ use super::observation::{ClaimState, Observation, Pod};
 use super::resources::Resources;
 use super::{Action, Decision, Options};
 
-/// The unbound Pods that the scheduler marked unschedulable (`refused`). Omits Pods that are finished (`terminal`),
-/// terminating (`going`), or DaemonSet or static Pods (`follows_node`).
+/// The unbound Pods that the scheduler marked unschedulable. Omits finished, terminating, DaemonSet and static Pods.
 pub fn unschedulable_pods(observation: &Observation) -> impl Iterator<Item = &Pod> {
-    observation
-        .pods
-        .iter()
-        .filter(|pod| pod.refused && pod.node.is_none() && !pod.terminal && !pod.going && !pod.follows_node)
+    observation.pods.iter().filter(|pod| {
+        pod.is_marked_unschedulable()
+            && pod.node.is_none()
+            && !pod.is_finished()
+            && !pod.is_terminating()
+            && !pod.is_daemon_or_static()
+    })
 }
 
 /// The largest request that a node could satisfy. Until a node reports its allocatable resources, this is the machine
 /// size.
 #[must_use]
 pub fn max_allocatable(observation: &Observation, options: &Options) -> Resources {
-    let allocatable =
-        observation.nodes.iter().map(|node| node.offers).filter(|allocatable| *allocatable != Resources::default());
+    let allocatable = observation
+        .nodes
+        .iter()
+        .map(|node| node.allocatable())
+        .filter(|allocatable| *allocatable != Resources::default());
     allocatable
         .reduce(Resources::component_max)
         .map_or(options.machine, |allocatable| allocatable.component_max(options.node))

@@ -1,8 +1,10 @@
-//! Tests of parsing and serializing files.
+//! Tests of parsing and serializing record files. A file consists of a magic string, a catalogue of schemas, and
+//! records of the form (key, schema, timestamp, payload).
 
 use super::*;
 use proptest::prelude::*;
 
+/// Builds a file with an empty record for each (type, schema, key).
 fn contents(records: &[(&str, &str, &str)]) -> Contents {
     let mut contents = Contents::default();
     for (kind, schema, key) in records {
@@ -27,20 +29,27 @@ fn round_trip_is_independent_of_insertion_order() {
 
 #[test]
 fn foreign_catalogue_entries_are_preserved() {
-    let entry =
-        CatalogueEntry("a.v1".into(), "a".into(), "?".into(), "hash".into(), "{}".into(), vec![], vec!["m".into()]);
-    let record = ("key", "a.v1", "then", serde_bytes::Bytes::new(b"\xc1"));
+    let entry = CatalogueEntry {
+        layout_name: "?".into(),
+        content_hash: "hash".into(),
+        json_description: "{}".into(),
+        compatible_schemas: vec![],
+        members: vec!["m".into()],
+        ..CatalogueEntry::new("a.v1", "a")
+    };
+    let record = ("key", "a.v1", "timestamp", serde_bytes::Bytes::new(b"\xc1"));
     let file = rmp_serde::to_vec(&(MAGIC, [entry], [record])).unwrap();
     let mut contents = Contents::parse(&file).unwrap();
     assert_eq!(contents.to_bytes(), file);
     let raw = contents.records.values().next().unwrap().clone();
     contents.insert(Id { kind: "a".into(), key: "second".into() }, raw);
-    assert_eq!(Contents::parse(&contents.to_bytes()).unwrap().catalogue["a.v1"].3, "hash");
+    assert_eq!(Contents::parse(&contents.to_bytes()).unwrap().catalogue["a.v1"].content_hash, "hash");
 }
 
 #[test]
 fn parse_errors_name_the_cause() {
-    let (entry, record) = (|| CatalogueEntry::new("a.v1", "a"), ("key", "a.v1", "then", serde_bytes::Bytes::new(b"")));
+    let (entry, record) =
+        (|| CatalogueEntry::new("a.v1", "a"), ("key", "a.v1", "timestamp", serde_bytes::Bytes::new(b"")));
     let empty: [u8; 0] = [];
     assert_eq!(Contents::parse(&empty).unwrap_err().to_string(), "the file is empty");
     assert_eq!(parse_error(("other", [entry()], [record])), "it begins with \"other\" instead of `cultcache.store.v1`");

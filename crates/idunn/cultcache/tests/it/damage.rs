@@ -1,7 +1,7 @@
 //! Tests how the single-file record store handles corrupt files, special files, size limits and permissions.
 //!
 //! `Lamp` is a sample record type, and `put` commits one record. Each commit keeps the file's old contents, the
-//! *previous generation*, as a backup. A snapshot's `owner()` is `None` if the file does not exist.
+//! *previous generation*, as a backup.
 
 use crate::records::{Lamp, file_names, lamp, put, state_file};
 use cultcache::{CommitError, File, LockError, Options, ReadError};
@@ -50,7 +50,7 @@ fn recovery_without_a_previous_generation_starts_empty() {
     fs::write(file.path(), b"damage").unwrap();
     let recovery = file.recover().unwrap().unwrap();
     assert!(!recovery.restored_previous);
-    assert_eq!(file.read().unwrap().owner(), None);
+    assert!(!file.read().unwrap().file_exists());
     assert_eq!(file_names(&directory).len(), 2, "only the lock file and the renamed corrupt file should remain");
 }
 

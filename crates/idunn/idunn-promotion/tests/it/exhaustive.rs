@@ -6,7 +6,7 @@
 
 use crate::schedule::{Fault, Simulation};
 use crate::world::{Behavior, DriverBug, stateful_policy};
-use idunn_promotion::{Kind, Phase, Rollout, RolloutPolicy, Step, TargetType, Writes};
+use idunn_promotion::{Operation, Phase, Rollout, RolloutPolicy, Step, TargetType, Writes};
 
 /// A sequence of commands and its expected result.
 struct Scenario {
@@ -36,7 +36,7 @@ fn site_policy() -> RolloutPolicy {
 
 fn deploy(sim: &mut Simulation, behavior: Behavior, policy: RolloutPolicy) {
     sim.world.add_release(policy, behavior);
-    sim.submit(Kind::Deploy);
+    sim.submit(Operation::Deploy);
 }
 
 const GOOD: Behavior = Behavior::Good;
@@ -54,14 +54,14 @@ const SCENARIOS: [Scenario; 20] = [
     Scenario {
         name: "deployment of the current release",
         initial_releases: &[GOOD],
-        action: |sim| sim.submit(Kind::Deploy),
+        action: |sim| sim.submit(Operation::Deploy),
         policy: stateful_policy,
         expected: FinalState::Release(0),
     },
     Scenario {
         name: "down",
         initial_releases: &[GOOD],
-        action: |sim| sim.submit(Kind::Down),
+        action: |sim| sim.submit(Operation::Down),
         policy: stateful_policy,
         expected: FinalState::Down,
     },
@@ -71,7 +71,7 @@ const SCENARIOS: [Scenario; 20] = [
         action: |sim| {
             sim.world.kill_oldest_process();
             sim.run_until(|world| world.state.restart.as_ref().is_some_and(|tx| tx.phase == Phase::AwaitingReady));
-            sim.submit(Kind::Down);
+            sim.submit(Operation::Down);
         },
         policy: stateful_policy,
         expected: FinalState::Down,
@@ -80,8 +80,8 @@ const SCENARIOS: [Scenario; 20] = [
         name: "down and up again",
         initial_releases: &[GOOD],
         action: |sim| {
-            sim.submit(Kind::Down);
-            sim.submit(Kind::Deploy);
+            sim.submit(Operation::Down);
+            sim.submit(Operation::Deploy);
         },
         policy: stateful_policy,
         expected: FinalState::Release(0),
@@ -92,7 +92,7 @@ const SCENARIOS: [Scenario; 20] = [
         action: |sim| {
             sim.world.kill_oldest_process();
             sim.run_until(|world| world.state.restart.is_some());
-            sim.submit(Kind::Down);
+            sim.submit(Operation::Down);
             deploy(sim, Behavior::ReportsFailure, stateful_policy());
         },
         policy: stateful_policy,
@@ -102,9 +102,9 @@ const SCENARIOS: [Scenario; 20] = [
         name: "removal",
         initial_releases: &[GOOD],
         action: |sim| {
-            sim.submit(Kind::Down);
+            sim.submit(Operation::Down);
             sim.run_until(|world| world.state.is_down() && world.state.deployment.is_none());
-            sim.submit(Kind::Remove);
+            sim.submit(Operation::Remove);
         },
         policy: stateful_policy,
         expected: FinalState::NothingDeployed,
@@ -211,7 +211,7 @@ const SCENARIOS: [Scenario; 20] = [
     Scenario {
         name: "rollback",
         initial_releases: &[GOOD, GOOD],
-        action: |sim| sim.submit(Kind::Rollback),
+        action: |sim| sim.submit(Operation::Rollback),
         policy: site_policy,
         expected: FinalState::Release(0),
     },
@@ -303,8 +303,10 @@ fn inject(sim: &mut Simulation, event: Event) -> Fault {
 
 /// Runs a scenario and returns its number of steps. On failure, prints a trace and panics.
 fn assert_passes(scenario: &Scenario, events: &[(usize, Event)]) -> usize {
-    run_scenario(scenario, events, false).0.unwrap_or_else(|error| {
-        println!("{}", run_scenario(scenario, events, true).1.join("\n"));
+    let (result, _) = run_scenario(scenario, events, false);
+    result.unwrap_or_else(|error| {
+        let (_, trace) = run_scenario(scenario, events, true);
+        println!("{}", trace.join("\n"));
         panic!("{} with {events:?}: {error}", scenario.name)
     })
 }

@@ -20,14 +20,19 @@ use world::DriverBug;
 /// Default number of random schedules. Override it with `IDUNN_SCHEDULES`.
 const DEFAULT_SCHEDULE_COUNT: u64 = 100_000;
 
+fn run_untraced(seed: u64, bug: DriverBug) -> Result<Stats, String> {
+    let (result, _trace) = schedule::run_random_schedule(seed, bug, false);
+    result
+}
+
 /// Runs the seeds in parallel. Returns their statistics, or a seed that fails.
-fn first_failure(seeds: std::ops::Range<u64>, bug: DriverBug) -> Result<Stats, u64> {
+fn run_schedules(seeds: std::ops::Range<u64>, bug: DriverBug) -> Result<Stats, u64> {
     let workers = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
     let found_failure = AtomicBool::new(false);
     let run_seeds = |worker: u64| {
         let mut stats = Stats::default();
         for seed in (seeds.start + worker..seeds.end).step_by(usize::try_from(workers).unwrap()) {
-            match schedule::run_random_schedule(seed, bug, false).0 {
+            match run_untraced(seed, bug) {
                 _ if found_failure.load(Ordering::Relaxed) => break,
                 Ok(partial) => stats.add(partial),
                 Err(_) => {
@@ -72,8 +77,8 @@ fn simulation_detects_injected_bugs() {
         (DriverBug::SkipsMigration, "writes to None"),
         (DriverBug::MountsWritableEarly, "counted as reversible"),
     ] {
-        let seed = first_failure(0..5000, bug).expect_err("no schedule detected the bug");
-        let error = schedule::run_random_schedule(seed, bug, false).0.unwrap_err();
+        let seed = run_schedules(0..5000, bug).expect_err("no schedule detected the bug");
+        let error = run_untraced(seed, bug).unwrap_err();
         assert!(error.contains(expected), "{bug:?}: {error}");
     }
 }
@@ -85,32 +90,21 @@ fn any_schedule_is_safe_and_converges() {
     }
     let schedules =
         std::env::var("IDUNN_SCHEDULES").map_or(DEFAULT_SCHEDULE_COUNT, |count| count.parse().expect("it is a number"));
-    match first_failure(0..schedules, DriverBug::None) {
+    match run_schedules(0..schedules, DriverBug::None) {
         Err(seed) => replay(seed),
         Ok(stats) => {
             println!("{schedules} schedules: {stats:?}");
-            let Stats {
-                deployed,
-                sites_deployed,
-                failed_before_fencing,
-                failed_after_fencing,
-                restarted,
-                superseded,
-                hung,
-                ..
-            } = stats;
-            let Stats { unchanged, down, removed, .. } = stats;
             let outcome_counts = [
-                deployed,
-                sites_deployed,
-                failed_before_fencing,
-                failed_after_fencing,
-                restarted,
-                superseded,
-                hung,
-                unchanged,
-                down,
-                removed,
+                stats.deployed,
+                stats.sites_deployed,
+                stats.failed_before_fencing,
+                stats.failed_after_fencing,
+                stats.restarted,
+                stats.superseded,
+                stats.hung,
+                stats.unchanged,
+                stats.down,
+                stats.removed,
             ];
             let rarest = outcome_counts.into_iter().min();
             assert!(rarest > Some(100), "some outcomes are rarely covered: {stats:?}");

@@ -7,11 +7,16 @@
 use crate::random::Random;
 use crate::world::{DaemonMemory, DriverBug, World, operator_brake, record_attempt, stateful_policy};
 use idunn_promotion::{
-    BrakeState, Condition, Effect, Failure, Kind, Outcome, Request, Rollout, RolloutPolicy, State, Step, TargetType,
-    Wait, Writes, next,
+    BrakeState, Condition, Effect, Failure, Operation, Outcome, Request, Rollout, RolloutPolicy, Step, TargetState,
+    TargetType, Wait, Writes, next,
 };
 use idunn_runtime::Name;
 use std::time::Duration;
+
+const MAX_QUEUED_COMMANDS: usize = 3;
+const MAX_STEPS_TO_CONVERGE: usize = 3000;
+/// More effects than this without a state change or a wait count as a busy loop.
+const MAX_CONSECUTIVE_EFFECTS: u32 = 12;
 
 /// Counts transaction outcomes, to check the simulation's coverage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,15 +51,15 @@ impl Stats {
     }
 
     /// Counts the transactions that finished between the two states.
-    fn record_outcomes(&mut self, old: &State, new: &State) {
+    fn record_outcomes(&mut self, old: &TargetState, new: &TargetState) {
         for (old, new) in [(&old.deployment, &new.deployment), (&old.restart, &new.restart)] {
             let Some(tx) = old.as_ref().filter(|_| new.is_none()) else { continue };
             let is_static_site = tx.release().is_some_and(|release| release.is_site());
             let counter = match (&tx.outcome, tx.kind) {
                 (Some(Outcome::Unchanged), _) => &mut self.unchanged,
-                (Some(Outcome::Succeeded), Kind::Down) => &mut self.down,
-                (Some(Outcome::Succeeded), Kind::Remove) => &mut self.removed,
-                (Some(Outcome::Succeeded), Kind::Restart) => &mut self.restarted,
+                (Some(Outcome::Succeeded), Operation::Down) => &mut self.down,
+                (Some(Outcome::Succeeded), Operation::Remove) => &mut self.removed,
+                (Some(Outcome::Succeeded), Operation::Restart) => &mut self.restarted,
                 (Some(Outcome::Succeeded), _) if is_static_site => &mut self.sites_deployed,
                 (Some(Outcome::Succeeded), _) => &mut self.deployed,
                 (Some(Outcome::FailedAfterFencing(Failure::Superseded)), _) => &mut self.superseded,
@@ -108,12 +113,12 @@ impl Simulation {
     }
 
     /// Submits an operator command.
-    pub(super) fn submit(&mut self, kind: Kind) {
+    pub(super) fn submit(&mut self, kind: Operation) {
         self.submitted_commands += 1;
         let id: Name = format!("up-{}", self.submitted_commands).parse().unwrap();
         self.log(|_| format!("operator: {kind:?} {id}"));
         let request = Request { id, kind, by: String::new(), at: self.world.now };
-        if let Ok(state) = self.world.state.submit(request, 3) {
+        if let Ok(state) = self.world.state.submit(request, MAX_QUEUED_COMMANDS) {
             self.world.state = state;
         }
     }
@@ -181,7 +186,7 @@ impl Simulation {
         self.world.deployment_brake = None;
         self.world.lifecycle_brake = operator_brake(BrakeState::Absent);
         let (mut consecutive_effects, mut resynced) = (0, false);
-        for _ in 0..3000 {
+        for _ in 0..MAX_STEPS_TO_CONVERGE {
             match self.step_once(&mut inject, false)? {
                 Step::Wait(Wait { wake: None, .. }) if resynced => return self.world.check_converged(),
                 // Simulate the daemon's periodic resync.
@@ -196,7 +201,7 @@ impl Simulation {
                 Step::Write(_) => consecutive_effects = 0,
                 Step::Do(_) => consecutive_effects += 1,
             }
-            if consecutive_effects > 12 {
+            if consecutive_effects > MAX_CONSECUTIVE_EFFECTS {
                 return Err("the daemon is busy though nothing changes".to_owned());
             }
             self.simulate_operator();
@@ -253,12 +258,12 @@ fn run_random_operations(sim: &mut Simulation) -> Result<(), String> {
                 sim.world.add_random_release(&mut sim.random, release_policy);
             }
             let kind = match sim.random.below(12) {
-                0 | 1 => Kind::Rollback,
-                2 | 3 => Kind::Down,
-                4 => Kind::Remove,
-                5 => Kind::Redeploy,
-                6 => Kind::Restart,
-                _ => Kind::Deploy,
+                0 | 1 => Operation::Rollback,
+                2 | 3 => Operation::Down,
+                4 => Operation::Remove,
+                5 => Operation::Redeploy,
+                6 => Operation::Restart,
+                _ => Operation::Deploy,
             };
             sim.submit(kind);
         }
@@ -305,13 +310,14 @@ fn cancel_or_expire(sim: &mut Simulation) {
 
 fn inject_host_fault(sim: &mut Simulation) {
     let event = sim.random.below(15);
-    sim.log(|_| format!("disturbance {event}"));
+    sim.log(|_| format!("host fault {event}"));
     match event {
         0..=4 => {
             let index = sim.random.below(3);
             sim.world.kill(index);
         }
         5 => sim.world.reboot(),
+        // The wall clock jumps.
         6 => sim.world.now.unix_millis = sim.random.next() >> 20,
         7 => {
             sim.world.deployment_brake =
@@ -345,10 +351,10 @@ fn random_policy(random: &mut Random) -> RolloutPolicy {
 }
 
 /// Formats a step for the trace.
-fn describe(old: &State, step: &Step) -> String {
+fn describe(old: &TargetState, step: &Step) -> String {
     match step {
         Step::Write(new) => {
-            let phase = |state: &State| {
+            let phase = |state: &TargetState| {
                 let transactions = state.transactions().map(|tx| format!("{} {:?} {}", tx.id, tx.phase, tx.attempt));
                 transactions.collect::<Vec<_>>().join(", ")
             };

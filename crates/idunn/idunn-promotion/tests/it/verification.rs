@@ -7,7 +7,7 @@
 use crate::schedule::{Fault, Simulation};
 use crate::world::{Behavior, DriverBug, operator_brake, stateful_policy};
 use idunn_promotion::{
-    BrakeState, Condition, Effect, Failure, Health, Kind, Outcome, Phase, ProbeResult, ReportedStatus, Rollout,
+    BrakeState, Condition, Effect, Failure, Health, Operation, Outcome, Phase, ProbeResult, ReportedStatus, Rollout,
     RolloutPolicy, Step, Transaction, UnmetDependency, Versioned, Via, Wait, WaitReason, Writes, next,
     registry_entries,
 };
@@ -24,7 +24,7 @@ pub(super) fn with_deployed_release(policy: RolloutPolicy) -> Simulation {
 /// Queues the deployment of a new release, without running it.
 pub(super) fn deploy(sim: &mut Simulation, behavior: Behavior, policy: RolloutPolicy) {
     sim.world.add_release(policy, behavior);
-    sim.submit(Kind::Deploy);
+    sim.submit(Operation::Deploy);
 }
 
 pub(super) fn deployment(sim: &Simulation) -> &Transaction {
@@ -127,7 +127,7 @@ fn unresponsive_candidate_is_aborted_with_the_reason() {
     run_until_phase(&mut sim, Phase::Warming);
     let reason = "no response".to_owned();
     let reasons = run_until_waiting(&mut sim);
-    assert!(reasons.contains(&WaitReason::Unproven(Kind::Deploy, Phase::Warming, reason.clone())), "{reasons:?}");
+    assert!(reasons.contains(&WaitReason::Unproven(Operation::Deploy, Phase::Warming, reason.clone())), "{reasons:?}");
     sim.world.advance_clock(Duration::from_secs(300));
     run_until_phase(&mut sim, Phase::Aborting);
     let failure = Failure::Unproven(Phase::Warming, reason);
@@ -136,12 +136,12 @@ fn unresponsive_candidate_is_aborted_with_the_reason() {
 
 #[test]
 fn draining_ends_early_when_all_clients_disconnect() {
-    for kind in [Kind::Deploy, Kind::Down] {
+    for kind in [Operation::Deploy, Operation::Down] {
         for (clients_disconnected, min_secs, max_secs) in [(false, 15, 60), (true, 1, 5)] {
             let mut sim = with_deployed_release(stateful_policy());
             sim.world.add_release(stateful_policy(), Behavior::Good);
             sim.submit(kind);
-            run_until_phase(&mut sim, if kind == Kind::Down { Phase::Draining } else { Phase::Complete });
+            run_until_phase(&mut sim, if kind == Operation::Down { Phase::Draining } else { Phase::Complete });
             let started = sim.world.now;
             sim.world.clients_disconnected = clients_disconnected;
             sim.run_until(|world| world.state.deployment.as_ref().is_none_or(|tx| tx.phase == Phase::Stopping));
@@ -350,7 +350,7 @@ fn service_stays_down_until_the_next_deployment() {
     let mut sim = with_deployed_release(stateful_policy());
     let old = sim.world.state.current().unwrap();
     assert!(matches!(sim.world.state.check_removal(), Err(idunn_promotion::CommandRejected::Up(_))));
-    sim.submit(Kind::Down);
+    sim.submit(Operation::Down);
     sim.run_until(|world| world.state.is_down());
     // The process keeps running, with its lease, while it drains.
     sim.run_until(|world| world.route.is_none());
@@ -362,7 +362,7 @@ fn service_stays_down_until_the_next_deployment() {
     sim.converge();
     assert!(sim.world.state.restart.is_none() && sim.world.state.incidents.is_empty());
     // The existing release is reused.
-    sim.submit(Kind::Deploy);
+    sim.submit(Operation::Deploy);
     sim.converge();
     let new = sim.world.state.current().unwrap();
     assert_eq!((new.release(), sim.world.route), (old.release(), Some(new.backend())));
@@ -400,7 +400,7 @@ fn deployment_times_out_if_processes_are_unobservable() {
 #[test]
 fn unobservable_shutdown_opens_an_incident() {
     let mut sim = with_deployed_release(stateful_policy());
-    sim.submit(Kind::Down);
+    sim.submit(Operation::Down);
     run_until_phase(&mut sim, Phase::Stopping);
     for _ in 0..100 {
         sim.world.observe(&mut sim.memory, &mut sim.random, false).unwrap();
@@ -509,7 +509,7 @@ fn a_restart_request_that_an_older_daemon_began_is_completed() {
     let before = sim.world.state.current().unwrap();
     deploy(&mut sim, Behavior::Good, stateful_policy());
     run_until_phase(&mut sim, Phase::Preparing);
-    sim.world.state.deployment.as_mut().unwrap().kind = Kind::Restart;
+    sim.world.state.deployment.as_mut().unwrap().kind = Operation::Restart;
     sim.converge();
     let after = sim.world.state.current().unwrap();
     assert!(after.release() == before.release() && after.backend() != before.backend());

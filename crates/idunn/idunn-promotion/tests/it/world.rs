@@ -12,7 +12,8 @@ mod processes;
 use crate::random::Random;
 use idunn_promotion::{
     Attempts, Backend, Brake, BrakeOwner, BrakeState, Build, Deadlines, Effect, Grant, Observed, RegistryEntry,
-    ReleaseSpec, Rollout, RolloutPolicy, State, TargetType, Time, Transaction, UnmetDependency, Verdict, Versioned,
+    ReleaseSpec, Rollout, RolloutPolicy, TargetState, TargetType, Time, Transaction, UnmetDependency, Verdict,
+    Versioned,
 };
 use idunn_runtime::{Digest, Name};
 use std::time::Duration;
@@ -70,7 +71,7 @@ pub(super) enum DriverBug {
     None,
     /// The lease lock is reported free while it is held.
     HidesHeldLock,
-    /// Every challenge returns the expected response, whatever the process's state.
+    /// Every probe returns the expected response, whatever the process's state.
     FakesProbeResults,
     /// The route is reported absent when its backend is not running.
     HidesStaleRoute,
@@ -123,7 +124,7 @@ struct MigratedCopy {
 /// Everything outside the daemon's memory.
 pub(super) struct World {
     pub(super) now: Time,
-    pub(super) state: State,
+    pub(super) state: TargetState,
     pub(super) bug: DriverBug,
     /// If set, deployed releases stop misbehaving, so that the run can converge.
     pub(super) is_converging: bool,
@@ -131,9 +132,9 @@ pub(super) struct World {
     pub(super) lifecycle_brake: Brake,
     /// Unmet dependencies.
     pub(super) unmet_dependencies: Vec<UnmetDependency>,
-    /// Whether Odin is reachable.
+    /// Whether Odin, the service discovery server, is reachable.
     pub(super) odin_reachable: bool,
-    /// The verdict of a managed Odin, if the host has one.
+    /// Odin's assessment of the process that is being deployed, if the host runs Odin.
     pub(super) verdict: Option<Verdict>,
     /// Whether all clients have disconnected from the draining process.
     pub(super) clients_disconnected: bool,
@@ -170,7 +171,7 @@ impl World {
         let now = Time { boot: Digest::from_bytes([0; 32]), up_millis: 1_000_000, unix_millis: 0 };
         Self {
             now,
-            state: State::new("target".parse().unwrap(), now),
+            state: TargetState::new("target".parse().unwrap(), now),
             bug,
             is_converging: false,
             deployment_brake: None,
@@ -281,7 +282,7 @@ impl World {
 }
 
 /// Returns the deployment that must migrate data for `release`. The current release needs no migration.
-fn migrating_deployment(state: &State, release: Digest, behavior: Behavior) -> Option<&Transaction> {
+fn migrating_deployment(state: &TargetState, release: Digest, behavior: Behavior) -> Option<&Transaction> {
     let is_new_release = state.current().is_some_and(|current| current.release().id() != release);
     let release_migrates =
         matches!(behavior, Behavior::Migrates | Behavior::CannotMigrate | Behavior::FailsAfterMigration);

@@ -7,14 +7,14 @@
 //! `ledger <directory> --alone 127.0.0.1:8080` runs it without Idunn.
 //!
 //! Idunn is the deployment daemon. It grants the *write lease* to one process at a time, so that an old and a new
-//! release never write together. It posts health probes to `PATH`, which `Service::answer` handles.
+//! release never write together. It posts health probes to `PROBE_PATH`, which `Service::answer` handles.
 
 #[path = "../http/mod.rs"]
 mod http;
 mod journal;
 
 use http::{Request, Response, Server};
-use idunn_runtime::{CONTENT_TYPE, Health, PATH, Service, Termination};
+use idunn_runtime::{CONTENT_TYPE, Health, PROBE_PATH, Service, Termination};
 use journal::Journal;
 use std::error::Error;
 use std::net::TcpListener;
@@ -87,7 +87,7 @@ fn handle(service: &Service, journal: &Journal, request: &Request) -> Response {
                 Err(error) => internal_error(error),
             }
         }
-        ("POST", PATH) => match service.answer(&request.body) {
+        ("POST", PROBE_PATH) => match service.answer(&request.body) {
             Ok(body) => Response { status: "200 OK", content_type: CONTENT_TYPE, retry_after_seconds: None, body },
             Err(error) => Response::text("400 Bad Request", format!("{error}\n")),
         },

@@ -63,8 +63,7 @@ impl LeaseFile {
     pub fn grant(&self, lease: &Lease) -> Result<(), GrantError> {
         let path = || self.file.path().to_owned();
         let snapshot = self.file.read()?;
-        // A snapshot has an owner only if the file exists.
-        if snapshot.owner().is_some() {
+        if snapshot.file_exists() {
             let existing = snapshot.get::<Lease>(self.target.as_str()).ok().flatten();
             return if existing.as_ref() == Some(lease) { Ok(()) } else { Err(GrantError::Granted(path())) };
         }

@@ -6,9 +6,9 @@
 
 use crate::samples::{anchor, idunn_key, instance_key, name, spec};
 use idunn_runtime::{
-    BUNDLE, Challenge, Digest, Health, HealthReport, INSTANCE_KEY_ENV, IdentityBundle, InstanceCertificate,
-    LISTEN_ADDRESS_ENV, Lease, LeaseFile, Limits, ProcessSpec, ReportVerifier, Role, Route, SERVICE_KEY_ENV,
-    SigningKey, WRITE_LEASE, request_health_report, unix_millis,
+    Challenge, Digest, Health, HealthReport, IDENTITY_BUNDLE_ENV, INSTANCE_KEY_ENV, IdentityBundle,
+    InstanceCertificate, LISTEN_ADDRESS_ENV, Lease, LeaseFile, Limits, ProcessSpec, ReportVerifier, Role, Route,
+    SERVICE_KEY_ENV, SigningKey, WRITE_LEASE_ENV, request_health_report, unix_millis,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -53,7 +53,7 @@ impl Instance {
         std::fs::write(directory.join(INSTANCE_KEY_ENV), [2; 32]).unwrap();
         std::fs::write(directory.join(SERVICE_KEY_ENV), std::fs::read(root.join("identity.cc")).unwrap()).unwrap();
         let mut command = build_command(&directory);
-        command.env(BUNDLE, &directory).env(LISTEN_ADDRESS_ENV, address.to_string());
+        command.env(IDENTITY_BUNDLE_ENV, &directory).env(LISTEN_ADDRESS_ENV, address.to_string());
         Self { bundle, address, process: ProcessGuard::spawn(&mut command) }
     }
 
@@ -62,7 +62,7 @@ impl Instance {
         let (spec, certificate) = (self.bundle.spec(), self.bundle.certificate());
         let anchor =
             idunn_runtime::TrustAnchor { public_key: service_key.public_key(), signer: service_key.id(), ..anchor() };
-        eventually_blocking("a valid presence", || {
+        eventually_blocking("a valid health report", || {
             let challenge = Challenge::new("test", unix_millis()).unwrap();
             let report =
                 request_health_report(&format!("http://{}", self.address), &spec.target, &challenge, WAIT_TIMEOUT);
@@ -98,14 +98,20 @@ fn create_service_key(root: &Path) -> SigningKey {
     SigningKey::create(&root.join("identity.cc"), Role::Service).unwrap()
 }
 
-/// Sends one request on a new connection. Returns the response's head and body.
-fn send_request(address: SocketAddr, request: &str, body: &str) -> std::io::Result<(String, String)> {
+struct Response {
+    /// The status line and headers.
+    head: String,
+    body: String,
+}
+
+/// Sends one request on a new connection.
+fn send_request(address: SocketAddr, request: &str, body: &str) -> std::io::Result<Response> {
     let mut connection = TcpStream::connect(address)?;
     write!(connection, "{request} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
     let mut response = String::new();
     connection.read_to_string(&mut response)?;
     let (head, body) = response.split_once("\r\n\r\n").ok_or(std::io::ErrorKind::UnexpectedEof)?;
-    Ok((head.to_owned(), body.to_owned()))
+    Ok(Response { head: head.to_owned(), body: body.to_owned() })
 }
 
 fn start_ledger(root: &Path, lease: &Path, instance: &str, key: &SigningKey) -> Instance {
@@ -113,7 +119,7 @@ fn start_ledger(root: &Path, lease: &Path, instance: &str, key: &SigningKey) -> 
     let spec = ProcessSpec { signer: key.id(), ..spec() };
     Instance::start(root, instance, spec, |directory| {
         let mut command = Command::new(example_path("ledger"));
-        command.arg(state).env(WRITE_LEASE, lease);
+        command.arg(state).env(WRITE_LEASE_ENV, lease);
         for secret in [INSTANCE_KEY_ENV, SERVICE_KEY_ENV] {
             command.env(secret, directory.join(secret));
         }
@@ -138,23 +144,23 @@ fn a_ledger_changes_its_writer_without_losing_an_acknowledged_entry() {
 
     let first = start_ledger(root, &path, "first", &key);
     first.wait_for_report(&key, Health::Warming, None);
-    assert!(append(&first, "too early").0.starts_with("HTTP/1.1 503"));
+    assert!(append(&first, "too early").head.starts_with("HTTP/1.1 503"));
     grant(&first, 1);
     for number in 1..=20 {
-        assert_eq!(append(&first, &format!("entry {number}")).1, format!("{number}\n"));
+        assert_eq!(append(&first, &format!("entry {number}")).body, format!("{number}\n"));
     }
 
     // The old instance keeps serving reads while the new one becomes the writer.
     let second = start_ledger(root, &path, "second", &key);
     second.wait_for_report(&key, Health::Warming, None);
     lease_file.revoke().unwrap();
-    let (head, _) = append(&first, "refused");
+    let head = append(&first, "refused").head;
     assert!(head.starts_with("HTTP/1.1 503") && head.contains("Retry-After: 1"), "{head}");
     grant(&second, 2);
-    assert_eq!(append(&second, "entry 21").1, "21\n");
+    assert_eq!(append(&second, "entry 21").body, "21\n");
     for instance in [&first, &second] {
-        assert_eq!(send_request(instance.address, "GET /entries/7", "").unwrap().1, "entry 7\n");
-        assert_eq!(send_request(instance.address, "GET /entries", "").unwrap().1, "21\n");
+        assert_eq!(send_request(instance.address, "GET /entries/7", "").unwrap().body, "entry 7\n");
+        assert_eq!(send_request(instance.address, "GET /entries", "").unwrap().body, "21\n");
     }
 
     // After a kill that leaves a partial entry, the next instance continues from the last complete one.
@@ -164,9 +170,9 @@ fn a_ledger_changes_its_writer_without_losing_an_acknowledged_entry() {
     journal.write_all(b"never acknowl").unwrap();
     let third = start_ledger(root, &path, "third", &key);
     grant(&third, 3);
-    assert_eq!(append(&third, "entry 22").1, "22\n");
-    assert_eq!(send_request(third.address, "GET /entries/22", "").unwrap().1, "entry 22\n");
-    assert!(send_request(third.address, "GET /entries/23", "").unwrap().0.starts_with("HTTP/1.1 404"));
+    assert_eq!(append(&third, "entry 22").body, "22\n");
+    assert_eq!(send_request(third.address, "GET /entries/22", "").unwrap().body, "entry 22\n");
+    assert!(send_request(third.address, "GET /entries/23", "").unwrap().head.starts_with("HTTP/1.1 404"));
 }
 
 fn start_greeter(root: &Path, key: &SigningKey) -> Instance {

@@ -1,14 +1,16 @@
-//! Golden encodings of every record, produced by another implementation of the format.
+//! Checks that the records exchanged between the deployment daemon and a service encode to the same bytes as the files
+//! in `tests/golden`, which another implementation of the format produced. The files are named after the records'
+//! schemas.
 
 use crate::samples;
 use cultcache::Record;
 use std::fmt::Debug;
 
-fn assert_matches_golden<R: Record + PartialEq + Debug>(name: &str, record: &R) {
-    let path = format!("{}/tests/golden/{name}.msgpack", env!("CARGO_MANIFEST_DIR"));
+fn assert_matches_golden<R: Record + PartialEq + Debug>(file_stem: &str, record: &R) {
+    let path = format!("{}/tests/golden/{file_stem}.msgpack", env!("CARGO_MANIFEST_DIR"));
     let bytes = std::fs::read(path).unwrap();
-    assert_eq!(cultcache::decode::<R>(&bytes).unwrap(), *record, "{name}");
-    assert_eq!(cultcache::encode(record).unwrap(), bytes, "{name}");
+    assert_eq!(cultcache::decode::<R>(&bytes).unwrap(), *record, "{file_stem}");
+    assert_eq!(cultcache::encode(record).unwrap(), bytes, "{file_stem}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests that the write lease lets at most one process write a service's data at a time.
 //!
 //! The tests grant and revoke the lease through a `LeaseFile`, as the deployment daemon Idunn does. Each `WriteLease`
-//! stands for one process: the *incumbent* is the old one, and the *candidate* is its replacement.
+//! stands for one process of the service.
 
 use crate::samples::{issue_certificate, lease, name, report, spec, startup_config};
 use idunn_runtime::{Digest, GrantError, Lease, LeaseFile, Service, WriteLease};
@@ -10,21 +10,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use test_support::{WAIT_TIMEOUT, eventually_blocking};
 
-struct Target {
+struct Fixture {
     _directory: tempfile::TempDir,
     path: PathBuf,
     lease_file: LeaseFile,
 }
 
 /// Creates a temporary directory for one service's lease file. No lease is granted yet.
-fn target() -> Target {
+fn fixture() -> Fixture {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("write-lease.cc");
     let lease_file = LeaseFile::new(&path, name("ledger"), None);
-    Target { _directory: directory, path, lease_file }
+    Fixture { _directory: directory, path, lease_file }
 }
 
-impl Target {
+impl Fixture {
     /// Simulates starting the process `instance`, and returns its handle to the lease.
     fn start(&self, instance: &str) -> WriteLease {
         Service::new(startup_config(instance, &self.path)).unwrap().lease().clone()
@@ -37,98 +37,98 @@ fn lease_of(instance: &str, epoch: u64) -> Lease {
 }
 
 #[test]
-fn a_candidate_cannot_write_before_its_process_bound_lease() {
-    let target = target();
-    let candidate = target.start("candidate");
-    assert!(candidate.write().unwrap_err().to_string().contains("no lease is granted"));
-    target.lease_file.grant(&lease_of("incumbent", 1)).unwrap();
-    assert!(candidate.write().unwrap_err().to_string().contains("another instance"));
-    assert_eq!(candidate.current(), None);
-    target.lease_file.revoke().unwrap();
-    let lease = lease_of("candidate", 2);
-    target.lease_file.grant(&lease).unwrap();
-    assert_eq!(candidate.changed(None, WAIT_TIMEOUT), Some(lease.digest()));
-    assert_eq!(candidate.write().unwrap().lease(), lease.digest());
+fn a_new_process_cannot_write_until_the_lease_names_it() {
+    let fixture = fixture();
+    let new_process = fixture.start("new");
+    assert!(new_process.write().unwrap_err().to_string().contains("no lease is granted"));
+    fixture.lease_file.grant(&lease_of("old", 1)).unwrap();
+    assert!(new_process.write().unwrap_err().to_string().contains("another instance"));
+    assert_eq!(new_process.current(), None);
+    fixture.lease_file.revoke().unwrap();
+    let lease = lease_of("new", 2);
+    fixture.lease_file.grant(&lease).unwrap();
+    assert_eq!(new_process.changed(None, WAIT_TIMEOUT), Some(lease.digest()));
+    assert_eq!(new_process.write().unwrap().lease(), lease.digest());
 }
 
 #[test]
 fn the_old_process_rejects_writes_immediately_after_revocation() {
-    let target = target();
-    let incumbent = target.start("incumbent");
+    let fixture = fixture();
+    let old_process = fixture.start("old");
     for epoch in 1..50 {
-        target.lease_file.grant(&lease_of("incumbent", epoch)).unwrap();
-        assert!(incumbent.changed(None, WAIT_TIMEOUT).is_some());
-        drop(incumbent.write().unwrap());
-        target.lease_file.revoke().unwrap();
-        let error = incumbent.write().unwrap_err().to_string();
+        fixture.lease_file.grant(&lease_of("old", epoch)).unwrap();
+        assert!(old_process.changed(None, WAIT_TIMEOUT).is_some());
+        drop(old_process.write().unwrap());
+        fixture.lease_file.revoke().unwrap();
+        let error = old_process.write().unwrap_err().to_string();
         assert!(error.starts_with("this process may not write now") && error.ends_with("try again"), "{error}");
-        eventually_blocking("the lock", || if target.lease_file.is_free().unwrap() { Ok(()) } else { Err("held") });
+        eventually_blocking("the lock", || if fixture.lease_file.is_free().unwrap() { Ok(()) } else { Err("held") });
     }
 }
 
 #[test]
 fn revoked_lease_is_released_when_the_last_write_finishes() {
-    let target = target();
-    let incumbent = target.start("incumbent");
-    target.lease_file.grant(&lease_of("incumbent", 1)).unwrap();
-    incumbent.changed(None, WAIT_TIMEOUT).unwrap();
-    let writes = [incumbent.write().unwrap(), incumbent.write().unwrap()];
-    assert!(!target.lease_file.is_free().unwrap());
-    target.lease_file.revoke().unwrap();
-    assert_eq!(incumbent.changed(Some(lease_of("incumbent", 1).digest()), WAIT_TIMEOUT), None);
-    assert!(incumbent.write().unwrap_err().to_string().contains("revoked"), "new writes should be rejected");
-    let next = lease_of("candidate", 2);
+    let fixture = fixture();
+    let old_process = fixture.start("old");
+    fixture.lease_file.grant(&lease_of("old", 1)).unwrap();
+    old_process.changed(None, WAIT_TIMEOUT).unwrap();
+    let writes = [old_process.write().unwrap(), old_process.write().unwrap()];
+    assert!(!fixture.lease_file.is_free().unwrap());
+    fixture.lease_file.revoke().unwrap();
+    assert_eq!(old_process.changed(Some(lease_of("old", 1).digest()), WAIT_TIMEOUT), None);
+    assert!(old_process.write().unwrap_err().to_string().contains("revoked"), "new writes should be rejected");
+    let next = lease_of("new", 2);
     for write in writes {
-        assert!(!target.lease_file.is_free().unwrap());
-        assert!(matches!(target.lease_file.grant(&next), Err(GrantError::StillHeld(_))));
+        assert!(!fixture.lease_file.is_free().unwrap());
+        assert!(matches!(fixture.lease_file.grant(&next), Err(GrantError::StillHeld(_))));
         drop(write);
     }
-    assert!(target.lease_file.is_free().unwrap());
-    target.lease_file.grant(&next).unwrap();
+    assert!(fixture.lease_file.is_free().unwrap());
+    fixture.lease_file.grant(&next).unwrap();
 }
 
 #[test]
 fn idle_holder_releases_a_revoked_lease() {
-    let target = target();
-    let incumbent = target.start("incumbent");
-    target.lease_file.grant(&lease_of("incumbent", 1)).unwrap();
-    eventually_blocking("the lease", || if target.lease_file.is_free().unwrap() { Err("not taken") } else { Ok(()) });
-    target.lease_file.revoke().unwrap();
-    eventually_blocking("the lock", || if target.lease_file.is_free().unwrap() { Ok(()) } else { Err("held") });
-    drop(incumbent);
+    let fixture = fixture();
+    let old_process = fixture.start("old");
+    fixture.lease_file.grant(&lease_of("old", 1)).unwrap();
+    eventually_blocking("the lease", || if fixture.lease_file.is_free().unwrap() { Err("not taken") } else { Ok(()) });
+    fixture.lease_file.revoke().unwrap();
+    eventually_blocking("the lock", || if fixture.lease_file.is_free().unwrap() { Ok(()) } else { Err("held") });
+    drop(old_process);
 }
 
 #[test]
 fn grant_is_idempotent_and_exclusive() {
-    let target = target();
-    target.lease_file.grant(&lease()).unwrap();
-    target.lease_file.grant(&lease()).unwrap();
-    assert_eq!(target.lease_file.current().unwrap(), Some(lease()));
-    let error = target.lease_file.grant(&lease_of("other", 2)).unwrap_err();
+    let fixture = fixture();
+    fixture.lease_file.grant(&lease()).unwrap();
+    fixture.lease_file.grant(&lease()).unwrap();
+    assert_eq!(fixture.lease_file.current().unwrap(), Some(lease()));
+    let error = fixture.lease_file.grant(&lease_of("other", 2)).unwrap_err();
     assert!(matches!(error, GrantError::Granted(_)));
-    target.lease_file.revoke().unwrap();
-    target.lease_file.revoke().unwrap();
-    assert_eq!(target.lease_file.current().unwrap(), None);
-    assert!(target.lease_file.is_free().unwrap());
+    fixture.lease_file.revoke().unwrap();
+    fixture.lease_file.revoke().unwrap();
+    assert_eq!(fixture.lease_file.current().unwrap(), None);
+    assert!(fixture.lease_file.is_free().unwrap());
 }
 
 #[test]
 fn corrupt_record_blocks_writes_and_can_be_revoked() {
-    let target = target();
-    let incumbent = target.start("incumbent");
-    std::fs::write(&target.path, b"damage").unwrap();
-    assert!(incumbent.write().unwrap_err().to_string().contains("cannot be parsed"));
-    assert!(matches!(target.lease_file.grant(&lease_of("incumbent", 1)), Err(GrantError::Read(_))));
-    target.lease_file.revoke().unwrap();
-    target.lease_file.grant(&lease_of("incumbent", 1)).unwrap();
+    let fixture = fixture();
+    let old_process = fixture.start("old");
+    std::fs::write(&fixture.path, b"damage").unwrap();
+    assert!(old_process.write().unwrap_err().to_string().contains("cannot be parsed"));
+    assert!(matches!(fixture.lease_file.grant(&lease_of("old", 1)), Err(GrantError::Read(_))));
+    fixture.lease_file.revoke().unwrap();
+    fixture.lease_file.grant(&lease_of("old", 1)).unwrap();
 }
 
 /// Two instances write as fast as they can while the lease goes back and forth.
 #[test]
 fn two_instances_never_write_at_the_same_time() {
     const TRANSFERS: u64 = 150;
-    let target = target();
-    let instances = ["one", "other"].map(|instance| (instance, target.start(instance)));
+    let fixture = fixture();
+    let instances = ["one", "other"].map(|instance| (instance, fixture.start(instance)));
     let (active_writers, done) = ([AtomicU64::new(0), AtomicU64::new(0)], AtomicBool::new(false));
     let writes = AtomicU64::new(0);
     std::thread::scope(|scope| {
@@ -159,11 +159,11 @@ fn two_instances_never_write_at_the_same_time() {
         for epoch in 1..=TRANSFERS {
             let writes_before = writes.load(Ordering::SeqCst);
             let next = lease_of(instances[usize::from(epoch % 2 == 0)].0, epoch);
-            eventually_blocking("the grant", || target.lease_file.grant(&next));
+            eventually_blocking("the grant", || fixture.lease_file.grant(&next));
             eventually_blocking("a write", || {
                 if writes.load(Ordering::SeqCst) > writes_before { Ok(()) } else { Err("none") }
             });
-            target.lease_file.revoke().unwrap();
+            fixture.lease_file.revoke().unwrap();
         }
     });
 }

@@ -53,7 +53,7 @@ fn a_report_names_the_lease_that_the_service_holds() {
     let directory = tempfile::tempdir().unwrap();
     let (service, ledger) = (service(&directory), name("ledger"));
     let reported_lease =
-        || parse_response(&ledger, "q", &service.answer(&request("q", &ledger)).unwrap()).unwrap().lease;
+        || parse_response(&ledger, "nonce", &service.answer(&request("nonce", &ledger)).unwrap()).unwrap().lease;
     assert_eq!(reported_lease(), None);
     let file = LeaseFile::new(directory.path().join("lease.cc"), ledger.clone(), None);
     file.grant(&lease()).unwrap();
@@ -68,7 +68,7 @@ fn long_detail_is_truncated_at_a_character_boundary() {
     let directory = tempfile::tempdir().unwrap();
     let (service, ledger) = (service(&directory), name("ledger"));
     service.report(Health::Degraded, &"ü".repeat(1000));
-    let report = parse_response(&ledger, "q", &service.answer(&request("q", &ledger)).unwrap()).unwrap();
+    let report = parse_response(&ledger, "nonce", &service.answer(&request("nonce", &ledger)).unwrap()).unwrap();
     assert_eq!(report.detail.len(), 512);
 }
 
@@ -83,10 +83,10 @@ fn invalid_requests_are_rejected() {
     for id in ["", "two words", "line\n", &"x".repeat(129)] {
         assert!(matches!(error_for(&request(id, &ledger)), RequestError::MessageId), "{id:?}");
     }
-    let other = service.answer(&request("q", &name("other"))).unwrap();
-    assert!(matches!(parse_response(&name("other"), "q", &other), Err(ResponseError::Missing(_))));
-    assert!(matches!(parse_response(&name("other"), "r", &other), Err(ResponseError::OtherQuestion)));
-    assert!(matches!(Service::standalone().answer(&request("q", &ledger)), Err(RequestError::Alone)));
+    let other = service.answer(&request("nonce", &name("other"))).unwrap();
+    assert!(matches!(parse_response(&name("other"), "nonce", &other), Err(ResponseError::Missing(_))));
+    assert!(matches!(parse_response(&name("other"), "other-nonce", &other), Err(ResponseError::OtherQuestion)));
+    assert!(matches!(Service::standalone().answer(&request("nonce", &ledger)), Err(RequestError::Alone)));
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn udp_requests_are_retransmitted_and_never_amplified() {
     let endpoint = format!("udp://{}", socket.local_addr().unwrap());
     assert_eq!(service.answer_datagram(b"application data"), None);
     assert_eq!(
-        service.answer_datagram(&request("q", &name("ledger"))),
+        service.answer_datagram(&request("nonce", &name("ledger"))),
         None,
         "an unpadded request should get no response"
     );
@@ -135,7 +135,7 @@ fn udp_requests_are_retransmitted_and_never_amplified() {
 fn worker_answers_probes_on_its_unix_socket() {
     let directory = tempfile::tempdir().unwrap();
     let (socket, base) =
-        (directory.path().join("presence"), startup_config("instance", &directory.path().join("lease.cc")));
+        (directory.path().join("probe.sock"), startup_config("instance", &directory.path().join("lease.cc")));
     let spec = ProcessSpec { route: None, ..base.bundle.spec().clone() };
     let bundle = IdentityBundle::new(spec.clone(), issue_certificate(&spec, "instance"));
     let service =
@@ -196,5 +196,5 @@ fn inconsistent_configuration_is_rejected() {
     assert!(error_for(StartupConfig { service_key: instance_key(), ..valid() }).contains("operator bound"));
     assert!(error_for(StartupConfig { address: None, ..valid() }).contains("address"));
     assert!(error_for(StartupConfig { write_lease: None, ..valid() }).contains("lease"));
-    assert!(error_for(StartupConfig { socket: Some("/tmp/presence".into()), ..valid() }).contains("socket"));
+    assert!(error_for(StartupConfig { socket: Some("/tmp/probe.sock".into()), ..valid() }).contains("socket"));
 }

@@ -14,8 +14,10 @@ use idunn_runtime::{
 };
 use std::time::Duration;
 
+const NO_FAILURES: [&str; 0] = [];
+
 /// The verifier's expectations. The defaults accept the sample health report.
-struct Case {
+struct Expectations {
     spec: ProcessSpec,
     certificate: InstanceCertificate,
     anchor: TrustAnchor,
@@ -25,7 +27,7 @@ struct Case {
     now: u64,
 }
 
-impl Default for Case {
+impl Default for Expectations {
     fn default() -> Self {
         Self {
             spec: spec(),
@@ -39,7 +41,7 @@ impl Default for Case {
     }
 }
 
-impl Case {
+impl Expectations {
     fn failed_checks(&self, report: &HealthReport) -> Vec<String> {
         let verifier = ReportVerifier {
             expected: &self.spec,
@@ -57,7 +59,7 @@ impl Case {
 
 #[test]
 fn valid_report_is_accepted() {
-    assert_eq!(Case::default().failed_checks(&report()), [""; 0]);
+    assert_eq!(Expectations::default().failed_checks(&report()), NO_FAILURES);
 }
 
 #[test]
@@ -80,16 +82,16 @@ fn every_field_is_checked() {
         ("signer-identity", |report| report.signer = idunn_key().id()),
         ("activation-signer", |report| report.set_instance_signer(idunn_key().id())),
         ("expected-capability-000-missing", |report| report.capabilities.clear()),
-        ("challenge", |report| report.detail = "another:question".to_owned()),
+        ("challenge", |report| report.detail = "another:nonce".to_owned()),
     ];
     for (code, mutate) in mutations {
         let mut signed = unsigned_report();
         mutate(&mut signed);
-        assert_eq!(Case::default().failed_checks(&signed.signed(&service_key(), &instance_key())), [code]);
+        assert_eq!(Expectations::default().failed_checks(&signed.signed(&service_key(), &instance_key())), [code]);
         let mut forged = report();
         mutate(&mut forged);
         assert_eq!(
-            Case::default().failed_checks(&forged),
+            Expectations::default().failed_checks(&forged),
             failed_checks_of_forgery(code),
             "a change after signing should also invalidate both signatures"
         );
@@ -110,34 +112,40 @@ fn failed_checks_of_forgery(code: &str) -> Vec<&str> {
 fn both_keys_must_have_signed() {
     let unknown_key = |role| SigningKey::from_seed(role, &[9; 32]);
     let wrong_service_key = unsigned_report().signed(&unknown_key(Role::Service), &instance_key());
-    assert_eq!(Case::default().failed_checks(&wrong_service_key), ["signature"]);
+    assert_eq!(Expectations::default().failed_checks(&wrong_service_key), ["signature"]);
     let wrong_instance_key = unsigned_report().signed(&service_key(), &unknown_key(Role::Instance));
-    assert_eq!(Case::default().failed_checks(&wrong_instance_key), ["activation-signature"]);
+    assert_eq!(Expectations::default().failed_checks(&wrong_instance_key), ["activation-signature"]);
     // A signature made with the same seed in another role is invalid.
     let wrong_role = unsigned_report().signed(&SigningKey::from_seed(Role::Odin, &[1; 32]), &instance_key());
-    assert_eq!(Case::default().failed_checks(&wrong_role), ["signature"]);
-    assert_eq!(Case::default().failed_checks(&unsigned_report()), ["signature", "activation-signature"]);
+    assert_eq!(Expectations::default().failed_checks(&wrong_role), ["signature"]);
+    assert_eq!(Expectations::default().failed_checks(&unsigned_report()), ["signature", "activation-signature"]);
 }
 
 #[test]
 fn an_old_health_report_cannot_be_replayed_after_a_restart() {
-    let restarted = Case { certificate: issue_certificate(&spec(), "second"), ..Case::default() };
+    let restarted = Expectations { certificate: issue_certificate(&spec(), "second"), ..Expectations::default() };
     assert_eq!(restarted.failed_checks(&report()), ["activation", "instance-id"]);
 }
 
 #[test]
 fn replayed_and_stale_reports_are_rejected() {
-    let failed_checks = |case: Case| case.failed_checks(&report());
-    assert_eq!(failed_checks(Case { after_sequence: 1, ..Case::default() }), ["sequence"]);
-    assert_eq!(failed_checks(Case { now: BASE_TIME_MILLIS + 31_000, ..Case::default() }), [""; 0]);
-    assert_eq!(failed_checks(Case { now: BASE_TIME_MILLIS + 31_001, ..Case::default() }), ["observed-at"]);
-    assert_eq!(failed_checks(Case { now: BASE_TIME_MILLIS - 1001, ..Case::default() }), ["observed-at"]);
+    let failed_checks = |expectations: Expectations| expectations.failed_checks(&report());
+    assert_eq!(failed_checks(Expectations { after_sequence: 1, ..Expectations::default() }), ["sequence"]);
+    assert_eq!(failed_checks(Expectations { now: BASE_TIME_MILLIS + 31_000, ..Expectations::default() }), NO_FAILURES);
+    assert_eq!(
+        failed_checks(Expectations { now: BASE_TIME_MILLIS + 31_001, ..Expectations::default() }),
+        ["observed-at"]
+    );
+    assert_eq!(
+        failed_checks(Expectations { now: BASE_TIME_MILLIS - 1001, ..Expectations::default() }),
+        ["observed-at"]
+    );
     let later = Challenge { nonce: NONCE.to_owned(), asked_at: BASE_TIME_MILLIS + 1001 };
-    assert_eq!(failed_checks(Case { challenge: later, ..Case::default() }), ["observed-at"]);
+    assert_eq!(failed_checks(Expectations { challenge: later, ..Expectations::default() }), ["observed-at"]);
     let (one, other) =
         (Challenge::new("route", BASE_TIME_MILLIS).unwrap(), Challenge::new("route", BASE_TIME_MILLIS).unwrap());
     assert_ne!(one.nonce, other.nonce);
-    assert_eq!(failed_checks(Case { challenge: one, ..Case::default() }), ["challenge"]);
+    assert_eq!(failed_checks(Expectations { challenge: one, ..Expectations::default() }), ["challenge"]);
 }
 
 #[test]
@@ -145,13 +153,16 @@ fn a_lease_must_be_exactly_the_one_that_was_granted() {
     let mut with_lease = unsigned_report();
     with_lease.lease = Some(Digest::of("lease"));
     let with_lease = with_lease.signed(&service_key(), &instance_key());
-    assert_eq!(Case { lease: Some(Digest::of("lease")), ..Case::default() }.failed_checks(&with_lease), [""; 0]);
     assert_eq!(
-        Case { lease: Some(Digest::of("next")), ..Case::default() }.failed_checks(&with_lease),
+        Expectations { lease: Some(Digest::of("lease")), ..Expectations::default() }.failed_checks(&with_lease),
+        NO_FAILURES
+    );
+    assert_eq!(
+        Expectations { lease: Some(Digest::of("next")), ..Expectations::default() }.failed_checks(&with_lease),
         ["projected-write-lease"]
     );
     assert_eq!(
-        Case { lease: Some(Digest::of("lease")), ..Case::default() }.failed_checks(&report()),
+        Expectations { lease: Some(Digest::of("lease")), ..Expectations::default() }.failed_checks(&report()),
         ["projected-write-lease"]
     );
 }
@@ -159,9 +170,9 @@ fn a_lease_must_be_exactly_the_one_that_was_granted() {
 #[test]
 fn expired_or_foreign_trust_anchor_is_rejected() {
     let expired = TrustAnchor { expires_at: Some(BASE_TIME_MILLIS + 1500), ..anchor() };
-    assert_eq!(Case { anchor: expired, ..Case::default() }.failed_checks(&report()), ["trust-anchor"]);
+    assert_eq!(Expectations { anchor: expired, ..Expectations::default() }.failed_checks(&report()), ["trust-anchor"]);
     let foreign = TrustAnchor { service: name("other"), ..anchor() };
-    assert_eq!(Case { anchor: foreign, ..Case::default() }.failed_checks(&report()), ["trust-anchor"]);
+    assert_eq!(Expectations { anchor: foreign, ..Expectations::default() }.failed_checks(&report()), ["trust-anchor"]);
 }
 
 #[test]

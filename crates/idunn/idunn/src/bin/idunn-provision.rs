@@ -1,4 +1,4 @@
-//! `idunn-provision`: prepares a host for its targets and manages their brakes.
+//! `idunn-provision`: creates the directories and keys that a service needs, and pauses or resumes its deployments.
 
 use clap::Parser;
 use idunn::provision::command::{Arguments, run};

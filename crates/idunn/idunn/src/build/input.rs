@@ -1,13 +1,12 @@
 //! Downloads external build inputs as an unprivileged user and verifies their digests.
 //!
-//! An input is a file that the repository's build instructions (the recipe) list by URL and SHA-256. `Bounds` carries
-//! the deadline and cancellation token of the download.
+//! An input is a file that the repository's build instructions (the recipe) list by URL and SHA-256.
 
 #[cfg(test)]
 mod tests;
 
 use crate::config::recipe::ExternalInput;
-use crate::system::command::{Bounds, Subprocess, lock, run_as};
+use crate::system::command::{Deadline, Subprocess, lock, run_as};
 use os_linux::child::ChildLimits;
 use ring::digest::{Context, SHA256};
 use std::fs::{self, File};
@@ -56,7 +55,7 @@ impl Inputs {
         &self,
         input: &ExternalInput,
         download_user: (u32, u32),
-        bounds: &Bounds,
+        deadline: &Deadline,
     ) -> Result<PathBuf, InputError> {
         let path = self.root.join(input.sha256.as_str());
         let io_error = |source| InputError::Io { input: input.id.to_string(), source };
@@ -69,13 +68,13 @@ impl Inputs {
         }
         fs::create_dir_all(&self.root).map_err(io_error)?;
         let staged = path.with_extension("new");
-        let mut file = lock(&staged, bounds).map_err(io_error)?;
+        let mut file = lock(&staged, deadline).map_err(io_error)?;
         // The previous holder of the lock may have downloaded it.
         if is_cached().map_err(io_error)? {
             return Ok(path);
         }
         let fetched =
-            file.set_len(0).map_err(io_error).and_then(|()| self.fetch(input, download_user, &mut file, bounds));
+            file.set_len(0).map_err(io_error).and_then(|()| self.fetch(input, download_user, &mut file, deadline));
         let result = fetched.and_then(|()| fs::rename(&staged, &path).map_err(io_error));
         // Truncate the file but keep it, because other builds may be waiting for its lock.
         result.inspect_err(|_| _ = file.set_len(0)).map(|()| path)
@@ -86,7 +85,7 @@ impl Inputs {
         input: &ExternalInput,
         download_user: (u32, u32),
         file: &mut File,
-        bounds: &Bounds,
+        deadline: &Deadline,
     ) -> Result<(), InputError> {
         let io_error = |source| InputError::Io { input: input.id.to_string(), source };
         let download_error = |problem| InputError::Refused { input: input.id.to_string(), problem };
@@ -108,7 +107,7 @@ impl Inputs {
         }
         command.args(["--url", input.url.as_str()]);
         run_as(&mut command, download_user);
-        let mut curl = Subprocess::start(&mut command, ChildLimits::default(), bounds).map_err(io_error)?;
+        let mut curl = Subprocess::start(&mut command, ChildLimits::default(), deadline).map_err(io_error)?;
         let actual_sha256 = copy_and_hash(curl.by_ref().take(self.maximum_bytes + 1), file).map_err(io_error)?;
         if file.metadata().map_err(io_error)?.len() > self.maximum_bytes {
             return Err(download_error(format!("{} is longer than {} bytes", input.url, self.maximum_bytes)));

@@ -1,8 +1,7 @@
-//! Runs a build step in a sandbox, with only the permissions (affordances) that the binding grants. The binding is the
-//! operator's configuration of the target.
+//! Runs one build step in a sandbox, and enforces its time, memory and disk limits.
 //!
-//! A `Runner` is one sandbox configuration in the binding: its user, its limits and its driver (bubblewrap, Docker or
-//! Podman).
+//! The operator configures each sandbox as a [`Runner`], with a user, limits, permissions and a driver (bubblewrap,
+//! Docker or Podman). This module prepares the step's variables and secrets, and the driver supplies the command line.
 
 mod disk;
 mod engine;
@@ -11,11 +10,11 @@ mod sandbox;
 #[cfg(test)]
 mod tests;
 
-use crate::config::binding::{Affordance, Runner, RunnerDriver};
+use crate::config::binding::{Runner, RunnerDriver, StepPermission};
 use crate::config::document::text::{EnvironmentName, Revision};
 use crate::config::recipe::Step;
 use crate::system::cgroup::{Cgroups, Limits};
-use crate::system::command::{Bounds, Cancel, Interruption, Subprocess, is_root};
+use crate::system::command::{CancelToken, Deadline, Interruption, Subprocess, is_root};
 use log::Log;
 use os_linux::child::ChildLimits;
 use std::collections::BTreeMap;
@@ -89,10 +88,6 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    fn is_granted(&self, affordance: Affordance) -> bool {
-        self.runner.affordances.contains(&affordance)
-    }
-
     fn working_directory(&self) -> String {
         match self.step.working_directory.as_str() {
             "." => WORKSPACE_MOUNT.to_owned(),
@@ -112,7 +107,7 @@ pub fn run(
     paths: StepPaths<'_>,
     cgroups: Option<&Cgroups>,
     log: &mut Log,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<(), StepError> {
     let driver = driver_for(runner.driver);
     let job = prepare_job(runner, step, commit_variable, paths).map_err(StepError::Sandbox)?;
@@ -143,10 +138,10 @@ fn execute(
     job: &Job<'_>,
     cgroups: Option<&Cgroups>,
     log: &mut Log,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<(), StepError> {
     let timeout_seconds = job.runner.timeout_seconds;
-    let bounds = Bounds::new(Duration::from_secs(timeout_seconds.into()), cancel.clone());
+    let deadline = Deadline::new(Duration::from_secs(timeout_seconds.into()), cancel.clone());
     let to_step_error = |error: io::Error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Interruption::TimedOut) => StepError::TimedOut(timeout_seconds),
         Some(Interruption::Cancelled) => StepError::Cancelled,
@@ -158,7 +153,7 @@ fn execute(
         None => rlimits(job.runner),
     };
     let mut command = driver.command(job).map_err(StepError::Sandbox)?;
-    let mut child = Subprocess::start_merged(&mut command, limits, &bounds).map_err(to_step_error)?;
+    let mut child = Subprocess::start_merged(&mut command, limits, &deadline).map_err(to_step_error)?;
     log.copy_from(&mut child, u64::from(job.runner.log_mebibytes) << 20).map_err(to_step_error)?;
     let (status, _) = child.finish().map_err(to_step_error)?;
     // Like a shell, the sandbox reports a fatal signal as exit code 128 + N.
@@ -221,7 +216,7 @@ fn prepare_job<'a>(
             secrets.insert(name, copy);
         }
     }
-    if runner.affordances.contains(&Affordance::BuildCache) {
+    if runner.allows(StepPermission::BuildCache) {
         prepare_cache(paths.cache, runner.user.ids())?;
     }
     Ok(Job { runner, step, paths, environment, secrets })
@@ -273,5 +268,5 @@ pub fn check(runner: &Runner) -> Result<(), String> {
 
 /// Runs a self-check command and returns its status and stderr.
 fn run_check(command: &mut Command) -> io::Result<(ExitStatus, String)> {
-    Subprocess::start(command, ChildLimits::default(), &Bounds::new(CHECK_TIMEOUT, Cancel::default()))?.finish()
+    Subprocess::start(command, ChildLimits::default(), &Deadline::new(CHECK_TIMEOUT, CancelToken::default()))?.finish()
 }

@@ -1,12 +1,12 @@
-//! Runs the build of one deployment (transaction):
+//! Builds one release, on a worker thread of the build queue:
 //!
 //! 1. Selects the commit.
-//! 2. Checks its recipe (the repository's build instructions) against the binding (the operator's configuration).
-//!    Together they form the plan. If nothing has changed, the current release is reused.
-//! 3. Unpacks the source and runs each step in a sandbox (runner).
-//! 4. Seals the release: writes the manifest whose digest becomes the release's ID.
+//! 2. Checks that the binding (the operator's configuration) grants everything that the commit's recipe (its build
+//!    instructions) requests. The checked pair is a `Plan`. If nothing has changed, the current release is reused.
+//! 3. Unpacks the source and runs each step in a sandbox, which the binding calls a runner.
+//! 4. Writes the manifest, whose digest becomes the release's ID.
 //!
-//! The selection and the result are persisted, so that they survive a crash of the daemon.
+//! The selected commit and the result are saved to disk, so that they survive a crash of the daemon.
 
 use super::{BuildRequest, BuiltRelease, Options, prune_logs};
 use crate::build::runner::{self, StepPaths, log::Log, set_owner};
@@ -16,10 +16,10 @@ use crate::config::document::Document;
 use crate::config::plan::Plan;
 use crate::config::recipe::{Artifact, Recipe, SourceKind};
 use crate::release::link::Carry;
-use crate::release::{self, Manifest, ManifestArtifact, ManifestSchema, Releases};
+use crate::release::{self, InstalledReleases, Manifest, ManifestArtifact, ManifestSchema};
 use crate::source::{SourceCommit, lfs};
 use crate::state::migration::{self, DataTransition, data_transition};
-use crate::system::command::{Bounds, Cancel};
+use crate::system::command::{CancelToken, Deadline};
 use crate::system::disk::WriteBudget;
 use crate::util::atomic_file::replace_file;
 use idunn_runtime::{Digest, Name};
@@ -33,13 +33,13 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A transaction's directory. It holds the records `selection` and `built`, the built `release`, and one source tree
-/// per runner.
+/// The directory of one build. It holds the JSON files `selection` and `built`, the finished `release`, and one source
+/// tree per runner.
 pub(super) struct Workspace(pub(super) PathBuf);
 
 impl Workspace {
-    pub(super) fn of(options: &Options, transaction: &Name) -> Self {
-        Self(options.workspaces.join(transaction.as_str()))
+    pub(super) fn of(options: &Options, deployment_id: &Name) -> Self {
+        Self(options.workspaces.join(deployment_id.as_str()))
     }
 
     pub(super) fn release(&self) -> PathBuf {
@@ -69,28 +69,28 @@ struct Selection {
 }
 
 /// Returns the persisted result of a completed build.
-pub(super) fn read_result(options: &Options, transaction: &Name) -> Option<BuiltRelease> {
-    Workspace::of(options, transaction).read(BUILT_RECORD)
+pub(super) fn read_result(options: &Options, deployment_id: &Name) -> Option<BuiltRelease> {
+    Workspace::of(options, deployment_id).read(BUILT_RECORD)
 }
 
 /// Builds a release and passes progress messages to `report`.
 pub(super) fn build(
     options: &Options,
     request: &BuildRequest,
-    cancel: &Cancel,
+    cancel: &CancelToken,
     report: &dyn Fn(&str),
 ) -> Result<BuiltRelease, String> {
-    let BuildRequest { transaction, binding, current, force } = request;
+    let BuildRequest { deployment_id, binding, current, force } = request;
     let open_log = || {
         prune_logs(&options.logs, options.retain_logs.saturating_sub(1))?;
-        Log::create(&options.log_path(transaction))
+        Log::create(&options.log_path(deployment_id))
     };
     let mut log = open_log().map_err(|error| format!("the log cannot be written: {error}"))?;
-    let workspace = Workspace::of(options, transaction);
+    let workspace = Workspace::of(options, deployment_id);
     let current = current.as_deref();
     let build = Build {
         options,
-        transaction,
+        deployment_id,
         binding,
         current,
         force: *force,
@@ -120,11 +120,11 @@ type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
 struct Build<'a> {
     options: &'a Options,
-    transaction: &'a Name,
+    deployment_id: &'a Name,
     binding: &'a Document<Binding>,
     current: Option<&'a BuiltRelease>,
     force: bool,
-    cancel: &'a Cancel,
+    cancel: &'a CancelToken,
     report: &'a dyn Fn(&str),
     workspace: Workspace,
     /// The Git LFS pointers that remain in the unpacked source.
@@ -148,7 +148,8 @@ impl Build<'_> {
         let release_dir = self.workspace.release();
         release::remove(&release_dir)?;
         fs::create_dir_all(&release_dir)?;
-        let (mut artifacts, mut inputs) = (self.collect_source_artifacts(&recipe, &selection.commit, log)?, Vec::new());
+        let mut artifacts = self.collect_source_artifacts(&recipe, &selection.commit, log)?;
+        let mut inputs = Vec::new();
         let runners: BTreeSet<&Name> = recipe.steps.iter().map(|step| &step.runner).collect();
         for runner in &runners {
             inputs.extend(self.prepare_runner_tree(&recipe, &selection.commit, runner, log)?);
@@ -165,7 +166,7 @@ impl Build<'_> {
                 &self.write_budget(limit_mib),
             )?);
         }
-        let built = self.seal(plan, selection.commit, inputs, artifacts)?;
+        let built = self.finish_release(plan, selection.commit, inputs, artifacts)?;
         for runner in runners {
             release::remove(&self.runner_tree(runner))?;
         }
@@ -183,12 +184,12 @@ impl Build<'_> {
         Ok(())
     }
 
-    /// Whether `release` is intact and has the same commit, recipe, binding and carried file (an operator's file that
-    /// is copied into a static release).
+    /// Whether `release` is intact and a new build would have the same inputs: the commit, the plan, and the host file
+    /// that the binding's `carry` setting copies into a static site.
     fn is_up_to_date(&self, release: &BuiltRelease, plan: &Plan, commit: &SourceCommit) -> bool {
         let inputs_of = |built: &BuiltRelease| (built.plan.id(), built.commit().revision.clone());
         let binding = &self.binding;
-        let has_carried_file = |installed: &Path| {
+        let has_current_host_file = |installed: &Path| {
             let carry = binding.workload.carry.as_ref().map(|carry| Carry {
                 source: carry.source.as_path().to_owned(),
                 destination: carry.destination.to_string(),
@@ -196,8 +197,8 @@ impl Build<'_> {
             carry.is_none_or(|carry| carry.is_in(installed))
         };
         inputs_of(release) == (plan.id(), commit.revision.clone())
-            && Releases::open(binding.release_root().as_path()).is_ok_and(|releases| {
-                releases.verify(&release.release).is_ok() && has_carried_file(&releases.path(&release.release))
+            && InstalledReleases::open(binding.release_root().as_path()).is_ok_and(|releases| {
+                releases.verify(&release.release).is_ok() && has_current_host_file(&releases.path(&release.release))
             })
     }
 
@@ -214,8 +215,8 @@ impl Build<'_> {
         log.write_status(message);
     }
 
-    fn fetch_bounds(&self) -> Bounds {
-        Bounds::new(Duration::from_secs(self.binding.repository.timeout_seconds.into()), self.cancel.clone())
+    fn fetch_deadline(&self) -> Deadline {
+        Deadline::new(Duration::from_secs(self.binding.repository.timeout_seconds.into()), self.cancel.clone())
     }
 
     fn select_commit(&self, log: &mut Log) -> Result<Selection> {
@@ -228,7 +229,7 @@ impl Build<'_> {
         DirBuilder::new().recursive(true).mode(0o711).create(&self.workspace.0)?;
         let repository = &self.binding.repository;
         self.report_progress(log, &format!("fetching {}", repository.origin));
-        let (commit, recipe) = self.options.sources.select(&self.binding.target, repository, &self.fetch_bounds())?;
+        let (commit, recipe) = self.options.sources.select(&self.binding.target, repository, &self.fetch_deadline())?;
         log.write_status(&format!("selected commit {}", commit.revision));
         let selection = Selection { binding, commit, recipe };
         self.workspace.write(SELECTION_RECORD, &selection)?;
@@ -238,7 +239,7 @@ impl Build<'_> {
     fn unpack(&self, commit: &SourceCommit, destination: &Path) -> Result<()> {
         release::remove(destination)?;
         let (target, repository) = (&self.binding.target, &self.binding.repository);
-        self.options.sources.materialize(target, repository, commit, destination, &self.fetch_bounds())?;
+        self.options.sources.materialize(target, repository, commit, destination, &self.fetch_deadline())?;
         self.lfs_pointers.replace(lfs::pointers(destination)?);
         Ok(())
     }
@@ -292,7 +293,7 @@ impl Build<'_> {
         let mut inputs = Vec::new();
         for input in recipe.external_inputs.iter().filter(|input| input.runner == *runner) {
             self.report_progress(log, &format!("fetching input {}", input.id));
-            let fetched = self.options.inputs.get(input, self.binding.repository.user.ids(), &self.fetch_bounds())?;
+            let fetched = self.options.inputs.get(input, self.binding.repository.user.ids(), &self.fetch_deadline())?;
             let root = tree.canonicalize()?;
             let destination = tree.join(input.destination.as_str());
             let parent = destination.parent().unwrap_or(&tree);
@@ -318,7 +319,7 @@ impl Build<'_> {
             let runner = self.binding.runners.get(&step.runner).ok_or("a step's runner is not in the binding")?;
             release::remove(&scratch)?;
             fs::create_dir(&scratch)?;
-            let name = format!("idunn-{}-{index}", &Digest::of(self.transaction.as_str()).hex()[..16]);
+            let name = format!("idunn-{}-{index}", &Digest::of(self.deployment_id.as_str()).hex()[..16]);
             let cache = self.binding.runner_cache(&step.runner);
             let (workspace, cache) = (&*self.runner_tree(&step.runner), cache.as_path());
             let paths = StepPaths { name: &name, workspace, cache, scratch: &scratch };
@@ -334,7 +335,7 @@ impl Build<'_> {
         Ok(())
     }
 
-    fn seal(
+    fn finish_release(
         &self,
         plan: Plan,
         commit: SourceCommit,
@@ -345,14 +346,14 @@ impl Build<'_> {
         self.check_lfs()?;
         let manifest = Manifest {
             schema: ManifestSchema::V1,
-            transaction: self.transaction.clone(),
+            transaction: self.deployment_id.clone(),
             target: plan.target().clone(),
             plan: plan.id(),
             revision: commit.revision.clone(),
             inputs,
             artifacts,
         };
-        let release = release::seal(&self.workspace.release(), &manifest)?;
+        let release = release::write_manifest(&self.workspace.release(), &manifest)?;
         let built = BuiltRelease { plan, facts: commit, release, manifest };
         self.workspace.write(BUILT_RECORD, &built)?;
         Ok(built)

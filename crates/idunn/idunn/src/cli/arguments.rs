@@ -9,6 +9,7 @@ pub use super::init::Init;
 use super::{CommandError, Result};
 use crate::config::bindings::host_name;
 use crate::daemon::{self, Drivers, NginxOptions};
+pub use crate::deprecated::arguments::*;
 use crate::system::paths::Paths;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::net::SocketAddr;
@@ -71,7 +72,7 @@ pub enum Command {
         incarnations: bool,
     },
     /// Cancel a deployment that has not begun to take over from the running release
-    Cancel(Order),
+    Cancel(DeploymentSelector),
     /// Abandon a stuck deployment and restore the previous release
     Expire(Expire),
     /// Return to the previous release; for a service, it must use the same state generation
@@ -90,7 +91,7 @@ pub enum Command {
     /// Print the logs of a target's last build and of its service
     Logs(Logs),
     /// Diagnose problems on this host and suggest fixes
-    Doctor(Host),
+    Doctor(DriverOptions),
     /// Replace the process of a service with a new one of the same release
     Restart(Change),
     /// Write a recipe and a binding for a Python, Node, Rust or static repository
@@ -136,7 +137,7 @@ pub struct Change {
 
 /// Selects the deployment for `idunn cancel` and `idunn expire`.
 #[derive(Debug, Args)]
-pub struct Order {
+pub struct DeploymentSelector {
     /// A deployment ID from `idunn up` or `idunn status`, or a target name
     pub deployment: String,
     /// Name to record as the requester [default: the current user]
@@ -149,7 +150,7 @@ pub struct Order {
 pub struct Expire {
     /// The deployment to abandon.
     #[command(flatten)]
-    pub order: Order,
+    pub order: DeploymentSelector,
     /// Restore the old release even if the new one may have written incompatible state
     #[arg(long)]
     pub accept_writes: bool,
@@ -176,7 +177,7 @@ pub struct Logs {
 
 /// Host settings for the workload and route drivers.
 #[derive(Debug, Args)]
-pub struct Host {
+pub struct DriverOptions {
     /// Path of the `idunn-keeper` helper [default: in the directory of this executable]
     #[arg(long, env = "IDUNN_KEEPER", value_name = "FILE")]
     pub keeper: Option<PathBuf>,
@@ -200,7 +201,7 @@ pub struct Serve {
     pub listen: Option<SocketAddr>,
     /// Host settings for the drivers.
     #[command(flatten)]
-    pub host: Host,
+    pub host: DriverOptions,
     /// Interval for polling for new requests
     #[arg(long, default_value_t = 250, value_name = "MILLISECONDS", value_parser = clap::value_parser!(u64).range(10..))]
     pub notice_millis: u64,
@@ -243,7 +244,7 @@ impl Arguments {
     }
 }
 
-impl Host {
+impl DriverOptions {
     /// Locates `idunn-keeper`.
     pub(super) fn keeper_path(&self) -> Result<PathBuf> {
         let default_path = || Ok(std::env::current_exe()?.with_file_name("idunn-keeper"));

@@ -1,5 +1,5 @@
-//! Diagnoses problems of a target (a service or static site) that its stored `State` does not show. The CLI checks
-//! these itself, because the daemon cannot report them if it is stopped or its disk is full.
+//! Diagnoses problems of a target (a service or static site) that its stored `TargetState` does not show. The CLI
+//! checks these itself, because the daemon cannot report them if it is stopped or its disk is full.
 //!
 //! A transaction is a deployment or restart, and its candidate is the new process. The write lease lets one process at
 //! a time write the service's data.
@@ -7,7 +7,7 @@
 use super::Context;
 use crate::config::bindings::BindingError;
 use crate::workload::Observed;
-use idunn_promotion::{Failure, Outcome, State, Transaction};
+use idunn_promotion::{Failure, Outcome, TargetState, Transaction};
 use idunn_runtime::{Digest, Name};
 use std::fs;
 
@@ -17,7 +17,7 @@ const MAX_OUTPUT_LINES: usize = 20;
 
 /// Returns the reason that the current release is not serving. Returns `None` during a transaction, which
 /// may have stopped the release on purpose.
-pub(super) fn unavailable_reason(ctx: &Context, state: &State) -> Option<String> {
+pub(super) fn unavailable_reason(ctx: &Context, state: &TargetState) -> Option<String> {
     if state.controlling_transaction().is_some() {
         return None;
     }
@@ -28,6 +28,7 @@ pub(super) fn unavailable_reason(ctx: &Context, state: &State) -> Option<String>
         let is_running = matches!(observed, Observed::Running(_));
         return (!is_running).then(|| "no process of the admitted release is running".to_owned());
     }
+    // A static site is served through a symlink, which must point to its current release.
     let release = state.site?.current().id();
     let built = ctx.release_store.get(&state.target, &release).ok()?;
     let binding = built.plan.binding();
@@ -41,7 +42,7 @@ pub(super) fn unavailable_reason(ctx: &Context, state: &State) -> Option<String>
 }
 
 /// Returns a suggested fix if a deployed target has no binding (the operator's configuration file for it).
-pub(super) fn missing_binding_advice(ctx: &Context, state: &State) -> Option<String> {
+pub(super) fn missing_binding_advice(ctx: &Context, state: &TargetState) -> Option<String> {
     let target = &state.target;
     // Most bindings are named after their target, which avoids loading all of them.
     let default_path = ctx.paths.bindings().join(format!("{target}.toml"));
@@ -58,8 +59,9 @@ pub(super) fn missing_binding_advice(ctx: &Context, state: &State) -> Option<Str
 }
 
 /// Describes a deployment whose candidate crashed with the write lease, and how to resolve it.
-pub(super) fn crash_with_lease_advice(state: &State) -> Option<String> {
-    let (target, id) = (&state.target, &state.deployment.as_ref().filter(|tx| tx.crashed_with_lease())?.id);
+pub(super) fn crash_with_lease_advice(state: &TargetState) -> Option<String> {
+    let deployment = state.deployment.as_ref().filter(|deployment| deployment.crashed_with_lease())?;
+    let (target, id) = (&state.target, &deployment.id);
     Some(format!(
         "{id} exited after taking the write lease and is being retried (see `idunn logs {target}`); \
          `idunn expire {id} --accept-writes` abandons it, restores the previous release and lets queued deployments run"
@@ -91,5 +93,5 @@ pub(super) fn last_output(ctx: &Context, target: &Name, tx: &Transaction) -> Opt
     })?;
     let output = String::from_utf8_lossy(&output);
     let lines = output.lines().skip(output.lines().count().saturating_sub(MAX_OUTPUT_LINES));
-    Some(lines.map(|line| format!("          | {}\n", crate::store::brakes::sanitize(line))).collect())
+    Some(lines.map(|line| format!("          | {}\n", crate::util::text::sanitize(line))).collect())
 }

@@ -1,9 +1,9 @@
 //! `idunn doctor`: diagnoses problems on this host and suggests fixes.
 //!
-//! It checks the host, the stored `State` of each target (a service or site), and each binding (the operator's
+//! It checks the host, the stored `TargetState` of each target (a service or site), and each binding (the operator's
 //! configuration file for a target). It also reports engaged brakes, the switches that pause deployments or restarts.
 
-use super::arguments::Host;
+use super::arguments::DriverOptions;
 use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, print, status};
 use crate::config::binding::Binding;
 use crate::config::document::Document;
@@ -13,7 +13,7 @@ use crate::provision;
 use crate::store::IncidentRecord;
 use crate::store::brakes;
 use crate::system::accounts;
-use idunn_promotion::State;
+use idunn_promotion::TargetState;
 use serde::Serialize;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -25,9 +25,11 @@ const RESTART_WINDOW: Duration = Duration::from_secs(3600);
 #[derive(Debug, Serialize)]
 struct Finding {
     /// True for an error, false for a warning.
-    serious: bool,
+    #[serde(rename = "serious")]
+    is_error: bool,
     /// The subject: the host, or a target.
-    about: String,
+    #[serde(rename = "about")]
+    subject: String,
     /// The description and a suggested fix.
     problem: String,
 }
@@ -37,8 +39,8 @@ struct Findings(Vec<Finding>);
 
 impl Findings {
     /// Adds an error about one target.
-    fn add_target_error(&mut self, state: &State, problem: String) {
-        self.0.push(Finding { serious: true, about: state.target.to_string(), problem });
+    fn add_target_error(&mut self, state: &TargetState, problem: String) {
+        self.0.push(Finding { is_error: true, subject: state.target.to_string(), problem });
     }
 
     fn add_error(&mut self, subject: &str, problem: impl Into<String>) {
@@ -50,15 +52,15 @@ impl Findings {
     }
 
     /// Adds a finding unless it is a duplicate. Several targets can have the same problem.
-    fn add(&mut self, serious: bool, subject: &str, problem: impl Into<String>) {
+    fn add(&mut self, is_error: bool, subject: &str, problem: impl Into<String>) {
         let (subject, problem) = (subject.to_owned(), problem.into());
         if !self.0.iter().any(|existing| existing.problem == problem) {
-            self.0.push(Finding { serious, about: subject, problem });
+            self.0.push(Finding { is_error, subject, problem });
         }
     }
 }
 
-pub(super) fn doctor(ctx: &Context, options: &Host, as_json: bool) -> Result<u8> {
+pub(super) fn doctor(ctx: &Context, options: &DriverOptions, as_json: bool) -> Result<u8> {
     check_owner(&ctx.paths.state)?;
     let mut findings = Findings::default();
     check_host(ctx, &mut findings);
@@ -83,12 +85,12 @@ pub(super) fn doctor(ctx: &Context, options: &Host, as_json: bool) -> Result<u8>
             }
         },
     }
-    let has_errors = findings.0.iter().any(|finding| finding.serious);
+    let has_errors = findings.0.iter().any(|finding| finding.is_error);
     if as_json {
         print(&(serde_json::to_string_pretty(&findings.0).map_err(std::io::Error::from)? + "\n"))?;
     } else {
-        for Finding { serious, about: subject, problem } in &findings.0 {
-            print(&format!("{} {subject}: {problem}\n", if *serious { "wrong  " } else { "notice " }))?;
+        for Finding { is_error, subject, problem } in &findings.0 {
+            print(&format!("{} {subject}: {problem}\n", if *is_error { "wrong  " } else { "notice " }))?;
         }
         if findings.0.is_empty() {
             print("No problems found.\n")?;
@@ -119,9 +121,9 @@ fn check_host(ctx: &Context, findings: &mut Findings) {
     if let Err(error) = ctx.paths.check_free_space() {
         findings.add_error("host", format!("{error}; restarts and deployments are blocked"));
     }
-    for (program, package) in [("git", "git"), ("curl", "curl")] {
+    for program in ["git", "curl"] {
         if !is_installed(program) {
-            findings.add_error("host", format!("{program} is missing: `apt-get install {package}`"));
+            findings.add_error("host", format!("{program} is missing: `apt-get install {program}`"));
         }
     }
 }
@@ -160,13 +162,13 @@ fn check_targets(ctx: &Context, findings: &mut Findings) {
     }
 }
 
-/// Reports a target's incidents, recent restarts, blocked work and readiness. `statuses` holds the results of
-/// probing each process, and their `disagreements` say why one is not ready.
-fn check_target(ctx: &Context, state: &State, statuses: &[InstanceStatus], findings: &mut Findings) {
+/// Reports a target's incidents, recent restarts, blocked work and readiness. `statuses` holds the results of probing
+/// each process.
+fn check_target(ctx: &Context, state: &TargetState, statuses: &[InstanceStatus], findings: &mut Findings) {
     let target = &state.target;
     for incident in &state.incidents {
         let (target, incident) = (target.clone(), incident.clone());
-        findings.add_target_error(state, IncidentRecord { target, incident, closed_at: None, told: true }.text());
+        findings.add_target_error(state, IncidentRecord::new(target, incident).text());
     }
     if let Some(advice) = diagnostics::crash_with_lease_advice(state) {
         findings.add_target_error(state, advice);

@@ -7,12 +7,23 @@
 use super::{Context, EXIT_FAILURE, EXIT_IN_PROGRESS, Result, diagnostics, print};
 use crate::daemon::{LiveStatus, Waiting};
 use crate::release::instance::target_of;
-use idunn_promotion::{Failure, Kind, Outcome, Phase, State, Transaction};
+use idunn_promotion::{Failure, Operation, Outcome, Phase, TargetState, Transaction};
 use idunn_runtime::Name;
 use os_linux::termination::Termination;
 use std::io::IsTerminal;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+/// The status of a deployment, as far as the exit code is concerned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DeploymentResult {
+    InProgress,
+    Succeeded,
+    Failed,
+}
+
+/// Moves the terminal's cursor to the start of the line and erases the line.
+const ERASE_LINE: &str = "\r\x1b[2K";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -25,39 +36,42 @@ const EXIT_INTERRUPTED: i32 = 130;
 /// Waits shorter than this are not printed.
 const MIN_REPORTED_WAIT: Duration = Duration::from_secs(1);
 
-/// Prints progress until all deployments finish or `timeout` has passed since `started`. Returns whether each one
-/// succeeded, or `None` if it is unfinished.
-pub(super) fn follow(ctx: &Context, ids: &[Name], started: Instant, timeout: Duration) -> Result<Vec<Option<bool>>> {
+/// Prints progress until all deployments finish or `timeout` has passed since `started`. Returns the result of each.
+pub(super) fn follow(
+    ctx: &Context,
+    ids: &[Name],
+    started: Instant,
+    timeout: Duration,
+) -> Result<Vec<DeploymentResult>> {
     let is_terminal = std::io::stdout().is_terminal();
     let mut deployments: Vec<DeploymentProgress> = ids.iter().map(|id| DeploymentProgress::new(id.clone())).collect();
     loop {
         let mut status_line = String::new();
-        for deployment in deployments.iter_mut().filter(|deployment| deployment.succeeded.is_none()) {
+        for deployment in deployments.iter_mut().filter(|deployment| !deployment.is_finished()) {
             let output = deployment.poll(ctx, started)?;
             if !output.is_empty() {
-                print(&format!("{}{output}", if is_terminal { "\r\x1b[2K" } else { "" }))?;
+                print(&format!("{}{output}", if is_terminal { ERASE_LINE } else { "" }))?;
             }
             status_line =
                 format!("{:7.1}s  {} {}", started.elapsed().as_secs_f32(), deployment.id, deployment.status_text());
         }
         let timed_out = started.elapsed() >= timeout;
-        if timed_out || deployments.iter().all(|deployment| deployment.succeeded.is_some()) {
-            if deployments.iter().any(|deployment| deployment.succeeded.is_none()) {
+        if timed_out || deployments.iter().all(DeploymentProgress::is_finished) {
+            if deployments.iter().any(|deployment| !deployment.is_finished()) {
                 print("\ntimed out waiting; the deployment continues, see `idunn status`\n")?;
             }
-            return Ok(deployments.iter().map(|deployment| deployment.succeeded).collect());
+            return Ok(deployments.iter().map(|deployment| deployment.result).collect());
         }
-        if deployments.iter().all(|deployment| deployment.succeeded.is_some() || deployment.crash_count >= MAX_CRASHES)
-        {
+        if deployments.iter().all(|deployment| deployment.is_finished() || deployment.crash_count >= MAX_CRASHES) {
             print(
                 "not waiting any longer; the service accepts no writes while the daemon keeps retrying, and `idunn status` shows it\n",
             )?;
-            return Ok(deployments.iter().map(|deployment| deployment.succeeded).collect());
+            return Ok(deployments.iter().map(|deployment| deployment.result).collect());
         }
         if is_terminal {
             // Truncate the line, because a wrapped line cannot be erased.
             let width = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(80, |size| usize::from(size.ws_col));
-            print(&format!("\r\x1b[2K{}", status_line.chars().take(width.saturating_sub(1)).collect::<String>()))?;
+            print(&format!("{ERASE_LINE}{}", status_line.chars().take(width.saturating_sub(1)).collect::<String>()))?;
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -102,10 +116,10 @@ impl InterruptHandler {
 }
 
 /// Converts the results of [`follow`] to an exit code.
-pub(super) fn exit_code(results: &[Option<bool>]) -> u8 {
+pub(super) fn exit_code(results: &[DeploymentResult]) -> u8 {
     match results {
-        _ if results.contains(&None) => EXIT_IN_PROGRESS,
-        _ if results.contains(&Some(false)) => EXIT_FAILURE,
+        _ if results.contains(&DeploymentResult::InProgress) => EXIT_IN_PROGRESS,
+        _ if results.contains(&DeploymentResult::Failed) => EXIT_FAILURE,
         _ => 0,
     }
 }
@@ -121,8 +135,7 @@ struct DeploymentProgress {
     crash_count: u32,
     /// The warning about an unenforced lease. Saved early, because the daemon drops the plan of a failed first release.
     lease_warning: Option<String>,
-    /// Whether the deployment succeeded, once it has finished.
-    succeeded: Option<bool>,
+    result: DeploymentResult,
 }
 
 impl DeploymentProgress {
@@ -135,8 +148,28 @@ impl DeploymentProgress {
             wait_reported: true,
             crash_count: 0,
             lease_warning: None,
-            succeeded: None,
+            result: DeploymentResult::InProgress,
         }
+    }
+
+    fn is_finished(&self) -> bool {
+        self.result != DeploymentResult::InProgress
+    }
+
+    /// Records the result of a finished deployment and returns its description.
+    fn finish(&mut self, ctx: &Context, target: &Name, tx: &Transaction) -> String {
+        let succeeded = matches!(tx.outcome, Some(Outcome::Succeeded | Outcome::Unchanged));
+        self.result = if succeeded { DeploymentResult::Succeeded } else { DeploymentResult::Failed };
+        // If the lease is not enforced, even a process that never held it could have written data.
+        let started_without_lease = tx.port_index().is_some() && !tx.may_have_written();
+        let caveat = match self.lease_warning.take() {
+            Some(warning) if !succeeded && started_without_lease => {
+                format!("          the state may have changed, because {warning}\n")
+            }
+            _ => String::new(),
+        };
+        let details = diagnostics::last_output(ctx, target, tx).or_else(|| rollback_commit(ctx, target, tx));
+        format!("{}\n{caveat}{}", describe_outcome(tx), details.unwrap_or_default())
     }
 
     fn status_text(&self) -> String {
@@ -150,6 +183,7 @@ impl DeploymentProgress {
         let state = ctx.state_store.target(&target)?;
         let elapsed_secs = started.elapsed().as_secs_f32();
         let transaction = state.as_ref().and_then(|state| state.transactions().find(|tx| tx.id == self.id));
+        // A request moves from the queue to the target's state, and from there to the history.
         let finished = match transaction {
             Some(tx) if tx.phase == Phase::Complete => Some(tx.clone()),
             Some(_) => None,
@@ -157,7 +191,7 @@ impl DeploymentProgress {
             None => match ctx.history.list()?.into_iter().find(|entry| entry.transaction.id == self.id) {
                 Some(entry) => Some(entry.transaction),
                 None => {
-                    self.succeeded = Some(false);
+                    self.result = DeploymentResult::Failed;
                     return Ok(format!("{elapsed_secs:7.1}s  {} was cancelled before it started\n", self.id));
                 }
             },
@@ -168,18 +202,8 @@ impl DeploymentProgress {
             self.lease_warning = diagnostics::unenforced_lease_warning(ctx, &target, &release.id());
         }
         if let Some(tx) = finished {
-            self.succeeded = Some(matches!(tx.outcome, Some(Outcome::Succeeded | Outcome::Unchanged)));
-            let caveat = self
-                .lease_warning
-                .take()
-                .filter(|_| self.succeeded == Some(false) && tx.port_index().is_some() && !tx.may_have_written());
-            let caveat = caveat
-                .map(|text| format!("          the state may have changed, because {text}\n"))
-                .unwrap_or_default();
-            let output = diagnostics::last_output(ctx, &target, &tx)
-                .or_else(|| rollback_commit(ctx, &target, &tx))
-                .unwrap_or_default();
-            return Ok(format!("{elapsed_secs:7.1}s  {} {}\n{caveat}{output}", self.id, describe_outcome(&tx)));
+            let report = self.finish(ctx, &target, &tx);
+            return Ok(format!("{elapsed_secs:7.1}s  {} {report}", self.id));
         }
         let phase = transaction.map_or("is queued", |tx| describe_phase(tx.phase));
         let mut output = String::new();
@@ -197,7 +221,9 @@ impl DeploymentProgress {
             output += &format!("{elapsed_secs:7.1}s  {} {phase}\n", self.id);
         }
         if waiting != self.waiting {
-            (self.waiting, self.waiting_since, self.wait_reported) = (waiting, Instant::now(), false);
+            self.waiting = waiting;
+            self.waiting_since = Instant::now();
+            self.wait_reported = false;
         } else if !self.wait_reported && self.waiting_since.elapsed() >= MIN_REPORTED_WAIT {
             self.wait_reported = true;
             for Waiting { what: description, command } in &self.waiting {
@@ -211,7 +237,7 @@ impl DeploymentProgress {
 
 /// Names the commit that a successful rollback restored.
 fn rollback_commit(ctx: &Context, target: &Name, tx: &Transaction) -> Option<String> {
-    let release = tx.release().filter(|_| tx.kind == Kind::Rollback && tx.outcome == Some(Outcome::Succeeded))?;
+    let release = tx.release().filter(|_| tx.kind == Operation::Rollback && tx.outcome == Some(Outcome::Succeeded))?;
     Some(format!(
         "          rolled back to commit {}\n",
         ctx.release_store.get(target, &release.id()).ok()?.commit().revision
@@ -240,17 +266,19 @@ pub(super) fn describe_phase(phase: Phase) -> &'static str {
 /// Describes the outcome of a transaction. The text follows its ID.
 pub(super) fn describe_outcome(tx: &Transaction) -> String {
     let description = match (tx.kind, tx.took_over_at()) {
-        (Kind::Down, _) => "`idunn status` shows whether the service is still running",
-        (Kind::Remove, _) => "the removal may be partial",
+        (Operation::Down, _) => "`idunn status` shows whether the service is still running",
+        (Operation::Remove, _) => "the removal may be partial",
         (_, None) => "the running release was not changed",
         _ if tx.may_have_written() => "the candidate held the write lease, and its writes were not undone",
         _ => "the previous state was restored",
     };
     match &tx.outcome {
-        Some(Outcome::Succeeded) if tx.kind == Kind::Down => "is complete: the service is down".to_owned(),
-        Some(Outcome::Succeeded) if tx.kind == Kind::Remove => "is complete: the target is removed".to_owned(),
+        Some(Outcome::Succeeded) if tx.kind == Operation::Down => "is complete: the service is down".to_owned(),
+        Some(Outcome::Succeeded) if tx.kind == Operation::Remove => "is complete: the target is removed".to_owned(),
         Some(Outcome::Succeeded) => "is admitted".to_owned(),
-        Some(Outcome::Unchanged) if tx.kind == Kind::Down => "changed nothing: the service was already down".to_owned(),
+        Some(Outcome::Unchanged) if tx.kind == Operation::Down => {
+            "changed nothing: the service was already down".to_owned()
+        }
         Some(Outcome::Unchanged) => {
             "changed nothing: the release is up to date (`--again` forces a deployment)".to_owned()
         }
@@ -274,7 +302,7 @@ fn log_hint(tx: &Transaction, failure: &Failure) -> String {
 }
 
 /// Summarizes a target's transactions for the status table.
-pub(super) fn summary(state: &State) -> String {
+pub(super) fn summary(state: &TargetState) -> String {
     let mut parts: Vec<String> = state
         .transactions()
         .map(|tx| {

@@ -1,5 +1,8 @@
-//! `idunn init`: writes a recipe (build and run instructions) into a repository, and a binding (the operator's
-//! configuration) for it on this host.
+//! `idunn init`: generates the two files that Idunn needs to deploy a repository. The recipe (build and run
+//! instructions) goes into the repository, and the binding (the operator's configuration) into `/etc/idunn`.
+//!
+//! An existing recipe is reused, and no file is overwritten. With `--odin`, the files deploy Odin, Idunn's own service
+//! discovery server.
 
 mod binding;
 mod recipe;

@@ -1,17 +1,21 @@
 //! `idunn logs`: prints the logs of a target's last build and of its service.
 //!
-//! A target is a deployed service or site, and an instance is one start of its process. The instance's bundle (its
-//! identity files) names its release, whose configuration (binding) selects the driver that holds the output.
+//! A target is a deployed service or site, and an instance is one start of its process. There are three sources: the
+//! build log, the saved output of exited instances, and the output of the newest instance, which is read from the
+//! driver that runs it (systemd or Idunn's own).
 
 use super::arguments::Logs;
 use super::{CommandError, Context, Result, parse_name, print};
 use crate::release::instance::target_of;
-use idunn_promotion::State;
+use idunn_promotion::TargetState;
 use idunn_runtime::{Digest, Name};
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
+
+/// The start of the Unicode block with a visible symbol for each ASCII control character.
+const CONTROL_PICTURES_START: u32 = 0x2400;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -58,7 +62,7 @@ pub(super) fn print_logs(ctx: &Context, options: &Logs) -> Result<u8> {
 fn escape_controls(text: &str) -> String {
     let escape = |character: char| match character {
         '\n' | '\t' => character,
-        '\0'..='\x1f' => char::from_u32(0x2400 + u32::from(character)).unwrap_or(' '),
+        '\0'..='\x1f' => char::from_u32(CONTROL_PICTURES_START + u32::from(character)).unwrap_or(' '),
         _ if character.is_control() => char::REPLACEMENT_CHARACTER,
         _ => character,
     };
@@ -126,7 +130,8 @@ struct ServiceCursor {
 impl ServiceCursor {
     fn read_new(&mut self, ctx: &Context, target: &Name, max_bytes: usize) -> Result<Vec<u8>> {
         let Some(state) = ctx.state_store.target(target)? else { return Ok(Vec::new()) };
-        // Skip instances without a bundle, which are being started or removed.
+        // An instance's identity files name its release. Skip instances without them, which are being started or
+        // removed.
         let newest = current_instances(&state).find_map(|instance| {
             let bundle = idunn_runtime::IdentityBundle::read(&ctx.paths.instance(target, &instance)).ok()?;
             Some((instance, bundle))
@@ -148,7 +153,7 @@ impl ServiceCursor {
 }
 
 /// Returns the target's current instances, newest first.
-fn current_instances(state: &State) -> impl Iterator<Item = Digest> {
+fn current_instances(state: &TargetState) -> impl Iterator<Item = Digest> {
     let started = state.transactions().filter(|tx| tx.port_index().is_some()).map(|tx| tx.instance);
     started.chain(state.current().map(|current| current.backend().instance))
 }

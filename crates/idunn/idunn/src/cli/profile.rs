@@ -1,17 +1,21 @@
-//! `idunn up profile:NAME`: deploys the undeployed services (targets) of a named group (profile), dependencies first.
+//! `idunn up profile:NAME`: deploys a named group of services (targets) in dependency order, and skips those that are
+//! already deployed ("admitted" in the output).
+//!
+//! Each service's recipe, a file in its repository, lists the capabilities that it provides and needs. The services are
+//! deployed in rounds, so that each one's providers are running before it starts.
 
 use super::arguments::Up;
-use super::follow::{self, InterruptHandler};
+use super::follow::{self, DeploymentResult, InterruptHandler};
 use super::requests::{requester, submit};
 use super::{CommandError, Context, Result, print};
 use crate::config::admission::admit_commit;
 use crate::config::plan::Plan;
-use crate::odin::{Start, TargetInterfaces, client, order};
+use crate::odin::{PlannedStart, TargetInterfaces, client, order};
 use crate::release::instance;
 use crate::source::Sources;
-use crate::system::command::{Bounds, Cancel};
+use crate::system::command::{CancelToken, Deadline};
 use crate::util::parallel::parallel_map;
-use idunn_promotion::{Kind, State};
+use idunn_promotion::{Operation, TargetState};
 use idunn_runtime::Name;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -27,7 +31,8 @@ pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], 
     };
     let (already_deployed, undeployed): (Vec<&Name>, Vec<&Name>) = targets.iter().partition(is_deployed);
     // Validate all recipes before submitting any deployment.
-    let order = order(&fetch_interfaces(ctx, &undeployed)?.into_iter().collect::<Result<Vec<_>>>()?, &deployed)?;
+    let interfaces = fetch_interfaces(ctx, &undeployed)?.into_iter().collect::<Result<Vec<_>>>()?;
+    let order = order(&interfaces, &deployed)?;
     already_deployed.iter().try_for_each(|target| print(&format!("{target} is already admitted, skipping\n")))?;
     for (redundant, provider) in order.redundant_providers() {
         print(&format!("{redundant} is skipped: {provider} already provides the same shared capabilities\n"))?;
@@ -40,12 +45,14 @@ pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], 
             // With `--no-wait`, the daemon holds each deployment until its providers are ready.
             if let Some(reason) = start.blocked_reason(&succeeded).filter(|_| !options.no_wait) {
                 print(&format!("{} is skipped: {reason}; fix that and run the same command again\n", start.target))?;
-                outcomes.push(Some(false));
+                outcomes.push(DeploymentResult::Failed);
                 continue;
             }
             let pending_deployment = states.get(start.target.as_str()).and_then(pending_deployment);
             let requested_by = requester(options.requested_by.as_deref());
-            ids.push(pending_deployment.map_or_else(|| submit(ctx, &start.target, Kind::Deploy, &requested_by), Ok)?);
+            ids.push(
+                pending_deployment.map_or_else(|| submit(ctx, &start.target, Operation::Deploy, &requested_by), Ok)?,
+            );
             in_progress.push(start.target.clone());
         }
         if options.no_wait {
@@ -59,7 +66,7 @@ pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], 
             in_progress
                 .into_iter()
                 .zip(&results)
-                .filter(|(_, outcome)| **outcome == Some(true))
+                .filter(|(_, outcome)| **outcome == DeploymentResult::Succeeded)
                 .map(|(target, _)| target),
         );
         outcomes.extend(results);
@@ -68,7 +75,7 @@ pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], 
 }
 
 /// Returns the capabilities and dependencies of the services that are currently deployed.
-fn deployed_targets(ctx: &Context, states: &BTreeMap<String, State>) -> Vec<TargetInterfaces> {
+fn deployed_targets(ctx: &Context, states: &BTreeMap<String, TargetState>) -> Vec<TargetInterfaces> {
     let mut deployed = Vec::new();
     for state in states.values() {
         // An unreadable release must not block other targets. It counts as providing nothing.
@@ -115,7 +122,8 @@ fn fetch_interfaces(ctx: &Context, targets: &[&Name]) -> Result<Vec<Result<Targe
     let fetched = parallel_map(targets, MAX_CONCURRENT_FETCHES, |target| -> Result<TargetInterfaces> {
         let binding = bindings.of(target)?;
         let timeout = Duration::from_secs(binding.repository.timeout_seconds.into());
-        let (commit, recipe) = sources.select(target, &binding.repository, &Bounds::new(timeout, Cancel::default()))?;
+        let (commit, recipe) =
+            sources.select(target, &binding.repository, &Deadline::new(timeout, CancelToken::default()))?;
         Ok(interfaces_of(&admit_commit(&commit.revision, &recipe, binding)?))
     });
     Ok(fetched)
@@ -130,13 +138,13 @@ fn interfaces_of(plan: &Plan) -> TargetInterfaces {
 }
 
 /// Returns the ID of the target's latest unfinished request, if that is a deployment.
-fn pending_deployment(state: &State) -> Option<Name> {
+fn pending_deployment(state: &TargetState) -> Option<Name> {
     let in_progress = state.deployment.iter().filter(|tx| tx.phase.is_advancing()).map(|tx| (tx.kind, &tx.id));
     let (kind, id) = in_progress.chain(state.queue.iter().map(|queued| (queued.kind, &queued.id))).last()?;
-    matches!(kind, Kind::Deploy | Kind::Redeploy).then(|| id.clone())
+    matches!(kind, Operation::Deploy | Operation::Redeploy).then(|| id.clone())
 }
 
-impl Start {
+impl PlannedStart {
     /// Describes the first dependency that none of the `deployed` targets provides.
     fn blocked_reason(&self, deployed: &BTreeSet<Name>) -> Option<String> {
         let (capability, providers) =
@@ -158,15 +166,15 @@ mod tests {
         let now = crate::daemon::now().unwrap();
         let parse_name = |text: &str| text.parse::<Name>().unwrap();
         for (requests, expected) in [
-            (&[Kind::Deploy][..], Some("order-0")),
-            (&[Kind::Remove], None),
-            (&[Kind::Remove, Kind::Redeploy], Some("order-1")),
-            (&[Kind::Deploy, Kind::Down], None),
+            (&[Operation::Deploy][..], Some("request-0")),
+            (&[Operation::Remove], None),
+            (&[Operation::Remove, Operation::Redeploy], Some("request-1")),
+            (&[Operation::Deploy, Operation::Down], None),
         ] {
-            let mut state = State::new(parse_name("ledger"), now);
+            let mut state = TargetState::new(parse_name("ledger"), now);
             for (index, kind) in requests.iter().enumerate() {
                 let request =
-                    Request { id: parse_name(&format!("order-{index}")), kind: *kind, by: String::new(), at: now };
+                    Request { id: parse_name(&format!("request-{index}")), kind: *kind, by: String::new(), at: now };
                 state = state.submit(request, 2).unwrap();
             }
             assert_eq!(pending_deployment(&state), expected.map(parse_name), "queued: {requests:?}");

@@ -4,13 +4,13 @@
 //! `restart` and `rollback` queue a request and normally wait for the result; `cancel` and `expire` abandon one.
 //! "Admitted" means successfully deployed. Each command returns its exit code.
 
-use super::arguments::{Change, Expire, Order, Up};
+use super::arguments::{Change, DeploymentSelector, Expire, Up};
 use super::follow::{self, InterruptHandler};
 use super::{CommandError, Context, Result, parse_name, print, profile};
 use crate::daemon::now;
 use crate::release::instance::{new_request_id, target_of};
 use crate::system::accounts;
-use idunn_promotion::{CommandRejected, Kind, Phase, Request, State, Writes};
+use idunn_promotion::{CommandRejected, Operation, Phase, Request, TargetState, Writes};
 use idunn_runtime::Name;
 use std::time::{Duration, Instant};
 
@@ -54,7 +54,7 @@ pub(super) fn up(ctx: &Context, options: &Up) -> Result<u8> {
         }
     }
     let requested_by = requester(options.requested_by.as_deref());
-    let kind = if options.again { Kind::Redeploy } else { Kind::Deploy };
+    let kind = if options.again { Operation::Redeploy } else { Operation::Deploy };
     let submitted: Vec<Name> =
         targets.iter().map(|target| submit(ctx, target, kind, &requested_by)).collect::<Result<_>>()?;
     wait_for_results(
@@ -67,14 +67,14 @@ pub(super) fn up(ctx: &Context, options: &Up) -> Result<u8> {
 }
 
 /// Requests a rollback, a restart or a shutdown.
-pub(super) fn request_change(kind: Kind, ctx: &Context, options: &Change) -> Result<u8> {
+pub(super) fn request_change(kind: Operation, ctx: &Context, options: &Change) -> Result<u8> {
     let interrupt = InterruptHandler::install()?;
     let target = parse_name(&options.target)?;
     match ctx.state_store.target(&target)? {
         // Look up the binding only to get an error if the target's name is misspelt.
         None => drop(ctx.bindings.of(&target)?),
-        Some(state) if kind == Kind::Restart && state.queue.is_empty() => check_secrets(ctx, &state)?,
-        Some(state) if kind == Kind::Rollback && state.current().is_some() => check_idle(&state)?,
+        Some(state) if kind == Operation::Restart && state.queue.is_empty() => check_secrets(ctx, &state)?,
+        Some(state) if kind == Operation::Rollback && state.current().is_some() => check_idle(&state)?,
         Some(_) => {}
     }
     let id = submit(ctx, &target, kind, &requester(options.requested_by.as_deref()))?;
@@ -84,9 +84,9 @@ pub(super) fn request_change(kind: Kind, ctx: &Context, options: &Change) -> Res
 /// Rejects a rollback while a deployment is pending. If that deployment failed, the rollback would go back one release
 /// too far.
 ///
-/// The suggested command depends on whether the new process has begun to take over (`taken`), and whether it was
-/// already allowed to write data (`leased`).
-fn check_idle(state: &State) -> Result<()> {
+/// The suggested command depends on whether the new process has begun to take over, and whether it was already allowed
+/// to write data.
+fn check_idle(state: &TargetState) -> Result<()> {
     let command = match (state.deployment.as_ref().filter(|tx| tx.phase.is_advancing()), state.queue.first()) {
         (Some(tx), _) if tx.may_have_written() => format!("expire {} --accept-writes", tx.id),
         (Some(tx), _) if tx.has_taken_over() => format!("expire {}", tx.id),
@@ -101,7 +101,7 @@ fn check_idle(state: &State) -> Result<()> {
 }
 
 /// Refuses a restart whose process could not start. It would block the target's queue until its deadline.
-fn check_secrets(ctx: &Context, state: &State) -> Result<()> {
+fn check_secrets(ctx: &Context, state: &TargetState) -> Result<()> {
     let Some(current) = state.serving() else { return Ok(()) };
     for (name, path) in ctx.release_store.get(&state.target, &current.release().id())?.plan.secret_files() {
         std::fs::File::open(path.as_path()).map_err(|error| {
@@ -111,7 +111,7 @@ fn check_secrets(ctx: &Context, state: &State) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn cancel(ctx: &Context, options: &Order) -> Result<u8> {
+pub(super) fn cancel(ctx: &Context, options: &DeploymentSelector) -> Result<u8> {
     let (id, requested_by) =
         (resolve_deployment_id(ctx, &options.deployment)?, requester(options.requested_by.as_deref()));
     update_state_of_request(ctx, &id, |state| Ok(state.cancel(&id, &requested_by, now()?)?))?;
@@ -173,11 +173,11 @@ fn select_targets(ctx: &Context, selector: &str) -> Result<Vec<Name>> {
 }
 
 /// Queues a request for the daemon and returns its ID.
-pub(super) fn submit(ctx: &Context, target: &Name, kind: Kind, requested_by: &str) -> Result<Name> {
+pub(super) fn submit(ctx: &Context, target: &Name, kind: Operation, requested_by: &str) -> Result<Name> {
     let id = new_request_id(target)?;
     update_state(ctx, target, |state| {
         let submitted_at = now()?;
-        let state = state.unwrap_or_else(|| State::new(target.clone(), submitted_at));
+        let state = state.unwrap_or_else(|| TargetState::new(target.clone(), submitted_at));
         Ok(state.submit(
             Request { id: id.clone(), kind, by: requested_by.to_owned(), at: submitted_at },
             MAX_QUEUED_REQUESTS,
@@ -189,14 +189,22 @@ pub(super) fn submit(ctx: &Context, target: &Name, kind: Kind, requested_by: &st
     Ok(id)
 }
 
-fn update_state_of_request(ctx: &Context, id: &Name, change: impl Fn(&State) -> Result<State>) -> Result<()> {
+fn update_state_of_request(
+    ctx: &Context,
+    id: &Name,
+    change: impl Fn(&TargetState) -> Result<TargetState>,
+) -> Result<()> {
     let unknown = || CommandRejected::Unknown(id.clone());
     // The ID of an automatic restart contains no target name. Such restarts cannot be cancelled.
     let target = target_of(id).ok_or_else(unknown)?;
     update_state(ctx, &target, |state| change(&state.ok_or_else(unknown)?))
 }
 
-fn update_state(ctx: &Context, target: &Name, change: impl Fn(Option<State>) -> Result<State>) -> Result<()> {
+fn update_state(
+    ctx: &Context,
+    target: &Name,
+    change: impl Fn(Option<TargetState>) -> Result<TargetState>,
+) -> Result<()> {
     ctx.paths.create_directories()?;
     if ctx.state_store.change(target, change)? {
         return Ok(());

@@ -1,15 +1,15 @@
 //! `idunn status` and `idunn incidents`.
 //!
-//! The status of a target (a service or static site) combines its stored `State`, the daemon's `LiveStatus`, and the
-//! results of readiness probes. A transaction is a deployment or restart, and a binding is the operator's configuration
-//! file. The output calls the current release "admitted".
+//! The status of a target (a service or static site) combines its stored `TargetState`, the daemon's `LiveStatus`, and
+//! the results of readiness probes. A transaction is a deployment or restart, and a binding is the operator's
+//! configuration file. The output calls the current release "admitted".
 
 use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, follow, format_age, parse_name, print};
 use crate::daemon::{LiveStatus, now};
 use crate::odin::{self, InstanceStatus, Prober, Registry};
 use crate::store::{IncidentRecord, StoreError};
 use cultcache::File;
-use idunn_promotion::{ReleaseSpec, State};
+use idunn_promotion::{ReleaseSpec, TargetState};
 use idunn_runtime::{Issuer, Name, unix_millis};
 use serde::Serialize;
 use std::fmt::Write as _;
@@ -31,7 +31,7 @@ struct TargetStatus<'a> {
     /// A suggested fix, if the target's binding is missing.
     #[serde(rename = "unbound")]
     missing_binding: Option<String>,
-    state: &'a State,
+    state: &'a TargetState,
 }
 
 /// The top level of the JSON output.
@@ -46,18 +46,19 @@ struct HostStatus<'a> {
     unreadable: Vec<String>,
     /// Probe results, for `--incarnations` or a single target.
     #[serde(skip_serializing_if = "Option::is_none")]
-    incarnations: Option<Vec<InstanceStatus>>,
+    #[serde(rename = "incarnations")]
+    instance_statuses: Option<Vec<InstanceStatus>>,
 }
 
 pub(super) fn print_status(ctx: &Context, target: Option<&str>, show_instances: bool, as_json: bool) -> Result<u8> {
     let selected = target.map(parse_name).transpose()?;
     let listing = ctx.state_store.targets()?;
     let is_selected =
-        |state: &&State| selected.as_ref().map_or(!state.is_removed(), |selected| state.target == *selected);
-    let states: Vec<&State> = listing.records.values().filter(is_selected).collect();
+        |state: &&TargetState| selected.as_ref().map_or(!state.is_removed(), |selected| state.target == *selected);
+    let states: Vec<&TargetState> = listing.records.values().filter(is_selected).collect();
     let unreadable: Vec<String> = listing.unreadable.iter().map(|item| runtime::error_chain(item)).collect();
-    let (daemon_running, disk_error) =
-        (ctx.daemon_is_running(), ctx.paths.check_free_space().err().map(|error| error.to_string()));
+    let daemon_running = ctx.daemon_is_running();
+    let disk_error = ctx.paths.check_free_space().err().map(|error| error.to_string());
     if let Some(selected) = selected.as_ref().filter(|_| states.is_empty()) {
         ctx.bindings.of(selected)?;
         return Err(CommandError::Other(format!("{selected} has never been deployed: run `idunn up {selected}`")));
@@ -72,8 +73,7 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, show_instances: 
     let should_probe = selected.is_some() || !daemon_running || disk_error.is_some();
     let targets: Vec<TargetStatus<'_>> = states.iter().map(|state| target_status(ctx, state, should_probe)).collect();
     if as_json {
-        let host_status =
-            HostStatus { daemon_running, disk_error, targets, unreadable, incarnations: instance_statuses };
+        let host_status = HostStatus { daemon_running, disk_error, targets, unreadable, instance_statuses };
         print(&(serde_json::to_string_pretty(&host_status).map_err(std::io::Error::from)? + "\n"))?;
         return Ok(0);
     }
@@ -102,7 +102,7 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, show_instances: 
 /// Probes the instances (processes) of one target, or of all targets.
 pub(super) fn check_readiness<'a>(
     ctx: &Context,
-    states: impl Iterator<Item = &'a State>,
+    states: impl Iterator<Item = &'a TargetState>,
     target: Option<&Name>,
 ) -> Result<Vec<InstanceStatus>> {
     let published = File::new(ctx.paths.registry(), cultcache::Options::default()).read();
@@ -115,7 +115,7 @@ pub(super) fn check_readiness<'a>(
     Ok(registry.check_readiness(&Prober::default(), target))
 }
 
-fn target_status<'a>(ctx: &Context, state: &'a State, should_probe: bool) -> TargetStatus<'a> {
+fn target_status<'a>(ctx: &Context, state: &'a TargetState, should_probe: bool) -> TargetStatus<'a> {
     let live = LiveStatus::of(&ctx.paths.live(&state.target), state);
     let unavailable_reason = (should_probe || !live.observation_errors().is_empty())
         .then(|| diagnostics::unavailable_reason(ctx, state))
@@ -125,7 +125,7 @@ fn target_status<'a>(ctx: &Context, state: &'a State, should_probe: bool) -> Tar
 }
 
 /// Returns the current release of a service or site, and the time at which it was deployed or taken down.
-fn deployed_release(state: &State) -> Option<(ReleaseSpec, u64)> {
+fn deployed_release(state: &TargetState) -> Option<(ReleaseSpec, u64)> {
     let since =
         |current: idunn_promotion::DeployedInstance| state.down_since().unwrap_or(current.serving_since()).unix_millis;
     let service = state.current().map(|current| (current.release(), since(current)));
@@ -133,7 +133,7 @@ fn deployed_release(state: &State) -> Option<(ReleaseSpec, u64)> {
 }
 
 /// The deployed commit.
-fn deployed_commit(ctx: &Context, state: &State) -> Option<String> {
+fn deployed_commit(ctx: &Context, state: &TargetState) -> Option<String> {
     let (release, _) = deployed_release(state)?;
     ctx.release_store.summary(&state.target, &release.id()).ok().map(|summary| summary.revision.to_string())
 }
@@ -150,21 +150,9 @@ fn write_table(targets: Vec<TargetStatus<'_>>, text: &mut String) -> Result<()> 
             let (target, state) = (status.target.to_owned(), state_label(&status).to_owned());
             let since = deployed_release(status.state)
                 .map(|(_, since)| format_age(current_time.unix_millis.saturating_sub(since)));
-            let commit = status.commit.map(|revision| revision.chars().take(10).collect());
-            let LiveStatus { waiting, unseen: observation_errors, .. } = status.live;
-            let blocker =
-                waiting.into_iter().map(|waiting| waiting.description().to_owned()).chain(observation_errors).next();
-            let activity = Some(follow::summary(status.state)).filter(|activity| !activity.is_empty());
-            let activity: Vec<String> = activity.into_iter().chain(blocker).collect();
-            let problem = status
-                .unavailable_reason
-                .into_iter()
-                .chain(status.missing_binding)
-                .chain(diagnostics::crash_with_lease_advice(status.state));
-            let notes: Vec<String> =
-                problem.chain(Some(activity.join(": ")).filter(|activity| !activity.is_empty())).collect();
+            let commit = status.commit.as_ref().map(|revision| revision.chars().take(10).collect());
             let dash = || "-".to_owned();
-            [target, state, commit.unwrap_or_else(dash), since.unwrap_or_else(dash), notes.join("; ")]
+            [target, state, commit.unwrap_or_else(dash), since.unwrap_or_else(dash), describe_activity(&status)]
         })
         .collect();
     let headers = ["TARGET", "STATE", "COMMIT", "SINCE", "NOW"];
@@ -181,17 +169,45 @@ fn write_table(targets: Vec<TargetStatus<'_>>, text: &mut String) -> Result<()> 
     Ok(())
 }
 
+/// Returns the value of the `NOW` column: the target's problems, its work in progress, and the first cause of delay.
+fn describe_activity(status: &TargetStatus<'_>) -> String {
+    let mut notes = Vec::new();
+    notes.extend(status.unavailable_reason.clone());
+    notes.extend(status.missing_binding.clone());
+    notes.extend(diagnostics::crash_with_lease_advice(status.state));
+
+    let mut activity = follow::summary(status.state);
+    let first_wait = status.live.waiting.first().map(|waiting| waiting.description());
+    let first_error = status.live.observation_errors().first().map(String::as_str);
+    if let Some(blocker) = first_wait.or(first_error) {
+        if !activity.is_empty() {
+            activity += ": ";
+        }
+        activity += blocker;
+    }
+    if !activity.is_empty() {
+        notes.push(activity);
+    }
+    notes.join("; ")
+}
+
 /// Returns the value of the `STATE` column.
 fn state_label(status: &TargetStatus<'_>) -> &'static str {
-    match status.state {
-        State { incidents, .. } if !incidents.is_empty() => "incident",
-        State { down: Some(_), admitted: None, .. } => "removed",
-        State { down: Some(_), .. } => "down",
-        State { restart: Some(_), .. } => "restarting",
-        _ if status.unavailable_reason.is_some() => "gone",
-        State { admitted: Some(_), .. } => "serving",
-        State { site: Some(_), .. } => "shown",
-        _ => "new",
+    let state = status.state;
+    if !state.incidents.is_empty() {
+        "incident"
+    } else if state.is_down() {
+        if state.current().is_some() { "down" } else { "removed" }
+    } else if state.restart.is_some() {
+        "restarting"
+    } else if status.unavailable_reason.is_some() {
+        "gone"
+    } else if state.current().is_some() {
+        "serving"
+    } else if state.site.is_some() {
+        "shown" // A published static site.
+    } else {
+        "new"
     }
 }
 

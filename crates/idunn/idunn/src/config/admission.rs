@@ -1,13 +1,14 @@
-//! Checks that a binding (the operator's configuration) grants exactly what a recipe (the repository's build
-//! instructions) requests. Any mismatch rejects the recipe.
+//! Checks that the operator has granted exactly what a repository requests. Runs before each build and in `idunn
+//! validate`.
 //!
-//! This check, called admission, runs before each build and in `idunn validate`. It covers build sandboxes (runners)
-//! and their permissions (affordances), variables, state, routes and external dependencies.
+//! The requests are in the repository's *recipe*, and the grants are in the operator's *binding*; both are TOML files.
+//! They are compared on build sandboxes (`runners`), variables, the data directory (`state`), routes and external
+//! dependencies. Each mismatch is reported under the path of its TOML field.
 
 #[cfg(test)]
 mod tests;
 
-use crate::config::binding::{Affordance, Binding, WorkloadDriver};
+use crate::config::binding::{Binding, StepPermission, WorkloadDriver};
 use crate::config::document::text::{EnvironmentName, Revision};
 use crate::config::document::{Document, Findings, Problems};
 use crate::config::plan::Plan;
@@ -16,12 +17,12 @@ use idunn_runtime::{Name, PROBE_SOCKET_ENV};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
-/// The variable with the path of an instance's runtime bundle.
-pub(crate) const RUNTIME_BUNDLE: &str = "GAMECULT_IDUNN_RUNTIME_BUNDLE";
+/// The variable with the directory of a process's identity files.
+pub(crate) const IDENTITY_BUNDLE_ENV: &str = "GAMECULT_IDUNN_RUNTIME_BUNDLE";
 /// The variable with the address on which a routed service listens.
 pub(crate) const LISTEN_ADDRESS_ENV: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
 /// The variable with the path of the write lease.
-pub(crate) const PROCESS_WRITE_LEASE: &str = "GAMECULT_IDUNN_PROCESS_WRITE_LEASE";
+pub(crate) const WRITE_LEASE_ENV: &str = "GAMECULT_IDUNN_PROCESS_WRITE_LEASE";
 
 /// Checks a recipe against a binding and combines them into a plan.
 ///
@@ -90,6 +91,11 @@ impl Comparison<'_> {
             }
             None => self.compare_static(),
         }
+        self.compare_external_dependencies();
+    }
+
+    fn compare_external_dependencies(&mut self) {
+        let (recipe, binding) = (self.recipe, self.binding);
         let requested = recipe.dependencies.iter().filter(|item| item.kind == DependencyKind::ExternalOperatorBinding);
         let requested: BTreeSet<_> =
             requested.map(|item| Interface(&item.capability, &item.schema, &item.compatibility)).collect();
@@ -153,26 +159,28 @@ impl Comparison<'_> {
                     self.recipe_problems.add(&["steps", &index, "required_environment"], message);
                 }
             }
-            let can_read_source = runner.affordances.contains(&Affordance::SourceRead);
+            let can_read_source = runner.allows(StepPermission::SourceRead);
             self.recipe_problems.add_if(
                 !can_read_source,
                 &["steps", &index, "runner"],
                 "cannot read the source: grant `source-read`",
             );
         }
-        let lacks_affordance = |runner: &Name, affordance| {
-            binding.runners.get(runner).is_some_and(|runner| !runner.affordances.contains(&affordance))
-        };
+        let lacks_permission =
+            |runner: &Name, permission| binding.runners.get(runner).is_some_and(|runner| !runner.allows(permission));
         for (index, artifact) in recipe.artifacts.iter().enumerate() {
             let is_output = artifact.source_kind == SourceKind::RunnerOutput;
             let is_denied = is_output
-                && artifact.runner.as_ref().is_some_and(|runner| lacks_affordance(runner, Affordance::ArtifactWrite));
+                && artifact
+                    .runner
+                    .as_ref()
+                    .is_some_and(|runner| lacks_permission(runner, StepPermission::ArtifactWrite));
             let path = ["artifacts", &index.to_string(), "runner"];
             self.recipe_problems.add_if(is_denied, &path, "cannot write artifacts: grant `artifact-write`");
         }
         for (index, input) in recipe.external_inputs.iter().enumerate() {
             let path = ["external_inputs", &index.to_string(), "runner"];
-            let is_denied = lacks_affordance(&input.runner, Affordance::ExternalInput);
+            let is_denied = lacks_permission(&input.runner, StepPermission::ExternalInput);
             self.recipe_problems.add_if(is_denied, &path, "cannot use external inputs: grant `external-input`");
         }
         let commit_variable = recipe.source_stamp_environment.iter();
@@ -274,10 +282,10 @@ impl Comparison<'_> {
     fn compare_environment(&mut self, service: &Service, needs_lease: bool) {
         let workload = &self.binding.workload;
         let builtin = [
-            (RUNTIME_BUNDLE, true),
+            (IDENTITY_BUNDLE_ENV, true),
             (LISTEN_ADDRESS_ENV, service.route_required),
             (PROBE_SOCKET_ENV, !service.route_required),
-            (PROCESS_WRITE_LEASE, needs_lease),
+            (WRITE_LEASE_ENV, needs_lease),
         ];
         let builtin: Vec<&str> = builtin.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect();
         let builtin = [builtin, vec![crate::config::binding::SERVICE_KEY_ENV]].concat();
@@ -303,7 +311,7 @@ impl Comparison<'_> {
             return;
         };
         self.binding_problems.add_if(!service.route_required, &["route"], "is set, but the recipe asks for no route");
-        let (is_http, _) = route.stable_endpoint.parts();
+        let is_http = route.stable_endpoint.is_http();
         let transport_matches = is_http == (service.transport == Transport::Http)
             && route.stable_endpoint.is_udp() == (service.transport == Transport::Udp);
         self.binding_problems.add_if(

@@ -1,14 +1,20 @@
-//! The operator binding: a root-owned file that grants one target its resources and permissions on a host.
+//! The format of a *binding*: the root-owned TOML file in which the operator configures one service or static site (a
+//! *target*) on a host.
 //!
-//! A target is a service or static site. Its repository has a recipe, which says how to build and run it and requests
-//! these resources. A process proves its identity by signing its replies to health probes, and the
-//! trust anchor is the public key that verifies them. A brake is a file that acts as a pause switch.
+//! The target's repository contains a *recipe*, which says how to build and run it and requests resources. The binding
+//! grants them: a source repository, build sandboxes, directories, secrets and an address for clients.
+//!
+//! The field names are the TOML keys, and the doc comments become the descriptions in `schemas/binding.json`. In them,
+//! a *presence response* is a process's signed reply to a health probe, the *trust anchor* is the public key that
+//! verifies it, and a *brake* is a file that pauses deployments or restarts.
 
 mod paths;
 mod rules;
 mod runner;
 #[cfg(test)]
 mod tests;
+
+pub use crate::deprecated::binding::*;
 
 use crate::config::document::text::{
     AbsolutePath, Branch, Endpoint, EnvironmentName, FirewallSet, GroupName, IpAddress, LeafName, Login, NameText,
@@ -17,7 +23,7 @@ use crate::config::document::text::{
 use idunn_runtime::Name;
 pub(crate) use rules::SERVICE_KEY_ENV;
 pub use rules::check_together;
-pub use runner::{Affordance, Runner, RunnerDriver};
+pub use runner::{Runner, RunnerDriver, StepPermission};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ pub use crate::deprecated::bindings::*;
 
 use crate::config::binding::{Binding, check_together};
 use crate::config::document::{self, Document, Problem, Problems};
-use crate::store::{Releases, StateStore};
+use crate::store::{ReleaseStore, StateStore};
 use crate::system::permissions::{UntrustedPathError, check_permissions};
 use idunn_runtime::Name;
 use std::fs;
@@ -159,12 +159,12 @@ impl LoadedBindings {
 pub(crate) fn check_against_running(
     binding: &Document<Binding>,
     state_store: &StateStore,
-    releases: &Releases,
+    releases: &ReleaseStore,
 ) -> Result<(), String> {
     let states = state_store.targets().map_err(|error| runtime::error_chain(&error))?.records;
     for state in states.values().filter(|state| state.target != binding.target) {
-        if let Some(admitted) = state.serving()
-            && let Ok(other) = releases.get(&state.target, &admitted.release().id())
+        if let Some(current) = state.serving()
+            && let Ok(other) = releases.get(&state.target, &current.release().id())
         {
             check_together(&[other.plan.binding(), binding]).map_err(|problems| {
                 format!("the binding conflicts with the running release of {}: {problems}", state.target)

@@ -1,4 +1,7 @@
-//! Strict TOML parsing. Reports every problem with its line and column, and keeps the source text.
+//! Strict parsing of Idunn's TOML configuration files. Reports every problem with its line and column, and keeps the
+//! source text.
+//!
+//! [`Document::read`] checks the syntax, then the type's JSON Schema, and finally the type's own rules ([`Strict`]).
 
 mod structure;
 #[cfg(test)]
@@ -15,7 +18,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use toml::de::{DeTable, DeValue};
 
-/// The maximum file size. Recipes and bindings are usually a few kilobytes.
+/// The maximum file size. Configuration files are usually a few kilobytes.
 pub const MAX_BYTES: usize = 256 * 1024;
 
 /// A problem at one position in a file. Messages never include a value, because it may be a secret.
@@ -134,7 +137,7 @@ impl<T: Strict> Document<T> {
     }
 
     /// Parses a stored file that was validated earlier. Skips [`Strict::check`], so that new rules do not invalidate
-    /// admitted releases.
+    /// releases that are already deployed.
     ///
     /// # Errors
     /// Returns every syntax and schema error.

@@ -1,8 +1,7 @@
-//! The plan: an immutable pair of a recipe (the repository's build instructions) and the binding (the operator's
-//! configuration) that admitted it.
+//! A [`Plan`] is the complete configuration of a release: the repository's build and run instructions (the recipe), and
+//! the operator's settings for this host (the binding).
 //!
-//! "Admitted" means that the binding was checked to grant everything that the recipe requests. Each release stores its
-//! plan, from which the daemon derives the service's executable, arguments and secrets.
+//! Each release stores its plan, from which the daemon derives the service's executable, arguments and secrets.
 
 #[cfg(test)]
 mod tests;
@@ -15,7 +14,7 @@ use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// An admitted recipe and binding. It stores the exact text of both, so later edits to the files do not affect it.
+/// A recipe and a binding that match. It stores the exact text of both, so later edits to the files do not affect it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "StoredPlan", try_from = "StoredPlan")]
 pub struct Plan {
@@ -34,7 +33,7 @@ struct StoredPlan {
 }
 
 impl Plan {
-    /// The caller must have admitted the recipe.
+    /// The caller must have checked that the binding grants everything that the recipe requests.
     pub(crate) fn new(recipe: Document<Recipe>, binding: Document<Binding>) -> Self {
         let mut framed = b"idunn.plan.v1\0".to_vec();
         for text in [recipe.text(), binding.text()] {
@@ -75,13 +74,14 @@ impl Plan {
         self.recipe.artifact(&service.executable_artifact).map(|artifact| artifact.destination.as_str())
     }
 
-    /// Whether the state is mounted read-only until a process is granted the write lease.
+    /// Whether the data directory is mounted read-only until a process gets the write lease, the exclusive right to
+    /// write there.
     #[must_use]
     pub fn enforces_lease(&self) -> bool {
         self.binding.enforces_lease(&self.recipe)
     }
 
-    /// Returns the service's arguments, with bound values resolved.
+    /// Returns the service's arguments, with placeholders replaced by their values from the binding.
     #[must_use]
     pub fn arguments(&self) -> Vec<String> {
         let arguments = self.recipe.service.iter().flat_map(|service| &service.arguments);
@@ -107,7 +107,8 @@ impl Plan {
         files
     }
 
-    /// Returns the digest of the state declaration, if there is one. Releases with the same digest can share state.
+    /// Returns the digest of the recipe's `[state]` table, which describes the service's data files. Releases with the
+    /// same digest can use the same data.
     #[must_use]
     pub fn state_contract(&self) -> Option<Digest> {
         let state = State { migration: None, ..self.recipe.state.clone()? };

@@ -4,7 +4,7 @@
 //! A workload driver runs processes, directly or through systemd. A route driver forwards client traffic to them,
 //! through nginx or the built-in proxy. `keeper` is the path of the helper executable `idunn-keeper`.
 
-use super::host::BoxError;
+use super::shared::BoxError;
 use crate::config::binding::{Binding, RouteDriver, WorkloadDriver};
 use crate::release::instance;
 use crate::route::l4::L4ProxyDriver;
@@ -21,6 +21,10 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+// The directories of the built-in proxies' control sockets, below the runtime directory.
+const TCP_PROXY_DIRECTORY: &str = "fronts";
+const UDP_PROXY_DIRECTORY: &str = "fronts-udp";
+
 /// The host's nginx setup.
 #[derive(Clone, Debug)]
 pub struct NginxOptions {
@@ -32,17 +36,19 @@ pub struct NginxOptions {
     pub error_log: PathBuf,
 }
 
-/// The registry of open drivers.
+/// A cache of open drivers.
 pub struct Drivers {
     paths: Paths,
     keeper: PathBuf,
     nginx: NginxOptions,
+    /// Keyed by systemd unit prefix. The process driver has the empty key.
     workloads: Mutex<BTreeMap<String, Arc<dyn Workload>>>,
+    /// Keyed by the directory in which the driver keeps its routes.
     routes: Mutex<BTreeMap<PathBuf, Arc<dyn Route>>>,
 }
 
 impl Drivers {
-    /// Creates an empty registry. The drivers store their files under `paths` and start helpers with `keeper`.
+    /// Creates an empty cache. The drivers store their files under `paths` and start helpers with `keeper`.
     #[must_use]
     pub fn new(paths: Paths, keeper: PathBuf, nginx: NginxOptions) -> Self {
         Self { paths, keeper, nginx, workloads: Mutex::default(), routes: Mutex::default() }
@@ -112,8 +118,8 @@ impl Drivers {
         };
         let fragment_dir = binding.route_config().and_then(|path| path.as_path().parent().map(PathBuf::from));
         let (protocol, directory) = match route_config.stable_endpoint.is_udp() {
-            true => (l4::Kind::Udp, "fronts-udp"),
-            false => (l4::Kind::Tcp, "fronts"),
+            true => (l4::Kind::Udp, UDP_PROXY_DIRECTORY),
+            false => (l4::Kind::Tcp, TCP_PROXY_DIRECTORY),
         };
         let key = fragment_dir.clone().unwrap_or_else(|| directory.into());
         let mut open_drivers = self.routes.lock().unwrap_or_else(PoisonError::into_inner);

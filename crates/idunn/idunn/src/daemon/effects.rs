@@ -6,9 +6,9 @@
 //! *recipe* (the repository's build and run instructions) and *binding* (the operator's configuration).
 
 use super::handover::allow_reading;
-use super::host::{BoxError, Host, create_traversable_directory, lease_file};
 use super::observe::symlink_switch;
 use super::registry::read_trust_anchor;
+use super::shared::{BoxError, Daemon, create_traversable_directory, lease_file};
 use crate::build::BuiltRelease;
 use crate::config::binding::Binding;
 use crate::config::bindings::check_against_running;
@@ -19,7 +19,9 @@ use crate::state::migration::{GenerationMarker, StagingDir};
 use crate::util::atomic_file::replace_file;
 use crate::workload::supervisor;
 use crate::workload::{Observed, StartOptions, Workload};
-use idunn_promotion::{Backend, Effect, Grant, Health, Kind, Preflight, ProbeResult, ReportedStatus, State, Via};
+use idunn_promotion::{
+    Backend, Effect, Grant, Health, Operation, Preflight, ProbeResult, ReportedStatus, TargetState, Via,
+};
 use idunn_runtime::{
     Challenge, Digest, GrantError, IdentityBundle, InstanceCertificate, Lease, Limits, Name, ProbeError,
     ReportVerifier, Role, SigningKey, new_seed, request_health_report, request_health_report_over, unix_millis,
@@ -46,9 +48,9 @@ pub(super) enum EffectOutput {
     Preflight(Preflight),
 }
 
-impl Host {
+impl Daemon {
     /// Performs one effect.
-    pub(super) fn perform(&self, state: &State, effect: &Effect) -> Result<EffectOutput, BoxError> {
+    pub(super) fn perform(&self, state: &TargetState, effect: &Effect) -> Result<EffectOutput, BoxError> {
         match effect {
             Effect::Challenge { member: backend, via } => {
                 return Ok(EffectOutput::Probe(self.probe(state, *backend, *via)?));
@@ -98,7 +100,7 @@ impl Host {
     }
 
     /// Saves an exited process's output before its instance is removed, because it may explain a failed deployment.
-    fn save_exit_log(&self, state: &State, instance: &Digest, driver: &dyn Workload) {
+    fn save_exit_log(&self, state: &TargetState, instance: &Digest, driver: &dyn Workload) {
         let path = self.options.paths.exit_log(&state.target);
         let save = || -> Result<(), BoxError> {
             let output = driver.logs(instance, MAX_SAVED_OUTPUT_BYTES)?;
@@ -120,14 +122,14 @@ impl Host {
     }
 
     /// The release that a process was started from.
-    pub(super) fn release_of(&self, state: &State, instance: &Digest) -> Result<Arc<BuiltRelease>, BoxError> {
+    pub(super) fn release_of(&self, state: &TargetState, instance: &Digest) -> Result<Arc<BuiltRelease>, BoxError> {
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, instance))?;
         Ok(self.release_store.get(&state.target, &bundle.spec().release)?)
     }
 
     /// Starts the build of a transaction. Checks the host first, so that missing resources fail before a long build.
-    fn start_build(&self, state: &State, id: &Name) -> Result<(), BoxError> {
-        if state.deployment.as_ref().is_some_and(|tx| tx.kind == Kind::Rollback) {
+    fn start_build(&self, state: &TargetState, id: &Name) -> Result<(), BoxError> {
+        if state.deployment.as_ref().is_some_and(|tx| tx.kind == Operation::Rollback) {
             return Ok(match self.rollback_release(state) {
                 Ok(built) => self.builds.reuse(id, &built),
                 Err(error) => self.builds.mark_failed(id, runtime::error_chain(&*error)),
@@ -144,20 +146,20 @@ impl Host {
             return Ok(self.builds.mark_failed(id, format!("this host is not ready for it: {}", fatal.join("; ")))?);
         }
         let force =
-            state.deployment.as_ref().is_some_and(|tx| tx.kind == Kind::Redeploy) || self.secrets_changed(state);
+            state.deployment.as_ref().is_some_and(|tx| tx.kind == Operation::Redeploy) || self.secrets_changed(state);
         let current = state.current_release();
         // If the current release's record is unreadable, build a new release.
         let current = current.and_then(|release| self.release_store.get(&state.target, &release.id()).ok());
         Ok(self.builds.start(id, &binding, current, force)?)
     }
 
-    fn install(&self, state: &State, release: &Digest) -> Result<(), BoxError> {
+    fn install(&self, state: &TargetState, release: &Digest) -> Result<(), BoxError> {
         let built = self.release_store.get(&state.target, release)?;
-        let releases = crate::release::Releases::open(built.plan.binding().release_root().as_path())?;
-        Ok(releases.install(release, &self.builds.sealed_release(&built.manifest.transaction))?)
+        let releases = crate::release::InstalledReleases::open(built.plan.binding().release_root().as_path())?;
+        Ok(releases.install(release, &self.builds.release_dir(&built.manifest.transaction))?)
     }
 
-    fn start_instance(&self, state: &State, backend: Backend, release: &Digest) -> Result<(), BoxError> {
+    fn start_instance(&self, state: &TargetState, backend: Backend, release: &Digest) -> Result<(), BoxError> {
         let built = self.release_store.get(&state.target, release)?;
         let binding = built.plan.binding();
         let driver = self.drivers.workload(binding)?;
@@ -183,7 +185,7 @@ impl Host {
             // The directory is world-readable, so that the service can watch its lease.
             binding.write_lease_record().as_path().parent().map_or(Ok(()), create_public_directory)?;
         }
-        let releases = crate::release::Releases::open(binding.release_root().as_path())?;
+        let releases = crate::release::InstalledReleases::open(binding.release_root().as_path())?;
         let release = releases.path(release);
         let config = InstanceConfig { member: backend, bundle: &bundle, release, activation_key: seed, secrets };
         let mut launch = instance::launch(&built, config)?;
@@ -196,7 +198,7 @@ impl Host {
         Ok(driver.start_with(&launch, &options)?)
     }
 
-    /// Atomically writes an instance's runtime bundle.
+    /// Atomically writes the files that tell an instance its identity.
     fn write_bundle(&self, directory: &std::path::Path, bundle: &IdentityBundle) -> Result<(), BoxError> {
         let staged = directory.with_extension("new");
         remove_directory(&staged)?;
@@ -208,7 +210,7 @@ impl Host {
     }
 
     /// Checks that the route could be pointed at `backend`, without changing it.
-    fn preflight(&self, state: &State, backend: Backend) -> Result<Preflight, BoxError> {
+    fn preflight(&self, state: &TargetState, backend: Backend) -> Result<Preflight, BoxError> {
         let built = self.release_of(state, &backend.instance)?;
         let binding = built.plan.binding();
         let route = self.drivers.route(binding)?.zip(instance::route_entry(binding, backend));
@@ -223,7 +225,7 @@ impl Host {
     }
 
     /// Points the route at `backend`, updates the firewall, and removes any other routes of the target.
-    fn set_route(&self, state: &State, backend: Backend) -> Result<(), BoxError> {
+    fn set_route(&self, state: &TargetState, backend: Backend) -> Result<(), BoxError> {
         let built = self.release_of(state, &backend.instance)?;
         let binding = built.plan.binding();
         let route = self.drivers.route(binding)?.zip(instance::route_entry(binding, backend));
@@ -254,7 +256,7 @@ impl Host {
     }
 
     /// Whether the firewall is open for this instance's endpoint.
-    pub(super) fn firewall_is_open(&self, state: &State, instance: &Digest) -> Result<bool, BoxError> {
+    pub(super) fn firewall_is_open(&self, state: &TargetState, instance: &Digest) -> Result<bool, BoxError> {
         if !self.options.paths.instance(&state.target, instance).try_exists()? {
             // A removed instance needs no firewall entry.
             return Ok(true);
@@ -267,17 +269,15 @@ impl Host {
     }
 
     /// Verifies the process's identity, gives it write access to the state directory, and writes the lease record.
-    fn grant_lease(&self, state: &State, grant: Grant) -> Result<(), BoxError> {
+    fn grant_lease(&self, state: &TargetState, grant: Grant) -> Result<(), BoxError> {
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &grant.instance))?;
         let built = self.release_store.get(&state.target, &bundle.spec().release)?;
         let file = lease_file(&built);
         let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
         if let Some(declared) = &built.plan.recipe().state {
             // Mark the state as used, because the process can write from now on.
-            let (path, marker) = (
-                built.plan.binding().state_root(),
-                GenerationMarker { generation: declared.schema_generation.clone(), untouched: false },
-            );
+            let path = built.plan.binding().state_root();
+            let marker = GenerationMarker { generation: declared.schema_generation.clone(), untouched: false };
             if let Err(error) = marker.write(path.as_path()) {
                 if GenerationMarker::read(path.as_path())?.is_some_and(|marker| marker.untouched) {
                     // State that is still marked as untouched could be discarded by a later migration.
@@ -296,14 +296,14 @@ impl Host {
     }
 
     /// Sends a health probe. A missing or invalid response is a result, not an error.
-    fn probe(&self, state: &State, backend: Backend, via: Via) -> Result<ProbeResult, BoxError> {
+    fn probe(&self, state: &TargetState, backend: Backend, via: Via) -> Result<ProbeResult, BoxError> {
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &backend.instance))?;
         let built = self.release_store.get(&state.target, &bundle.spec().release)?;
         let held_lease = lease_file(&built).current().ok().flatten().filter(|lease| lease.instance == backend.instance);
         let granted_epoch = held_lease.map(|lease| lease.epoch);
         let (mut delays, started) = (RETRY_DELAYS_MILLIS.into_iter(), Instant::now());
         loop {
-            let sent_at = super::host::now()?;
+            let sent_at = super::shared::now()?;
             let response = self.verified_report(&built, &bundle, via);
             if let Err(error) = &response {
                 tracing::debug!(target = %state.target, "no presence: {}", runtime::error_chain(&**error));
@@ -311,9 +311,10 @@ impl Host {
             let unresponsive = response.as_ref().is_err_and(|error| is_unresponsive(&**error));
             let supervised = built.plan.recipe().program.is_some();
             let response = match response {
-                // A supervisor reports a program that is not healthy yet as degraded. The detail follows the nonce.
+                // Idunn's supervisor, which runs ordinary programs, reports one that is not healthy yet as degraded.
                 Ok((report, _)) if supervised && convert_health(report.health()) == Health::Degraded => {
-                    Err(report.detail.split_once(' ').unwrap_or_default().1.to_owned())
+                    let (_nonce, reason) = report.detail.split_once(' ').unwrap_or_default();
+                    Err(reason.to_owned())
                 }
                 Ok((report, epoch)) => Ok(ReportedStatus { health: convert_health(report.health()), epoch }),
                 Err(error) => Err(runtime::error_chain(&*error)),
@@ -322,7 +323,8 @@ impl Host {
                 response.lease_epoch() == granted_epoch
                     && (granted_epoch.is_none() || response.health != Health::Warming)
             });
-            match delays.next().filter(|_| !reflects_lease && !supervised && started.elapsed() < RETRY_WINDOW) {
+            let should_retry = !reflects_lease && !supervised && started.elapsed() < RETRY_WINDOW;
+            match delays.next().filter(|_| should_retry) {
                 Some(delay) => std::thread::sleep(Duration::from_millis(delay)),
                 None => {
                     let failed = response.as_ref().is_ok_and(|response| response.health == Health::Failed);

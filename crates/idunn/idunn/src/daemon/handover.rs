@@ -5,7 +5,7 @@
 //! the new one, the candidate. If the release's recipe (its run instructions) has a `program`, the process runs behind
 //! a supervisor, which buffers requests in the meantime.
 
-use super::host::{BoxError, Host};
+use super::shared::{BoxError, Daemon};
 use crate::build::BuiltRelease;
 use crate::config::document::text::AbsolutePath;
 use crate::release;
@@ -13,7 +13,7 @@ use crate::route;
 use crate::state::access::{self, Access};
 use crate::workload;
 use crate::workload::supervisor::SUCCESSOR_FILE;
-use idunn_promotion::{Health, Observed, Phase, State, Time, Via, WriteLease};
+use idunn_promotion::{Health, Observed, Phase, TargetState, Time, Via, WriteLease};
 use idunn_runtime::{Digest, IdentityBundle};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -22,41 +22,41 @@ use std::os::unix::fs::PermissionsExt;
 #[derive(Clone, Copy)]
 pub(super) enum AwaitedEvent {
     /// The previous holder releases the lease's lock.
-    Unlocked,
-    /// The candidate can take over.
-    Warm(Digest),
-    /// The candidate serves.
-    Ready(Digest),
+    LeaseUnlocked,
+    /// The candidate has started and is ready to receive the lease.
+    CandidateWarmedUp(Digest),
+    /// The candidate holds the lease and is serving.
+    CandidateReady(Digest),
 }
 
 impl AwaitedEvent {
     /// Returns the event that the target waits for, and since when.
-    pub(super) fn of(state: &State, observed: &Observed) -> Option<(Self, Time)> {
+    pub(super) fn of(state: &TargetState, observed: &Observed) -> Option<(Self, Time)> {
         if observed.lease.as_ref().is_some_and(|lease| *lease.value() == WriteLease::Locked) {
-            return Some((Self::Unlocked, state.lease.since));
+            return Some((Self::LeaseUnlocked, state.lease.since));
         }
         state.transactions().find_map(|tx| {
             let probe = observed.probe_results().iter().find(|probe| probe.value().instance == tx.instance)?;
             match (tx.phase, probe.value().response()) {
                 (_, Ok(report)) if report.health == Health::Active => None,
-                (Phase::Warming, Err(_)) => Some((Self::Warm(tx.instance), tx.phase_started_at())),
-                (Phase::AwaitingReady, _) => Some((Self::Ready(tx.instance), tx.phase_started_at())),
+                (Phase::Warming, Err(_)) => Some((Self::CandidateWarmedUp(tx.instance), tx.phase_started_at())),
+                (Phase::AwaitingReady, _) => Some((Self::CandidateReady(tx.instance), tx.phase_started_at())),
                 _ => None,
             }
         })
     }
 }
 
-impl Host {
+impl Daemon {
     /// Polls for the event. A positive result only ends the wait; the next decision uses a fresh observation.
-    pub(super) fn has_happened(&self, state: &State, awaited: AwaitedEvent) -> Result<bool, BoxError> {
+    pub(super) fn has_happened(&self, state: &TargetState, awaited: AwaitedEvent) -> Result<bool, BoxError> {
         use idunn_runtime::Health::{Active, Warming};
         let (instance, accepted_health): (_, &[_]) = match awaited {
-            AwaitedEvent::Unlocked => {
+            AwaitedEvent::LeaseUnlocked => {
                 return Ok(self.observe_lease(&self.referenced_releases(state)?)? != WriteLease::Locked);
             }
-            AwaitedEvent::Warm(instance) => (instance, &[Warming, Active]),
-            AwaitedEvent::Ready(instance) => (instance, &[Active]),
+            AwaitedEvent::CandidateWarmedUp(instance) => (instance, &[Warming, Active]),
+            AwaitedEvent::CandidateReady(instance) => (instance, &[Active]),
         };
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &instance))?;
         let built = self.release_store.get(&state.target, &bundle.spec().release)?;
@@ -65,7 +65,12 @@ impl Host {
     }
 
     /// Makes the state writable for the recorded holder of the lease, and read-only for the target's other processes.
-    pub(super) fn hand_over_state(&self, state: &State, built: &BuiltRelease, holder: &Digest) -> Result<(), BoxError> {
+    pub(super) fn hand_over_state(
+        &self,
+        state: &TargetState,
+        built: &BuiltRelease,
+        holder: &Digest,
+    ) -> Result<(), BoxError> {
         for (instance, other) in self.instances(&state.target)? {
             release::remove(&self.options.paths.instance(&state.target, &instance).join(SUCCESSOR_FILE))?;
             // A process that follows the protocol may keep files open after releasing the lock, so this can fail.
@@ -105,7 +110,11 @@ impl Host {
     }
 
     /// Tells the target's other supervisors where to send the requests that they hold.
-    pub(super) fn announce_successor(&self, state: &State, successor: &route::RouteEntry) -> Result<(), BoxError> {
+    pub(super) fn announce_successor(
+        &self,
+        state: &TargetState,
+        successor: &route::RouteEntry,
+    ) -> Result<(), BoxError> {
         let successor_file =
             |instance: &Digest| self.options.paths.instance(&state.target, instance).join(SUCCESSOR_FILE);
         release::remove(&successor_file(&successor.instance))?;

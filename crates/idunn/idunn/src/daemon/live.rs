@@ -1,6 +1,9 @@
-//! The live status of a target, which the daemon writes to a runtime file for `idunn status`.
+//! Tells `idunn status` why a service or site (a target) is not making progress.
+//!
+//! The daemon writes the reasons to one JSON file per target under `/run`. The file names the revision of the stored
+//! deployment state that it describes, so that readers can ignore an outdated one.
 
-use idunn_promotion::State;
+use idunn_promotion::TargetState;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
@@ -29,7 +32,7 @@ pub struct Waiting {
 impl LiveStatus {
     /// Reads the status file. Returns an empty status if it is missing or describes another revision.
     #[must_use]
-    pub fn of(path: &Path, state: &State) -> Self {
+    pub fn of(path: &Path, state: &TargetState) -> Self {
         let stored: Option<Self> = fs::read(path).ok().and_then(|text| serde_json::from_slice(&text).ok());
         stored.filter(|status| [0, state.revision].contains(&status.revision)).unwrap_or_default()
     }
@@ -49,7 +52,12 @@ impl StatusWriter {
     }
 
     /// Updates the file and returns whether the status changed. The file is informational, so a failure is only logged.
-    pub(super) fn update(&mut self, state: Option<&State>, waiting: &[Waiting], observation_errors: &[String]) -> bool {
+    pub(super) fn update(
+        &mut self,
+        state: Option<&TargetState>,
+        waiting: &[Waiting],
+        observation_errors: &[String],
+    ) -> bool {
         let revision = state.map_or(0, |state| state.revision);
         let status = LiveStatus { revision, waiting: waiting.to_vec(), unseen: observation_errors.to_vec() };
         let changed = self.last_status.as_ref() != Some(&status);

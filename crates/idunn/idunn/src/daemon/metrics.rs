@@ -4,7 +4,7 @@
 //! the reconcile loops: an observation reads a target's actual state, and an effect is an action such as starting a
 //! process.
 
-use super::host::{BoxError, Host};
+use super::shared::{BoxError, Daemon};
 use crate::odin::{self, Prober};
 use crate::store::StateStore;
 use crate::util::http::{self, Response};
@@ -21,16 +21,16 @@ pub(super) struct Counters {
 }
 
 /// Serves requests until the daemon exits.
-pub(super) fn run(host: &Host, listener: &TcpListener) {
+pub(super) fn run(daemon: &Daemon, listener: &TcpListener) {
     // Use a separate prober, so that HTTP clients cannot delay deployment decisions.
     let prober = Prober::default();
     http::serve(listener, |path| {
         let as_json = path == "/catalogue.json";
         Ok(match path {
-            "/metrics" => Response::ok(render_metrics(&host.state_store, &host.counters), false),
-            "/healthz" => check_health(host).map(|()| Response::ok("ok\n", false))?,
+            "/metrics" => Response::text(render_metrics(&daemon.state_store, &daemon.counters)),
+            "/healthz" => check_health(daemon).map(|()| Response::text("ok\n"))?,
             "/catalogue" | "/catalogue.json" => {
-                Response::ok(odin::catalogue(&host.registry()?.check_readiness(&prober, None), as_json), as_json)
+                Response::ok(odin::catalogue(&daemon.registry()?.check_readiness(&prober, None), as_json), as_json)
             }
             _ => Response::not_found("use /metrics, /healthz, /catalogue or /catalogue.json\n"),
         })
@@ -38,9 +38,9 @@ pub(super) fn run(host: &Host, listener: &TcpListener) {
 }
 
 /// Checks that the store is readable and writable.
-fn check_health(host: &Host) -> Result<(), BoxError> {
-    host.state_store.targets()?;
-    Ok(host.options.paths.check_free_space()?)
+fn check_health(daemon: &Daemon) -> Result<(), BoxError> {
+    daemon.state_store.targets()?;
+    Ok(daemon.options.paths.check_free_space()?)
 }
 
 /// Renders the metrics in the Prometheus text format.
@@ -53,7 +53,7 @@ fn render_metrics(state_store: &StateStore, counters: &Counters) -> String {
         }
     };
     let states = state_store.targets().map(|listing| listing.records).unwrap_or_default();
-    let per_target = |value: &dyn Fn(&idunn_promotion::State) -> u64| -> Vec<(String, u64)> {
+    let per_target = |value: &dyn Fn(&idunn_promotion::TargetState) -> u64| -> Vec<(String, u64)> {
         states.values().map(|state| (format!("{{target=\"{}\"}}", state.target), value(state))).collect()
     };
     // A target that the operator took down does not count as deployed.

@@ -4,17 +4,17 @@
 //! staging directory, whose content then becomes the data of the new process, the candidate. It can be restarted from
 //! scratch until the candidate gets the write lease, the exclusive right to write that data.
 //!
-//! `State` is the daemon's record of the service, not the service's data. The recipe in the repository declares the
-//! migration, and the binding (the operator's configuration) names the directories.
+//! `TargetState` is the daemon's record of the service, not the service's data. The recipe in the repository declares
+//! the migration, and the binding (the operator's configuration) names the directories.
 
-use super::host::{BoxError, Host};
+use super::shared::{BoxError, Daemon};
 use crate::build::BuiltRelease;
 use crate::release::instance;
 use crate::state::migration::{DataTransition, GenerationMarker, StagingDir, data_transition, launcher};
 use crate::system::disk::{LOW_SPACE_MESSAGE, is_low_on_space};
 use crate::util::atomic_file::replace_file;
 use crate::workload::{Error, Observed, ProcessExit, Workload};
-use idunn_promotion::{Migration, Phase, State, Transaction};
+use idunn_promotion::{Migration, Phase, TargetState, Transaction};
 use idunn_runtime::Digest;
 use std::fs;
 use std::io::{self, Write};
@@ -37,9 +37,9 @@ struct MigrationJob<'a> {
     staging: StagingDir,
 }
 
-impl Host {
+impl Daemon {
     /// Returns the status of the candidate's migration.
-    pub(super) fn migration_status(&self, state: &State, tx: &Transaction) -> Result<Migration, BoxError> {
+    pub(super) fn migration_status(&self, state: &TargetState, tx: &Transaction) -> Result<Migration, BoxError> {
         match self.data_transition(state, tx)? {
             Err(reason) => Ok(Migration::Failed(reason)),
             Ok(DataTransition::Keeps) => Ok(Migration::Done),
@@ -52,12 +52,16 @@ impl Host {
     }
 
     /// Whether the candidate uses a migrated copy of the current release's state.
-    pub(super) fn migrates(&self, state: &State, tx: &Transaction) -> Result<bool, BoxError> {
+    pub(super) fn migrates(&self, state: &TargetState, tx: &Transaction) -> Result<bool, BoxError> {
         Ok(self.data_transition(state, tx)? == Ok(DataTransition::Migrates))
     }
 
     /// Determines whether the candidate keeps or migrates the state. The inner error means that it can do neither.
-    fn data_transition(&self, state: &State, tx: &Transaction) -> Result<Result<DataTransition, String>, BoxError> {
+    fn data_transition(
+        &self,
+        state: &TargetState,
+        tx: &Transaction,
+    ) -> Result<Result<DataTransition, String>, BoxError> {
         let Some(release) = tx.release() else { return Ok(Ok(DataTransition::Keeps)) };
         let previous = state
             .current()
@@ -68,12 +72,12 @@ impl Host {
     }
 
     /// Returns the path of the migration's result file, which is empty on success and otherwise holds the error.
-    fn result_path(&self, state: &State, candidate: &Digest) -> PathBuf {
+    fn result_path(&self, state: &TargetState, candidate: &Digest) -> PathBuf {
         self.options.paths.instance(&state.target, candidate).join("migration")
     }
 
     /// Runs a candidate's migration unless it has finished. Resumes one that an earlier daemon started.
-    pub(super) fn migrate(&self, state: &State, candidate: &Digest) -> Result<(), BoxError> {
+    pub(super) fn migrate(&self, state: &TargetState, candidate: &Digest) -> Result<(), BoxError> {
         let result_path = self.result_path(state, candidate);
         if result_path.try_exists()? {
             return Ok(());
@@ -94,8 +98,9 @@ impl Host {
         Ok(driver.remove(&instance)?)
     }
 
-    /// Returns `Some(reason)` for a permanent failure, and `Err` for a retryable one.
-    fn run_migration(&self, state: &State, job: &MigrationJob<'_>) -> Result<Option<String>, BoxError> {
+    /// Starts or resumes the migration program and moves its output into place. Returns `Ok(None)` on success,
+    /// `Ok(Some(reason))` for a permanent failure, and `Err` for a retryable one.
+    fn run_migration(&self, state: &TargetState, job: &MigrationJob<'_>) -> Result<Option<String>, BoxError> {
         let early_write_message = || {
             "the candidate wrote to its state directory before it had the write lease: it must not create files \
              there at startup"
@@ -110,15 +115,12 @@ impl Host {
                     if !job.staging.create()? {
                         return Ok(Some(early_write_message()));
                     }
-                    let releases = crate::release::Releases::open(job.built.plan.binding().release_root().as_path())?;
+                    let releases =
+                        crate::release::InstalledReleases::open(job.built.plan.binding().release_root().as_path())?;
                     let release = releases.path(&job.built.release);
-                    job.built
-                        .plan
-                        .binding()
-                        .workload
-                        .previous_state_root
-                        .iter()
-                        .for_each(super::handover::allow_reading);
+                    if let Some(previous_root) = &job.built.plan.binding().workload.previous_state_root {
+                        super::handover::allow_reading(previous_root);
+                    }
                     let mut launch = instance::migration(job.built, job.instance, release, job.staging.path())?;
                     if job.built.plan.recipe().program.is_some() {
                         launcher::wrap(&mut launch, &self.options.keeper, &job.staging.path())?;
@@ -136,11 +138,12 @@ impl Host {
             }
         }
         let state = job.built.plan.recipe().state.as_ref().ok_or("the release has no state")?;
-        Ok((!job.staging.commit(&state.schema_generation)?).then(early_write_message))
+        let committed = job.staging.commit(&state.schema_generation)?;
+        Ok(if committed { None } else { Some(early_write_message()) })
     }
 
     /// Waits for the migration process to exit. Returns the reason if it failed.
-    fn wait_for_migration(&self, state: &State, job: &MigrationJob<'_>) -> Result<Option<String>, BoxError> {
+    fn wait_for_migration(&self, state: &TargetState, job: &MigrationJob<'_>) -> Result<Option<String>, BoxError> {
         let MigrationJob { driver, instance, .. } = job;
         let timeout_seconds = job.built.plan.binding().deadlines.migrating;
         let (started, mut interval) = (Instant::now(), MIN_POLL_INTERVAL);
@@ -186,7 +189,7 @@ impl Host {
     }
 
     /// Appends a migration's output to the build log.
-    fn log_migration(&self, state: &State, output: &[u8]) {
+    fn log_migration(&self, state: &TargetState, output: &[u8]) {
         let Some(tx) = &state.deployment else { return };
         let mut text = b"==> migrating the state\n".to_vec();
         text.extend(output);
@@ -197,14 +200,14 @@ impl Host {
     }
 
     /// Whether the deployment still needs the migration.
-    fn migration_is_needed(&self, state: &State, candidate: &Digest) -> Result<bool, BoxError> {
+    fn migration_is_needed(&self, state: &TargetState, candidate: &Digest) -> Result<bool, BoxError> {
         let current = self.state_store.target(&state.target)?;
         let tx = current.as_ref().and_then(|current| current.deployment.as_ref());
         Ok(tx.is_some_and(|tx| tx.instance == *candidate && tx.phase == Phase::Fencing))
     }
 
     /// Adds a generation marker to the current release's state, if an older version of Idunn wrote none.
-    pub(super) fn ensure_generation_marker(&self, state: &State) -> Result<(), BoxError> {
+    pub(super) fn ensure_generation_marker(&self, state: &TargetState) -> Result<(), BoxError> {
         let Some(current) = state.current() else { return Ok(()) };
         let built = self.release_store.get(&state.target, &current.release().id())?;
         let root = built.plan.binding().state_root();

@@ -1,10 +1,13 @@
-//! Sends incident notifications to the program or webhook in a target's binding (the operator's configuration).
+//! The daemon's thread that notifies the operator when an incident, such as a crash loop, opens or closes.
+//!
+//! Each service (target) has a configuration file, its binding, which can name a program and a webhook. Both receive
+//! the same JSON message. Failed notifications are retried.
 
-use super::host::{BoxError, Host};
+use super::shared::{BoxError, Daemon};
 use crate::config::binding;
 use crate::config::bindings::{BindingError, check_trusted};
 use crate::store::IncidentRecord;
-use crate::system::command::{Bounds, Cancel};
+use crate::system::command::{CancelToken, Deadline};
 use idunn_runtime::unix_millis;
 use serde_json::json;
 use std::fs;
@@ -20,33 +23,33 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs until the daemon exits.
-pub(super) fn run(host: &Host) {
+pub(super) fn run(daemon: &Daemon) {
     loop {
-        let needs_retry = send_pending(host).unwrap_or_else(|error| {
+        let needs_retry = send_pending(daemon).unwrap_or_else(|error| {
             tracing::warn!("incidents: {}", runtime::error_chain(&*error));
             true
         });
-        let resync_interval = host.options.resync_interval();
-        host.notifier_signal.wait(&[], if needs_retry { RETRY_INTERVAL } else { resync_interval });
+        let resync_interval = daemon.options.resync_interval();
+        daemon.notifier_signal.wait(&[], if needs_retry { RETRY_INTERVAL } else { resync_interval });
     }
 }
 
 /// Updates the incident log and sends pending notifications. Returns whether any need a retry.
-fn send_pending(host: &Host) -> Result<bool, BoxError> {
-    let states = host.state_store.targets()?.records;
-    host.incidents.update(states.values(), unix_millis())?;
+fn send_pending(daemon: &Daemon) -> Result<bool, BoxError> {
+    let states = daemon.state_store.targets()?.records;
+    daemon.incidents.update(states.values(), unix_millis())?;
     let mut needs_retry = false;
-    for record in host.incidents.list()?.into_iter().filter(|record| !record.is_notified()) {
+    for record in daemon.incidents.list()?.into_iter().filter(|record| !record.is_notified()) {
         tracing::warn!(target = %record.target, closed = record.closed_at.is_some(), "incident: {}", record.text());
         // Use the current binding, so that an edit takes effect immediately.
-        let result = match host.bindings.of(&record.target) {
+        let result = match daemon.bindings.of(&record.target) {
             Ok(binding) => binding.incidents.as_ref().map_or(Ok(()), |incidents| notify(incidents, &record)),
             // Without a binding there is no destination.
             Err(BindingError::Unknown { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         };
         match result {
-            Ok(()) => host.incidents.mark_notified(&record)?,
+            Ok(()) => daemon.incidents.mark_notified(&record)?,
             Err(error) => {
                 needs_retry = true;
                 tracing::warn!(target = %record.target, "cannot send the incident notification: {}", runtime::error_chain(&*error));
@@ -116,12 +119,12 @@ fn run_with_stdin(command: &mut Command, input: &[u8]) -> Result<(), BoxError> {
 }
 
 fn wait_for_exit(child: &mut Child) -> Result<(), BoxError> {
-    let bounds = Bounds::new(NOTIFY_TIMEOUT, Cancel::default());
+    let deadline = Deadline::new(NOTIFY_TIMEOUT, CancelToken::default());
     loop {
         match child.try_wait()? {
             Some(status) if status.success() => return Ok(()),
             Some(status) => return Err(format!("the notification program failed: {status}").into()),
-            None => bounds.check()?,
+            None => deadline.check()?,
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -136,7 +139,7 @@ mod tests {
     fn one_working_channel_is_enough() {
         let opened = crate::daemon::now().unwrap();
         let incident = Incident { condition: Condition::Unresponsive, opened };
-        let record = IncidentRecord { target: "lantern".parse().unwrap(), incident, closed_at: None, told: false };
+        let record = IncidentRecord::new("lantern".parse().unwrap(), incident);
         for (program, delivered) in [("/bin/true", true), ("/bin/false", false), ("/nonexistent", false)] {
             let text = format!("command = [{program:?}]\nwebhook_file = \"/nonexistent\"");
             let channels: binding::Incidents = toml::from_str(&text).unwrap();

@@ -2,24 +2,27 @@
 //! proxy route, files, service discovery entries, write lease (the exclusive right to write its data) and brakes
 //! (switches that pause deployments or restarts).
 //!
-//! Everything is read again on each pass and tagged with the revision of the stored `State`. A value that cannot be
-//! read is reported as unknown, never guessed. Paths and drivers come from each release's binding, the operator's
+//! Everything is read again on each pass and tagged with the revision of the stored `TargetState`. A value that cannot
+//! be read is reported as unknown, never guessed. Paths and drivers come from each release's binding, the operator's
 //! configuration.
 
-use super::host::{BoxError, Host, referenced_ids};
-use crate::build::{BuiltRelease, Progress as BuildProgress};
+use super::shared::{BoxError, Daemon, referenced_ids};
+use crate::build::{self, BuiltRelease};
 use crate::release::instance;
 use crate::release::link::{Carry, SymlinkSwitch};
 use crate::route::Route;
 use crate::store::brakes;
 use crate::workload;
 use idunn_promotion::{
-    Attempts, Backend, Build, Grant, Kind, Observation, Observed, Phase, Process, Progress, State, Versioned,
-    WriteLease,
+    Attempts, Backend, Build, BuildProgress, Grant, Observation, Observed, Operation, Phase, Process, TargetState,
+    Versioned, WriteLease,
 };
 use idunn_runtime::{Digest, Name};
 use os_linux::process::Process as PidFd;
 use std::sync::Arc;
+
+/// A port index that no routed process has.
+const INVALID_PORT_INDEX: u8 = u8::MAX;
 
 /// A route's name, its driver, and a release that uses it.
 pub(super) type RouteInUse = (Name, Arc<dyn Route>, Arc<BuiltRelease>);
@@ -47,9 +50,9 @@ impl ObservationPass {
     }
 }
 
-impl Host {
+impl Daemon {
     /// Collects the facts that the next decision needs.
-    pub(super) fn observe(&self, state: &State) -> ObservationPass {
+    pub(super) fn observe(&self, state: &TargetState) -> ObservationPass {
         let mut observation = ObservationPass::default();
         let revision = state.revision;
         let releases_in_use = match self.referenced_releases(state) {
@@ -111,13 +114,13 @@ impl Host {
     }
 
     /// Whether an instance is known to have no client connections left.
-    fn is_drained(&self, state: &State, backend: Backend) -> Result<bool, BoxError> {
+    fn is_drained(&self, state: &TargetState, backend: Backend) -> Result<bool, BoxError> {
         let built = self.release_of(state, &backend.instance)?;
         let route = self.drivers.route(built.plan.binding())?.zip(instance::route_entry(built.plan.binding(), backend));
         Ok(route.is_some_and(|(driver, route_entry)| driver.is_left(&route_entry)))
     }
 
-    fn observe_processes(&self, state: &State) -> Result<(Vec<Process>, Vec<PidFd>), BoxError> {
+    fn observe_processes(&self, state: &TargetState) -> Result<(Vec<Process>, Vec<PidFd>), BoxError> {
         let (mut processes, mut running) = (Vec::new(), Vec::new());
         for (instance, built) in self.instances(&state.target)? {
             match self.drivers.workload(built.plan.binding())?.observe(&instance)? {
@@ -160,18 +163,21 @@ impl Host {
         Ok(routes)
     }
 
+    /// Returns the process to which the target's proxy forwards clients.
     fn current_backend(
         &self,
-        state: &State,
+        state: &TargetState,
         releases_in_use: &[Arc<BuiltRelease>],
     ) -> Result<Option<Backend>, BoxError> {
         let mut backends = Vec::new();
         for (id, driver, built) in self.routes(releases_in_use)? {
             if let Some(route_entry) = driver.observe(&id)? {
-                let port_index = instance::port_index(built.plan.binding(), route_entry.backend).unwrap_or(u8::MAX);
+                let port_index =
+                    instance::port_index(built.plan.binding(), route_entry.backend).unwrap_or(INVALID_PORT_INDEX);
                 // If the firewall blocks the endpoint, report a placeholder backend so that the route is set again.
                 let reachable = self.firewall_is_open(state, &route_entry.instance)?;
-                let instance = if reachable { route_entry.instance } else { Digest::of("not let in") };
+                let instance =
+                    if reachable { route_entry.instance } else { Digest::of("placeholder: blocked by the firewall") };
                 backends.push(Backend::new(instance, port_index));
             }
         }
@@ -179,7 +185,7 @@ impl Host {
             [] => None,
             [backend] => Some(backend),
             // A target must have one route. The placeholder makes the daemon set it again and withdraw the others.
-            [..] => Some(Backend::new(Digest::of("several"), u8::MAX)),
+            [..] => Some(Backend::new(Digest::of("placeholder: several routes"), INVALID_PORT_INDEX)),
         })
     }
 
@@ -192,14 +198,14 @@ impl Host {
 
     fn installed_releases(
         &self,
-        state: &State,
+        state: &TargetState,
         releases_in_use: &[Arc<BuiltRelease>],
     ) -> Result<Vec<Digest>, BoxError> {
         let mut releases = Vec::new();
         for root in self.release_roots(releases_in_use)? {
             releases.extend(root.list()?);
             let rollback =
-                state.deployment.as_ref().filter(|tx| tx.kind == Kind::Rollback && tx.phase == Phase::Preparing);
+                state.deployment.as_ref().filter(|tx| tx.kind == Operation::Rollback && tx.phase == Phase::Preparing);
             if let Some(release_spec) = rollback.and_then(|tx| tx.release()) {
                 // Never roll back to a release that was modified on disk.
                 releases.retain(|release| *release != release_spec.id() || root.verify(release).is_ok());
@@ -222,23 +228,23 @@ impl Host {
     }
 
     /// Returns the status of a build. Stores a built release first, because the target's state will refer to it.
-    fn build_progress(&self, id: &Name) -> Option<Progress> {
+    fn build_progress(&self, id: &Name) -> Option<BuildProgress> {
         Some(match self.builds.observe(id) {
-            BuildProgress::Unknown => return None,
-            BuildProgress::Waiting | BuildProgress::Running(_) => Progress::Running,
-            BuildProgress::Failed(reason) => Progress::Failed(reason),
-            BuildProgress::Sealed(built) => match instance::release_spec(&built) {
-                Err(reason) => Progress::Failed(reason),
+            build::Progress::Unknown => return None,
+            build::Progress::Waiting | build::Progress::Running(_) => BuildProgress::Running,
+            build::Progress::Failed(reason) => BuildProgress::Failed(reason),
+            build::Progress::Sealed(built) => match instance::release_spec(&built) {
+                Err(reason) => BuildProgress::Failed(reason),
                 Ok(release) => match self.release_store.put(&built) {
-                    Ok(()) => Progress::Sealed(release),
-                    Err(error) => Progress::Failed(runtime::error_chain(&error)),
+                    Ok(()) => BuildProgress::Sealed(release),
+                    Err(error) => BuildProgress::Failed(runtime::error_chain(&error)),
                 },
             },
         })
     }
 
     /// Removes the records of releases that are neither installed nor referenced.
-    pub(super) fn prune_release_records(&self, state: &State) -> Result<(), BoxError> {
+    pub(super) fn prune_release_records(&self, state: &TargetState) -> Result<(), BoxError> {
         let releases_in_use = self.referenced_releases(state)?;
         let mut needed = self.installed_releases(state, &releases_in_use)?;
         needed.extend(referenced_ids(state));

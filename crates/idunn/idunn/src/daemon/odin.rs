@@ -1,18 +1,18 @@
-//! The daemon's interface to Odin, the discovery service, when Odin runs as a managed target. Fetches Odin's verdicts
-//! on candidates, and relays its health probes to services that have no route.
+//! Connects the daemon to Odin, the optional service discovery server, which Idunn deploys like any other service
+//! (target).
 //!
-//! A managed target is a service that Idunn itself deploys. A candidate is the new process of a deployment, and the
-//! verdict says whether Odin could verify it and finds it ready.
+//! During a deployment, the daemon asks Odin whether it can verify the new process and finds it ready; the answer is a
+//! `Verdict`. The daemon also relays Odin's health probes to services that have no network address.
 
-use super::host::{BoxError, Host};
+use super::shared::{BoxError, Daemon};
 use crate::odin::{CAPABILITY, client, relay};
 use crate::workload::Observed;
-use idunn_promotion::{Phase, State, UnmetDependency, Verdict};
+use idunn_promotion::{Phase, TargetState, UnmetDependency, Verdict};
 
-impl Host {
-    /// Asks Odin about the target's candidate. Returns `None` if no verdict is needed: no new service release is in a
-    /// phase that waits for one, the host has no managed Odin, or the target is Odin itself.
-    pub(super) fn odin_verdict(&self, state: &State) -> Option<Verdict> {
+impl Daemon {
+    /// Asks Odin about the process that is being deployed. Returns `None` if the deployment is not in a phase that
+    /// needs a verdict, the host does not run Odin, or Odin itself is being deployed.
+    pub(super) fn odin_verdict(&self, state: &TargetState) -> Option<Verdict> {
         let tx = state.deployment.as_ref()?;
         let release = tx.release().filter(|release| release.is_service())?;
         // `idunn restart` does not change the dependency graph, so it needs no verdict.

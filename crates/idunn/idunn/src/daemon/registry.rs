@@ -5,13 +5,13 @@
 //! service's data. `idunn status` and Odin, the discovery service, compare these records with the signed health reports
 //! of the running processes.
 
-use super::host::{BoxError, Host, lease_file};
+use super::shared::{BoxError, Daemon, lease_file};
 use crate::build::BuiltRelease;
 use crate::odin::{self, InstanceContext};
 use crate::release::instance;
 use crate::store::{CachedFile, StoreError};
 use cultcache::{CommitError, File, Options, Record};
-use idunn_promotion::{RegistryEntry, State};
+use idunn_promotion::{RegistryEntry, TargetState};
 use idunn_runtime::{Digest, IdentityBundle, InstanceCertificate, Issuer, Lease, ProcessSpec, TrustAnchor};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -30,6 +30,7 @@ struct IndexEntry {
     release: Digest,
     instance: Digest,
     has_started: bool,
+    /// The sequence number of the instance's write lease, if it holds one.
     epoch: Option<u64>,
 }
 
@@ -57,11 +58,11 @@ pub(super) fn open(path: &Path, issuer: Issuer) -> Result<CachedFile, StoreError
     Ok(cached)
 }
 
-impl Host {
+impl Daemon {
     /// Returns the currently published instances of a target.
     pub(super) fn observe_registry(
         &self,
-        state: &State,
+        state: &TargetState,
         releases_in_use: &[Arc<BuiltRelease>],
     ) -> Result<Vec<RegistryEntry>, BoxError> {
         let snapshot = self.registry_file.read()?;
@@ -70,15 +71,17 @@ impl Host {
         for IndexEntry { key, release, instance, has_started, epoch } in
             published.into_iter().flat_map(|item| item.entries)
         {
-            let built = releases_in_use.iter().find(|built| built.release == release).filter(|_| epoch.is_some());
-            let current = built.map(|built| lease_file(built).current()).transpose()?.flatten();
+            let lease_on_disk = match releases_in_use.iter().find(|built| built.release == release) {
+                Some(built) if epoch.is_some() => lease_file(built).current()?,
+                _ => None,
+            };
             // A lost lease record is reissued with the same epoch, so compare the whole record.
-            let is_stale = current.is_some_and(|lease| {
+            let lease_is_stale = lease_on_disk.is_some_and(|lease| {
                 Some(lease.epoch) == epoch && snapshot.get::<Lease>(&key).ok().flatten().as_ref() != Some(&lease)
             });
             let context = snapshot.get::<InstanceContext>(&key).ok().flatten();
             let is_stale =
-                is_stale || context.is_none_or(|context| context.current_instance != current_instance(state));
+                lease_is_stale || context.is_none_or(|context| context.current_instance != current_instance(state));
             // No lease has epoch 0, so reporting it forces a republish.
             entries.push(RegistryEntry {
                 release,
@@ -91,7 +94,7 @@ impl Host {
     }
 
     /// Replaces a target's published instances with `desired`.
-    pub(super) fn publish(&self, state: &State, desired: &[RegistryEntry]) -> Result<(), BoxError> {
+    pub(super) fn publish(&self, state: &TargetState, desired: &[RegistryEntry]) -> Result<(), BoxError> {
         let target = &state.target;
         let mut records = Vec::new();
         for entry in desired {
@@ -136,7 +139,7 @@ impl Host {
 
     /// Collects the records to publish for one instance. They come from the process's identity files
     /// (`IdentityBundle`), or are derived from the release if the process has not been started yet.
-    fn records_of(&self, state: &State, entry: RegistryEntry) -> Result<InstanceRecords, BoxError> {
+    fn records_of(&self, state: &TargetState, entry: RegistryEntry) -> Result<InstanceRecords, BoxError> {
         let RegistryEntry { release, instance, activated: has_started, epoch } = entry;
         let built = self.release_store.get(&state.target, &release)?;
         let anchor = read_trust_anchor(built.plan.binding().trust_anchor().as_path())?;
@@ -174,7 +177,7 @@ impl Host {
     }
 }
 
-fn current_instance(state: &State) -> Option<Digest> {
+fn current_instance(state: &TargetState) -> Option<Digest> {
     state.serving().map(|current| current.backend().instance)
 }
 

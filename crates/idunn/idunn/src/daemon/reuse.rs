@@ -3,14 +3,14 @@
 //! A release's plan is the configuration that it was built with: the repository's recipe and the operator's binding. A
 //! state generation is a version of the service's data format.
 
-use super::host::{BoxError, Host};
+use super::shared::{BoxError, Daemon};
 use crate::build::BuiltRelease;
 use crate::config::bindings::check_against_running;
 use crate::config::document::text::EnvironmentName;
 use crate::config::plan::Plan;
-use crate::release::Releases;
+use crate::release::InstalledReleases;
 use crate::util::atomic_file::replace_file;
-use idunn_promotion::{Kind, Outcome, State};
+use idunn_promotion::{Operation, Outcome, TargetState};
 use idunn_runtime::Digest;
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,20 +21,21 @@ const FINGERPRINT_FILE: &str = "secrets";
 
 type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;
 
-impl Host {
+impl Daemon {
     /// Returns the release that a rollback from `current` should restore: the last other one that was deployed.
     ///
     /// Changing a secret creates a new release of the same commit and plan. Such duplicates of `current` are skipped,
     /// unless the operator created `current` deliberately with `idunn up --again`.
-    pub(super) fn previous_release(&self, state: &State, current: &Digest) -> Result<Option<Digest>, BoxError> {
+    pub(super) fn previous_release(&self, state: &TargetState, current: &Digest) -> Result<Option<Digest>, BoxError> {
         let history = self.history.list()?.into_iter().filter(|past| past.target == state.target);
-        let deployed: Vec<(Kind, Digest)> = history
+        let deployed: Vec<(Operation, Digest)> = history
             .map(|past| past.transaction)
             .chain(state.deployment.clone())
             .filter(|tx| tx.outcome == Some(Outcome::Succeeded))
             .filter_map(|tx| Some((tx.kind, tx.release().filter(|release_spec| release_spec.is_service())?.id())))
             .collect();
-        let was_forced = matches!(deployed.iter().find(|(_, release)| release == current), Some((Kind::Redeploy, _)));
+        let was_forced =
+            matches!(deployed.iter().find(|(_, release)| release == current), Some((Operation::Redeploy, _)));
         let current_build = self.release_store.get(&state.target, current)?;
         let differs = |earlier: Arc<BuiltRelease>| {
             was_forced
@@ -47,7 +48,7 @@ impl Host {
     }
 
     /// Returns the release that served before the current one, if it is intact and uses the same state.
-    pub(super) fn rollback_release(&self, state: &State) -> Result<Arc<BuiltRelease>, BoxError> {
+    pub(super) fn rollback_release(&self, state: &TargetState) -> Result<Arc<BuiltRelease>, BoxError> {
         let rollback_error =
             |cause: &str| format!("cannot roll back: {cause}; revert the commit and run `idunn up {}`", state.target);
         let current =
@@ -56,7 +57,7 @@ impl Host {
             .previous_release(state, &current.release)?
             .ok_or_else(|| rollback_error("the history has no earlier release"))?;
         let is_intact = |built: &Arc<BuiltRelease>| {
-            Releases::open(built.plan.binding().release_root().as_path())
+            InstalledReleases::open(built.plan.binding().release_root().as_path())
                 .is_ok_and(|root| root.verify(&built.release).is_ok())
         };
         let previous = self
@@ -90,7 +91,7 @@ impl Host {
     }
 
     /// Whether a secret file is known to differ from the copy that the current process has.
-    pub(super) fn secrets_changed(&self, state: &State) -> bool {
+    pub(super) fn secrets_changed(&self, state: &TargetState) -> bool {
         let compare = || {
             let current = state.serving()?;
             let built = self.release_store.get(&state.target, &current.release().id()).ok()?;

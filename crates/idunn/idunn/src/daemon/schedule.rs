@@ -3,15 +3,18 @@
 //! The reconcile loop of each target (a service or site) calls `Schedule::tick`. The interval is `poll_seconds` in the
 //! binding (the operator's configuration) of the deployed release.
 
-use super::host::{BoxError, Host, now};
+use super::shared::{BoxError, Daemon, now};
 use crate::release::instance::new_request_id;
-use crate::system::command::{Bounds, Cancel};
+use crate::system::command::{CancelToken, Deadline};
 use crate::util::atomic_file::replace_file;
-use idunn_promotion::{Kind, Request, State};
+use idunn_promotion::{Operation, Request, TargetState};
 use std::fs;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+/// A scheduled deployment is never queued behind another request.
+const MAX_QUEUED_REQUESTS: usize = 1;
 
 /// The start time and the thread of a target's latest poll.
 #[derive(Default)]
@@ -19,20 +22,20 @@ pub(super) struct Schedule(Option<(Instant, JoinHandle<()>)>);
 
 impl Schedule {
     /// Starts a poll if one is due, and returns the time until the next. Polls only a target that is up and idle.
-    pub(super) fn tick(&mut self, host: &Arc<Host>, state: &State) -> Option<Duration> {
+    pub(super) fn tick(&mut self, daemon: &Arc<Daemon>, state: &TargetState) -> Option<Duration> {
         let release = state.serving().map(|current| current.release()).or(state.site.map(|site| site.current()));
         let release = release.filter(|_| state.deployment.is_none() && state.queue.is_empty())?;
         let poll_seconds =
-            host.release_store.get(&state.target, &release.id()).ok()?.plan.binding().repository.poll_seconds?;
+            daemon.release_store.get(&state.target, &release.id()).ok()?.plan.binding().repository.poll_seconds?;
         let interval = Duration::from_secs(poll_seconds.into());
         if let Some((started, thread)) = &self.0
             && (started.elapsed() < interval || !thread.is_finished())
         {
             return Some(interval.checked_sub(started.elapsed()).unwrap_or(interval));
         }
-        let (host, state) = (host.clone(), state.clone());
+        let (daemon, state) = (daemon.clone(), state.clone());
         let thread = std::thread::Builder::new().name("poll".to_owned()).spawn(move || {
-            if let Err(error) = poll(&host, &state) {
+            if let Err(error) = poll(&daemon, &state) {
                 tracing::warn!(target = %state.target, "cannot poll the repository: {}", runtime::error_chain(&*error));
             }
         });
@@ -43,32 +46,32 @@ impl Schedule {
 
 /// Fetches the repository and requests a deployment of the selected commit. Each commit is requested only once, so that
 /// a failed, cancelled or rolled-back commit is not deployed again.
-fn poll(host: &Host, state: &State) -> Result<(), BoxError> {
-    let (target, paths) = (&state.target, &host.options.paths);
-    let repository = &host.bindings.of(target)?.repository;
+fn poll(daemon: &Daemon, state: &TargetState) -> Result<(), BoxError> {
+    let (target, paths) = (&state.target, &daemon.options.paths);
+    let repository = &daemon.bindings.of(target)?.repository;
     if repository.poll_seconds.is_none() {
         return Ok(());
     }
-    let bounds = Bounds::new(Duration::from_secs(repository.timeout_seconds.into()), Cancel::default());
-    let commit = host.sources.select(target, repository, &bounds)?.0.revision;
+    let deadline = Deadline::new(Duration::from_secs(repository.timeout_seconds.into()), CancelToken::default());
+    let (selected, _recipe) = daemon.sources.select(target, repository, &deadline)?;
+    let commit = selected.revision;
     let directory = paths.state.join("polled");
     let last_commit_file = directory.join(target.as_str());
     if fs::read_to_string(&last_commit_file).is_ok_and(|last_commit| last_commit == commit.as_str()) {
         return Ok(());
     }
-    let already_built = host
-        .release_store
-        .list(target)?
-        .iter()
-        .any(|release| host.release_store.summary(target, release).is_ok_and(|summary| summary.revision == commit));
+    let already_built =
+        daemon.release_store.list(target)?.iter().any(|release| {
+            daemon.release_store.summary(target, release).is_ok_and(|summary| summary.revision == commit)
+        });
     if !already_built {
         let request =
-            Request { id: new_request_id(target)?, kind: Kind::Deploy, by: "schedule".to_owned(), at: now()? };
+            Request { id: new_request_id(target)?, kind: Operation::Deploy, by: "schedule".to_owned(), at: now()? };
         // A request that an operator made during the fetch takes precedence. The next poll decides again.
-        if !host.state_store.replace(Some(state), &state.submit(request, 1)?)? {
+        if !daemon.state_store.replace(Some(state), &state.submit(request, MAX_QUEUED_REQUESTS)?)? {
             return Ok(());
         }
     }
-    super::host::create_traversable_directory(&directory)?;
+    super::shared::create_traversable_directory(&directory)?;
     Ok(replace_file(&last_commit_file, 0o600, commit.as_str().as_bytes())?)
 }

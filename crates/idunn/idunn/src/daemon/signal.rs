@@ -1,4 +1,5 @@
-//! Wakes a target's thread when its record changes or one of its processes exits.
+//! Lets a daemon thread sleep until it has work. Each service's reconcile loop uses this to wait until its stored state
+//! has a new revision or one of its processes exits.
 
 use os_linux::process::Process;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
@@ -27,7 +28,7 @@ impl Signal {
     }
 
     /// Wakes the thread unless it has already read this revision.
-    pub(super) fn wake_for(&self, revision: u64) {
+    pub(super) fn wake_if_outdated(&self, revision: u64) {
         if self.revision.load(Ordering::Relaxed) != revision {
             self.wake();
         }

@@ -1,20 +1,20 @@
 //! The reconcile loop of one target: observe, ask the state machine for the next step, perform it, and repeat.
 //!
-//! A target is a service or static site. A step either stores a new `State`, performs an `Effect` (an action such as
-//! starting a process), or waits. The state machine is a pure function, so this loop remembers recent results and
+//! A target is a service or static site. A step either stores a new `TargetState`, performs an `Effect` (an action such
+//! as starting a process), or waits. The state machine is a pure function, so this loop remembers recent results and
 //! passes them back: attempts at effects, health probes, and dry runs of route changes (preflights).
 
 use super::effects::EffectOutput;
 use super::handover::AwaitedEvent;
-use super::host::{BoxError, Host, now};
 use super::live::StatusWriter;
 use super::observe::{ObservationPass, record_attempt};
 use super::schedule::Schedule;
+use super::shared::{BoxError, Daemon, now};
 use super::signal::Signal;
 use crate::store::HistoryEntry;
 use idunn_promotion::{
-    Attempts, Effect, Observed, Outcome, Preflight, ProbeResult, Progress, State, Step, Time, Versioned, WaitReason,
-    next,
+    Attempts, BuildProgress, Effect, Observed, Outcome, Preflight, ProbeResult, Step, TargetState, Time, Versioned,
+    WaitReason, next,
 };
 use idunn_runtime::Name;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -38,8 +38,8 @@ const MAX_HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_BACKOFF_ATTEMPTS: u32 = 16;
 
 /// The in-memory state of a target's reconcile loop.
-pub(super) struct Target {
-    host: Arc<Host>,
+pub(super) struct Reconciler {
+    daemon: Arc<Daemon>,
     name: Name,
     signal: Arc<Signal>,
     status_writer: StatusWriter,
@@ -59,12 +59,12 @@ struct BackgroundEffect {
     result_rx: Receiver<Result<(), String>>,
 }
 
-impl Target {
-    pub(super) fn new(host: Arc<Host>, name: Name, signal: Arc<Signal>) -> Self {
-        let status_writer = StatusWriter::new(host.options.paths.live(&name));
+impl Reconciler {
+    pub(super) fn new(daemon: Arc<Daemon>, name: Name, signal: Arc<Signal>) -> Self {
+        let status_writer = StatusWriter::new(daemon.options.paths.live(&name));
         let (attempts, probe_results, preflights) = (Vec::new(), Vec::new(), Vec::new());
         Self {
-            host,
+            daemon,
             name,
             signal,
             status_writer,
@@ -91,20 +91,21 @@ impl Target {
         }
     }
 
+    /// Runs one pass: observes the host, asks the state machine (`next`) for a step, and carries it out.
     fn reconcile(&mut self) -> Result<(), BoxError> {
-        let Some(state) = self.host.state_store.target(&self.name)? else {
+        let Some(state) = self.daemon.state_store.target(&self.name)? else {
             // The record was removed manually and may be restored.
             self.wait(None, &ObservationPass::default());
             return Ok(());
         };
         self.signal.set_revision(state.revision);
-        let mut observation = self.host.observe(&state);
-        self.host.counters.observations.fetch_add(1, Ordering::Relaxed);
+        let mut observation = self.daemon.observe(&state);
+        self.daemon.counters.observations.fetch_add(1, Ordering::Relaxed);
         let now = now()?;
         self.collect_background_result(&state, now);
         self.add_effect_results(state.revision, &mut observation.observed);
         match next(&state, &observation.observed, now) {
-            Step::Write(new) => self.commit_state(&state, &new)?,
+            Step::Write(new_state) => self.commit_state(&state, &new_state)?,
             Step::Do(effect) => self.perform(&state, effect, now),
             Step::Wait(wait) => {
                 let wake_after = if observation.errors.is_empty() {
@@ -122,7 +123,7 @@ impl Target {
                     &self.status_messages(&state, wait.reasons().to_vec()),
                     reported_errors,
                 );
-                let wake_after = wake_after.into_iter().chain(self.schedule.tick(&self.host, &state)).min();
+                let wake_after = wake_after.into_iter().chain(self.schedule.tick(&self.daemon, &state)).min();
                 match AwaitedEvent::of(&state, &observation.observed) {
                     Some((awaited, since)) => {
                         self.poll_for_event(&state, awaited, now.since(&since), wake_after, &observation)
@@ -149,23 +150,25 @@ impl Target {
         observed.preflights.clone_from(&self.preflights);
     }
 
-    /// Moves finished transactions (deployments and restarts) to the history, and stores `new` by compare-and-swap.
-    fn commit_state(&mut self, old: &State, new: &State) -> Result<(), BoxError> {
-        let has_finished = |tx: &&idunn_promotion::Transaction| !new.transactions().any(|other| other.id == tx.id);
+    /// Moves finished transactions (deployments and restarts) to the history, and stores `new_state` by
+    /// compare-and-swap.
+    fn commit_state(&mut self, old_state: &TargetState, new_state: &TargetState) -> Result<(), BoxError> {
+        let has_finished =
+            |tx: &&idunn_promotion::Transaction| !new_state.transactions().any(|other| other.id == tx.id);
         let mut finished = false;
-        for tx in old.transactions().filter(has_finished) {
+        for tx in old_state.transactions().filter(has_finished) {
             finished = true;
             let entry = HistoryEntry { target: self.name.clone(), ended: now()?, transaction: tx.clone() };
-            self.host.history.add(&entry)?;
+            self.daemon.history.add(&entry)?;
         }
         super::failpoints::crash_point("write");
-        if !self.host.state_store.replace(Some(old), new)? {
+        if !self.daemon.state_store.replace(Some(old_state), new_state)? {
             // An operator changed the record concurrently. The next pass decides again.
             return Ok(());
         }
         super::failpoints::crash_point("written");
-        for tx in new.transactions() {
-            let previous = old.transactions().find(|other| other.id == tx.id);
+        for tx in new_state.transactions() {
+            let previous = old_state.transactions().find(|other| other.id == tx.id);
             let failure = match &tx.outcome {
                 Some(Outcome::FailedBeforeFencing(reason) | Outcome::FailedAfterFencing(reason)) => Some(reason),
                 _ => None,
@@ -177,16 +180,16 @@ impl Target {
                 tracing::info!(target = %self.name, transaction = %tx.id, phase = ?tx.phase, "phase changed");
             }
         }
-        if old.incidents != new.incidents {
-            self.host.notifier_signal.wake();
+        if old_state.incidents != new_state.incidents {
+            self.daemon.notifier_signal.wake();
         }
-        if finished && let Err(error) = self.host.prune_release_records(new) {
+        if finished && let Err(error) = self.daemon.prune_release_records(new_state) {
             tracing::warn!(target = %self.name, "cannot remove old release records: {}", runtime::error_chain(&*error));
         }
         Ok(())
     }
 
-    fn perform(&mut self, state: &State, effect: Effect, now: Time) {
+    fn perform(&mut self, state: &TargetState, effect: Effect, now: Time) {
         // Show this effect in `idunn status`, unless that would hide something more useful. A new probe would hide the
         // process's last response, and a queued effect would hide the one that is running.
         let is_queued = self.background.as_ref().is_some_and(|background| background.effect != effect);
@@ -205,14 +208,14 @@ impl Target {
             return self.perform_in_background(state, effect, now);
         }
         super::failpoints::crash_point("effect");
-        let result = self.host.perform(state, &effect);
+        let result = self.daemon.perform(state, &effect);
         super::failpoints::crash_point("done");
-        self.host.counters.effects.fetch_add(1, Ordering::Relaxed);
+        self.daemon.counters.effects.fetch_add(1, Ordering::Relaxed);
         let error = match result {
             Ok(EffectOutput::Nothing) => None,
             Ok(EffectOutput::Probe(probe)) => {
-                let is_same_probe = |old: &Versioned<ProbeResult>| {
-                    (old.value().instance, old.value().via) == (probe.instance, probe.via)
+                let is_same_probe = |earlier: &Versioned<ProbeResult>| {
+                    (earlier.value().instance, earlier.value().via) == (probe.instance, probe.via)
                 };
                 let previous = self
                     .probe_results
@@ -226,7 +229,7 @@ impl Target {
                 None
             }
             Ok(EffectOutput::Preflight(preflight)) => {
-                self.preflights.retain(|old| old.value().backend() != preflight.backend());
+                self.preflights.retain(|earlier| earlier.value().backend() != preflight.backend());
                 self.preflights.push(Versioned::new(state.revision, preflight));
                 None
             }
@@ -234,22 +237,22 @@ impl Target {
         };
         self.log_failure(&effect, error.as_deref());
         let attempt_count = self.attempt_count(&effect) + 1;
-        let attempted_at = super::host::now().unwrap_or(now);
+        let attempted_at = super::shared::now().unwrap_or(now);
         self.record_attempt(state, Attempts::new(effect, attempt_count, attempted_at, error));
     }
 
     /// Starts a slow effect on a thread, unless one is already running. Records a high attempt count meanwhile, so that
     /// the state machine waits instead of requesting the effect again. The thread wakes this loop when it finishes.
-    fn perform_in_background(&mut self, state: &State, effect: Effect, now: Time) {
+    fn perform_in_background(&mut self, state: &TargetState, effect: Effect, now: Time) {
         let attempt_count = match &self.background {
             None => {
                 let (sender, result_rx) = channel();
-                let (host, signal) = (self.host.clone(), self.signal.clone());
+                let (daemon, signal) = (self.daemon.clone(), self.signal.clone());
                 let (state, thread_effect) = (state.clone(), effect.clone());
                 std::thread::spawn(move || {
                     super::failpoints::crash_point("effect");
                     let result =
-                        host.perform(&state, &thread_effect).map(drop).map_err(|error| runtime::error_chain(&*error));
+                        daemon.perform(&state, &thread_effect).map(drop).map_err(|error| runtime::error_chain(&*error));
                     super::failpoints::crash_point("done");
                     // The receiver is gone if the daemon is exiting.
                     let _ = sender.send(result);
@@ -270,7 +273,7 @@ impl Target {
     }
 
     /// Collects the result of the background effect, if it has finished.
-    fn collect_background_result(&mut self, state: &State, now: Time) {
+    fn collect_background_result(&mut self, state: &TargetState, now: Time) {
         let Some(background) = self.background.take() else { return };
         let error = match background.result_rx.try_recv() {
             Err(TryRecvError::Empty) => {
@@ -281,7 +284,7 @@ impl Target {
             Ok(result) => result.err(),
         };
         let BackgroundEffect { effect, attempt_count, .. } = background;
-        self.host.counters.effects.fetch_add(1, Ordering::Relaxed);
+        self.daemon.counters.effects.fetch_add(1, Ordering::Relaxed);
         self.log_failure(&effect, error.as_deref());
         self.record_attempt(state, Attempts::new(effect, attempt_count, now, error));
     }
@@ -293,20 +296,20 @@ impl Target {
             .map_or(0, |attempt| attempt.value().count())
     }
 
-    fn record_attempt(&mut self, state: &State, attempt: Attempts) {
+    fn record_attempt(&mut self, state: &TargetState, attempt: Attempts) {
         record_attempt(&mut self.attempts, Versioned::new(state.revision, attempt));
     }
 
     fn log_failure(&self, effect: &Effect, error: Option<&str>) {
         if let Some(error) = error {
-            self.host.counters.effect_failures.fetch_add(1, Ordering::Relaxed);
+            self.daemon.counters.effect_failures.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(target = %self.name, "{effect} failed: {error}");
         }
     }
 
     /// Converts wait conditions to status messages, adding the progress of a running build.
-    fn status_messages(&self, state: &State, reasons: Vec<WaitReason>) -> Vec<super::live::Waiting> {
-        let build = state.deployment.as_ref().map(|tx| self.host.builds.observe(&tx.id));
+    fn status_messages(&self, state: &TargetState, reasons: Vec<WaitReason>) -> Vec<super::live::Waiting> {
+        let build = state.deployment.as_ref().map(|tx| self.daemon.builds.observe(&tx.id));
         let describe = |reason: WaitReason| {
             let description = match (&reason, &build) {
                 (WaitReason::Building, Some(crate::build::Progress::Running(activity))) => activity.clone(),
@@ -324,20 +327,20 @@ impl Target {
     /// Like [`Self::wait`], but also returns as soon as `awaited` has happened.
     fn poll_for_event(
         &mut self,
-        state: &State,
+        state: &TargetState,
         awaited: AwaitedEvent,
         waited: Duration,
         wake_after: Option<Duration>,
         observation: &ObservationPass,
     ) {
-        let resync_interval = self.host.options.resync_interval();
+        let resync_interval = self.daemon.options.resync_interval();
         let timeout = wake_after.unwrap_or(Duration::MAX).min(resync_interval) / super::failpoints::time_scale();
         // The interval grows by 2 ms for each second already waited.
-        let (started, interval) =
-            (Instant::now(), (waited / 500).clamp(MIN_HANDOVER_POLL_INTERVAL, MAX_HANDOVER_POLL_INTERVAL));
+        let interval = (waited / 500).clamp(MIN_HANDOVER_POLL_INTERVAL, MAX_HANDOVER_POLL_INTERVAL);
+        let started = Instant::now();
         while !self.signal.wait(&observation.running, interval.min(timeout)) && started.elapsed() < timeout {
-            if self.host.has_happened(state, awaited).unwrap_or(false) {
-                if let AwaitedEvent::Warm(instance) | AwaitedEvent::Ready(instance) = awaited {
+            if self.daemon.has_happened(state, awaited).unwrap_or(false) {
+                if let AwaitedEvent::CandidateWarmedUp(instance) | AwaitedEvent::CandidateReady(instance) = awaited {
                     self.probe_results.retain(|probe| probe.value().instance != instance);
                 }
                 return;
@@ -347,16 +350,17 @@ impl Target {
 
     /// Sleeps until a process exits, the record changes, the build makes progress, or the timeout expires.
     fn wait(&self, wake_after: Option<Duration>, observation: &ObservationPass) {
-        let resync_interval = self.host.options.resync_interval();
+        let resync_interval = self.daemon.options.resync_interval();
         let mut remaining = wake_after.map_or(resync_interval, |wake_after| wake_after.min(resync_interval))
             / super::failpoints::time_scale();
-        let building = observation.observed.build.as_ref().filter(|build| build.value().progress == Progress::Running);
+        let building =
+            observation.observed.build.as_ref().filter(|build| build.value().progress == BuildProgress::Running);
         let Some(build) = building.map(|build| &build.value().transaction) else {
             self.signal.wait(&observation.running, remaining);
             return;
         };
-        let initial = self.host.builds.observe(build);
-        while !remaining.is_zero() && self.host.builds.observe(build) == initial {
+        let initial = self.daemon.builds.observe(build);
+        while !remaining.is_zero() && self.daemon.builds.observe(build) == initial {
             let delay = remaining.min(BUILD_POLL_INTERVAL);
             if self.signal.wait(&observation.running, delay) {
                 return;

@@ -5,9 +5,9 @@
 
 use super::report::Report;
 use crate::store::StateStore;
-use crate::store::brakes::sanitize;
 use crate::system::paths::Paths;
 use crate::util::http::{self, DeadlineStream};
+use crate::util::text::sanitize;
 use idunn_runtime::{Digest, IdentityBundle, Name, new_seed};
 use serde::Deserialize;
 use std::io::{self, Read, Write};

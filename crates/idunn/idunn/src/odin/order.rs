@@ -21,16 +21,16 @@ pub struct TargetInterfaces {
 
 /// The start order of a set of targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Order {
+pub struct StartOrder {
     /// Groups of targets that can start concurrently. Each group depends only on earlier ones.
-    pub rounds: Vec<Vec<Start>>,
+    pub rounds: Vec<Vec<PlannedStart>>,
     /// Redundant providers of shared infrastructure, each paired with the provider that is used instead.
     pub spare: Vec<(Name, Name)>,
 }
 
 /// A target to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Start {
+pub struct PlannedStart {
     /// The target.
     pub target: Name,
     /// The capabilities that it needs from other targets in this order, each with its possible providers.
@@ -62,29 +62,33 @@ pub enum OrderError {
     Cycle(String),
 }
 
-/// Computes the start order of `members`, given the `deployed` targets.
+/// Computes the start order of `services`, given the `deployed` targets.
 ///
 /// # Errors
 /// Fails if the dependencies form a cycle or one has no provider.
-pub fn order(members: &[TargetInterfaces], deployed: &[TargetInterfaces]) -> Result<Order, OrderError> {
-    let (mut order, mut to_start) = (Order::default(), Vec::new());
-    for (index, member) in members.iter().enumerate() {
-        let others = || members.iter().enumerate().filter(move |(other, _)| *other != index).map(|(_, other)| other);
-        match member.find_substitute(deployed.iter().chain(to_start.iter().copied()), others) {
-            Some(other) => order.spare.push((member.target.clone(), other.clone())),
-            None => to_start.push(member),
+pub fn order(services: &[TargetInterfaces], deployed: &[TargetInterfaces]) -> Result<StartOrder, OrderError> {
+    let (mut order, mut to_start) = (StartOrder::default(), Vec::new());
+    for (index, service) in services.iter().enumerate() {
+        let others = || services.iter().enumerate().filter(move |(other, _)| *other != index).map(|(_, other)| other);
+        match service.find_substitute(deployed.iter().chain(to_start.iter().copied()), others) {
+            Some(other) => order.spare.push((service.target.clone(), other.clone())),
+            None => to_start.push(service),
         }
     }
-    let (mut scheduled, mut remaining): (Vec<&TargetInterfaces>, _) = (deployed.iter().collect(), to_start.clone());
+    // Each round takes the targets whose dependencies are met by deployed targets or by earlier rounds.
+    let mut scheduled: Vec<&TargetInterfaces> = deployed.iter().collect();
+    let mut remaining = to_start.clone();
     while !remaining.is_empty() {
         let (round, rest): (Vec<&TargetInterfaces>, Vec<&TargetInterfaces>) =
-            remaining.iter().copied().partition(|member| {
-                member.required_dependencies().all(|dependency| member.find_provider(dependency, &scheduled).is_some())
+            remaining.iter().copied().partition(|service| {
+                service
+                    .required_dependencies()
+                    .all(|dependency| service.find_provider(dependency, &scheduled).is_some())
             });
         if round.is_empty() {
             return Err(explain_deadlock(&remaining, &scheduled));
         }
-        order.rounds.push(round.iter().map(|member| member.plan_start(deployed, &to_start)).collect());
+        order.rounds.push(round.iter().map(|service| service.plan_start(deployed, &to_start)).collect());
         scheduled.extend(round);
         remaining = rest;
     }
@@ -96,9 +100,9 @@ impl TargetInterfaces {
     /// A dependency with several possible providers selects none: that choice is the operator's.
     pub(crate) fn missing_providers(&self, deployed: &[Self], candidates: &[Self]) -> Vec<Name> {
         let (mut selected, mut pending): (Vec<&Self>, _) = (Vec::new(), vec![self]);
-        while let Some(member) = pending.pop() {
-            for dependency in member.required_dependencies() {
-                let provides = |other: &&Self| other.target != member.target && other.provides(dependency);
+        while let Some(service) = pending.pop() {
+            for dependency in service.required_dependencies() {
+                let provides = |other: &&Self| other.target != service.target && other.provides(dependency);
                 if !deployed.iter().chain(selected.iter().copied()).any(|other| provides(&other))
                     && let [only] = candidates.iter().filter(provides).collect::<Vec<_>>()[..]
                 {
@@ -107,7 +111,7 @@ impl TargetInterfaces {
                 }
             }
         }
-        selected.into_iter().map(|member| member.target.clone()).collect()
+        selected.into_iter().map(|service| service.target.clone()).collect()
     }
 
     fn required_dependencies(&self) -> impl Iterator<Item = &Dependency> {
@@ -124,7 +128,7 @@ impl TargetInterfaces {
         others.iter().copied().find(|other| other.target != self.target && other.provides(dependency))
     }
 
-    fn plan_start(&self, deployed: &[Self], to_start: &[&Self]) -> Start {
+    fn plan_start(&self, deployed: &[Self], to_start: &[&Self]) -> PlannedStart {
         let deployed: Vec<&Self> = deployed.iter().collect();
         let unmet =
             self.required_dependencies().filter(|dependency| self.find_provider(dependency, &deployed).is_none());
@@ -132,10 +136,12 @@ impl TargetInterfaces {
             let others = to_start.iter().filter(|other| other.target != self.target && other.provides(dependency));
             (dependency.capability.clone(), others.map(|other| other.target.clone()).collect())
         };
-        Start { target: self.target.clone(), needs: unmet.map(providers).collect() }
+        PlannedStart { target: self.target.clone(), needs: unmet.map(providers).collect() }
     }
 
-    /// If this target provides shared infrastructure, finds another that already provides all its capabilities.
+    /// Finds a target in `deployed` that makes this one redundant, because it already provides all the same
+    /// capabilities. Applies only if `others` depend on this target as shared infrastructure, and none needs a private
+    /// provider.
     fn find_substitute<'a, O: Iterator<Item = &'a Self>>(
         &self,
         mut deployed: impl Iterator<Item = &'a Self>,
@@ -162,16 +168,19 @@ impl TargetInterfaces {
 
 /// Explains why none of the remaining targets can start.
 fn explain_deadlock(remaining: &[&TargetInterfaces], scheduled: &[&TargetInterfaces]) -> OrderError {
-    let first_unmet = |member: &'_ TargetInterfaces| -> Option<Dependency> {
-        member.required_dependencies().find(|dependency| member.find_provider(dependency, scheduled).is_none()).cloned()
+    let first_unmet = |service: &'_ TargetInterfaces| -> Option<Dependency> {
+        service
+            .required_dependencies()
+            .find(|dependency| service.find_provider(dependency, scheduled).is_none())
+            .cloned()
     };
-    for member in remaining {
-        let unprovided = member.required_dependencies().find(|dependency| {
-            member.find_provider(dependency, scheduled).or(member.find_provider(dependency, remaining)).is_none()
+    for service in remaining {
+        let unprovided = service.required_dependencies().find(|dependency| {
+            service.find_provider(dependency, scheduled).or(service.find_provider(dependency, remaining)).is_none()
         });
         if let Some(dependency) = unprovided {
             return OrderError::Nobody {
-                target: member.target.clone(),
+                target: service.target.clone(),
                 capability: dependency.capability.clone(),
                 schema: dependency.schema.clone(),
                 compatibility: dependency.compatibility.clone(),
@@ -182,15 +191,15 @@ fn explain_deadlock(remaining: &[&TargetInterfaces], scheduled: &[&TargetInterfa
     // Follow the dependencies until a target repeats.
     let (mut path, mut edges): (Vec<&TargetInterfaces>, Vec<String>) = (Vec::new(), Vec::new());
     let mut next = remaining.first().copied();
-    while let Some(member) = next {
-        if let Some(cycle_start) = path.iter().position(|known| known.target == member.target) {
+    while let Some(service) = next {
+        if let Some(cycle_start) = path.iter().position(|known| known.target == service.target) {
             edges.drain(..cycle_start);
             break;
         }
-        path.push(member);
-        next = first_unmet(member).and_then(|dependency| {
-            let provider = member.find_provider(&dependency, remaining)?;
-            edges.push(format!("{} needs {} from {}", member.target, dependency.capability, provider.target));
+        path.push(service);
+        next = first_unmet(service).and_then(|dependency| {
+            let provider = service.find_provider(&dependency, remaining)?;
+            edges.push(format!("{} needs {} from {}", service.target, dependency.capability, provider.target));
             Some(provider)
         });
     }

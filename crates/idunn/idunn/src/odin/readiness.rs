@@ -8,13 +8,19 @@ use super::providers::{Offer, UnresolvedReason, is_required, providers};
 use super::types::{
     ExternalProvider, InstanceStatus, Observations, ProbeResponse, RegisteredInstance, ResolvedDependency,
 };
-use crate::store::brakes::sanitize;
+use crate::util::text::sanitize;
 use idunn_runtime::{
     Capability, Dependency, DependencyKind, FailedCheck, Health, InstanceCertificate, Lease, Limits, Name, ProcessSpec,
     PublicKey, ReportVerifier,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+
+// The codes of failed checks, which are part of the JSON output.
+const LEASE_CHECK: &str = "projected-write-lease";
+const CERTIFICATE_MISSING_CHECK: &str = "activation-missing";
+const CERTIFICATE_ISSUER_CHECK: &str = "activation-issuer";
+const HEALTH_REPORT_MISSING_CHECK: &str = "signed-presence-missing";
 
 /// Compares the published instances with the probe results. This is a pure function.
 #[must_use]
@@ -56,6 +62,7 @@ pub fn check_readiness(
             )
         })
         .collect();
+    // Report each required dependency without a provider as a failed check.
     for (status, resolved) in statuses.iter_mut().zip(resolved) {
         let required =
             resolved.iter().enumerate().filter(|(_, dependency)| dependency.kind != DependencyKind::Optional);
@@ -150,12 +157,16 @@ impl RegisteredInstance {
             disagreements: Vec::new(),
         };
         let Some(certificate) = self.certificate() else {
-            status.failed_checks_mut().push(failed_check("activation-missing", "a process that was seen to run", None));
+            status.failed_checks_mut().push(failed_check(
+                CERTIFICATE_MISSING_CHECK,
+                "a process that was seen to run",
+                None,
+            ));
             return status;
         };
         if !certificate.is_issued_by(daemon_key) {
             status.failed_checks_mut().push(failed_check(
-                "activation-issuer",
+                CERTIFICATE_ISSUER_CHECK,
                 "this Idunn",
                 Some("another".to_owned()),
             ));
@@ -171,7 +182,7 @@ impl RegisteredInstance {
             }
             Err(reason) => {
                 status.failed_checks_mut().push(failed_check(
-                    "signed-presence-missing",
+                    HEALTH_REPORT_MISSING_CHECK,
                     "a signed presence",
                     Some(reason),
                 ));
@@ -179,7 +190,7 @@ impl RegisteredInstance {
         }
         status.set_is_verified(status.failed_checks().iter().all(affects_only_readiness));
         if self.spec().needs_write_lease && self.lease_of(certificate).is_none() {
-            status.failed_checks_mut().push(failed_check("projected-write-lease", "one for this process", None));
+            status.failed_checks_mut().push(failed_check(LEASE_CHECK, "one for this process", None));
         }
         if let Some(health) = status.health.filter(|health| *health != Health::Active) {
             status.failed_checks_mut().push(failed_check(
@@ -224,7 +235,7 @@ impl RegisteredInstance {
 
 /// Whether a failed check affects only readiness, not identity.
 fn affects_only_readiness(failed_check: &FailedCheck) -> bool {
-    failed_check.code == "projected-write-lease" || failed_check.code.starts_with("expected-capability-")
+    failed_check.code == LEASE_CHECK || failed_check.code.starts_with("expected-capability-")
 }
 
 fn failed_check(code: &str, expected: impl Into<String>, observed: Option<String>) -> FailedCheck {

@@ -6,8 +6,8 @@
 //! the daemon issued when it started Odin.
 
 use super::InstanceStatus;
-use crate::store::brakes::sanitize;
 use crate::util::http::Result;
+use crate::util::text::sanitize;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use idunn_promotion::Verdict;
 use idunn_runtime::{Digest, FailedCheck, PublicKey, Role, SigningKey};
@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 const SIGNATURE_PURPOSE: &str = "odin.report.v1";
 
-/// The fields of the catalogue that the daemon uses.
+/// The fields of the report that the daemon uses.
 #[derive(Deserialize)]
 pub(crate) struct Report {
     #[serde(rename = "incarnations")]

@@ -39,13 +39,13 @@ pub(crate) fn run(registry_path: &Path) -> Result<()> {
     http::serve(&TcpListener::bind((Ipv4Addr::LOCALHOST, port))?, |path| {
         let as_json = path == "/catalogue.json";
         Ok(match path.split('/').collect::<Vec<_>>()[..] {
-            ["", "healthz"] => read_registry().map(|_| Response::ok("ok\n", false))?,
+            ["", "healthz"] => read_registry().map(|_| Response::text("ok\n"))?,
             ["", "catalogue" | "catalogue.json"] => {
                 Response::ok(catalogue(&read_registry()?.check_readiness(&caching_prober, None), as_json), as_json)
             }
             ["", "report", target, _nonce] => {
                 let statuses = read_registry()?.check_readiness(&fresh_prober, Some(&target.parse()?));
-                Response::ok(report::sign(&statuses, path, startup_config.instance_key()), false)
+                Response::text(report::sign(&statuses, path, startup_config.instance_key()))
             }
             _ => Response::not_found("use /catalogue, /catalogue.json or /healthz\n"),
         })

@@ -24,6 +24,14 @@ fn key(role: Role, seed: u8) -> SigningKey {
     SigningKey::from_seed(role, &[seed; 32])
 }
 
+fn service_key() -> SigningKey {
+    key(Role::Service, 1)
+}
+
+fn instance_key() -> SigningKey {
+    key(Role::Instance, 2)
+}
+
 fn daemon_key() -> SigningKey {
     key(Role::Idunn, 3)
 }
@@ -47,7 +55,7 @@ fn dependency_on(kind: DependencyKind, label: &str) -> Dependency {
     }
 }
 
-/// Returns a deployed instance whose instance ID is derived from `process`.
+/// Returns the registry entry of a deployed service. Its instance ID is derived from `process`.
 fn service(target: &str, provides: &[Capability], needs: &[Dependency], process: &str) -> RegisteredInstance {
     let runtime = name(target);
     let spec = ProcessSpec {
@@ -59,7 +67,7 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
         source_revision: "1".repeat(40),
         recipe: Digest::of("recipe"),
         runtime: runtime.clone(),
-        signer: key(Role::Service, 1).id(),
+        signer: service_key().id(),
         health_contract: name("health"),
         artifact: Digest::of("artifact"),
         state_generation: None,
@@ -74,7 +82,7 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
         capabilities: provides.iter().cloned().collect(),
         dependencies: needs.iter().cloned().collect(),
     };
-    let instance_public_key = key(Role::Instance, 2).public_key();
+    let instance_public_key = instance_key().public_key();
     RegisteredInstance {
         activation: Some(InstanceCertificate::issue(
             &spec,
@@ -84,7 +92,7 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
             &daemon_key(),
         )),
         lease: None,
-        anchor: Some(TrustAnchor::for_service(name(target), runtime, key(Role::Service, 1).public_key(), NOW)),
+        anchor: Some(TrustAnchor::for_service(name(target), runtime, service_key().public_key(), NOW)),
         admitted: true,
         outside: BTreeMap::new(),
         expected: spec,
@@ -111,7 +119,7 @@ fn report_of(instance: &RegisteredInstance, state: Health) -> HealthReport {
         state,
         detail: NONCE.to_owned(),
         lease: instance.lease.as_ref().map(Lease::digest),
-        signer: key(Role::Service, 1).id(),
+        signer: service_key().id(),
         sequence: 7,
         observed_at: NOW,
         algorithm: Algorithm::Ed25519,
@@ -119,7 +127,7 @@ fn report_of(instance: &RegisteredInstance, state: Health) -> HealthReport {
         activation_signer: certificate.signer,
         activation_signature: Vec::new(),
     };
-    report.signed(&key(Role::Service, 1), &key(Role::Instance, 2))
+    report.signed(&service_key(), &instance_key())
 }
 
 fn response(report: HealthReport, after_sequence: u64) -> Result<ProbeResponse, String> {
@@ -199,13 +207,13 @@ fn sequence_must_increase_until_the_prober_restarts() {
         candidate_endpoint: endpoint,
         ..route
     });
-    let instance_public_key = key(Role::Instance, 2).public_key();
+    let instance_public_key = instance_key().public_key();
     let certificate =
         InstanceCertificate::issue(ledger.spec(), Digest::of("first"), instance_public_key, NOW, &daemon_key());
     ledger.set_certificate(Some(certificate.clone()));
     let bundle = IdentityBundle::new(ledger.spec().clone(), certificate);
     let start_service = move || {
-        let (service_key, instance_key) = (key(Role::Service, 1), key(Role::Instance, 2));
+        let (service_key, instance_key) = (service_key(), instance_key());
         let bundle = bundle.clone();
         let startup_config = StartupConfig {
             bundle,
@@ -238,6 +246,7 @@ fn sequence_must_increase_until_the_prober_restarts() {
             .join(" ")
     };
     let prober = Prober::new(Duration::ZERO);
+    // The first three probes fail no check. The fourth gets a repeated sequence number.
     assert_eq!([(); 4].map(|()| probe(&prober)), ["", "", "", "sequence"]);
     assert_eq!(probe(&Prober::new(Duration::ZERO)), "");
 }
@@ -276,7 +285,7 @@ fn a_slow_probe_does_not_block_other_callers() {
 fn a_writer_is_ready_only_with_the_published_lease() {
     let mut ledger = service("ledger", &[], &[], "first");
     ledger.spec_mut().needs_write_lease = true;
-    let instance_public_key = key(Role::Instance, 2).public_key();
+    let instance_public_key = instance_key().public_key();
     let certificate =
         InstanceCertificate::issue(ledger.spec(), Digest::of("first"), instance_public_key, NOW, &daemon_key());
     ledger.set_certificate(Some(certificate.clone()));
@@ -323,7 +332,7 @@ fn resolves_each_dependency_kind() {
         ("no provider", vec![], Active, vec![Bootstrap, Required, SharedInfrastructure, Private], false),
         ("no provider", vec![], Active, vec![Optional], true),
         ("one that is not ready", vec![db(2)], Warming, vec![Required], false),
-        ("one that is not admitted", vec![candidate], Active, vec![Required], false),
+        ("one that is still being deployed", vec![candidate], Active, vec![Required], false),
         ("one with too little capacity", vec![db(1)], Active, vec![Required], false),
         ("another version", vec![service("db", &[other_version], &[], "db")], Active, vec![Required], false),
         ("one that others share", vec![db(2), consumer("b", Required)], Active, vec![SharedInfrastructure], true),
@@ -374,7 +383,7 @@ fn external_dependencies_require_a_passing_health_check() {
     assert!(is_ready(&consumer, [(external, Ok(()))].into()));
 }
 
-fn member(target: &str, provides: &[&str], needs: &[(DependencyKind, &str)]) -> TargetInterfaces {
+fn interfaces(target: &str, provides: &[&str], needs: &[(DependencyKind, &str)]) -> TargetInterfaces {
     TargetInterfaces {
         target: name(target),
         capabilities: provides.iter().map(|label| capability(label, 2)).collect(),
@@ -383,49 +392,50 @@ fn member(target: &str, provides: &[&str], needs: &[(DependencyKind, &str)]) -> 
 }
 
 /// Formats the start order. Spaces separate targets that start together, and commas separate successive rounds.
-fn format_start_order(members: &[TargetInterfaces], deployed: &[TargetInterfaces]) -> Result<String, String> {
-    let order = order(members, deployed).map_err(|error| error.to_string())?;
-    let round = |round: &Vec<Start>| round.iter().map(|start| start.target.as_str()).collect::<Vec<_>>().join(" ");
+fn format_start_order(services: &[TargetInterfaces], deployed: &[TargetInterfaces]) -> Result<String, String> {
+    let order = order(services, deployed).map_err(|error| error.to_string())?;
+    let round =
+        |round: &Vec<PlannedStart>| round.iter().map(|start| start.target.as_str()).collect::<Vec<_>>().join(" ");
     Ok(order.rounds.iter().map(round).collect::<Vec<_>>().join(", "))
 }
 
 #[test]
 fn providers_come_first() {
     use DependencyKind::{ExternalOperatorBinding, Optional, Required};
-    let members = [
-        member("app", &[], &[(Required, "books"), (Required, "mail"), (Optional, "none")]),
-        member("books", &["books"], &[(Required, "sql"), (ExternalOperatorBinding, "outside")]),
-        member("db", &["sql"], &[]),
-        member("mail", &["mail"], &[]),
+    let services = [
+        interfaces("app", &[], &[(Required, "books"), (Required, "mail"), (Optional, "none")]),
+        interfaces("books", &["books"], &[(Required, "sql"), (ExternalOperatorBinding, "outside")]),
+        interfaces("db", &["sql"], &[]),
+        interfaces("mail", &["mail"], &[]),
     ];
-    assert_eq!(format_start_order(&members, &[]).unwrap(), "db mail, books, app");
-    assert_eq!(format_start_order(&members[..2], &members[2..]).unwrap(), "books, app");
-    let order = order(&members[..2], &members[2..]).unwrap();
+    assert_eq!(format_start_order(&services, &[]).unwrap(), "db mail, books, app");
+    assert_eq!(format_start_order(&services[..2], &services[2..]).unwrap(), "books, app");
+    let order = order(&services[..2], &services[2..]).unwrap();
     assert_eq!(order.rounds[1][0].needs, [(name("books"), vec![name("books")])]);
-    let error = format_start_order(&members[..3], &[]).unwrap_err();
+    let error = format_start_order(&services[..3], &[]).unwrap_err();
     assert!(error.starts_with("app needs mail as s 1 with capacity 2, which no"), "{error}");
 }
 
 #[test]
 fn reports_dependency_cycles() {
     use DependencyKind::Required;
-    let members = [
-        member("app", &[], &[(Required, "a")]),
-        member("one", &["a"], &[(Required, "b")]),
-        member("two", &["b"], &[(Required, "a")]),
+    let services = [
+        interfaces("app", &[], &[(Required, "a")]),
+        interfaces("one", &["a"], &[(Required, "b")]),
+        interfaces("two", &["b"], &[(Required, "a")]),
     ];
-    let error = format_start_order(&members, &[]).unwrap_err();
+    let error = format_start_order(&services, &[]).unwrap_err();
     assert!(error.contains("cycle: one needs b from two, two needs a from one;"), "{error}");
     // Another provider breaks the cycle.
-    assert_eq!(format_start_order(&members, &[member("old", &["b"], &[])]).unwrap(), "one, app two");
+    assert_eq!(format_start_order(&services, &[interfaces("old", &["b"], &[])]).unwrap(), "one, app two");
 }
 
 #[test]
 fn skips_redundant_shared_providers() {
     use DependencyKind::{Private, Required, SharedInfrastructure};
-    let odin = |target| member(target, &["verse"], &[]);
+    let odin = |target| interfaces(target, &["discovery"], &[]);
     let order = |kind, deployed: &[TargetInterfaces]| {
-        order(&[member("app", &[], &[(kind, "verse")]), odin("odin-2")], deployed).unwrap()
+        order(&[interfaces("app", &[], &[(kind, "discovery")]), odin("odin-2")], deployed).unwrap()
     };
     let redundant = [(name("odin-2"), name("odin"))];
     assert_eq!(order(SharedInfrastructure, &[odin("odin")]).redundant_providers(), redundant);

@@ -2,11 +2,10 @@
 //! unprivileged user who may pause one target's deployments).
 //!
 //! A target is a service or static site, and its binding is the operator's configuration file. A brake is a file that
-//! pauses deployments or, for the lifecycle brake, automatic restarts. The subcommands return `Ok(true)` for exit code
-//! 0 and `Ok(false)` for exit code 1.
+//! pauses deployments or, for the lifecycle brake, automatic restarts.
 
 use super::{Requirement, RequirementStatus, drivers, identity, removal, requirements};
-use crate::cli::arguments::Host;
+use crate::cli::arguments::DriverOptions;
 use crate::config::binding::{Binding, WorkloadDriver};
 use crate::config::bindings::{BindingError, Bindings, host_name};
 use crate::config::document::Document;
@@ -18,7 +17,7 @@ use crate::store::brakes::{self, BrakeFile, Scope};
 use crate::system::accounts;
 use crate::system::paths::Paths;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use idunn_promotion::{Brake, BrakeState, Kind, Request};
+use idunn_promotion::{Brake, BrakeState, Operation, Request};
 use idunn_runtime::{Name, Role, SigningKey, TrustAnchor, unix_millis};
 use std::error::Error;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -57,7 +56,7 @@ enum Command {
         yes: bool,
         /// Host settings for the drivers.
         #[command(flatten)]
-        host: Host,
+        host: DriverOptions,
     },
     /// Remove the releases, keys and other files of a stopped target
     ///
@@ -174,8 +173,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
     // Set the umask so that files get the modes that this command prints.
     rustix::process::umask(rustix::fs::Mode::WGRP | rustix::fs::Mode::WOTH);
     match dispatch(&arguments) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
+        Ok(exit_code) => exit_code,
         Err(error) => {
             eprintln!("error: {}", runtime::error_chain(&*error));
             ExitCode::FAILURE
@@ -185,8 +183,8 @@ pub fn run(arguments: Arguments) -> ExitCode {
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// Runs the subcommand and returns whether to exit with 0.
-pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<bool> {
+/// Runs the subcommand and returns its exit code.
+pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<ExitCode> {
     let paths = Paths::below(root);
     let bindings = Bindings::new(paths.bindings(), host_name());
     match command {
@@ -204,22 +202,22 @@ pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<bool> 
                 KeyRole::Idunn => Role::Idunn,
                 KeyRole::Odin => Role::Odin,
             };
-            print(&SigningKey::create(private_store, role)?.id().to_string())
+            report_success(&SigningKey::create(private_store, role)?.id().to_string())
         }
         Command::Export { private_store, public_anchor, target, runtime_id } => {
             let key = SigningKey::open(private_store, Role::Service)?;
             let runtime = runtime_id.as_ref().unwrap_or(target);
             let anchor = TrustAnchor::for_service(target.clone(), runtime.clone(), key.public_key(), unix_millis());
             identity::write_anchor(public_anchor, &anchor)?;
-            print(&format!("wrote the trust anchor {} for key {}", public_anchor.display(), key.id()))
+            report_success(&format!("wrote the trust anchor {} for key {}", public_anchor.display(), key.id()))
         }
         Command::DeploymentBrakeEngage(Engage { brake, reason }) => {
             brake.resolve(&bindings, Scope::Deployment)?.engage(&accounts::caller(), reason.as_str())?;
-            print("Deployments will pause before their next irreversible step.")
+            report_success("Deployments will pause before their next irreversible step.")
         }
         Command::LifecycleBrakeEngage(Engage { brake, reason }) => {
             brake.resolve(&bindings, Scope::Restart)?.engage(&accounts::caller(), reason.as_str())?;
-            print("If the service exits, it stays down until the brake is released.")
+            report_success("If the service exits, it stays down until the brake is released.")
         }
         Command::DeploymentBrakeClear(clear) => clear.run(&bindings, Scope::Deployment),
         Command::LifecycleBrakeRelease(clear) => clear.run(&bindings, Scope::Restart),
@@ -250,17 +248,17 @@ impl BrakeSelector {
 }
 
 impl Clear {
-    fn run(&self, bindings: &Bindings, scope: Scope) -> Result<bool> {
+    fn run(&self, bindings: &Bindings, scope: Scope) -> Result<ExitCode> {
         let reason = self.reason.as_ref().map(Word::as_str).unwrap_or_default();
         if let Some(backup) = self.brake.resolve(bindings, scope)?.clear(&accounts::caller(), reason)? {
             print(&format!("The invalid brake file was moved to {}.", backup.display()))?;
         }
-        print("The brake is cleared.")
+        report_success("The brake is cleared.")
     }
 }
 
 impl Status {
-    fn run(&self, bindings: &Bindings, scope: Scope) -> Result<bool> {
+    fn run(&self, bindings: &Bindings, scope: Scope) -> Result<ExitCode> {
         if let Some(target) = &self.brake.target {
             let binding = bindings.of(target)?;
             let observed_brakes = match scope {
@@ -273,7 +271,7 @@ impl Status {
                     print(&format!("  try: {}", brake.clear_command()))?;
                 }
             }
-            return Ok(observed_brakes.iter().all(Brake::is_clear));
+            return Ok(success_if(observed_brakes.iter().all(Brake::is_clear)));
         }
         let owner = match &self.owner_user {
             None => rustix::process::geteuid().as_raw(),
@@ -286,11 +284,11 @@ impl Status {
             BrakeState::Engaged { by, reason } => format!("engaged by {by}: {reason}"),
             BrakeState::Unreadable(cause) => format!("unreadable, which counts as engaged: {cause}"),
         })?;
-        Ok(matches!(brake_state, BrakeState::Absent | BrakeState::Clear))
+        Ok(success_if(matches!(brake_state, BrakeState::Absent | BrakeState::Clear)))
     }
 }
 
-fn provision(binding: &Binding, drivers: &Drivers, dry_run: bool, skip_confirmation: bool) -> Result<bool> {
+fn provision(binding: &Binding, drivers: &Drivers, dry_run: bool, skip_confirmation: bool) -> Result<ExitCode> {
     let (target, mut requirements) = (&binding.target, requirements(binding));
     requirements.extend(drivers::requirements(binding, drivers));
     let checked: Vec<(Requirement, RequirementStatus)> =
@@ -312,7 +310,7 @@ fn provision(binding: &Binding, drivers: &Drivers, dry_run: bool, skip_confirmat
     if !missing.is_empty() {
         if dry_run || !skip_confirmation && !confirm("Create the missing resources?")? {
             print("Nothing was changed.")?;
-            return Ok(false);
+            return Ok(ExitCode::FAILURE);
         }
         for requirement in missing {
             requirement.create().map_err(|reason| format!("cannot create {requirement}: {reason}"))?;
@@ -324,8 +322,8 @@ fn provision(binding: &Binding, drivers: &Drivers, dry_run: bool, skip_confirmat
     let stateless = is_service && workload.state_group.is_none() && workload.state_root.is_none();
     let hint = if stateless { "; if its recipe declares state, name a `workload.state_group` first" } else { "" };
     match invalid_count {
-        0 => print(&format!("{target} can be deployed: `idunn up {target}`{hint}")),
-        _ => print("Fix the problems above, then run this command again.").map(|_| false),
+        0 => report_success(&format!("{target} can be deployed: `idunn up {target}`{hint}")),
+        _ => print("Fix the problems above, then run this command again.").map(|()| ExitCode::FAILURE),
     }
 }
 
@@ -335,19 +333,23 @@ fn remove(
     include_state: bool,
     dry_run: bool,
     skip_confirmation: bool,
-) -> Result<bool> {
+) -> Result<ExitCode> {
     let target = &binding.target;
     let state_store = StateStore::new(&paths.state);
     if let Some(record) = state_store.target(target)? {
         record.check_removal()?;
     }
-    crate::config::bindings::check_against_running(binding, &state_store, &crate::store::Releases::new(&paths.state))?;
+    crate::config::bindings::check_against_running(
+        binding,
+        &state_store,
+        &crate::store::ReleaseStore::new(&paths.state),
+    )?;
     let (mut resources, state_directories) =
         (removal::resources(binding, paths)?, removal::state_directories(binding)?);
     for state in state_directories {
         match include_state {
             true => resources.push(state),
-            false => drop(print(&format!("keep     {state}: pass `--state` to remove it"))?),
+            false => print(&format!("keep     {state}: pass `--state` to remove it"))?,
         }
     }
     for earlier in removal::from_earlier_bindings(binding, paths)? {
@@ -356,10 +358,10 @@ fn remove(
     if let Some(group) = &binding.workload.state_group {
         print(&format!("keep     group {group}: run `groupdel {group}` if it is unused"))?;
     }
-    resources.iter().try_for_each(|resource| print(&format!("remove   {resource}")).map(drop))?;
+    resources.iter().try_for_each(|resource| print(&format!("remove   {resource}")))?;
     if dry_run || !skip_confirmation && !confirm("Remove these files? This cannot be undone.")? {
         print("Nothing was changed.")?;
-        return Ok(false);
+        return Ok(ExitCode::FAILURE);
     }
     // The target may have been deployed again during the prompt.
     if let Some(record) = state_store.target(target)? {
@@ -371,7 +373,7 @@ fn remove(
     for resource in &resources {
         resource.remove(binding).map_err(|reason| format!("cannot remove {resource}: {reason}"))?;
     }
-    print(&format!("{target} is removed. You can now delete {}.", binding.name()))
+    report_success(&format!("{target} is removed. You can now delete {}.", binding.name()))
 }
 
 /// Adds a hint if a deployed target has no binding, which removal needs in order to find the target's files.
@@ -392,7 +394,7 @@ fn request_removal(state_store: &StateStore, target: &Name) -> Result<()> {
         return Err("removal needs a running daemon: start `idunn serve`".into());
     }
     let (id, submitted_at) = (new_request_id(target)?, now()?);
-    let request = Request { id: id.clone(), kind: Kind::Remove, by: accounts::caller(), at: submitted_at };
+    let request = Request { id: id.clone(), kind: Operation::Remove, by: accounts::caller(), at: submitted_at };
     let submitted = state_store.change::<Box<dyn Error>>(target, |state| {
         let state = state.ok_or("its record has just been removed")?;
         Ok(state.submit(request.clone(), 1)?)
@@ -421,8 +423,17 @@ fn confirm(question: &str) -> Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// Prints a line. Returns `Ok(true)`, so that a successful subcommand can end with this call.
-fn print(text: &str) -> Result<bool> {
-    writeln!(io::stdout(), "{text}")?;
-    Ok(true)
+/// Prints a line.
+fn print(text: &str) -> Result<()> {
+    Ok(writeln!(io::stdout(), "{text}")?)
+}
+
+/// Prints the last line of a successful subcommand.
+fn report_success(text: &str) -> Result<ExitCode> {
+    print(text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn success_if(condition: bool) -> ExitCode {
+    if condition { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -103,8 +103,7 @@ fn read_anchor(path: &Path) -> Result<TrustAnchor, Box<dyn Error>> {
 pub(super) fn write_anchor(path: &Path, anchor: &TrustAnchor) -> Result<(), Box<dyn Error>> {
     let file = File::new(path, Options { mode: 0o644, ..Options::default() });
     let snapshot = file.read()?;
-    // A snapshot has an owner only if the file exists.
-    if snapshot.owner().is_some() {
+    if snapshot.file_exists() {
         return Err(format!("{} already exists; refusing to overwrite a trust anchor", path.display()).into());
     }
     let mut change = snapshot.change();

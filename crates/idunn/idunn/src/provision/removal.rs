@@ -8,7 +8,7 @@ use super::Identity;
 use crate::config::binding::{Binding, WorkloadDriver};
 use crate::release;
 use crate::source::mirrors;
-use crate::store::Releases;
+use crate::store::ReleaseStore;
 use crate::system::paths::Paths;
 use cultcache::{File, Options};
 use std::fmt;
@@ -29,7 +29,7 @@ pub(super) struct Resource {
 enum Kind {
     /// A directory or a link.
     Tree,
-    /// A CultCache file with its auxiliary files.
+    /// A file of the `cultcache` record store, with its lock and backup files.
     Record,
 }
 
@@ -72,7 +72,7 @@ pub(super) fn from_earlier_bindings(binding: &Binding, paths: &Paths) -> io::Res
     };
     let mut known = all_resources(binding)?;
     let current_count = known.len();
-    let records = Releases::new(&paths.state);
+    let records = ReleaseStore::new(&paths.state);
     for release in records.list(&binding.target)? {
         // An unreadable record must not block the removal.
         let Ok(built) = records.get(&binding.target, &release) else { continue };

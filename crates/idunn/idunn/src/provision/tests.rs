@@ -1,7 +1,7 @@
 //! Tests of provisioning in a temporary directory.
 //!
 //! Provisioning checks and creates the host resources that a binding, the operator's configuration of a service, needs.
-//! These include a signing key, its anchor (a file with the public key), and the directory `stops` for brakes, the
+//! These include a signing key, its anchor (a file with the public key), and the directory for brakes, the
 //! files that pause deployments and restarts. A lease file names the process that may write the service's data.
 #![allow(clippy::unwrap_used)]
 
@@ -10,6 +10,7 @@ use crate::config::document::Document;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::ExitCode;
 
 /// Returns a binding whose paths are in `directory`.
 fn binding(directory: &Path, extra: &str) -> Document<Binding> {
@@ -18,7 +19,7 @@ fn binding(directory: &Path, extra: &str) -> Document<Binding> {
         "schema = \"gamecult.idunn.operator_binding.v2\"\ntarget = \"lantern\"\n\
          repository = {{ origin = \"{path}/origin\", minimum_revision = \"{:040}\" }}\n\
          runtime_identity.trust_anchor_store = \"{path}/anchors/lantern.cc\"\n\
-         brakes = {{ deployment_store = \"{path}/stops/deployment.cc\", lifecycle_store = \"{path}/stops/life.cc\" }}\n\
+         brakes = {{ deployment_store = \"{path}/brakes/deployment.cc\", lifecycle_store = \"{path}/brakes/life.cc\" }}\n\
          [workload]\ndriver = \"process\"\nstate_root = \"{path}/lantern/state\"\n\
          secret_files = {{ GAMECULT_RUNTIME_PRESENCE_IDENTITY = \"{path}/keys/lantern.cc\" }}\n{extra}",
         0
@@ -52,7 +53,7 @@ fn creates_missing_resources() {
     }
     assert!(crate::store::brakes::deployment(&binding).iter().all(idunn_promotion::Brake::is_clear));
     let mode = |path| fs::metadata(directory.path().join(path)).unwrap().permissions().mode() & 0o7777;
-    assert_eq!((mode("keys/lantern.cc"), mode("anchors/lantern.cc"), mode("stops")), (0o600, 0o644, 0o755));
+    assert_eq!((mode("keys/lantern.cc"), mode("anchors/lantern.cc"), mode("brakes")), (0o600, 0o644, 0o755));
     assert_eq!(mode("lantern/state"), if state_group_setting().is_empty() { 0o700 } else { 0o2770 });
 }
 
@@ -133,9 +134,7 @@ fn removal_deletes_the_lock_file_but_not_similarly_named_files() {
 fn checks_operator_supplied_secrets() {
     let directory = test_support::tempdir();
     let secret = directory.path().join("pager");
-    let extra = format!("incidents.webhook_file = {secret:?}\n");
-    // Start a new table after `[workload]`.
-    let binding = binding(directory.path(), &extra.replace("incidents.", "[incidents]\n"));
+    let binding = binding(directory.path(), &format!("[incidents]\nwebhook_file = {secret:?}\n"));
     let requirement = requirements(&binding).pop().unwrap();
     assert!(problem(&requirement).contains("you must supply it"));
     fs::write(&secret, "https://example.org/hook").unwrap();
@@ -193,7 +192,7 @@ fn cli_provisions_a_target_and_manages_its_brakes() {
         ("deployment-brake-clear lantern", true),
         ("deployment-brake-status lantern", true),
     ] {
-        assert_eq!(run(line), Ok(succeeds), "{line}");
+        assert_eq!(run(line), Ok(if succeeds { ExitCode::SUCCESS } else { ExitCode::FAILURE }), "{line}");
     }
     assert!(run("target greeter").unwrap_err().contains("known targets: lantern"));
 }

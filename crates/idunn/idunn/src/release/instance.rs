@@ -15,8 +15,8 @@ use crate::config::recipe::{self, Argument, DependencyStartup, STATE_ROOT};
 use crate::workload::{Launch, Limits, Network, Secret};
 use idunn_promotion::{Backend, Deadlines, ReleaseSpec, Rollout, RolloutPolicy, TargetType};
 use idunn_runtime::{
-    BUNDLE, Capability, Dependency, DependencyKind, Digest, INSTANCE_KEY_ENV, IdentityId, Name, PROBE_SOCKET_ENV,
-    ProcessSpec, Route, Startup, Transport, WRITE_LEASE, new_seed,
+    Capability, Dependency, DependencyKind, Digest, IDENTITY_BUNDLE_ENV, INSTANCE_KEY_ENV, IdentityId, Name,
+    PROBE_SOCKET_ENV, ProcessSpec, Route, Startup, Transport, WRITE_LEASE_ENV, new_seed,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,10 +27,7 @@ use std::time::Duration;
 /// The limit on processes and threads of one service, under every driver.
 const MAX_TASKS: u32 = 4096;
 
-/// Summarizes a release for the promotion state machine.
-///
-/// # Errors
-/// Fails if the binding's route cannot work.
+/// Summarizes a release for the deployment state machine.
 pub fn release_spec(built: &BuiltRelease) -> Result<ReleaseSpec, String> {
     Ok(ReleaseSpec::new(built.release, built.plan.id(), rollout_policy(&built.plan)?))
 }
@@ -51,7 +48,7 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
     {
         return Err(format!("the binding's `config_path` must end with {fragment_name}, to match the route's name"));
     }
-    // A service without a route uses no ports, so its slots are not limited.
+    // A service without a route uses no ports, so the port range does not limit its number of processes.
     let port_count = binding.route.as_ref().map(|route| route.private_port_end - route.private_port_start + 1);
     let seconds = |seconds: u32| Duration::from_secs(seconds.into());
     let deadlines = &binding.deadlines;
@@ -98,16 +95,18 @@ pub fn probe_socket(instance: &Digest) -> PathBuf {
 #[must_use]
 pub fn port_index(binding: &Binding, address: SocketAddr) -> Option<u8> {
     let route = binding.route.as_ref()?;
-    address.port().checked_sub(route.private_port_start).and_then(|slot| u8::try_from(slot).ok())
+    address.port().checked_sub(route.private_port_start).and_then(|index| u8::try_from(index).ok())
 }
 
-/// Returns the route entry that forwards to `member`, or `None` if the binding has no route.
+/// Returns the route entry that forwards to `backend`, or `None` if the binding has no route.
 #[must_use]
-pub fn route_entry(binding: &Binding, member: Backend) -> Option<crate::route::RouteEntry> {
-    let (route, backend) = binding.route.as_ref().zip(address(binding, member.port_index()))?;
-    let (_, stable) = route.stable_endpoint.parts();
-    let id = binding.route_id()?.clone();
-    Some(crate::route::RouteEntry { route: id, stable: stable.into(), instance: member.instance, backend })
+pub fn route_entry(binding: &Binding, backend: Backend) -> Option<crate::route::RouteEntry> {
+    Some(crate::route::RouteEntry {
+        route: binding.route_id()?.clone(),
+        stable: binding.route.as_ref()?.stable_endpoint.address().into(),
+        instance: backend.instance,
+        backend: address(binding, backend.port_index())?,
+    })
 }
 
 /// Returns the expected identity of the release on a given private port. The result is deterministic.
@@ -211,9 +210,9 @@ fn find_artifact<'a>(built: &BuiltRelease, name: &'a str) -> Option<(&'a str, Di
 /// The per-instance inputs of [`launch`].
 #[derive(Debug)]
 pub struct InstanceConfig<'a> {
-    /// The instance ID and its slot.
+    /// The instance ID and its port index.
     pub member: Backend,
-    /// The directory of the runtime bundle, which identifies the instance.
+    /// The directory of the files that tell the instance its identity.
     pub bundle: &'a Path,
     /// The directory of the installed release.
     pub release: PathBuf,
@@ -234,7 +233,7 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
     let (instance, port_index) = (config.member.instance, config.member.port_index());
     let mut environment: BTreeMap<String, String> =
         workload.environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    environment.insert(BUNDLE.to_owned(), config.bundle.display().to_string());
+    environment.insert(IDENTITY_BUNDLE_ENV.to_owned(), config.bundle.display().to_string());
     if binding.route.is_none() {
         environment.insert(PROBE_SOCKET_ENV.to_owned(), probe_socket(&instance).display().to_string());
     }
@@ -245,7 +244,7 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
     read_only.extend([config.release.clone(), config.bundle.to_owned()]);
     if plan.recipe().needs_write_lease() {
         let record = binding.write_lease_record();
-        environment.insert(WRITE_LEASE.to_owned(), record.to_string());
+        environment.insert(WRITE_LEASE_ENV.to_owned(), record.to_string());
         read_only.extend(record.as_path().parent().map(Path::to_owned));
     }
     if plan.enforces_lease() {
@@ -344,6 +343,6 @@ pub fn new_request_id(target: &Name) -> io::Result<Name> {
 
 /// Extracts the target's name from a request ID.
 #[must_use]
-pub fn target_of(command: &Name) -> Option<Name> {
-    command.as_str().rsplit_once('-')?.0.parse().ok()
+pub fn target_of(request_id: &Name) -> Option<Name> {
+    request_id.as_str().rsplit_once('-')?.0.parse().ok()
 }

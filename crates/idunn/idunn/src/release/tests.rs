@@ -1,8 +1,9 @@
-//! Tests of sealing, installing and verifying releases.
+//! Tests of assembling, installing and verifying releases: directories of build artifacts with a manifest of their
+//! digests.
 
-use super::{Manifest, ManifestSchema, ReleaseError, Releases, collect, seal};
+use super::{InstalledReleases, Manifest, ManifestSchema, ReleaseError, collect, write_manifest};
 use crate::config::recipe::Artifact;
-use crate::system::command::Cancel;
+use crate::system::command::CancelToken;
 use crate::system::disk::WriteBudget;
 use idunn_runtime::Digest;
 use std::fs;
@@ -16,10 +17,10 @@ fn artifact(source: &str, destination: &str, extra: &str) -> Artifact {
     .unwrap()
 }
 
-fn manifest(transaction: &str, artifacts: Vec<super::ManifestArtifact>) -> Manifest {
+fn manifest(deployment_id: &str, artifacts: Vec<super::ManifestArtifact>) -> Manifest {
     Manifest {
         schema: ManifestSchema::V1,
-        transaction: transaction.parse().unwrap(),
+        transaction: deployment_id.parse().unwrap(),
         target: "website".parse().unwrap(),
         plan: Digest::of("plan"),
         revision: "0".repeat(40).parse().unwrap(),
@@ -28,10 +29,10 @@ fn manifest(transaction: &str, artifacts: Vec<super::ManifestArtifact>) -> Manif
     }
 }
 
-/// Collects two artifacts into `directory/transaction`, seals them by writing their manifest, and returns the release
-/// ID. The manifest includes `transaction`, the deployment's ID, so each one yields a different release.
-fn build_release(directory: &Path, transaction: &str) -> Digest {
-    let (tree, release) = (directory.join("tree"), directory.join(transaction));
+/// Collects two artifacts into the subdirectory `deployment_id`, writes their manifest, and returns the release ID. The
+/// manifest includes `deployment_id`, so each one yields a different release.
+fn build_release(directory: &Path, deployment_id: &str) -> Digest {
+    let (tree, release) = (directory.join("tree"), directory.join(deployment_id));
     fs::create_dir_all(tree.join("www/deep")).unwrap();
     fs::write(tree.join("www/deep/index.html"), "hello").unwrap();
     let _ = symlink("deep/index.html", tree.join("www/start"));
@@ -41,13 +42,13 @@ fn build_release(directory: &Path, transaction: &str) -> Digest {
     let program =
         collect(&artifact("program", "run", "executable = true"), &tree, &release, &WriteBudget::unlimited()).unwrap();
     assert_eq!(program.digest, Digest::of("#!/bin/sh\n"));
-    seal(&release, &manifest(transaction, vec![www, program])).unwrap()
+    write_manifest(&release, &manifest(deployment_id, vec![www, program])).unwrap()
 }
 
 #[test]
 fn install_and_prune_are_idempotent() {
     let directory = test_support::tempdir();
-    let releases = Releases::open(&directory.path().join("releases")).unwrap();
+    let releases = InstalledReleases::open(&directory.path().join("releases")).unwrap();
     let (first, second) = (build_release(directory.path(), "tx-1"), build_release(directory.path(), "tx-2"));
     assert_ne!(first, second);
     releases.install(&first, &directory.path().join("tx-1")).unwrap();
@@ -70,7 +71,7 @@ fn install_and_prune_are_idempotent() {
 #[test]
 fn verify_detects_modified_files() {
     let directory = test_support::tempdir();
-    let releases = Releases::open(&directory.path().join("releases")).unwrap();
+    let releases = InstalledReleases::open(&directory.path().join("releases")).unwrap();
     let id = build_release(directory.path(), "tx-1");
     releases.install(&id, &directory.path().join("tx-1")).unwrap();
     let program = releases.path(&id).join("run");
@@ -83,7 +84,7 @@ fn verify_detects_modified_files() {
 #[test]
 fn interrupted_installations_are_cleaned_up() {
     let directory = test_support::tempdir();
-    let releases = Releases::open(&directory.path().join("releases")).unwrap();
+    let releases = InstalledReleases::open(&directory.path().join("releases")).unwrap();
     let id = build_release(directory.path(), "tx-1");
     let partial = directory.path().join("releases").join(format!(".{}", id.hex()));
     fs::create_dir(&partial).unwrap();
@@ -109,7 +110,7 @@ fn rejects_invalid_artifacts() {
     fs::write(tree.join("file"), "x").unwrap();
     let created = std::process::Command::new("mkfifo").arg(tree.join("pipe")).status().unwrap();
     assert!(created.success());
-    let empty_budget = WriteBudget::new(0, Cancel::default());
+    let empty_budget = WriteBudget::new(0, CancelToken::default());
     let error = collect(&artifact("file", "small", ""), &tree, &release, &empty_budget).unwrap_err().to_string();
     assert!(error.contains("exceeds the size limit"), "{error}");
     let wrong_digest = format!("expected_sha256 = {:?}", "0".repeat(64));

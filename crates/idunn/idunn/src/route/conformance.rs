@@ -19,6 +19,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SWITCH_COUNT: usize = 100;
 
+// Indexes of the two backends, which respond with "old" and "new".
+const OLD: usize = 0;
+const NEW: usize = 1;
+
 /// Provides the driver under test.
 pub trait Harness: Sync {
     /// Opens a new driver for the same proxy, as a restarted daemon would.
@@ -47,9 +51,9 @@ pub fn run(harness: &dyn Harness) {
     ];
     for (description, check) in cases {
         eprintln!("route: {description}");
-        let protocol = if harness.takes_datagrams() { Protocol::Datagrams } else { Protocol::Http };
+        let protocol = if harness.takes_datagrams() { Protocol::Udp } else { Protocol::Http };
         let instances = [Instance::start(protocol, "old"), Instance::start(protocol, "new")];
-        check(&Fixture { driver: harness.open(), harness, protocol, instances, stable: free_address() });
+        check(&Fixture { driver: harness.open(), harness, protocol, instances, listen_address: free_address() });
     }
     let remaining = expect_ok("list", harness.open().routes());
     assert!(remaining.is_empty(), "routes are left: {remaining:?}");
@@ -60,15 +64,15 @@ struct Fixture<'a> {
     harness: &'a dyn Harness,
     protocol: Protocol,
     instances: [Instance; 2],
-    stable: SocketAddr,
+    listen_address: SocketAddr,
 }
 
 impl Fixture<'_> {
-    /// Returns an assignment of `route` to the backend "old" (index 0) or "new" (index 1).
+    /// Returns an assignment of `route` to the backend [`OLD`] or [`NEW`].
     fn route_entry(&self, route: &str, index: usize) -> RouteEntry {
         let Instance { name, address, .. } = &self.instances[index];
         let route = route.parse().expect("the name is valid");
-        RouteEntry { route, stable: self.stable, instance: Digest::of(name), backend: *address }
+        RouteEntry { route, stable: self.listen_address, instance: Digest::of(name), backend: *address }
     }
 }
 
@@ -123,7 +127,7 @@ struct Shared {
 
 impl Instance {
     fn start(protocol: Protocol, name: &'static str) -> Self {
-        if protocol == Protocol::Datagrams {
+        if protocol == Protocol::Udp {
             return Self::start_udp(name);
         }
         let listener = expect_ok("bind", TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
@@ -190,35 +194,35 @@ fn serve(mut stream: TcpStream, name: &str, shared: &Shared) -> io::Result<()> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     Http,
-    Datagrams,
+    Udp,
 }
 
 impl Protocol {
     /// Sends one request as a new client.
-    fn send_request(self, stable: SocketAddr) -> io::Result<String> {
+    fn send_request(self, listen_address: SocketAddr) -> io::Result<String> {
         match self {
-            Self::Http => send_request(stable, "/"),
-            Self::Datagrams => exchange_datagram(&udp_client(stable)?),
+            Self::Http => send_request(listen_address, "/"),
+            Self::Udp => exchange_datagram(&udp_client(listen_address)?),
         }
     }
 
     /// Binds the endpoint, as an unrelated process might.
-    fn occupy(self, stable: SocketAddr) -> io::Result<Box<dyn Any>> {
+    fn occupy(self, listen_address: SocketAddr) -> io::Result<Box<dyn Any>> {
         Ok(match self {
-            Self::Http => Box::new(TcpListener::bind(stable)?),
-            Self::Datagrams => Box::new(UdpSocket::bind(stable)?),
+            Self::Http => Box::new(TcpListener::bind(listen_address)?),
+            Self::Udp => Box::new(UdpSocket::bind(listen_address)?),
         })
     }
 }
 
 /// Creates a UDP client with a unique source IP address, because source ports get reused.
-fn udp_client(stable: SocketAddr) -> io::Result<UdpSocket> {
+fn udp_client(listen_address: SocketAddr) -> io::Result<UdpSocket> {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
     let source_ip = Ipv4Addr::from_bits(
         Ipv4Addr::new(127, 1, 0, 0).to_bits() + COUNTER.fetch_add(1, Ordering::Relaxed) % (1 << 23),
     );
     let client = UdpSocket::bind((source_ip, 0))?;
-    client.connect(stable)?;
+    client.connect(listen_address)?;
     client.set_read_timeout(Some(TIMEOUT))?;
     Ok(client)
 }
@@ -232,8 +236,8 @@ fn exchange_datagram(client: &UdpSocket) -> io::Result<String> {
 }
 
 /// Sends an HTTP request on a new connection.
-fn send_request(stable: SocketAddr, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(stable)?;
+fn send_request(listen_address: SocketAddr, path: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(listen_address)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: conformance\r\n\r\n")?;
     let mut response = String::new();
@@ -250,16 +254,17 @@ fn assert_refused(response: io::Result<String>) {
 }
 
 fn test_lifecycle(fixture: &Fixture<'_>) {
-    let (driver, first, second) = (&*fixture.driver, fixture.route_entry("life", 0), fixture.route_entry("life", 1));
-    let send_request = |stable| fixture.protocol.send_request(stable);
+    let (driver, first, second) =
+        (&*fixture.driver, fixture.route_entry("life", OLD), fixture.route_entry("life", NEW));
+    let send_request = |listen_address| fixture.protocol.send_request(listen_address);
     let route = &first.route;
     assert_eq!(observe_settled(driver, route), None);
     assert_eq!(expect_ok("a withdrawal of nothing", driver.withdraw(route)), Changed::No);
     assert_eq!(expect_ok("set", driver.set(&first)), Changed::Yes);
     assert_eq!(expect_ok("the same again", driver.set(&first)), Changed::No);
-    assert_eq!(expect_ok("request", send_request(fixture.stable)), "old");
+    assert_eq!(expect_ok("request", send_request(fixture.listen_address)), "old");
     assert_eq!(expect_ok("switch", driver.set(&second)), Changed::Yes);
-    assert_eq!(expect_ok("request", send_request(fixture.stable)), "new");
+    assert_eq!(expect_ok("request", send_request(fixture.listen_address)), "new");
 
     let driver = &*fixture.harness.open();
     assert_eq!(observe_settled(driver, route).as_ref(), Some(&second), "the route should survive a restart");
@@ -269,7 +274,7 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
     let moved = RouteEntry { stable: free_address(), ..second.clone() };
     assert_eq!(expect_ok("another endpoint", driver.set(&moved)), Changed::Yes);
     assert_eq!(expect_ok("request", send_request(moved.listen_address())), "new");
-    assert_refused(send_request(fixture.stable));
+    assert_refused(send_request(fixture.listen_address));
 
     assert_eq!(expect_ok("withdraw", driver.withdraw(route)), Changed::Yes);
     assert_eq!(observe_settled(driver, route), None);
@@ -278,19 +283,19 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
 }
 
 fn test_preflight(fixture: &Fixture<'_>) {
-    let (driver, route_entry) = (&*fixture.driver, fixture.route_entry("preflight", 0));
+    let (driver, route_entry) = (&*fixture.driver, fixture.route_entry("preflight", OLD));
     expect_ok("a preflight", driver.preflight(&route_entry));
     assert_eq!(observe_settled(driver, &route_entry.route), None);
     assert!(expect_ok("list", driver.routes()).is_empty(), "a preflight should create no route");
 
-    let occupant = expect_ok("bind", fixture.protocol.occupy(fixture.stable));
+    let occupant = expect_ok("bind", fixture.protocol.occupy(fixture.listen_address));
     let refused = driver.preflight(&route_entry);
-    let address = fixture.stable.to_string();
+    let address = fixture.listen_address.to_string();
     assert!(matches!(&refused, Err(Error::Refused(text)) if text.contains(&address)), "{refused:?}");
     drop(occupant);
 
     expect_ok("set", driver.set(&route_entry));
-    let next = fixture.route_entry("preflight", 1);
+    let next = fixture.route_entry("preflight", NEW);
     expect_ok("a preflight of a switch", driver.preflight(&next));
     assert_eq!(
         observe_settled(driver, &route_entry.route),
@@ -301,8 +306,8 @@ fn test_preflight(fixture: &Fixture<'_>) {
 }
 
 fn test_repeated_switches(fixture: &Fixture<'_>) {
-    let (driver, stable) = (&*fixture.driver, fixture.stable);
-    expect_ok("set", driver.set(&fixture.route_entry("switches", 0)));
+    let (driver, listen_address) = (&*fixture.driver, fixture.listen_address);
+    expect_ok("set", driver.set(&fixture.route_entry("switches", OLD)));
     let stop = AtomicBool::new(false);
     let request_count = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..2)
@@ -310,7 +315,7 @@ fn test_repeated_switches(fixture: &Fixture<'_>) {
                 scope.spawn(|| {
                     let mut request_count = 0;
                     while !stop.load(Ordering::SeqCst) {
-                        expect_ok(&format!("request {request_count}"), fixture.protocol.send_request(stable));
+                        expect_ok(&format!("request {request_count}"), fixture.protocol.send_request(listen_address));
                         request_count += 1;
                     }
                     request_count
@@ -322,7 +327,7 @@ fn test_repeated_switches(fixture: &Fixture<'_>) {
             for switch in 1..=SWITCH_COUNT {
                 let route_entry = fixture.route_entry("switches", switch % 2);
                 assert_eq!(expect_ok("switch", driver.set(&route_entry)), Changed::Yes);
-                let response = expect_ok("request", fixture.protocol.send_request(stable));
+                let response = expect_ok("request", fixture.protocol.send_request(listen_address));
                 assert_eq!(response, fixture.instances[switch % 2].name, "the new backend should respond");
             }
         }));
@@ -335,37 +340,37 @@ fn test_repeated_switches(fixture: &Fixture<'_>) {
     });
     eprintln!("route: {request_count} requests during {SWITCH_COUNT} switches, none failed");
     assert!(request_count > SWITCH_COUNT, "too few requests to show anything: {request_count}");
-    expect_ok("withdraw", driver.withdraw(&fixture.route_entry("switches", 0).route));
+    expect_ok("withdraw", driver.withdraw(&fixture.route_entry("switches", OLD).route));
 }
 
 fn test_draining(fixture: &Fixture<'_>) {
-    let (driver, stable) = (&*fixture.driver, fixture.stable);
-    expect_ok("set", driver.set(&fixture.route_entry("drain", 0)));
-    if fixture.protocol == Protocol::Datagrams {
-        let client = expect_ok("a client", udp_client(stable));
+    let (driver, listen_address) = (&*fixture.driver, fixture.listen_address);
+    expect_ok("set", driver.set(&fixture.route_entry("drain", OLD)));
+    if fixture.protocol == Protocol::Udp {
+        let client = expect_ok("a client", udp_client(listen_address));
         assert_eq!(expect_ok("request", exchange_datagram(&client)), "old");
-        expect_ok("switch", driver.set(&fixture.route_entry("drain", 1)));
+        expect_ok("switch", driver.set(&fixture.route_entry("drain", NEW)));
         assert_eq!(expect_ok("a request of the same client", exchange_datagram(&client)), "old");
-        assert_eq!(expect_ok("a request of another client", fixture.protocol.send_request(stable)), "new");
-        expect_ok("withdraw", driver.withdraw(&fixture.route_entry("drain", 0).route));
+        assert_eq!(expect_ok("a request of another client", fixture.protocol.send_request(listen_address)), "new");
+        expect_ok("withdraw", driver.withdraw(&fixture.route_entry("drain", OLD).route));
         return;
     }
-    let slow_request = std::thread::spawn(move || send_request(stable, "/slow"));
-    let (old, start) = (&fixture.instances[0].shared, Instant::now());
+    let slow_request = std::thread::spawn(move || send_request(listen_address, "/slow"));
+    let (old, start) = (&fixture.instances[OLD].shared, Instant::now());
     while old.slow_requests.load(Ordering::SeqCst) == 0 {
         assert!(start.elapsed() < TIMEOUT, "the slow request never came");
         std::thread::sleep(POLL_INTERVAL);
     }
-    expect_ok("switch", driver.set(&fixture.route_entry("drain", 1)));
-    assert_eq!(expect_ok("request", send_request(stable, "/")), "new");
+    expect_ok("switch", driver.set(&fixture.route_entry("drain", NEW)));
+    assert_eq!(expect_ok("request", send_request(listen_address, "/")), "new");
     old.unblock_slow.store(true, Ordering::SeqCst);
     assert_eq!(expect_ok("the slow request", expect_ok("its thread", slow_request.join())), "old");
-    expect_ok("withdraw", driver.withdraw(&fixture.route_entry("drain", 0).route));
+    expect_ok("withdraw", driver.withdraw(&fixture.route_entry("drain", OLD).route));
 }
 
 fn test_independent_routes(fixture: &Fixture<'_>) {
-    let (driver, first) = (&*fixture.driver, fixture.route_entry("first", 0));
-    let second = RouteEntry { stable: free_address(), ..fixture.route_entry("second", 1) };
+    let (driver, first) = (&*fixture.driver, fixture.route_entry("first", OLD));
+    let second = RouteEntry { stable: free_address(), ..fixture.route_entry("second", NEW) };
     expect_ok("one route", driver.set(&first));
     expect_ok("another route", driver.set(&second));
     assert_eq!(expect_ok("list", driver.routes()), [first.route.clone(), second.route.clone()]);

@@ -6,7 +6,7 @@
 use super::{Changed, Error, IoContext};
 use crate::config::binding::Binding;
 use crate::config::document::text::{Endpoint, FirewallSet};
-use crate::system::command::{Bounds, Cancel, Subprocess};
+use crate::system::command::{CancelToken, Deadline, Subprocess};
 use idunn_runtime::Name;
 use os_linux::child::ChildLimits;
 use std::collections::BTreeMap;
@@ -113,17 +113,18 @@ fn missing_set_message(set: &FirewallSet) -> String {
 }
 
 fn set_element(endpoint: &Endpoint) -> String {
-    let (_, stable) = endpoint.parts();
+    let listen_address = endpoint.address();
     let protocol = if endpoint.is_udp() { "udp" } else { "tcp" };
-    let address = if stable.ip().is_unspecified() { "0.0.0.0/0".to_owned() } else { stable.ip().to_string() };
-    format!("{address} . {protocol} . {}", stable.port())
+    let address =
+        if listen_address.ip().is_unspecified() { "0.0.0.0/0".to_owned() } else { listen_address.ip().to_string() };
+    format!("{address} . {protocol} . {}", listen_address.port())
 }
 
 fn run_nft(arguments: &[&str]) -> io::Result<String> {
     let mut command = Command::new(PROGRAM);
     command.args(arguments).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").stdin(Stdio::null());
-    let bounds = Bounds::new(NFT_TIMEOUT, Cancel::default());
-    let mut nft = Subprocess::start(&mut command, ChildLimits::default(), &bounds)?;
+    let deadline = Deadline::new(NFT_TIMEOUT, CancelToken::default());
+    let mut nft = Subprocess::start(&mut command, ChildLimits::default(), &deadline)?;
     let mut output = String::new();
     nft.read_to_string(&mut output)?;
     match nft.finish()? {

@@ -173,7 +173,7 @@ impl Route for L4ProxyDriver {
             }
             None => self.start_proxy(route_entry)?,
         }
-        // Needed even after `start`, because a concurrent caller may have started the proxy first.
+        // Needed even after `start_proxy`, because a concurrent caller may have started the proxy first.
         match self.send(&route_entry.route, &ControlRequest::SetBackend(route_entry.clone()))? {
             Some(ControlResponse { route_entry: Some(current) }) if current == *route_entry => Ok(Changed::Yes),
             _ => Err(Error::Unsettled(route_entry.route.clone(), "has lost its proxy".to_owned())),
@@ -199,7 +199,7 @@ impl Route for L4ProxyDriver {
     /// Whether all clients have left a former backend. The proxy holds one backend connection for each connected
     /// client.
     fn is_left(&self, former: &RouteEntry) -> bool {
-        self.0.kind == Kind::Connections && !has_connections(former.backend).unwrap_or(true)
+        self.0.kind == Kind::Tcp && !has_connections(former.backend).unwrap_or(true)
     }
 
     fn routes(&self) -> Result<Vec<Name>, Error> {

@@ -10,7 +10,7 @@ mod fragment;
 mod workers;
 
 use super::{Changed, Error, IoContext, Route, RouteEntry, VirtualHost};
-use crate::system::command::{Bounds, Cancel, lock_file};
+use crate::system::command::{CancelToken, Deadline, lock_file};
 use crate::system::helper;
 use crate::util::atomic_file::replace_file;
 use fragment::Fragment;
@@ -95,9 +95,9 @@ impl Nginx {
     /// the directory, so they cannot hold the lock.
     fn lock(&self) -> Result<File, Error> {
         let state_dir = &self.options.state;
-        let bounds = Bounds::new(2 * self.options.timeout, Cancel::default());
+        let deadline = Deadline::new(2 * self.options.timeout, CancelToken::default());
         File::open(state_dir)
-            .and_then(|file| lock_file(file, &bounds))
+            .and_then(|file| lock_file(file, &deadline))
             .context(|| format!("lock {}", state_dir.display()))
     }
 

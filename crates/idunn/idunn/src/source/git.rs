@@ -1,4 +1,6 @@
-//! Runs Git as an unprivileged user, without host configuration, hooks or prompts.
+//! Runs Git commands on a local bare mirror of a service's repository, to fetch and read the commit to deploy.
+//!
+//! The repository is untrusted, so Git runs as an unprivileged user, without host configuration, hooks or prompts.
 
 use super::SourceError;
 use super::signature::Signers;
@@ -8,7 +10,7 @@ use crate::config::binding::Repository;
 use crate::config::bindings::check_trusted;
 use crate::config::document::MAX_BYTES;
 use crate::config::document::text::{Branch, Origin, RelativePath, Revision, TagPattern};
-use crate::system::command::{Bounds, Subprocess, lock, run_as};
+use crate::system::command::{Deadline, Subprocess, lock, run_as};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use os_linux::child::ChildLimits;
@@ -67,7 +69,7 @@ pub(super) struct Git<'a> {
     config: PathBuf,
     repository: &'a Repository,
     origin: &'a Origin,
-    bounds: Bounds,
+    deadline: Deadline,
     ssh: Option<Ssh>,
     _lock: File,
 }
@@ -78,13 +80,13 @@ impl<'a> Git<'a> {
         mirror: PathBuf,
         repository: &'a Repository,
         origin: &'a Origin,
-        bounds: Bounds,
+        deadline: Deadline,
     ) -> Result<Self, SourceError> {
         let open_error = || SourceError::io(format!("cannot open {}", mirror.display()));
-        let lock = lock(&mirror.with_extension("lock"), &bounds).map_err(open_error())?;
+        let lock = lock(&mirror.with_extension("lock"), &deadline).map_err(open_error())?;
         let ssh = origin.is_ssh().then(|| Ssh::prepare(&mirror, repository)).transpose()?;
         let git =
-            Self { mirror: mirror.clone(), ssh, config: config_path(root), repository, origin, bounds, _lock: lock };
+            Self { mirror: mirror.clone(), ssh, config: config_path(root), repository, origin, deadline, _lock: lock };
         create_mirror_directory(&mirror, repository.user.ids()).map_err(open_error())?;
         // Any lock files are stale: this process holds the mirror's lock, and Git exits with its parent.
         let mut find = Command::new("find");
@@ -97,7 +99,7 @@ impl<'a> Git<'a> {
     }
 
     /// Fetches a branch and, optionally, the release tags.
-    pub(super) fn fetch_admitted(&self, branch: &Branch, tags: Option<&TagPattern>) -> Result<(), SourceError> {
+    pub(super) fn fetch_branch(&self, branch: &Branch, tags: Option<&TagPattern>) -> Result<(), SourceError> {
         let mut refspecs = vec![format!("+{branch}:{HEAD_REF}")];
         refspecs.extend(tags.map(|tags| format!("+refs/tags/{tags}:{TAG_REF_PREFIX}{tags}")));
         self.fetch(&refspecs)
@@ -215,7 +217,8 @@ impl<'a> Git<'a> {
         self.check_exit(child.into_inner(), "ls-tree")
     }
 
-    /// The release with the highest version, whose tag must be signed by one of the signers.
+    /// Returns the commit and name of the release tag with the highest version. A key in the file `signers` must have
+    /// signed the tag.
     pub(super) fn signed_release(&self, signers: &Path) -> Result<(Revision, String), SourceError> {
         let newest =
             self.run(["for-each-ref", "--sort=-version:refname", "--count=1", "--format=%(refname)", TAG_REF_PREFIX])?;
@@ -288,7 +291,7 @@ impl<'a> Git<'a> {
         run_as(command, self.repository.user.ids());
         let file_bytes = Some(u64::from(self.repository.maximum_mebibytes) << 20);
         let limits = ChildLimits { file_bytes, ..ChildLimits::default() };
-        Subprocess::start(command, limits, &self.bounds)
+        Subprocess::start(command, limits, &self.deadline)
             .map_err(SourceError::io(format!("cannot run git {subcommand}")))
     }
 

@@ -1,13 +1,13 @@
 //! Tests of selecting and unpacking commits, with real repositories.
 //!
-//! `Repository` is part of the binding, the operator's configuration. It names the branch that may be deployed (the
-//! admitted branch) and the oldest acceptable commit. `select` returns the chosen commit and the content of its
-//! `recipe.toml`, which these tests use as a version marker.
+//! `Repository` is part of the binding, the operator's configuration. It names the branch that may be deployed and the
+//! oldest acceptable commit. `select` returns the chosen commit and the content of its `recipe.toml`, which these tests
+//! use as a version marker.
 
 use super::{SourceCommit, SourceError, Sources};
 use crate::config::binding::Repository;
 use crate::release;
-use crate::system::command::{Bounds, Cancel};
+use crate::system::command::{CancelToken, Deadline};
 use idunn_runtime::Name;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -62,13 +62,18 @@ impl Fixture {
     }
 
     fn select(&self, repository: &Repository) -> Result<(SourceCommit, Vec<u8>), SourceError> {
-        self.sources.select(&target(), repository, &bounds())
+        self.sources.select(&target(), repository, &deadline())
+    }
+
+    fn selected_commit(&self, repository: &Repository) -> SourceCommit {
+        let (commit, _recipe) = self.select(repository).unwrap();
+        commit
     }
 
     fn unpack(&self, repository: &Repository, commit: &SourceCommit) -> Result<PathBuf, SourceError> {
         let destination = self.path("tree");
         release::remove(&destination).unwrap();
-        self.sources.materialize(&target(), repository, commit, &destination, &bounds()).map(|()| destination)
+        self.sources.materialize(&target(), repository, commit, &destination, &deadline()).map(|()| destination)
     }
 }
 
@@ -76,8 +81,8 @@ fn target() -> Name {
     "lantern".parse().unwrap()
 }
 
-fn bounds() -> Bounds {
-    Bounds::new(test_support::WAIT_TIMEOUT, Cancel::default())
+fn deadline() -> Deadline {
+    Deadline::new(test_support::WAIT_TIMEOUT, CancelToken::default())
 }
 
 fn read(path: &Path) -> String {
@@ -89,7 +94,7 @@ fn selects_the_branch_head_if_it_descends_from_the_minimum() {
     let fixture = Fixture::new();
     let first = fixture.git("origin", &["rev-parse", "HEAD"]);
     let repository = fixture.repository(&first, "");
-    assert_eq!(fixture.select(&repository).unwrap().0.revision.as_str(), first);
+    assert_eq!(fixture.selected_commit(&repository).revision.as_str(), first);
     let second = fixture.commit("recipe.toml", "second");
     let (commit, recipe) = fixture.select(&repository).unwrap();
     assert_eq!((commit.revision.as_str(), recipe.as_slice()), (second.as_str(), &b"second"[..]));
@@ -101,14 +106,14 @@ fn selects_the_branch_head_if_it_descends_from_the_minimum() {
 }
 
 #[test]
-fn a_pinned_commit_must_be_on_the_admitted_branch() {
+fn a_pinned_commit_must_be_on_the_configured_branch() {
     let fixture = Fixture::new();
     let first = fixture.git("origin", &["rev-parse", "HEAD"]);
     let pinned_to = |revision: &str| {
         fixture.repository(&first, &format!("selection = \"pinned-object\"\npinned_revision = {revision:?}"))
     };
     fixture.commit("recipe.toml", "second");
-    assert_eq!(fixture.select(&pinned_to(&first)).unwrap().0.revision.as_str(), first);
+    assert_eq!(fixture.selected_commit(&pinned_to(&first)).revision.as_str(), first);
     fixture.git("origin", &["checkout", "--quiet", "-b", "other"]);
     let off_branch = fixture.commit("recipe.toml", "aside");
     let error = fixture.select(&pinned_to(&off_branch)).unwrap_err().to_string();
@@ -139,9 +144,9 @@ fn signed_release_requires_a_trusted_signature() {
     assert_rejected("has no release tags");
     sign_tag("v1.9", "key");
     fixture.commit("recipe.toml", "second");
-    assert_eq!(fixture.select(&repository).unwrap().0.release.as_deref(), Some("v1.9"));
+    assert_eq!(fixture.selected_commit(&repository).release.as_deref(), Some("v1.9"));
     sign_tag("v1.10-rc1", "key");
-    assert_eq!(fixture.select(&repository).unwrap().0.release.as_deref(), Some("v1.10-rc1"));
+    assert_eq!(fixture.selected_commit(&repository).release.as_deref(), Some("v1.10-rc1"));
     sign_tag("v1.10", "key");
     let (commit, recipe) = fixture.select(&repository).unwrap();
     assert_eq!((commit.release.as_deref(), recipe.as_slice()), (Some("v1.10"), &b"second"[..]));
@@ -230,7 +235,7 @@ fn removes_stale_git_locks() {
     fs::write(mirror.join("refs/idunn/head.lock"), "").unwrap();
     fs::write(mirror.join("packed-refs.lock"), "").unwrap();
     let second = fixture.commit("recipe.toml", "second");
-    assert_eq!(fixture.select(&repository).unwrap().0.revision.as_str(), second);
+    assert_eq!(fixture.selected_commit(&repository).revision.as_str(), second);
 }
 
 #[test]

@@ -1,11 +1,11 @@
-//! Brakes: files with which the operator, or a steward (an unprivileged user responsible for one target), pauses
-//! deployments and restarts. Messages call them stops.
+//! Reads and writes *brakes*: files that pause the deployments or the automatic restarts of one service (target).
 //!
-//! A brake's authority comes from the owner of its file, not from its content. A missing file means that the brake is
+//! `idunn-provision` engages and clears them, and the daemon reads them. A brake belongs to the operator or to a
+//! *steward*, an unprivileged user who is responsible for the service. The binding, which is the operator's
+//! configuration file, gives its path.
+//!
+//! A brake is trusted because of who owns its file, not because of its content. A missing file means that the brake is
 //! off. A file that cannot be verified counts as engaged until its owner clears it.
-//!
-//! The paths come from the binding, the operator's configuration of a service or site (target). Each file records the
-//! target's unique name (`runtime`), so that it cannot be mistaken for another target's brake.
 
 #[cfg(test)]
 mod tests;
@@ -13,6 +13,7 @@ mod tests;
 use crate::config::binding::Binding;
 use crate::system::accounts;
 use crate::system::permissions::check_permissions;
+use crate::util::text::sanitize;
 use cultcache::{CommitError, File, Options};
 use idunn_promotion::{Brake, BrakeOwner, BrakeState};
 use idunn_runtime::{Name, unix_millis};
@@ -22,7 +23,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const RECORD_KEY: &str = "stop";
-const MAX_DISPLAY_CHARS: usize = 400;
 
 /// The operations that a brake pauses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +38,8 @@ pub enum Scope {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct BrakeRecord {
     scope: Scope,
-    runtime: Name,
+    /// The service's unique name, so that the file cannot be mistaken for another service's brake.
+    service_id: Name,
     /// Incremented on each change.
     sequence: u64,
     engaged: bool,
@@ -86,7 +87,7 @@ pub fn lifecycle(binding: &Binding) -> Brake {
 pub struct BrakeFile {
     path: PathBuf,
     scope: Scope,
-    runtime: Name,
+    service_id: Name,
 }
 
 /// An error from changing a brake.
@@ -119,8 +120,8 @@ pub enum BrakeError {
 impl BrakeFile {
     /// Creates a handle without opening the file.
     #[must_use]
-    pub fn new(path: impl Into<PathBuf>, scope: Scope, runtime: Name) -> Self {
-        Self { path: path.into(), scope, runtime }
+    pub fn new(path: impl Into<PathBuf>, scope: Scope, service_id: Name) -> Self {
+        Self { path: path.into(), scope, service_id }
     }
 
     /// Reads the brake. The file must belong to one of `owners`.
@@ -168,7 +169,7 @@ impl BrakeFile {
 
     /// Returns the flags that select this brake without a binding.
     fn selector_flags(&self) -> String {
-        format!("--store {} --runtime-id {}", self.path.display(), self.runtime)
+        format!("--store {} --runtime-id {}", self.path.display(), self.service_id)
     }
 
     /// Returns the command that clears this brake, or that creates its directory if that is missing.
@@ -205,8 +206,8 @@ impl BrakeFile {
         if record.scope != self.scope {
             return Err("it contains another kind of brake".to_owned());
         }
-        if record.runtime != self.runtime {
-            return Err(format!("it is for the runtime {}, not {}", record.runtime, self.runtime));
+        if record.service_id != self.service_id {
+            return Err(format!("it is for the runtime {}, not {}", record.service_id, self.service_id));
         }
         Ok(Some(record))
     }
@@ -220,8 +221,8 @@ impl BrakeFile {
     ) -> Result<(), BrakeError> {
         let sequence = previous.map_or(0, |previous| previous.sequence).saturating_add(1);
         let (changed_by, reason) = (sanitize(changed_by), sanitize(reason));
-        let (scope, runtime) = (self.scope, self.runtime.clone());
-        let record = BrakeRecord { scope, runtime, sequence, engaged, by: changed_by, reason, at: unix_millis() };
+        let (scope, service_id) = (self.scope, self.service_id.clone());
+        let record = BrakeRecord { scope, service_id, sequence, engaged, by: changed_by, reason, at: unix_millis() };
         let file = self.file();
         let snapshot = file.read().map_err(CommitError::from)?;
         let mut change = snapshot.change();
@@ -245,9 +246,4 @@ impl BrakeFile {
             .map_err(|reason| BrakeError::Directory(reason.to_string()))?;
         Ok(uid)
     }
-}
-
-/// Truncates untrusted text and replaces its control characters, so that it is safe to print.
-pub(crate) fn sanitize(text: &str) -> String {
-    text.chars().map(|character| if character.is_control() { ' ' } else { character }).take(MAX_DISPLAY_CHARS).collect()
 }

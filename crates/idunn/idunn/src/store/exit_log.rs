@@ -1,4 +1,6 @@
-//! The file with the output of a target's most recently exited processes.
+//! The format of the file that keeps the output of a service's most recently exited processes, for `idunn logs`.
+//!
+//! Each entry is a line `--- process INSTANCE_ID, ended`, followed by that process's output.
 
 use idunn_runtime::Digest;
 

@@ -1,8 +1,11 @@
-//! A log of open and closed incidents and their notification status.
+//! A log of incidents: problems of a service (target) that need an operator's attention, such as a crash loop.
+//!
+//! The daemon copies them here from each target's state, and tracks whether a notification was sent. `idunn incidents`
+//! prints the log.
 
 use super::StoreError;
 use cultcache::{CommitError, File, Record};
-use idunn_promotion::{Condition, Incident, State};
+use idunn_promotion::{Condition, Incident, TargetState};
 use idunn_runtime::Name;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -26,6 +29,12 @@ impl Record for IncidentRecord {
 }
 
 impl IncidentRecord {
+    /// Creates the record of an open incident for which no notification has been sent.
+    pub(crate) fn new(target: Name, incident: Incident) -> Self {
+        Self { target, incident, closed_at: None, told: false }
+    }
+
+    /// Returns the storage key, which sorts by start time. Its strings are part of the on-disk format.
     fn key(&self) -> String {
         let condition = match &self.incident.condition {
             &Condition::CrashLoop => "continuity-exhausted",
@@ -81,7 +90,7 @@ impl Incidents {
     /// Fails if the file cannot be read or written.
     pub fn update<'a>(
         &self,
-        states: impl Iterator<Item = &'a State> + Clone,
+        states: impl Iterator<Item = &'a TargetState> + Clone,
         now_millis: u64,
     ) -> Result<(), StoreError> {
         let existing = self.list()?;
@@ -93,7 +102,7 @@ impl Incidents {
             for incident in &target_state.incidents {
                 if !existing.iter().any(|record| is_same_incident(record, &target_state.target, incident)) {
                     let (target, incident) = (target_state.target.clone(), incident.clone());
-                    changed.push(IncidentRecord { target, incident, closed_at: None, told: false });
+                    changed.push(IncidentRecord::new(target, incident));
                 }
             }
         }
@@ -125,7 +134,7 @@ impl Incidents {
             let snapshot = self.file.read()?;
             let existing = snapshot.list::<IncidentRecord>().records;
             let mut change = snapshot.change();
-            let evictable = existing.iter().filter(|(_, record)| record.closed_at.is_some() && record.told);
+            let evictable = existing.iter().filter(|(_, record)| record.closed_at.is_some() && record.is_notified());
             for (oldest, _) in evictable.take((existing.len() + updates.len()).saturating_sub(self.capacity)) {
                 change.remove::<IncidentRecord>(oldest)?;
             }

@@ -40,12 +40,12 @@ impl Record for Summary {
 
 /// The records of built releases that may still be needed.
 #[derive(Debug)]
-pub struct Releases {
+pub struct ReleaseStore {
     root: PathBuf,
     cache: Mutex<HashMap<Digest, Arc<BuiltRelease>>>,
 }
 
-impl Releases {
+impl ReleaseStore {
     /// Creates a handle for the records in the state directory, without opening them.
     #[must_use]
     pub fn new(state_dir: &Path) -> Self {
@@ -111,7 +111,7 @@ impl Releases {
     /// Returns the summary of a release.
     ///
     /// # Errors
-    /// As [`Releases::get`].
+    /// As [`ReleaseStore::get`].
     pub fn summary(&self, target: &Name, release: &Digest) -> Result<Summary, StoreError> {
         let summary = self.file(target, release).read()?.get(RECORD_KEY)?;
         summary.ok_or(StoreError::NoRelease(*release))

@@ -6,8 +6,8 @@
 use super::{HistoryEntry, IncidentRecord, Summary};
 use crate::store::golden;
 use idunn_promotion::{
-    Backend, Condition, Deadlines, DeployedInstance, Failure, Incident, Kind, Lease, Outcome, Phase, ReleaseSpec,
-    Request, Restarts, Rollout, RolloutPolicy, Site, State, TargetType, Time, Transaction,
+    Backend, Condition, Deadlines, DeployedInstance, Failure, Incident, Lease, Operation, Outcome, Phase, ReleaseSpec,
+    Request, Restarts, Rollout, RolloutPolicy, Site, TargetState, TargetType, Time, Transaction,
 };
 use idunn_runtime::{Digest, Name};
 use std::time::Duration;
@@ -34,7 +34,7 @@ fn release(product: TargetType, rollout: Rollout) -> ReleaseSpec {
     ReleaseSpec::new(Digest::of("release"), Digest::of("plan"), policy)
 }
 
-fn transaction(kind: Kind, phase: Phase, outcome: Option<Outcome>) -> Transaction {
+fn transaction(kind: Operation, phase: Phase, outcome: Option<Outcome>) -> Transaction {
     let backend = Backend::new(Digest::of("old"), 1);
     Transaction {
         id: name("ledger-1"),
@@ -56,16 +56,23 @@ fn transaction(kind: Kind, phase: Phase, outcome: Option<Outcome>) -> Transactio
 
 #[test]
 fn states_match_the_golden_file() {
-    let empty = State::new(name("ledger"), time(1));
-    let kinds = [Kind::Deploy, Kind::Redeploy, Kind::Rollback, Kind::Restart, Kind::Down, Kind::Remove];
+    let empty = TargetState::new(name("ledger"), time(1));
+    let kinds = [
+        Operation::Deploy,
+        Operation::Redeploy,
+        Operation::Rollback,
+        Operation::Restart,
+        Operation::Down,
+        Operation::Remove,
+    ];
     let request = |kind| Request { id: name("ledger-2"), kind, by: "operator".to_owned(), at: time(4) };
     let backend = Backend::new(Digest::of("old"), 1);
     let conditions = [Condition::CrashLoop, Condition::OperatorRequired(name("ledger-1")), Condition::Unresponsive];
-    let populated = State {
+    let populated = TargetState {
         revision: 7,
         queue: kinds.map(request).to_vec(),
-        deployment: Some(transaction(Kind::Deploy, Phase::Routing, None)),
-        restart: Some(transaction(Kind::Restart, Phase::Complete, Some(Outcome::Succeeded))),
+        deployment: Some(transaction(Operation::Deploy, Phase::Routing, None)),
+        restart: Some(transaction(Operation::Restart, Phase::Complete, Some(Outcome::Succeeded))),
         admitted: Some(DeployedInstance::new(backend, release(TargetType::Service, Rollout::Overlap), time(5))),
         down: Some(time(6)),
         site: Some(Site::new(release(TargetType::Site, Rollout::StopFirst), None, time(7))),
@@ -106,7 +113,7 @@ fn history_matches_the_golden_file() {
     let history_entry = |outcome| HistoryEntry {
         target: name("ledger"),
         ended: time(9),
-        transaction: transaction(Kind::Deploy, Phase::Complete, Some(outcome)),
+        transaction: transaction(Operation::Deploy, Phase::Complete, Some(outcome)),
     };
     golden::check(&outcomes.map(history_entry).collect::<Vec<_>>());
 }

@@ -24,13 +24,13 @@ const MAX_STDERR_BYTES: usize = 4096;
 
 /// A cancellation token. Clones share its state.
 #[derive(Clone, Debug, Default)]
-pub struct Cancel {
+pub struct CancelToken {
     flag: Arc<AtomicBool>,
     /// The flag of the parent token.
     parent: Option<Arc<AtomicBool>>,
 }
 
-impl Cancel {
+impl CancelToken {
     /// Requests cancellation.
     pub fn cancel(&self) {
         self.flag.store(true, Ordering::Relaxed);
@@ -48,11 +48,11 @@ impl Cancel {
     }
 }
 
-/// A deadline and a cancellation token.
+/// The time limit of an operation, which can also be cancelled earlier.
 #[derive(Clone, Debug)]
-pub struct Bounds {
-    deadline: Instant,
-    cancel: Cancel,
+pub struct Deadline {
+    expires_at: Instant,
+    cancel: CancelToken,
 }
 
 /// The reason that an operation was interrupted.
@@ -66,11 +66,11 @@ pub enum Interruption {
     TimedOut,
 }
 
-impl Bounds {
+impl Deadline {
     /// Sets the deadline to `timeout` from now.
     #[must_use]
-    pub fn new(timeout: Duration, cancel: Cancel) -> Self {
-        Self { deadline: Instant::now() + timeout, cancel }
+    pub fn new(timeout: Duration, cancel: CancelToken) -> Self {
+        Self { expires_at: Instant::now() + timeout, cancel }
     }
 
     /// Checks whether the operation may continue.
@@ -81,21 +81,21 @@ impl Bounds {
         if self.cancel.is_cancelled() {
             return Err(io::Error::other(Interruption::Cancelled));
         }
-        if Instant::now() >= self.deadline { Err(io::Error::other(Interruption::TimedOut)) } else { Ok(()) }
+        if Instant::now() >= self.expires_at { Err(io::Error::other(Interruption::TimedOut)) } else { Ok(()) }
     }
 }
 
 /// Opens or creates a file and locks it like [`lock_file`].
-pub(crate) fn lock(path: &Path, bounds: &Bounds) -> io::Result<File> {
-    lock_file(File::options().create(true).truncate(false).write(true).open(path)?, bounds)
+pub(crate) fn lock(path: &Path, deadline: &Deadline) -> io::Result<File> {
+    lock_file(File::options().create(true).truncate(false).write(true).open(path)?, deadline)
 }
 
 /// Waits for an exclusive lock on a file or directory. Dropping the returned file releases the lock.
-pub(crate) fn lock_file(file: File, bounds: &Bounds) -> io::Result<File> {
+pub(crate) fn lock_file(file: File, deadline: &Deadline) -> io::Result<File> {
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
-            Err(TryLockError::WouldBlock) => bounds.check()?,
+            Err(TryLockError::WouldBlock) => deadline.check()?,
             Err(TryLockError::Error(error)) => return Err(error),
         }
         std::thread::sleep(Duration::from_millis(20));
@@ -119,32 +119,33 @@ pub(crate) struct Subprocess {
     output: PipeReader,
     stderr: Option<PipeReader>,
     stderr_tail: Vec<u8>,
-    bounds: Bounds,
+    deadline: Deadline,
 }
 
 impl Subprocess {
     /// Spawns a command and captures stderr separately.
-    pub(crate) fn start(command: &mut Command, limits: ChildLimits, bounds: &Bounds) -> io::Result<Self> {
+    pub(crate) fn start(command: &mut Command, limits: ChildLimits, deadline: &Deadline) -> io::Result<Self> {
         let (stderr, stderr_writer) = io::pipe()?;
         let (output, stdout_writer) = io::pipe()?;
-        let mut subprocess = Self::spawn(command.stderr(stderr_writer).stdout(stdout_writer), output, limits, bounds)?;
+        let mut subprocess =
+            Self::spawn(command.stderr(stderr_writer).stdout(stdout_writer), output, limits, deadline)?;
         subprocess.stderr = Some(stderr);
         Ok(subprocess)
     }
 
     /// Spawns a command with stderr redirected to stdout.
-    pub(crate) fn start_merged(command: &mut Command, limits: ChildLimits, bounds: &Bounds) -> io::Result<Self> {
+    pub(crate) fn start_merged(command: &mut Command, limits: ChildLimits, deadline: &Deadline) -> io::Result<Self> {
         let (output, writer) = io::pipe()?;
-        Self::spawn(command.stderr(writer.try_clone()?).stdout(writer), output, limits, bounds)
+        Self::spawn(command.stderr(writer.try_clone()?).stdout(writer), output, limits, deadline)
     }
 
-    fn spawn(command: &mut Command, output: PipeReader, limits: ChildLimits, bounds: &Bounds) -> io::Result<Self> {
-        bounds.check()?;
+    fn spawn(command: &mut Command, output: PipeReader, limits: ChildLimits, deadline: &Deadline) -> io::Result<Self> {
+        deadline.check()?;
         confine(command.process_group(0), limits);
         let child = command.spawn();
         // Close the write ends that `command` holds, or reads would never reach EOF.
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        Ok(Self { child: child?, output, stderr: None, stderr_tail: Vec::new(), bounds: bounds.clone() })
+        Ok(Self { child: child?, output, stderr: None, stderr_tail: Vec::new(), deadline: deadline.clone() })
     }
 
     /// Waits for the process to exit, and returns its status and the end of its stderr. Read stdout first.
@@ -156,7 +157,7 @@ impl Subprocess {
             if let Some(status) = self.child.try_wait()? {
                 break status;
             }
-            self.bounds.check()?;
+            self.deadline.check()?;
             std::thread::sleep(Duration::from_millis(2));
         };
         Ok((status, String::from_utf8_lossy(&self.stderr_tail).trim().to_owned()))
@@ -164,7 +165,7 @@ impl Subprocess {
 
     /// Polls the pipes once and consumes any stderr. Returns whether stdout is readable.
     fn poll_pipes(&mut self, wants_stdout: bool) -> io::Result<bool> {
-        self.bounds.check()?;
+        self.deadline.check()?;
         let timeout = Timespec::try_from(CANCEL_POLL_INTERVAL).expect("the interval fits in a timespec");
         let mut poll_fds = Vec::with_capacity(2);
         poll_fds.extend(wants_stdout.then(|| PollFd::new(&self.output, PollFlags::IN)));

@@ -2,7 +2,7 @@
 //!
 //! The daemon cannot act without recording its decisions, so builds and migrations must not fill the disk.
 
-use crate::system::command::{Cancel, Interruption};
+use crate::system::command::{CancelToken, Interruption};
 use rustix::fs::{StatVfs, fstatvfs, statvfs};
 use std::cell::Cell;
 use std::fs::File;
@@ -31,17 +31,17 @@ fn is_below_reserve(disk: &StatVfs) -> bool {
 /// The number of bytes that a cancellable operation may still write.
 pub(crate) struct WriteBudget {
     remaining: Cell<u64>,
-    cancel: Cancel,
+    cancel: CancelToken,
 }
 
 impl WriteBudget {
-    pub(crate) fn new(bytes: u64, cancel: Cancel) -> Self {
+    pub(crate) fn new(bytes: u64, cancel: CancelToken) -> Self {
         Self { remaining: Cell::new(bytes), cancel }
     }
 
     /// Returns a budget that only the disk's reserve limits.
     pub(crate) fn unlimited() -> Self {
-        Self::new(u64::MAX, Cancel::default())
+        Self::new(u64::MAX, CancelToken::default())
     }
 }
 

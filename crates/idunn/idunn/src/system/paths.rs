@@ -1,7 +1,6 @@
 //! The locations of Idunn's configuration, state and runtime files.
 //!
-//! A target is a service or static site, and an instance is one start of its process. A runtime bundle is the directory
-//! of files that tell an instance its identity.
+//! A target is a service or static site, and an instance is one start of its process.
 
 use idunn_runtime::{Digest, Name};
 use rustix::fs::FallocateFlags;
@@ -95,13 +94,13 @@ impl Paths {
         self.state.join("projection/topology.cc")
     }
 
-    /// The parent directory of a target's runtime bundles.
+    /// The parent of a target's instance directories.
     #[must_use]
     pub fn instances(&self, target: &Name) -> PathBuf {
         self.state.join("instances").join(target.as_str())
     }
 
-    /// The runtime bundle directory of one instance.
+    /// The directory of the files that tell an instance its identity.
     #[must_use]
     pub fn instance(&self, target: &Name, instance: &Digest) -> PathBuf {
         self.instances(target).join(instance.hex())
@@ -131,7 +130,7 @@ impl Paths {
         self.state.join("last-words").join(format!("{target}.log"))
     }
 
-    /// The file with a target's live status.
+    /// The file in which the daemon reports what a target is waiting for.
     #[must_use]
     pub fn live(&self, target: &Name) -> PathBuf {
         self.runtime.join("live").join(format!("{target}.json"))

@@ -1,4 +1,5 @@
-//! The read-only HTTP endpoints of the daemon and of Odin: one request per connection, with bounded size and time.
+//! A minimal HTTP server for Idunn's health, metrics and status endpoints. It serves one request per connection, with
+//! limits on size and time.
 
 use crate::util::parallel::parallel_map;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -24,6 +25,10 @@ pub(crate) struct Response {
 impl Response {
     pub(crate) fn ok(body: impl Into<String>, is_json: bool) -> Self {
         Self { status: "200 OK", is_json, body: body.into() }
+    }
+
+    pub(crate) fn text(body: impl Into<String>) -> Self {
+        Self::ok(body, false)
     }
 
     pub(crate) fn not_found(body: &str) -> Self {

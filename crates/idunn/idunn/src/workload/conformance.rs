@@ -21,6 +21,7 @@ const SHELL: &str = "/bin/sh";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const LONG_GRACE: Duration = Duration::from_secs(3600);
+const MAX_LOG_BYTES: usize = 64 << 10;
 const SECRET: &str = "conformance-test-secret";
 
 /// Provides the driver under test.
@@ -104,7 +105,7 @@ impl Fixture<'_> {
         let driver = self.harness.open();
         expect_ok("start", driver.start(launch));
         let exit_status = wait_for_exit(&*driver, &launch.instance);
-        let text = expect_ok("read logs", driver.logs(&launch.instance, 1 << 16));
+        let text = expect_ok("read logs", driver.logs(&launch.instance, MAX_LOG_BYTES));
         expect_ok("remove", driver.remove(&launch.instance));
         (exit_status, String::from_utf8_lossy(&text).into_owned())
     }
@@ -150,7 +151,7 @@ fn wait_for_exit(driver: &dyn Workload, instance: &Digest) -> ProcessExit {
 
 fn wait_for_output(driver: &dyn Workload, instance: &Digest, text: &str) {
     wait_until("the output of the service", || {
-        let output = expect_ok("read logs", driver.logs(instance, 1 << 16));
+        let output = expect_ok("read logs", driver.logs(instance, MAX_LOG_BYTES));
         String::from_utf8_lossy(&output).contains(text).then_some(())
     });
 }
@@ -235,16 +236,16 @@ fn test_descendants(fixture: &Fixture<'_>) {
 
 fn test_credentials(fixture: &Fixture<'_>) {
     let mut launch = script(
-        "test \"$(cat \"$CREDENTIALS_DIRECTORY/PRESENCE_KEY\")\" = \"$(cat \"$PRESENCE_KEY\")\" && wc -c < \"$PRESENCE_KEY\"; \
-         stat -Lc %a \"$PRESENCE_KEY\"; wc -c < \"$CREDENTIALS_DIRECTORY/activation-key\"; trap 'exit 0' TERM; echo ready; while :; do sleep 0.05; done",
+        "test \"$(cat \"$CREDENTIALS_DIRECTORY/SERVICE_KEY\")\" = \"$(cat \"$SERVICE_KEY\")\" && wc -c < \"$SERVICE_KEY\"; \
+         stat -Lc %a \"$SERVICE_KEY\"; wc -c < \"$CREDENTIALS_DIRECTORY/instance-key\"; trap 'exit 0' TERM; echo ready; while :; do sleep 0.05; done",
     );
-    launch.credentials.insert("PRESENCE_KEY".to_owned(), Secret::new(SECRET));
-    launch.credentials.insert("activation-key".to_owned(), Secret::new([0, 255]));
+    launch.credentials.insert("SERVICE_KEY".to_owned(), Secret::new(SECRET));
+    launch.credentials.insert("instance-key".to_owned(), Secret::new([0, 255]));
     assert!(!format!("{launch:?}").contains(SECRET), "Debug output should hide secrets");
     let driver = fixture.harness.open();
     expect_ok("start", driver.start(&launch));
     wait_for_output(&*driver, &launch.instance, "ready");
-    let output = expect_ok("read logs", driver.logs(&launch.instance, 1 << 16));
+    let output = expect_ok("read logs", driver.logs(&launch.instance, MAX_LOG_BYTES));
     assert_eq!(String::from_utf8_lossy(&output), format!("{}\n400\n2\nready\n", SECRET.len()));
     let pid = expect_running(&*driver, &launch.instance).id.pid;
     for file in ["environ", "cmdline"] {
@@ -355,7 +356,8 @@ fn test_start_errors(fixture: &Fixture<'_>) {
             Err(error) => format!("{error:?}"),
             Ok(()) => {
                 assert_ne!(wait_for_exit(&*driver, &launch.instance), ProcessExit::Code(0));
-                String::from_utf8_lossy(&expect_ok("read logs", driver.logs(&launch.instance, 1 << 16))).into_owned()
+                String::from_utf8_lossy(&expect_ok("read logs", driver.logs(&launch.instance, MAX_LOG_BYTES)))
+                    .into_owned()
             }
         };
         assert!(output.contains(expected_cause), "the error should mention {expected_cause:?}: {output}");

@@ -59,7 +59,7 @@ impl Supervisor {
     fn new(config: &str) -> Result<Self> {
         let config: Config = serde_json::from_str(config)?;
         let service = Service::from_environment()?;
-        // `Warming` would tell the daemon that it can stop the old release.
+        // Do not report `Warming` yet, because the daemon would then stop the old release.
         service.report(Health::Degraded, "the program is starting");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let proxy = Proxy::start(service.clone(), &config)?;
@@ -68,10 +68,10 @@ impl Supervisor {
     }
 
     fn run(&self) -> Result<()> {
-        if !self.config.leased {
+        if !self.config.needs_lease {
             return self.serve(None);
         }
-        if self.config.trial {
+        if self.config.needs_trial_run {
             self.run_trial().map_err(|error| {
                 format!("the trial run on an empty state directory failed (`program.trial = false` skips it): {error}")
             })?;
@@ -79,6 +79,7 @@ impl Supervisor {
         self.service.report(Health::Warming, "waiting for the write lease");
         let lease = self.service.lease();
         while !self.proxy.is_stopping() {
+            // Without the lease, pass requests to the process that replaced this one, or hold them if there is none.
             self.proxy.forward_to(self.config.successor());
             if lease.changed(None, FAST_POLL_INTERVAL).is_some()
                 && let Ok(guard) = lease.write()

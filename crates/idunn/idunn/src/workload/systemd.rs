@@ -8,7 +8,7 @@ mod unit;
 
 pub use crate::deprecated::systemd::*;
 
-use super::facts::ProcessInspector;
+use super::inspector::ProcessInspector;
 use super::{Error, IoContext, Launch, Observed, ProcessExit, StartOptions, Workload, users};
 use crate::system::helper;
 use bus::{Bus, State};

@@ -1,9 +1,9 @@
-//! Fixtures for programs that know nothing of Idunn, set up with `idunn init` as the target `app`.
+//! Test helpers for deploying ordinary programs, which do not link Idunn's library, as the service `app`.
 //!
 //! `idunn init` writes the recipe (build and run instructions) into the test repository `origin`, and the binding (the
-//! operator's configuration) into the host's directory. Clients reach the program at the address `stable`.
+//! operator's configuration) into the test host's directory.
 
-use crate::test_env::{TestEnv, allocate_ports, init_repository};
+use crate::test_env::{TestEnv, allocate_ports, combined_output, init_repository};
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -77,14 +77,14 @@ impl TestEnv {
         env.append("origin/notes", "initialized");
         env.commit();
         let provision = ["target", "app", "--yes"];
-        env.assert_success(&provision, env.provision(&provision));
+        env.provision_ok(&provision);
         env.start_daemon();
         env
     }
 
     pub(crate) fn init(&self, options: &[&str]) -> String {
         let (origin, listen, private_ports) =
-            (self.path("origin"), self.stable.to_string(), self.stable.port().to_string());
+            (self.path("origin"), self.service_address.to_string(), self.service_address.port().to_string());
         let mut arguments = vec![
             "init",
             origin.to_str().unwrap(),
@@ -115,26 +115,36 @@ impl TestEnv {
     }
 
     /// Deploys `app`, and shows its log on failure.
-    pub(crate) fn up(&self) -> String {
+    pub(crate) fn deploy_app(&self) -> String {
         let (code, output) = self.run(&["up", "app", "--timeout-seconds=120"]);
-        assert_eq!(code, 0, "{output}\n{}\n{}", self.run(&["logs", "app"]).1, self.daemon_log());
+        assert_eq!(code, 0, "{output}\n{}\n{}", combined_output(&self.run_idunn(&["logs", "app"])), self.daemon_log());
         output
     }
 
-    /// Returns the exit code and both outputs of a command.
+    /// Runs `idunn` and returns its exit code and its combined stdout and stderr.
     pub(crate) fn run(&self, arguments: &[&str]) -> (i32, String) {
-        let output = self.idunn(arguments);
+        let output = self.run_idunn(arguments);
         (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     }
 
     #[track_caller]
-    pub(crate) fn assert_output(&self, arguments: &[&str], code: i32, text: &str) {
-        let result = self.run(arguments);
-        assert!(result.0 == code && result.1.contains(text), "{arguments:?}: {result:?}");
+    pub(crate) fn assert_exit_code_and_output(&self, arguments: &[&str], code: i32, text: &str) {
+        let (actual_code, output) = self.run(arguments);
+        assert!(actual_code == code && output.contains(text), "{arguments:?} exited with {actual_code}: {output}");
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_succeeds_with(&self, arguments: &[&str], text: &str) {
+        self.assert_exit_code_and_output(arguments, 0, text);
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_fails_with(&self, arguments: &[&str], text: &str) {
+        self.assert_exit_code_and_output(arguments, 1, text);
     }
 
     /// Repeats an `idunn` command until its output contains `text`.
-    pub(crate) fn wait_for(&self, arguments: &[&str], text: &str) {
+    pub(crate) fn wait_for_output(&self, arguments: &[&str], text: &str) {
         test_support::eventually_blocking(text, || {
             let (_, output) = self.run(arguments);
             if output.contains(text) { Ok(()) } else { Err(output) }
@@ -142,7 +152,7 @@ impl TestEnv {
     }
 
     pub(crate) fn get(&self, path: &str) -> String {
-        self.http("GET", path, "").unwrap().1
+        self.http_body("GET", path, "")
     }
 
     /// Runs `work` while two clients write without retrying. The first client sends `connection_header` as its
@@ -150,7 +160,7 @@ impl TestEnv {
     pub(crate) fn under_load(&self, connection_header: &'static str, work: impl FnOnce()) -> Vec<(u64, Instant)> {
         let stop = Arc::new(AtomicBool::new(false));
         let clients = [connection_header, "close"].map(|header| {
-            let (stop, address) = (stop.clone(), self.stable);
+            let (stop, address) = (stop.clone(), self.service_address);
             std::thread::spawn(move || {
                 let (mut acknowledged, mut kept_alive) = (Vec::new(), None);
                 while !stop.load(Ordering::Relaxed) {

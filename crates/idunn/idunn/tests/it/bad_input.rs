@@ -2,47 +2,46 @@
 //!
 //! The tests use `ledger`, a sample HTTP service that stores entries, and break one thing at a time: its recipe (build
 //! instructions), its binding (the operator's configuration), its trust anchor (public key), a brake (a file that
-//! pauses deployments), the disk or nginx. "Admitted" means deployed.
+//! pauses deployments), the disk or nginx.
 
 use crate::nginx;
-use crate::test_env::TestEnv;
+use crate::test_env::{TestEnv, combined_output, send_signal};
 use idunn_runtime::{Name, Role, SigningKey, TrustAnchor, unix_millis};
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, unmount};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Output;
+
 use test_support::eventually_blocking;
 
-pub(crate) fn combined_output(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
-}
-
 /// A host with a deployed service, and a snapshot of the state that must not change.
-struct Baseline {
+struct RunningService {
     env: TestEnv,
-    before: (serde_json::Value, Vec<(idunn_runtime::Digest, u32)>),
+    deployment: serde_json::Value,
+    /// The instance ID and PID of each running process.
+    processes: Vec<(idunn_runtime::Digest, u32)>,
 }
 
-impl Baseline {
+impl RunningService {
     fn deploy(env: TestEnv) -> Self {
         env.run_ok(&["up", "ledger"]);
-        let before = (env.wait_idle("ledger")["state"]["admitted"].take(), env.processes());
-        Self { env, before }
+        let deployment = env.settled_deployment("ledger");
+        Self { deployment, processes: env.processes(), env }
     }
 
     /// Asserts that the same process still serves and accepts writes.
     fn assert_unchanged(&self, scenario: &str) {
-        let current = (self.env.wait_idle("ledger")["state"]["admitted"].take(), self.env.processes());
-        assert_eq!(current, self.before, "after {scenario}: {}", self.env.daemon_log());
-        let response = self.env.http("POST", "/entries", scenario).unwrap();
-        assert_eq!(response.0, 201, "after {scenario}: {response:?}");
+        let env = &self.env;
+        assert_eq!(env.settled_deployment("ledger"), self.deployment, "after {scenario}: {}", env.daemon_log());
+        assert_eq!(env.processes(), self.processes, "after {scenario}: {}", env.daemon_log());
+        let (status, body) = env.http("POST", "/entries", scenario).unwrap();
+        assert_eq!(status, 201, "after {scenario}: {body}");
     }
 
     /// Asserts that a deployment fails with the expected message.
     fn assert_up_fails(&self, label: &str, expected: &str) {
-        let output = self.env.idunn(&["up", "ledger"]);
+        let output = self.env.run_idunn(&["up", "ledger"]);
         let text = combined_output(&output);
         assert!(
             output.status.code() == Some(1) && text.contains(expected),
@@ -77,18 +76,18 @@ fn with_edited_file(path: &Path, from: &str, to: &str, action: impl FnOnce()) {
 fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
-    let baseline = Baseline::deploy(env);
-    let env = &baseline.env;
+    let service = RunningService::deploy(env);
+    let env = &service.env;
     with_edited_file(&env.path("origin/ledger.toml"), "transport", "tranport", || {
         env.commit();
-        baseline.assert_up_fails(
+        service.assert_up_fails(
             "a malformed recipe",
             "ledger.toml:18:1: service.tranport: unknown field (did you mean `transport`?)",
         );
     });
     env.commit_ledger("2");
     with_edited_file(&env.binding_path("ledger"), "driver = \"l4\"", "driver = \"l5\"", || {
-        baseline.assert_up_fails("a malformed binding", "route.driver: unknown value; expected one of");
+        service.assert_up_fails("a malformed binding", "route.driver: unknown value; expected one of");
     });
 
     // Replace the trust anchor with one for another key.
@@ -102,7 +101,7 @@ fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
     let mut change = snapshot.change();
     change.put(&foreign_anchor.id, &foreign_anchor).unwrap();
     file.commit(change).unwrap();
-    baseline.assert_up_fails("a foreign key", "is for another key");
+    service.assert_up_fails("a foreign key", "is for another key");
     fs::rename(&backup, &anchor).unwrap();
 
     // Corrupt the store while the daemon is running.
@@ -110,19 +109,16 @@ fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
     let before = fs::read(&state_store).unwrap();
     fs::write(&state_store, "no records").unwrap();
     for arguments in [&["status"][..], &["up", "ledger"]] {
-        let output = env.idunn(arguments);
+        let output = env.run_idunn(arguments);
         assert!(
             output.status.code() == Some(1) && combined_output(&output).contains("cannot be parsed"),
             "{}",
             combined_output(&output)
         );
     }
-    assert_eq!(
-        (env.http("POST", "/entries", "meanwhile").unwrap().0, env.processes()),
-        (201, baseline.before.1.clone())
-    );
+    assert_eq!((env.http_status("POST", "/entries", "meanwhile"), env.processes()), (201, service.processes.clone()));
     fs::write(&state_store, before).unwrap();
-    baseline.assert_unchanged("damaged records");
+    service.assert_unchanged("damaged records");
 }
 
 #[test]
@@ -131,7 +127,7 @@ fn rejects_bindings_that_other_users_can_write() {
     let (binding, directory) = (env.binding_path("ledger"), env.path("etc/idunn/bindings"));
     let assert_rejected = |expected: &str| {
         for arguments in [&["up", "ledger", "--no-wait"][..], &["validate"], &["doctor"]] {
-            let output = env.idunn(arguments);
+            let output = env.run_idunn(arguments);
             let text = combined_output(&output);
             assert!(output.status.code() == Some(1) && text.contains(expected), "{arguments:?}, {expected}: {text}");
         }
@@ -156,9 +152,9 @@ type Damage = (&'static str, &'static str, fn(&Path));
 fn invalid_brake_files_pause_deployments() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
-    let baseline = Baseline::deploy(env);
-    baseline.env.commit_ledger("2");
-    let brake_file = baseline.env.path("stops/ledger-deployment.cc");
+    let service = RunningService::deploy(env);
+    service.env.commit_ledger("2");
+    let brake_file = service.env.path("brakes/ledger-deployment.cc");
     let cases: [Damage; 3] = [
         ("a symlinked brake file", "is not a file", |brake_file| symlink("/dev/null", brake_file).unwrap()),
         ("a malformed brake file", "cannot be parsed", |brake_file| fs::write(brake_file, "stop!").unwrap()),
@@ -168,9 +164,10 @@ fn invalid_brake_files_pause_deployments() {
         }),
     ];
     let is_root = rustix::process::geteuid().is_root();
+    // Only root can run the last case, which changes a file's owner.
     for (label, expected, damage) in cases.into_iter().take(if is_root { 3 } else { 2 }) {
         damage(&brake_file);
-        baseline.assert_up_waits(label, expected);
+        service.assert_up_waits(label, expected);
         fs::remove_file(&brake_file).unwrap();
     }
 }
@@ -228,16 +225,16 @@ fn a_full_or_read_only_disk_loses_no_data() {
         return;
     };
     env.start_daemon();
-    let baseline = Baseline::deploy(env);
-    let env = &baseline.env;
+    let service = RunningService::deploy(env);
+    let env = &service.env;
     env.commit_ledger("2");
-    baseline.assert_up_fails("a full disk", &disk.fill());
+    service.assert_up_fails("a full disk", &disk.fill());
     disk.set_read_only();
-    baseline.assert_up_fails("a read-only directory", "Read-only file system");
+    service.assert_up_fails("a read-only directory", "Read-only file system");
 
     // The daemon delays a restart until it can record it.
-    let (old, pid) = baseline.before.1[0];
-    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
+    let (old, pid) = service.processes[0];
+    send_signal(pid, Signal::KILL);
     eventually_blocking("the error in the log", || {
         let output = env.daemon_log();
         if output.contains("Read-only file system") { Ok(()) } else { Err(output) }
@@ -256,16 +253,16 @@ fn a_full_or_read_only_disk_loses_no_data() {
 
 #[test]
 fn deployment_fails_without_affecting_the_service_if_nginx_is_down() {
-    let mut nginx = nginx::Host::http();
-    let baseline = Baseline::deploy(TestEnv::behind_nginx(&nginx));
-    baseline.env.commit_ledger("2");
+    let mut nginx = nginx::TestNginx::http();
+    let service = RunningService::deploy(TestEnv::behind_nginx(&nginx));
+    service.env.commit_ledger("2");
     nginx.kill();
-    let failed = baseline.env.idunn(&["up", "ledger"]);
+    let failed = service.env.run_idunn(&["up", "ledger"]);
     let output = combined_output(&failed);
     assert!(failed.status.code() == Some(1) && output.contains("cannot use nginx: it is not running"), "{output}");
     nginx.start();
-    eventually_blocking("the route", || baseline.env.http("GET", "/entries", "").map(drop));
-    baseline.assert_unchanged("a killed nginx");
+    eventually_blocking("the route", || service.env.http("GET", "/entries", "").map(drop));
+    service.assert_unchanged("a killed nginx");
 }
 
 #[test]
@@ -287,11 +284,11 @@ fn secrets_appear_in_no_output_record_or_command_line() {
     let environment = fs::read_to_string(format!("/proc/{service_pid}/environ")).unwrap();
     assert!(environment.contains("API_TOKEN=/run/credentials/API_TOKEN"), "the variable should hold the secret's path");
     env.commit_broken();
-    let mut output = combined_output(&env.idunn(&["up", "ledger"]));
+    let mut output = combined_output(&env.run_idunn(&["up", "ledger"]));
     // The operator pastes the secret where its path belongs.
     let file = format!("{:?}", env.path("token"));
     with_edited_file(&env.binding_path("ledger"), &file, &format!("{SECRET:?}"), || {
-        let problem = combined_output(&env.idunn(&["up", "ledger"]));
+        let problem = combined_output(&env.run_idunn(&["up", "ledger"]));
         assert!(problem.contains("secret_files.API_TOKEN: expected"), "{problem}");
         output += &problem;
     });
@@ -303,7 +300,7 @@ fn secrets_appear_in_no_output_record_or_command_line() {
         &["incidents", "--all"],
         &["doctor"],
     ] {
-        output += &combined_output(&env.idunn(arguments));
+        output += &combined_output(&env.run_idunn(arguments));
     }
     assert!(!output.contains(SECRET), "{output}");
     assert!(!env.daemon_log().contains(SECRET), "{}", env.daemon_log());

@@ -1,14 +1,13 @@
 //! Tests of the build queue, from a commit to an installed release.
 //!
 //! The recipe lists the build steps, and the binding is the operator's configuration. Each build is named after its
-//! deployment (transaction) and is `Sealed` once it has succeeded. The queue here runs one build (`at_once`) and holds
-//! one more (`waiting`). The arguments `None, false` of `start` mean no deployed release and no forced rebuild.
+//! deployment, and its progress is `Sealed` once it has succeeded.
 
 use idunn::build::input::Inputs;
-use idunn::build::{Builds, Options, Progress};
+use idunn::build::{Builds, Options, Progress, StartError};
 use idunn::config::binding::Binding;
 use idunn::config::document::Document;
-use idunn::release::Releases;
+use idunn::release::InstalledReleases;
 use idunn::source::Sources;
 use idunn_runtime::Name;
 use std::fs::{self, Permissions};
@@ -72,7 +71,7 @@ impl Fixture {
         self.directory.path().join(name)
     }
 
-    /// Creates a build queue, as a starting daemon does.
+    /// Creates a queue that runs one build at a time and lets one more wait.
     fn new_queue(&self) -> Builds {
         let options = Options {
             workspaces: self.path("workspaces"),
@@ -87,8 +86,13 @@ impl Fixture {
         Builds::new(options).unwrap()
     }
 
-    fn wait_for_build(&self, builds: &Builds, transaction: &Name) -> Progress {
-        test_support::eventually_blocking("the build", || match builds.observe(transaction) {
+    fn start_build(&self, builds: &Builds, deployment_id: &Name) -> Result<(), StartError> {
+        let (current_release, force) = (None, false);
+        builds.start(deployment_id, &self.binding, current_release, force)
+    }
+
+    fn wait_for_build(&self, builds: &Builds, deployment_id: &Name) -> Progress {
+        test_support::eventually_blocking("the build", || match builds.observe(deployment_id) {
             running @ (Progress::Waiting | Progress::Running(_)) => Err(running),
             finished => Ok(finished),
         })
@@ -116,27 +120,27 @@ fn name(name: &str) -> Name {
 
 #[test]
 fn a_commit_becomes_an_installed_release() {
-    let (fixture, transaction) = (Fixture::new(), name("tx-1"));
+    let (fixture, deployment_id) = (Fixture::new(), name("tx-1"));
     let builds = fixture.new_queue();
-    assert_eq!(builds.observe(&transaction), Progress::Unknown);
-    builds.start(&transaction, &fixture.binding, None, false).unwrap();
-    let Progress::Sealed(built) = fixture.wait_for_build(&builds, &transaction) else {
-        panic!("{:?}", builds.observe(&transaction));
+    assert_eq!(builds.observe(&deployment_id), Progress::Unknown);
+    fixture.start_build(&builds, &deployment_id).unwrap();
+    let Progress::Sealed(built) = fixture.wait_for_build(&builds, &deployment_id) else {
+        panic!("{:?}", builds.observe(&deployment_id));
     };
-    assert!(fs::read_to_string(builds.log(&transaction)).unwrap().contains("==> build step compile\nmade\n"));
-    let releases = Releases::open(&fixture.path("releases")).unwrap();
-    releases.install(&built.release, &builds.sealed_release(&transaction)).unwrap();
+    assert!(fs::read_to_string(builds.log(&deployment_id)).unwrap().contains("==> build step compile\nmade\n"));
+    let releases = InstalledReleases::open(&fixture.path("releases")).unwrap();
+    releases.install(&built.release, &builds.release_dir(&deployment_id)).unwrap();
     let installed = releases.path(&built.release);
     assert_eq!(fs::read_to_string(installed.join("pages/index.html")).unwrap(), "hello");
     let output = Command::new(installed.join(built.plan.executable().unwrap())).output().unwrap().stdout;
     assert_eq!(String::from_utf8(output).unwrap().trim(), built.commit().revision.as_str());
     // After a restart, the finished build is found and not repeated.
     let restarted = fixture.new_queue();
-    restarted.start(&transaction, &fixture.binding, None, false).unwrap();
-    assert_eq!(restarted.observe(&transaction), Progress::Sealed(built));
-    assert_eq!(restarted.workspaces().unwrap(), std::slice::from_ref(&transaction));
-    restarted.remove_workspace(&transaction).unwrap();
-    assert_eq!((restarted.workspaces().unwrap(), restarted.observe(&transaction)), (Vec::new(), Progress::Unknown));
+    fixture.start_build(&restarted, &deployment_id).unwrap();
+    assert_eq!(restarted.observe(&deployment_id), Progress::Sealed(built));
+    assert_eq!(restarted.workspaces().unwrap(), std::slice::from_ref(&deployment_id));
+    restarted.remove_workspace(&deployment_id).unwrap();
+    assert_eq!((restarted.workspaces().unwrap(), restarted.observe(&deployment_id)), (Vec::new(), Progress::Unknown));
     idunn::release::remove(&fixture.path("releases")).unwrap();
 }
 
@@ -145,18 +149,18 @@ fn failed_and_cancelled_builds_do_not_block_the_queue() {
     let fixture = Fixture::new();
     commit(&fixture.path("origin"), "echo oops\nexit 3\n");
     let builds = fixture.new_queue();
-    builds.start(&name("tx-1"), &fixture.binding, None, false).unwrap();
+    fixture.start_build(&builds, &name("tx-1")).unwrap();
     let failed = Progress::Failed("build step compile: it exited with code 3".to_owned());
     assert_eq!(fixture.wait_for_build(&builds, &name("tx-1")), failed);
     assert!(fs::read_to_string(builds.log(&name("tx-1"))).unwrap().contains("oops"));
     commit(&fixture.path("origin"), "echo on > begun\nsleep 1000\n");
-    builds.start(&name("tx-2"), &fixture.binding, None, false).unwrap();
+    fixture.start_build(&builds, &name("tx-2")).unwrap();
     let started_marker = fixture.path("workspaces/tx-2/runner-shell/begun");
     test_support::eventually_blocking("the step", || fs::metadata(&started_marker));
-    builds.start(&name("tx-3"), &fixture.binding, None, false).unwrap();
+    fixture.start_build(&builds, &name("tx-3")).unwrap();
     assert_eq!(builds.observe(&name("tx-3")), Progress::Waiting);
     assert_eq!(
-        builds.start(&name("tx-4"), &fixture.binding, None, false).unwrap_err().to_string(),
+        fixture.start_build(&builds, &name("tx-4")).unwrap_err().to_string(),
         "the build queue is full (1 waiting)"
     );
     // Removing the workspace of a running build cancels it first.

@@ -16,7 +16,7 @@ const SAMPLED_POINTS: usize = 4;
 
 #[test]
 fn a_deployment_survives_a_killed_daemon() {
-    let nginx = nginx::Host::http();
+    let nginx = nginx::TestNginx::http();
     let env = TestEnv::behind_nginx(&nginx);
     let crash_log = env.path("points");
     env.run_ok(&["up", "ledger"]);

@@ -1,12 +1,12 @@
 //! Tests of the daemon and the CLI, with real repositories, processes and endpoints.
 //!
 //! The sample targets are `ledger` (an HTTP service that stores numbered entries), `ticker` (a worker that appends to a
-//! file), `clock` (a UDP service) and `pages` (a static site). A binding is the operator's configuration of a target. A
-//! new process, the candidate, must prove its identity in a signed health response before it is "admitted", that is,
-//! deployed. `start_daemon` kills any running daemon first.
+//! file), `clock` (a UDP service) and `pages` (a static site). A binding is the operator's configuration of a target.
+//! The CLI calls a new process "the candidate", and a successful deployment "admitted". `start_daemon` kills any
+//! running daemon first.
 
-use crate::test_env::{SITE_RECIPE, TestEnv};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::test_env::{SITE_RECIPE, TestEnv, deployed_instance_id, send_signal};
+use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write};
@@ -25,7 +25,7 @@ pub(crate) struct ClientStats {
     failures: Vec<String>,
 }
 
-/// Writes and reads through the stable endpoint until `stop` is set.
+/// Writes entries to `ledger` and reads them back until `stop` is set.
 pub(crate) fn run_client(env: &TestEnv, stop: &AtomicBool, name: &str) -> ClientStats {
     let (mut stats, mut last_ack) = (ClientStats::default(), Instant::now());
     for number in 0_u64.. {
@@ -89,14 +89,14 @@ fn a_new_release_takes_over_without_a_lost_write_or_a_failed_read() {
     // A broken commit changes nothing.
     let before = env.processes();
     env.commit_broken();
-    let failed = env.idunn(&["up", "ledger"]);
+    let failed = env.run_idunn(&["up", "ledger"]);
     let text = String::from_utf8(failed.stdout).unwrap();
     assert_eq!(failed.status.code(), Some(1), "{text}");
     assert!(text.contains("the candidate exited") && text.contains("not changed"), "{text}");
     assert!(env.run_ok(&["logs", "ledger"]).contains("this cannot work"));
     assert_eq!(env.wait_idle("ledger")["commit"], commit);
     assert_eq!(env.processes(), before);
-    assert_eq!(env.http("GET", "/entries", "").unwrap().0, 200);
+    assert_eq!(env.http_status("GET", "/entries", ""), 200);
 }
 
 #[test]
@@ -106,21 +106,21 @@ fn a_new_daemon_adopts_and_restarts_services() {
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
     let (first, pid) = env.processes()[0];
-    assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
+    assert_eq!(env.http_status("POST", "/entries", "kept"), 201);
 
     // The service keeps running without a daemon, and the next daemon adopts it.
     env.kill_daemon();
-    assert_eq!(env.http("POST", "/entries", "kept too").unwrap().0, 201);
+    assert_eq!(env.http_status("POST", "/entries", "kept too"), 201);
     assert!(env.run_ok(&["status"]).contains("No daemon"));
     env.start_daemon();
     eventually_blocking("the daemon", || {
         let output = env.run_ok(&["status"]);
         if output.contains("No daemon") { Err(output) } else { Ok(()) }
     });
-    assert_eq!(env.wait_idle("ledger")["state"]["admitted"]["member"]["instance"], first.to_string());
+    assert_eq!(deployed_instance_id(&env.wait_idle("ledger")), first.to_string());
     assert_eq!(env.processes(), [(first, pid)]);
 
-    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
+    send_signal(pid, Signal::KILL);
     eventually_blocking("another process", || match env.processes()[..] {
         [(instance, _)] if instance != first => Ok(()),
         _ => Err(format!("{:#}\n{}", env.target_status("ledger"), env.daemon_log())),
@@ -136,9 +136,9 @@ fn a_hung_service_is_restarted_and_opens_an_incident() {
     env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
-    assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
+    assert_eq!(env.http_status("POST", "/entries", "kept"), 201);
     let (first, pid) = env.processes()[0];
-    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::STOP).unwrap();
+    send_signal(pid, Signal::STOP);
     // Run the daemon's clock ten times faster.
     env.start_daemon_with(&[("IDUNN_HASTE", "10".to_owned())]);
     eventually_blocking("another process", || match env.processes()[..] {
@@ -183,7 +183,7 @@ fn a_udp_service_is_replaced_without_a_lost_reply() {
     env.start_daemon();
     env.run_ok(&["up", "clock"]);
     let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    client.connect(env.stable).unwrap();
+    client.connect(env.service_address).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let query_time = || {
         let mut response = [0; 64];
@@ -211,14 +211,14 @@ fn a_new_process_that_cannot_prove_its_identity_times_out() {
     env.commit();
     env.start_daemon();
     let assert_times_out = |cause: &str| {
-        let output = env.idunn(&["up", "ledger"]);
+        let output = env.run_idunn(&["up", "ledger"]);
         let text = String::from_utf8(output.stdout).unwrap();
         let reason = format!("timed out while waiting for proof of identity: {cause}");
         assert!(output.status.code() == Some(1) && text.contains(&reason), "{reason}: {text}\n{}", env.daemon_log());
         assert!(env.daemon_log().contains(&reason), "{}", env.daemon_log());
         env.wait_idle("ledger");
     };
-    let private_address = SocketAddr::new(env.stable.ip(), env.stable.port() + 1);
+    let private_address = SocketAddr::new(env.service_address.ip(), env.service_address.port() + 1);
     assert_times_out(&format!("no answer from http://{private_address}: Connection refused"));
 
     // An unrelated server listens on the candidate's port.
@@ -237,9 +237,9 @@ fn a_new_process_that_cannot_prove_its_identity_times_out() {
 fn host_problems_are_reported_before_the_build() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
-    let occupant = TcpListener::bind(env.stable).unwrap();
+    let occupant = TcpListener::bind(env.service_address).unwrap();
     fs::rename(env.path("srv/ledger/anchor.cc"), env.path("srv/ledger/lost.cc")).unwrap();
-    let output = env.idunn(&["up", "ledger"]);
+    let output = env.run_idunn(&["up", "ledger"]);
     let text = String::from_utf8(output.stdout).unwrap();
     for expected in
         ["this host is not ready", "`idunn-provision target ledger` creates it", "`ss -lntup` shows the listener"]
@@ -278,6 +278,7 @@ fn a_service_that_becomes_a_site_leaves_no_route_behind() {
         .unwrap();
     env.commit_pages("one");
     let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
+    // Turn the binding into one for a static site, keeping its repository and brake settings.
     let between = |begin: &str, end: &str| binding.split_once(begin).unwrap().1.split_once(end).unwrap().0;
     let target_dir = env.path("srv/ledger");
     let site = format!(
@@ -289,7 +290,7 @@ fn a_service_that_becomes_a_site_leaves_no_route_behind() {
     );
     fs::write(env.binding_path("ledger"), site).unwrap();
     env.run_ok(&["up", "ledger"]);
-    eventually_blocking("the route to be withdrawn", || match TcpStream::connect(env.stable) {
+    eventually_blocking("the route to be withdrawn", || match TcpStream::connect(env.service_address) {
         Ok(_) => Err(env.daemon_log()),
         Err(_) => Ok(()),
     });
@@ -305,7 +306,7 @@ fn invalid_requests_get_helpful_errors() {
         (&["rollback", "ledger"], "no release to roll back"),
         (&["status", "ledger"], "run `idunn up ledger`"),
     ] {
-        let output = env.idunn(arguments);
+        let output = env.run_idunn(arguments);
         let text = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.code() == Some(1) && text.contains(expected), "{arguments:?}: {text}");
     }

@@ -4,10 +4,10 @@
 //! configuration file for a target, and the lease record is the file that
 //! permits a process to write. `doctor` prefixes errors with "wrong".
 
-use crate::bad_input::{SmallDisk, combined_output};
+use crate::bad_input::SmallDisk;
 use crate::odin::{http_get, instances};
-use crate::test_env::{IDUNN, TestEnv};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::test_env::{IDUNN, TestEnv, combined_output, send_signal};
+use rustix::process::Signal;
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
@@ -17,13 +17,13 @@ use test_support::eventually_blocking;
 /// Sends a signal to the only process of the service.
 fn signal_service(env: &TestEnv, signal: Signal) {
     let [(_, pid)] = env.processes()[..] else { panic!("one process: {:?}", env.processes()) };
-    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
+    send_signal(pid, signal);
 }
 
 /// Waits until `idunn doctor` reports the expected error.
 fn wait_for_doctor_error(env: &TestEnv, expected: &str) {
     eventually_blocking(expected, || {
-        let output = env.idunn(&["doctor"]);
+        let output = env.run_idunn(&["doctor"]);
         let text = combined_output(&output);
         let reported = text.lines().any(|line| line.starts_with("wrong") && line.contains(expected));
         if reported && output.status.code() == Some(1) { Ok(()) } else { Err(text) }
@@ -32,7 +32,7 @@ fn wait_for_doctor_error(env: &TestEnv, expected: &str) {
 
 fn wait_for_doctor_success(env: &TestEnv) {
     eventually_blocking("doctor to succeed", || {
-        let output = env.idunn(&["doctor"]);
+        let output = env.run_idunn(&["doctor"]);
         if output.status.success() { Ok(()) } else { Err(combined_output(&output)) }
     });
 }
@@ -114,7 +114,7 @@ fn reports_a_hung_service_and_a_missing_binding() {
     env.run_ok(&["down", "ledger"]);
     fs::rename(&backup, &binding).unwrap();
     let remove = ["remove", "ledger", "--yes"];
-    env.assert_success(&remove, env.provision(&remove));
+    env.provision_ok(&remove);
 }
 
 #[test]
@@ -135,10 +135,10 @@ fn reports_a_missing_release_link() {
 fn logs_are_in_chronological_order() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
-    let unknown = combined_output(&env.idunn(&["logs", "lantern"]));
+    let unknown = combined_output(&env.run_idunn(&["logs", "lantern"]));
     assert!(unknown.contains("has no binding for lantern"), "{unknown}");
     env.commit_broken();
-    assert!(!env.idunn(&["up", "ledger"]).status.success());
+    assert!(!env.run_idunn(&["up", "ledger"]).status.success());
     env.wait_idle("ledger");
     let output = env.run_ok(&["logs", "ledger"]);
     let (build_offset, error_offset) = (output.find("--- build"), output.find("this cannot work"));

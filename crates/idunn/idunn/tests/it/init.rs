@@ -1,8 +1,7 @@
 //! `idunn init`, and the validation of the files that it writes.
 //!
 //! It writes a recipe (build and run instructions) into the repository and a binding (the operator's configuration) on
-//! the host. `validate` prints "admitted" if they match. `assert_output` takes the arguments, the expected exit code,
-//! and text that the output must contain.
+//! the host. `idunn validate` prints "admitted" if they match.
 
 use crate::app::{BINDING, RECIPE};
 use crate::test_env::TestEnv;
@@ -26,9 +25,8 @@ fn init_detects_the_kind_of_repository() {
         env.init(&[]);
         let text = env.read(RECIPE) + &env.read(BINDING);
         assert!(text.contains(expected), "{text}");
-        env.assert_output(
+        env.assert_succeeds_with(
             &["validate", env.path(RECIPE).to_str().unwrap(), env.path(BINDING).to_str().unwrap()],
-            0,
             "admitted",
         );
         // The generated files should be short. Paths below `srv` do not count, because only `--root` adds them.
@@ -42,23 +40,24 @@ fn init_asks_for_an_unknown_command_and_overwrites_nothing() {
     let env = TestEnv::with_files(&[("my \"tool\".rb", "")]);
     let origin = env.path("origin");
     let init = ["init", origin.to_str().unwrap()];
-    env.assert_output(&init, 1, "give the command");
+    env.assert_fails_with(&init, "give the command");
     assert!(!env.path(RECIPE).exists());
     assert!(env.init(&["--", "ruby", "my \"tool\".rb"]).contains(r#"["ruby", "${APP_DIRECTORY}/my \"tool\".rb"]"#));
-    env.assert_output(&init, 1, "app.toml exists");
+    env.assert_fails_with(&init, "app.toml exists");
 }
 
 #[test]
 fn validation_names_the_cause() {
     let env = TestEnv::with_files(&[("app.py", "")]);
     env.init(&[]);
-    let paths = [RECIPE, BINDING, "origin"].map(|file| env.path(file).display().to_string());
+    let [recipe_path, binding_path, origin_path] =
+        [RECIPE, BINDING, "origin"].map(|file| env.path(file).display().to_string());
     for (file, old, new, cause) in [
         (BINDING, "target = ", "target =\u{a0}", ":2:9: found a no-break space"),
         (BINDING, "\"app\"", "\u{201c}app\u{201d}", "typographic quote"),
         (BINDING, "http://127.0.0.1", "https://app.test", "route.public_url"),
-        (BINDING, &paths[2], "git@git.test:app.git", "ssh_key_file: is missing"),
-        (BINDING, &paths[2], "git@-option:app.git", "repository.origin: expected"),
+        (BINDING, &origin_path, "git@git.test:app.git", "ssh_key_file: is missing"),
+        (BINDING, &origin_path, "git@-option:app.git", "repository.origin: expected"),
         (BINDING, "enforce_lease = true", "environment.PORT = '1'", "is set by the supervisor"),
         (RECIPE, "[program]", "[program]\ntransport = 'udp'", "does not proxy UDP"),
         (RECIPE, "[program]", "[program]\nsecret_values = ['KEY']", "`KEY` is not in the binding"),
@@ -66,7 +65,7 @@ fn validation_names_the_cause() {
     ] {
         let original = env.read(file);
         env.edit(file, old, new);
-        env.assert_output(&["validate", &paths[0], &paths[1]], 1, cause);
+        env.assert_fails_with(&["validate", &recipe_path, &binding_path], cause);
         fs::write(env.path(file), original).unwrap();
     }
 }

@@ -16,34 +16,37 @@ use test_support::eventually_blocking;
 
 const KEEPER_PATH: &str = env!("CARGO_BIN_EXE_idunn-keeper");
 
-struct ProxyHarness(PathBuf, Kind);
+struct ProxyHarness {
+    directory: PathBuf,
+    protocol: Kind,
+}
 
 impl Harness for ProxyHarness {
     fn open(&self) -> Box<dyn Route> {
-        Box::new(L4ProxyDriver::open(Options::new(self.1, &self.0, KEEPER_PATH)).unwrap())
+        Box::new(L4ProxyDriver::open(Options::new(self.protocol, &self.directory, KEEPER_PATH)).unwrap())
     }
 
     fn takes_datagrams(&self) -> bool {
-        self.1 == Kind::Udp
+        self.protocol == Kind::Udp
     }
 }
 
 #[test]
 fn tcp_proxy_passes_the_conformance_suite() {
     let directory = test_support::tempdir();
-    conformance::run(&ProxyHarness(directory.path().join("fronts"), Kind::Tcp));
+    conformance::run(&ProxyHarness { directory: directory.path().join("proxies"), protocol: Kind::Tcp });
 }
 
 #[test]
 fn udp_proxy_passes_the_conformance_suite() {
     let directory = test_support::tempdir();
-    conformance::run(&ProxyHarness(directory.path().join("fronts"), Kind::Udp));
+    conformance::run(&ProxyHarness { directory: directory.path().join("proxies"), protocol: Kind::Udp });
 }
 
 #[test]
 fn a_connection_waits_for_an_instance_that_does_not_listen_yet() {
     let directory = test_support::tempdir();
-    let driver = ProxyHarness(directory.path().join("fronts"), Kind::Tcp).open();
+    let driver = ProxyHarness { directory: directory.path().join("proxies"), protocol: Kind::Tcp }.open();
     let (stable, backend) = (free_address(), free_address());
     let route: idunn_runtime::Name = "waits".parse().unwrap();
     let route_entry = RouteEntry { route: route.clone(), stable, instance: Digest::of("later"), backend };
@@ -61,7 +64,7 @@ fn a_connection_waits_for_an_instance_that_does_not_listen_yet() {
 fn idle_udp_flows_expire_under_traffic() {
     let directory = test_support::tempdir();
     let limits = Limits { idle: Duration::from_secs(1), ..Limits::default() };
-    let options = Options::new(Kind::Udp, directory.path().join("fronts"), KEEPER_PATH);
+    let options = Options::new(Kind::Udp, directory.path().join("proxies"), KEEPER_PATH);
     let driver = L4ProxyDriver::open(Options { limits, ..options }).unwrap();
     let instance = UdpSocket::bind("127.0.0.1:0").unwrap();
     let (stable, backend) = (free_address(), instance.local_addr().unwrap());
@@ -86,7 +89,7 @@ fn idle_udp_flows_expire_under_traffic() {
 #[test]
 fn a_killed_proxy_is_detected_and_restarted() {
     let directory = test_support::tempdir();
-    let driver = ProxyHarness(directory.path().to_owned(), Kind::Tcp).open();
+    let driver = ProxyHarness { directory: directory.path().to_owned(), protocol: Kind::Tcp }.open();
     let route: idunn_runtime::Name = "killed".parse().unwrap();
     let (stable, backend) = (free_address(), free_address());
     let route_entry = RouteEntry { route: route.clone(), stable, instance: Digest::of("one"), backend };

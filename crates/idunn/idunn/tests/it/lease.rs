@@ -2,8 +2,7 @@
 //!
 //! The write lease lets one process at a time write a service's data. With `enforce_lease` in the binding (the
 //! operator's configuration), a process sees the data read-only until it gets the lease. The sample service `ledger`
-//! answers a write with 201, or with 503 while it has no lease. The number passed to `assert_output` is the expected
-//! exit code.
+//! answers a write with 201, or with 503 while it has no lease.
 
 use crate::test_env::TestEnv;
 use std::fs::{self, File};
@@ -24,15 +23,16 @@ pub(crate) fn check_enforcement(driver: &str) {
     env.start_daemon();
     for command in ["up", "restart"] {
         env.run_ok(&[command, "ledger", "--timeout-seconds=90"]);
-        assert_eq!(env.http("POST", "/entries", command).unwrap().0, 201);
+        assert_eq!(env.http_status("POST", "/entries", command), 201);
     }
     let journal = env.read("srv/ledger/state/journal");
     commit_early_writer(&env);
-    env.assert_output(&["up", "ledger"], 1, "the running release was not changed");
-    env.wait_for(&["logs", "ledger"], "Read-only file system");
+    env.assert_fails_with(&["up", "ledger"], "the running release was not changed");
+    env.wait_for_output(&["logs", "ledger"], "Read-only file system");
     assert_eq!(env.read("srv/ledger/state/journal"), journal);
-    assert_eq!(env.http("POST", "/entries", "after").unwrap().0, 201);
-    assert!(!env.run(&["doctor"]).1.contains("enforce_lease"));
+    assert_eq!(env.http_status("POST", "/entries", "after"), 201);
+    let (_, doctor_output) = env.run(&["doctor"]);
+    assert!(!doctor_output.contains("enforce_lease"));
 }
 
 #[test]
@@ -45,9 +45,9 @@ fn an_unenforced_lease_is_reported() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
     env.run_ok(&["up", "ledger"]);
-    env.assert_output(&["doctor"], 0, "workload.enforce_lease = true");
+    env.assert_succeeds_with(&["doctor"], "workload.enforce_lease = true");
     commit_early_writer(&env);
-    env.assert_output(&["up", "ledger"], 1, "the state may have changed");
+    env.assert_fails_with(&["up", "ledger"], "the state may have changed");
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn an_unenforced_lease_is_reported_when_the_first_deployment_fails() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
     commit_early_writer(&env);
-    env.assert_output(&["up", "ledger"], 1, "the state may have changed");
+    env.assert_fails_with(&["up", "ledger"], "the state may have changed");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn the_lease_moves_as_soon_as_the_last_write_ends() {
     env.run_ok(&["restart", "ledger", "--no-wait"]);
     let wait_for_status = |status| {
         let started = Instant::now();
-        while env.http("POST", "/entries", "x").unwrap().0 != status {
+        while env.http_status("POST", "/entries", "x") != status {
             assert!(started.elapsed() < test_support::WAIT_TIMEOUT, "{}", env.daemon_log());
             std::thread::sleep(Duration::from_millis(5));
         }

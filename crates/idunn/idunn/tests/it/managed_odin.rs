@@ -1,13 +1,12 @@
-//! Tests of Odin, the discovery service, as a target (service) that Idunn manages: its setup, its readiness reports and
-//! its outages.
+//! Tests of Odin, Idunn's optional service discovery server: its setup, its readiness reports and its outages.
 //!
-//! Once `odin.toml` names such a target, deployments wait for Odin to confirm their new process. Odin's catalogue lists
-//! the readiness of all processes, which `idunn status --incarnations` also computes on its own. `ledger` and `ticker`
-//! are sample services.
+//! Idunn deploys Odin like any other service (target). Once `odin.toml` names it, each deployment waits for Odin to
+//! confirm the new process. Odin's `/catalogue` lists the readiness of all processes, which `idunn status
+//! --incarnations` also computes on its own. `ledger` and `ticker` are sample services.
 
 use crate::odin::{dependency_toml, env_with_recipes, http_get, provides_toml, wait_until_blocked};
-use crate::test_env::{TestEnv, allocate_ports, git, init_repository};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::test_env::{TestEnv, allocate_ports, deployed_instance_id, git, init_repository, send_signal};
+use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -30,7 +29,7 @@ fn set_up_odin_with(env: &TestEnv, driver: &str) -> SocketAddr {
     env.run_ok(&["init", "--odin", "--driver", driver, origin.to_str().unwrap(), &listen, &private_ports]);
     git(&origin, &["add", "."]);
     git(&origin, &["commit", "--message=recipe"]);
-    env.assert_success(&[], env.provision(&["target", "odin", "--yes"]));
+    env.provision_ok(&["target", "odin", "--yes"]);
     env.start_daemon();
     address
 }
@@ -42,14 +41,14 @@ fn deploy(env: &TestEnv, target: &str) -> String {
 }
 
 fn current_instance(env: &TestEnv, target: &str) -> Value {
-    env.target_status(target)["state"]["admitted"]["member"]["instance"].take()
+    deployed_instance_id(&env.target_status(target))
 }
 
 /// Signals the target's deployed instance and returns it.
 fn signal_target(env: &TestEnv, target: &str, signal: Signal) -> Value {
     let deployed = current_instance(env, target);
     let (_, pid) = env.processes().into_iter().find(|(instance, _)| deployed == *instance.to_string()).unwrap();
-    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
+    send_signal(pid, signal);
     deployed
 }
 
@@ -83,7 +82,7 @@ fn a_hung_odin_blocks_deployments_but_not_routes_or_crash_recovery() {
     let commit = env.commit_ledger("2");
     env.run_ok(&["up", "ledger", "--no-wait"]);
     wait_until_blocked(&env, "ledger", "Odin is unavailable: no response");
-    assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
+    assert_eq!(env.http_status("POST", "/entries", "kept"), 201);
 
     let crashed = signal_target(&env, "ledger", Signal::KILL);
     env.start_daemon();
@@ -103,7 +102,7 @@ fn a_stopped_odin_blocks_deployments_until_it_is_unconfigured() {
     set_up_odin(&env);
     deploy(&env, "profile:all");
     env.run_ok(&["down", "odin"]);
-    env.assert_output(&["doctor"], 1, "deployments wait: run `idunn up odin`");
+    env.assert_fails_with(&["doctor"], "deployments wait: run `idunn up odin`");
     env.run_ok(&["restart", "ledger"]);
     let commit = env.commit_ledger("2");
     env.run_ok(&["up", "ledger", "--no-wait"]);

@@ -6,9 +6,9 @@
 //! daemon.
 
 use crate::app::{BINDING, PYTHON_APP, RECIPE};
-use crate::bad_input::{SmallDisk, combined_output};
+use crate::bad_input::SmallDisk;
 use crate::daemon::{assert_no_lost_writes, run_client};
-use crate::test_env::TestEnv;
+use crate::test_env::{TestEnv, combined_output};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -54,7 +54,7 @@ fn bind_new_state_root(env: &TestEnv, old_root: &Path, new_root: &Path) {
 }
 
 fn assert_up_fails(env: &TestEnv, expected: &str) {
-    let output = env.idunn(&["up", "ledger"]);
+    let output = env.run_idunn(&["up", "ledger"]);
     let text = combined_output(&output);
     assert!(output.status.code() == Some(1) && text.contains(expected), "{expected}: {text}\n{}", env.daemon_log());
 }
@@ -65,7 +65,7 @@ fn state_is_migrated_while_writes_are_paused() {
     env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     let old_root = env.path("srv/ledger/state");
-    assert_eq!(env.http("POST", "/entries", "the first").unwrap().0, 201);
+    assert_eq!(env.http_status("POST", "/entries", "the first"), 201);
 
     // A release cannot use state of another generation.
     commit_next_generation(&env, "echo this cannot work >&2; echo half > \"$2/journal\"; exit 3");
@@ -97,7 +97,7 @@ fn state_is_migrated_while_writes_are_paused() {
     let stop = AtomicBool::new(false);
     let stats = std::thread::scope(|scope| {
         let client = scope.spawn(|| run_client(&env, &stop, "entry"));
-        let output = env.idunn(&["up", "ledger"]);
+        let output = env.run_idunn(&["up", "ledger"]);
         stop.store(true, Ordering::Relaxed);
         assert!(output.status.success(), "{}\n{}", combined_output(&output), env.daemon_log());
         client.join().unwrap()
@@ -106,11 +106,11 @@ fn state_is_migrated_while_writes_are_paused() {
     println!("{} writes, {} refused, longest pause {:?}", stats.acknowledged.len(), stats.refused, stats.longest_pause);
     assert!(stats.refused > 0, "writes should have been paused");
     assert_no_lost_writes(&env, &stats);
-    assert_eq!(env.http("GET", "/entries/1", "").unwrap().1, "the first\n");
+    assert_eq!(env.http_body("GET", "/entries/1", ""), "the first\n");
     let (old_journal, new_journal) =
         (fs::read(old_root.join("journal")).unwrap(), fs::read(new_root.join("journal")).unwrap());
     assert!(new_journal.starts_with(&old_journal));
-    assert_eq!(env.http("POST", "/entries", "the last").unwrap().0, 201);
+    assert_eq!(env.http_status("POST", "/entries", "the last"), 201);
     assert_eq!(fs::read(old_root.join("journal")).unwrap(), old_journal, "the old state should be unchanged");
 
     // The old directory's marker prevents the new release from using it.
@@ -134,7 +134,7 @@ fn a_migration_survives_a_daemon_restart_and_stops_on_expire() {
     env.start_daemon();
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
-    assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
+    assert_eq!(env.http_status("POST", "/entries", "kept"), 201);
     let (old_root, new_root) = (env.path("srv/ledger/state"), env.create_state_dir("ledger", "state-2"));
     commit_next_generation(&env, "echo x >> \"$2/begun\"; sleep 2; cp \"$1/journal\" \"$2/journal\"");
     bind_new_state_root(&env, &old_root, &new_root);
@@ -162,7 +162,7 @@ fn a_migration_survives_a_daemon_restart_and_stops_on_expire() {
     wait_for_migration();
     env.start_daemon();
     env.wait_idle("ledger");
-    assert_eq!(env.http("GET", "/entries/1", "").unwrap().1, "kept\n");
+    assert_eq!(env.http_body("GET", "/entries/1", ""), "kept\n");
     assert_eq!(fs::read_to_string(new_root.join("begun")).unwrap(), "x\n", "the migration should have run once");
 }
 
@@ -185,20 +185,20 @@ pub(crate) fn check_program_migration(driver: &str) {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("migrate.py", SQLITE_MIGRATION)], &["--driver", driver]);
     env.edit("origin/app.py", "# startup", "sql('pragma journal_mode=wal')\n# startup");
     env.commit();
-    env.up();
+    env.deploy_app();
     env.edit("origin/app.py", "hits", "visits");
     env.append(RECIPE, "migration = { from = ['v1'], script = 'migrate.py' }");
-    env.assert_output(&["validate", env.path(RECIPE).to_str().unwrap()], 1, "set `state` to the new generation");
+    env.assert_fails_with(&["validate", env.path(RECIPE).to_str().unwrap()], "set `state` to the new generation");
     env.edit(RECIPE, "\"v1\"", "\"v2\"");
     env.commit();
-    env.assert_output(&["up", "app"], 1, "`program.migration`");
+    env.assert_fails_with(&["up", "app"], "`program.migration`");
     env.edit(BINDING, "app/state", "app/state-2");
     env.append(BINDING, &format!("workload.previous_state_root = {:?}", env.path("srv/app/state")));
-    env.assert_success(&[], env.provision(&["target", "app", "--yes"]));
+    env.provision_ok(&["target", "app", "--yes"]);
     let writes = env.under_load("keep-alive", || {
         if driver == "systemd-transient" {
             // `RestrictSUIDSGID` forbids copying the directory's setgid bit.
-            env.assert_output(&["up", "app"], 1, "Operation not permitted");
+            env.assert_fails_with(&["up", "app"], "Operation not permitted");
             env.edit(
                 "origin/migrate.py",
                 "shutil.copytree(old, new, dirs_exist_ok=True)",
@@ -206,7 +206,7 @@ pub(crate) fn check_program_migration(driver: &str) {
             );
             env.commit();
         }
-        env.assert_output(&["up", "app"], 1, "exited with code 1: unfinished");
+        env.assert_fails_with(&["up", "app"], "exited with code 1: unfinished");
 
         // The migration succeeds, but the new release crashes on its result. The assertion passes only during the trial
         // run, which uses an empty temporary directory.
@@ -214,17 +214,17 @@ pub(crate) fn check_program_migration(driver: &str) {
         env.edit("origin/migrate.py", "\"unfinished\"", "0");
         env.edit("origin/app.py", "# startup", crash);
         env.commit();
-        env.assert_output(&["up", "app"], 1, "AssertionError: unreadable");
+        env.assert_fails_with(&["up", "app"], "AssertionError: unreadable");
 
         env.edit("origin/app.py", crash, "");
         env.commit();
-        env.assert_output(&["up", "app"], 1, "already contains state");
+        env.assert_fails_with(&["up", "app"], "already contains state");
         fs::rename(env.path("srv/app/state-2"), env.path("srv/app/failed")).unwrap();
-        env.assert_success(&[], env.provision(&["target", "app", "--yes"]));
-        env.up();
+        env.provision_ok(&["target", "app", "--yes"]);
+        env.deploy_app();
         env.run_ok(&["restart", "app"]);
     });
     assert!(!writes.is_empty() && writes.iter().map(|write| write.0).eq(1..=writes.len() as u64), "{writes:?}");
-    assert_eq!(env.http("POST", "/", "").unwrap().1, (writes.len() + 1).to_string());
+    assert_eq!(env.http_body("POST", "/", ""), (writes.len() + 1).to_string());
     assert!(env.get("/STATE_DIRECTORY").ends_with("state-2"));
 }

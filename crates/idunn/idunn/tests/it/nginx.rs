@@ -13,14 +13,14 @@ use test_support::{ProcessGuard, eventually_blocking};
 /// Debian ships the stream module as a shared library.
 const STREAM_MODULE: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
 
-pub(crate) struct Host {
+pub(crate) struct TestNginx {
     directory: TempDir,
     kind: Kind,
     nginx: Option<ProcessGuard>,
 }
 
 /// Uses SIGTERM, because SIGKILL would leave the workers running.
-impl Drop for Host {
+impl Drop for TestNginx {
     fn drop(&mut self) {
         if let Some(nginx) = &mut self.nginx {
             let pid = rustix::process::Pid::from_child(nginx.child());
@@ -30,7 +30,7 @@ impl Drop for Host {
     }
 }
 
-impl Host {
+impl TestNginx {
     /// Writes a configuration with `block` inside its `stream` or `http` block, and optionally starts nginx.
     fn new(kind: Kind, block: &str, initial_state: InitialState) -> Self {
         let directory = test_support::tempdir();
@@ -117,7 +117,7 @@ enum InitialState {
 
 const INCLUDES: &str = "include FRAGMENTS/*.conf;";
 
-impl Harness for Host {
+impl Harness for TestNginx {
     fn open(&self) -> Box<dyn Route> {
         let path = self.path();
         let options = Options {
@@ -134,12 +134,12 @@ impl Harness for Host {
 
 #[test]
 fn stream_mode_passes_the_conformance_suite() {
-    conformance::run(&Host::new(Kind::Stream, INCLUDES, InitialState::Running));
+    conformance::run(&TestNginx::new(Kind::Stream, INCLUDES, InitialState::Running));
 }
 
 #[test]
 fn http_mode_passes_the_conformance_suite() {
-    conformance::run(&Host::new(Kind::Http, INCLUDES, InitialState::Running));
+    conformance::run(&TestNginx::new(Kind::Http, INCLUDES, InitialState::Running));
 }
 
 fn refusal_message(result: Result<impl std::fmt::Debug, Error>) -> String {
@@ -151,7 +151,7 @@ fn refusal_message(result: Result<impl std::fmt::Debug, Error>) -> String {
 
 #[test]
 fn a_stopped_nginx_is_an_error_and_nothing_is_written() {
-    let host = Host::new(Kind::Stream, INCLUDES, InitialState::Stopped);
+    let host = TestNginx::new(Kind::Stream, INCLUDES, InitialState::Stopped);
     let (driver, route_entry) = (host.open(), host.route_entry());
     for result in [driver.preflight(&route_entry), driver.set(&route_entry).map(drop)] {
         let text = runtime::error_chain(&result.unwrap_err());
@@ -166,7 +166,7 @@ fn preflight_rejects_invalid_configuration_and_a_missing_include() {
     for (block, expected) in
         [("nonsense on; include FRAGMENTS/*.conf;", "nonsense"), ("", "/fragments/*.conf;` to its block `stream`")]
     {
-        let host = Host::new(Kind::Stream, block, InitialState::Stopped);
+        let host = TestNginx::new(Kind::Stream, block, InitialState::Stopped);
         let (driver, route_entry) = (host.open(), host.route_entry());
         let text = refusal_message(driver.preflight(&route_entry));
         assert!(text.contains(expected), "{text}");

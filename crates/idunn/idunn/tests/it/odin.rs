@@ -6,8 +6,8 @@
 //! failed checks.
 
 use crate::stopping::interrupt_up;
-use crate::test_env::TestEnv;
-use rustix::process::{Pid, Signal, kill_process};
+use crate::test_env::{TestEnv, deployed_instance_id, send_signal};
+use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};
@@ -50,7 +50,7 @@ pub(crate) fn instances(env: &TestEnv, target: &str) -> Vec<Value> {
 
 /// Like [`instances`], after the current process is published. The daemon publishes after a deployment's last step.
 pub(crate) fn wait_until_published(env: &TestEnv, target: &str) -> Vec<Value> {
-    eventually_blocking("the projection", || {
+    eventually_blocking("the process to be published", || {
         let entries = instances(env, target);
         let is_stale = |entry: &Value| {
             entry["instance"].is_null() || entry["disagreements"].to_string().contains("projected-write-lease")
@@ -94,22 +94,22 @@ fn a_profile_deploys_providers_first_and_skips_deployed_targets() {
     let recipe = fs::read_to_string(env.path("origin/db.toml")).unwrap();
     fs::write(env.path("origin/db.toml"), recipe.replace("source = \"ledger\"", "source = \"absent\"")).unwrap();
     env.commit_ledger("2");
-    let failed = env.idunn(&["up", "profile:all"]);
+    let failed = env.run_idunn(&["up", "profile:all"]);
     let output = String::from_utf8(failed.stdout).unwrap();
     assert_eq!(failed.status.code(), Some(1), "{output}");
     assert!(output.contains("books is skipped: it needs sql from db, which is not admitted"), "{output}");
-    assert!(env.idunn(&["status", "app"]).status.code() == Some(1));
+    assert!(env.run_idunn(&["status", "app"]).status.code() == Some(1));
 
     fs::write(env.path("origin/db.toml"), recipe).unwrap();
     let commit = env.commit_ledger("3");
     let output = env.run_ok(&["up", "profile:all"]);
-    let admitted_at = |target| env.wait_idle(target)["state"]["admitted"]["since"]["unix_millis"].as_u64().unwrap();
-    assert!(admitted_at("db") < admitted_at("books") && admitted_at("books") < admitted_at("app"), "{output}");
+    let deployed_at = |target| env.settled_deployment(target)["since"]["unix_millis"].as_u64().unwrap();
+    assert!(deployed_at("db") < deployed_at("books") && deployed_at("books") < deployed_at("app"), "{output}");
     let books = wait_until_published(&env, "books");
     assert_eq!((&books[0]["present"], &books[0]["ready"]), (&Value::Bool(true), &Value::Bool(true)), "{books:#?}");
     assert_eq!(books[0]["dependencies"][0]["providers"], serde_json::json!(["db"]));
 
-    let refused = env.idunn(&["up", "--again", "profile:all"]);
+    let refused = env.run_idunn(&["up", "--again", "profile:all"]);
     assert!(String::from_utf8(refused.stderr).unwrap().contains("`--again` applies to a single target"));
     let before = env.processes();
     env.commit_ledger("4");
@@ -120,7 +120,7 @@ fn a_profile_deploys_providers_first_and_skips_deployed_targets() {
 
 #[test]
 fn a_redundant_shared_provider_is_not_deployed() {
-    let (provider, consumer) = (provides_toml("verse"), dependency_toml("shared-infrastructure", "verse"));
+    let (provider, consumer) = (provides_toml("discovery"), dependency_toml("shared-infrastructure", "discovery"));
     let env = env_with_recipes(&[("odin", &provider), ("odin-2", &provider), ("one", &consumer), ("two", &consumer)]);
     env.start_daemon();
     env.run_ok(&["up", "odin"]);
@@ -148,7 +148,7 @@ fn a_dependency_cycle_is_rejected_before_any_deployment() {
         provides_toml("b") + &dependency_toml("required", "a"),
     );
     let env = env_with_recipes(&[("one", &one), ("two", &two)]);
-    let refused = env.idunn(&["up", "profile:all"]);
+    let refused = env.run_idunn(&["up", "profile:all"]);
     let output = String::from_utf8(refused.stderr).unwrap();
     assert!(output.contains("dependency cycle: one needs b from two, two needs a from one"), "{output}");
     assert!(env.run_ok(&["status"]).contains("No targets are deployed"));
@@ -216,7 +216,7 @@ fn an_external_dependency_must_pass_its_health_check() {
     env.run_ok(&["up", "app", "--no-wait"]);
     wait_until_blocked(&env, "app", "/health returned");
     healthy.store(true, Ordering::Relaxed);
-    assert!(!env.wait_idle("app")["state"]["admitted"].is_null());
+    assert!(!env.settled_deployment("app").is_null());
 }
 
 #[test]
@@ -229,14 +229,14 @@ fn a_corrupt_registry_blocks_deployments_but_not_restarts() {
     // Corrupt the registry, so that dependencies cannot be resolved.
     let registry = env.path("var/lib/idunn/projection/topology.cc");
     fs::write(&registry, "lost").unwrap();
-    let old = env.target_status("books")["state"]["admitted"]["member"]["instance"].as_str().unwrap().to_owned();
+    let old = deployed_instance_id(&env.target_status("books")).as_str().unwrap().to_owned();
     let (_, pid) = env.processes().into_iter().find(|(instance, _)| instance.to_string() == old).unwrap();
-    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
+    send_signal(pid, Signal::KILL);
     eventually_blocking("another process", || {
         let status = env.wait_idle("books");
-        if status["state"]["admitted"]["member"]["instance"] == *old { Err(env.daemon_log()) } else { Ok(()) }
+        if deployed_instance_id(&status) == *old { Err(env.daemon_log()) } else { Ok(()) }
     });
-    assert_eq!(env.http("POST", "/entries", "on").unwrap().0, 201);
+    assert_eq!(env.http_status("POST", "/entries", "on"), 201);
     let commit = env.commit_ledger("2");
     env.run_ok(&["up", "app", "--no-wait"]);
     wait_until_blocked(&env, "app", "the providers of required capabilities cannot be observed");

@@ -88,7 +88,7 @@ fn idle_cost_and_latency_are_within_limits() {
 
 #[test]
 fn nginx_is_not_reloaded_without_a_change() {
-    let nginx = nginx::Host::http();
+    let nginx = nginx::TestNginx::http();
     let env = TestEnv::behind_nginx(&nginx);
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");

@@ -1,7 +1,6 @@
 //! Tests of the process driver on the host's kernel.
 //!
-//! The driver runs each service under a keeper, a small monitoring process that records its exit status. If the keeper
-//! is killed, that status is unknown (`Unseen`).
+//! The driver runs each service under a keeper, a small monitoring process that records its exit status.
 
 use idunn::workload::conformance::{self, Harness, script};
 use idunn::workload::process::{Options, ProcessDriver};

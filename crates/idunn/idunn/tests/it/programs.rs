@@ -2,8 +2,7 @@
 //!
 //! A new release with state first has a trial run in an empty directory, and then gets the write lease, the exclusive
 //! right to write the real data. `RECIPE` is the repository's run instructions, and `BINDING` is the operator's
-//! configuration. `start_daemon` kills any running daemon first, and `idunn expire` abandons a deployment. The number
-//! passed to `assert_output` is the expected exit code.
+//! configuration. `start_daemon` kills any running daemon first, and `idunn expire` abandons a deployment.
 
 use crate::app::{BINDING, NODE_APP, PYTHON_APP, RECIPE, exchange};
 use crate::nginx;
@@ -25,8 +24,9 @@ fn assert_consecutive(writes: &[(u64, Instant)]) {
 #[test]
 fn ten_redeployments_with_daemon_kills_fail_no_request_and_lose_no_write() {
     let env = TestEnv::with_app(&[("server.js", NODE_APP)], &[]);
-    env.up();
+    env.deploy_app();
     let writes = env.under_load("keep-alive", || {
+        // Kill the daemon as soon as it logs each deployment phase.
         for phase in ["Warming", "Fencing", "Leasing", "AwaitingReady", "Routing"].repeat(2) {
             env.append("origin/notes", phase);
             let (commit, offset, started) = (env.commit(), env.daemon_log().len(), Instant::now());
@@ -48,7 +48,7 @@ fn ten_redeployments_with_daemon_kills_fail_no_request_and_lose_no_write() {
 pub(crate) fn check_private_state(driver: &str) {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &["--driver", driver]);
     env.append(BINDING, "workload.open_files = 777\nworkload.environment.TEXT = \"a\\nb $c\"");
-    env.up();
+    env.deploy_app();
     assert_consecutive(&env.under_load("keep-alive", || {
         env.run_ok(&["restart", "app"]);
         env.wait_idle("app");
@@ -66,20 +66,20 @@ fn private_state_files_stay_writable_for_the_next_process() {
 #[test]
 fn a_release_that_fails_its_trial_leaves_the_state_and_the_old_release_alone() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.up();
+    env.deploy_app();
     let snapshot = || (fs::read(env.path("srv/app/state/data/db")).unwrap(), env.get("/PORT"));
     let before = snapshot();
     env.edit("origin/app.py", "# startup", "sql('alter table hits add broken'); exit(4)");
     env.commit();
-    env.assert_output(&["up", "app"], 1, "the running release was not changed");
-    env.wait_for(&["logs", "app"], "the program exited with code 4");
+    env.assert_fails_with(&["up", "app"], "the running release was not changed");
+    env.wait_for_output(&["logs", "app"], "the program exited with code 4");
 
     env.edit("origin/app.py", "exit(4)", "pass");
     env.append(RECIPE, "health.http = \"/missing\"");
     env.commit();
     env.run_ok(&["up", "app", "--no-wait"]);
-    env.wait_for(&["status"], "/missing failed: the response was \"HTTP/1.0 404 Not Found\"");
-    env.assert_output(&["cancel", "app"], 0, "is cancelled");
+    env.wait_for_output(&["status"], "/missing failed: the response was \"HTTP/1.0 404 Not Found\"");
+    env.assert_succeeds_with(&["cancel", "app"], "is cancelled");
     env.wait_idle("app");
     assert_eq!(snapshot(), before);
 }
@@ -87,18 +87,19 @@ fn a_release_that_fails_its_trial_leaves_the_state_and_the_old_release_alone() {
 #[test]
 fn a_crash_with_the_lease_opens_an_incident_that_expire_closes() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.up();
-    assert_eq!(env.http("POST", "/", "").unwrap().1, "1");
+    env.deploy_app();
+    assert_eq!(env.http_body("POST", "/", ""), "1");
+    // This assertion passes on the trial run's empty database, and fails on the real one.
     env.edit("origin/app.py", "# startup", "assert sql('insert into hits values(null)') == 1");
     env.commit();
-    env.assert_output(&["up", "app"], 3, "--accept-writes");
-    env.assert_output(&["status"], 0, "incident");
-    env.assert_output(&["status", "app"], 0, "--accept-writes");
-    env.assert_output(&["doctor"], 1, "--accept-writes");
-    env.wait_for(&["incidents"], "is stuck");
+    env.assert_exit_code_and_output(&["up", "app"], idunn::cli::EXIT_IN_PROGRESS.into(), "--accept-writes");
+    env.assert_succeeds_with(&["status"], "incident");
+    env.assert_succeeds_with(&["status", "app"], "--accept-writes");
+    env.assert_fails_with(&["doctor"], "--accept-writes");
+    env.wait_for_output(&["incidents"], "is stuck");
     env.run_ok(&["expire", "app", "--accept-writes"]);
-    assert_eq!(env.http("POST", "/", "").unwrap().0, 201);
-    env.wait_for(&["incidents"], "No open incidents");
+    assert_eq!(env.http_status("POST", "/", ""), 201);
+    env.wait_for_output(&["incidents"], "No open incidents");
     env.wait_idle("app");
     env.run_ok(&["doctor"]);
 }
@@ -106,7 +107,7 @@ fn a_crash_with_the_lease_opens_an_incident_that_expire_closes() {
 #[test]
 fn a_stateless_program_is_replaced_without_a_failed_request() {
     let env = TestEnv::with_app(&[("server.js", NODE_APP)], &["--stateless"]);
-    env.up();
+    env.deploy_app();
     let writes = env.under_load("keep-alive", || {
         env.run_ok(&["restart", "app"]);
         env.wait_idle("app");
@@ -116,7 +117,7 @@ fn a_stateless_program_is_replaced_without_a_failed_request() {
 
 #[test]
 fn nginx_serves_a_program_by_host_name_over_tls_and_passes_upgrades() {
-    let nginx = nginx::Host::http();
+    let nginx = nginx::TestNginx::http();
     let mut env = TestEnv::with_app(&[("server.js", NODE_APP)], &[]);
     env.use_nginx(&nginx);
     env.start_daemon();
@@ -133,14 +134,14 @@ fn nginx_serves_a_program_by_host_name_over_tls_and_passes_upgrades() {
         BINDING,
         &format!("route.public_url = 'https://app.test:{port}'\nroute.public_addresses = ['127.0.0.1']"),
     );
-    env.assert_output(&["validate"], 1, "route.tls_key_file: must be set");
+    env.assert_fails_with(&["validate"], "route.tls_key_file: must be set");
     for file in ["certificate", "key"] {
         env.append(BINDING, &format!("route.tls_{file}_file = {:?}", env.path(file)));
     }
     let occupied = TcpListener::bind(("127.0.0.1", port)).unwrap();
-    env.assert_output(&["up", "app"], 1, "`route.public_url` cannot be served");
+    env.assert_fails_with(&["up", "app"], "`route.public_url` cannot be served");
     drop(occupied);
-    env.up();
+    env.deploy_app();
     // nginx itself closes idle keep-alive connections when it reloads.
     let writes = env.under_load("close", || drop(env.run_ok(&["restart", "app"])));
     assert_consecutive(&writes);
@@ -148,9 +149,10 @@ fn nginx_serves_a_program_by_host_name_over_tls_and_passes_upgrades() {
         "curl -sS --noproxy * --cacert certificate --resolve app.test:{port}:127.0.0.1 https://app.test:{port}"
     );
     assert_eq!(run(&curl), (writes.len() + 1).to_string());
+    // The endpoint for Idunn's health probes must not be public.
     assert!(run(&format!("{curl}/cultnet/snapshot")).contains("404"));
 
-    let connect = || BufReader::new(TcpStream::connect(env.stable).unwrap());
+    let connect = || BufReader::new(TcpStream::connect(env.service_address).unwrap());
     let partial = "POST / HTTP/1.1\r\nHost: app\r\nContent-Length: 9999999\r\n\r\nstart";
     assert!(exchange(&mut connect(), partial).starts_with("http/1.1 201"), "request bodies should be streamed");
     let mut socket = connect();
@@ -171,8 +173,8 @@ fn a_tcp_server_can_send_data_before_the_client_does() {
     let recipe =
         recipe("build = [['cp', 'source', 'built.js']]\ncommand = ['node', 'built.js', '${PORT}']\ntransport = 'tcp'");
     let env = TestEnv::with_app(&[("source", server), ("deployment/idunn/recipe.toml", &recipe)], &[]);
-    env.up();
-    let stream = TcpStream::connect(env.stable).unwrap();
+    env.deploy_app();
+    let stream = TcpStream::connect(env.service_address).unwrap();
     stream.set_read_timeout(Some(test_support::WAIT_TIMEOUT)).unwrap();
     let mut lines = BufReader::new(&stream).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "hello");
@@ -190,7 +192,7 @@ fn a_workers_detached_children_are_killed_before_the_lease_moves() {
     );
     let env = TestEnv::with_app(&[("work", worker), ("deployment/idunn/recipe.toml", &recipe)], &[]);
     env.append(BINDING, "deadlines.letting_go = 3");
-    env.up();
+    env.deploy_app();
     assert!(!env.run_ok(&["restart", "app"]).contains("exited"));
     assert_eq!(env.read("srv/app/state/log"), "start\nstart\n");
 }
@@ -204,7 +206,7 @@ fn a_crashed_program_is_restarted_with_its_state() {
         )],
         &[],
     );
-    env.up();
+    env.deploy_app();
     assert!(!matches!(env.http("POST", "/", ""), Ok((201, _))));
     assert_eq!(
         eventually_blocking("the restart", || match env.http("POST", "/", "") {
@@ -220,9 +222,9 @@ fn doctor_quotes_a_failing_check_until_it_passes_again() {
     let env = TestEnv::with_app(&[("server.js", NODE_APP)], &[]);
     env.append(RECIPE, "health = { command = ['sh', '-c', '! cat problem'], interval_seconds = 1 }");
     env.commit();
-    env.up();
+    env.deploy_app();
     env.append("srv/app/state/problem", "overheated");
-    env.wait_for(&["doctor"], "overheated");
+    env.wait_for_output(&["doctor"], "overheated");
     fs::remove_file(env.path("srv/app/state/problem")).unwrap();
     eventually_blocking("recovery", || match env.run(&["doctor"]) {
         (0, _) => Ok(()),

@@ -7,7 +7,7 @@ use crate::test_env::{TestEnv, allocate_ports};
 use idunn::config::admission::admit;
 use idunn::config::document::Document;
 use idunn::release::instance;
-use idunn::store::{Releases, StateStore};
+use idunn::store::{ReleaseStore, StateStore};
 use idunn_runtime::IdentityBundle;
 use std::process::Command;
 
@@ -18,11 +18,11 @@ fn released_recipes_bindings_and_records_keep_their_meaning() {
     std::fs::create_dir_all(&directory).unwrap();
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/released-host/.");
     assert!(Command::new("cp").args(["-r", fixture]).arg(&directory).status().unwrap().success());
-    env.assert_output(&["status", "ledger"], 0, "ledger-cf2249f8 is admitted");
+    env.assert_succeeds_with(&["status", "ledger"], "ledger-cf2249f8 is admitted");
 
     let spec = IdentityBundle::read(&directory.join("bundle")).unwrap().spec().clone();
     let current = StateStore::new(&directory).target(&spec.target).unwrap().unwrap().current().unwrap();
-    let built = Releases::new(&directory).get(&spec.target, &current.release().id()).unwrap();
+    let built = ReleaseStore::new(&directory).get(&spec.target, &current.release().id()).unwrap();
     assert_eq!(instance::release_spec(&built).unwrap(), current.release());
     assert_eq!(instance::process_spec(&built, current.backend().port_index(), spec.signer), spec);
 

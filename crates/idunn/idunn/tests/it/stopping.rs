@@ -1,31 +1,26 @@
 //! Tests of `down`, `remove`, `expire` and Ctrl-C.
 //!
-//! They use the sample HTTP service `ledger`, whose binding is the operator's configuration file. In its status,
-//! `admitted` is the deployed release and process. `expire` abandons a deployment. It needs `--accept-writes` once the
-//! new process (the candidate) has the write lease, because that process may have changed the data.
+//! They use the sample HTTP service `ledger`, whose binding is the operator's configuration file. `expire` abandons a
+//! deployment. It needs `--accept-writes` once the new process (the candidate) has the write lease, because that
+//! process may have changed the data.
 
-use crate::test_env::TestEnv;
+use crate::test_env::{TestEnv, combined_output, send_signal};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 use test_support::eventually_blocking;
 
-fn combined_output(output: &std::process::Output) -> String {
-    String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
-}
-
 #[test]
 fn down_keeps_a_service_stopped_and_remove_deletes_its_files() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
     env.run_ok(&["up", "ledger"]);
-    assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
-    let first = env.wait_idle("ledger");
+    assert_eq!(env.http_status("POST", "/entries", "kept"), 201);
+    let first = env.settled_deployment("ledger");
     // An unchanged target is not rebuilt.
     assert!(env.run_ok(&["up", "ledger"]).contains("is up to date"));
-    let unchanged = env.wait_idle("ledger");
-    assert_eq!(unchanged["state"]["admitted"], first["state"]["admitted"]);
+    assert_eq!(env.settled_deployment("ledger"), first);
 
     let remove = ["remove", "ledger", "--yes"];
     let error = combined_output(&env.provision(&remove));
@@ -33,7 +28,7 @@ fn down_keeps_a_service_stopped_and_remove_deletes_its_files() {
     assert!(env.run_ok(&["down", "ledger"]).contains("the service is down"));
     assert_eq!(env.processes(), []);
     assert_eq!(env.http("GET", "/entries", "").unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
-    assert!(combined_output(&env.idunn(&["down", "ledger"])).contains("is down already"));
+    assert!(combined_output(&env.run_idunn(&["down", "ledger"])).contains("is down already"));
     env.start_daemon();
     let status = env.run_ok(&["status"]);
     assert!(status.lines().any(|line| line.starts_with("ledger  down")), "{status}");
@@ -42,11 +37,11 @@ fn down_keeps_a_service_stopped_and_remove_deletes_its_files() {
     env.run_ok(&["up", "ledger"]);
     assert!(env.run_ok(&["logs", "ledger", "--build"]).contains("nothing has changed since release"));
     assert_eq!(env.http("GET", "/entries/1", "").unwrap(), (200, "kept\n".to_owned()));
-    let release = |json: &serde_json::Value| json["state"]["admitted"]["sealed"]["release"].clone();
-    let redeployed = env.wait_idle("ledger");
+    let release = |deployment: &serde_json::Value| deployment["sealed"]["release"].clone();
+    let redeployed = env.settled_deployment("ledger");
     assert_eq!(release(&redeployed), release(&first));
     env.run_ok(&["up", "ledger", "--again"]);
-    assert_ne!(release(&env.wait_idle("ledger")), release(&first));
+    assert_ne!(release(&env.settled_deployment("ledger")), release(&first));
 
     env.run_ok(&["down", "ledger"]);
     let dry_run = combined_output(&env.provision(&["remove", "ledger", "--dry-run"]));
@@ -58,15 +53,12 @@ fn down_keeps_a_service_stopped_and_remove_deletes_its_files() {
     let dry_run = combined_output(&env.provision(&["remove", "ledger", "--dry-run"]));
     assert!(dry_run.contains("/ledger/releases, the releases: an earlier binding named it"), "{dry_run}");
     fs::write(env.binding_path("ledger"), binding).unwrap();
-    env.assert_success(&remove, env.provision(&remove));
+    env.provision_ok(&remove);
     let exists = |name: &str| env.path("srv/ledger").join(name).exists();
-    assert_eq!(
-        ["state", "releases", "runtime", "presence.cc", "anchor.cc"].map(exists),
-        [true, false, false, false, false]
-    );
+    assert_eq!(["state", "releases", "runtime", "key.cc", "anchor.cc"].map(exists), [true, false, false, false, false]);
     assert!(env.run_ok(&["status"]).contains("No targets are deployed"));
     let remove = ["remove", "ledger", "--yes", "--state"];
-    env.assert_success(&remove, env.provision(&remove));
+    env.provision_ok(&remove);
     assert!(!env.path("srv/ledger").exists());
 }
 
@@ -77,7 +69,7 @@ fn draining_ends_when_the_last_client_disconnects() {
     fs::write(env.binding_path("ledger"), binding.replace("drain_seconds = 1", "drain_seconds = 3600")).unwrap();
     env.start_daemon();
     env.run_ok(&["up", "ledger"]);
-    let mut client = std::net::TcpStream::connect(env.stable).unwrap();
+    let mut client = std::net::TcpStream::connect(env.service_address).unwrap();
     client.write_all(b"GET /entries HTTP/1.1\r\n\r\n").unwrap();
     assert!(client.read(&mut [0; 1024]).unwrap() > 0);
     env.run_ok(&["down", "ledger", "--no-wait"]);
@@ -100,8 +92,7 @@ fn suspend_leased_candidate(env: &TestEnv) -> String {
         if deployment["leased"] == true {
             let instance = deployment["instance"].as_str().unwrap().parse().unwrap();
             let (_, pid) = env.processes().into_iter().find(|(running, _)| *running == instance).unwrap();
-            let pid = Pid::from_raw(pid.cast_signed()).unwrap();
-            kill_process(pid, Signal::STOP).unwrap();
+            send_signal(pid, Signal::STOP);
             return deployment["id"].as_str().unwrap().to_owned();
         }
     }
@@ -113,8 +104,8 @@ fn expiring_a_leased_candidate_requires_accept_writes() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
     env.run_ok(&["up", "ledger"]);
-    assert_eq!(env.http("POST", "/entries", "before").unwrap().0, 201);
-    let before = env.wait_idle("ledger")["state"]["admitted"].take();
+    assert_eq!(env.http_status("POST", "/entries", "before"), 201);
+    let before = env.settled_deployment("ledger");
     env.commit_ledger("2");
     let id = suspend_leased_candidate(&env);
     env.start_daemon();
@@ -122,11 +113,11 @@ fn expiring_a_leased_candidate_requires_accept_writes() {
         (&["cancel", &id][..], format!("`idunn expire {id}`")),
         (&["expire", &id], format!("`idunn expire {id} --accept-writes`")),
     ] {
-        let error = combined_output(&env.idunn(arguments));
+        let error = combined_output(&env.run_idunn(arguments));
         assert!(error.contains(&expected), "{arguments:?}: {error}");
     }
     env.run_ok(&["expire", &id, "--accept-writes"]);
-    assert_eq!(env.wait_idle("ledger")["state"]["admitted"], before);
+    assert_eq!(env.settled_deployment("ledger"), before);
     let number = eventually_blocking("a write", || match env.http("POST", "/entries", "after") {
         Ok((201, number)) => Ok(number),
         other => Err(format!("{other:?} {}", env.daemon_log())),
@@ -140,7 +131,7 @@ fn ctrl_c_does_not_cancel_the_deployment() {
     env.start_daemon();
     let output = interrupt_up(&env, "ledger");
     assert!(output.contains("continues: see `idunn status`"), "{output}");
-    assert!(env.wait_idle("ledger")["state"]["admitted"].is_object());
+    assert!(env.settled_deployment("ledger").is_object());
 }
 
 /// Sends SIGINT to `idunn up` during its first deployment, and returns its stderr.

@@ -1,9 +1,9 @@
 //! An isolated test environment with its own repository, bindings and daemon.
 //!
 //! Each sample service or site (target) has a recipe, its build and run instructions in the repository `origin`, and a
-//! binding, the operator's configuration. A service also has a signing key (`presence.cc`) and its public half, the
-//! trust anchor. The directory `stops` is for brakes, the files that pause deployments and restarts. The main sample,
-//! `ledger`, is an HTTP service that stores numbered entries.
+//! binding, the operator's configuration. A service also has a signing key and its public half, the trust anchor.
+//! Brakes are files that pause deployments and restarts. The main sample, `ledger`, is an HTTP service that stores
+//! numbered entries.
 
 use crate::nginx;
 use idunn::config::binding::Binding;
@@ -24,7 +24,8 @@ use test_support::{ProcessGuard, eventually_blocking};
 pub(crate) const IDUNN: &str = env!("CARGO_BIN_EXE_idunn");
 
 /// The name and GID of the state group. It exists on every Debian system.
-const STATE_GROUP: (&str, u32) = ("nogroup", 65534);
+const STATE_GROUP: &str = "nogroup";
+const STATE_GID: u32 = 65534;
 
 const SERVICE_RECIPE: &str = r#"
 schema = "gamecult.idunn.target_declaration.v1"
@@ -115,8 +116,8 @@ artifact = "pages"
 /// An Idunn host in a temporary directory. Dropping it kills its processes.
 pub(crate) struct TestEnv {
     directory: TempDir,
-    /// The stable endpoint, to which clients of the first service connect.
-    pub(crate) stable: SocketAddr,
+    /// The address to which clients of the first service connect.
+    pub(crate) service_address: SocketAddr,
     daemon: Mutex<Option<ProcessGuard>>,
     /// The variables that point the daemon to the test's nginx.
     nginx: Vec<(&'static str, String)>,
@@ -151,7 +152,7 @@ impl TestEnv {
         Self::with_services(&["ledger".to_owned()])
     }
 
-    /// A host with bindings for services from one repository. The first is at `stable`.
+    /// A host with bindings for services from one repository. The first is at `service_address`.
     pub(crate) fn with_services(targets: &[String]) -> Self {
         let first_ports: Vec<u16> = targets.iter().map(|_| allocate_ports(4)).collect();
         let env = Self::new(first_ports[0]);
@@ -190,8 +191,8 @@ impl TestEnv {
     }
 
     /// A host with a repository that has a program and its recipe.
-    fn with_program(name: &str, recipe: &str, stable: u16) -> (Self, String) {
-        let env = Self::new(stable);
+    fn with_program(name: &str, recipe: &str, service_port: u16) -> (Self, String) {
+        let env = Self::new(service_port);
         let origin = env.path("origin");
         fs::create_dir(&origin).unwrap();
         init_repository(&origin);
@@ -205,7 +206,7 @@ impl TestEnv {
     fn state_settings(&self, target: &str) -> String {
         let state = self.create_state_dir(target, "state");
         let is_root = rustix::process::geteuid().is_root();
-        let group = if is_root { format!("state_group = {:?}\n", STATE_GROUP.0) } else { String::new() };
+        let group = if is_root { format!("state_group = {STATE_GROUP:?}\n") } else { String::new() };
         format!("state_root = {state:?}\n{group}")
     }
 
@@ -214,7 +215,7 @@ impl TestEnv {
         let state = self.path(&format!("srv/{target}/{name}"));
         fs::create_dir_all(&state).unwrap();
         if rustix::process::geteuid().is_root() {
-            chown(&state, None, Some(STATE_GROUP.1)).unwrap();
+            chown(&state, None, Some(STATE_GID)).unwrap();
         }
         fs::set_permissions(&state, Permissions::from_mode(0o2770)).unwrap();
         state
@@ -225,7 +226,7 @@ impl TestEnv {
     fn bind_service(&self, target: &str, commit: &str, workload: &str, extra: &str) {
         let target_dir = self.path(&format!("srv/{target}"));
         fs::create_dir_all(&target_dir).unwrap();
-        let key = SigningKey::create(&target_dir.join("presence.cc"), Role::Service).unwrap();
+        let key = SigningKey::create(&target_dir.join("key.cc"), Role::Service).unwrap();
         let name: Name = target.parse().unwrap();
         let anchor = TrustAnchor::for_service(name.clone(), name, key.public_key(), unix_millis());
         let file = cultcache::File::new(target_dir.join("anchor.cc"), cultcache::Options::default());
@@ -248,7 +249,7 @@ recipe_path = "{target}.toml"
 driver = "process"
 release_root = "{target_dir}/releases"
 runtime_root = "{target_dir}/runtime"
-{workload}secret_files = {{ GAMECULT_RUNTIME_PRESENCE_IDENTITY = "{target_dir}/presence.cc" }}
+{workload}secret_files = {{ GAMECULT_RUNTIME_PRESENCE_IDENTITY = "{target_dir}/key.cc" }}
 [runtime_identity]
 trust_anchor_store = "{target_dir}/anchor.cc"
 [brakes]
@@ -262,7 +263,7 @@ retain_releases = 2
 {extra}"#,
                 origin = self.path("origin"),
                 target_dir = target_dir.display(),
-                brake_dir = self.path("stops").display(),
+                brake_dir = self.path("brakes").display(),
             ),
         );
     }
@@ -292,8 +293,8 @@ release_root = "{path}/srv/pages"
 current_link = "{path}/current"
 carry = {{ source = "{path}/carried", destination = "site.conf" }}
 [brakes]
-deployment_store = "{path}/stops/deployment.cc"
-lifecycle_store = "{path}/stops/lifecycle.cc"
+deployment_store = "{path}/brakes/deployment.cc"
+lifecycle_store = "{path}/brakes/lifecycle.cc"
 "#,
                 path = path.display(),
             ),
@@ -301,12 +302,17 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
         env
     }
 
-    pub(crate) fn new(stable: u16) -> Self {
+    pub(crate) fn new(service_port: u16) -> Self {
         let directory = test_support::tempdir();
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
         fs::create_dir_all(directory.path().join("etc/idunn/bindings")).unwrap();
-        fs::create_dir(directory.path().join("stops")).unwrap();
-        Self { directory, stable: ([127, 0, 0, 1], stable).into(), daemon: Mutex::default(), nginx: Vec::new() }
+        fs::create_dir(directory.path().join("brakes")).unwrap();
+        Self {
+            directory,
+            service_address: ([127, 0, 0, 1], service_port).into(),
+            daemon: Mutex::default(),
+            nginx: Vec::new(),
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -352,7 +358,7 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
     }
 
     /// A host whose service is behind an nginx, and a daemon.
-    pub(crate) fn behind_nginx(nginx: &nginx::Host) -> Self {
+    pub(crate) fn behind_nginx(nginx: &nginx::TestNginx) -> Self {
         let mut env = Self::with_ledger();
         env.use_nginx(nginx);
         let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
@@ -363,7 +369,7 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
     }
 
     /// Makes the next daemon use this nginx.
-    pub(crate) fn use_nginx(&mut self, nginx: &nginx::Host) {
+    pub(crate) fn use_nginx(&mut self, nginx: &nginx::TestNginx) {
         let file = |name: &str| nginx.path().join(name).display().to_string();
         self.nginx = vec![
             ("IDUNN_NGINX_CONFIGURATION", file("nginx.conf")),
@@ -425,7 +431,7 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
     }
 
     /// Runs `idunn`.
-    pub(crate) fn idunn(&self, arguments: &[&str]) -> Output {
+    pub(crate) fn run_idunn(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().unwrap()
     }
 
@@ -436,7 +442,12 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
 
     /// Runs `idunn`, asserts that it succeeds, and returns its stdout.
     pub(crate) fn run_ok(&self, arguments: &[&str]) -> String {
-        self.assert_success(arguments, self.idunn(arguments))
+        self.assert_success(arguments, self.run_idunn(arguments))
+    }
+
+    /// Runs `idunn-provision` and asserts that it succeeds.
+    pub(crate) fn provision_ok(&self, arguments: &[&str]) {
+        self.assert_success(arguments, self.provision(arguments));
     }
 
     /// Asserts that a command succeeded and returns its stdout.
@@ -473,6 +484,11 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
         })
     }
 
+    /// Waits until a target is idle, and returns the JSON record of its deployed release and process.
+    pub(crate) fn settled_deployment(&self, target: &str) -> serde_json::Value {
+        self.wait_idle(target)["state"]["admitted"].take()
+    }
+
     /// Returns the instance ID and PID of each running service.
     pub(crate) fn processes(&self) -> Vec<(Digest, u32)> {
         let entries = fs::read_dir(self.path("var/lib/idunn/processes")).into_iter().flatten();
@@ -487,9 +503,19 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
         running.collect()
     }
 
-    /// Sends a request to the stable endpoint and returns the status and body.
+    pub(crate) fn http_status(&self, method: &str, path: &str, body: &str) -> u16 {
+        let (status, _) = self.http(method, path, body).unwrap();
+        status
+    }
+
+    pub(crate) fn http_body(&self, method: &str, path: &str, body: &str) -> String {
+        let (_, response_body) = self.http(method, path, body).unwrap();
+        response_body
+    }
+
+    /// Sends a request to the first service and returns the status and body.
     pub(crate) fn http(&self, method: &str, path: &str, body: &str) -> std::io::Result<(u16, String)> {
-        let mut connection = TcpStream::connect(self.stable)?;
+        let mut connection = TcpStream::connect(self.service_address)?;
         connection.set_read_timeout(Some(Duration::from_secs(60)))?;
         write!(connection, "{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
         let mut response = String::new();
@@ -546,4 +572,19 @@ pub(crate) fn git(origin: &Path, arguments: &[&str]) -> String {
     let output = command.env("GIT_CONFIG_GLOBAL", "/dev/null").stdin(Stdio::null()).output().unwrap();
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
+/// Extracts the ID of the process in service from a target's JSON status.
+pub(crate) fn deployed_instance_id(status: &serde_json::Value) -> serde_json::Value {
+    status["state"]["admitted"]["member"]["instance"].clone()
+}
+
+/// Returns a command's stdout followed by its stderr.
+pub(crate) fn combined_output(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
+}
+
+pub(crate) fn send_signal(pid: u32, signal: rustix::process::Signal) {
+    let pid = rustix::process::Pid::from_raw(pid.cast_signed()).unwrap();
+    rustix::process::kill_process(pid, signal).unwrap();
 }

@@ -1,13 +1,14 @@
-//! Tests of provenance, of records in earlier formats, and of identity across restarts.
+//! Tests that a running process can be traced to its source, that a restart keeps its release and data, and that
+//! records in earlier formats are harmless.
 //!
-//! For each process, the daemon publishes a `ProcessSpec` record in `topology.cc`, with the commit and the digests of
-//! the recipe (build instructions) and executable. `instances` returns the status of those records. In the status of
-//! the sample service `ledger`, `admitted.sealed` is the deployed release and `admitted.member` is its process.
+//! For each process, the daemon publishes a `ProcessSpec` record in the file `topology.cc`, with the commit and the
+//! digests of the recipe (build instructions) and executable. `instances` returns the status of those records. `ledger`
+//! is a sample service.
 
 use crate::odin::instances;
-use crate::test_env::TestEnv;
+use crate::test_env::{TestEnv, deployed_instance_id, send_signal};
 use idunn_runtime::{Digest, ProcessSpec};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use test_support::eventually_blocking;
@@ -74,7 +75,7 @@ fn commands_in_legacy_records_are_never_executed() {
         let log = env.daemon_log();
         if log.contains("its target is not managed") { Ok(()) } else { Err(log) }
     });
-    let output = env.idunn(&["up", "ledger"]);
+    let output = env.run_idunn(&["up", "ledger"]);
     assert_eq!(output.status.code(), Some(1), "{}", String::from_utf8_lossy(&output.stdout));
     assert!(file.read().unwrap().get::<OldTarget>("ledger").unwrap().is_some() && !execution_marker.exists());
 }
@@ -86,22 +87,19 @@ fn a_restart_preserves_the_state_and_the_release() {
     env.run_ok(&["up", "ledger"]);
     env.wait_idle("ledger");
     for entry in ["one", "two"] {
-        assert_eq!(env.http("POST", "/entries", entry).unwrap().0, 201);
+        assert_eq!(env.http_status("POST", "/entries", entry), 201);
     }
     let journal_digest = || Digest::of(fs::read(env.path("srv/ledger/state/journal")).unwrap());
     let identity = || {
         let status = instances(&env, "ledger").remove(0);
-        (
-            env.wait_idle("ledger")["state"]["admitted"]["sealed"].clone(),
-            status["release"].clone(),
-            status["revision"].clone(),
-        )
+        (env.settled_deployment("ledger")["sealed"].clone(), status["release"].clone(), status["revision"].clone())
     };
-    let (before, (old_instance, pid)) = ((journal_digest(), identity()), env.processes()[0]);
-    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
+    let before = (journal_digest(), identity());
+    let (old_instance, pid) = env.processes()[0];
+    send_signal(pid, Signal::KILL);
     eventually_blocking("another process", || {
         let status = env.wait_idle("ledger");
-        let is_same_instance = status["state"]["admitted"]["member"]["instance"] == *old_instance.to_string();
+        let is_same_instance = deployed_instance_id(&status) == *old_instance.to_string();
         if is_same_instance { Err(env.daemon_log()) } else { Ok(()) }
     });
     assert_eq!((journal_digest(), identity()), before);

@@ -2,8 +2,8 @@
 //!
 //! Idunn builds and deploys services from Git, and a *binding* is the operator's configuration file for one service. A
 //! deployment moves the *route* (nginx's backend) and the *write lease* (the exclusive right to write the service's
-//! data) to a new process, which is then *admitted*: recorded as the one in service. The lease's *epoch* increases with
-//! each grant. The two releases differ only in a greeting, which the `sed` script in the file `edition` patches in.
+//! data) to a new process. The two releases differ only in a greeting, which a `sed` script patches into the
+//! executable.
 
 use super::client::{Client, http_request};
 use super::repository::Repository;
@@ -93,16 +93,16 @@ fn run_steps(ledger_binary: &Path) -> Result<()> {
     println!("\nThe first release starts as a unit and gets the route");
     run("idunn", &["up", "ledger"])?;
     check_response(FIRST_GREETING)?;
-    let first = AdmittedInstance::current()?;
+    let first = DeployedInstance::current()?;
     first.check_sandbox()?;
     let client = Client::start(SERVICE_ADDRESS.into(), REQUEST_INTERVAL);
     until("the client's first writes", WAIT_TIMEOUT, || Ok(client.take_stats().writes > 0))?;
 
     println!("\nThe second release takes over the route and the write lease under load");
-    repository.replace_and_commit("edition", FIRST_GREETING, SECOND_GREETING, "Change the greeting")?;
+    repository.replace_and_commit("greeting.sed", FIRST_GREETING, SECOND_GREETING, "Change the greeting")?;
     run("idunn", &["up", "ledger"])?;
     check_response(SECOND_GREETING)?;
-    let second = AdmittedInstance::current()?;
+    let second = DeployedInstance::current()?;
     ensure!(second.instance != first.instance, "the first release still serves");
     ensure!(second.epoch > first.epoch, "the write lease did not move: {first:?}, {second:?}");
     println!("lease {} of {} became lease {} of {}", first.epoch, first.unit(), second.epoch, second.unit());
@@ -117,7 +117,7 @@ fn run_steps(ledger_binary: &Path) -> Result<()> {
         Ok(!["0", &old_daemon_pid].contains(&&*unit_property("idunn", "MainPID")?))
     })?;
     wait_for_daemon()?;
-    ensure!(AdmittedInstance::current()? == second, "the service did not outlive the daemon");
+    ensure!(DeployedInstance::current()? == second, "the service did not outlive the daemon");
     println!("{}", client.check_no_loss(Path::new(JOURNAL_PATH))?);
 
     println!("\nkill -9 of the service: it is started again, from the same release");
@@ -125,9 +125,9 @@ fn run_steps(ledger_binary: &Path) -> Result<()> {
     run("systemctl", &["kill", "--signal=KILL", &second.unit()])?;
     until("a new process to accept writes", WAIT_TIMEOUT, || {
         let response = http_request(SERVICE_ADDRESS.into(), "POST", "/entries", "written after the kill");
-        // `AdmittedInstance::current` fails until the new process is admitted.
+        // `DeployedInstance::current` fails until the new process is in service.
         Ok(matches!(response, Ok((201, _)))
-            && AdmittedInstance::current().is_ok_and(|current| current.instance != second.instance))
+            && DeployedInstance::current().is_ok_and(|current| current.instance != second.instance))
     })?;
     println!("the service accepts writes again after {:.1} s", killed_at.elapsed().as_secs_f32());
     check_response(SECOND_GREETING)?;
@@ -143,20 +143,20 @@ fn run_steps(ledger_binary: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The instance that Idunn has admitted to serve traffic, and the epoch of its write lease.
+/// The ID of the process in service, and the epoch of its write lease, which increases with each grant.
 #[derive(Debug, PartialEq, Eq)]
-struct AdmittedInstance {
+struct DeployedInstance {
     instance: String,
     epoch: u64,
 }
 
-impl AdmittedInstance {
+impl DeployedInstance {
     fn current() -> Result<Self> {
         let mut state = idunn_status()?["targets"][0]["state"].take();
         let instance = state["admitted"]["member"]["instance"].take();
         ensure!(
             instance.is_string() && instance == state["lease"]["holder"],
-            "the admitted instance does not hold the lease: {state:#}"
+            "the deployed instance does not hold the lease: {state:#}"
         );
         let epoch = state["lease"]["epoch"].as_u64().context("the lease has no epoch")?;
         Ok(Self { instance: instance.as_str().unwrap_or_default().to_owned(), epoch })

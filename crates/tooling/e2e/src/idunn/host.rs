@@ -2,8 +2,8 @@
 //! `ledger` and the static site `pages`.
 //!
 //! Idunn is the daemon that builds and deploys services from Git. A *binding* is the operator's configuration file for
-//! one target. Each process of the service listens on a *private port*, and a proxy forwards the *stable endpoint* to
-//! the *admitted* process, which is the one in service.
+//! one target. Each process of the service listens on a *private port*, and a proxy forwards clients to the current
+//! one.
 
 use super::repository::Repository;
 use crate::program;
@@ -108,7 +108,7 @@ impl Host {
         self.directory.path()
     }
 
-    /// The service's stable endpoint.
+    /// The address to which the service's clients connect.
     pub(super) fn service_address(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.first_port).into()
     }
@@ -203,11 +203,11 @@ impl Host {
         Ok(if target.is_some() { json["targets"][0].take() } else { json })
     }
 
-    /// Returns the ID of the service's admitted instance.
-    pub(super) fn admitted_instance(&self) -> Result<String> {
+    /// Returns the ID of the process that is in service.
+    pub(super) fn current_instance(&self) -> Result<String> {
         let status = self.status(Some("ledger"))?;
         let instance = status["state"]["admitted"]["member"]["instance"].as_str();
-        instance.map(str::to_owned).with_context(|| format!("no process is admitted: {status}"))
+        instance.map(str::to_owned).with_context(|| format!("no process is in service: {status}"))
     }
 
     /// The running processes of the service.
@@ -279,8 +279,8 @@ drain_seconds = 2
     fn write_binding(&self, target: &str, repository: &Repository, extra: &str) -> Result<()> {
         let text = format!(
             "schema = \"gamecult.idunn.operator_binding.v2\"\ntarget = \"{target}\"\n\n[repository]\norigin = {:?}\n\
-             minimum_revision = {:?}\n\n[brakes]\ndeployment_store = \"{path}/stops/{target}-deployment.cc\"\n\
-             lifecycle_store = \"{path}/stops/{target}-lifecycle.cc\"\n{extra}",
+             minimum_revision = {:?}\n\n[brakes]\ndeployment_store = \"{path}/brakes/{target}-deployment.cc\"\n\
+             lifecycle_store = \"{path}/brakes/{target}-lifecycle.cc\"\n{extra}",
             repository.path(),
             repository.head()?,
             path = self.path().display(),

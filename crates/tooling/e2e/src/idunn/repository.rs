@@ -34,7 +34,7 @@ target = "ledger"
 
 # Reset the mtimes of vendored crates, so that Cargo does not rebuild them.
 [[steps]]
-id = "settle"
+id = "reset-mtimes"
 phase = "prepare"
 runner = "rust"
 argv = ["find", "vendor", "-exec", "touch", "--date=@1", "{}", "+"]
@@ -64,9 +64,9 @@ const PREBUILT_RECIPE: &str = r#"schema = "gamecult.idunn.target_declaration.v1"
 target = "ledger"
 
 [[steps]]
-id = "edition"
+id = "patch-greeting"
 runner = "host"
-argv = ["sed", "--in-place", "--file=edition", "ledger"]
+argv = ["sed", "--in-place", "--file=greeting.sed", "ledger"]
 
 [[artifacts]]
 id = "ledger"
@@ -159,7 +159,7 @@ impl Repository {
     pub(super) fn prebuilt_ledger(path: PathBuf, program: &Path, sed_script: &str) -> Result<Self> {
         fs::create_dir_all(&path)?;
         fs::copy(program, path.join("ledger"))?;
-        fs::write(path.join("edition"), sed_script)?;
+        fs::write(path.join("greeting.sed"), sed_script)?;
         Self::new(path, &[PREBUILT_RECIPE, LEDGER_SERVICE_SECTIONS].concat())
     }
 

@@ -1,9 +1,8 @@
 //! The main Idunn scenario. It deploys a service and a site, and prints and checks each step.
 //!
 //! Idunn is the daemon that builds and deploys services from Git. A *recipe* in the repository says how to build a
-//! service, and the operator's *binding* configures it for this host. The *admitted* instance is the process in
-//! service, and the *deployment brake* is a switch that pauses deployments. `ledger` appends its clients' writes to a
-//! journal file.
+//! service, and the operator's *binding* configures it for this host. The *deployment brake* is a switch that pauses
+//! deployments. The example service `ledger` appends its clients' writes to a journal file.
 
 use super::client::{Client, http_request};
 use super::host::{Host, block_if_interrupted};
@@ -83,18 +82,18 @@ impl Scenario<'_> {
         self.check_no_loss(&client)?;
 
         self.heading("A commit that does not compile changes nothing");
-        let old_instance = host.admitted_instance()?;
+        let old_instance = host.current_instance()?;
         ledger.replace_and_commit(SOURCE_FILE, "fn main()", "fn main(", "Introduce a syntax error")?;
         let status = self.run("idunn", &["up", "ledger"])?;
         ensure!(!status.success(), "a broken commit was deployed");
-        ensure!(host.admitted_instance()? == old_instance, "a broken commit changed the process");
+        ensure!(host.current_instance()? == old_instance, "a broken commit changed the process");
         self.check_response(THIRD_GREETING)?;
         self.check_no_loss(&client)?;
         ledger.replace_and_commit(SOURCE_FILE, "fn main(", "fn main()", "Fix the syntax error")?;
 
         self.heading("An operator engages the deployment brake: `idunn up` waits and shows the reason");
         self.check_deployment_brake()?;
-        ensure!(host.admitted_instance()? != old_instance, "the deployment did not resume");
+        ensure!(host.current_instance()? != old_instance, "the deployment did not resume");
         self.check_no_loss(&client)?;
         let count = client.verify_journal(&host.path().join("ledger/state/journal"))?;
         self.print(&format!("all {count} acknowledged writes are in the journal at the right position"));
@@ -121,7 +120,7 @@ impl Scenario<'_> {
     }
 
     fn check_service_crash(&self, client: &Client) -> Result<()> {
-        let old_instance = self.host.admitted_instance()?;
+        let old_instance = self.host.current_instance()?;
         let mut processes = Vec::new();
         until("the old process to exit", WAIT_TIMEOUT, || {
             processes = self.host.service_processes()?;
@@ -132,7 +131,7 @@ impl Scenario<'_> {
         until("a new process to accept writes", WAIT_TIMEOUT, || {
             // Only a write that is sent after the kill proves recovery.
             let response = http_request(self.host.service_address(), "POST", "/entries", "written after the kill");
-            Ok(matches!(response, Ok((201, _))) && self.host.admitted_instance()? != old_instance)
+            Ok(matches!(response, Ok((201, _))) && self.host.current_instance()? != old_instance)
         })?;
         self.print(&format!("the service accepts writes again after {:.2} s", killed_at.elapsed().as_secs_f32()));
         // Requests are expected to fail while no process is running.

@@ -4,7 +4,7 @@
 
 use super::{Behavior, DaemonMemory, DriverBug, MigratedCopy, SimProcess, World};
 use idunn_promotion::{
-    Backend, Build, Effect, Health, Preflight, ProbeResult, Progress, Rollout, RolloutPolicy, Versioned,
+    Backend, Build, BuildProgress, Effect, Health, Preflight, ProbeResult, Rollout, RolloutPolicy, Versioned,
 };
 use idunn_runtime::Digest;
 
@@ -17,7 +17,7 @@ impl World {
                 if !self.workspaces.contains(id) {
                     self.workspaces.push(id.clone());
                 }
-                memory.build = Some(Build { transaction: id.clone(), progress: Progress::Running });
+                memory.build = Some(Build { transaction: id.clone(), progress: BuildProgress::Running });
             }
             Effect::Install(release) => {
                 if !self.releases.contains(release) {
@@ -124,12 +124,13 @@ impl World {
         self.route = Some(backend);
         self.routed_transactions
             .extend(self.state.deployment.iter().filter(|tx| tx.instance == backend.instance).map(|tx| tx.id.clone()));
-        let next = self
+        let new_release = self
             .processes
             .iter()
             .find(|process| process.is_running && process.backend == backend)
             .map(|process| process.release);
-        let exclusive = next.is_some_and(|release| self.policy_of(release).strategy() == Rollout::Fenced);
+        // With the `Fenced` strategy, an old process may keep running only if revoking its lease stops its writes.
+        let exclusive = new_release.is_some_and(|release| self.policy_of(release).strategy() == Rollout::Fenced);
         let other =
             self.processes.iter().find(|other| other.is_running && other.was_routed && other.backend != backend);
         if let Some(other) = other.filter(|other| exclusive && !self.policy_of(other.release).needs_lease()) {

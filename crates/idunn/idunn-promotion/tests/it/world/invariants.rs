@@ -3,7 +3,7 @@
 //! The *route* is the proxy's backend, and the *write lease* is the exclusive right to write the service's data.
 
 use super::World;
-use idunn_promotion::{Outcome, State, Transaction};
+use idunn_promotion::{Outcome, TargetState, Transaction};
 
 impl World {
     /// Checks the invariants that must always hold.
@@ -35,7 +35,7 @@ impl World {
     }
 
     /// Checks that an automatic abort cannot lose client writes.
-    pub(crate) fn check_abort(&self, next: &State) -> Result<(), String> {
+    pub(crate) fn check_abort(&self, next: &TargetState) -> Result<(), String> {
         let failed = |tx: &&Transaction| matches!(tx.outcome, Some(Outcome::FailedAfterFencing(_)));
         let Some(tx) = next.deployment.as_ref().filter(failed) else { return Ok(()) };
         let before = self.state.deployment.as_ref().filter(|before| before.id == tx.id && before.outcome.is_none());

@@ -4,7 +4,7 @@
 
 use super::{Behavior, DaemonMemory, DriverBug, MigratedCopy, SimProcess, World, migrating_deployment};
 use crate::random::Random;
-use idunn_promotion::{Migration, Process, Progress, Versioned, WriteLease};
+use idunn_promotion::{BuildProgress, Migration, Process, Versioned, WriteLease};
 
 impl World {
     /// Updates the daemon's observations. If `unreliable`, they may be lost or stale, and processes may advance
@@ -87,11 +87,12 @@ impl World {
             (observed, build) => *observed = build.clone().map(|value| Versioned::new(revision, value)),
         }
         if let Some(build) = &mut memory.build
-            && build.progress == Progress::Running
+            && build.progress == BuildProgress::Running
             && random.one_in(2)
         {
             let built = self.built_releases.last().filter(|built| built.behavior != Behavior::CannotBeBuilt);
-            build.progress = built.map_or(Progress::Failed(String::new()), |built| Progress::Sealed(built.spec));
+            build.progress =
+                built.map_or(BuildProgress::Failed(String::new()), |built| BuildProgress::Sealed(built.spec));
         }
         if unreliable && random.one_in(4) { self.tick(random) } else { Ok(()) }
     }

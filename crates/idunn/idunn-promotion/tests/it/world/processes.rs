@@ -6,7 +6,11 @@ use super::{Behavior, DriverBug, MigratedCopy, World, migrating_deployment};
 use crate::random::Random;
 use idunn_promotion::{Backend, Health, ReportedStatus, Via};
 
-/// Replaces a migrated copy's journal length once a process has begun to write to that copy.
+/// How long a `Supervised` process answers no probes after it starts or takes the lock.
+const SUPERVISED_STARTUP_TICKS: u32 = 4;
+
+/// Marks a migrated copy of the data that a process has begun to write to. It is stored in place of the copy's journal
+/// length.
 const COPY_IN_USE: u64 = u64::MAX;
 
 impl World {
@@ -15,6 +19,7 @@ impl World {
         let current = self.state.current().map(|current| current.release().id());
         for process in self.processes.iter_mut().filter(|process| process.is_running) {
             process.age_ticks += 1;
+            // Once fault injection has ended, the deployed release behaves well, so that the simulation can converge.
             let healthy =
                 self.is_converging && current == Some(process.release) && process.behavior != Behavior::KeepsLock;
             let behavior = if healthy { Behavior::Good } else { process.behavior };
@@ -41,6 +46,7 @@ impl World {
             {
                 return Err(format!("{:?} wrote while its deployment counted as reversible", process.backend));
             }
+            // Take the lock when the lease is granted, and release it some ticks after the lease is revoked.
             if lease.is_some() && process.lock_epoch.is_none() {
                 process.locked_at_age = process.age_ticks;
                 process.lock_epoch = lease;
@@ -92,7 +98,7 @@ impl World {
         }
         let built = self.built_releases.iter().find(|built| built.spec.id() == process.release)?;
         let policy = built.spec.policy();
-        let warm = ReportedStatus { health: Health::Warming, epoch: process.lock_epoch };
+        let warming = ReportedStatus { health: Health::Warming, epoch: process.lock_epoch };
         let ready = !policy.needs_lease() || process.lock_epoch.is_some();
         if self.bug == DriverBug::FakesProbeResults {
             let leased = policy.needs_lease() && self.state.lease.holder == Some(backend.instance);
@@ -103,17 +109,19 @@ impl World {
             if self.is_converging && current == Some(process.release) { Behavior::Good } else { process.behavior };
         let response = match behavior {
             Behavior::NeverAnswers => return None,
-            Behavior::Supervised if process.age_ticks < process.locked_at_age + 4 => return None,
-            Behavior::Supervised if process.locked_at_age > 0 && process.lock_epoch.is_none() => return None,
-            Behavior::ReportsFailure => ReportedStatus { health: Health::Failed, ..warm },
-            Behavior::NeverReady => warm,
-            Behavior::FailsAfterMigration if process.lock_epoch.is_some() => {
-                ReportedStatus { health: Health::Failed, ..warm }
+            Behavior::Supervised if process.age_ticks < process.locked_at_age + SUPERVISED_STARTUP_TICKS => {
+                return None;
             }
-            Behavior::FailsAfterMigration => warm,
+            Behavior::Supervised if process.locked_at_age > 0 && process.lock_epoch.is_none() => return None,
+            Behavior::ReportsFailure => ReportedStatus { health: Health::Failed, ..warming },
+            Behavior::NeverReady => warming,
+            Behavior::FailsAfterMigration if process.lock_epoch.is_some() => {
+                ReportedStatus { health: Health::Failed, ..warming }
+            }
+            Behavior::FailsAfterMigration => warming,
             Behavior::ClaimsReady => ReportedStatus { health: Health::Active, epoch: Some(epoch) },
-            _ if ready && process.age_ticks > 1 => ReportedStatus { health: Health::Active, ..warm },
-            _ => warm,
+            _ if ready && process.age_ticks > 1 => ReportedStatus { health: Health::Active, ..warming },
+            _ => warming,
         };
         process.verified |= response.health == Health::Active;
         Some(response)

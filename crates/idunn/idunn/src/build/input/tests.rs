@@ -2,7 +2,7 @@
 
 use super::{InputError, Inputs};
 use crate::config::recipe::ExternalInput;
-use crate::system::command::{Bounds, Cancel};
+use crate::system::command::{CancelToken, Deadline};
 use idunn_runtime::Digest;
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader};
@@ -30,7 +30,7 @@ fn input(port: &str, content: &str) -> ExternalInput {
 }
 
 fn get(inputs: &Inputs, input: &ExternalInput) -> Result<PathBuf, InputError> {
-    inputs.get(input, (65532, 65532), &Bounds::new(test_support::WAIT_TIMEOUT, Cancel::default()))
+    inputs.get(input, (65532, 65532), &Deadline::new(test_support::WAIT_TIMEOUT, CancelToken::default()))
 }
 
 fn start_https_server(directory: &Path) -> (ProcessGuard, String) {

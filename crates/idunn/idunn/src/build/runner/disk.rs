@@ -1,8 +1,9 @@
-//! Cancels a step that exceeds its disk limit.
+//! Enforces the disk limit of a build step. A monitor thread measures the step's files while it runs, and cancels it if
+//! they exceed the limit in its sandbox settings (`Runner`) or if the disk is nearly full.
 
 use super::StepPaths;
 use crate::config::binding::Runner;
-use crate::system::command::Cancel;
+use crate::system::command::CancelToken;
 use crate::system::disk::{LOW_SPACE_MESSAGE, is_low_on_space};
 use std::io;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -21,11 +22,12 @@ const MAX_SCAN_FAILURES: u32 = 10;
 pub(super) fn with_limit<T>(
     runner: &Runner,
     paths: StepPaths<'_>,
-    cancel: &Cancel,
-    work: impl FnOnce(&Cancel) -> T,
+    cancel: &CancelToken,
+    work: impl FnOnce(&CancelToken) -> T,
 ) -> (T, Option<String>) {
     let step_cancel = cancel.child();
-    let (monitor_cancel, (done_tx, done_rx)) = (step_cancel.clone(), channel::<()>());
+    let monitor_cancel = step_cancel.clone();
+    let (done_tx, done_rx) = channel::<()>();
     std::thread::scope(|scope| {
         let monitor = scope.spawn(move || {
             let (mut next_scan, mut scan_failures) = (Instant::now(), 0);

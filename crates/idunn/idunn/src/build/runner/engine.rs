@@ -1,10 +1,10 @@
 //! The Docker and Podman drivers, which share a command-line syntax.
 //!
-//! They run each build step in a new container. The image, limits and permissions (`Affordance`) come from the `runner`
-//! settings in the binding, the operator's configuration file.
+//! They run each build step in a new container. The image, limits and permissions come from `job.runner`, the
+//! operator's settings for the sandbox.
 
 use super::{CACHE_MOUNT, Driver, Job, SECRETS_MOUNT, WORKSPACE_MOUNT};
-use crate::config::binding::Affordance;
+use crate::config::binding::StepPermission;
 use crate::util::atomic_file::replace_file;
 use std::io;
 use std::path::Path;
@@ -28,14 +28,18 @@ impl Driver for Engine {
         command.arg(format!("--cpus={}.{:02}", runner.cpu_quota_percent / 100, runner.cpu_quota_percent % 100));
         command.arg(format!("--pids-limit={}", runner.pids_limit));
         command.arg(format!("--tmpfs=/tmp:rw,nosuid,nodev,exec,mode=1777,size={}m", runner.tmpfs_mebibytes));
-        command.arg(mount_argument(job.paths.workspace, WORKSPACE_MOUNT, !job.is_granted(Affordance::ArtifactWrite)));
-        if job.is_granted(Affordance::BuildCache) {
+        command.arg(mount_argument(
+            job.paths.workspace,
+            WORKSPACE_MOUNT,
+            !job.runner.allows(StepPermission::ArtifactWrite),
+        ));
+        if job.runner.allows(StepPermission::BuildCache) {
             command.arg(mount_argument(job.paths.cache, CACHE_MOUNT, false));
         }
         for (name, copy) in &job.secrets {
             command.arg(mount_argument(copy, &format!("{SECRETS_MOUNT}/{name}"), true));
         }
-        // Keep the image's `PATH` unless the binding overrides it.
+        // Keep the image's `PATH` unless the operator overrides it.
         let has_default_path = job.environment.get("PATH").is_none_or(|path| path == super::DEFAULT_PATH);
         // The client runs as root and obeys variables such as HOME and DOCKER_HOST, so it must not get the job's.
         let mut env_lines = String::new();

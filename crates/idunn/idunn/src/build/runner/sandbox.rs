@@ -1,10 +1,10 @@
 //! The bubblewrap driver, which uses the host's programs and needs no container engine.
 //!
 //! It runs each build step in new namespaces. `Runner` holds the operator's sandbox settings: the user, the host
-//! directories to mount (`root`), and the step's permissions (`Affordance`).
+//! directories to mount (`root`), and the step's permissions.
 
 use super::{CACHE_MOUNT, Driver, Job, SECRETS_MOUNT, WORKSPACE_MOUNT};
-use crate::config::binding::{Affordance, Runner};
+use crate::config::binding::{Runner, StepPermission};
 use crate::system::command::run_as;
 use std::fs;
 use std::io;
@@ -33,9 +33,9 @@ impl Driver for Bubblewrap {
             fs::write(&file, line)?;
             command.arg("--ro-bind").arg(file).arg(format!("/etc/{name}"));
         }
-        let bind = if job.is_granted(Affordance::ArtifactWrite) { "--bind" } else { "--ro-bind" };
+        let bind = if job.runner.allows(StepPermission::ArtifactWrite) { "--bind" } else { "--ro-bind" };
         command.arg(bind).args([job.paths.workspace, Path::new(WORKSPACE_MOUNT)]);
-        if job.is_granted(Affordance::BuildCache) {
+        if job.runner.allows(StepPermission::BuildCache) {
             command.arg("--bind").args([job.paths.cache, Path::new(CACHE_MOUNT)]);
         }
         for (name, copy) in &job.secrets {

@@ -7,7 +7,7 @@ use super::{Driver, StepError, StepPaths, check, engine, prepare_job, run};
 use crate::config::binding::Runner;
 use crate::config::recipe::Step;
 use crate::system::cgroup::Cgroups;
-use crate::system::command::Cancel;
+use crate::system::command::CancelToken;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ impl Fixture {
     }
 
     /// Runs a script and returns its result and log.
-    fn run(&self, script: &str, cancel: &Cancel) -> (Result<(), StepError>, String) {
+    fn run(&self, script: &str, cancel: &CancelToken) -> (Result<(), StepError>, String) {
         let environment: Vec<String> =
             self.runner().environment.keys().map(|name| format!("{:?}", name.as_str())).collect();
         let secrets: Vec<String> =
@@ -60,14 +60,14 @@ impl Fixture {
         (result, fs::read_to_string(self.path("log")).unwrap())
     }
 
-    fn output_of(&self, script: &str) -> String {
-        let (result, output) = self.run(script, &Cancel::default());
+    fn run_ok(&self, script: &str) -> String {
+        let (result, output) = self.run(script, &CancelToken::default());
         assert!(result.is_ok(), "{result:?}: {output}");
         output.trim().to_owned()
     }
 
-    fn error_of(&self, script: &str) -> String {
-        let (result, output) = self.run(script, &Cancel::default());
+    fn run_expecting_failure(&self, script: &str) -> String {
+        let (result, output) = self.run(script, &CancelToken::default());
         assert!(
             matches!(result, Err(StepError::Failed(_) | StepError::TookTooMuch(_) | StepError::TimedOut(_))),
             "{result:?}: {output}"
@@ -78,39 +78,46 @@ impl Fixture {
 
 /// Checks isolation and limits. `driver` is the TOML that selects the driver.
 fn run_conformance_suite(driver: &str) {
+    check_isolation(driver);
+    check_permissions(driver);
+    check_limits(driver);
+    check_cancellation(driver);
+}
+
+fn check_isolation(driver: &str) {
     let fixture = Fixture::new(driver);
     // A step is unprivileged, and has no network and its own PID namespace.
-    assert_ne!(fixture.output_of("id -u"), "0");
-    assert_eq!(fixture.output_of("wc -l < /proc/net/route"), "1");
-    assert!(fixture.output_of("ls /proc | grep -c '^[0-9]'").parse::<u32>().unwrap() < 8);
+    assert_ne!(fixture.run_ok("id -u"), "0");
+    assert_eq!(fixture.run_ok("wc -l < /proc/net/route"), "1", "the routing table should have only its header");
+    assert!(fixture.run_ok("ls /proc | grep -c '^[0-9]'").parse::<u32>().unwrap() < 8);
     assert!(
         fixture
-            .output_of("grep CapEff /proc/self/status; grep NoNewPrivs /proc/self/status")
+            .run_ok("grep CapEff /proc/self/status; grep NoNewPrivs /proc/self/status")
             .contains("0000000000000000\nNoNewPrivs:\t1")
     );
     // Only the workspace and `/tmp` are writable.
-    assert_eq!(fixture.output_of("pwd; echo made > file; cat file; echo x > /tmp/x"), "/workspace\nmade");
+    assert_eq!(fixture.run_ok("pwd; echo made > file; cat file; echo x > /tmp/x"), "/workspace\nmade");
     for path in ["/x", "/usr/x", "/etc/x", "/cache/x", "/var/x"] {
-        fixture.error_of(&format!("echo x > {path}"));
+        fixture.run_expecting_failure(&format!("echo x > {path}"));
     }
     assert_eq!(fs::read_to_string(fixture.path("workspace/file")).unwrap(), "made\n");
     // No variables are inherited.
-    assert_eq!(
-        fixture.output_of("env | cut -d= -f1 | grep -v '^HOSTNAME$' | sort | tr '\\n' ' '"),
-        "HOME LANG PATH PWD"
-    );
+    assert_eq!(fixture.run_ok("env | cut -d= -f1 | grep -v '^HOSTNAME$' | sort | tr '\\n' ' '"), "HOME LANG PATH PWD");
     // The exit status is reported.
-    assert_eq!(fixture.error_of("exit 7"), "it exited with code 7");
-    assert!(fixture.error_of("kill -9 $$").contains("was killed"));
+    assert_eq!(fixture.run_expecting_failure("exit 7"), "it exited with code 7");
+    assert!(fixture.run_expecting_failure("kill -9 $$").contains("was killed"));
+}
 
+/// Checks the permissions that the `affordances` setting grants.
+fn check_permissions(driver: &str) {
     let read_only = Fixture::new(&format!("{driver}\naffordances = [\"source-read\"]"));
     fs::write(read_only.path("workspace/file"), "source").unwrap();
-    assert_eq!(read_only.output_of("cat file"), "source");
-    read_only.error_of("echo x > file");
+    assert_eq!(read_only.run_ok("cat file"), "source");
+    read_only.run_expecting_failure("echo x > file");
 
     let cached = Fixture::new(&format!("{driver}\naffordances = [\"source-read\", \"build-cache\"]"));
-    cached.output_of("echo kept > /cache/file");
-    assert_eq!(cached.output_of("cat /cache/file"), "kept");
+    cached.run_ok("echo kept > /cache/file");
+    assert_eq!(cached.run_ok("cat /cache/file"), "kept");
 
     let with_secret = Fixture::new("");
     fs::write(with_secret.path("secret"), "hidden").unwrap();
@@ -122,15 +129,17 @@ fn run_conformance_suite(driver: &str) {
         ),
         ..with_secret
     };
-    assert_eq!(with_secret.output_of("cat $KEY; echo \" $A\""), "hidden b c");
+    assert_eq!(with_secret.run_ok("cat $KEY; echo \" $A\""), "hidden b c");
     assert!(!with_secret.path("scratch/KEY").exists());
+}
 
+fn check_limits(driver: &str) {
     let low_limits = Fixture::new(&format!(
         "{driver}\nmemory_mebibytes = 64\ntmpfs_mebibytes = 1\npids_limit = 40\nlog_mebibytes = 1"
     ));
-    low_limits.error_of("head -c 2000000 /dev/zero > /tmp/x");
-    low_limits.error_of("x=$(head -c 100000000 /dev/zero | tr '\\0' x); echo ${#x}");
-    let output = low_limits.output_of("head -c 3000000 /dev/zero | tr '\\0' x");
+    low_limits.run_expecting_failure("head -c 2000000 /dev/zero > /tmp/x");
+    low_limits.run_expecting_failure("x=$(head -c 100000000 /dev/zero | tr '\\0' x); echo ${#x}");
+    let output = low_limits.run_ok("head -c 3000000 /dev/zero | tr '\\0' x");
     assert!(
         output.len() < 1_100_000 && output.ends_with("==> 1951424 more bytes of output were dropped"),
         "{}",
@@ -138,19 +147,27 @@ fn run_conformance_suite(driver: &str) {
     );
     // Test this last, because killed processes count against the limit for a moment longer.
     if crate::system::command::is_root() {
-        low_limits.error_of("for i in $(seq 60); do sleep 1000 & done; test $(ls /proc | grep -c '^[0-9]') -gt 55");
+        low_limits.run_expecting_failure(
+            "for i in $(seq 60); do sleep 1000 & done; test $(ls /proc | grep -c '^[0-9]') -gt 55",
+        );
     }
 
     let small_disk = Fixture::new(&format!("{driver}\ndisk_mebibytes = 8"));
-    small_disk.output_of("head -c 6000000 /dev/zero > file");
+    small_disk.run_ok("head -c 6000000 /dev/zero > file");
     let disk_error = "its workspace and cache use 11 MiB, but `disk_mebibytes` is 8";
-    assert_eq!(small_disk.error_of("head -c 6000000 /dev/zero > other"), disk_error);
-    assert_eq!(small_disk.error_of("sleep 1000"), disk_error);
+    assert_eq!(small_disk.run_expecting_failure("head -c 6000000 /dev/zero > other"), disk_error);
+    assert_eq!(small_disk.run_expecting_failure("sleep 1000"), disk_error);
 
     let short_timeout = Fixture::new(&format!("{driver}\ntimeout_seconds = 1"));
-    assert_eq!(short_timeout.error_of("(setsid sleep 1000 &); sleep 1000"), "it exceeded the runner's timeout of 1 s");
+    assert_eq!(
+        short_timeout.run_expecting_failure("(setsid sleep 1000 &); sleep 1000"),
+        "it exceeded the runner's timeout of 1 s"
+    );
+}
 
-    let cancel = Cancel::default();
+fn check_cancellation(driver: &str) {
+    let fixture = Fixture::new(driver);
+    let cancel = CancelToken::default();
     let (result, _) = std::thread::scope(|scope| {
         let step = scope.spawn(|| fixture.run("echo on > begun; sleep 1000", &cancel));
         test_support::eventually_blocking("the step", || fs::metadata(fixture.path("workspace/begun")));

@@ -123,9 +123,10 @@ impl BindingWriter {
     /// Lets Odin, the discovery service, run this executable and read the daemon's list of expected processes (the
     /// registry), even if they are in directories that are hidden from services.
     fn write_odin_settings(&mut self, root: &Path) -> Result<()> {
-        let (program, mut registry) = (std::env::current_exe()?, crate::system::paths::Paths::below(root).registry());
-        registry.pop();
-        self.set("workload.read_only_paths", toml_array([program.display(), registry.display()]));
+        let program = std::env::current_exe()?;
+        let mut registry_dir = crate::system::paths::Paths::below(root).registry();
+        registry_dir.pop();
+        self.set("workload.read_only_paths", toml_array([program.display(), registry_dir.display()]));
         self.set_string("workload.environment.PATH", program.parent().unwrap_or(&program).display());
         self.set_string("workload.environment.IDUNN_ROOT", root.display());
         Ok(())
@@ -140,7 +141,7 @@ impl BindingWriter {
         let routes = other_bindings.iter().filter_map(|binding| binding.route.as_ref());
         let mut used_ports: BTreeSet<u16> = routes
             .flat_map(|route| {
-                (route.private_port_start..=route.private_port_end).chain([route.stable_endpoint.parts().1.port()])
+                (route.private_port_start..=route.private_port_end).chain([route.stable_endpoint.address().port()])
             })
             .collect();
         let stable_address = match options.listen {

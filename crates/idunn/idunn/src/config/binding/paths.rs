@@ -1,5 +1,5 @@
-//! The effective paths and names of a target: the values in its binding (the operator's configuration), or their
-//! defaults.
+//! Resolves the paths and names of a deployed service or site (a target). Each getter returns the value from the
+//! operator's configuration file, the [`Binding`], or a default that is derived from the target's name.
 
 use super::{Binding, RouteDriver};
 use crate::config::document::text::AbsolutePath;
@@ -32,20 +32,20 @@ impl Binding {
         self.workload.current_link.clone().unwrap_or_else(|| self.default_path("/srv", "/current"))
     }
 
-    /// The record file of the write lease.
+    /// The file that names the one process that may write the service's data (the holder of the write lease).
     #[must_use]
     pub fn write_lease_record(&self) -> AbsolutePath {
         let configured = self.process_write_lease.as_ref().map(|lease| lease.record_path.clone());
         configured.unwrap_or_else(|| self.runtime_root().below("write-lease.cc"))
     }
 
-    /// The brake file that pauses deployments.
+    /// The file with which the operator pauses deployments.
     #[must_use]
     pub fn deployment_brake(&self) -> AbsolutePath {
         self.brakes.deployment_store.clone().unwrap_or_else(|| self.default_path(BRAKE_DIRECTORY, "-deployment.cc"))
     }
 
-    /// The brake file that pauses restarts.
+    /// The file with which the operator pauses automatic restarts.
     #[must_use]
     pub fn lifecycle_brake(&self) -> AbsolutePath {
         self.brakes.lifecycle_store.clone().unwrap_or_else(|| self.default_path(BRAKE_DIRECTORY, "-lifecycle.cc"))
@@ -96,7 +96,7 @@ impl Binding {
         route.config_path.clone().or_else(default_path)
     }
 
-    /// The build cache directory of a runner.
+    /// The cache directory of the build sandbox named `runner`.
     #[must_use]
     pub fn runner_cache(&self, runner: &Name) -> AbsolutePath {
         let configured = self.runners.get(runner).and_then(|runner| runner.cache_root.clone());

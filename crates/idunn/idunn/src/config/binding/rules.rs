@@ -1,9 +1,10 @@
 //! Validates a binding (the operator's configuration of a target), and checks the bindings of a host for conflicts.
 //!
-//! A target is a service or static site. A runner is a build sandbox, and its affordances are its permissions. A route
-//! forwards one stable endpoint, which clients use, to a process on one of the private ports.
+//! A target is a service or static site, and a runner is a build sandbox. A route forwards the `stable_endpoint`, which
+//! clients use, to a process on one of the private ports. Each check adds its error to `Findings` under the path of a
+//! TOML field.
 
-use super::{Affordance, Binding, RouteDriver, Runner, RunnerDriver, Selection, Strategy, WorkloadDriver};
+use super::{Binding, RouteDriver, Runner, RunnerDriver, Selection, StepPermission, Strategy, WorkloadDriver};
 use crate::config::document::text::{AbsolutePath, EnvironmentName};
 use crate::config::document::{Document, Findings, Problems, Strict};
 use std::collections::BTreeMap;
@@ -49,7 +50,7 @@ impl Strict for Binding {
             findings.add_if(placement.nodes.len() != 1, &["placement", "nodes"], "name exactly one host");
         }
         for (index, external) in self.external_capabilities.iter().enumerate() {
-            let invalid = external.health_path.is_some() && !external.endpoint.parts().0;
+            let invalid = external.health_path.is_some() && !external.endpoint.is_http();
             let path = ["external_capabilities", &index.to_string(), "health_path"];
             findings.add_if(invalid, &path, "requires an `http://` endpoint");
         }
@@ -143,8 +144,10 @@ impl Binding {
             &["route", "private_port_end"],
             "must be less than 100 ports from `private_port_start`",
         );
-        let (is_http, stable) = route.stable_endpoint.parts();
-        let stable_port_is_private = (route.private_port_start..=route.private_port_end).contains(&stable.port());
+        let is_http = route.stable_endpoint.is_http();
+        let listen_address = route.stable_endpoint.address();
+        let stable_port_is_private =
+            (route.private_port_start..=route.private_port_end).contains(&listen_address.port());
         findings.add_if(
             stable_port_is_private,
             &["route", "stable_endpoint"],
@@ -161,7 +164,7 @@ impl Binding {
         let path = ["route", "stable_endpoint"];
         let message = "UDP requires the driver `l4`, because nginx drops UDP sessions on every reload";
         findings.add_if(is_udp && !is_l4, &path, message);
-        let is_wildcard_udp = is_udp && stable.ip().is_unspecified();
+        let is_wildcard_udp = is_udp && listen_address.ip().is_unspecified();
         findings.add_if(
             is_wildcard_udp,
             &path,
@@ -251,7 +254,7 @@ impl Binding {
     fn writable_paths(&self) -> impl Iterator<Item = AbsolutePath> {
         let is_service = self.workload.driver != WorkloadDriver::StaticRelease;
         let state = is_service.then(|| self.state_root());
-        let cached = self.runners.iter().filter(|(_, runner)| runner.affordances.contains(&Affordance::BuildCache));
+        let cached = self.runners.iter().filter(|(_, runner)| runner.allows(StepPermission::BuildCache));
         let caches: Vec<AbsolutePath> = cached.map(|(name, _)| self.runner_cache(name)).collect();
         state.into_iter().chain(caches).chain(self.workload.read_write_paths.clone())
     }
@@ -259,7 +262,7 @@ impl Binding {
 
 impl super::Route {
     fn uses_port(&self, port: u16) -> bool {
-        port == self.stable_endpoint.parts().1.port()
+        port == self.stable_endpoint.address().port()
             || (self.private_port_start..=self.private_port_end).contains(&port)
     }
 
@@ -288,13 +291,13 @@ fn check_runner(name: &str, runner: &Runner, findings: &mut Findings) {
     findings.add_if(invalid, &field("network_profile"), "must be `host` or absent for the driver `sandbox`");
     findings.add_if(runner.allowed_programs.is_empty(), &field("allowed_programs"), "name at least one program");
     findings.unique(&runner.affordances, |_| field("affordances").map(str::to_owned).to_vec());
-    let allows_cache = runner.affordances.contains(&Affordance::BuildCache);
+    let allows_cache = runner.allows(StepPermission::BuildCache);
     findings.add_if(
         runner.cache_root.is_some() && !allows_cache,
         &field("cache_root"),
         "requires the affordance `build-cache`",
     );
-    let allows_secrets = runner.affordances.contains(&Affordance::SecretRead);
+    let allows_secrets = runner.allows(StepPermission::SecretRead);
     findings.add_if(
         !runner.secret_files.is_empty() && !allows_secrets,
         &field("secret_files"),
@@ -353,6 +356,7 @@ pub fn check_together(bindings: &[&Document<Binding>]) -> Result<(), Problems> {
     if problems.is_empty() { Ok(()) } else { Err(Problems(problems)) }
 }
 
+/// Reports each resource that `binding` shares with `other`. Every message ends with "that of the target `OTHER`".
 fn check_conflicts(binding: &Binding, other: &Binding, findings: &mut Findings) {
     let other_target = format!("that of the target `{}`", other.target);
     let mut report_if = |invalid: bool, field: &[&str], description: &str| {
@@ -385,11 +389,13 @@ fn check_conflicts(binding: &Binding, other: &Binding, findings: &mut Findings) 
     }
     let (Some(route), Some(other_route)) = (&binding.route, &other.route) else { return };
     report_if(binding.route_id() == other.route_id(), &["route", "route_id"], "equals");
-    let ((_, stable), (_, other_stable)) = (route.stable_endpoint.parts(), other_route.stable_endpoint.parts());
-    let same_address =
-        stable.ip() == other_stable.ip() || stable.ip().is_unspecified() || other_stable.ip().is_unspecified();
+    let (listen_address, other_listen_address) =
+        (route.stable_endpoint.address(), other_route.stable_endpoint.address());
+    let same_address = listen_address.ip() == other_listen_address.ip()
+        || listen_address.ip().is_unspecified()
+        || other_listen_address.ip().is_unspecified();
     let same_protocol = route.stable_endpoint.is_udp() == other_route.stable_endpoint.is_udp();
-    let same_endpoint = same_address && same_protocol && stable.port() == other_stable.port();
+    let same_endpoint = same_address && same_protocol && listen_address.port() == other_listen_address.port();
     report_if(same_endpoint, &["route", "stable_endpoint"], "equals");
     let conflict = route.public_url_conflicts(other_route) || other_route.public_url_conflicts(route);
     report_if(conflict, &["route", "public_url"], "its host name, port or scheme conflicts with");
@@ -397,7 +403,8 @@ fn check_conflicts(binding: &Binding, other: &Binding, findings: &mut Findings) 
     let other_ports = other_route.private_port_start..=other_route.private_port_end;
     let ranges_overlap = ports.start() <= other_ports.end() && other_ports.start() <= ports.end();
     report_if(ranges_overlap, &["route", "private_port_start"], "the private ports overlap");
-    let stable_in_private_range = ports.contains(&other_stable.port()) || other_ports.contains(&stable.port());
+    let stable_in_private_range =
+        ports.contains(&other_listen_address.port()) || other_ports.contains(&listen_address.port());
     report_if(
         stable_in_private_range,
         &["route", "stable_endpoint"],

@@ -26,7 +26,7 @@ pub struct Runner {
     pub user: UserAndGroup,
     /// The permissions of steps.
     #[serde(default = "default_affordances")]
-    pub affordances: Vec<Affordance>,
+    pub affordances: Vec<StepPermission>,
     /// The build cache directory, mounted at `/cache`. Requires the affordance `build-cache`.
     pub cache_root: Option<AbsolutePath>,
     /// The programs that a step may run.
@@ -71,6 +71,13 @@ pub struct Runner {
     pub log_mebibytes: u32,
 }
 
+impl Runner {
+    /// Whether build steps have this permission.
+    pub(crate) fn allows(&self, permission: StepPermission) -> bool {
+        self.affordances.contains(&permission)
+    }
+}
+
 /// The sandbox implementation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -87,7 +94,7 @@ pub enum RunnerDriver {
 /// A permission of build steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Affordance {
+pub enum StepPermission {
     /// Read the source.
     SourceRead,
     /// Write files that become artifacts.
@@ -104,8 +111,8 @@ fn system_root() -> Vec<AbsolutePath> {
     vec![parse_default("/usr")]
 }
 
-fn default_affordances() -> Vec<Affordance> {
-    vec![Affordance::SourceRead, Affordance::ArtifactWrite]
+fn default_affordances() -> Vec<StepPermission> {
+    vec![StepPermission::SourceRead, StepPermission::ArtifactWrite]
 }
 
 fn default_log_mebibytes() -> u32 {

@@ -1,4 +1,7 @@
 //! Tests of strict TOML parsing and its error messages.
+//!
+//! They edit valid examples of Idunn's two file formats: a `Recipe` (a repository's build instructions) and a `Binding`
+//! (the operator's configuration). Errors have the form `file:line:column: field: message`, and the file is named `f`.
 
 use super::*;
 use crate::config::binding::Binding;

@@ -1,4 +1,4 @@
-//! Validated string types for recipes and bindings.
+//! Validated string types for the fields of Idunn's TOML configuration files.
 //!
 //! Each type allows only characters that are safe in the commands and configuration files where it is used.
 
@@ -15,6 +15,8 @@ use std::str::FromStr;
 #[error("expected {0}")]
 pub struct TextError(&'static str);
 
+/// Defines string newtypes that are validated when parsed. Each entry gives the type's name, its JSON Schema `format`,
+/// a predicate, and the description of valid values for error messages.
 macro_rules! validated_strings {
     ($($(#[$doc:meta])* $name:ident $format:literal, $is_valid:expr, $expected:literal;)*) => {
         $(
@@ -143,6 +145,17 @@ impl Endpoint {
     #[must_use]
     pub fn parts(&self) -> (bool, SocketAddrV4) {
         parse_endpoint(&self.0).expect("validated on construction")
+    }
+
+    /// Returns the socket address.
+    pub(crate) fn address(&self) -> SocketAddrV4 {
+        let (_, address) = self.parts();
+        address
+    }
+
+    /// Whether the scheme is `http`.
+    pub(crate) fn is_http(&self) -> bool {
+        self.0.starts_with("http://")
     }
 
     /// Whether the scheme is `udp`.

@@ -1,16 +1,15 @@
-//! Tests of the descriptions derived from a release, and of its stored records.
+//! Tests of the settings that the daemon derives from a built release, and of storing its record.
 //!
-//! The releases are made from the example recipes (build instructions) and bindings (operator's configuration):
-//! `ledger` is a stateful service, `greeter` a stateless one, and `website` a static site. `terms` are the rollout
-//! parameters; `leased` and `Fenced` mean that only one process may write at a time. A slot is an index into the
-//! private ports.
+//! The releases use the configuration files in `examples/`. `ledger` is a stateful service, so its old process must
+//! stop writing before the new one starts to (`Rollout::Fenced`). `greeter` is stateless, so both may overlap.
+//! `website` is a static site.
 
 use super::*;
 use crate::config::admission::admit;
 use crate::config::document::Document;
 use crate::release::{Manifest, ManifestArtifact as Artifact, ManifestSchema};
 use crate::source::SourceCommit;
-use idunn_promotion::State;
+use idunn_promotion::TargetState;
 use idunn_runtime::{Role, SigningKey};
 
 macro_rules! example {
@@ -62,7 +61,7 @@ fn derives_the_rollout_policy_from_recipe_and_binding() {
 }
 
 #[test]
-fn maps_between_slots_and_addresses() {
+fn maps_between_port_indexes_and_addresses() {
     let ledger = example!("ledger");
     let binding = ledger.plan.binding();
     let second_address = address(binding, 1).unwrap();
@@ -87,8 +86,8 @@ fn launch_has_paths_and_credentials_but_prints_no_secrets() {
     };
     let launch = launch(&ledger, config).unwrap();
     assert_eq!(launch.executable, Path::new("/release/ledger"));
-    assert_eq!(launch.environment[BUNDLE], "/bundle");
-    assert_eq!(launch.environment[WRITE_LEASE], ledger.plan.binding().write_lease_record().to_string());
+    assert_eq!(launch.environment[IDENTITY_BUNDLE_ENV], "/bundle");
+    assert_eq!(launch.environment[WRITE_LEASE_ENV], ledger.plan.binding().write_lease_record().to_string());
     assert!(launch.read_write.contains(&ledger.plan.binding().state_root().as_path().to_owned()));
     assert!(launch.credentials.contains_key("A_KEY") && launch.credentials.contains_key(INSTANCE_KEY_ENV));
     let printed = format!("{launch:?}{}", serde_json::to_string(&launch).unwrap());
@@ -97,28 +96,28 @@ fn launch_has_paths_and_credentials_but_prints_no_secrets() {
 
 #[test]
 fn request_ids_contain_the_target() {
-    for (command, target) in [("ledger-12", Some("ledger")), ("a-b-12", Some("a-b")), ("ledger", None)] {
-        assert_eq!(target_of(&command.parse().unwrap()).as_ref().map(Name::as_str), target);
+    for (request_id, target) in [("ledger-12", Some("ledger")), ("a-b-12", Some("a-b")), ("ledger", None)] {
+        assert_eq!(target_of(&request_id.parse().unwrap()).as_ref().map(Name::as_str), target);
     }
 }
 
 #[test]
 fn release_and_state_records_round_trip() {
     let directory = test_support::tempdir();
-    let releases = crate::store::Releases::new(directory.path());
+    let releases = crate::store::ReleaseStore::new(directory.path());
     let ledger = example!("ledger");
     let name = ledger.plan.target().clone();
     releases.put(&ledger).unwrap();
     releases.put(&ledger).unwrap();
-    assert_eq!(*crate::store::Releases::new(directory.path()).get(&name, &ledger.release).unwrap(), ledger);
+    assert_eq!(*crate::store::ReleaseStore::new(directory.path()).get(&name, &ledger.release).unwrap(), ledger);
     assert_eq!(releases.summary(&name, &ledger.release).unwrap().revision, ledger.commit().revision);
     releases.retain(&name, &[]).unwrap();
-    let removed = crate::store::Releases::new(directory.path()).get(&name, &ledger.release);
+    let removed = crate::store::ReleaseStore::new(directory.path()).get(&name, &ledger.release);
     assert!(matches!(removed, Err(crate::store::StoreError::NoRelease(_))), "{removed:?}");
 
     let state_store = crate::store::StateStore::new(directory.path());
     let time = crate::daemon::now().unwrap();
-    let first = State::new(name.clone(), time);
+    let first = TargetState::new(name.clone(), time);
     assert!(state_store.replace(None, &first).unwrap());
     assert!(!state_store.replace(None, &first).unwrap(), "a stale update must fail");
     let mut second = first.clone();

@@ -57,19 +57,19 @@ pub(super) struct StartRequest {
 
 /// The bound socket of the stable endpoint.
 pub(super) enum Endpoint {
-    Connections(TcpListener),
-    Datagrams(UdpSocket),
+    Tcp(TcpListener),
+    Udp(UdpSocket),
 }
 
 impl Endpoint {
-    pub(super) fn bind(kind: Kind, stable: SocketAddr) -> io::Result<Self> {
+    pub(super) fn bind(kind: Kind, listen_address: SocketAddr) -> io::Result<Self> {
         Ok(match kind {
             Kind::Tcp => {
-                let listener = TcpListener::bind(stable)?;
+                let listener = TcpListener::bind(listen_address)?;
                 rustix::net::listen(&listener, BACKLOG)?;
-                Self::Connections(listener)
+                Self::Tcp(listener)
             }
-            Kind::Udp => Self::Datagrams(UdpSocket::bind(stable)?),
+            Kind::Udp => Self::Udp(UdpSocket::bind(listen_address)?),
         })
     }
 }
@@ -117,8 +117,8 @@ fn start(directory: &Path) -> Result<(), Error> {
         Err(Errno::WOULDBLOCK) => return Ok(()), // A proxy is already running.
         result => result.context(|| format!("lock {}", directory.display()))?,
     }
-    let stable = route_entry.listen_address();
-    let endpoint = Endpoint::bind(kind, stable).context(|| format!("listen at {stable}"))?;
+    let listen_address = route_entry.listen_address();
+    let endpoint = Endpoint::bind(kind, listen_address).context(|| format!("listen at {listen_address}"))?;
     let path = directory.join(CONTROL_SOCKET);
     let _ = fs::remove_file(&path); // A killed proxy leaves its socket behind.
     let control = UnixListener::bind(&path).context(|| format!("listen at {}", path.display()))?;
@@ -134,7 +134,7 @@ fn start(directory: &Path) -> Result<(), Error> {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.context(|| "create the async runtime".to_owned())?;
             let proxy = Proxy { endpoint, control, lock, limits };
-            runtime.block_on(proxy.serve(route_entry)).context(|| format!("serve {stable}"))
+            runtime.block_on(proxy.serve(route_entry)).context(|| format!("serve {listen_address}"))
         }
     }
 }
@@ -159,12 +159,12 @@ impl Proxy {
         let max_connections = limits.max_connections();
         let permits = Arc::new(Semaphore::new(max_connections as usize));
         let forwarding: Pin<Box<dyn Future<Output = Infallible>>> = match endpoint {
-            Endpoint::Connections(listener) => {
+            Endpoint::Tcp(listener) => {
                 listener.set_nonblocking(true)?;
                 let listener = tokio::net::TcpListener::from_std(listener)?;
                 Box::pin(accept(listener, Arc::clone(&permits), backend_rx, limits))
             }
-            Endpoint::Datagrams(socket) => {
+            Endpoint::Udp(socket) => {
                 socket.set_nonblocking(true)?;
                 Box::pin(relay(tokio::net::UdpSocket::from_std(socket)?, backend_rx, limits))
             }

@@ -95,7 +95,7 @@ fn virtual_host(host: &VirtualHost, error_log: &Path, proxy_directives: &str) ->
         lines.push("ssl_protocols TLSv1.2 TLSv1.3;".to_owned());
     }
     lines.push(format!("error_log {};", quoted(error_log)));
-    lines.push(format!("location = {} {{ return 404; }}", idunn_runtime::PATH));
+    lines.push(format!("location = {} {{ return 404; }}", idunn_runtime::PROBE_PATH));
     format!("server {{\n    {}\n{proxy_directives}}}\n", lines.join("\n    "))
 }
 

@@ -139,7 +139,7 @@ impl Workers {
         if backends.all(|other| other == first) { Ok(first.cloned()) } else { Err(unsettled()) }
     }
 
-    /// Whether some worker may use this membership.
+    /// Whether some worker may be using this route entry.
     pub(super) fn may_use(&self, route_entry: &RouteEntry) -> bool {
         match self.routes_by_worker() {
             Ok(Some(workers)) => workers.iter().any(|routes| routes.contains(route_entry)),

@@ -1,4 +1,5 @@
-//! Runs the migration script of a `[program]` on an output directory that the script's user owns.
+//! A wrapper process that runs a service's data migration script. It first recreates the empty output directory, so
+//! that the script's user owns it.
 //!
 //! `cp -a`, `rsync -a` and `shutil.copytree` set the directory's mode and times, which only its owner may do. The
 //! daemon cannot create it with that owner, because the workload driver picks the user when it starts the process.
@@ -11,7 +12,8 @@ use std::{fs, io};
 /// The subcommand of `idunn-keeper` that runs [`main`].
 pub const SUBCOMMAND: &str = "migrate";
 
-/// Makes `launch` start its script through the launcher.
+/// Rewrites `launch` to run its script through this wrapper. `keeper` is the path of the helper executable
+/// `idunn-keeper`.
 pub(crate) fn wrap(launch: &mut Launch, keeper: &Path, output_dir: &Path) -> io::Result<()> {
     let script = std::mem::replace(&mut launch.executable, keeper.canonicalize()?);
     if crate::release::digest(&script)? != launch.executable_digest {

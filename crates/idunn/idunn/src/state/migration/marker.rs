@@ -1,6 +1,7 @@
-//! The marker file that records the generation (format version) of a state directory.
+//! The marker file that records the format version (the *generation*) of a service's data.
 //!
-//! It travels with the state, so it stays correct after a move, a restore from backup or a change of the binding.
+//! The daemon reads it to decide whether a new release can use the data or must migrate it. It is stored in the data
+//! directory (the *state root*), so it stays correct after a move or a restore from backup.
 
 use idunn_runtime::Name;
 use rustix::fs::{CWD, FileType, Mode, OFlags, fstat, fsync, openat, renameat, unlinkat};

@@ -1,10 +1,10 @@
-//! The staging directory of a migration. It is hidden in the new state root, and its entries move up on success.
+//! The temporary directory into which a data migration writes its output.
 //!
-//! A candidate that reads its state too early therefore never sees partial output. Members of the state group can
-//! rename entries at any time, so symlinks are never followed.
+//! It is a hidden subdirectory of the service's new data directory (the *state root*). On success, its entries move up
+//! into the state root, so the new process never sees partial output. A marker file then records the data's format
+//! version (its *generation*), with the flag `untouched` until a service is allowed to write there.
 //!
-//! The state root is a service's data directory, and the candidate is the new process that will use it. A marker file
-//! records the data's generation (format version), and says `untouched` until a service is allowed to write there.
+//! The service's group can rename entries at any time, so symlinks are never followed.
 
 use super::GenerationMarker;
 use super::marker::MARKER_FILE;
@@ -64,7 +64,7 @@ impl StagingDir {
     }
 
     /// Removes the output of earlier migrations, unless a service has written to it. Must be called before the
-    /// candidate starts, because it might open those files.
+    /// new process starts, because it might open those files.
     ///
     /// # Errors
     /// Fails if a file cannot be removed.
@@ -75,8 +75,8 @@ impl StagingDir {
         }
         // Remove the marker last. Without it, the remaining files would look like real state.
         let (markers, others): (Vec<_>, Vec<_>) =
-            entry_names(&root_fd)?.into_iter().partition(|name| **name == *MARKER_FILE);
-        let others = others.iter().filter(|name| ***name != *LOST_AND_FOUND);
+            entry_names(&root_fd)?.into_iter().partition(|name| name.as_c_str() == MARKER_FILE);
+        let others = others.iter().filter(|name| name.as_c_str() != LOST_AND_FOUND);
         others.chain(&markers).try_for_each(|name| remove_entry(&root_fd, name))
     }
 
@@ -90,7 +90,7 @@ impl StagingDir {
         if GenerationMarker::read(&self.root)?.is_some() || !is_unused(&root, &self.root)? {
             return Ok(false);
         }
-        for name in entry_names(&root)?.iter().filter(|name| ***name != *LOST_AND_FOUND) {
+        for name in entry_names(&root)?.iter().filter(|name| name.as_c_str() != LOST_AND_FOUND) {
             remove_entry(&root, name)?;
         }
         mkdirat(&root, &self.name, Mode::RWXU)?;
@@ -175,7 +175,7 @@ fn is_unused(root: &OwnedFd, path: &Path) -> io::Result<bool> {
         return Ok(marker.untouched);
     }
     let is_ignorable =
-        |name: &CString| **name == *LOST_AND_FOUND || name.to_bytes().starts_with(RESERVED_PREFIX.as_bytes());
+        |name: &CString| name.as_c_str() == LOST_AND_FOUND || name.to_bytes().starts_with(RESERVED_PREFIX.as_bytes());
     Ok(entry_names(root)?.iter().all(is_ignorable))
 }
 

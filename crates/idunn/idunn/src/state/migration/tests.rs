@@ -22,11 +22,12 @@ to_generation = "ledger-v2"
 arguments = [{ kind = "binding", name = "previous_state_root" }, { kind = "binding", name = "state_root" }]
 "#;
 
-/// Returns a plan with state in `directory`, and with a migration if `source` is given.
-fn plan(generation: &str, directory: &str, source: Option<&str>) -> Plan {
-    let migration = source.map_or("", |_| MIGRATION).replace("ledger-v2", generation);
+/// Returns a plan with state in `directory`, and with a migration if `migrate_from` is given.
+fn plan(generation: &str, directory: &str, migrate_from: Option<&str>) -> Plan {
+    let migration = migrate_from.map_or("", |_| MIGRATION).replace("ledger-v2", generation);
     let recipe = RECIPE.replace("ledger-v1", generation) + &migration;
-    let previous = source.map(|source| format!("previous_state_root = \"{source}\"\n")).unwrap_or_default();
+    let previous =
+        migrate_from.map(|migrate_from| format!("previous_state_root = \"{migrate_from}\"\n")).unwrap_or_default();
     let binding = BINDING.replace("[workload]\n", &format!("[workload]\nstate_root = \"{directory}\"\n{previous}"));
     let recipe = Document::read("recipe.toml", recipe.as_bytes()).unwrap();
     admit(&recipe, &Document::read("binding.toml", binding.as_bytes()).unwrap()).unwrap()
@@ -42,19 +43,19 @@ fn write_marker(directory: &str, generation: &str, untouched: bool) {
 fn checks_the_state_generation() {
     let root = test_support::tempdir();
     let path = |name: &str| root.path().join(name).display().to_string();
-    let [v1_dir, empty_dir, v3_dir, abandoned_dir] = ["one", "two", "three", "four"].map(path);
+    let [v1_dir, empty_dir, v3_dir, abandoned_dir] = ["v1", "empty", "v3", "abandoned"].map(path);
     let current = plan("ledger-v1", &v1_dir, None);
     write_marker(&v3_dir, "ledger-v3", false);
     write_marker(&abandoned_dir, "ledger-v2", true);
-    for (current, generation, directory, source, expected) in [
+    for (current, generation, directory, migrate_from, expected) in [
         (Some(&current), "ledger-v1", &v1_dir, None, Ok(DataTransition::Keeps)),
         (Some(&current), "ledger-v2", &empty_dir, Some(&v1_dir), Ok(DataTransition::Migrates)),
         (Some(&current), "ledger-v2", &empty_dir, None, Ok(DataTransition::Keeps)),
-        (Some(&current), "ledger-v2", &v1_dir, None, Err("one has ledger-v1: deploy a compatible release, or")),
-        (Some(&current), "ledger-v2", &empty_dir, Some(&v3_dir), Err("one, and not in `workload.previous_state_root`")),
+        (Some(&current), "ledger-v2", &v1_dir, None, Err("v1 has ledger-v1: deploy a compatible release, or")),
+        (Some(&current), "ledger-v2", &empty_dir, Some(&v3_dir), Err("v1, and not in `workload.previous_state_root`")),
         // An existing directory can be reused only with its own generation.
         (Some(&current), "ledger-v3", &v3_dir, None, Ok(DataTransition::Keeps)),
-        (Some(&current), "ledger-v2", &v3_dir, None, Err("three has ledger-v3")),
+        (Some(&current), "ledger-v2", &v3_dir, None, Err("v3 has ledger-v3")),
         // Unused migration output is migrated again.
         (Some(&current), "ledger-v2", &abandoned_dir, Some(&v1_dir), Ok(DataTransition::Migrates)),
         (
@@ -62,11 +63,11 @@ fn checks_the_state_generation() {
             "ledger-v2",
             &abandoned_dir,
             None,
-            Err("four contains the migration output of an abandoned deployment"),
+            Err("abandoned contains the migration output of an abandoned deployment"),
         ),
         // State can remain after its target was removed.
         (None, "ledger-v3", &v3_dir, Some(&v1_dir), Ok(DataTransition::Keeps)),
-        (None, "ledger-v2", &v3_dir, None, Err("three has ledger-v3")),
+        (None, "ledger-v2", &v3_dir, None, Err("v3 has ledger-v3")),
         (None, "ledger-v1", &v1_dir, None, Ok(DataTransition::Keeps)),
         (None, "ledger-v2", &empty_dir, Some(&v1_dir), Err("is unknown: write its name to")),
         (
@@ -77,7 +78,7 @@ fn checks_the_state_generation() {
             Err("has generation ledger-v3, but the migration accepts only ledger-v1"),
         ),
     ] {
-        let result = data_transition(current, &plan(generation, directory, source.map(String::as_str)));
+        let result = data_transition(current, &plan(generation, directory, migrate_from.map(String::as_str)));
         match (result, expected) {
             (Err(error), Err(expected)) => assert!(error.contains(expected), "{error}"),
             (result, expected) => assert_eq!(result, expected.map_err(str::to_owned), "{generation} in {directory}"),
@@ -124,9 +125,8 @@ fn complete_output_moves_into_the_state_root() {
     write_marker(&second.path().display().to_string(), "ledger-v1", false);
     fs::write(second.path().join("journal"), "whole").unwrap();
     assert!(!second.is_complete().unwrap());
-    fs::rename(second.path(), second.path().with_added_extension("x")).unwrap();
-    let interrupted = format!("{}-whole", second.path().display());
-    fs::rename(second.path().with_added_extension("x"), interrupted).unwrap();
+    // Simulate a commit that was interrupted after it had marked the output as complete by renaming it.
+    fs::rename(second.path(), format!("{}-whole", second.path().display())).unwrap();
     assert!(second.is_complete().unwrap());
     assert!(second.commit(&generation).unwrap());
     assert!(second.commit(&generation).unwrap(), "committing should be idempotent");

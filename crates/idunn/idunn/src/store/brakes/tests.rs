@@ -1,8 +1,7 @@
 //! Tests of brake files, which pause deployments and restarts, and of their ownership checks.
 //!
-//! Messages call a brake a "stop". The operator's configuration (binding) names a deployment brake, a
-//! lifecycle brake for restarts, and optionally the brake of a steward, a non-root user. `runtime` is the name of the
-//! service that a brake belongs to.
+//! The operator's configuration (binding) names a deployment brake, a lifecycle brake for restarts, and optionally the
+//! brake of a steward, a non-root user. In messages, a brake is a "stop" and a service is a "runtime".
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -18,7 +17,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let directory = test_support::tempdir();
-        let brake = BrakeFile::new(directory.path().join("stop.cc"), Scope::Deployment, "lantern".parse().unwrap());
+        let brake = BrakeFile::new(directory.path().join("brake.cc"), Scope::Deployment, "lantern".parse().unwrap());
         Self { directory, brake }
     }
 
@@ -133,13 +132,12 @@ fn reads_a_bindings_brakes_with_their_clear_commands() {
     let path = fixture.directory.path().display();
     let text = include_str!("../../../examples/greeter/binding.toml");
     let text = format!(
-        "{text}\n[brakes]\ndeployment_store = \"{path}/stop.cc\"\nlifecycle_store = \"{path}/life.cc\"\n\
-         steward = {{ user = \"no-such-user\", store = \"{path}/steward/stop.cc\" }}\n"
+        "{text}\n[brakes]\ndeployment_store = \"{path}/brake.cc\"\nlifecycle_store = \"{path}/life.cc\"\n\
+         steward = {{ user = \"no-such-user\", store = \"/var/lib/steward-of-greeter/brake.cc\" }}\n"
     );
-    // The steward's directory must be apart from the others.
-    let text = text.replace(&format!("{path}/steward"), "/var/lib/steward-of-greeter");
+
     let binding = Document::<Binding>::read("greeter.toml", text.as_bytes()).unwrap();
-    let file = BrakeFile { runtime: "greeter".parse().unwrap(), ..fixture.brake.clone() };
+    let file = BrakeFile { service_id: "greeter".parse().unwrap(), ..fixture.brake.clone() };
     file.engage("ada", "a reason").unwrap();
     let [operator, steward] = &deployment(&binding)[..] else { panic!("there should be two brakes") };
     assert_eq!(operator.to_string(), "the operator's stop was engaged by \"ada\": a reason");
@@ -153,7 +151,7 @@ fn reads_a_bindings_brakes_with_their_clear_commands() {
 fn brakes_match_the_golden_file() {
     let brake = |scope, engaged| super::BrakeRecord {
         scope,
-        runtime: "ledger".parse().unwrap(),
+        service_id: "ledger".parse().unwrap(),
         sequence: 2,
         engaged,
         by: "operator".to_owned(),

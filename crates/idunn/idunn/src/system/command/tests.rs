@@ -1,15 +1,15 @@
 //! Tests of subprocess output, timeouts and cancellation.
 
-use super::{Bounds, Cancel, Interruption, Subprocess};
+use super::{CancelToken, Deadline, Interruption, Subprocess};
 use os_linux::child::ChildLimits;
 use std::io::{self, Read};
 use std::process::Command;
 use std::time::Duration;
 
-fn start(script: &str, timeout: Duration, cancel: &Cancel) -> Subprocess {
+fn start(script: &str, timeout: Duration, cancel: &CancelToken) -> Subprocess {
     let mut command = Command::new("sh");
     command.args(["-c", script]);
-    Subprocess::start(&mut command, ChildLimits::default(), &Bounds::new(timeout, cancel.clone())).unwrap()
+    Subprocess::start(&mut command, ChildLimits::default(), &Deadline::new(timeout, cancel.clone())).unwrap()
 }
 
 fn interruption(error: &io::Error) -> Option<Interruption> {
@@ -18,7 +18,7 @@ fn interruption(error: &io::Error) -> Option<Interruption> {
 
 #[test]
 fn captures_stdout_and_stderr_separately() {
-    let mut child = start("echo out; echo bad >&2; exit 3", test_support::WAIT_TIMEOUT, &Cancel::default());
+    let mut child = start("echo out; echo bad >&2; exit 3", test_support::WAIT_TIMEOUT, &CancelToken::default());
     let mut text = String::new();
     child.read_to_string(&mut text).unwrap();
     let (status, stderr) = child.finish().unwrap();
@@ -27,7 +27,7 @@ fn captures_stdout_and_stderr_separately() {
 
 #[test]
 fn timeout_kills_the_process_group() {
-    let mut child = start("sleep 1000 & sleep 1000", Duration::from_millis(50), &Cancel::default());
+    let mut child = start("sleep 1000 & sleep 1000", Duration::from_millis(50), &CancelToken::default());
     let mut pipe_reader = child.output.try_clone().unwrap();
     let error = child.read_to_end(&mut Vec::new()).unwrap_err();
     assert_eq!(interruption(&error), Some(Interruption::TimedOut));
@@ -38,7 +38,7 @@ fn timeout_kills_the_process_group() {
 
 #[test]
 fn a_cancelled_program_is_killed() {
-    let cancel = Cancel::default();
+    let cancel = CancelToken::default();
     let mut child = start("echo on; sleep 1000", test_support::WAIT_TIMEOUT, &cancel);
     child.read_exact(&mut [0; 3]).unwrap();
     cancel.cancel();

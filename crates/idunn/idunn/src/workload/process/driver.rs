@@ -2,15 +2,15 @@
 //! reads the keepers' records.
 //!
 //! An instance is one start of a service and has its own directory. Its keeper locks that directory and records the
-//! PIDs there, then sets `begun` after the service's `exec`, and finally records the exit status. `Error::Unsettled`
-//! means that an instance is between these states and the caller should retry.
+//! PIDs there, then the completion of `exec`, and finally the exit status. `Error::Unsettled` means that an instance is
+//! between these steps and the caller should retry.
 
-use super::keeper::{CHECK, KEEPER_SUBCOMMAND, Request};
-use super::records::{Directory, Owner, ProcessRecord, StopRequest};
+use super::keeper::{KEEPER_SUBCOMMAND, Request, SELF_CHECK_ARGUMENT};
+use super::records::{InstanceDir, Owner, ProcessRecord, StopRequest};
 use super::{output, sandbox};
 use crate::system::cgroup::Cgroups;
 use crate::system::helper;
-use crate::workload::facts::ProcessInspector;
+use crate::workload::inspector::ProcessInspector;
 use crate::workload::{Error, IoContext, Launch, Observed, ProcessExit, StartOptions, Workload, users};
 use idunn_runtime::Digest;
 use os_linux::process::{Process, find_by_argument};
@@ -92,12 +92,12 @@ impl ProcessDriver {
         Ok(Self { options, inspector: ProcessInspector::default(), uid_lock: Mutex::new(()), cgroups, is_root })
     }
 
-    fn directory(&self, instance: &Digest) -> Directory {
-        Directory::of(&self.options.state, instance)
+    fn directory(&self, instance: &Digest) -> InstanceDir {
+        InstanceDir::of(&self.options.state, instance)
     }
 
     /// Creates the instance's directory and assigns its user.
-    fn prepare(&self, launch: &Launch, directory: &Directory) -> Result<Owner, Error> {
+    fn prepare(&self, launch: &Launch, directory: &InstanceDir) -> Result<Owner, Error> {
         let path = directory.path();
         let action = || format!("use {}", path.display());
         match fs::DirBuilder::new().mode(0o700).create(path) {
@@ -152,7 +152,7 @@ impl ProcessDriver {
     }
 
     /// Kills any keeper that is still starting this instance.
-    fn kill_starting_keepers(directory: &Directory) -> io::Result<()> {
+    fn kill_starting_keepers(directory: &InstanceDir) -> io::Result<()> {
         let keepers = find_by_argument(KEEPER_SUBCOMMAND)?;
         for id in find_by_argument(&directory.path().to_string_lossy())? {
             if let Some(keeper) = Process::open(id)?.filter(|_| keepers.contains(&id)) {
@@ -165,7 +165,7 @@ impl ProcessDriver {
     fn observe_recorded(
         &self,
         instance: &Digest,
-        directory: &Directory,
+        directory: &InstanceDir,
         record: &ProcessRecord,
     ) -> Result<Observed, Error> {
         let action = || format!("read {}", directory.path().display());
@@ -181,7 +181,7 @@ impl ProcessDriver {
             let exit_status = directory.exit_status().context(action)?;
             return Ok(Observed::Exited(exit_status.unwrap_or(ProcessExit::Unknown)));
         }
-        if !record.begun {
+        if !record.exec_finished {
             return Err(Error::Unsettled(*instance, "is being started"));
         }
         match self.inspector.process(record.service.into())? {
@@ -193,7 +193,9 @@ impl ProcessDriver {
 
 impl Workload for ProcessDriver {
     fn check(&self) -> Result<Vec<String>, Error> {
-        let message = self.run_keeper_process(CHECK.as_ref(), &[]).context(|| "test the service sandbox".to_owned())?;
+        let message = self
+            .run_keeper_process(SELF_CHECK_ARGUMENT.as_ref(), &[])
+            .context(|| "test the service sandbox".to_owned())?;
         if !message.is_empty() {
             return Err(Error::Refused(format!("no service can run on this host: {message}")));
         }
@@ -288,7 +290,9 @@ impl Workload for ProcessDriver {
         let directory = self.directory(instance);
         let action = || format!("stop {instance}");
         let Observed::Running(running) = (match self.observe(instance) {
-            Err(Error::Unsettled(..)) if !directory.record().context(action)?.is_some_and(|record| record.begun) => {
+            Err(Error::Unsettled(..))
+                if !directory.record().context(action)?.is_some_and(|record| record.exec_finished) =>
+            {
                 return Self::kill_starting_keepers(&directory).context(action);
             }
             Err(Error::Unsettled(..)) => return Ok(()),

@@ -4,7 +4,7 @@
 //! stdout. Closing stdout without output means that the service is running.
 
 use super::output::Output;
-use super::records::{Directory, ProcessRecord};
+use super::records::{InstanceDir, ProcessRecord};
 use super::sandbox;
 use crate::system::cgroup::Group;
 use crate::system::helper;
@@ -30,7 +30,7 @@ use std::time::Duration;
 pub const KEEPER_SUBCOMMAND: &str = "keep-instance";
 
 /// An argument, in place of a directory, that only tests whether a sandbox can be created.
-pub(super) const CHECK: &str = "check";
+pub(super) const SELF_CHECK_ARGUMENT: &str = "check";
 
 /// The exit code when `exec` fails, as in shells.
 const EXIT_EXEC_FAILED: i32 = 127;
@@ -59,8 +59,8 @@ pub(super) struct Request {
 #[must_use]
 pub fn run_keeper(arguments: &[String]) -> ExitCode {
     let result = match arguments {
-        [check] if check == CHECK => sandbox::check(),
-        [directory] => start(&Directory::at(Path::new(directory))),
+        [check] if check == SELF_CHECK_ARGUMENT => sandbox::check(),
+        [directory] => start(&InstanceDir::at(Path::new(directory))),
         _ => Err(Error::Refused("this program is started by idunn only".to_owned())),
     };
     match result {
@@ -73,7 +73,7 @@ pub fn run_keeper(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn start(directory: &Directory) -> Result<(), Error> {
+fn start(directory: &InstanceDir) -> Result<(), Error> {
     let request = helper::read_request().context(|| "read the start request".to_owned())?;
     let request: Request = serde_json::from_slice(&request).context(|| "parse the start request".to_owned())?;
     let Some(lock) = lock_with_retries(directory).context(|| format!("lock {}", directory.path().display()))? else {
@@ -94,7 +94,7 @@ fn start(directory: &Directory) -> Result<(), Error> {
     }
 }
 
-fn lock_with_retries(directory: &Directory) -> io::Result<Option<File>> {
+fn lock_with_retries(directory: &InstanceDir) -> io::Result<Option<File>> {
     for _ in 0..LOCK_ATTEMPTS {
         if let Some(lock) = directory.lock()? {
             return Ok(Some(lock));
@@ -105,7 +105,7 @@ fn lock_with_retries(directory: &Directory) -> io::Result<Option<File>> {
 }
 
 /// Runs as PID 1 of the new namespace. When it exits, the kernel kills all other processes there.
-fn run_as_init(directory: &Directory, request: &Request) -> Result<(), Error> {
+fn run_as_init(directory: &InstanceDir, request: &Request) -> Result<(), Error> {
     let action = || "fork the service".to_owned();
     let keeper = own_id().context(action)?;
     let (output, child_output) = pipe_with(PipeFlags::CLOEXEC).context(action)?;
@@ -123,13 +123,13 @@ fn run_as_init(directory: &Directory, request: &Request) -> Result<(), Error> {
     // The service blocks on `sync_socket` until its PID is recorded, so that no untracked service can run.
     let id = receive_id(&mut sync_socket).context(action)?;
     let boot_id = boot_id().context(|| "read the id of this boot".to_owned())?;
-    let mut record = ProcessRecord { boot_id, keeper: keeper.into(), service: id.into(), begun: false };
+    let mut record = ProcessRecord { boot_id, keeper: keeper.into(), service: id.into(), exec_finished: false };
     let write_action = || format!("write into {}", directory.path().display());
     directory.set_record(&record).context(write_action)?;
     sync_socket.write_all(&[1]).context(action)?;
     // The service's end of `sync_socket` closes on `exec` or exit.
     sync_socket.read_to_end(&mut Vec::new()).context(action)?;
-    record.begun = true;
+    record.exec_finished = true;
     directory.set_record(&record).context(write_action)?;
     // Close stdout, on which the daemon is waiting. The service's copy closes on `exec`.
     helper::close_stdio().context(action)?;

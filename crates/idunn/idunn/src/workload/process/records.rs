@@ -1,4 +1,7 @@
-//! The records in an instance's directory: its processes, user and exit status. Only the daemon's user can read them.
+//! The JSON files that describe one start of a service (an instance): its PIDs, user and exit status.
+//!
+//! The daemon shares them with the instance's keeper, the small parent process that monitors the service. They let a
+//! restarted daemon find running services again. Only the daemon's user can read them.
 
 use idunn_runtime::{Digest, Name};
 use os_linux::process::ProcessId;
@@ -26,7 +29,8 @@ pub(super) struct ProcessRecord {
     pub(super) keeper: StoredProcessId,
     pub(super) service: StoredProcessId,
     /// Whether the service's `exec` has succeeded or failed.
-    pub(super) begun: bool,
+    #[serde(rename = "begun")]
+    pub(super) exec_finished: bool,
 }
 
 /// A PID and its start time.
@@ -61,9 +65,9 @@ pub(super) struct StopRequest {
 
 /// The directory of one instance.
 #[derive(Clone, Debug)]
-pub(super) struct Directory(PathBuf);
+pub(super) struct InstanceDir(PathBuf);
 
-impl Directory {
+impl InstanceDir {
     pub(super) fn of(state_dir: &Path, instance: &Digest) -> Self {
         Self(state_dir.join(instance.hex()))
     }

@@ -1,4 +1,5 @@
-//! The supervised program's process tree and environment.
+//! Starts and stops the user's program for the supervisor, the wrapper process that runs an ordinary program as an
+//! Idunn service. The program gets a free loopback port in `PORT`, and none of its descendants outlives it.
 
 use super::{Config, FAST_POLL_INTERVAL, Result, VARIABLES, poll_until};
 use crate::config::document::text::Word;
@@ -87,11 +88,15 @@ impl Drop for Child {
     }
 }
 
+/// Lists the direct children of this process.
 fn children() -> impl Iterator<Item = Pid> {
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         let stat = fs::read(entry.path().join("stat")).ok()?;
-        let parent = String::from_utf8_lossy(&stat).rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?;
+        // The format is `PID (NAME) STATE PARENT_PID ...`.
+        let stat = String::from_utf8_lossy(&stat);
+        let (_, after_name) = stat.rsplit_once(')')?;
+        let parent = after_name.split_whitespace().nth(1)?.parse().ok()?;
         (Pid::from_raw(parent) == Some(getpid())).then_some(pid)
     })
 }
@@ -104,6 +109,7 @@ struct Environment {
 impl Environment {
     fn new(config: &Config, state_dir: Option<&Path>, address: SocketAddr) -> Result<Self> {
         let home = state_dir.unwrap_or(Path::new("/tmp")).display().to_string();
+        // The values of `PORT`, `HOST`, `APP_DIRECTORY` and `STATE_DIRECTORY`.
         let values =
             [address.port().to_string(), address.ip().to_string(), config.app.display().to_string(), home.clone()];
         let variables = VARIABLES.into_iter().zip(values).chain([("HOME", home)]);

@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-/// A file in an instance's bundle directory. It holds the private address of the instance that the route has moved to.
+/// A file in an instance's directory. Once a deployment has moved traffic to a new process, it holds that process's
+/// address.
 pub(crate) const SUCCESSOR_FILE: &str = "successor";
 
 /// The variables that the supervisor sets and substitutes.
@@ -23,16 +24,18 @@ pub(crate) const VARIABLES: [&str; 4] = ["PORT", "HOST", "APP_DIRECTORY", "STATE
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Config {
-    /// The recipe's table, with the binding's variables merged in.
+    /// The recipe's `[program]` table, with the operator's variables merged in.
     pub(super) program: SupervisedProgram,
     /// The directory of the program's files.
     pub(super) app: PathBuf,
     /// The state directory.
     pub(super) state: Option<PathBuf>,
     /// Whether the program needs the write lease.
-    pub(super) leased: bool,
+    #[serde(rename = "leased")]
+    pub(super) needs_lease: bool,
     /// Whether to first run the program on an empty state directory, to check that it starts.
-    pub(super) trial: bool,
+    #[serde(rename = "trial")]
+    pub(super) needs_trial_run: bool,
     /// The directory of the records that identify this instance.
     bundle: PathBuf,
     /// The daemon stops a supervisor that keeps a revoked lease for this long, so draining and stopping must take less.
@@ -72,6 +75,8 @@ pub(crate) fn wrap(
     let Some(mut program) = recipe.program.clone() else { return Ok(()) };
     program.environment.retain(|name, _| !binding.workload.secret_files.contains_key(name));
     program.environment.extend(binding.workload.environment.clone());
+    // If an artifact contains the whole source tree, the program's files are there. Otherwise they are in the release's
+    // top directory.
     let mut app_dir = launch.working_directory.clone();
     app_dir.extend(
         recipe.artifacts.iter().find(|artifact| artifact.source.as_str() == ".").map(|tree| tree.destination.as_str()),
@@ -83,8 +88,8 @@ pub(crate) fn wrap(
         program,
         app: app_dir,
         state: recipe.state.as_ref().map(|_| binding.state_root().as_path().to_owned()),
-        leased: recipe.needs_write_lease(),
-        trial: needs_trial,
+        needs_lease: recipe.needs_write_lease(),
+        needs_trial_run: needs_trial,
         bundle: bundle.to_owned(),
         lease_release_timeout: Duration::from_secs(binding.deadlines.letting_go.into()),
     };

@@ -2,7 +2,7 @@
 
 use super::child::Child;
 use crate::config::recipe::{SupervisedProgram, Transport};
-use crate::system::command::{Bounds, Cancel, Subprocess};
+use crate::system::command::{CancelToken, Deadline, Subprocess};
 use os_linux::child::ChildLimits;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -58,8 +58,11 @@ fn check_http(address: SocketAddr, path: &str, timeout: Duration) -> io::Result<
 }
 
 fn check_command(mut command: Command, timeout: Duration) -> io::Result<()> {
-    let mut child =
-        Subprocess::start_merged(&mut command, ChildLimits::default(), &Bounds::new(timeout, Cancel::default()))?;
+    let mut child = Subprocess::start_merged(
+        &mut command,
+        ChildLimits::default(),
+        &Deadline::new(timeout, CancelToken::default()),
+    )?;
     let mut output = Vec::new();
     child.by_ref().take(MAX_QUOTED_BYTES).read_to_end(&mut output)?;
     io::copy(&mut child, &mut io::sink())?;

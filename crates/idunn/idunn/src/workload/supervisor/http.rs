@@ -39,7 +39,7 @@ pub(super) async fn serve(proxy: Arc<Proxy>, client: TcpStream, mut stopping: wa
 }
 
 async fn respond(proxy: Arc<Proxy>, request: Request<Incoming>) -> Result<Response, Infallible> {
-    if request.method() == Method::POST && request.uri().path() == idunn_runtime::PATH {
+    if request.method() == Method::POST && request.uri().path() == idunn_runtime::PROBE_PATH {
         return Ok(respond_to_probe(&proxy, request.into_body()).await);
     }
     let mut response = forward(&proxy, request).await.unwrap_or_else(|error| {

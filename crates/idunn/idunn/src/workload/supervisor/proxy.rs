@@ -1,4 +1,7 @@
-//! The supervisor's listener: accepts clients, holds them while there is no backend, and counts work in flight.
+//! The reverse proxy in front of a program that runs under Idunn's supervisor.
+//!
+//! While the program is starting or being replaced, there is no backend, and requests wait instead of failing. The
+//! proxy counts requests in flight so that they can be drained, and answers the daemon's health probes itself.
 
 use super::{Config, FAST_POLL_INTERVAL, http, poll_until};
 use crate::config::recipe::Transport;

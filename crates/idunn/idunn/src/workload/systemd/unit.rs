@@ -1,4 +1,5 @@
-//! Converts a launch to the properties of a transient unit.
+//! Converts a [`Launch`] (a service's command, environment and sandbox settings) to the properties of a transient
+//! systemd unit.
 
 use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Launch, Network, StartOptions};
 use std::path::{Path, PathBuf};
@@ -33,8 +34,10 @@ pub(super) fn properties(
 ) -> Vec<(&'static str, Value<'static>)> {
     let path_string = |path: &Path| path.display().to_string();
     let (mut hidden_read_only, read_only) = partition_hidden(&launch.read_only);
-    hidden_read_only.extend(partition_hidden(std::slice::from_ref(&launch.executable)).0);
+    let (hidden_executable, _) = partition_hidden(std::slice::from_ref(&launch.executable));
+    hidden_read_only.extend(hidden_executable);
     let (hidden_read_write, read_write) = partition_hidden(&launch.read_write);
+    // Each entry is the source, the destination, whether a missing source is ignored, and the mount flags.
     let bind_mounts = |paths: Vec<PathBuf>| -> Vec<(String, String, bool, u64)> {
         paths.iter().map(|path| (path_string(path), path_string(path), false, MS_REC)).collect()
     };
@@ -118,7 +121,8 @@ pub(super) fn optional_properties(options: &StartOptions) -> Vec<(&'static str, 
         ("LimitNOFILESoft", options.open_files.unwrap_or(DEFAULT_OPEN_FILES_LIMIT).into()),
     ];
     // `ReadOnlyPaths` creates no mount under `ProtectSystem=strict`. Hidden paths are bind mounts already.
-    for path in partition_hidden(options.remountable.as_slice()).1 {
+    let (_, visible_paths) = partition_hidden(options.remountable.as_slice());
+    for path in visible_paths {
         let path = path.display().to_string();
         properties.push(("BindReadOnlyPaths", vec![(path.clone(), path, false, MS_REC)].into()));
     }

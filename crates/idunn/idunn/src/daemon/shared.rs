@@ -1,8 +1,8 @@
 //! The stores, drivers and build queue that all targets share, and queries on them.
 //!
-//! A target is a service or static site, and `State` is its stored deployment state. Each release keeps the recipe
-//! (build instructions) and binding (operator's configuration) that it was built with, so the releases of one target
-//! can name different paths. A lease file names the process that may write the service's data.
+//! A target is a service or static site, and `TargetState` is its stored deployment state. Each release keeps the
+//! recipe (build instructions) and binding (operator's configuration) that it was built with, so the releases of one
+//! target can name different paths. A lease file names the process that may write the service's data.
 
 use super::drivers::Drivers;
 use super::metrics::Counters;
@@ -15,12 +15,12 @@ use crate::config::bindings::Bindings;
 use crate::config::plan::Plan;
 use crate::config::recipe::{Conflict, Recipe};
 use crate::odin::{self, Prober, Registry};
-use crate::release::Releases;
+use crate::release::InstalledReleases;
 use crate::release::instance;
 use crate::route::firewall::Firewall;
 use crate::source;
 use crate::store::{self, History, Incidents, StateStore};
-use idunn_promotion::{State, Time, UnmetDependency};
+use idunn_promotion::{TargetState, Time, UnmetDependency};
 use idunn_runtime::{Digest, IdentityBundle, Issuer, LeaseFile, Name, Role, SigningKey, Startup};
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,11 +31,11 @@ use std::sync::Arc;
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The state that the daemon's threads share.
-pub(super) struct Host {
+pub(super) struct Daemon {
     pub(super) options: Options,
     pub(super) state_store: StateStore,
     pub(super) history: History,
-    pub(super) release_store: store::Releases,
+    pub(super) release_store: store::ReleaseStore,
     pub(super) bindings: Bindings,
     pub(super) drivers: Drivers,
     pub(super) firewall: Firewall,
@@ -53,7 +53,7 @@ pub(super) struct Host {
     pub(super) counters: Counters,
 }
 
-impl Host {
+impl Daemon {
     pub(super) fn open(options: Options, state_store: StateStore) -> Result<Self, ServeError> {
         let paths = options.paths.clone();
         let signing_key = match SigningKey::open(&paths.identity(), Role::Idunn) {
@@ -90,7 +90,7 @@ impl Host {
             odin: odin::client::Client::default(),
             state_store,
             history: History::new(&paths.state, options.retain_history),
-            release_store: store::Releases::new(&paths.state),
+            release_store: store::ReleaseStore::new(&paths.state),
             bindings: Bindings::new(paths.bindings(), options.node.clone()),
             drivers: Drivers::new(paths, options.keeper.clone(), options.nginx.clone()),
             firewall: Firewall::default(),
@@ -103,7 +103,7 @@ impl Host {
 
     /// Returns the releases that a target's state refers to, newest first, followed by those of its remaining
     /// instances. The latter may have a route that the newer bindings no longer mention.
-    pub(super) fn referenced_releases(&self, state: &State) -> Result<Vec<Arc<BuiltRelease>>, BoxError> {
+    pub(super) fn referenced_releases(&self, state: &TargetState) -> Result<Vec<Arc<BuiltRelease>>, BoxError> {
         let mut releases = referenced_ids(state);
         releases.dedup();
         let releases_in_use = releases.iter().map(|release| self.release_store.get(&state.target, release));
@@ -117,11 +117,11 @@ impl Host {
     }
 
     /// Returns a target's release directories. There are several only while `release_root` is being changed.
-    pub(super) fn release_roots(&self, releases_in_use: &[Arc<BuiltRelease>]) -> io::Result<Vec<Releases>> {
+    pub(super) fn release_roots(&self, releases_in_use: &[Arc<BuiltRelease>]) -> io::Result<Vec<InstalledReleases>> {
         let mut roots: Vec<_> = releases_in_use.iter().map(|built| built.plan.binding().release_root()).collect();
         roots.sort();
         roots.dedup();
-        roots.iter().map(|root| Releases::open(root.as_path())).collect()
+        roots.iter().map(|root| InstalledReleases::open(root.as_path())).collect()
     }
 
     /// Returns a target's lease files. There are several only while the lease's path is being changed.
@@ -186,10 +186,10 @@ impl Host {
         if plan.recipe().conflicts.is_empty() && plan.recipe().provides.is_empty() {
             return Ok(Vec::new());
         }
-        let find_conflict = |one: &Recipe, other: &Recipe| {
-            let provided =
-                |conflict: &&Conflict| other.provides.iter().any(|one| one.capability == conflict.capability);
-            one.conflicts.iter().find(provided).cloned()
+        let find_conflict = |recipe: &Recipe, other: &Recipe| {
+            let is_provided =
+                |conflict: &&Conflict| other.provides.iter().any(|provided| provided.capability == conflict.capability);
+            recipe.conflicts.iter().find(is_provided).cloned()
         };
         let states = self.state_store.targets()?.records.into_values().filter(|state| state.target != *plan.target());
         let conflicts = states.filter_map(|state| {
@@ -204,7 +204,7 @@ impl Host {
 }
 
 /// Returns the IDs of the releases that a state refers to.
-pub(super) fn referenced_ids(state: &State) -> Vec<Digest> {
+pub(super) fn referenced_ids(state: &TargetState) -> Vec<Digest> {
     let transactions = state.transactions().filter_map(|tx| tx.release());
     let site = state.site.into_iter().flat_map(|site| [Some(site.current()), site.previous()]).flatten();
     let current = state.current().map(|current| current.release());
