@@ -10,6 +10,10 @@ use iroh_relay::server::{
     Access, AccessControl, CertConfig, ClientRateLimit, ClientRequest, ConnectionId, QuicConfig, RelayConfig, Server,
     ServerConfig, TlsConfig, reloading_resolver,
 };
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 use tokio::sync::Semaphore;
 
 use crate::error::describe;
@@ -111,12 +115,23 @@ impl Relay {
 async fn load_tls(tls: &Tls) -> Result<rustls::ServerConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let (certificate, key) = (&tls.certificate_file, &tls.key_file);
-    let resolver =
-        reloading_resolver(&provider, certificate.clone(), key.clone(), CERTIFICATE_RELOAD_INTERVAL).await.map_err(
-            |error| Error::Tls(format!("cannot load {} and {}: {error:#}", certificate.display(), key.display())),
-        )?;
+    let load_error =
+        |cause: String| Error::Tls(format!("cannot load {} and {}: {cause}", certificate.display(), key.display()));
+    check_key_pair(tls, &provider).map_err(|error| load_error(error.to_string()))?;
+    let resolver = reloading_resolver(&provider, certificate.clone(), key.clone(), CERTIFICATE_RELOAD_INTERVAL)
+        .await
+        .map_err(|error| load_error(format!("{error:#}")))?;
     let builder = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     Ok(builder.map_err(|error| Error::Tls(describe(error)))?.with_no_client_auth().with_cert_resolver(resolver))
+}
+
+/// Checks that there is a certificate and that it matches the key, which iroh's loader does not.
+fn check_key_pair(tls: &Tls, provider: &CryptoProvider) -> Result<(), runtime::BoxError> {
+    let certificate =
+        CertificateDer::from_pem_file(&tls.certificate_file).map_err(|error| format!("no PEM certificate: {error}"))?;
+    let key = PrivateKeyDer::from_pem_file(&tls.key_file).map_err(|error| format!("no PEM private key: {error}"))?;
+    CertifiedKey::from_der(vec![certificate], key, provider)?;
+    Ok(())
 }
 
 /// Admits any endpoint while a permit is available.
