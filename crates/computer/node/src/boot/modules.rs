@@ -59,13 +59,20 @@ impl Modules {
         Ok(())
     }
 
+    /// Loads the files of a set and truncates them, because the initramfs occupies memory that Pods could use.
     fn load_files(&self, set_name: &str) -> io::Result<()> {
         for path in self.files(set_name)? {
             let name = path.display().to_string();
             let load_error = |error: io::Error| io::Error::new(error.kind(), format!("cannot load {name}: {error}"));
             let file = File::open(&path).map_err(load_error)?;
-            match rustix::system::finit_module(&file, c"", 0) {
-                Ok(()) | Err(rustix::io::Errno::EXIST) => {}
+            if file.metadata().map_err(load_error)?.len() == 0 {
+                // The module was loaded with another set.
+                continue;
+            }
+            // By default the driver allocates 16 devices. The agent creates them on demand.
+            let parameters = if path.ends_with("nbd.ko") { c"nbds_max=0" } else { c"" };
+            match rustix::system::finit_module(&file, parameters, 0) {
+                Ok(()) | Err(rustix::io::Errno::EXIST) => drop(File::create(&path)),
                 Err(error) => return Err(load_error(error.into())),
             }
         }
