@@ -1,7 +1,7 @@
 //! `cargo xtask test` and `cargo xtask e2e`: install prerequisites and run the tests.
 
 use crate::artifacts::BuildMode;
-use crate::step::{cargo, disable_incremental, run_step};
+use crate::step::{cache_directory, cargo, disable_incremental, run_step};
 use crate::{artifacts, check, clients, debian, dist, host, interop};
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -19,9 +19,11 @@ pub(crate) struct Options {
 
 #[derive(Args)]
 pub(crate) struct EndToEndOptions {
-    /// Only the tests whose path contains this, such as `crashes` [default: all but `systemd`]
+    /// Only the tests whose path contains this, such as `crashes` [default: all but `systemd` and `cloud-init`]
     ///
     /// `systemd` tests Idunn in a Debian VM. It takes several minutes without KVM, so it runs only when named.
+    ///
+    /// `cloud-init` rents a node that boots a Debian cloud image. It also takes several minutes.
     ///
     /// `install` runs `cargo install --git` and `cargo xtask dist`, then a Pod from each result. It needs a release build.
     filter: Option<String>,
@@ -71,7 +73,22 @@ pub(crate) fn run_end_to_end(options: &EndToEndOptions) -> Result<()> {
     if options.filter.as_deref() == Some("install") {
         return dist::test_installations();
     }
+    if matches!(options.filter.as_deref(), Some("cloud-init" | "cloud_init")) {
+        return run_cloud_init_test();
+    }
     run_e2e_suite(options.filter.as_deref())
+}
+
+fn run_cloud_init_test() -> Result<()> {
+    let (artifacts_variable, artifacts_json) = artifacts::build_all(BuildMode::Tests)?.to_variable()?;
+    run_step(
+        "a rented node on Debian",
+        cargo(&["test", "--workspace", "--test", "e2e", "--quiet", "--", "--nocapture", "cloud_init::"])
+            .env(artifacts_variable, artifacts_json)
+            .env("E2E_CACHE", cache_directory())
+            .env("RUST_LIB_BACKTRACE", "0"),
+        "The VM's console output is above.",
+    )
 }
 
 fn run_e2e_suite(filter: Option<&str>) -> Result<()> {
@@ -93,7 +110,7 @@ pub(crate) fn prepare_e2e_command(filter: Option<&str>) -> Result<Command> {
     let mut command = cargo(&["test", "--workspace", "--test", "e2e", "--quiet", "--"]);
     command
         .arg(format!("--test-threads={E2E_THREADS}"))
-        .args(["--skip", "systemd::"])
+        .args(["--skip", "systemd::", "--skip", "cloud_init::"])
         .args(filter)
         .env("PATH", interop::search_path())
         .env(artifacts_variable, artifacts_json)
