@@ -3,7 +3,7 @@
 //! A test runs in a namespace of its own, the *hub*, which has no route to the real network. Each further [`Host`] is
 //! connected only to the hub, and its firewall drops all inbound connections.
 
-use crate::{WAIT_TIMEOUT, program, until};
+use crate::{Artifacts, WAIT_TIMEOUT, program, until};
 use anyhow::{Context, Result, ensure};
 use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};
@@ -30,6 +30,7 @@ pub fn with_hub(test: impl FnOnce(&Hub) -> Result<()>) -> Result<()> {
         run_script(Command::new("sh"), &format!("ip link set lo up; ip address add {HUB_IP}/32 dev lo"))?;
         return test(&Hub(()));
     }
+    fill_kernel_cache()?;
     let thread = std::thread::current();
     let test_name = thread.name().context("the test's thread has no name")?;
     let mut command = Command::new("unshare");
@@ -39,6 +40,14 @@ pub fn with_hub(test: impl FnOnce(&Hub) -> Result<()>) -> Result<()> {
     eprintln!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success() && stdout.contains(" 1 passed"), "the test failed in its network namespace");
     Ok(())
+}
+
+/// Downloads the guest kernel unless it is cached. Processes in the hub cannot reach the package mirror.
+fn fill_kernel_cache() -> Result<()> {
+    let (artifacts, state_dir) = (Artifacts::from_environment()?, tempfile::tempdir()?);
+    let mut command = Command::new(&artifacts.program);
+    command.arg("prepare-host").env("SOCIALWEB_AGENT", &artifacts.agent).env("SOCIALWEB_STATE", state_dir.path());
+    program::run(&mut command, b"", WAIT_TIMEOUT * 3)?.ok().map(drop)
 }
 
 /// The network namespace of the test process.
