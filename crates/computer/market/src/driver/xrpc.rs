@@ -95,7 +95,11 @@ impl<R: Role> Driver<R> {
     }
 
     fn server_did(&self) -> Option<Did> {
-        format!("did:web:{}", self.0.options.public_url.as_ref()?.authority().replace(':', "%3A")).parse().ok()
+        let url = self.0.options.public_url.as_ref()?;
+        // A `did:web` cannot contain an IP address, and only a server on loopback has one in its URL.
+        let host = url.domain().unwrap_or("localhost");
+        let port = url.port().map(|port| format!("%3A{port}")).unwrap_or_default();
+        format!("did:web:{host}{port}").parse().ok()
     }
 
     /// Waits until a state has published its pending records, or has been deleted.

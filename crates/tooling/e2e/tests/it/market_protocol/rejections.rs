@@ -62,9 +62,11 @@ fn expect_refusal(kind: ErrorKind, reason: &str, submit: impl Fn() -> market::Re
 fn check_invalid_bids(market: &Market, rfp: &Record) -> Result<()> {
     let (unvouched, vouched) = (Peer::new(market, "unvouched.test")?, Peer::new(market, "vouched.test")?);
     market.tenant.vouch_for(&vouched.signer.did)?;
-    let bid_of = |peer: &Peer| {
+    // These bids are not published, so that the gateway cannot receive the valid one from its event stream.
+    let bid_of = |peer: &Peer| -> Result<Record> {
         let payload = peer.sign(&FreeBid { reason: "free".into() })?.reference();
-        peer.sign(&Bid { rfp: rfp.reference(), payload, config: None, submit_accept: None })
+        let bid = Bid { rfp: rfp.reference(), payload, config: None, submit_accept: None };
+        Ok(peer.signer.sign(new_key()?, &bid, Timestamp::now())?)
     };
     let valid = bid_of(&vouched)?;
     for (sender, bid, kind, reason) in [

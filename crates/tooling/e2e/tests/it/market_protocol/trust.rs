@@ -13,11 +13,10 @@ use serde_json::{Value, json};
 
 /// Runs a command with an account's password instead of a login.
 fn run_as(cli: &Cli, network: &Network, handle: &str, command: &str) -> Result<CommandOutput> {
-    let password_file = cli.home().join("password");
-    std::fs::write(&password_file, format!("{PASSWORD}\r\n"))?;
+    std::fs::write(cli.home().join("password"), format!("{PASSWORD}\r\n"))?;
     let mut flags = network.flags();
     flags.retain(|flag| !flag.starts_with("--market-relay"));
-    cli.run(&format!("{command} --account {handle} --password-file {} {}", password_file.display(), flags.join(" ")))
+    cli.run(&format!("{command} --account {handle} --password-file password {}", flags.join(" ")))
 }
 
 #[test]
@@ -72,10 +71,10 @@ fn policy_check_accepts_the_example_and_names_a_mistake() -> Result<()> {
     let cli = Cli::new(Artifacts::from_environment()?)?;
     let (example, file) =
         (include_str!("../../../../../../examples/market-policy.yaml"), cli.home().join("policy.yaml"));
-    let command = format!("policy check {}", file.display());
+    let command = "policy check policy.yaml";
     std::fs::write(&file, example)?;
-    assert_eq!(cli.output(&command)?.trim(), "the policy is valid");
+    assert_eq!(cli.output(command)?.trim(), "the policy is valid");
     std::fs::write(&file, example.replace("id: size", "id: cpus"))?;
-    cli.run(&command)?.expect_error("steps.size.outputs.allow is not defined")?;
+    cli.run(command)?.expect_error("steps.size.outputs.allow is not defined")?;
     Ok(())
 }
