@@ -217,6 +217,11 @@ impl NodeClaimReconciler {
     /// example after `kubectl delete node` or the forced deletion of a Pod.
     async fn flush_volumes(&self, claim: &NodeClaim, id: &MachineId) {
         let Some(flusher) = &self.options.volume_flusher else { return };
+        // A machine that never registered a Node has no volumes, and the flush would only wait for its tunnel.
+        let has_joined = claim.status.conditions.iter().any(|condition| condition.type_ == "Joined");
+        if !has_joined && self.node(claim).is_none() {
+            return;
+        }
         if self.provider.observe(id).await != MachineState::Running {
             return;
         }
