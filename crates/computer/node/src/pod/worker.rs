@@ -114,6 +114,7 @@ struct Worker {
     cancellations: BTreeMap<String, Arc<Notify>>,
     probes: BTreeMap<String, Vec<(ProbeKind, AbortHandle)>>,
     written_status: Option<Value>,
+    status_written_at: tokio::time::Instant,
     /// Whether the Pod was in a terminal phase before this worker started.
     already_terminal: bool,
     refresh_at: Timestamp,
@@ -138,6 +139,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
         cancellations: BTreeMap::new(),
         probes: BTreeMap::new(),
         written_status: None,
+        status_written_at: tokio::time::Instant::now(),
         already_terminal,
     };
     worker.state.accepted_at =

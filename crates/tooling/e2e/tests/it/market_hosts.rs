@@ -177,8 +177,8 @@ fn partition_shorter_than_the_grace_period_loses_no_node_or_write() -> Result<()
         hosts.iter().try_for_each(Host::reconnect)?;
 
         let reconnected = Instant::now();
-        wait_for_response(&kubectl, &first, &second)?;
         kubectl.wait(&["nodes,pods", "--all"], "--for=condition=Ready")?;
+        wait_for_response(&kubectl, &first, &second)?;
         until("a write to the volume", WAIT_TIMEOUT, || {
             Ok(shell(&kubectl, "writer", "echo after | dd of=/data/after conv=fsync").is_ok())
         })?;

@@ -60,7 +60,14 @@ impl Worker {
             .as_ref()
             .is_some_and(|written| without_transition_times(written) == without_transition_times(&status))
         {
-            return true;
+            if !self.is_wrongly_marked_not_ready(&status) {
+                return true;
+            }
+            // Limit the rate, because the control plane marks the Pod again until the Node is Ready. This also gives
+            // the watch time to deliver the last write.
+            if self.status_written_at.elapsed() < self.context.options.retry_delay {
+                return false;
+            }
         }
         let metadata = &self.pod.metadata;
         let (namespace, name) =
@@ -70,6 +77,7 @@ impl Worker {
         match pods.patch_subresource(namespace, name, "status", &patch).await {
             Ok(_) => {
                 self.written_status = Some(status);
+                self.status_written_at = tokio::time::Instant::now();
                 true
             }
             Err(error) if error.is_not_found() || error.is_conflict() => {
@@ -83,6 +91,15 @@ impl Worker {
                 error.is_invalid()
             }
         }
+    }
+
+    /// Whether the Pod is ready according to `status`, but not in the API. The control plane marks the Pods of an
+    /// unreachable node as not ready, and only the node reverts this.
+    fn is_wrongly_marked_not_ready(&self, status: &serde_json::Value) -> bool {
+        let mut stored = self.pod.status.iter().flat_map(|stored| stored.conditions.iter().flatten());
+        let mut actual = status["conditions"].as_array().into_iter().flatten();
+        stored.any(|condition| condition.type_ == "Ready" && condition.status == "False")
+            && actual.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
     }
 
     /// Writes the final status, which a finalizer's controller may need, and then deletes the object. Failures are
