@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// An outage can begin one heartbeat interval after the last heartbeat, and the node then needs time to reconnect.
 const RECONNECT_ALLOWANCE: Duration = Duration::from_secs(25);
+/// A node's delay between attempts to reach its relay server grows with the length of the outage, up to this value.
+const MAX_RELAY_BACKOFF: Duration = Duration::from_secs(35);
 /// Nodes are checked every second. A longer gap means that this process was paused, and could not receive heartbeats.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -45,7 +47,7 @@ impl Heartbeats {
         ];
         let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
         let silence = silences.entry(key).or_insert(Silence { heartbeat, checked_at: now, duration: Duration::ZERO });
-        silence.update(heartbeat, now) > grace_period + RECONNECT_ALLOWANCE
+        silence.update(heartbeat, now) > grace_period + RECONNECT_ALLOWANCE + grace_period.min(MAX_RELAY_BACKOFF)
     }
 
     pub(crate) fn remove(&self, cluster: &str, node: &str) {
