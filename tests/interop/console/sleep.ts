@@ -11,6 +11,7 @@ await runScenario(async (page) => {
   await kubectl("set", "resources", "deployment/web", "--requests=cpu=99");
   await kubectl("scale", "deployment/web", "--replicas=1");
   await kubectl("create", "ingress", "web", "--rule=/*=web:80");
+  await openTab(page, "Overview");
   await row(page, /http:\/\/shop-.*\.localhost:\d+/, "Ingress default/web").waitFor();
 
   await openTab(page, "Settings");

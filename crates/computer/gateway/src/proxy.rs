@@ -20,10 +20,11 @@ use std::sync::Arc;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
-const RESOURCES: [(&str, &[&str]); 3] = [
+const RESOURCES: [(&str, &[&str]); 4] = [
     ("api/v1/", &["events", "namespaces", "nodes", "persistentvolumeclaims", "pods", "services"]),
     ("apis/apps/v1/", &["daemonsets", "deployments", "replicasets", "statefulsets"]),
     ("apis/batch/v1/", &["cronjobs", "jobs"]),
+    ("apis/networking.k8s.io/v1/", &["ingresses"]),
 ];
 
 pub(crate) async fn serve(gateway: &Arc<Gateway>, mut parts: Parts) -> Result<Response> {
