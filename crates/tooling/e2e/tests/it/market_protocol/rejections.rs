@@ -156,9 +156,10 @@ fn check_only_operators_see_the_state(market: &Market, tenant_kubectl: &Kubectl)
     let contract =
         json!({"apiVersion": api_version, "kind": "ComputeContract", "metadata": {"name": "own"}}).to_string();
     tenant_kubectl.run_with(&["create", "-f", "-"], &contract)?.expect_error("no matches for kind")?;
-    let operators_path = format!("/clusters/root/apis/{api_version}/computecontracts");
-    tenant_kubectl
-        .run_with(&["create", "--raw", &operators_path, "-f", "-"], &contract)?
-        .expect_error("You must be logged in")?;
+    let operators_url =
+        operator.output(&["config", "view", "--minify", "-o", "jsonpath={.clusters[0].cluster.server}"])?;
+    let path = format!("/apis/{api_version}/computecontracts");
+    let create = ["--server", operators_url.trim(), "create", "--raw", &path, "-f", "-"];
+    tenant_kubectl.run_with(&create, &contract)?.expect_error("You must be logged in")?;
     Ok(())
 }
