@@ -1,7 +1,7 @@
 //! [`ResourceDefinition`] describes a kind to the API server's generic handlers.
 //!
-//! Built-in kinds, custom resources and exported schemas are all described by this one type; there
-//! is no handler per resource.
+//! Built-in kinds, custom resources and this project's own kinds are all described by this one type; there is no
+//! handler per resource.
 
 use crate::schema::Schema;
 use std::sync::Arc;
@@ -59,12 +59,14 @@ pub enum Scope {
     Namespaced,
 }
 
-/// Which logical clusters serve a kind.
+/// Which logical clusters serve a kind. One server hosts many logical clusters, each an isolated Kubernetes API with
+/// its own objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
     /// Every logical cluster.
     Every,
-    /// Only home workspaces, which hold the product's own kinds; not the clusters inside them.
+    /// Only workspaces: the logical clusters in which users manage this project's own kinds, such as Cluster. The
+    /// clusters that run workloads do not serve the kind.
     Workspaces,
 }
 
@@ -270,7 +272,7 @@ impl ResourceDefinition {
     }
 
     /// Whether the garbage collector handles this kind, which enables foreground and orphan deletion. Excludes Events,
-    /// as upstream does, and the product's own kinds, whose controllers handle deletion.
+    /// as upstream does, and this project's own kinds, whose controllers handle deletion.
     #[must_use]
     pub fn is_collected(&self) -> bool {
         self.audience == Audience::Every && !self.group_resource().is_events()

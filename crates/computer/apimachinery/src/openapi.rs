@@ -117,8 +117,8 @@ impl OpenApi {
         }
     }
 
-    /// The index at `/openapi/v3`. `prefix` is put before each URL: empty, or
-    /// `/clusters/<name>`.
+    /// The index at `/openapi/v3`. `prefix` is put before each URL: empty, or `/clusters/<name>` if the request selects
+    /// one of the server's clusters by path.
     #[must_use]
     pub fn v3_index(&self, prefix: &str) -> Arc<[u8]> {
         let mut hashes = BTreeMap::new();
@@ -147,7 +147,7 @@ impl OpenApi {
         }
     }
 
-    /// Returns the definitions of all layers, without duplicates.
+    /// Returns the definitions of this document set and of those that it extends, without duplicates.
     fn definitions(&self) -> Vec<&Arc<ResourceDefinition>> {
         let mut by_path: BTreeMap<&str, &GroupVersion> = BTreeMap::new();
         let mut layer = Some(self);

@@ -72,6 +72,7 @@ async fn commit(store: &Embedded, ops: Vec<Op>) -> Result<(), Error> {
 }
 
 async fn measure(directory: &Path, scale: &Scale) -> Result<(), Error> {
+    // The journal is the write-ahead log. Without it, every commit fsyncs the database file.
     let options = embedded::Options::default();
     for (name, journal_bytes) in [("without journal", 0), ("with journal", options.journal_bytes)] {
         println!("{name}");

@@ -38,6 +38,7 @@ impl Default for Options {
 /// A non-persistent store. Its contents are lost when it is dropped.
 pub struct Memory {
     shared: Arc<Shared>,
+    /// Delivers committed transactions to watchers.
     hub: Arc<Hub>,
     options: Options,
 }

@@ -68,6 +68,7 @@ impl Vault for Embedded {
                 paths.push(String::from_utf8_lossy(&entry.key[Self::KEY_PREFIX.len()..]).into_owned());
             }
             match page.entries.last() {
+                // Appending a zero byte gives the smallest key after `last`.
                 Some(last) if page.more => range.start = [&last.key[..], &[0]].concat().into(),
                 _ => return Ok(paths),
             }

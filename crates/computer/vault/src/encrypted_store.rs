@@ -1,4 +1,6 @@
 //! A [`Store`] wrapper that encrypts the values of selected keys.
+//!
+//! `Key` is the encryption key. A `store_key` is the name under which the key-value store holds a value.
 
 use crate::Key;
 use async_trait::async_trait;

@@ -171,6 +171,7 @@ impl Encryption {
         let encoded_label = serde_json::to_vec(&label).expect("a label has only strings and integers");
         let old = old_label.map(|label| self.cipher(label)).transpose()?;
         let new = self.cipher(label)?;
+        // Here `store_key` is the name under which `value` is stored, not an encryption key.
         Ok(offline.rewrite(&encoded_label, |store_key, mut value| {
             if let Some(old) = &old {
                 old.decrypt(store_key, &mut value)?;

@@ -52,7 +52,8 @@ impl Key {
         hex(&self.id)
     }
 
-    /// Encrypts `value`. The envelope decrypts only with the same `store_key`.
+    /// Encrypts `value`. The envelope decrypts only with the same `store_key`, the name under which the value is
+    /// stored.
     pub(crate) fn encrypt(&self, store_key: &[u8], value: &[u8]) -> Result<Vec<u8>, Unspecified> {
         let mut salt = [0; SALT_BYTES];
         SystemRandom::new().fill(&mut salt)?;

@@ -1,4 +1,6 @@
 //! Reads key files and replaces them atomically.
+//!
+//! A key file holds the store's encryption keys. `Keyring` is its parsed content, and the primary key is the newest.
 
 use crate::EncryptionError as Error;
 use crate::keyring::Keyring;

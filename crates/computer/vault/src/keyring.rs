@@ -1,4 +1,5 @@
-//! The content of a key file: one base64 key per line, with `#` comments. The last key is the primary key.
+//! The content of a key file: one base64 key per line, with `#` comments. The last key is the primary key, with which
+//! the store is encrypted when it is next opened.
 
 use crate::{KEY_BYTES, Key};
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine as _};

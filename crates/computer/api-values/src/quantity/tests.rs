@@ -1,4 +1,4 @@
-//! Tests of `quantity`.
+//! Tests of parsing, printing and arithmetic for Kubernetes resource quantities such as `100m` and `1.5Gi`.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

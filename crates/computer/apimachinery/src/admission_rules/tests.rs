@@ -1,3 +1,6 @@
+//! Tests of matching a request (`Write`) against the rules and selectors (`Criteria`) of admission webhooks and
+//! policies.
+
 use super::*;
 use crate::builtin;
 use serde_json::json;

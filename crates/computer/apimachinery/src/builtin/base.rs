@@ -1,7 +1,8 @@
-//! The base layer: bootstrap objects that every logical cluster serves without storing them.
+//! The base layer: the default objects, such as namespaces and RBAC roles, that all clusters share. One server hosts
+//! many clusters, and each serves these objects without storing a copy.
 //!
-//! The registry adds the per-cluster UID, creation time and resource version. All other fields are fully defaulted, as
-//! if stored by a Kubernetes API server.
+//! The API server's storage layer adds the per-cluster UID, creation time and resource version. All other fields are
+//! fully defaulted, as if stored by a Kubernetes API server.
 //!
 //! The `kubernetes` Service has the API server as its endpoint. `kube-dns` has no endpoints because each node serves
 //! that address itself.

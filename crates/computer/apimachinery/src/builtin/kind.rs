@@ -37,9 +37,11 @@ impl Kind {
             schema,
             columns: Vec::new(),
             subresources: Subresources::default(),
+            // The kind is not restricted to one type of cluster.
             audience: Audience::Every,
             selectable_fields: Vec::new(),
             rules: Rules::default(),
+            // No conversion to another storage version.
             kept_as: None,
             deprecation: deprecation_warning(group, plural).map(str::to_owned),
         })
@@ -87,6 +89,7 @@ impl Kind {
     }
 
     pub(super) fn subresource_with_gvk(mut self, name: &str, kind: GroupVersionKind, verbs: &[&str]) -> Self {
+        // `connect` lists every subresource other than `status` and `scale`.
         self.0.subresources.connect.push(ConnectSubresource { name: name.into(), kind, verbs: to_strings(verbs) });
         self
     }

@@ -49,6 +49,7 @@ fn discovery_entries(definition: &ResourceDefinition) -> Vec<Value> {
         scale["version"] = "v1".into();
         entries.push(scale);
     }
+    // `connect` lists every subresource other than `status` and `scale`.
     for connect in &definition.subresources.connect {
         let mut entry = subresource_entry(&connect.name, &connect.kind.kind, &connect.verbs);
         if connect.kind.api_version() != group_version {

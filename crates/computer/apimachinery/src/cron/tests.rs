@@ -1,3 +1,5 @@
+//! Tests of parsing CronJob schedules and computing their run times.
+
 use super::*;
 
 fn next_run(schedule: &str, after: &str, zone: &str) -> String {
@@ -39,6 +41,7 @@ fn finds_next_run() {
 fn missed_run_count_is_capped() {
     let timestamp = |text: &str| -> Timestamp { text.parse().unwrap() };
     let past_runs = |schedule: &str, after: &str, now: &str| {
+        // `passed` returns the scheduled runs between `after` and `now`.
         let past_runs = Schedule::parse(schedule).unwrap().passed(timestamp(after), timestamp(now), &TimeZone::UTC);
         past_runs.map(|past_runs| (past_runs.last.to_string(), past_runs.count))
     };

@@ -148,6 +148,7 @@ impl<'a> PathBuilder<'a> {
         }
     }
 
+    /// Returns the path of a subresource other than `status` and `scale`.
     fn connect_subresource_path(&self, subresource: &ConnectSubresource) -> Path {
         let ConnectSubresource { name, kind, verbs } = subresource;
         // Streaming subresources have a kind such as `PodExecOptions`.

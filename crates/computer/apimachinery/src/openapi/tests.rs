@@ -1,4 +1,4 @@
-//! Tests of `openapi`.
+//! Tests of the OpenAPI v2 and v3 documents that are generated from resource definitions.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -40,9 +40,11 @@ fn definition(gvk: GroupVersionKind, plural: &str, schema: Schema) -> ResourceDe
         schema: Arc::new(schema),
         columns: vec![],
         subresources: Subresources::default(),
+        // The kind is not restricted to one type of cluster.
         audience: Audience::Every,
         selectable_fields: vec![],
         rules: Rules::default(),
+        // No conversion to another storage version.
         kept_as: None,
         deprecation: None,
     }

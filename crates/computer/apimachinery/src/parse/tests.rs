@@ -1,4 +1,4 @@
-//! Tests of `parse`.
+//! Tests of parsing JSON request bodies.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

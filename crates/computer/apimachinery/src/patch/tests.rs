@@ -1,4 +1,4 @@
-//! Tests of `patch`.
+//! Tests of JSON patch, JSON merge patch and strategic merge patch.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,4 +1,6 @@
 //! Tests for protobuf decoding, encoding and round trips.
+//!
+//! The field numbers are those of Kubernetes' `generated.proto` files.
 
 use super::table::{descriptors, message_name};
 use super::*;
@@ -26,6 +28,7 @@ fn bytes_field(field: u64, value: impl AsRef<[u8]>) -> Vec<u8> {
     [varint(field << 3 | 2), varint(value.len() as u64), value.to_vec()].concat()
 }
 
+/// Wraps an encoded object in Kubernetes' `runtime.Unknown` message, with an empty content encoding and content type.
 fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
     let type_meta = [bytes_field(1, api_version), bytes_field(2, kind)].concat();
     [MAGIC.to_vec(), bytes_field(1, type_meta), bytes_field(2, raw), bytes_field(3, ""), bytes_field(4, "")].concat()

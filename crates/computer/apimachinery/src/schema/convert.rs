@@ -1,7 +1,7 @@
 //! Turns Rust types' JSON schemas into structural schemas whose nodes are shared.
 //!
 //! Each type is converted once per [`Converter`]. A field of that type is a shallow copy of the type's node, with the
-//! field's own description and markers.
+//! field's own description and markers (Kubernetes schema attributes such as list types and patch strategies).
 
 use super::markers;
 use crate::schema::Schema;

@@ -1,4 +1,4 @@
-//! Tests of `schema`.
+//! Tests of pruning, defaulting and validation with Kubernetes structural schemas.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,4 +1,4 @@
-//! Tests of `selector`.
+//! Tests of Kubernetes label and field selectors.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

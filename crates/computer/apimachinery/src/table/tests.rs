@@ -1,4 +1,4 @@
-//! Tests of `table`.
+//! Tests of the Table responses that `kubectl get` prints.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -23,9 +23,11 @@ fn definition(columns: Vec<PrinterColumn>) -> ResourceDefinition {
         schema: Arc::new(Schema::default()),
         columns,
         subresources: Subresources::default(),
+        // The kind is not restricted to one type of cluster.
         audience: Audience::Every,
         selectable_fields: vec![],
         rules: Rules::default(),
+        // No conversion to another storage version.
         kept_as: None,
         deprecation: None,
     }

@@ -1,4 +1,4 @@
-//! Tests of `validation`.
+//! Tests of the validation of Kubernetes names and object metadata.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

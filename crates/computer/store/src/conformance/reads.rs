@@ -87,6 +87,7 @@ pub(super) async fn large_ranges_are_complete(store: &dyn Store) {
         commit(store, (first..first + 500).map(|number| put(&format!("n/{number:05}"), "v")).collect()).await;
     }
     let at = Some(store.revision());
+    // Deletes the first 1,000 keys and adds one.
     commit(store, vec![delete_prefix("n/00"), put("n/99999", "v")]).await;
     for (at, count) in [(at, COUNT), (None, COUNT - 1000 + 1)] {
         let (entries, more) = list(store, &KeyRange::prefix("n/"), RangeOptions { at, limit: None }).await;

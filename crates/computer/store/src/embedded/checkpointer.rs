@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Pause between batches of history compaction, so that other threads can acquire the data file lock.
+/// Pause between batches of history trimming, so that other threads can acquire the data file lock.
 const COMPACTION_PAUSE: Duration = Duration::from_millis(1);
 
 /// The data file's write lock, the checkpointer's schedule and the last checkpointed revision.

@@ -108,6 +108,7 @@ impl Committer {
         requests: &[Request],
         batch: &mut CommitBatch,
     ) -> Result<(), redb::Error> {
+        // `hub` publishes commits to watchers, so it has the newest committed revision.
         let base_revision = shared.hub.revision();
         let mut staging = StagedWrites::new(file, &shared.memtable, base_revision);
         for request in requests {

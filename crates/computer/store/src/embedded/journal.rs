@@ -1,9 +1,9 @@
 //! The journal: a write-ahead log of the transactions committed since the last checkpoint.
 //!
-//! A durable commit to the data file writes scattered pages and needs two fsyncs. Appending one record to a
-//! preallocated file needs one sequential write and one fsync. The journal has two equal segments that are used
-//! alternately, so appends continue in one while the other is checkpointed. A segment is reused only after a checkpoint
-//! covers all of its records.
+//! A checkpoint applies those transactions to the data file (a redb database) and fsyncs it. A durable commit to the
+//! data file writes scattered pages and needs two fsyncs. Appending one record to a preallocated file needs one
+//! sequential write and one fsync. The journal has two equal segments that are used alternately, so appends continue in
+//! one while the other is checkpointed. A segment is reused only after a checkpoint covers all of its records.
 //!
 //! A record consists of a salt, the preceding revision, the payload length, a CRC-32 and the encoded transactions. The
 //! salt is also stored at the start of the file. It is random and changes whenever the file is reinitialized, so a

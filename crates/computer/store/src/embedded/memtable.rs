@@ -132,7 +132,8 @@ impl Memtable {
             Lookup::Hit(entry) => return Ok(entry),
             Lookup::Miss(epoch) => epoch,
         };
-        // Get the table after checking the memtable, so that it includes any entry evicted before that check.
+        // Get the live table after checking the memtable, so that the table includes any entry evicted before that
+        // check.
         let live_table = match self.read_cache.live() {
             Ok(live_table) => live_table,
             Err(epoch) => {

@@ -24,6 +24,7 @@ const FORMAT: u64 = 1;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) revision: u64,
+    /// The oldest revision that can still be read.
     pub(super) compacted: u64,
     /// Bytes of log records and their index.
     pub(super) history_bytes: u64,
@@ -128,6 +129,7 @@ impl Record {
 
 /// Returns the accounted size of a log record and its index entry.
 pub(super) fn history_cost(record: &[u8], key: &[u8]) -> u64 {
+    // `LOG` and `HISTORY` each store a revision (8 bytes) and a position (4 bytes).
     const KEYS_AND_POSITION_BYTES: usize = 8 + 4 + 8 + 4;
     (record.len() + key.len() + KEYS_AND_POSITION_BYTES) as u64
 }

@@ -29,6 +29,7 @@ pub(super) struct Shared {
     /// Wakes the writer thread to handle a failure or to start its idle timer.
     pub(super) writer_wakeup: Notify,
     slot: RwLock<FileSlot>,
+    /// The oldest revision that can still be read.
     compacted: AtomicU64,
     /// Incremented whenever `slot` changes.
     generation: watch::Sender<u64>,

@@ -47,6 +47,7 @@ impl Shrinker {
         }
         // Do not retry at the same size if the copy fails.
         self.threshold_bytes = file_bytes;
+        // The label is a file header that describes how the values are encoded, so the copy must keep it.
         let copied = directory
             .open_temp(COPY_CACHE_BYTES.min(options.cache_bytes), old_file.label.as_deref())
             .and_then(|new_file| copy(&read_txn, &new_file, &interrupted).map_err(copy_error));

@@ -127,6 +127,7 @@ async fn reads_are_monotonic() {
     }
 }
 
+/// The compaction forces a checkpoint, so the journal continues from revision 1, which the empty store never reached.
 #[tokio::test]
 async fn journal_of_another_store_is_rejected() {
     let (directory, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -155,7 +156,7 @@ async fn missing_or_damaged_files_are_reported() {
     let journal = copy.path().join("journal");
     let mut bytes = std::fs::read(&journal).unwrap();
     let mut salt_offsets = bytes.windows(16).enumerate().filter(|(_, window)| *window == &bytes[..16]);
-    // The salt occurs in the file header and then at the start of each record.
+    // A 16-byte salt starts the file and each record. Byte 40 of a record is in its checksummed payload.
     let (second_record, _) = salt_offsets.nth(2).unwrap();
     bytes[second_record + 40] ^= 1;
     std::fs::write(&journal, &bytes).unwrap();

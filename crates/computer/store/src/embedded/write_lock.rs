@@ -20,7 +20,7 @@ pub(super) struct WriteLock {
 /// The state guarded by the write lock.
 pub(super) struct WriterState {
     pub(super) committer: Committer,
-    /// Whether more history remains to be trimmed after the last commit.
+    /// Whether old values beyond the retention limits remain to be removed after the last commit.
     pub(super) trim_pending: bool,
     /// Whether a write has happened since the writer thread's last idle check.
     pub(super) wrote_since_idle_check: bool,

@@ -249,6 +249,7 @@ impl Writer {
                 return Err(Error::OutOfSpace);
             }
             let mut batch = CommitBatch::default();
+            // The flag stays set if the write panics, which stops all further commits.
             writer_state.poisoned = true;
             let result = writer_state.committer.write(&file, &self.shared, requests, mode, &mut batch);
             writer_state.poisoned = false;
@@ -331,7 +332,7 @@ impl Writer {
     async fn catch_up(&self) -> Result<State, Error> {
         let state = self.shared.read(|snapshot| Ok(snapshot.state)).await?;
         while self.shared.hub.revision().0 < state.revision {
-            // The memtable is empty after a reopen, so this does not wait for a flush.
+            // After a reopen every write is in the data file, so this does not wait for a flush.
             match self.shared.read_after(self.shared.hub.revision()).await {
                 Ok(chunk) => self.shared.hub.publish(chunk.events, || ()),
                 // History was discarded because the disk is full.

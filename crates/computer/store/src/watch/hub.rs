@@ -109,7 +109,7 @@ impl Hub {
         }
     }
 
-    /// Frees the ring buffer. Watches that start at an older revision then read the change log.
+    /// Frees the ring buffer. Watches that start at an older revision then read the store's retained history.
     pub(crate) fn free_ring(&self) {
         let mut state = self.lock();
         state.ring = VecDeque::new();

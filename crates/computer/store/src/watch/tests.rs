@@ -33,6 +33,7 @@ impl ChangeLog for FakeLog {
         if after.0 < self.last - self.retained {
             return Err(Error::Compacted { requested: after, oldest: Revision(self.last - self.retained) });
         }
+        // Return two revisions at a time, so that catching up takes several reads.
         let through = Revision((after.0 + 2).min(self.last));
         let events = (after.0 + 1..=through.0).map(|revision| event(revision, &["a"])).collect();
         Ok(Chunk { events, through })

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::{Embedded, Memory, Store, WatchOptions, embedded, memory};
 
+/// Small buffers and frequent progress notifications, so that the suite can reach the watch limits quickly.
 fn watch_options() -> WatchOptions {
     WatchOptions {
         ring_transactions: 100,

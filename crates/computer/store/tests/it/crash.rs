@@ -30,7 +30,8 @@ const CREATION_ROUNDS: u32 = 40;
 /// Number of keys per writer that are put or deleted at random.
 const RANDOM_KEYS: u64 = 40;
 
-/// Small limits, so that kills interrupt trimming and shrinking.
+/// Small limits, so that kills interrupt the removal of old revisions (trimming) and the copy that shrinks the data
+/// file.
 fn options() -> embedded::Options {
     embedded::Options {
         history_revisions: 300,

@@ -69,7 +69,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn watch_options() -> WatchOptions {
-    // A tiny ring, so that most watches begin in the log.
+    // Buffer only two recent transactions, so that most watches must first replay the store's history.
     WatchOptions { ring_transactions: 2, progress_interval: Duration::from_secs(60), ..WatchOptions::default() }
 }
 
@@ -148,7 +148,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
     fn embedded_matches_memory(steps in proptest::collection::vec(step(), 1..40)) {
-        // Cover both write paths: inline commits happen only on a multi-threaded runtime.
+        // Cover both write paths: a commit can run on the caller's thread only on a multi-threaded runtime, and
+        // otherwise goes to the store's writer thread.
         let mut builder = match steps.len() % 2 {
             0 => tokio::runtime::Builder::new_current_thread(),
             _ => tokio::runtime::Builder::new_multi_thread(),

@@ -70,13 +70,13 @@ pub enum EncryptionError {
     /// The key file has no key with this ID.
     #[error("the key file has no key with the ID {0:?}")]
     UnknownKey(String),
-    /// The key with this ID cannot be retired.
+    /// The key with this ID cannot be retired (removed from the key file).
     #[error("the store is encrypted with key {0}; rotate the key first")]
     KeyInUse(String),
-    /// No key can be retired until the store uses the primary key.
+    /// No key can be retired until the store uses the primary key, which is the last one in the key file.
     #[error("a key rotation has not finished")]
     RotationPending,
-    /// The store's label was written by a newer release.
+    /// The header that describes the store's encryption was written by a newer release.
     #[error("the store has an unknown encryption format: run the newer release that wrote it. No file was changed")]
     UnknownFormat,
     /// The store failed.

@@ -1,4 +1,5 @@
-//! Runs the vault's and the store's conformance suites.
+//! Runs the conformance suites of `Vault` (secret storage) and `Store` (key-value storage) on an in-memory store that
+//! encrypts the values under the given key prefixes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +7,7 @@ use store::{Memory, Store, WatchOptions, memory};
 use vault::{Embedded, EncryptedStore, KEY_BYTES, Key, Vault};
 
 fn encrypted_store(prefixes: &[&str]) -> Arc<dyn Store> {
+    // The store's suite requires small watch buffers and frequent progress notifications.
     let watch = WatchOptions {
         ring_transactions: 100,
         buffer_transactions: 700,
@@ -27,6 +29,7 @@ async fn store_with_all_values_encrypted() {
     store::conformance::run(|| async { encrypted_store(&[""]) }).await;
 }
 
+/// These prefixes cover only some of the keys that the suite writes, so ranges mix encrypted and plaintext values.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_with_some_values_encrypted() {
     store::conformance::run(|| async { encrypted_store(&["a/1", "b", "k/0"]) }).await;

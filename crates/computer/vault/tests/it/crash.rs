@@ -1,5 +1,7 @@
 //! Kills a process while it encrypts a plaintext store (migration), switches to a new key (rotation) and deletes the
 //! old key (retirement). The store must then open with all its data, encrypted with the newest key.
+//!
+//! `store_key` is the ID of the encryption key in use, and `keys` lists the IDs in the key file, oldest first.
 
 use crate::fixture::{Fixture, SECRET, settings};
 use std::io::{BufRead as _, BufReader};

@@ -1,4 +1,4 @@
-//! An unencrypted store with secrets in its live data, history, free pages and journal.
+//! An unencrypted store with secrets in its live data, history, free pages and write-ahead log.
 //!
 //! The tests of encryption at rest start from this etcd-like store. The first `Encryption::open` generates a key file
 //! and encrypts the values under `secret/`. `snapshots` holds the original content at each revision, for comparison.

@@ -42,7 +42,7 @@ async fn the_store_opens_and_is_rewritten_when_space_is_available() {
     // The space runs out at the key file, at the header of the copy, and at its content.
     for free_bytes in [0, 4096, 512 << 10] {
         let fixture = Fixture::in_directory(tempfile::tempdir_in(&disk.0).unwrap()).await;
-        // Reopening truncates the journal, which would otherwise free enough space for the rewrite.
+        // Reopening truncates the store's write-ahead log, which would otherwise free enough space for the rewrite.
         drop(store::Embedded::open(&fixture.encryption.directory, fixture.encryption.store_options).unwrap());
         let filler = disk.fill(free_bytes);
         fixture.open_and_verify().await;

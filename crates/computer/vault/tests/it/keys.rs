@@ -32,6 +32,7 @@ async fn an_unusable_key_file_changes_nothing() {
     assert_rejected(&format!("encrypted with key {id}, but the key file {} does not exist", path.display()));
     let other_id = generate_key_file(path).unwrap();
     assert_rejected(&format!("contains only {other_id}"));
+    // Truncate the file in the middle of the key, which is on line 2.
     fs::write(path, &original[..original.len() - 35]).unwrap();
     assert_rejected("line 2");
     fs::write(path, "").unwrap();

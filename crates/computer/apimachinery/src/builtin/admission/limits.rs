@@ -1,5 +1,5 @@
-//! Applies LimitRange defaults and enforces their bounds on containers, Pods and claims. Source: upstream's plugin
-//! `LimitRanger`.
+//! Applies LimitRange defaults and enforces their bounds on containers, Pods and PersistentVolumeClaims. Source:
+//! upstream's plugin `LimitRanger`.
 
 use super::resources::{Amounts, declared_resources, pod_totals};
 use crate::builtin::common::quantities::resource_quantities;

@@ -183,8 +183,8 @@ pub fn set_certificate(request: &mut Value, certificate: &str) {
 /// How long an issued, denied or failed request is retained. Source: upstream's controller `csrcleaner`.
 pub const RETENTION: Duration = Duration::from_secs(3600);
 
-/// Returns the retention beyond [`RETENTION`] since the last write. Pending requests are retained for a day in total. `None`
-/// retains an approved request until an external signer handles it.
+/// Returns the retention beyond [`RETENTION`] since the last write. Pending requests are retained for a day in total.
+/// `None` retains an approved request until an external signer handles it.
 #[must_use]
 pub fn extra_retention(request: &Value) -> Option<Duration> {
     let status = &request["status"];

@@ -1,3 +1,5 @@
+//! Tests of the built-in admission plugins for Pods, Nodes and default classes.
+
 use super::*;
 use crate::builtin::common::value::{list_field, str_field};
 

@@ -49,7 +49,7 @@ pub(super) fn objects(ca_pem: &str) -> Vec<Value> {
             "kind": "ConfigMap",
             "metadata": {"name": AUTHENTICATION_CONFIG_MAP, "namespace": NAMESPACE},
             "data": {
-                // Filled in per cluster.
+                // The API server fills in each cluster's own client CA.
                 "client-ca-file": "",
                 "requestheader-allowed-names": json!([FRONT_PROXY]).to_string(),
                 "requestheader-client-ca-file": ca_pem,

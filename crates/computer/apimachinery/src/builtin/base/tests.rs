@@ -1,3 +1,5 @@
+//! Tests of the default objects that every cluster starts with, such as namespaces, Services and RBAC roles.
+
 use super::*;
 use crate::definition::ResourceDefinition;
 use std::collections::HashSet;
@@ -29,7 +31,7 @@ fn find_object<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
 fn objects_are_defaulted_and_valid() {
     for mut object in objects(&params()) {
         let definition = definition(&object);
-        // The registry sets this time per cluster.
+        // The API server sets this time per cluster.
         if let Some(condition) = object.pointer_mut("/status/conditions/0") {
             condition["lastTransitionTime"] = "2026-01-01T00:00:00Z".into();
         }
@@ -43,7 +45,7 @@ fn objects_are_defaulted_and_valid() {
         if let Some(prepare) = definition.rules.prepare {
             prepare(&mut created, None);
         }
-        // Base objects include the status that a controller would set.
+        // The default objects include the status that a controller would set.
         if object["status"]["conditions"].is_array() {
             created["status"] = object["status"].clone();
         }

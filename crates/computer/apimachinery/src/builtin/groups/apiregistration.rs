@@ -65,7 +65,8 @@ fn prepare(new: &mut Value, old: Option<&Value>) {
     let mut available_condition = json!({
         "type": "Available", "status": "True", "reason": "Local", "message": "Local APIServices are always available",
     });
-    // Base layer objects have no creation time yet; they inherit their cluster's.
+    // The default APIServices that all clusters share have no creation time here. The API server adds the cluster's
+    // creation time when it serves them.
     if let Some(created) = new["metadata"].get("creationTimestamp") {
         available_condition["lastTransitionTime"] = created.clone();
     }

@@ -1,4 +1,7 @@
 //! Tests of webhook configurations, admission policies, APIService and the dynamic resource allocation kinds.
+//!
+//! `assert_valid` and `errors_for` default and validate an object, and return the result or the error messages. Their
+//! last argument is the stored object for an update, or `None` for a create.
 
 use super::*;
 

@@ -1,4 +1,7 @@
 //! Conversion tests for the kinds served in two versions: HorizontalPodAutoscaler and Event.
+//!
+//! `assert_valid` and `errors_for` default and validate an object, and return the result or the error messages. Their
+//! last argument is the stored object for an update, or `None` for a create.
 
 use super::*;
 use proptest::prelude::*;

@@ -1,4 +1,7 @@
 //! Checks that workload defaults and validation errors match upstream.
+//!
+//! `assert_valid` and `errors_for` default and validate an object, and return the result or the error messages. Their
+//! last argument is the stored object for an update, or `None` for a create.
 
 use super::{assert_valid, errors_for, pod_template, with_spec, workload};
 use serde_json::{Value, json};

@@ -1,3 +1,5 @@
+//! Tests of the conversion between YAML and JSON.
+
 use super::{from_json, to_json};
 use crate::parse;
 use proptest::prelude::*;
@@ -78,7 +80,7 @@ fn rejects_invalid_documents() {
     assert!(to_json(b"\xff").unwrap_err().contains("UTF-8"));
 }
 
-/// Parsing must stop at the depth limit; scanning further takes quadratic time and blocks other clusters.
+/// Parsing must stop at the depth limit; scanning further takes quadratic time and delays other requests.
 #[test]
 fn limits_nesting_and_alias_expansion() {
     let deep = "[".repeat(127) + &"]".repeat(127);

@@ -1,3 +1,5 @@
+//! Tests of LimitRange admission: default resources and their bounds.
+
 use super::*;
 use std::slice::from_ref;
 

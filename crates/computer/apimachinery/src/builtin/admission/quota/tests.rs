@@ -1,3 +1,5 @@
+//! Tests of ResourceQuota usage, scopes and enforcement.
+
 use super::*;
 
 fn kind(name: &str) -> GroupResource {

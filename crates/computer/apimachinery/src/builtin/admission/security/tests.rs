@@ -1,3 +1,5 @@
+//! Tests of Pod Security Admission.
+
 use super::*;
 use serde_json::json;
 

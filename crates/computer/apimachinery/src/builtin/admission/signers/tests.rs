@@ -1,3 +1,5 @@
+//! Tests of the policy that the built-in signers apply to CertificateSigningRequests.
+
 use super::*;
 
 fn request(signer: &str, usages: &[&str]) -> Value {

@@ -97,6 +97,7 @@ fn build_version(crd: &Value, version: &Value) -> Version {
             }),
             ..Subresources::default()
         },
+        // The kind is not restricted to one type of cluster.
         audience: Audience::Every,
         selectable_fields: version["selectableFields"]
             .as_array()
@@ -105,6 +106,7 @@ fn build_version(crd: &Value, version: &Value) -> Version {
             .map(|field| str_field(field, "jsonPath").trim_start_matches('.').to_owned())
             .collect(),
         rules: Rules::default(),
+        // Only built-in kinds convert to their storage version through this field. CRDs use `Conversion`.
         kept_as: None,
         deprecation: deprecation_warning(spec, version),
     };

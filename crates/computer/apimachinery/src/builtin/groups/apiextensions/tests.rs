@@ -1,3 +1,5 @@
+//! Tests of CustomResourceDefinition (CRD) validation, naming and versions.
+
 use super::*;
 use crate::builtin::conditions::has_condition;
 use crate::schema::Schema;

@@ -15,8 +15,8 @@ fn warnings_for(resource: &str, spec: Value) -> Vec<String> {
     warnings(&GroupResource { group: String::new(), resource: resource.into() }, &json!({"spec": spec}), None)
 }
 
-/// Sets each field of a type in turn, and collects those that cause no warning as `Type.field`. `warnings_with` embeds a
-/// value of the type in a whole object, and returns that object's warnings.
+/// Sets each field of a type in turn, and collects those that cause no warning as `Type.field`. `warnings_with` embeds
+/// a value of the type in a whole object, and returns that object's warnings.
 fn collect_silent_fields(
     schemas: &Map<String, Value>,
     type_name: &str,

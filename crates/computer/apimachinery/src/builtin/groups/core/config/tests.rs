@@ -1,3 +1,5 @@
+//! Tests of ConfigMap and Secret defaults and validation.
+
 use super::*;
 use serde_json::json;
 

@@ -302,7 +302,7 @@ fn validate_volume_devices(errors: &mut Errors, container: &Value, path: &str, v
     }
 }
 
-/// Validates `resizePolicy` against the Pod's `pod_restart_policy` policy.
+/// Validates `resizePolicy` against the Pod's restart policy.
 fn validate_resize_policy(errors: &mut Errors, container: &Value, path: &str, pod_restart_policy: &str) {
     let mut seen = HashSet::new();
     for (i, policy) in list_field(container, "resizePolicy").iter().enumerate() {

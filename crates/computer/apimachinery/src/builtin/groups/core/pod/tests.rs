@@ -1,3 +1,5 @@
+//! Tests of Pod defaults, validation and updates.
+
 mod validation;
 
 use super::*;
@@ -359,7 +361,7 @@ fn gated_pod_can_only_narrow_node_selection() {
     }
 }
 
-/// Otherwise its status could no longer be updated.
+/// If such a Pod were rejected, its status could no longer be updated.
 #[test]
 fn pod_stored_without_a_newer_default_can_be_updated() {
     let cpu_ref = json!({"resourceFieldRef": {"resource": "limits.cpu"}});
