@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// The sets that a distribution's kernel does not always load on first use. Each has one module, with the set's name.
-const MODPROBE_SETS: [&str; 2] = ["nbd", "tun"];
+/// The modules, by set, that need `modprobe` on a cloud image. Its kernel loads all others on first use.
+const MODPROBE_SETS: [(&str, &[&str]); 2] = [("nbd", &["nbd", "erofs"]), ("tun", &["tun"])];
 
 /// A directory of kernel modules, grouped into named sets. The file `order-<set>` lists a set's modules in load order.
 #[derive(Debug)]
@@ -50,10 +50,10 @@ impl Modules {
         }
         if !super::service::is_active() {
             self.load_files(set_name)?;
-        } else if MODPROBE_SETS.contains(&set_name) {
+        } else if let Some((_, modules)) = MODPROBE_SETS.iter().find(|(name, _)| *name == set_name) {
             // This fails on a kernel without modules, which may have the driver built in. If the driver is missing, the
             // caller fails when it opens the device.
-            let _ = Command::new("modprobe").args(["--quiet", set_name]).status();
+            let _ = Command::new("modprobe").args(["--quiet", "--all"]).args(*modules).status();
         }
         loaded_sets.insert(set_name.to_owned());
         Ok(())

@@ -15,6 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(1200);
+const POD_START_TIMEOUT: Duration = Duration::from_secs(300);
 
 const ON_NETWORK_COLLECTION: &str = "com.publicdomainrelay.temp.compute.events.vm.onNetwork";
 
@@ -68,7 +69,10 @@ fn debian_guest_joins_from_the_published_user_data_and_runs_a_pod() -> Result<()
         Ok(bidder.console()?.contains("socialweb-node: ready"))
     })?;
     until("the node's address", WAIT_TIMEOUT, || Ok(!bidder.account.records(ON_NETWORK_COLLECTION)?.is_empty()))?;
-    kubectl.wait(&["pod/web"], "--for=condition=Ready")?;
+    let is_ready = || Ok(kubectl.run(&["wait", "pod/web", "--for=condition=Ready"])?.status.success());
+    let started = until("the Pod to start", POD_START_TIMEOUT, is_ready);
+    println!("{}", kubectl.output(&["events"])?);
+    started?;
     check_pod(&kubectl)?;
     check_node(&kubectl)?;
 

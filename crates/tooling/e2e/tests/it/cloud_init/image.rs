@@ -11,7 +11,8 @@ const PACKAGES: &str = "cloud-init,curl,dbus,e2fsprogs,iproute2,jq,linux-image-c
 
 /// Configures the root file system at `$1`, and packs it into `/boot-files` there, together with the kernel.
 const PACK_SCRIPT: &str = r#"set -e
-echo '{datasource_list: [NoCloud], locale: false, ssh_genkeytypes: [ed25519]}' > "$1/etc/cloud/cloud.cfg.d/99-test.cfg"
+echo '{datasource_list: [NoCloud], locale: C.UTF-8, ssh_genkeytypes: [ed25519]}' \
+    > "$1/etc/cloud/cloud.cfg.d/99-test.cfg"
 chroot "$1" systemctl --quiet enable systemd-networkd
 chroot "$1" systemctl --quiet mask timers.target getty.target
 chroot "$1" apt-get clean
