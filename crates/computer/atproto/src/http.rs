@@ -73,7 +73,9 @@ impl Error {
 #[non_exhaustive]
 pub enum ErrorKind {
     /// The address guard refused the destination.
-    #[error("private addresses and plain HTTP are refused unless the operator allows the network")]
+    #[error(
+        "private addresses and plain HTTP are refused unless the operator allows the network with --atproto-allow-network"
+    )]
     Forbidden,
     /// The URL has another scheme or contains credentials.
     #[error("the URL must use http or https and must not contain credentials")]

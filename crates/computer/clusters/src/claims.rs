@@ -14,7 +14,7 @@ use compute_api::{
     MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions, Secret,
 };
 use controller_runtime::{
-    Action, BoxError, Client, DeleteOptions, Informer, LogicalClusters, ObjectKey, Patch, Reconciler,
+    Action, BoxError, Client, DeleteOptions, EventRecorder, Informer, LogicalClusters, ObjectKey, Patch, Reconciler,
 };
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -24,6 +24,8 @@ use scheduling::POD_LIMIT_LABEL;
 use serde_json::json;
 use std::sync::Arc;
 
+/// How long a responsive rented node may take to flush its volumes, which it writes over the network.
+const MAX_RENTED_FLUSH_TIME: jiff::SignedDuration = jiff::SignedDuration::from_mins(10);
 const WEBHOOK_HINT: &str = ". A webhook that runs in the cluster cannot admit its first node: remove nodes from the \
                             webhook's rules, or set failurePolicy: Ignore";
 
@@ -40,6 +42,7 @@ pub(crate) struct NodeClaimReconciler {
     pub(crate) nodes: Informer<Node>,
     pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
     pub(crate) provider: Arc<dyn NodeProvider>,
+    pub(crate) events: EventRecorder,
     pub(crate) options: Arc<Options>,
 }
 
@@ -190,7 +193,12 @@ impl NodeClaimReconciler {
         if !claim.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == NODE_CLAIM_FINALIZER) {
             return Ok(Action::Done);
         }
-        self.flush_volumes(claim, id).await;
+        if let Err(error) = self.flush_volumes(claim, id).await {
+            if error.is::<tokio::time::error::Elapsed>() && may_keep_flushing(claim, jiff::Timestamp::now()) {
+                return Ok(Action::After(self.options.observe_interval));
+            }
+            self.report_failed_flush(claim, &error);
+        }
         self.provider.release(id).await?;
         let tenant = self.client.cluster(claim.spec.logical_cluster.as_str());
         match tenant.delete::<Node>("", &claim.spec.node_name, &DeleteOptions::default()).await {
@@ -215,20 +223,26 @@ impl NodeClaimReconciler {
 
     /// Asks a running node to flush its volumes before its machine is destroyed. Containers may still be writing, for
     /// example after `kubectl delete node` or the forced deletion of a Pod.
-    async fn flush_volumes(&self, claim: &NodeClaim, id: &MachineId) {
-        let Some(flusher) = &self.options.volume_flusher else { return };
+    async fn flush_volumes(&self, claim: &NodeClaim, id: &MachineId) -> Result<(), BoxError> {
+        let Some(flusher) = &self.options.volume_flusher else { return Ok(()) };
         // A machine that never registered a Node has no volumes, and the flush would only wait for its tunnel.
         let has_joined = claim.status.conditions.iter().any(|condition| condition.type_ == "Joined");
         if !has_joined && self.node(claim).is_none() {
-            return;
+            return Ok(());
         }
         if self.provider.observe(id).await != MachineState::Running {
-            return;
+            return Ok(());
         }
         let (cluster, node) = (&claim.spec.logical_cluster, &claim.spec.node_name);
-        let flushed = tokio::time::timeout(self.options.flush_timeout, flusher.flush(cluster, node)).await;
-        if let Err(error) = flushed.map_err(BoxError::from).flatten() {
-            tracing::warn!(cluster, node, %error, "releasing a node that has not flushed its volumes");
+        tokio::time::timeout(self.options.flush_timeout, flusher.flush(cluster, node)).await?
+    }
+
+    fn report_failed_flush(&self, claim: &NodeClaim, error: &BoxError) {
+        let cluster = claim.spec.logical_cluster.as_str();
+        tracing::warn!(cluster, node = claim.spec.node_name, %error, "releasing a node that has not flushed its volumes");
+        if let Some(node) = self.node(claim) {
+            let message = format!("Writes to persistent volumes that were not fsynced may be lost: {error}");
+            self.events.warning(&cluster.into(), &*node, "VolumeFlushFailed", message);
         }
     }
 
@@ -265,5 +279,27 @@ impl NodeClaimReconciler {
     ) -> Result<(), BoxError> {
         let ObjectMeta { name, uid, .. } = &claim.metadata;
         crate::update::update_object(workspace, name.as_deref().unwrap_or_default(), uid.as_deref(), mutate).await
+    }
+}
+
+/// Whether the release of a deleted claim waits for another attempt after a flush has timed out.
+fn may_keep_flushing(claim: &NodeClaim, now: jiff::Timestamp) -> bool {
+    let deleted_at = claim.metadata.deletion_timestamp.as_ref();
+    claim.status.rental.is_some() && deleted_at.is_some_and(|time| now.duration_since(time.0) < MAX_RENTED_FLUSH_TIME)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_rented_node_gets_ten_minutes_to_flush() {
+        let at_minute = |minute: i64| jiff::Timestamp::from_second(minute * 60).unwrap();
+        let mut claim = NodeClaim::default();
+        claim.metadata.deletion_timestamp = Some(Time(at_minute(0)));
+        assert!(!may_keep_flushing(&claim, at_minute(1)));
+        claim.status.rental = Some(Default::default());
+        assert!(may_keep_flushing(&claim, at_minute(9)));
+        assert!(!may_keep_flushing(&claim, at_minute(10)));
     }
 }

@@ -85,6 +85,7 @@ impl Clusters {
             .store()
             .add_index(NODE_INDEX, |claim| vec![node_index_key(&claim.spec.logical_cluster, &claim.spec.node_name)]);
         let (claim_store, index) = (claims.store().clone(), cluster_index.clone());
+        let events = EventRecorder::start(&self.client, "cluster-autoscaler", EventOptions::default(), tasks);
         Controller::new("node-claims", controller_options)
             .primary(&claims)
             .watch(&nodes, move |change| {
@@ -100,10 +101,10 @@ impl Clusters {
                     nodes: nodes.clone(),
                     logical_clusters: self.logical_clusters,
                     provider: self.provider,
+                    events: events.clone(),
                     options: options.clone(),
                 }),
             );
-        let events = EventRecorder::start(&self.client, "cluster-autoscaler", EventOptions::default(), tasks);
         if let Some(archive) = options.logs.clone() {
             crate::logs::collector::spawn(&self.client, &self.informers, archive, events.clone(), tasks);
         }

@@ -14,6 +14,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The kernel throttles writers at this much unwritten data, so that flushing a volume is quick even on a slow network.
+const MAX_DIRTY_BYTES: u64 = 16 << 20;
 
 static DEVICES_BY_TOKEN: Mutex<BTreeMap<String, Device>> = Mutex::new(BTreeMap::new());
 
@@ -24,6 +26,9 @@ pub(super) fn open(token: &str) -> io::Result<PathBuf> {
     }
     let (server, runtime) = server_connection()?;
     let info = fetch_info(token)?;
+    if !info.read_only {
+        std::fs::write("/proc/sys/vm/dirty_bytes", MAX_DIRTY_BYTES.to_string())?;
+    }
     let (kernel_end, agent_end) = UnixStream::pair()?;
     agent_end.set_nonblocking(true)?;
     let task_token = token.to_owned();

@@ -62,7 +62,7 @@ async fn apply(output: Format, flags: &ActingAccountFlags, change: Change, other
         Change::Vouch => format!("{name} vouches for {subject}"),
         Change::RemoveVouch => format!("{name} does not vouch for {subject}"),
         Change::Associate => format!(
-            "{name} confirms {subject} as its agent\nthe agent must also name its operator; check with `identity show`"
+            "{name} confirms {subject} as its agent\n`identity show` tells whether the agent also names this operator"
         ),
         Change::Dissociate => format!("{subject} is not an agent of {name}"),
     })

@@ -97,9 +97,14 @@ impl Backend {
                 if spec == ClusterSpec::default() {
                     return self.get(name).await;
                 }
-                self.patch_spec(name, json!(spec)).await.with_context(|| {
-                    format!("cluster {name:?} was created with default settings; change them with `cluster update`")
-                })
+                let configured = self.patch_spec(name, json!(spec)).await;
+                if let Err(error) = &configured {
+                    // Otherwise the cluster could be used without its settings, such as a restrictive market policy.
+                    procedure(session, "deleteCluster", json!({"name": name})).await.with_context(|| {
+                        format!("{error:#}; cluster {name:?} has default settings, and could not be deleted again")
+                    })?;
+                }
+                configured
             }
         }
     }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// Distinguishes the Clusters that `dev down` stopped from those that their owners stopped.
 const RESUME_LABEL: &str = "socialweb.computer/resume-on-dev-up";
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Stops every cluster that has nodes, and waits until the server has flushed their volumes and released them.
 pub(super) async fn stop_clusters(environment: &Environment) -> Result<()> {

@@ -77,6 +77,10 @@ fn invalid_settings_are_rejected() -> Result<()> {
         let body = String::from_utf8_lossy(&response.body);
         assert!(response.status == 400 && body.contains(message), "{spec}: {body}");
     }
+    market.cli.run("cluster create oversized --node-provider market --cpus 64")?.expect_error("at most")?;
+    e2e::until("the removal of the rejected cluster", e2e::WAIT_TIMEOUT, || {
+        Ok(!market.cli.run("cluster list")?.ok()?.contains("oversized"))
+    })?;
     let update = format!("cluster update {CLUSTER} --market-policy policy.yaml");
     market.cli.run(&update)?.expect_error("cannot read the file")?;
     let workflow = "jobs: {decide: {steps: [{uses: tangy/policy-open@v1}], outputs: {allow: 'true'}}}";

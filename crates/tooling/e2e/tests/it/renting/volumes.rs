@@ -1,0 +1,44 @@
+//! A node that is rented from another host writes its persistent volumes over the network.
+
+use super::{CLUSTER, start_market};
+use anyhow::Result;
+
+const WRITER: &str = r#"
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 64Mi}}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: writer}
+spec:
+  selector: {matchLabels: {app: writer}}
+  template:
+    metadata: {labels: {app: writer}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+      containers:
+        - {name: main, image: "localhost/busybox:1", command: [sleep, "9999"], volumeMounts: [{name: data, mountPath: /data}]}
+"#;
+
+#[test]
+fn a_volume_expands_and_keeps_unsynced_writes_when_the_cluster_stops_during_a_large_write() -> Result<()> {
+    let market = start_market(1, &[])?;
+    let kubectl = market.cluster(CLUSTER, &["--node-provider=market"])?;
+    let shell = |script: &str| kubectl.run(&["exec", "deployment/writer", "--", "sh", "-c", script]);
+    kubectl.apply(WRITER)?;
+    kubectl.wait(&["deployment/writer"], "--for=condition=Available")?;
+    kubectl.apply(&WRITER.replace("64Mi", "256Mi"))?;
+    kubectl.until("pvc/data", |claim| claim["status"]["capacity"]["storage"] == "256Mi")?;
+
+    shell("dd if=/dev/zero of=/data/large bs=1M count=150 >/dev/null 2>&1 & sleep 2; echo kept >/data/note")?.ok()?;
+    market.cli.run(&format!("cluster stop {CLUSTER}"))?.ok()?;
+    market.wait_for_no_machines()?;
+    market.cli.run(&format!("cluster start {CLUSTER}"))?.ok()?;
+    e2e::until("a running replacement Pod", e2e::WAIT_TIMEOUT, || Ok(shell("true")?.ok().is_ok()))?;
+    assert_eq!(shell("cat /data/note")?.ok()?.trim(), "kept");
+    market.cli.run(&format!("cluster delete {CLUSTER}"))?.ok()?;
+    market.teardown()
+}
