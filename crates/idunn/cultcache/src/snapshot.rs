@@ -32,7 +32,7 @@ impl Generation {
         Ok(Self { _file: Arc::new(file), metadata })
     }
 
-    /// Returns whether `current` describes this generation, unmodified.
+    /// Returns whether `current` describes this version of the file, unmodified.
     pub(crate) fn matches(&self, current: &Metadata) -> bool {
         let fingerprint = |metadata: &Metadata| {
             (metadata.dev(), metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec())

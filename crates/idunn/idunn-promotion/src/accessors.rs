@@ -2,6 +2,10 @@
 //!
 //! The fields and variants themselves keep their original names, which are part of the stable API. Code outside the
 //! module that defines a type should use the names here.
+//!
+//! The types belong to the state machine that deploys a *target* (a service or static site). A *transaction* is a
+//! command in progress, and its *candidate* is the new process. The candidate takes over the *write lease* (the
+//! exclusive right to write the service's data) and the *stable endpoint* (the proxy address that clients use).
 
 // The constants stand in for enum variants, also in patterns, so they are named like variants.
 #![allow(non_upper_case_globals)]
@@ -134,7 +138,7 @@ impl ReleaseSpec {
         self.release
     }
 
-    /// The plan's rollout parameters.
+    /// The settings for rolling out the release.
     #[must_use]
     pub fn policy(&self) -> RolloutPolicy {
         self.terms
@@ -331,7 +335,7 @@ impl Observed {
         self.apart = value;
     }
 
-    /// The list of expected processes that was last published for Odin.
+    /// The list of expected processes that was last published for Odin, the discovery service.
     #[must_use]
     pub fn registry(&self) -> &Observation<Vec<RegistryEntry>> {
         &self.projection

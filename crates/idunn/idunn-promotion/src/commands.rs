@@ -4,6 +4,9 @@
 //! A command is a `Request` while queued and a `Transaction` while running. A deployment starts a candidate process,
 //! which later takes over from the current one. Before the takeover, `cancel` aborts it without affecting the service.
 //! Afterwards only `expire` aborts it, which restores the old process.
+//!
+//! In error messages, "admitted" means deployed, the "write lease" is the exclusive right to write the service's data,
+//! and the "lifecycle brake" is the operator's switch that pauses automatic restarts.
 
 use super::transaction::abort;
 use super::{Failure, Operation, Outcome, Phase, Request, TargetState, Time, Transaction};
@@ -130,7 +133,8 @@ impl TargetState {
         }
         let tx = self.find_abortable(id)?;
         if tx.kind == Operation::Remove {
-            // Some resources may not be deleted yet. Clear `down`, so that the target is not reported as removed.
+            // Some resources may not be deleted yet. A target that is down and has no release counts as removed, so
+            // clear `down`.
             return Ok(Self { down: None, ..self.force_complete(operator, now) });
         }
         if tx.has_taken_over() && tx.kind != Operation::Down {

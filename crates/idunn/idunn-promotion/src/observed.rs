@@ -25,7 +25,8 @@ pub struct Versioned<T> {
 /// All observations of one target. Any of them may be missing, late or repeated.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
-    /// All of the target's processes known to the workload driver, including those not in the durable state.
+    /// All of the target's processes known to the process manager (such as systemd), including those not in the durable
+    /// state.
     pub processes: Observation<Vec<Process>>,
     /// The write lease.
     pub lease: Observation<WriteLease>,
@@ -167,7 +168,7 @@ pub enum Via {
 pub struct ReportedStatus {
     /// Its health.
     pub health: Health,
-    /// The epoch of the write lease that it holds.
+    /// The sequence number of the write lease that it holds.
     pub epoch: Option<u64>,
 }
 
@@ -187,7 +188,7 @@ pub enum Health {
 /// An unmet dependency of a release on another target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnmetDependency {
-    /// The required capability.
+    /// The name of the interface that another target must provide.
     pub capability: Name,
     /// Whether the dependency must be met before the process starts.
     pub before_start: bool,

@@ -32,12 +32,13 @@ pub(super) fn check_verdict(view: &View<'_>, tx: &Transaction) -> Result<(), Ste
     if tx.kind == Operation::Restart || view.observed.odin.is_none() {
         return Ok(());
     }
+    // `Unproven` means that the new process could not be confirmed, for the given reason.
     let abort = |reason: &str| abort_step(view, tx, Failure::Unproven(tx.phase, truncate_message(reason)));
     let wait_reason = match view.if_fresh(&view.observed.odin) {
         None => WaitReason::Unknown("Odin's report"),
         Some(Verdict::Unavailable(outage)) => {
             let wait_reason = WaitReason::Missing(outage.clone());
-            // Until the transaction takes over the target, the old process still serves, so waiting is harmless.
+            // The old process is still serving and writing, so waiting is harmless.
             if !tx.has_taken_over() {
                 return Err(extend_deadline(view, tx, Wait::on(wait_reason, RETRY_INTERVAL)));
             }

@@ -37,6 +37,7 @@ fn current_process_must_stop(state: &TargetState) -> bool {
     match rollout {
         _ if tx.kind == Operation::Restart => true,
         Some(Rollout::Overlap) => false,
+        // This strategy only has to stop the old process's writes. If it uses a lease, revoking that is enough.
         Some(Rollout::Fenced) => !current.release().policy().needs_lease(),
         Some(Rollout::StopFirst) | None => true,
     }
@@ -46,7 +47,8 @@ fn current_process_must_stop(state: &TargetState) -> bool {
 pub(super) fn clean_up_processes(view: &View<'_>) -> Option<Step> {
     let processes = view.if_fresh(&view.observed.processes)?;
     let current = view.state.current().map(|current| current.backend().instance);
-    // The daemon needs a process's files to find the route to it, so keep them until the route points elsewhere.
+    // The daemon needs a process's records on disk to find the route to it, so keep them until the route points
+    // elsewhere.
     let routed = view.if_fresh(&view.observed.route).copied().flatten().map(|backend| backend.instance);
     let must_keep_records = |instance: Digest| Some(instance) == current || Some(instance) == routed;
     let cleanup_effect = |process: &super::Process| match process.is_running() {
@@ -75,7 +77,7 @@ pub(super) fn first_runnable(view: &View<'_>, effects: impl Iterator<Item = Effe
     in_backoff.map(Step::Do)
 }
 
-/// Whether this target has a write lease at all.
+/// Returns whether the service needs a write lease or has ever had one. The lease's `epoch` counts the grants.
 pub(super) fn has_lease(state: &TargetState) -> bool {
     let mut releases =
         state.transactions().filter_map(|tx| tx.release()).chain(state.current().map(|current| current.release()));
@@ -183,7 +185,7 @@ pub(super) fn find_free_port(view: &View<'_>, port_count: u8) -> Result<u8, Step
     }
 }
 
-/// Returns the entries that the service discovery registry should have for this target.
+/// Returns the entries that the service discovery registry should have for this service.
 #[must_use]
 pub fn registry_entries(state: &TargetState) -> Vec<RegistryEntry> {
     desired_entries(state).collect()

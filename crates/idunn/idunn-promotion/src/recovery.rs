@@ -11,7 +11,7 @@ use super::{
 };
 use std::time::Duration;
 
-/// Number of restarts within an hour that opens an incident. Restarts continue regardless.
+/// Number of restarts within an hour that opens an incident (an alert for the operator). Restarts continue regardless.
 pub const CRASH_LOOP_THRESHOLD: usize = 6;
 
 const INITIAL_RESTART_BACKOFF: Duration = Duration::from_secs(5);
@@ -20,7 +20,7 @@ const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(300);
 /// Uptime after which the restart backoff is reset.
 pub(super) const STABLE_UPTIME: Duration = Duration::from_secs(600);
 
-/// Minimum interval between successful liveness probes. No timer is set for it: the next probe runs when the target is
+/// Minimum interval between successful liveness probes. No timer is set for it: the next probe runs when the service is
 /// next reconciled.
 const PROBE_PERIOD: Duration = Duration::from_secs(50);
 
@@ -50,12 +50,13 @@ pub(super) fn begin_restart(view: &View<'_>) -> Option<Step> {
             }
         }
     }
-    // Skip the backoff after a reboot or an aborted deployment, since the service did not crash.
+    // Skip the backoff after a reboot or an aborted deployment, since the service did not crash. `FailedAfterFencing`
+    // marks a deployment that was aborted after it began to displace this process.
     let was_aborted = |tx: &Transaction| matches!(tx.outcome, Some(Outcome::FailedAfterFencing(_)));
     let skip_backoff =
         current.serving_since().boot != view.now.boot || state.deployment.as_ref().is_some_and(was_aborted);
     Some(view.write_state(|state| {
-        // Revisions are never reused, so this ID is unique within the target.
+        // Revisions are never reused, so this ID is unique within the service.
         let id = format!("restart-{}", state.revision).parse().expect("`restart-<number>` is a valid name");
         if view.now.since(&current.serving_since()) >= STABLE_UPTIME {
             state.restarts.streak = 0;
@@ -63,6 +64,7 @@ pub(super) fn begin_restart(view: &View<'_>) -> Option<Step> {
         if still_running && !state.incidents.iter().any(|incident| incident.condition == Condition::Unresponsive) {
             state.incidents.push(Incident { condition: Condition::Unresponsive, opened: view.now });
         }
+        // Revoke the old process's exclusive right to write the service's data.
         state.clear_lease_holder(view.now);
         let mut tx = Transaction::new(state, id, Operation::Restart, String::new(), view.now);
         tx.phase = Phase::Starting;
@@ -84,8 +86,8 @@ enum Liveness {
     Failed,
 }
 
-/// Evaluates the liveness probes of a running process. They use its private address, so that a proxy failure cannot
-/// cause a restart.
+/// Evaluates the liveness probes of a running process. They use the process's own address, so that a proxy failure
+/// cannot cause a restart.
 fn check_liveness(view: &View<'_>, backend: Backend) -> Liveness {
     let send_probe = Liveness::Undecided(Step::Do(Effect::probe(backend, Via::Private)));
     let mut probes = view.observed.probe_results().iter().map(|probe| probe.value());

@@ -2,6 +2,9 @@
 //!
 //! The functions perform no I/O: they read the stored state and the observed symlink from a `View` and return the
 //! daemon's next `Step`. An `Err` also carries a step, so that `?` can return it early.
+//!
+//! A `Transaction` is the deployment or rollback in progress. The outcome `FailedBeforeFencing` means that it failed
+//! without changing what is served.
 
 use super::transaction::{abort_step, enforce_deadline, take_over_target};
 use super::view::{POLL_INTERVAL, View};
@@ -57,7 +60,7 @@ pub(super) fn advance_aborting(view: &View<'_>, tx: &Transaction, release: Relea
 }
 
 /// Completes the transaction successfully and records `release` as the current release. Redeploying the current release
-/// keeps the existing rollback target.
+/// keeps the existing previous release for a rollback.
 fn commit(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> Step {
     view.write_transaction(tx, |state, tx| {
         tx.enter_phase(Phase::Complete, view.now);
@@ -65,7 +68,7 @@ fn commit(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> Step {
         let replaced = state.site.filter(|site| site.current().id() != release.id());
         let previous = replaced.map(|replaced| replaced.current()).or(state.site.and_then(|site| site.previous()));
         state.site = Some(Site::new(release, previous, view.now));
-        // If the target used to be a service, retire that service.
+        // If a long-running service was deployed under this name before, retire that service.
         state.set_current(None);
         state.set_down_since(None);
         take_over_target(view, state, tx);

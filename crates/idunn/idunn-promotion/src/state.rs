@@ -8,6 +8,8 @@
 //! 4. Records the candidate as the process in service.
 //!
 //! A static site has no process. Deploying it only switches a symlink to the new release.
+//!
+//! Some names are fixed by the stable API: *sealed* refers to a built release, and *admitted* means put into service.
 
 use super::Time;
 use cultcache::Record;

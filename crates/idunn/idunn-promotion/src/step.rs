@@ -64,7 +64,7 @@ pub enum Effect {
     Withdraw,
     /// Switch a static site's symlink to this release, after copying any operator-supplied file next to it.
     Flip(Digest),
-    /// Replace the registry published for Odin.
+    /// Replace the registry published for Odin, the discovery service.
     Publish(Vec<RegistryEntry>),
 }
 
@@ -78,7 +78,8 @@ impl Effect {
     }
 }
 
-/// One process in the registry: the list of expected processes published for Odin, the discovery service.
+/// One process in the registry: the list of expected processes published for Odin, the discovery service. Status
+/// messages call this list the projection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RegistryEntry {
     /// Its release.
@@ -87,7 +88,7 @@ pub struct RegistryEntry {
     pub instance: Digest,
     /// Whether the process has been seen running. The signed record of its start is published only after that.
     pub activated: bool,
-    /// The epoch of its write lease, if it holds one.
+    /// The sequence number of its write lease, if it holds one.
     pub epoch: Option<u64>,
 }
 

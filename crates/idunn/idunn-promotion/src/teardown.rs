@@ -1,4 +1,6 @@
-//! The `Down` and `Remove` transactions, which stop a service and delete a target's remaining resources.
+//! The operator commands `Down`, which stops a service, and `Remove`, which deletes the remaining resources of a
+//! *target* (a service or static site). A `Transaction` is such a command in progress. Its outcome is
+//! `FailedBeforeFencing` if it fails before it affects the running process.
 //!
 //! `Down` goes through the phases `Draining` and `Stopping`, and `Remove` has the single phase `Removing`. These
 //! functions only update the stored state and wait; other reconcilers stop the processes and remove the proxy route.

@@ -3,11 +3,14 @@
 //!
 //! `submit` queues a command, and its second argument is the queue's capacity. A deployment can be cancelled until it
 //! has taken over from the old process; after that, only `expire` aborts it.
+//!
+//! The tests use one *target* (a service or static site), `lantern`, and one operator, `ann`.
 
 use super::*;
 use idunn_runtime::{Digest, Name};
 use std::time::Duration;
 
+/// Returns a time `up_seconds` after the boot with the ID `boot`, at which the wall clock shows `unix_seconds`.
 fn timestamp(boot: &str, up_seconds: u64, unix_seconds: u64) -> Time {
     Time { boot: Digest::of(boot), up_millis: up_seconds * 1000, unix_millis: unix_seconds * 1000 }
 }
@@ -72,6 +75,7 @@ fn invalid_commands_are_rejected_with_a_suggested_fix() {
     let queued = state.submit(request("up-1", Operation::Deploy), 1).unwrap();
     assert_eq!(queued.submit(request("up-1", Operation::Deploy), 1), Err(CommandRejected::Repeated(name("up-1"))));
     assert_eq!(queued.submit(request("up-2", Operation::Deploy), 1), Err(CommandRejected::Full(1)));
+    // `NotStatic` means that there is no release to roll back.
     assert_eq!(state.submit(request("up-2", Operation::Rollback), 1), Err(CommandRejected::NotStatic(name("lantern"))));
     assert_eq!(queued.cancel(&name("up-2"), "ann", now), Err(CommandRejected::Unknown(name("up-2"))));
     assert_eq!(queued.cancel(&name("up-1"), "ann", now).unwrap().queue, []);
@@ -79,6 +83,7 @@ fn invalid_commands_are_rejected_with_a_suggested_fix() {
     let mut started = after_next_step(&queued, now);
     assert_eq!(started.revision, queued.revision + 1);
     assert_eq!(started.expire(&name("up-1"), "ann", Writes::Accept, now), Err(CommandRejected::NotTaken(name("up-1"))));
+    // Simulate a takeover (also called fencing), after which the new process may have written data.
     let tx = started.deployment.as_mut().unwrap();
     tx.phase = Phase::AwaitingReady;
     tx.set_took_over_at(Some(now));
@@ -89,6 +94,7 @@ fn invalid_commands_are_rejected_with_a_suggested_fix() {
     let aborted = started.expire(&name("up-1"), "ann", Writes::Accept, now).unwrap();
     let outcome = aborted.deployment.as_ref().unwrap().outcome.clone();
     assert_eq!(outcome, Some(Outcome::FailedAfterFencing(Failure::Cancelled("ann".to_owned()))));
+    // `Ending` means that the deployment is already aborting.
     assert_eq!(aborted.cancel(&name("up-1"), "ann", now), Err(CommandRejected::Ending(name("up-1"))));
 }
 
@@ -108,6 +114,7 @@ fn deployed(product: TargetType, now: Time) -> TargetState {
     let backend = Backend::new(Digest::of("process"), 0);
     let is_service = product == TargetType::Service;
     TargetState {
+        // The process in service.
         admitted: is_service.then_some(DeployedInstance::new(backend, release, now)),
         site: (!is_service).then_some(Site::new(release, None, now)),
         ..TargetState::new(name("lantern"), now)
@@ -134,6 +141,7 @@ fn down_is_revalidated_when_it_starts() {
 
     let later = timestamp("a", 1, 1);
     let already_down = start_down(&TargetState { down: Some(later), ..deployed(TargetType::Service, now) });
+    // `Over` means that the command has already completed.
     assert_eq!(already_down.cancel(&name("down-2"), "ann", now), Err(CommandRejected::Over(name("down-2"))));
     assert_eq!(
         (already_down.down_since(), already_down.deployment.unwrap().outcome),

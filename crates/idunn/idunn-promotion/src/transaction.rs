@@ -2,9 +2,10 @@
 //! function reads a `View` (the stored state and observations of the host) and returns the daemon's next step in one
 //! phase.
 //!
-//! A deployment builds a release and starts a new process, the *candidate*. It then *takes over* from the current
-//! process: first the write lease (the exclusive right to write the service's data) moves to the candidate, and then
-//! the proxy's route. Odin is the discovery service, which may have to confirm the candidate.
+//! A deployment builds a release of a *target* (a service or static site) and starts a new process, the *candidate*. It
+//! then *takes over* from the current process: first the write lease (the exclusive right to write the service's data)
+//! moves to the candidate, and then the proxy's route. Odin is the discovery service, which may have to confirm the
+//! candidate.
 
 use super::reconcile::{self, find_free_port};
 use super::view::{POLL_INTERVAL, Status, View};
@@ -20,7 +21,7 @@ use std::time::Duration;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const OVERDUE_PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Maximum length of a driver's error message in the durable state.
+/// Maximum length of an error message in the durable state.
 const MAX_MESSAGE_CHARS: usize = 2048;
 
 /// How long a probe result is valid.
@@ -104,6 +105,7 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
 /// Both variants carry the next step. `Err` exists so that an unmet precondition can return early with `?`.
 type PhaseResult = Result<Step, Step>;
 
+/// Starts the build and waits until it yields a finished (`Sealed`) release.
 fn advance_build(view: &View<'_>, tx: &Transaction) -> PhaseResult {
     let build = view.if_fresh(&view.observed.build).filter(|build| build.transaction == tx.id);
     Ok(match build.map(|build| &build.progress) {
@@ -319,7 +321,7 @@ fn advance_complete(view: &View<'_>, tx: &Transaction) -> PhaseResult {
     Ok(view.write_state(|state| *state.transaction_mut(tx.kind) = None))
 }
 
-/// Truncates a driver's error message for storage.
+/// Truncates an error message for storage.
 pub(super) fn truncate_message(text: &str) -> String {
     text.chars().take(MAX_MESSAGE_CHARS).collect()
 }
@@ -401,7 +403,7 @@ fn check_route(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
     }
 }
 
-/// Checks that the candidate is ready, through the stable endpoint if it has one.
+/// Checks that the candidate is ready, through the proxy if the service has a route.
 fn check_serving(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> Result<(), Step> {
     if policy.has_route() && view.if_fresh(&view.observed.route) != Some(&tx.candidate_backend()) {
         return Err(enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL))?);
@@ -416,6 +418,7 @@ fn is_warm(policy: RolloutPolicy, report: ReportedStatus) -> bool {
         && (report.health == Health::Warming || (!policy.needs_lease() && report.health == Health::Active))
 }
 
+/// Returns whether the candidate is serving and, if it needs the write lease, holds the latest grant (`epoch`).
 fn is_ready(view: &View<'_>, policy: RolloutPolicy, report: ReportedStatus) -> bool {
     report.health == Health::Active && report.lease_epoch() == policy.needs_lease().then_some(view.state.lease.epoch)
 }

@@ -1,7 +1,8 @@
 //! A stateless UDP service that replies to every datagram with the time. `clock --alone 127.0.0.1:8080` runs it without
 //! Idunn.
 //!
-//! Idunn is the deployment daemon. It assigns the listening address, and sends its health probes to the same socket.
+//! Idunn is the deployment daemon. It builds the service from a *recipe* file, assigns the listening address, and sends
+//! its health probes to the same socket.
 
 use idunn_runtime::{Health, Service, Termination, unix_millis};
 use std::error::Error;

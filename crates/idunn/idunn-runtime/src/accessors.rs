@@ -2,6 +2,8 @@
 //!
 //! The fields and variants themselves keep their original names, which are part of the stable API. Code outside the
 //! module that defines a type should use the names here.
+//!
+//! Idunn is the deployment daemon. An *instance* is one process that it starts, which gets its own signing key.
 
 // The constants stand in for enum variants, also in patterns, so they are named like variants.
 #![allow(non_upper_case_globals)]

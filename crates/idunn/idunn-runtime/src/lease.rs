@@ -50,7 +50,7 @@ pub struct WriteGuard {
 
 impl WriteGuard {
     /// Returns the digest of the lease. If it differs from that of the previous write, another process may have written
-    /// in between, so reload the state first.
+    /// in between, so reload the service's data first.
     #[must_use]
     pub fn lease(&self) -> Digest {
         self.lease

@@ -1,4 +1,7 @@
 //! The client side of health probes: sends a challenge (a nonce) to a service and reads its signed health report.
+//!
+//! `target` is the name under which Idunn, the deployment daemon, manages the service. The "recipe" in an error message
+//! is the service's build and run configuration.
 
 use crate::Name;
 use crate::records::HealthReport;
@@ -104,7 +107,7 @@ fn exchange_datagrams(address: SocketAddr, mut request: Vec<u8>, deadline: Insta
     }
 }
 
-/// Like [`request_health_report`], but over the Unix socket of a service that has no route.
+/// Like [`request_health_report`], but over the Unix socket of a service that has no network endpoint.
 ///
 /// # Errors
 /// If no valid response arrives in time.

@@ -8,6 +8,9 @@
 //!
 //! The *recipe* is the file in the service's repository that says how to build and run it. The *plan* combines the
 //! recipe with the host's configuration for one deployment.
+//!
+//! Field and schema names use the protocol's terms: *expected* is the process spec, *activation* is the certificate,
+//! and *presence* is the health report. An *identity* is the fingerprint of a public key.
 
 use crate::signing::{IdentityId, PublicKey, Role, SigningKey};
 use crate::{Digest, Name};
@@ -55,7 +58,7 @@ pub enum Transport {
     Tcp,
     /// Anything over UDP.
     Udp,
-    /// CultNet's reliable datagrams.
+    /// Reliable datagrams over UDP, as defined by the CultNet messaging protocol.
     Rudp,
     /// No endpoint that Idunn routes to.
     Private,
@@ -192,7 +195,7 @@ pub struct ProcessSpec {
     pub runtime: Name,
     /// The identity that must sign its health report.
     pub signer: IdentityId,
-    /// The contract that defines its health states.
+    /// A name from the recipe that identifies what the service's health states mean.
     pub health_contract: Name,
     /// Digest of the executable.
     pub artifact: Digest,
@@ -451,11 +454,11 @@ pub struct HealthReport {
     pub bound_endpoint: Option<String>,
     /// The capabilities that it provides.
     pub capabilities: BTreeSet<Capability>,
-    /// The contract that defines its health states.
+    /// A name from the recipe that identifies what the service's health states mean.
     pub health_contract: Name,
     /// The reported health.
     pub state: Health,
-    /// The challenge's nonce, followed by the service's status message. At most 512 bytes.
+    /// The probe's nonce, followed by the service's status message. At most 512 bytes.
     pub detail: String,
     /// Digest of the [`Lease`] under which it can write now.
     pub lease: Option<Digest>,

@@ -106,8 +106,8 @@ impl Service {
         detail.clone_into(&mut status.detail);
     }
 
-    /// Handles a health probe, given as the body of a `POST` to [`PROBE_PATH`](crate::PROBE_PATH) or as a frame's
-    /// payload.
+    /// Handles a health probe, given as the body of a `POST` to [`PROBE_PATH`](crate::PROBE_PATH) or as the payload of
+    /// a length-prefixed frame.
     ///
     /// # Errors
     /// If the request is invalid. An HTTP service should respond with status 400.
@@ -124,8 +124,8 @@ impl Service {
         self.answer(datagram).ok().filter(|response| response.len() <= datagram.len())
     }
 
-    /// Serves health probes on a Unix socket, in a background thread. Does nothing for a routed service, which
-    /// handles them on its own listener.
+    /// Serves health probes on a Unix socket, in a background thread. Does nothing for a service behind Idunn's proxy,
+    /// which handles them on its own listener.
     ///
     /// # Errors
     /// If the socket or the thread cannot be created.
@@ -164,6 +164,8 @@ impl Service {
 }
 
 impl Identity {
+    /// Builds a report that echoes the probe's nonce and identifies this process by the spec and certificate that Idunn
+    /// gave it. Both the service's long-lived key and this process's own key sign the report.
     fn sign_report(&self, nonce: &str, lease: Option<Digest>) -> HealthReport {
         let (spec, certificate) = (self.startup_config.bundle.spec(), self.startup_config.bundle.certificate());
         let (health, detail, sequence) = {

@@ -4,6 +4,9 @@
 //! environment variables below. The service signs its health reports with two keys: its long-lived key and the instance
 //! key, which is unique to this process. A *routed* service receives traffic through Idunn's proxy. The *write lease*
 //! names the one process that may write the service's data.
+//!
+//! Names and messages use the protocol's terms: the *activation* is the process's certificate, the *activation key* is
+//! the instance key, an *incarnation* is a release with its configuration, and *presence* refers to health reports.
 
 use crate::records::{InstanceCertificate, ProcessSpec};
 use crate::signing::{KeyFileError, Role, SigningKey};
@@ -172,7 +175,7 @@ impl StartupConfig {
         .validated()
     }
 
-    /// Checks consistency early, which gives a clearer error than a failed challenge later.
+    /// Checks consistency early, which gives a clearer error than a failed health probe later.
     pub(crate) fn validated(self) -> Result<Self, StartupConfigError> {
         let (spec, certificate) = (self.bundle.spec(), self.bundle.certificate());
         let problem = if self.activation_key.id() != certificate.signer {

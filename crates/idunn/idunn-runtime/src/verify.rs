@@ -3,6 +3,9 @@
 //! The caller sends a `Challenge`, puts the values that it expects in a `ReportVerifier`, and checks the response with
 //! it. A report has two signatures: one by the service's long-lived key, whose public half is the trust anchor, and one
 //! by a key unique to the process, whose public half is in the process's certificate.
+//!
+//! Check names and messages use the protocol's terms: *activation* is the certificate, *presence* is the report, and
+//! the *question* is the challenge.
 
 use crate::Digest;
 use crate::records::{Capability, HealthReport, InstanceCertificate, ProcessSpec, TrustAnchor};
@@ -51,7 +54,7 @@ impl Default for Limits {
 pub struct ReportVerifier<'a> {
     /// The release and configuration that the process should be running.
     pub expected: &'a ProcessSpec,
-    /// The record that was issued when the process was started.
+    /// The certificate that the deployment daemon issued when it started the process.
     pub activation: &'a InstanceCertificate,
     /// The trusted service key.
     pub anchor: &'a TrustAnchor,
@@ -99,6 +102,8 @@ impl ReportVerifier<'_> {
         findings.0
     }
 
+    /// Checks that the certificate belongs to the process spec, and that the report repeats the values of both and
+    /// names the expected write lease.
     fn check_identity(&self, report: &HealthReport, findings: &mut Findings) {
         let (spec, certificate) = (self.expected, self.activation);
         let digest = spec.digest();
@@ -121,6 +126,7 @@ impl ReportVerifier<'_> {
 
     fn check_signatures(&self, report: &HealthReport, findings: &mut Findings) {
         let (spec, certificate, anchor) = (self.expected, self.activation, self.anchor);
+        // Apart from its expiry, the anchor must equal one created for this service and key.
         let canonical =
             TrustAnchor::for_service(spec.target.clone(), spec.runtime.clone(), anchor.public_key, anchor.bound_at);
         if *anchor != (TrustAnchor { expires_at: anchor.expires_at, ..canonical }) {
@@ -173,6 +179,7 @@ impl ReportVerifier<'_> {
         findings.check_eq("challenge", &challenge.nonce.as_str(), &echoed_nonce);
     }
 
+    /// Checks that the process offers every interface (capability) in its spec, with at least the required capacity.
     fn check_capabilities(&self, report: &HealthReport, findings: &mut Findings) {
         let same_interface = |one: &Capability, other: &Capability| {
             (&one.capability, &one.schema, &one.compatibility)

@@ -2,6 +2,9 @@
 //!
 //! The fields and variants themselves keep their original names, which are part of the stable API. Code outside the
 //! module that defines a type should use the names here.
+//!
+//! A *target* is a service or static site that Idunn deploys. A *capability* is a named interface that one service
+//! provides to others, and an *external provider* is one that Idunn does not run.
 
 // The constants stand in for enum variants, also in patterns, so they are named like variants.
 #![allow(non_upper_case_globals)]
@@ -25,7 +28,7 @@ impl crate::odin::RegisteredInstance {
         &mut self.expected
     }
 
-    /// The certificate, once the workload driver has observed the process.
+    /// The daemon's certificate for the process's key, once the process has been seen running.
     #[must_use]
     pub fn certificate(&self) -> &Option<InstanceCertificate> {
         &self.activation
@@ -189,7 +192,7 @@ impl crate::daemon::Options {
         self.builds_waiting
     }
 
-    /// The maximum size of an external input.
+    /// The maximum size of a file that is downloaded for a build.
     #[must_use]
     pub fn max_input_bytes(&self) -> u64 {
         self.most_input_bytes

@@ -32,7 +32,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Directories and limits for builds.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The parent of each deployment's workspace. The sandboxes' users must be able to traverse its ancestors.
+    /// The parent of each deployment's workspace (its build directory). The sandboxes' users must be able to traverse
+    /// its ancestors.
     pub workspaces: PathBuf,
     /// The directory with one log per deployment.
     pub logs: PathBuf,
@@ -40,7 +41,7 @@ pub struct Options {
     pub retain_logs: usize,
     /// The repository mirrors.
     pub sources: Sources,
-    /// The external inputs.
+    /// The cache of files that builds download.
     pub inputs: Inputs,
     /// The parent cgroup of steps. Without it, per-process rlimits apply.
     pub cgroups: Option<Cgroups>,
@@ -134,8 +135,8 @@ impl Builds {
 
     /// Queues the build of a deployment, unless it is already queued, running or complete. A failed build is retried.
     ///
-    /// The new release must be compatible with the state of the `current` release. If the inputs are unchanged, the
-    /// result is the `current` release, unless `force` is set.
+    /// The new release must be compatible with the stored data of the `current` release. If the inputs are unchanged,
+    /// the result is the `current` release, unless `force` is set.
     ///
     /// # Errors
     /// Fails if the queue is full or no thread can be spawned.

@@ -50,9 +50,9 @@ use target::Reconciler;
 pub struct Options {
     /// The base directories.
     pub paths: Paths,
-    /// The name of this host in bindings.
+    /// The name of this host in the targets' configuration files.
     pub node: String,
-    /// The path of `idunn-keeper`.
+    /// The path of `idunn-keeper`, the helper executable that monitors services and proxies their traffic.
     pub keeper: PathBuf,
     /// The host's nginx setup.
     pub nginx: NginxOptions,
@@ -68,11 +68,11 @@ pub struct Options {
     pub builds_at_once: usize,
     /// The maximum number of queued builds.
     pub builds_waiting: usize,
-    /// The maximum size of an external input.
+    /// The maximum size of a file that is downloaded for a build.
     pub most_input_bytes: u64,
     /// The number of build logs to keep.
     pub retain_logs: usize,
-    /// The number of past transactions and incidents to keep.
+    /// The number of past deployments, restarts and incidents to keep.
     pub retain_history: usize,
 }
 

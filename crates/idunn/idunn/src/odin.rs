@@ -47,7 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-/// The capability that a managed Odin provides.
+/// The named interface (capability) that Odin provides when it runs as a separate service.
 pub(crate) const CAPABILITY: &str = "odin.verse-rendezvous";
 
 /// A snapshot of all instances on a host.
@@ -120,7 +120,7 @@ impl<'a> Registry<'a> {
         statuses
     }
 
-    /// Resolves the required dependencies of a plan.
+    /// Resolves the required dependencies in a release's configuration.
     #[must_use]
     pub fn resolve(&self, prober: &Prober, plan: &Plan) -> Vec<ResolvedDependency> {
         let (mut dependencies, external) = (instance::dependencies(plan), external_providers(plan));

@@ -1,8 +1,8 @@
 //! Assembles, installs, verifies and removes releases. A release is the build output of a service or site (a target).
 //!
-//! A build copies the artifacts that the repository's recipe lists into a directory, and writes a manifest with their
-//! digests. The manifest's own digest is the release's ID. The daemon then installs the directory atomically and
-//! read-only.
+//! A build copies the artifacts that the repository's build instructions (recipe) list into a directory, and writes a
+//! manifest with their digests. The manifest's own digest is the release's ID. The daemon then installs the directory
+//! atomically and read-only.
 
 mod content;
 pub mod instance;
@@ -38,7 +38,7 @@ pub struct Manifest {
     pub plan: Digest,
     /// The source commit.
     pub revision: Revision,
-    /// The digest of each external input, by ID.
+    /// The digest of each file that was downloaded for the build, by ID.
     pub inputs: Vec<(Name, Digest)>,
     /// The artifacts.
     pub artifacts: Vec<ManifestArtifact>,

@@ -1,8 +1,8 @@
 //! Idunn's persistent records: target states, built releases, history, incidents and brakes (switches that pause
 //! deployments or restarts).
 //!
-//! Files are replaced atomically. The daemon and the CLI update a target's record by compare-and-swap. Large immutable
-//! data is stored separately, in one file per release.
+//! Files are replaced atomically. The daemon and the CLI update the record of a target (a service or static site) by
+//! compare-and-swap. Large immutable data is stored separately, in one file per release.
 
 pub mod brakes;
 pub(crate) mod exit_log;

@@ -1,4 +1,4 @@
-//! Workload drivers, which start, observe and stop the processes of services.
+//! Workload drivers, which start, observe and stop the processes of services. An *instance* is one start of a service.
 //!
 //! Every call is idempotent per instance ID, and none waits for a service: the caller repeats `stop` until
 //! [`Workload::observe`] reports the exit. An error means that the state is unknown, never that a process has exited.

@@ -21,11 +21,12 @@ struct Scenario {
     expected: FinalState,
 }
 
+/// A service that writes no data, and so needs no lease (the exclusive right to write).
 fn stateless_policy() -> RolloutPolicy {
     RolloutPolicy { leased: false, ..stateful_policy() }
 }
 
-/// A service with no route, of which only one process may run.
+/// A service that is not behind the proxy, of which only one process may run.
 fn worker_policy() -> RolloutPolicy {
     RolloutPolicy { routed: false, rollout: Rollout::StopFirst, ..stateful_policy() }
 }
@@ -174,6 +175,7 @@ const SCENARIOS: [Scenario; 20] = [
         initial_releases: &[GOOD],
         action: |sim| {
             deploy(sim, Behavior::NeverReady, stateful_policy());
+            // The old process had lease 1, so a later lease belongs to the candidate.
             sim.run_until(|world| world.lease_record.is_some_and(|lease| lease.epoch > 1));
             expire(sim, Writes::Accept);
         },

@@ -71,6 +71,7 @@ fn replay(seed: u64) {
 #[test]
 fn simulation_detects_injected_bugs() {
     for (bug, expected) in [
+        // Each bug is paired with part of the message of the check that must catch it.
         (DriverBug::HidesHeldLock, "two processes can write"),
         (DriverBug::FakesProbeResults, "which is unverified"),
         (DriverBug::HidesStaleRoute, "which is unverified"),

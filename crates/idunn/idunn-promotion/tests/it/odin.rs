@@ -2,7 +2,7 @@
 //!
 //! Release 0 is in service, and the *candidate* is the process of release 1. The old process loses the right to write
 //! in the `Fencing` phase, and the candidate gets it in `Leasing`. From then on the candidate may have written data, so
-//! only an operator can roll back.
+//! only an operator can roll back. That right is the *lease*, and the *route* is the proxy's backend.
 
 use crate::schedule::Simulation;
 use crate::verification::{deploy, deployment, run_until_phase, unmet_dependency, with_deployed_release};
@@ -22,7 +22,7 @@ fn running_but_not_ready() -> Verdict {
     Verdict::Present(String::new())
 }
 
-/// Deploys a second release, gives Odin this verdict from `phase` on, and runs past all deadlines.
+/// Deploys a second release, makes Odin return this verdict from `phase` on, and runs past all deadlines.
 fn deploy_with_verdict(phase: Phase, verdict: Verdict) -> Simulation {
     let mut sim = with_deployed_release(stateful_policy());
     sim.world.verdict = Some(Verdict::Ready);

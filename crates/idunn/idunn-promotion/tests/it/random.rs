@@ -1,4 +1,4 @@
-//! A seeded random number generator, so that a seed produces the same schedule on every machine.
+//! A seeded random number generator, so that a seed produces the same sequence of simulated events on every machine.
 
 /// SplitMix64.
 pub(super) struct Random(pub(super) u64);

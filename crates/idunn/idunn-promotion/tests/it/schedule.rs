@@ -18,14 +18,16 @@ const MAX_STEPS_TO_CONVERGE: usize = 3000;
 /// More effects than this without a state change or a wait count as a busy loop.
 const MAX_CONSECUTIVE_EFFECTS: u32 = 12;
 
-/// Counts transaction outcomes, to check the simulation's coverage.
+/// Counts the outcomes of transactions (commands and automatic restarts), to check the simulation's coverage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stats {
     pub(super) deployed: u32,
     pub(super) sites_deployed: u32,
+    /// Failures before fencing, the point at which the old process must stop writing.
     pub(super) failed_before_fencing: u32,
     pub(super) failed_after_fencing: u32,
     pub(super) restarted: u32,
+    /// Restarts that a deployment replaced.
     pub(super) superseded: u32,
     pub(super) unchanged: u32,
     pub(super) down: u32,
@@ -77,9 +79,9 @@ pub(super) enum Fault {
     None,
     CrashBefore,
     CrashAfter,
-    /// The step has no effect, and the driver reports an error.
+    /// The step has no effect, and the host reports an error.
     Fails,
-    /// The step takes effect, but the driver reports an error.
+    /// The step takes effect, but the host reports an error.
     FailsAfterApplying,
 }
 
@@ -233,7 +235,8 @@ impl Simulation {
             self.log(|_| "operator: expire".to_owned());
             self.world.state = state;
         } else {
-            // Only an operator may kill a hung restart candidate, because it could just be slow to start.
+            // Only an operator may kill a hung process that a restart has just started, because it could just be slow
+            // to start.
             self.world.kill_hung_processes();
         }
     }
@@ -297,7 +300,7 @@ fn random_fault(sim: &mut Simulation, step: &Step) -> Fault {
     }
 }
 
-/// Cancels or expires the transaction in progress.
+/// Cancels the transaction in progress or, if it is too late for that, forces it to abort with `expire`.
 fn cancel_or_expire(sim: &mut Simulation) {
     let Some(id) = sim.world.active_transaction().map(|tx| tx.id.clone()) else { return };
     let writes = if sim.random.one_in(2) { Writes::Accept } else { Writes::Refuse };
@@ -338,6 +341,8 @@ fn inject_host_fault(sim: &mut Simulation) {
     }
 }
 
+/// Chooses whether the service is behind the proxy (`routed`), whether it needs exclusive write access to its data
+/// (`leased`), and how many ports its processes can use (`slots`).
 fn random_policy(random: &mut Random) -> RolloutPolicy {
     let rollouts = [Rollout::Fenced, Rollout::Fenced, Rollout::Overlap, Rollout::StopFirst];
     RolloutPolicy {

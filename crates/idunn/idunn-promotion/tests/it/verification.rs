@@ -2,7 +2,11 @@
 //!
 //! Each test deploys a service on a simulated host. The *candidate* is the process that a deployment starts, the
 //! *lease* is the exclusive right to write data, and the *route* is the proxy's backend. An operator pauses deployments
-//! with the deployment brake, and automatic restarts with the lifecycle brake.
+//! with the deployment brake, and automatic restarts with the lifecycle brake. The wait reasons for these two switches
+//! are `Stopped` and `Braked` respectively.
+//!
+//! A deployment's main phases are `Starting`, `Warming` (the candidate must answer a probe), `Fencing` (the old process
+//! loses the lease), `Leasing` (the candidate gets it), `AwaitingReady` and `Routing`.
 
 use crate::schedule::{Fault, Simulation};
 use crate::world::{Behavior, DriverBug, operator_brake, stateful_policy};
@@ -35,7 +39,8 @@ pub(super) fn run_until_phase(sim: &mut Simulation, phase: Phase) {
     sim.run_until(|world| world.state.deployment.as_ref().is_some_and(|tx| tx.phase == phase));
 }
 
-/// An unmet dependency on the capability `entries`.
+/// An unmet dependency on another service's interface, `entries`. With `before_start`, it blocks the candidate's start;
+/// otherwise it blocks only the takeover from the old process.
 pub(super) fn unmet_dependency(before_start: bool) -> UnmetDependency {
     UnmetDependency { capability: "entries".parse().unwrap(), before_start, why: String::new(), help: None }
 }
@@ -74,7 +79,7 @@ fn process_is_registered_as_started_only_after_it_is_observed() {
     let mut sim = with_deployed_release(stateful_policy());
     deploy(&mut sim, Behavior::Good, stateful_policy());
     run_until_phase(&mut sim, Phase::Starting);
-    // The candidate is published only once it has an address.
+    // The candidate is published for service discovery only once it has an address.
     for _ in 0..100 {
         if deployment(&sim).port_index().is_some() {
             break;
@@ -103,6 +108,7 @@ fn stale_or_mismatched_probe_results_do_not_count_as_ready() {
     let old = sim.world.state.current().unwrap().backend().instance;
     let response = Ok(ReportedStatus { health: Health::Active, epoch: Some(sim.world.state.lease.epoch) });
     let expired = ProbeResult::new(deployment(&sim).instance, Via::Private, sent_at, response, 0);
+    // A probe result is valid for 30 seconds from when the probe was sent (`asked`).
     sim.world.advance_clock(Duration::from_secs(31));
     let current = ProbeResult { asked: sim.world.now, ..expired.clone() };
     let without_lease = Ok(ReportedStatus { health: Health::Active, epoch: None });
@@ -218,7 +224,7 @@ fn deployment_waits_for_a_lagging_proxy_and_reports_it() {
     let old = sim.world.route;
     deploy(&mut sim, Behavior::Good, stateful_policy());
     run_until_phase(&mut sim, Phase::Routing);
-    // The driver reports success, but the proxy still routes to the old process.
+    // The route change reports success, but the proxy still routes to the old process.
     let mut reloads = 0;
     for _ in 0..100 {
         match sim.step() {
@@ -301,6 +307,7 @@ fn unreadable_brakes_block_restarts_and_deployments() {
     assert!(!sim.world.is_running(sim.world.state.restart.as_ref().unwrap().instance));
 }
 
+/// Odin is the discovery service, without which a deployment cannot check its dependencies.
 #[test]
 fn odin_outage_blocks_deployments_but_not_restarts() {
     let mut sim = with_deployed_release(stateful_policy());
@@ -387,6 +394,7 @@ fn deployment_times_out_if_processes_are_unobservable() {
         }
     }
     assert!(sim.world.state.deployment.is_none(), "{:?}", sim.world.state.deployment);
+    // `Warming` and the abort each time out after 300 seconds.
     assert!(sim.world.now.since(&started) < Duration::from_secs(700));
     // An operator can complete the abort without waiting for the timeout.
     deploy(&mut sim, Behavior::NeverAnswers, stateful_policy());
@@ -509,6 +517,7 @@ fn a_restart_request_that_an_older_daemon_began_is_completed() {
     let before = sim.world.state.current().unwrap();
     deploy(&mut sim, Behavior::Good, stateful_policy());
     run_until_phase(&mut sim, Phase::Preparing);
+    // Older daemons stored an operator's restart like this, without converting it to `Redeploy`.
     sim.world.state.deployment.as_mut().unwrap().kind = Operation::Restart;
     sim.converge();
     let after = sim.world.state.current().unwrap();

@@ -65,7 +65,8 @@ const BEHAVIORS: [Behavior; 16] = [
     Behavior::FailsAfterMigration,
 ];
 
-/// A deliberate driver bug, used to check that the simulation detects invariant violations.
+/// A deliberate bug in the code that observes and changes the host, used to check that the simulation detects invariant
+/// violations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DriverBug {
     None,
@@ -89,7 +90,7 @@ struct SimProcess {
     is_running: bool,
     /// The number of ticks that it has run.
     age_ticks: u32,
-    /// The lease epoch under which it holds the lock.
+    /// The sequence number of the lease under which it holds the lock.
     lock_epoch: Option<u64>,
     /// The number of journal entries that it has seen.
     journal_len: u64,
@@ -112,7 +113,7 @@ struct Release {
     behavior: Behavior,
 }
 
-/// A migrated copy of the data, made for one candidate.
+/// A migrated copy of the data, made for the new process of one deployment.
 #[derive(Clone, Debug)]
 struct MigratedCopy {
     instance: Digest,
@@ -142,15 +143,21 @@ pub(super) struct World {
     stalled_until_millis: u64,
     processes: Vec<SimProcess>,
     pub(super) lease_record: Option<Grant>,
+    /// The process to which the proxy sends traffic.
     pub(super) route: Option<Backend>,
+    /// The release that a static site's symlink points to.
     link: Option<Digest>,
+    /// The installed releases.
     releases: Vec<Digest>,
+    /// The deployments that have a source tree on disk.
     workspaces: Vec<Name>,
+    /// The processes that are published for service discovery.
     registry: Vec<RegistryEntry>,
     journal_len: u64,
     copies: Vec<MigratedCopy>,
-    /// The transactions whose candidates have received traffic.
+    /// The deployments whose new processes have received traffic.
     routed_transactions: Vec<Name>,
+    /// Every release that the test has added, installed or not. A build produces the last one.
     built_releases: Vec<Release>,
     boot_count: u64,
 }
@@ -294,7 +301,8 @@ fn migrating_deployment(state: &TargetState, release: Digest, behavior: Behavior
     })
 }
 
-/// Returns the rollout policy of an ordinary stateful service.
+/// Returns the rollout policy of an ordinary stateful service: it is behind the proxy, needs the write lease, and has
+/// two ports (`slots`) for its old and new processes.
 pub(super) fn stateful_policy() -> RolloutPolicy {
     RolloutPolicy {
         product: TargetType::Service,

@@ -6,8 +6,9 @@
 //!
 //! `ledger <directory> --alone 127.0.0.1:8080` runs it without Idunn.
 //!
-//! Idunn is the deployment daemon. It grants the *write lease* to one process at a time, so that an old and a new
-//! release never write together. It posts health probes to `PROBE_PATH`, which `Service::answer` handles.
+//! Idunn is the deployment daemon. It builds the service from a *recipe* file, and grants the *write lease* to one
+//! process at a time, so that an old and a new release never write together. It posts health probes to `PROBE_PATH`,
+//! which `Service::answer` handles.
 
 #[path = "../http/mod.rs"]
 mod http;

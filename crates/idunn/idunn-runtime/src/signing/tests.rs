@@ -1,4 +1,6 @@
-//! Tests of domain separation and key file checks.
+//! Tests of key file checks and of domain separation: a key's signatures and fingerprint are valid for only one `Role`,
+//! such as a service, one of its processes (`Instance`), the deployment daemon (`Idunn`) or the discovery service
+//! (`Odin`).
 
 use super::*;
 use std::fs::{self, Permissions};
@@ -14,6 +16,7 @@ fn signature_is_bound_to_role_purpose_and_payload() {
     assert!(!public_key.verifies(Role::Service, "purpose", b"payload", &signature[1..]));
     assert_ne!(IdentityId::of(Role::Service, &public_key), IdentityId::of(Role::Odin, &public_key));
     assert_eq!(key.id().to_string().parse(), Ok(key.id()));
+    // The debug output must not reveal the seed.
     assert!(!format!("{key:?}").contains("0707"));
 }
 

@@ -50,6 +50,7 @@ impl Instance {
         let (bundle, directory) = (IdentityBundle::new(spec, certificate), root.join(instance));
         std::fs::create_dir(&directory).unwrap();
         bundle.write(&directory).unwrap();
+        // This is the seed of `instance_key()`.
         std::fs::write(directory.join(INSTANCE_KEY_ENV), [2; 32]).unwrap();
         std::fs::write(directory.join(SERVICE_KEY_ENV), std::fs::read(root.join("identity.cc")).unwrap()).unwrap();
         let mut command = build_command(&directory);

@@ -1,5 +1,5 @@
-//! Integration tests of the protocol between Idunn and a service: encodings, health report verification and the write
-//! lease.
+//! Integration tests of the protocol between Idunn, the deployment daemon, and a service: encodings, health report
+//! verification and the write lease (the exclusive right to write the service's data).
 
 #![allow(clippy::unwrap_used)]
 

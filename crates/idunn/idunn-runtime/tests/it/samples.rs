@@ -97,6 +97,7 @@ pub(crate) fn unsigned_report() -> HealthReport {
         plan: spec.plan,
         incarnation: spec.incarnation,
         release: spec.release,
+        // A report refers to the spec (`expected`) and the certificate (`activation`) by their digests.
         activation: certificate.digest(),
         state_generation: spec.state_generation,
         state_contract: spec.state_contract,
@@ -128,7 +129,7 @@ pub(crate) fn lease() -> Lease {
     Lease::issue(&spec(), &certificate(), &report(), 1, BASE_TIME_MILLIS + 2000)
 }
 
-/// Returns the startup configuration of an instance whose lease record is at `lease`.
+/// Returns the startup configuration of a process whose lease record is at `lease`.
 pub(crate) fn startup_config(instance: &str, lease: &Path) -> StartupConfig {
     let spec = spec();
     let certificate = issue_certificate(&spec, instance);

@@ -1,5 +1,8 @@
 //! Tests of requesting a service's signed health report over each transport, as the deployment daemon does. The *lease*
 //! is the exclusive right to write the service's data.
+//!
+//! A `Challenge` holds a probe's nonce, which starts with an arbitrary label. A `ReportVerifier` checks the response
+//! against the process's spec (`expected`), its certificate (`activation`) and the service's public key (`anchor`).
 
 use crate::samples::{anchor, instance_key, issue_certificate, lease, name, service_key, startup_config};
 use idunn_runtime::{
@@ -78,6 +81,7 @@ fn invalid_requests_are_rejected() {
     let (service, ledger) = (service(&directory), name("ledger"));
     let error_for = |bytes: &[u8]| service.answer(bytes).unwrap_err();
     assert!(matches!(error_for(b""), RequestError::Malformed(_)));
+    // 0x80 is an empty MessagePack map. Requests are limited to 16 KiB, and their IDs to 128 bytes.
     assert!(matches!(error_for(&[0x80]), RequestError::Malformed(_)));
     assert!(matches!(error_for(&vec![0; 17 << 10]), RequestError::TooLong));
     for id in ["", "two words", "line\n", &"x".repeat(129)] {
@@ -85,7 +89,9 @@ fn invalid_requests_are_rejected() {
     }
     let other = service.answer(&request("nonce", &name("other"))).unwrap();
     assert!(matches!(parse_response(&name("other"), "nonce", &other), Err(ResponseError::Missing(_))));
+    // `OtherQuestion` means that the response has a different nonce than the request.
     assert!(matches!(parse_response(&name("other"), "other-nonce", &other), Err(ResponseError::OtherQuestion)));
+    // `Alone` means that the service runs without the daemon, and so has no report to give.
     assert!(matches!(Service::standalone().answer(&request("nonce", &ledger)), Err(RequestError::Alone)));
 }
 
@@ -170,10 +176,12 @@ fn request_times_out() {
     for scheme in ["http", "tcp"] {
         assert!(matches!(request_over(scheme), Err(ProbeError::Connection { .. })), "{scheme}");
     }
+    // Probes do not support this scheme.
     assert!(matches!(request_over("rudp"), Err(ProbeError::Endpoint(_))));
     // A response that trickles in does not extend the deadline.
     std::thread::scope(|scope| {
         scope.spawn(|| {
+            // The first two connections are left over from the requests that timed out above.
             let (_first, _second, mut slow) =
                 (listener.accept().unwrap(), listener.accept().unwrap(), listener.accept().unwrap().0);
             while slow.write_all(b"H").is_ok() {
@@ -192,6 +200,7 @@ fn inconsistent_configuration_is_rejected() {
         ServiceError::Handover(StartupConfigError::Mismatch(message)) => message,
         other => panic!("{other:?}"),
     };
+    // `activation_key` must be this process's own key, and `service_key` the one that the operator configured.
     assert!(error_for(StartupConfig { activation_key: service_key(), ..valid() }).contains("another instance"));
     assert!(error_for(StartupConfig { service_key: instance_key(), ..valid() }).contains("operator bound"));
     assert!(error_for(StartupConfig { address: None, ..valid() }).contains("address"));

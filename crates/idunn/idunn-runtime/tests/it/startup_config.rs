@@ -17,7 +17,9 @@ fn bundle_round_trips_and_writing_is_idempotent() {
 #[test]
 fn missing_or_mismatched_bundle_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
+    // Each file must contain exactly one record, and a missing file has none.
     assert!(matches!(IdentityBundle::read(directory.path()), Err(StartupConfigError::NotOne { .. })));
+    // Changing any field changes the spec's digest.
     let mut other = spec();
     other.needs_write_lease = false;
     IdentityBundle::new(spec(), issue_certificate(&other, "instance")).write(directory.path()).unwrap();

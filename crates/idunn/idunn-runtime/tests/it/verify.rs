@@ -3,6 +3,9 @@
 //! A report is signed twice: with the service's long-lived key, whose public half is the trust anchor, and with a
 //! per-process key, for which Idunn, the deployment daemon, issues a certificate. The sample report has sequence number
 //! 1 and was made at `BASE_TIME_MILLIS + 1000`.
+//!
+//! Failed checks are identified by fixed codes. In them, `activation` refers to the certificate and its key,
+//! `expected-projection` to the process spec, and `projected-write-lease` to the exclusive right to write data.
 
 use crate::samples::{
     BASE_TIME_MILLIS, NONCE, anchor, certificate, idunn_key, instance_key, issue_certificate, name, report,
@@ -23,6 +26,7 @@ struct Expectations {
     anchor: TrustAnchor,
     challenge: Challenge,
     lease: Option<Digest>,
+    /// The last sequence number seen. The report's must be greater.
     after_sequence: u64,
     now: u64,
 }
@@ -62,6 +66,7 @@ fn valid_report_is_accepted() {
     assert_eq!(Expectations::default().failed_checks(&report()), NO_FAILURES);
 }
 
+/// Changes one field at a time. Each change is paired with the code of the check that must fail.
 #[test]
 fn every_field_is_checked() {
     type Mutation = fn(&mut HealthReport);
@@ -131,6 +136,7 @@ fn an_old_health_report_cannot_be_replayed_after_a_restart() {
 fn replayed_and_stale_reports_are_rejected() {
     let failed_checks = |expectations: Expectations| expectations.failed_checks(&report());
     assert_eq!(failed_checks(Expectations { after_sequence: 1, ..Expectations::default() }), ["sequence"]);
+    // A report may be at most 30 s old and 2 s ahead, and must not predate the challenge.
     assert_eq!(failed_checks(Expectations { now: BASE_TIME_MILLIS + 31_000, ..Expectations::default() }), NO_FAILURES);
     assert_eq!(
         failed_checks(Expectations { now: BASE_TIME_MILLIS + 31_001, ..Expectations::default() }),

@@ -19,6 +19,7 @@ fn documented_example_matches_the_implementation() {
     assert_eq!(hex_block("request"), request(NONCE, &name("ledger")));
     assert_eq!(hex_block("unsigned"), unsigned_report().bytes());
     assert_eq!(hex_block("signature"), report.signature);
+    // The second signature is made with the process's own key, and the first with the service's long-lived key.
     assert_eq!(hex_block("activation-signature"), report.activation_signature);
     assert_eq!(parse_response(&name("ledger"), NONCE, &hex_block("response")).unwrap(), report);
     for value in [

@@ -1,6 +1,6 @@
 //! `idunn-keeper`: the helper processes that keep running while the daemon restarts.
 //!
-//! Its subcommands monitor a service of the process driver, run an L4 proxy, supervise or migrate an unmodified
+//! Its subcommands monitor a service that runs without systemd, run an L4 proxy, supervise or migrate an unmodified
 //! program, and remount a state directory.
 
 use idunn::route::l4::{PROXY_SUBCOMMAND, run_proxy};

@@ -86,7 +86,7 @@ pub(super) fn last_output(ctx: &Context, target: &Name, tx: &Transaction) -> Opt
         ctx.release_store.get(target, &release.id()).ok().and_then(|built| {
             ctx.drivers.workload(built.plan.binding()).ok()?.logs(&tx.instance, MAX_OUTPUT_BYTES).ok()
         });
-    // The daemon saves the output before it removes the instance.
+    // The daemon saves the output before it removes the process's files.
     let output = from_driver.filter(|output| !output.is_empty()).or_else(|| {
         let saved = fs::read(ctx.paths.exit_log(target)).ok()?;
         Some(crate::store::exit_log::find(&String::from_utf8_lossy(&saved), &tx.instance)?.into())

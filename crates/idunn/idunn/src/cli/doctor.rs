@@ -192,7 +192,8 @@ fn check_target(ctx: &Context, state: &TargetState, statuses: &[InstanceStatus],
         }
     }
     let unavailable_reason = diagnostics::unavailable_reason(ctx, state);
-    // Skip the readiness check while a transaction controls the target, because it reports its own progress.
+    // Skip the readiness check during a deployment or restart that has taken over, because that reports its own
+    // progress.
     let is_idle = unavailable_reason.is_none() && state.controlling_transaction().is_none();
     let problems =
         observation_errors.into_iter().chain(unavailable_reason).chain(diagnostics::missing_binding_advice(ctx, state));

@@ -84,7 +84,7 @@ pub(super) struct InterruptHandler(Arc<Mutex<Pending>>);
 #[derive(Default)]
 struct Pending {
     submitted: Vec<Name>,
-    /// Targets that have not been submitted yet.
+    /// Services and sites (targets) that have not been submitted yet.
     not_submitted: Vec<Name>,
 }
 
@@ -133,7 +133,8 @@ struct DeploymentProgress {
     wait_reported: bool,
     /// How often this deployment, or the one that it waits for, has crashed with the write lease.
     crash_count: u32,
-    /// The warning about an unenforced lease. Saved early, because the daemon drops the plan of a failed first release.
+    /// The warning that the release can write data without holding the lease. Saved early, because the daemon drops the
+    /// configuration of a failed first release.
     lease_warning: Option<String>,
     result: DeploymentResult,
 }

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) fn print_logs(ctx: &Context, options: &Logs) -> Result<u8> {
     let target = parse_name(&options.target)?;
     if ctx.state_store.target(&target)?.is_none() {
-        // Look up the binding only to get an error if the target's name is misspelt.
+        // Look up the target's configuration file (binding) only to get an error if the target's name is misspelt.
         ctx.bindings.of(&target)?;
     }
     let max_kibibytes = options.most;

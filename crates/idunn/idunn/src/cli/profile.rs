@@ -1,8 +1,8 @@
 //! `idunn up profile:NAME`: deploys a named group of services (targets) in dependency order, and skips those that are
 //! already deployed ("admitted" in the output).
 //!
-//! Each service's recipe, a file in its repository, lists the capabilities that it provides and needs. The services are
-//! deployed in rounds, so that each one's providers are running before it starts.
+//! Each service's recipe, a file in its repository, lists the capabilities (named interfaces) that it provides and
+//! needs. The services are deployed in rounds, so that each one's providers are running before it starts.
 
 use super::arguments::Up;
 use super::follow::{self, DeploymentResult, InterruptHandler};

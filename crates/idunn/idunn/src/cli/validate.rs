@@ -41,9 +41,9 @@ pub struct Report {
 /// A recipe that a binding admits.
 #[derive(Debug, Serialize)]
 pub struct Admitted {
-    /// The name of the target.
+    /// The name of the service or site.
     pub target: String,
-    /// The ID of the resulting plan.
+    /// The digest of the recipe and the binding together.
     pub plan: Digest,
 }
 

@@ -1,5 +1,5 @@
-//! Loads the host's bindings, the operator's configuration file for each target. They are never cached, so an edit
-//! applies to the next deployment.
+//! Loads the host's bindings, the operator's configuration file for each target (a service or static site). They are
+//! never cached, so an edit applies to the next deployment.
 //!
 //! Bindings control what is deployed, so only root and the current user may have write access to them.
 
@@ -189,7 +189,8 @@ pub(crate) fn check_writers(path: &Path, kind: &str) -> Result<(), String> {
     })
 }
 
-/// Applies [`check_writers`] to a file and its directory. For a symlink, also checks the directory of its target.
+/// Applies [`check_writers`] to a file and its directory. For a symlink, also checks the directory of the file that it
+/// points to.
 pub(crate) fn check_trusted(path: &Path) -> Result<(), String> {
     let resolve =
         |path: &Path| path.canonicalize().map_err(|error| format!("{} cannot be used: {error}", path.display()));

@@ -49,7 +49,7 @@ impl Plan {
         self.id
     }
 
-    /// Returns the name of the target.
+    /// Returns the name of the service or site.
     #[must_use]
     pub fn target(&self) -> &Name {
         &self.recipe.target

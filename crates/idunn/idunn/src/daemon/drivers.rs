@@ -1,4 +1,4 @@
-//! Selects the workload and route drivers for a binding (the operator's configuration of a target). Each driver is
+//! Selects the workload and route drivers for a binding (the operator's configuration of a service). Each driver is
 //! opened on first use.
 //!
 //! A workload driver runs processes, directly or through systemd. A route driver forwards client traffic to them,

@@ -127,7 +127,7 @@ impl Daemon {
         Ok(self.release_store.get(&state.target, &bundle.spec().release)?)
     }
 
-    /// Starts the build of a transaction. Checks the host first, so that missing resources fail before a long build.
+    /// Starts the build of a deployment. Checks the host first, so that missing resources fail before a long build.
     fn start_build(&self, state: &TargetState, id: &Name) -> Result<(), BoxError> {
         if state.deployment.as_ref().is_some_and(|tx| tx.kind == Operation::Rollback) {
             return Ok(match self.rollback_release(state) {
@@ -275,12 +275,12 @@ impl Daemon {
         let file = lease_file(&built);
         let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
         if let Some(declared) = &built.plan.recipe().state {
-            // Mark the state as used, because the process can write from now on.
+            // Mark the service's data as used, because the process can write from now on.
             let path = built.plan.binding().state_root();
             let marker = GenerationMarker { generation: declared.schema_generation.clone(), untouched: false };
             if let Err(error) = marker.write(path.as_path()) {
                 if GenerationMarker::read(path.as_path())?.is_some_and(|marker| marker.untouched) {
-                    // State that is still marked as untouched could be discarded by a later migration.
+                    // `untouched` says that no service has written to the data, so a later migration could discard it.
                     return Err(error.into());
                 }
                 tracing::warn!(target = %state.target, "cannot write the state generation marker: {error}");
@@ -336,7 +336,7 @@ impl Daemon {
         }
     }
 
-    /// Returns a process's verified health report, and the epoch of the write lease that it holds.
+    /// Returns a process's verified health report, and the sequence number (epoch) of the write lease that it holds.
     pub(super) fn verified_report(
         &self,
         built: &BuiltRelease,
@@ -399,6 +399,7 @@ fn is_unresponsive(error: &(dyn std::error::Error + 'static)) -> bool {
                 | UnexpectedEof
                 | WouldBlock
         ),
+        // The process returned an HTTP error status or an invalid response.
         Some(ProbeError::Refused { .. } | ProbeError::Answer(_)) => true,
         _ => false,
     }

@@ -30,7 +30,7 @@ pub(super) enum AwaitedEvent {
 }
 
 impl AwaitedEvent {
-    /// Returns the event that the target waits for, and since when.
+    /// Returns the event that the service waits for, and since when.
     pub(super) fn of(state: &TargetState, observed: &Observed) -> Option<(Self, Time)> {
         if observed.lease.as_ref().is_some_and(|lease| *lease.value() == WriteLease::Locked) {
             return Some((Self::LeaseUnlocked, state.lease.since));
@@ -64,7 +64,7 @@ impl Daemon {
         Ok(accepted_health.contains(&report.health()))
     }
 
-    /// Makes the state writable for the recorded holder of the lease, and read-only for the target's other processes.
+    /// Makes the state writable for the recorded holder of the lease, and read-only for the service's other processes.
     pub(super) fn hand_over_state(
         &self,
         state: &TargetState,
@@ -73,7 +73,8 @@ impl Daemon {
     ) -> Result<(), BoxError> {
         for (instance, other) in self.instances(&state.target)? {
             release::remove(&self.options.paths.instance(&state.target, &instance).join(SUCCESSOR_FILE))?;
-            // A process that follows the protocol may keep files open after releasing the lock, so this can fail.
+            // A process that handles the lease itself, without a supervisor, may keep files open after releasing the
+            // lock, so this can fail.
             if instance != *holder
                 && let Err(error) = self.remount(&other, &instance, Access::ReadOnly)
             {
@@ -92,7 +93,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Sets an instance's access if its plan enforces the lease. Returns its process if it is running.
+    /// Sets a process's access if its release is configured to enforce the lease with read-only mounts. Returns the
+    /// process if it is running.
     fn remount(
         &self,
         built: &BuiltRelease,
@@ -109,7 +111,7 @@ impl Daemon {
         Ok(Some(process))
     }
 
-    /// Tells the target's other supervisors where to send the requests that they hold.
+    /// Tells the service's other supervisors where to send the requests that they hold.
     pub(super) fn announce_successor(
         &self,
         state: &TargetState,

@@ -30,9 +30,11 @@ const MAX_SAVED_OUTPUT_BYTES: usize = 64 << 10;
 
 /// The context of one migration.
 struct MigrationJob<'a> {
+    /// The ID of the new service process that will use the data.
     candidate: &'a Digest,
     built: &'a BuiltRelease,
     driver: &'a dyn Workload,
+    /// The ID of the process that runs the migration.
     instance: Digest,
     staging: StagingDir,
 }
@@ -130,6 +132,7 @@ impl Daemon {
                         result => result?,
                     }
                 }
+                // The migration process already exists. `Unsettled` means that it is starting or exiting.
                 Ok(_) | Err(Error::Unsettled(..)) => {}
                 Err(error) => return Err(error.into()),
             }

@@ -73,6 +73,7 @@ impl Daemon {
             link: observation.record(revision, "the link", self.observe_symlink(&releases_in_use)),
             releases: observation.record(revision, "releases", self.installed_releases(state, &releases_in_use)),
             workspaces: observation.record(revision, "workspaces", self.target_workspaces(&state.target)),
+            // The service discovery entries, followed by the discovery service's assessment of the new process.
             projection: observation.record(revision, "the projection", self.observe_registry(state, &releases_in_use)),
             odin: self.odin_verdict(state).map(|value| Versioned::new(revision, value)),
             ..Observed::default()
@@ -128,7 +129,7 @@ impl Daemon {
                     running.push(PidFd::open(process.id)?.ok_or("a process is exiting")?);
                     processes.push(Process { instance, runs: true });
                 }
-                // The bundle exists, but the process has not been started yet.
+                // The process's identity files exist, but it has not been started yet.
                 workload::Observed::Absent if state.transactions().any(|tx| tx.instance == instance) => {}
                 _ => processes.push(Process { instance, runs: false }),
             }
@@ -139,7 +140,7 @@ impl Daemon {
     pub(super) fn observe_lease(&self, releases_in_use: &[Arc<BuiltRelease>]) -> Result<WriteLease, BoxError> {
         let mut status = WriteLease::Free;
         for file in self.lease_files(releases_in_use) {
-            // Check the record first. A free lock proves that no process writes only once the record is gone.
+            // Check the lease's record first. A free lock proves that no process writes only once the record is gone.
             if let Some(lease) = file.current()? {
                 return Ok(WriteLease::Granted(Grant { instance: lease.instance, epoch: lease.epoch }));
             }

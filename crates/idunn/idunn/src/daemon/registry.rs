@@ -1,5 +1,5 @@
 //! Publishes the service discovery registry: a world-readable file that lists the processes (instances) that should be
-//! running for each service (target).
+//! running for each service (target). Schema names and messages call it the projection.
 //!
 //! An entry has the instance's spec, its certificate once it has started, and its write lease if it may write the
 //! service's data. `idunn status` and Odin, the discovery service, compare these records with the signed health reports
@@ -190,7 +190,7 @@ struct InstanceRecords {
     anchor: TrustAnchor,
 }
 
-/// Reads the trust anchor, whose key must sign the service's health reports.
+/// Reads the trust anchor, the public key that verifies the service's health reports.
 pub(super) fn read_trust_anchor(path: &Path) -> Result<TrustAnchor, BoxError> {
     let snapshot = File::new(path, Options::default()).read()?;
     let mut anchors = snapshot.list::<TrustAnchor>().records.into_values();

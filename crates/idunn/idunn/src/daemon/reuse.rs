@@ -1,7 +1,7 @@
 //! Decides whether an existing release or process can be reused: for a rollback, or because its secrets are unchanged.
 //!
-//! A release's plan is the configuration that it was built with: the repository's recipe and the operator's binding. A
-//! state generation is a version of the service's data format.
+//! A release's plan is the configuration that it was built with: the repository's build instructions (recipe) and the
+//! operator's settings (binding). A state generation is a version of the service's data format.
 
 use super::shared::{BoxError, Daemon};
 use crate::build::BuiltRelease;
@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
 
-/// A file in an instance's directory, with the fingerprint of the secrets that it was started with.
+/// A file in the directory of a process (instance), with the fingerprint of the secrets that the process was started
+/// with.
 const FINGERPRINT_FILE: &str = "secrets";
 
 type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;

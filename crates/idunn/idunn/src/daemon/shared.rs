@@ -44,8 +44,9 @@ pub(super) struct Daemon {
     pub(super) signing_key: SigningKey,
     /// The registry: the published list of expected processes.
     pub(super) registry_file: store::CachedFile,
-    /// Probes providers for deployment decisions. The HTTP catalogue has its own prober.
+    /// Probes the services that a deployment depends on. The HTTP status endpoint has its own prober.
     prober: Prober,
+    /// The client for Odin, the discovery service.
     pub(super) odin: odin::client::Client,
     pub(super) incidents: Incidents,
     /// Wakes the incident notifier.
@@ -133,7 +134,7 @@ impl Daemon {
         files.into_values().collect()
     }
 
-    /// Returns each instance of a target that has not been removed, with its release.
+    /// Returns each process (instance) of a target that has not been removed, with its release.
     pub(super) fn instances(&self, target: &Name) -> Result<Vec<(Digest, Arc<BuiltRelease>)>, BoxError> {
         let directory = self.options.paths.instances(target);
         let entries = match fs::read_dir(&directory) {

@@ -30,7 +30,8 @@ const ERROR_REPORT_DELAY: Duration = Duration::from_millis(100);
 
 const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Bounds of the polling interval during a handover, which grows with the time already waited.
+/// Bounds of the polling interval while write access moves to a new process (a handover). The interval grows with the
+/// time already waited.
 const MIN_HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -54,8 +54,8 @@ impl Prober {
         Self { cache: Mutex::default(), ttl }
     }
 
-    /// Probes the `involved` instances and the `external` providers. `connect` opens a connection to a service
-    /// without a route.
+    /// Probes the `involved` instances and the `external` providers. `connect` opens a connection to a service that has
+    /// no network address.
     pub fn observe(
         &self,
         instances: &[RegisteredInstance],

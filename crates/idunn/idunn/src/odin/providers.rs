@@ -40,10 +40,10 @@ pub enum UnresolvedReason {
     /// All providers are in use, and a `private` dependency prevents sharing.
     #[error("all its providers are in use, and a `private` dependency cannot share one")]
     Taken,
-    /// An external provider failed its health check.
+    /// A provider that Idunn does not run failed its health check.
     #[error("the external provider {provider} is not ready: {why}")]
     Outside {
-        /// The provider's name in the binding.
+        /// The provider's name in the operator's configuration.
         provider: Name,
         /// The error of the health check.
         why: String,

@@ -1,5 +1,5 @@
-//! A relay through which Odin, the discovery service, probes workers (services without a route). Its Unix socket is
-//! next to the registry file, in which the daemon lists the expected processes.
+//! A relay through which Odin, the discovery service, probes workers (services without a network address). Its Unix
+//! socket is next to the registry file, in which the daemon lists the expected processes.
 //!
 //! A worker listens in its private `/tmp`, which only the daemon can enter. The daemon just copies frames; Odin picks
 //! the nonce and checks the signatures.

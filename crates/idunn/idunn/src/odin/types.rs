@@ -16,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct RegisteredInstance {
     /// The release and configuration that the process should run.
     pub expected: ProcessSpec,
-    /// The certificate, once the workload driver has observed the process.
+    /// The daemon's certificate for the process's key, once the process has been seen running.
     pub activation: Option<InstanceCertificate>,
-    /// The write lease of that process.
+    /// That process's exclusive right to write the service's data, if it has been granted.
     pub lease: Option<Lease>,
     /// The key that must sign its health reports.
     pub anchor: Option<TrustAnchor>,
@@ -28,7 +28,7 @@ pub struct RegisteredInstance {
     pub outside: BTreeMap<Dependency, ExternalProvider>,
 }
 
-/// A provider that Idunn does not manage, as configured in the binding.
+/// A provider that Idunn does not manage, as configured by the operator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ExternalProvider {
     /// `http://` or `tcp://`, an address and a port.
@@ -42,7 +42,7 @@ pub struct ExternalProvider {
 pub struct ProbeResponse {
     /// The signed response.
     pub presence: HealthReport,
-    /// The challenge that was sent.
+    /// The probe's nonce and the time at which it was sent.
     pub challenge: Challenge,
     /// The highest sequence number seen earlier for this certificate, or 0 if none is known.
     pub after_sequence: u64,

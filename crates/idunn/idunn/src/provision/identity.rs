@@ -15,7 +15,7 @@ pub(super) struct Identity {
     pub(super) anchor: AbsolutePath,
     target: Name,
     runtime: Name,
-    /// The key ID that the binding requires, if any.
+    /// The key ID that the operator's configuration (binding) requires, if any.
     expected_key_id: Option<String>,
 }
 

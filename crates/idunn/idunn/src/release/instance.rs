@@ -174,7 +174,7 @@ fn dependency(binding: &Binding, declared: &recipe::Dependency) -> Dependency {
         recipe::DependencyKind::Private => DependencyKind::Private,
         recipe::DependencyKind::ExternalOperatorBinding => DependencyKind::ExternalOperatorBinding,
     };
-    // Only external providers are recorded. Managed providers may change during the instance's lifetime.
+    // Only providers that Idunn does not run are recorded. The others may change during the instance's lifetime.
     let external = binding.external_capabilities.iter().find(|external| {
         kind == DependencyKind::ExternalOperatorBinding
             && (&external.capability, &external.schema, &external.compatibility)
@@ -278,14 +278,14 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
     })
 }
 
-/// Derives the instance ID of a candidate's migration process.
+/// Derives the instance ID of the process that migrates the data for a new instance (the candidate).
 #[must_use]
 pub fn migration_instance_id(candidate: &Digest) -> Digest {
     Digest::of(format!("idunn.migration.v1\0{candidate}"))
 }
 
-/// Builds the launch settings for a migration that writes to `output`. It can write only in the new state root, and
-/// gets none of the service's credentials.
+/// Builds the launch settings for a migration that writes to `output`. It can write only in the new data directory
+/// (state root), and gets none of the service's credentials.
 ///
 /// # Errors
 /// Fails if the release has no migration or the binding does not allow it.

@@ -2,6 +2,8 @@
 //!
 //! The operator's rules define the set and its meaning. Idunn changes only the elements whose comment names one of its
 //! routes, and reads the current elements from the kernel.
+//!
+//! A route is the proxy that forwards a service's client-facing address (its endpoint) to the current process.
 
 use super::{Changed, Error, IoContext};
 use crate::config::binding::Binding;
@@ -19,7 +21,7 @@ const PROGRAM: &str = "nft";
 
 const NFT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a set's elements are cached. Every target reads them, frequently during a deployment.
+/// How long a set's elements are cached. They are read for every service, and frequently during a deployment.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 
 /// The (route, element) pairs of a set, or `None` if the set does not exist.
@@ -29,7 +31,7 @@ type Elements = Option<Vec<(String, String)>>;
 #[derive(Debug, Default)]
 pub struct Firewall(Mutex<BTreeMap<FirewallSet, (Instant, Elements)>>);
 
-/// Checks that the binding's firewall set exists.
+/// Checks that the configured firewall set exists.
 ///
 /// # Errors
 /// Fails if it does not. The message shows the rules to add.

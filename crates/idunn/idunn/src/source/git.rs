@@ -170,7 +170,7 @@ impl<'a> Git<'a> {
         blob_id.and_then(|id| id.parse().ok()).ok_or_else(missing)
     }
 
-    /// Reads a blob, up to one byte more than the size limit of a recipe.
+    /// Reads a blob, up to one byte more than the size limit of a recipe (the repository's build instructions).
     pub(super) fn read_blob(&self, id: &Revision) -> Result<Vec<u8>, SourceError> {
         let mut command = self.git_command(["cat-file", "blob", id.as_str()]);
         let child = self.spawn_without_stdin(&mut command, "cat-file")?;

@@ -88,7 +88,7 @@ pub(crate) fn transfer(state_dir: &Path, uid: u32) -> io::Result<()> {
     )
 }
 
-/// Lets the state group read everything that the service created, for processes that read without the lease.
+/// Lets the data directory's group read everything that the service created, for processes that read without the lease.
 pub(crate) fn allow_group_read(state_dir: &Path) -> io::Result<()> {
     let readable_mode = |metadata: &Stat| match FileType::from_raw_mode(metadata.st_mode) {
         FileType::Directory => metadata.st_mode | 0o050,

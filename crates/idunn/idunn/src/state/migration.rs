@@ -1,5 +1,5 @@
-//! Decides whether a new release keeps the existing state or must migrate it. A *generation* is a version of the
-//! state's format.
+//! Decides whether a new release keeps the service's existing data (its *state*) or must migrate it. A *generation* is
+//! a version of the state's format.
 //!
 //! A release's `Plan` has two parts. The recipe, from the repository, declares the generation that the release needs
 //! and those that it can migrate from. The binding, from the operator, names the data directory (`state_root`) and

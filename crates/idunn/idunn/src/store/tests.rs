@@ -42,11 +42,15 @@ fn transaction(kind: Operation, phase: Phase, outcome: Option<Outcome>) -> Trans
         by: "operator".to_owned(),
         phase,
         since: time(3),
+        // The built release.
         sealed: Some(release(TargetType::Service, Rollout::Fenced)),
         attempt: 2,
         instance: Digest::of("new"),
+        // The index of the new process's port.
         slot: Some(2),
+        // The restart backoff.
         pause: Duration::from_secs(5),
+        // When the deployment took over from the old process.
         taken: Some(time(2)),
         leased: true,
         replaced: Some(backend),
@@ -73,10 +77,12 @@ fn states_match_the_golden_file() {
         queue: kinds.map(request).to_vec(),
         deployment: Some(transaction(Operation::Deploy, Phase::Routing, None)),
         restart: Some(transaction(Operation::Restart, Phase::Complete, Some(Outcome::Succeeded))),
+        // The process in service.
         admitted: Some(DeployedInstance::new(backend, release(TargetType::Service, Rollout::Overlap), time(5))),
         down: Some(time(6)),
         site: Some(Site::new(release(TargetType::Site, Rollout::StopFirst), None, time(7))),
         lease: Lease { epoch: 4, holder: Some(Digest::of("old")), since: time(8) },
+        // `charged` holds the times of recent restarts.
         restarts: Restarts { streak: 2, charged: vec![time(9)] },
         incidents: conditions.map(|condition| Incident { condition, opened: time(10) }).to_vec(),
         ..empty.clone()
@@ -121,6 +127,7 @@ fn history_matches_the_golden_file() {
 #[test]
 fn incidents_and_summaries_match_the_golden_files() {
     let incident = Incident { condition: Condition::Unresponsive, opened: time(1) };
+    // `told` means that the operator was notified.
     golden::check(&[IncidentRecord { target: name("ledger"), incident, closed_at: Some(2), told: true }]);
     golden::check(&[Summary { revision: "1".repeat(40).parse().unwrap() }]);
 }

@@ -48,7 +48,7 @@ impl ProcessInspector {
         }
     }
 
-    /// Checks that an executable has the released digest.
+    /// Checks that an executable has the digest that was recorded when its release was built.
     pub(super) fn verify_executable(&self, program: &Path, expected: &Digest) -> Result<(), Error> {
         let actual = self.digest(program).context(|| format!("read {}", program.display()))?;
         if actual == *expected {

@@ -1,8 +1,8 @@
 //! Runs an unmodified program as an Idunn service.
 //!
-//! The supervisor answers Idunn's health probes, proxies traffic and holds the write lease. A
-//! program with state runs only while the supervisor holds the lease's lock. Requests that arrive while no program runs
-//! are held, and are then passed to the restarted program or to the instance that the route has moved to.
+//! The supervisor answers Idunn's health probes, proxies traffic and holds the write lease. A program with state runs
+//! only while the supervisor holds the lease's lock. Requests that arrive while no program runs are held, and are then
+//! passed to the restarted program or to the newer process that has replaced it.
 //!
 //! The write lease is the daemon's permission for one process at a time to write the service's data. During a
 //! deployment, the new supervisor reports `Warming` to say that it is ready to receive the lease.

@@ -1,4 +1,4 @@
-//! The systemd driver, which runs each instance as a transient unit.
+//! The systemd driver, which runs each instance (one start of a service) as a transient unit.
 //!
 //! systemd unloads a unit that exits successfully, and all transient units on reboot. The driver therefore writes a
 //! record before it starts a unit. An instance with a record but no unit has exited.

@@ -1,4 +1,5 @@
-//! Resolves named users, and allocates dynamic UIDs for instances.
+//! Resolves named users, and allocates dynamic UIDs for service processes (instances). A `Launch` holds the settings
+//! with which one is started.
 
 use super::{Error, IoContext, Launch};
 use crate::system::accounts;

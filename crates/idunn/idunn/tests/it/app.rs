@@ -74,6 +74,7 @@ impl TestEnv {
     pub(crate) fn with_app(files: &[(&str, &str)], options: &[&str]) -> Self {
         let env = Self::with_files(files);
         env.init(options);
+        // Change a file, so that there is something to commit even if `init` reused an existing recipe.
         env.append("origin/notes", "initialized");
         env.commit();
         let provision = ["target", "app", "--yes"];

@@ -172,6 +172,7 @@ fn a_worker_without_a_network_is_replaced_stop_first() {
         });
         writers.insert(env.processes()[0].0);
         let status = &crate::odin::wait_until_published(&env, "ticker")[0];
+        // `present` means that the process has proved its identity.
         assert_eq!((&status["present"], &status["ready"]), (&true.into(), &true.into()), "{status:#}");
     }
     assert_eq!(writers.len(), 2, "{}", ticks());
@@ -206,6 +207,7 @@ fn a_udp_service_is_replaced_without_a_lost_reply() {
 fn a_new_process_that_cannot_prove_its_identity_times_out() {
     let env = TestEnv::with_ledger();
     let binding = fs::read_to_string(env.binding_path("ledger")).unwrap();
+    // `warming` is the number of seconds that a new process has to answer a probe.
     fs::write(env.binding_path("ledger"), binding.replace("warming = 20", "warming = 2")).unwrap();
     fs::write(env.path("origin/ledger"), "#!/bin/sh\nexec sleep 600\n").unwrap();
     env.commit();
@@ -237,6 +239,7 @@ fn a_new_process_that_cannot_prove_its_identity_times_out() {
 fn host_problems_are_reported_before_the_build() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
+    // Cause two problems: the service's port is taken, and its public key file (`anchor.cc`) is missing.
     let occupant = TcpListener::bind(env.service_address).unwrap();
     fs::rename(env.path("srv/ledger/anchor.cc"), env.path("srv/ledger/lost.cc")).unwrap();
     let output = env.run_idunn(&["up", "ledger"]);

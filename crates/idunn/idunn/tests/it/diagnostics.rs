@@ -1,8 +1,8 @@
 //! Tests that `status`, `doctor` and `logs` report problems with a host or a target.
 //!
 //! The targets are the sample HTTP service `ledger` and the static site `pages`. A binding is the operator's
-//! configuration file for a target, and the lease record is the file that
-//! permits a process to write. `doctor` prefixes errors with "wrong".
+//! configuration file for a target, and the lease record is the file that permits a process to write. `doctor` prefixes
+//! errors with "wrong". The output calls the deployed release "admitted".
 
 use crate::bad_input::SmallDisk;
 use crate::odin::{http_get, instances};

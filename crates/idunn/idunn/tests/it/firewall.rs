@@ -1,4 +1,6 @@
 //! Tests the firewall integration with real nftables rules in a private network namespace.
+//!
+//! A route is one service's proxy. The firewall adds its client-facing address (endpoint) to an nftables set.
 
 use idunn::config::document::text::{Endpoint, FirewallSet};
 use idunn::route::firewall::Firewall;
@@ -49,7 +51,7 @@ fn run_in_namespace() {
     let firewall = Firewall::default();
     let error = firewall.set_allowed(&set, &route, Some(&endpoint(1))).unwrap_err();
     assert!(matches!(&error, Error::Refused(text) if text.contains("`set idunn { type")), "{error:?}");
-    // An operator may have removed a set that an older binding names.
+    // An operator may have removed a set that an older release's configuration names.
     assert_eq!(firewall.set_allowed(&set, &route, None).unwrap(), Changed::No);
     assert!(!firewall.is_allowed(&set, &route, &endpoint(1)).unwrap());
     assert!(Command::new("nft").arg(RULES).status().unwrap().success());

@@ -2,7 +2,8 @@
 //!
 //! Idunn deploys Odin like any other service (target). Once `odin.toml` names it, each deployment waits for Odin to
 //! confirm the new process. Odin's `/catalogue` lists the readiness of all processes, which `idunn status
-//! --incarnations` also computes on its own. `ledger` and `ticker` are sample services.
+//! --incarnations` also computes on its own. `ledger` and `ticker` are sample services. In the catalogue, "expected"
+//! means that the daemon has registered a process, and "present" that its identity is verified.
 
 use crate::odin::{dependency_toml, env_with_recipes, http_get, provides_toml, wait_until_blocked};
 use crate::test_env::{TestEnv, allocate_ports, deployed_instance_id, git, init_repository, send_signal};
@@ -54,6 +55,7 @@ fn signal_target(env: &TestEnv, target: &str, signal: Signal) -> Value {
 
 #[test]
 fn odin_is_deployed_first_and_agrees_with_idunn_status() {
+    // `app` depends on `db` and on a mail server that Idunn does not run.
     let app = dependency_toml("required", "sql") + &dependency_toml("external-operator-binding", "mail");
     let env = env_with_recipes(&[("app", &app), ("db", &provides_toml("sql"))]);
     let mail = TcpListener::bind("127.0.0.1:0").unwrap();

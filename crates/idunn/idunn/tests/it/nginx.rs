@@ -1,4 +1,7 @@
 //! Tests of the nginx route driver, each with a private nginx.
+//!
+//! The driver forwards a service's client-facing address to a backend by writing a configuration fragment that nginx
+//! includes. `preflight` is a dry run of that change.
 
 use idunn::route::conformance::{self, Harness, free_address};
 use idunn::route::nginx::{Kind, Nginx, Options};

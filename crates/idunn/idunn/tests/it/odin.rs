@@ -1,9 +1,9 @@
 //! Tests of readiness, dependencies and profiles (named groups of services), with real processes.
 //!
-//! Each target (service) declares in its recipe the capabilities that it provides and needs. The daemon publishes its
-//! processes in a registry file, and the catalogue reports their status. In that output, `incarnations` lists the
-//! processes, `admitted` means in service, `present` means that the identity is verified, and `disagreements` are
-//! failed checks.
+//! Each target (service) declares in its recipe (build and run instructions) the capabilities (named interfaces) that
+//! it provides and needs. The daemon publishes its processes in a registry file, and the catalogue reports their
+//! status. In that output, `incarnations` lists the processes, `admitted` means in service, `present` means that the
+//! identity is verified, and `disagreements` are failed checks.
 
 use crate::stopping::interrupt_up;
 use crate::test_env::{TestEnv, deployed_instance_id, send_signal};
@@ -53,6 +53,7 @@ pub(crate) fn wait_until_published(env: &TestEnv, target: &str) -> Vec<Value> {
     eventually_blocking("the process to be published", || {
         let entries = instances(env, target);
         let is_stale = |entry: &Value| {
+            // This check fails until the registry shows that the process has the right to write its data.
             entry["instance"].is_null() || entry["disagreements"].to_string().contains("projected-write-lease")
         };
         if entries.first().is_none_or(is_stale) { Err(format!("{entries:#?}")) } else { Ok(entries) }
@@ -240,6 +241,7 @@ fn a_corrupt_registry_blocks_deployments_but_not_restarts() {
     let commit = env.commit_ledger("2");
     env.run_ok(&["up", "app", "--no-wait"]);
     wait_until_blocked(&env, "app", "the providers of required capabilities cannot be observed");
+    // The deployment must not have taken over from the old process.
     assert!(env.target_status("app")["state"]["deployment"]["taken"].is_null());
     // The next daemon republishes the registry.
     env.start_daemon();

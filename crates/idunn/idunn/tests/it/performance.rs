@@ -1,7 +1,7 @@
 //! Checks the daemon's idle cost and latency against the specification.
 //!
-//! `cargo xtask bench idunn` applies the exact limits with 100 targets. By default, three targets run with loose
-//! limits.
+//! `cargo xtask bench idunn` applies the exact limits with 100 targets (deployed services or sites). By default, three
+//! targets run with loose limits.
 
 use crate::nginx;
 use crate::test_env::TestEnv;
@@ -96,7 +96,7 @@ fn nginx_is_not_reloaded_without_a_change() {
     assert!(before > 0, "setting the route must reload nginx");
     let rounds = 3;
     for _ in 0..rounds {
-        // Neither a daemon restart nor an unchanged deployment may cause a reload.
+        // Neither a daemon restart nor an unchanged deployment may cause an nginx reload.
         env.start_daemon();
         assert!(env.run_ok(&["up", "ledger"]).contains("is up to date"));
         env.wait_idle("ledger");

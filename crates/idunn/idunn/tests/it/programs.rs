@@ -191,6 +191,7 @@ fn a_workers_detached_children_are_killed_before_the_lease_moves() {
         "command = ['sh', '${APP_DIRECTORY}/work']\ntransport = 'private'\nstate = 'v1'\nhealth.command = ['ls', '/tmp/up']",
     );
     let env = TestEnv::with_app(&[("work", worker), ("deployment/idunn/recipe.toml", &recipe)], &[]);
+    // The old process has 3 seconds to release the write lease.
     env.append(BINDING, "deadlines.letting_go = 3");
     env.deploy_app();
     assert!(!env.run_ok(&["restart", "app"]).contains("exited"));

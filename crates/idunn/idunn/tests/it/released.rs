@@ -1,7 +1,8 @@
 //! Compatibility with the records in `golden/released-host`, which release 45c3fca wrote when it deployed a service.
 //!
 //! The current code must read those records and derive the same release spec, process spec and plan ID from them. The
-//! plan consists of the repository's recipe and the operator's binding, which must still pass validation (`admit`).
+//! plan consists of the repository's build instructions (recipe) and the operator's configuration (binding), which must
+//! still pass validation (`admit`).
 
 use crate::test_env::{TestEnv, allocate_ports};
 use idunn::config::admission::admit;

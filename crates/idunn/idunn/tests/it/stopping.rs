@@ -37,6 +37,7 @@ fn down_keeps_a_service_stopped_and_remove_deletes_its_files() {
     env.run_ok(&["up", "ledger"]);
     assert!(env.run_ok(&["logs", "ledger", "--build"]).contains("nothing has changed since release"));
     assert_eq!(env.http("GET", "/entries/1", "").unwrap(), (200, "kept\n".to_owned()));
+    // `sealed` describes the built release.
     let release = |deployment: &serde_json::Value| deployment["sealed"]["release"].clone();
     let redeployed = env.settled_deployment("ledger");
     assert_eq!(release(&redeployed), release(&first));

@@ -473,7 +473,7 @@ lifecycle_store = "{path}/brakes/lifecycle.cc"
         status["targets"][0].take()
     }
 
-    /// Waits until a target has no queued or running transaction, and returns its status.
+    /// Waits until a target has no queued or running command or restart, and returns its status.
     pub(crate) fn wait_idle(&self, target: &str) -> serde_json::Value {
         eventually_blocking("the daemon to become idle", || {
             let status = self.target_status(target);
@@ -495,6 +495,7 @@ lifecycle_store = "{path}/brakes/lifecycle.cc"
         let running = entries.filter_map(|entry| {
             let path = entry.unwrap().path();
             let instance = format!("sha256-{}", path.file_name()?.to_str()?).parse().ok()?;
+            // The helper that monitors the service writes this file. `service` holds the PID and its start time.
             let record: serde_json::Value = serde_json::from_slice(&fs::read(path.join("kept")).ok()?).ok()?;
             let pid = u32::try_from(record["service"][0].as_u64()?).ok()?;
             os_linux::process::start_ticks(pid).ok()?.filter(|ticks| record["service"][1] == *ticks)?;

@@ -92,6 +92,7 @@ fn a_restart_preserves_the_state_and_the_release() {
     let journal_digest = || Digest::of(fs::read(env.path("srv/ledger/state/journal")).unwrap());
     let identity = || {
         let status = instances(&env, "ledger").remove(0);
+        // `sealed` describes the built release.
         (env.settled_deployment("ledger")["sealed"].clone(), status["release"].clone(), status["revision"].clone())
     };
     let before = (journal_digest(), identity());

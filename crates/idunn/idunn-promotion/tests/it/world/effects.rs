@@ -1,6 +1,7 @@
 //! Executes the actions (effects) that the deployment state machine requests, on the simulated host.
 //!
-//! An `Err` means that the action violated a safety invariant, such as having at most one writer.
+//! An `Err` means that the action violated a safety invariant, such as having at most one writer. The *lease* names the
+//! process that may write the service's data, which is a journal.
 
 use super::{Behavior, DaemonMemory, DriverBug, MigratedCopy, SimProcess, World};
 use idunn_promotion::{
@@ -9,7 +10,7 @@ use idunn_promotion::{
 use idunn_runtime::Digest;
 
 impl World {
-    /// Executes an effect as a driver would.
+    /// Executes an effect as the daemon would on a real host.
     pub(crate) fn apply(&mut self, effect: &Effect, memory: &mut DaemonMemory) -> Result<(), String> {
         let revision = self.state.revision;
         match effect {
@@ -31,6 +32,7 @@ impl World {
             Effect::Remove(instance) => {
                 self.processes.retain(|process| process.is_running || process.backend.instance != *instance);
             }
+            // A health probe.
             Effect::Challenge { member: backend, via } => {
                 let response = self.probe(*backend, *via).ok_or("no response".to_owned());
                 let failure_count =
@@ -53,6 +55,7 @@ impl World {
                 }
                 self.lease_record = Some(*lease);
             }
+            // A dry run of pointing the proxy at this backend.
             Effect::Preflight(backend) => {
                 let behavior =
                     self.processes.iter().find(|process| process.backend == *backend).map(|process| process.behavior);
@@ -63,6 +66,7 @@ impl World {
             }
             Effect::Route(backend) => self.set_route(*backend)?,
             &Effect::RemoveRoute => self.route = None,
+            // Switches a static site's symlink.
             Effect::Flip(release) => self.link = Some(*release),
             Effect::Publish(registry) => self.registry.clone_from(registry),
         }
@@ -102,7 +106,7 @@ impl World {
         Ok(())
     }
 
-    /// Migrates the data for a candidate.
+    /// Makes a migrated copy of the data for a deployment's new process.
     fn migrate(&mut self, instance: Digest) -> Result<(), String> {
         if let Some(writer) = self.processes.iter().find(|process| process.lock_epoch.is_some()) {
             return Err(format!("two processes can write: a migration and {:?}", writer.backend));

@@ -6,7 +6,8 @@ use super::World;
 use idunn_promotion::{Outcome, TargetState, Transaction};
 
 impl World {
-    /// Checks the invariants that must always hold.
+    /// Checks the invariants that must always hold: at most one process holds the lease's lock, and the proxy (the
+    /// "stable endpoint") sends traffic only to a `verified` process, one that has answered a probe as ready.
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
         let mut writers = self.processes.iter().filter(|process| process.lock_epoch.is_some());
         if let (Some(one), Some(other)) = (writers.next(), writers.next()) {
@@ -34,7 +35,8 @@ impl World {
         }
     }
 
-    /// Checks that an automatic abort cannot lose client writes.
+    /// Checks that an automatic abort cannot lose client writes. `FailedAfterFencing` marks a deployment that was
+    /// aborted after it took over from the old process.
     pub(crate) fn check_abort(&self, next: &TargetState) -> Result<(), String> {
         let failed = |tx: &&Transaction| matches!(tx.outcome, Some(Outcome::FailedAfterFencing(_)));
         let Some(tx) = next.deployment.as_ref().filter(failed) else { return Ok(()) };
@@ -83,6 +85,7 @@ impl World {
         let site = state.site.map(|site| site.current().id());
         fail_unless("the link names another release", site.is_none_or(|_| site == self.link))?;
         fail_unless("a source tree is left over", self.workspaces.is_empty())?;
+        // The policy retains two releases, and a static site may also need its current and previous ones.
         fail_unless("too many releases are left over", self.releases.len() <= 4)?;
         fail_unless("the registry is out of date", self.registry == idunn_promotion::registry_entries(state))
     }

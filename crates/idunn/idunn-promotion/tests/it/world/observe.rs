@@ -1,6 +1,9 @@
 //! Produces the deployment daemon's observations of the simulated host, each tagged with the stored state's revision.
 //!
 //! A `DriverBug` falsifies an observation deliberately, to show that the simulation's checks can fail.
+//!
+//! The *lease* is the exclusive right to write the service's data, the *route* is the proxy's backend, and the *link*
+//! is a static site's symlink. A *brake* is an operator's switch that pauses deployments or restarts.
 
 use super::{Behavior, DaemonMemory, DriverBug, MigratedCopy, SimProcess, World, migrating_deployment};
 use crate::random::Random;
@@ -73,6 +76,7 @@ impl World {
         }
         let drained = self.state.draining().filter(|_| self.clients_disconnected);
         observed.set_drained_instance(drained.map(|backend| Versioned::new(revision, backend.instance)));
+        // Odin, the discovery service, assesses the new process. Dependencies are unknown while Odin is unreachable.
         observed.odin = self.verdict.clone().map(|value| Versioned::new(revision, value));
         if self.odin_reachable {
             set_list_observation(observed.unmet_dependencies_mut(), revision, self.unmet_dependencies.iter().cloned());
@@ -86,6 +90,7 @@ impl World {
             }
             (observed, build) => *observed = build.clone().map(|value| Versioned::new(revision, value)),
         }
+        // A running build finishes with probability 1/2. `Sealed` means that it succeeded.
         if let Some(build) = &mut memory.build
             && build.progress == BuildProgress::Running
             && random.one_in(2)
@@ -97,6 +102,7 @@ impl World {
         if unreliable && random.one_in(4) { self.tick(random) } else { Ok(()) }
     }
 
+    /// Returns whether the release being deployed needs a data migration.
     fn candidate_migrates(&self) -> bool {
         let release = self.state.deployment.as_ref().and_then(|tx| tx.release());
         let built =

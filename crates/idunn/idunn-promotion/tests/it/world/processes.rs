@@ -1,12 +1,14 @@
 //! Simulates a service's processes: how they exit, write and answer health probes, according to their `Behavior`.
 //!
-//! A process takes a lock once the lease record names it, and appends to a shared journal while it holds that lock.
+//! The deployment daemon names the one process that may write in a *lease* record, and numbers each grant with an
+//! *epoch*. A process takes a lock once that record names it, and appends to a shared journal while it holds that lock.
 
 use super::{Behavior, DriverBug, MigratedCopy, World, migrating_deployment};
 use crate::random::Random;
 use idunn_promotion::{Backend, Health, ReportedStatus, Via};
 
-/// How long a `Supervised` process answers no probes after it starts or takes the lock.
+/// How long a `Supervised` process (a program run through a supervisor) answers no probes after it starts or takes the
+/// lock.
 const SUPERVISED_STARTUP_TICKS: u32 = 4;
 
 /// Marks a migrated copy of the data that a process has begun to write to. It is stored in place of the copy's journal
@@ -39,6 +41,8 @@ impl World {
             }
             let lease =
                 self.lease_record.filter(|lease| lease.instance == process.backend.instance).map(|lease| lease.epoch);
+            // This behavior writes without the lock, so its data must stay read-only while the deployment can be
+            // undone.
             if process.behavior == Behavior::WritesEarly
                 && process.writable
                 && process.locked_at_age == 0

@@ -1,5 +1,5 @@
-//! Generates a binding (the operator's configuration of a target) for a recipe. The output uses dotted TOML keys, so
-//! that any setting can be appended as one line.
+//! Generates a binding (the operator's configuration of a service or site) for a recipe. The output uses dotted TOML
+//! keys, so that any setting can be appended as one line.
 //!
 //! `idunn init` calls this. The recipe is the repository's build and run instructions, and the binding grants what they
 //! need: build sandboxes (runners), a state directory and a route. Clients connect to the route's stable port, which is

@@ -76,7 +76,7 @@ impl Binding {
         self.workload.unit_prefix.as_ref().unwrap_or(&self.target)
     }
 
-    /// The name of the target's route, if it has one.
+    /// The name of the target's proxy route, if it has one.
     #[must_use]
     pub fn route_id(&self) -> Option<&Name> {
         self.route.as_ref().map(|route| route.route_id.as_ref().unwrap_or(&self.target))

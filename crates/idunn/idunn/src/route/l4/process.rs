@@ -55,7 +55,7 @@ pub(super) struct StartRequest {
     pub(super) limits: Limits,
 }
 
-/// The bound socket of the stable endpoint.
+/// The bound socket of the client-facing address.
 pub(super) enum Endpoint {
     Tcp(TcpListener),
     Udp(UdpSocket),

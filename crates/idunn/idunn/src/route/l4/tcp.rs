@@ -22,7 +22,7 @@ impl Backend {
         self.0
     }
 
-    /// The route was withdrawn.
+    /// The proxy is shutting down and has no backend.
     pub(super) fn none() -> Self {
         Self(None)
     }

@@ -2,6 +2,8 @@
 //!
 //! Each route's configuration declares its marker file as an extra log, so workers that have loaded the configuration
 //! keep it open. The file contains a `RouteEntry` as JSON: the route's name, listening address and backend.
+//!
+//! A route forwards one service's client-facing address to its current process, the backend.
 
 use crate::route::{Error, IoContext, RouteEntry};
 use idunn_runtime::Name;

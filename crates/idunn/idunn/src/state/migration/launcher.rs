@@ -2,7 +2,7 @@
 //! that the script's user owns it.
 //!
 //! `cp -a`, `rsync -a` and `shutil.copytree` set the directory's mode and times, which only its owner may do. The
-//! daemon cannot create it with that owner, because the workload driver picks the user when it starts the process.
+//! daemon cannot create it with that owner, because the user is allocated only when the process starts.
 
 use crate::workload::Launch;
 use std::path::Path;

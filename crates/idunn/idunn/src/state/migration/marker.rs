@@ -36,7 +36,7 @@ impl GenerationMarker {
     /// # Errors
     /// Fails if the marker is unreadable or invalid.
     pub fn read(root: &Path) -> io::Result<Option<Self>> {
-        // Any member of the state group could have replaced the file with a symlink or a FIFO.
+        // Any member of the data directory's group could have replaced the file with a symlink or a FIFO.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let directory = openat(CWD, root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
         let file = match directory.and_then(|directory| openat(directory, MARKER_FILE, flags, Mode::empty())) {

@@ -1,7 +1,7 @@
 //! The keeper process, which starts one service, captures its output and records its exit status.
 //!
-//! It reads the launch, including secrets, from stdin and forks into the background. It reports a start error on
-//! stdout. Closing stdout without output means that the service is running.
+//! It reads the service's command, sandbox settings and secrets from stdin and forks into the background. It reports a
+//! start error on stdout. Closing stdout without output means that the service is running.
 
 use super::output::Output;
 use super::records::{InstanceDir, ProcessRecord};

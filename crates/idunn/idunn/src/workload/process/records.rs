@@ -49,7 +49,7 @@ impl From<StoredProcessId> for ProcessId {
     }
 }
 
-/// The target of an instance, and the user that it runs as.
+/// The service that an instance belongs to, and the user that it runs as.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     pub(super) target: Name,

@@ -1,4 +1,6 @@
 //! Sets up a service's namespaces, mounts and resource limits. Runs in the service's process before `exec`.
+//!
+//! A `Launch` holds the service's settings, including the host paths that it may read or write.
 
 use super::keeper::Request;
 use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Error, IoContext, Network};

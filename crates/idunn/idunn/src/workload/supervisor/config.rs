@@ -1,9 +1,9 @@
 //! The settings that the daemon passes to a supervisor.
 //!
 //! A supervisor runs an ordinary program and proxies its traffic. It is a subcommand of the helper executable `keeper`,
-//! and gets these settings as a JSON argument. They combine the repository's recipe with the operator's binding. The
-//! write lease is the exclusive right to write the state directory, which the daemon revokes when it replaces a
-//! process.
+//! and gets these settings as a JSON argument. They combine the repository's run instructions (recipe) with the
+//! operator's configuration (binding). The write lease is the exclusive right to write the state directory, which the
+//! daemon revokes when it replaces a process.
 
 use crate::config::plan::Plan;
 use crate::config::recipe::{SupervisedProgram, Transport};

@@ -13,7 +13,7 @@ use std::time::Duration;
 const MAX_QUOTED_BYTES: u64 = 200;
 /// How long the rest of a response is read after its status line.
 const BODY_TIMEOUT: Duration = Duration::from_millis(50);
-/// A worker without a check is healthy once it has run for this long.
+/// A program with no listening port and no configured check is healthy once it has run for this long.
 const MIN_WORKER_UPTIME: Duration = Duration::from_secs(1);
 
 /// Runs one check. The error names the request and its result.

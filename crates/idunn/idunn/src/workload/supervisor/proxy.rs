@@ -74,7 +74,8 @@ impl Proxy {
         }
     }
 
-    /// Without keep-alive, each response tells the client to reconnect, which moves it to the route's current instance.
+    /// Without keep-alive, each response tells the client to reconnect, which moves it to the service's current
+    /// process.
     pub(super) fn set_keep_alive(&self, enabled: bool) {
         self.keep_alive.store(enabled, Ordering::Relaxed);
     }
