@@ -1,5 +1,5 @@
-//! Measures the cost of logical clusters: durable creations per second, resident memory per idle cluster, and the time
-//! to the first response after a restart.
+//! Measures the cost of logical clusters (isolated Kubernetes APIs that share one store): durable creations per second,
+//! resident memory per idle cluster, and the time to the first response after a restart.
 //!
 //! `cargo run --release -p apiserver --example registry_bench -- [clusters] [in flight]`
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
@@ -29,6 +29,7 @@ async fn open_registry(dir: &Path) -> Registry {
         service_network: (Ipv4Addr::new(10, 96, 0, 0), 16),
     });
     let cluster_resource = GroupResource { group: api::GROUP.into(), resource: "clusters".into() };
+    // `hosts` names the resource whose objects each get a logical cluster.
     Registry::open(Arc::new(store), definitions, base, Options { hosts: Some(cluster_resource), ..Options::default() })
         .unwrap()
 }
@@ -66,6 +67,7 @@ async fn main() {
     let concurrency = arguments.next().unwrap_or(64);
     let dir = tempfile::tempdir().unwrap();
     let registry = open_registry(dir.path()).await;
+    // A workspace is a logical cluster that holds Cluster objects.
     let authority = pki::new_client_authority("root").unwrap();
     registry.create_logical_cluster("root", LogicalClusterKind::Workspace, authority).await.unwrap();
     registry.serve(&cluster_request("list", None), &HeaderMap::new(), "".into()).await.unwrap();

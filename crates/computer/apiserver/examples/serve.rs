@@ -1,4 +1,4 @@
-//! Serves one workspace from memory on a free port and writes an administrator's kubeconfig:
+//! Serves one Kubernetes API from memory on a free port and writes an administrator's kubeconfig:
 //! `cargo run -p apiserver --example serve -- KUBECONFIG`.
 //!
 //! It runs no controllers and no nodes. Use it to explore the API with clients such as kubectl.
@@ -18,6 +18,7 @@ async fn main() -> Result<(), BoxError> {
     let kubeconfig_path = std::env::args().nth(1).ok_or("usage: serve KUBECONFIG")?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let address = listener.local_addr()?;
+    // The objects that a new cluster starts with, such as the system Namespaces.
     let base_objects = |root_ca_pem: &str| {
         base::objects(&base::BaseParams {
             root_ca_pem: root_ca_pem.to_owned(),

@@ -1,4 +1,5 @@
-//! Dynamic admission: the webhooks and CEL policies of a logical cluster.
+//! Dynamic admission: the webhooks and CEL policies of each logical cluster (an isolated Kubernetes API on this
+//! server).
 //!
 //! The registry obtains a [`Reviewer`] for each write and calls it in two phases: mutation after defaulting, and
 //! validation once the object is valid. In a cluster without webhooks or policies, this costs one store read.

@@ -1,7 +1,7 @@
 //! Outbound connections to webhooks, aggregated API servers and proxy targets.
 //!
-//! A destination inside a cluster is resolved from the stored objects on every call, and reached through the tunnel of
-//! its node. Nothing is cached.
+//! A destination inside a cluster is resolved from the stored objects on every call, without caching. Nodes have no
+//! inbound port, so the server reaches the destination through a *tunnel*: a connection that its node keeps open.
 
 pub(crate) mod forward;
 pub(crate) mod resolve;

@@ -1,4 +1,4 @@
-//! Primitives that share the server's capacity fairly between logical clusters and their users.
+//! Primitives that share the server's capacity fairly between the clusters that it hosts, and between their users.
 
 pub(crate) mod connections;
 pub(crate) mod executor;

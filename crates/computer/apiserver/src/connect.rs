@@ -26,7 +26,8 @@ pub trait ConnectHandler: Send + Sync + 'static {
     ) -> Result<http::Response<Body>, ApiError>;
 }
 
-/// Serves `POST /clusters/<cluster>/nodes/<node>/<service>` for every service other than `join` and `tunnel`.
+/// Serves `POST /clusters/<cluster>/nodes/<node>/<service>` for node agents. The server itself handles the services
+/// `join` (issuing a node's certificate) and `tunnel` (the connection through which it reaches the node).
 ///
 /// The server has verified the node's client certificate, and applies its body size limit and request timeout.
 #[async_trait]

@@ -61,7 +61,9 @@ pub(crate) struct Endpoints {
     pub(crate) aggregator: Aggregator,
     /// Connect handlers, by resource and subresource.
     pub(crate) handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
+    /// Accepts the connections that nodes keep open so that the server can reach them.
     pub(crate) tunnel: Option<Arc<dyn ConnectHandler>>,
+    /// Serves the other requests that nodes send outside the Kubernetes API.
     pub(crate) node_requests: Option<Arc<dyn NodeRequestHandler>>,
     pub(crate) join_handler: NodeJoinHandler,
     pub(crate) max_body_bytes: usize,
@@ -289,7 +291,7 @@ impl Endpoints {
         body: &Bytes,
     ) -> Result<(), ApiError> {
         let mut dry_run = context.clone();
-        // Keep the dry run's annotations out of the real request's audit event.
+        // Keep the dry run's audit annotations (`notes`) out of the real request's audit event.
         dry_run.notes = AuditAnnotations::default();
         dry_run.info.query.retain(|(name, _)| name != "dryRun");
         dry_run.info.query.push(("dryRun".into(), "All".into()));

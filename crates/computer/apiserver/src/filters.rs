@@ -60,8 +60,8 @@ pub(crate) struct FilterChain {
     pub(crate) request_limiter: ConcurrencyLimiter,
     /// Limits the open watches and streams.
     pub(crate) stream_limiter: ConcurrencyLimiter,
-    /// Limits the requests that wait for their tenant, for example for a webhook, and have released their seat in
-    /// `request_limiter`.
+    /// Limits the requests that wait for something outside the server's control, such as a webhook. While they wait,
+    /// they do not count toward `request_limiter`.
     pub(crate) blocked_limiter: ConcurrencyLimiter,
     /// Ends watches and streams when the server shuts down.
     pub(crate) stopping: Shutdown,
@@ -179,6 +179,7 @@ impl FilterChain {
         let mut context = RequestContext { info, user, create_refusal: None, signer: None, notes: audit_annotations };
         if !matches!(caller, Caller::Local(_)) {
             let connection = caller.peer().and_then(Peer::sessions);
+            // This is the access filter. If access is revoked later, the session ends and cancels the request.
             let session = self.session(connection, &context).await?;
             if let Some(other) = self.impersonated_user(&context, request.headers()).await? {
                 audit_details.impersonated_user = Some(other.clone());

@@ -38,11 +38,12 @@ pub struct Options {
     pub max_requests_in_flight: usize,
     /// Maximum number of queued network requests. One user gets at most a third.
     pub max_requests_waiting: usize,
-    /// Maximum number of network requests that are waiting for their tenant, for example for a webhook. They do not
-    /// count toward `max_requests_in_flight`. One user gets at most a third.
+    /// Maximum number of network requests that wait for something that a cluster's owner controls, such as a webhook.
+    /// They do not count toward `max_requests_in_flight`. One user gets at most a third.
     pub max_requests_blocked: usize,
-    /// The lowest concurrency to which a busy cluster is throttled while a less busy cluster is active. In addition,
-    /// the requests of a flooding cluster are delayed while other clusters have this many in flight.
+    /// The lowest concurrency to which a busy cluster is throttled while a less busy cluster is active. In addition, a
+    /// cluster with several times the load of another is delayed while other clusters have this many requests in
+    /// flight.
     pub min_requests_in_flight: usize,
     /// Maximum time that a request spends in the queue.
     pub max_wait: Duration,
@@ -80,7 +81,8 @@ pub struct Options {
     pub max_issuer_document_bytes: usize,
     /// The audit log configuration. `None` disables auditing.
     pub audit: Option<AuditOptions>,
-    /// Maximum lifetime of a credential or join token that [`controller_runtime::LogicalClusters`] issues.
+    /// Maximum lifetime of the credentials that [`controller_runtime::LogicalClusters`] issues: client certificates,
+    /// and the single-use tokens with which nodes join a cluster.
     pub max_credential_lifetime: Duration,
 }
 

@@ -1,5 +1,5 @@
-//! Keys and certificates: the serving CA, one client CA per logical cluster, and the key that signs ServiceAccount and
-//! join tokens.
+//! Keys and certificates: the serving CA, one client CA per logical cluster (an isolated Kubernetes API on this
+//! server), and the key that signs ServiceAccount tokens and the tokens with which nodes join a cluster.
 //!
 //! All keys are P-256. Private keys are persisted only in the store, and `Debug` output omits them.
 

@@ -221,6 +221,7 @@ impl Registry {
     /// # Errors
     /// If the store fails. The caller should retry.
     pub async fn purge_logical_cluster(&self, name: &str) -> Result<(), ApiError> {
+        // The `join` keys record the single-use tokens with which nodes have joined the cluster.
         let mut other_keys = vec![keys::cluster_range("join", name)];
         other_keys.extend(self.0.strategies.iter().flat_map(|strategy| strategy.cluster_keys(name)));
         self.storage().purge_logical_cluster(name, other_keys).await

@@ -41,7 +41,7 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after a failed accept, for example when file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A Kubernetes API server for many logical clusters. Clones share the same state.
+/// A server that hosts many isolated Kubernetes APIs, called logical clusters. Clones share the same state.
 #[derive(Clone)]
 pub struct Server {
     filters: Arc<FilterChain>,
@@ -79,7 +79,7 @@ impl Server {
         self.administration.clone()
     }
 
-    /// A handle to manage accounts. It requires the kinds of [`api::definitions`].
+    /// A handle to manage the accounts of the users who own clusters. It requires the kinds of [`api::definitions`].
     #[must_use]
     pub fn accounts(&self) -> Accounts {
         self.accounts.clone()
@@ -170,6 +170,7 @@ struct Connection {
     filters: Arc<FilterChain>,
     acceptor: TlsAcceptor,
     address: SocketAddr,
+    /// The connection's entry in the connection limits. It can be evicted until the client has authenticated.
     slot: Arc<ConnectionSlot>,
     shutdown: Shutdown,
 }

@@ -84,7 +84,9 @@ struct Inner {
     /// Compiled CRDs, by digest.
     compiled_crds: IdleCache<Arc<CustomKinds>>,
     records: IdleCache<Arc<LogicalClusterRecord>>,
+    /// The number of bytes that each active user account stores.
     meters: usage::Meters,
+    /// Tracks which connections use which clusters, so that revoking access can end their requests.
     sessions: Sessions,
     executor: FairExecutor,
     conversion_webhooks: ConversionWebhookFactory,

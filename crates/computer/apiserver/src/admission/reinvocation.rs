@@ -11,6 +11,7 @@ pub(crate) struct Reinvocation {
     changed: bool,
     /// The `IfNeeded` plugins that have run since the last change.
     candidates: HashSet<String>,
+    /// The `IfNeeded` plugins that were followed by a change, and therefore run in the second round.
     to_reinvoke: HashSet<String>,
     object_after_first_round: Value,
 }

@@ -1,4 +1,4 @@
-//! A request whose logical cluster and kind have been resolved.
+//! A request whose kind and target cluster have been looked up.
 
 use crate::request::AuditAnnotations;
 use crate::request::{RequestContext, RequestInfo, ResourceRequest};
@@ -9,11 +9,13 @@ use apimachinery::status::ApiError;
 /// The attributes of a request that admission and the reader act on.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestScope<'a> {
+    /// The stored metadata of the request's cluster, one of many that this server hosts.
     pub(crate) cluster_record: &'a LogicalClusterRecord,
     pub(crate) kind: &'a Kind,
     pub(crate) namespace: Option<&'a str>,
     pub(crate) info: &'a RequestInfo,
     pub(crate) user: &'a UserInfo,
+    /// The annotations of the request's audit event, which `RequestContext` calls `notes`.
     pub(crate) annotations: &'a AuditAnnotations,
     /// The error to return if an apply or update would create the object. It is set if the user lacks the `create`
     /// verb.

@@ -50,6 +50,7 @@ pub(crate) struct Identity {
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
     address: Option<IpAddr>,
+    /// The connection's entry in the server's connection limits.
     slot: Option<Arc<ConnectionSlot>>,
     certificate: Option<CertificateDer<'static>>,
     verified: tokio::sync::Mutex<Option<(Instant, Option<Identity>)>>,
@@ -155,6 +156,7 @@ impl Authenticator {
         Ok(user.map(|mut user| {
             // The controllers group is reserved for in-process clients.
             user.groups.retain(|group| group != GROUP_CONTROLLERS);
+            // If a user account owns the cluster, a certificate issued to that user grants `system:masters`.
             if api::account::account_of(&cluster).is_some() {
                 certificate::promote_owner(&mut user, certificate);
             }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// API group of the RBAC kinds.
 pub(crate) const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Makes authorization decisions for all logical clusters.
+/// Makes authorization decisions for all clusters that the server hosts.
 pub(crate) struct Authorizer {
     reader: Reader,
     cache: Cache,
@@ -119,7 +119,7 @@ impl Authorizer {
         Ok(node::is_referenced(&pods, attributes))
     }
 
-    /// Whether a Pod on `node` uses the claim that is bound to `volume`.
+    /// Whether a Pod on `node` uses the PersistentVolumeClaim that is bound to `volume`.
     async fn is_volume_used_by_node(&self, cluster: &str, node: &str, volume: &str) -> Result<bool, ApiError> {
         let volumes = GroupResource { group: String::new(), resource: "persistentvolumes".into() };
         let volume = self.reader.get(cluster, &volumes, None, volume).await?;

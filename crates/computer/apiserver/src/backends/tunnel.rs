@@ -1,4 +1,7 @@
 //! The reverse tunnels that nodes open to the server, and requests to nodes through them.
+//!
+//! Nodes have no inbound port. A tunnel is a connection that a node keeps open, on which the server sends HTTP/2
+//! requests.
 
 mod options;
 
@@ -42,11 +45,12 @@ pub(crate) type StreamGuard = Box<dyn Send + Sync>;
 pub(crate) type Connection = TokioIo<hyper::upgrade::Upgraded>;
 
 struct Tunnel {
+    /// Distinguishes this tunnel from a newer one of the same node, which must stay registered when this one closes.
     id: u64,
     sender: http2::SendRequest<Body>,
 }
 
-/// The tunnels of all nodes, by logical cluster and node.
+/// The tunnels of all nodes, by cluster name and node name.
 pub struct TunnelHub {
     pub(crate) options: StreamOptions,
     tunnels: Mutex<HashMap<ClusterAndNode, Tunnel>>,

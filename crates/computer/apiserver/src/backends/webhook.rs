@@ -95,7 +95,8 @@ impl Client {
         document: Value,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Value, String>> {
-        // Boxed, so that this large future does not increase the size of every write's future.
+        // While the request waits for the webhook, it gives up its slot (seat) in the server's concurrency limit. The
+        // future is boxed, so that it does not increase the size of every write's future.
         Box::pin(release_seat_during(Box::pin(self.post(dialer, reader, cluster_record, document, timeout))))
     }
 
@@ -136,7 +137,8 @@ impl Client {
         }
     }
 
-    /// Connects to the first of `addresses` that is allowed and reachable.
+    /// Connects to the first reachable address that is public or in `allowed_networks`. Users choose webhook URLs, and
+    /// must not reach the server's private networks through them.
     async fn dial(&self, addresses: Vec<SocketAddr>, allowed_networks: &[Network]) -> Result<TcpStream, String> {
         let unreachable = |error: io::Error| response::unreachable(&self.authority, &error);
         let mut last_error = response::forbidden(&self.authority);

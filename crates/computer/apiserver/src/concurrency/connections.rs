@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(flooding.iter().map(evicted).collect::<Vec<_>>(), [[true; 6].as_slice(), &[false; 3]].concat());
         assert!(!evicted(&authenticated) && !evicted(&quiet_connection));
 
-        // An authenticated user is limited to a share of the capacity.
+        // One user is limited to a third of the six authenticated connections.
         let second = connections.register(flood_address);
         second.assign_to(flow).await.unwrap();
         let third = connections.register(flood_address);

@@ -4,7 +4,7 @@ use super::limiter::{ConcurrencyLimiter, FlowKey};
 use apimachinery::status::ApiError;
 use std::time::Duration;
 
-/// Limits the number of concurrent jobs, and queues them fairly per logical cluster.
+/// Limits the number of concurrent jobs, and queues them fairly between the clusters that the server hosts.
 #[derive(Clone, Debug)]
 pub(crate) struct FairExecutor {
     limiter: ConcurrencyLimiter,
@@ -51,6 +51,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_job_blocks_only_its_own_cluster() {
+        // Two jobs can run at once, but only one per cluster. Jobs with up to 10 bytes of input run inline.
         let executor = FairExecutor::new(2, 8, Duration::from_millis(50), 10);
         let (release, released) = mpsc::channel::<()>();
         let long_job = executor.run("a", 11, move || released.recv().is_ok());

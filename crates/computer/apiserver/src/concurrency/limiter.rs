@@ -1,4 +1,6 @@
 //! A fair concurrency limiter, which keeps one cluster or user from starving the others.
+//!
+//! Requests are queued by *flow*, which is one user in one cluster.
 
 mod blocked;
 mod queue;
@@ -135,7 +137,7 @@ impl ConcurrencyLimiter {
 pub(crate) struct Permit {
     limiter: ConcurrencyLimiter,
     flow: FlowKey,
-    /// Set while the request is queued.
+    /// The request's ID in the queue. `None` once the request has a seat.
     ticket: Option<u64>,
     acquired_at: Instant,
 }

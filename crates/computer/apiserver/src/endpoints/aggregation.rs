@@ -54,6 +54,7 @@ impl Aggregator {
 
     /// The built-in `metrics.k8s.io`, if the cluster has it. An APIService for that group version takes precedence.
     fn built_in_metrics(&self, cluster_record: &LogicalClusterRecord) -> Option<ExtensionServer> {
+        // A workspace is an API for managing clusters. It has no nodes to measure.
         let is_enabled =
             self.registry.options().resource_metrics && cluster_record.kind != LogicalClusterKind::Workspace;
         is_enabled.then(|| ExtensionServer::built_in(resource_metrics::GROUP, resource_metrics::VERSION))
@@ -96,6 +97,7 @@ impl Aggregator {
         backend: &ExtensionServer,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
+        // `nodes` holds the connections to the nodes, through which Services are reached.
         let stream_options = self.registry.options().nodes.as_ref().ok_or_else(ApiError::no_such_path)?.options;
         let host = backend.host();
         let name = ServerName::try_from(host.clone()).map_err(ApiError::internal)?;

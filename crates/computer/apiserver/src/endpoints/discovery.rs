@@ -91,6 +91,7 @@ impl Catalog {
             .iter()
             .map(|definition| Arc::new(without_unhandled(definition, handled_subresources)))
             .collect();
+        // `Audience::Every` marks the kinds that clusters serve as well as workspaces.
         let clusters = visible.iter().filter(|d| d.audience == Audience::Every).cloned().collect();
         let (workspaces, clusters) = (Arc::new(ApiDocuments::new(visible)), Arc::new(ApiDocuments::new(clusters)));
         Self { workspaces, clusters, custom: IdleCache::new(MAX_CUSTOM_SETS) }

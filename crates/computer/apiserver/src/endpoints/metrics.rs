@@ -1,6 +1,6 @@
 //! `/metrics`: the resource usage of this process, in the Prometheus text format.
 //!
-//! Only the root workspace serves it, because the values cover all logical clusters.
+//! Only the operator's cluster `root` serves it, because the values cover all clusters that the process hosts.
 
 use std::fmt::Write;
 use std::fs;

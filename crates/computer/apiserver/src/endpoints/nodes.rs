@@ -128,6 +128,7 @@ impl NodeJoinHandler {
             .map(|entry| Op::Delete { key: entry.key })
             .collect();
         ops.push(Op::Put { key: key.clone(), value: expires_at.to_string().into() });
+        // This key exists for as long as the cluster does.
         let cluster_key = Bytes::from(format!("lc/{cluster}"));
         let conditions = vec![(cluster_key, Condition::Present), (key, Condition::Absent)];
         match store.commit(Txn { conditions, ops }).await.map_err(to_api_error)? {

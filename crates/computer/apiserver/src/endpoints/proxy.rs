@@ -1,4 +1,6 @@
 //! The `proxy` subresources of Services, Pods and Nodes.
+//!
+//! All traffic goes through *tunnels*: the connections that nodes keep open to this server.
 
 mod html;
 

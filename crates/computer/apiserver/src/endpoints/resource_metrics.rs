@@ -112,6 +112,7 @@ async fn fetch_summaries(tunnels: &TunnelHub, cluster: &str, nodes: BTreeSet<&st
     let connected = nodes.into_iter().filter(|node| tunnels.is_connected(cluster, node));
     let fetches: Vec<_> = connected.map(|node| fetch_summary(tunnels, cluster, node)).collect();
     let results = stream::iter(fetches).buffer_unordered(MAX_CONCURRENT_FETCHES).collect::<Vec<_>>();
+    // Give up the request's concurrency slot (seat) while waiting, so that slow nodes cannot block other clusters.
     release_seat_during(results).await.into_iter().flatten().collect()
 }
 

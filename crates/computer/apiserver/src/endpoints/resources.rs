@@ -44,6 +44,8 @@ impl Registry {
         let info = &context.info;
         let request = info.resource.as_ref().ok_or_else(ApiError::no_such_path)?;
         let (group, version, resource) = (&request.group, &request.version, &request.resource);
+        // `Every` addresses all hosted clusters at once. This virtual resource lists their custom resources of all
+        // kinds.
         if info.cluster == ClusterScope::Every && group == api::GROUP && resource == custom_objects::RESOURCE {
             return match info.verb.as_str() {
                 "list" => list::serve_custom_objects(self, info).await,
@@ -59,6 +61,7 @@ impl Registry {
         };
         let kind = match &cluster_record {
             Some(cluster_record) => self.storage().kind(cluster_record, group, version, resource).await?,
+            // Requests across all clusters can also read the management ("workspace") kinds.
             None => self.definitions().find_including_workspace_kinds(group, version, resource).cloned(),
         };
         let is_served = |kind: &Arc<Kind>| kind.is_stored() || subresource::is_binding(kind);

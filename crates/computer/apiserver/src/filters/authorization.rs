@@ -82,7 +82,7 @@ impl FilterChain {
     }
 }
 
-/// Only in-process controllers may use `/clusters/*`, and only to list and watch.
+/// Only in-process controllers may address all hosted clusters at once (`/clusters/*`), and only to list and watch.
 fn authorize_all_clusters(user: &UserInfo, attributes: &Attributes) -> Result<(), ApiError> {
     let is_read = matches!(attributes.verb.as_str(), "list" | "watch") && attributes.path.is_none();
     if is_read && user.in_group(GROUP_CONTROLLERS) { Ok(()) } else { Err(forbidden(user, attributes)) }

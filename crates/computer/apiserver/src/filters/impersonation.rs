@@ -70,6 +70,7 @@ pub(crate) fn parse_headers(headers: &HeaderMap) -> Result<Option<Impersonation>
     if !user.in_group(implicit_group) {
         user.groups.push(implicit_group.into());
     }
+    // The controllers group can read all clusters, and is reserved for in-process clients.
     user.groups.retain(|group| group != GROUP_CONTROLLERS);
     user.name = name;
     Ok(Some(Impersonation { user, required_permissions }))

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A CA certificate and its private key.
 ///
-/// Both are serialized as base64 DER in the logical cluster's record. `Debug` output omits the key.
+/// Both are serialized as base64 DER for storage. `Debug` output omits the key.
 #[derive(Clone, Serialize, Deserialize, PartialEq, Eq)]
 pub struct Authority {
     common_name: String,

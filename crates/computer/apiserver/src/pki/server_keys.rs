@@ -30,8 +30,8 @@ const FRONT_PROXY_LIFETIME: Duration = Duration::from_secs(3600);
 const DEFAULT_DNS_NAMES: [&str; 5] =
     ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local"];
 
-/// The standard addresses: loopback, the host as seen by a user-network guest, and the address of
-/// the `kubernetes` Service.
+/// The standard addresses: loopback, the host as a VM sees it with QEMU's user-mode networking, and the address of the
+/// `kubernetes` Service.
 const DEFAULT_ADDRESSES: [IpAddr; 4] = [
     IpAddr::V4(Ipv4Addr::LOCALHOST),
     IpAddr::V6(Ipv6Addr::LOCALHOST),

@@ -95,6 +95,7 @@ impl Registry {
         if configuration.part != Part::Main {
             return Err(target.not_found());
         }
+        // This is set if the user may patch but lacks the `create` verb.
         if let Some(error) = scope.create_refusal {
             return Err(error.clone());
         }

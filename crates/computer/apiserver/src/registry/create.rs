@@ -1,4 +1,6 @@
 //! The generic create path.
+//!
+//! *Strategies* are kind-specific write hooks. A *reviewer* runs the cluster's admission webhooks and policies.
 
 use super::conventions::has_generation;
 use super::field_manager::{FieldTracking, update_managed_fields};

@@ -73,7 +73,7 @@ pub(crate) async fn watch(registry: &Registry, after: Option<Revision>) -> Resul
     Ok(changes.filter_map(move |item| std::future::ready(encode_events(&registry, item).map(Bytes::from))).boxed())
 }
 
-/// The key ranges between those of the registered kinds. All custom resources lie in them.
+/// The key ranges between those of the kinds that were registered at startup. All custom resources lie in these gaps.
 fn custom_key_ranges(registry: &Registry) -> Vec<KeyRange> {
     let mut registered: Vec<KeyRange> =
         registry.definitions().iter().map(|kind| KeyRange::prefix(kind.key_prefix().to_owned())).collect();

@@ -1,4 +1,6 @@
 //! The generic delete path: preconditions, propagation policies, finalizers and grace periods.
+//!
+//! *Strategies* are kind-specific write hooks. A *reviewer* runs the cluster's admission webhooks and policies.
 
 use super::accounts::Writer;
 use super::conventions::{has_generation, orphans_by_default};

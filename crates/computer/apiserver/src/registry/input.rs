@@ -74,7 +74,8 @@ pub(crate) fn decode(
     Ok(Input { object, warnings, managed_fields: None })
 }
 
-/// Removes the cluster annotation, which controllers receive from all-cluster reads and send back in updates.
+/// Removes the annotation that names the object's cluster. The server adds it to reads across all hosted clusters, and
+/// controllers send it back in updates.
 fn remove_cluster_annotation(metadata: &mut Map<String, Value>) {
     if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut)
         && annotations.remove(CLUSTER_ANNOTATION).is_some()

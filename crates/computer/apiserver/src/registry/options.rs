@@ -19,7 +19,8 @@ pub struct Options {
     /// The resource that represents clusters. Creating such an object in a workspace creates its logical cluster in the
     /// same transaction.
     pub hosts: Option<GroupResource>,
-    /// The node tunnels. Without them, Pods and Services are unreachable for webhooks, aggregation and proxies.
+    /// The connections that nodes keep open to the server. Without them, Pods and Services are unreachable for
+    /// webhooks, aggregation and proxies.
     pub nodes: Option<Arc<TunnelHub>>,
     /// Whether tenant clusters serve `metrics.k8s.io` from their nodes' usage reports. Requires `nodes`.
     pub resource_metrics: bool,

@@ -33,6 +33,7 @@ pub(super) fn all(options: &Options) -> Vec<Arc<dyn Strategy>> {
         Arc::new(certificate_requests::CertificateRequests { max_lifetime: options.certificate_lifetime }),
         Arc::new(classes::DefaultClass),
         Arc::new(classes::PriorityClasses),
+        // `hosts` names the resource whose objects represent clusters.
         Arc::new(clusters::Clusters { resource: options.hosts.clone() }),
         Arc::new(crds::Crds),
         Arc::new(namespaces::Namespaces),

@@ -1,4 +1,7 @@
 //! The extension point for kind-specific write logic.
+//!
+//! A *logical cluster* is one of the isolated Kubernetes APIs that the server hosts. *Purging* one deletes all its
+//! data.
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +39,8 @@ pub type ExpressionCheck = fn(&Value, Option<&Value>) -> Vec<FieldError>;
 pub trait Strategy: std::fmt::Debug + Send + Sync + 'static {
     /// Whether the hooks run for `resource`. Called several times per write, so it should not allocate.
     ///
-    /// The groups of the server's kcp kinds end in `.internal.socialweb.computer`, to distinguish them from CRDs.
+    /// For the server's own kinds in `*.kcp.io` groups, such as Workspace, the group has the additional suffix
+    /// `.internal.socialweb.computer`. This distinguishes them from CRDs with the same names.
     fn applies_to(&self, resource: &GroupResource) -> bool;
 
     /// Sets defaults that depend on other objects. Runs a second time if admission changes the object.

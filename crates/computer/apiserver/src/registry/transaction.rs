@@ -28,6 +28,7 @@ pub struct Transaction<'a> {
     /// State that lives until the commit has finished, such as lock guards.
     pub extensions: Extensions,
     pub(super) registry: &'a Registry,
+    /// Whether a client, a controller or the server produced the new content.
     pub(super) writer: Writer,
     /// Set if the write revokes access, for example by stopping a cluster. It selects the open requests to end after
     /// the commit.
@@ -90,7 +91,8 @@ impl<'a> Transaction<'a> {
         self.conflict_errors.push((key, error));
     }
 
-    /// Creates a logical cluster with a new client CA in this transaction. It conflicts if the name was ever used.
+    /// Creates a logical cluster (an isolated Kubernetes API) with a new client CA in this transaction. The transaction
+    /// conflicts if the name was ever used.
     ///
     /// # Errors
     /// If the name is not a DNS label or the CA cannot be generated.
@@ -132,6 +134,9 @@ impl<'a> Transaction<'a> {
         if self.dry_run {
             return Ok(Outcome::DryRun);
         }
+        // If a user account owns the cluster, the write counts toward its storage limit, and `allowance` says how far
+        // it may exceed the limit. Counting and revocation run in a detached task, so that a cancelled request cannot
+        // skip them.
         let account = api::account::account_of(&target.record.name);
         let result = match (account.map(|_| allowance(&target, self.writer, old, new.as_deref())), self.revocation) {
             (None, None) => registry.storage().commit(target.record, self.txn).await?,

@@ -1,4 +1,8 @@
 //! The generic update path, which patch and apply also use.
+//!
+//! *Strategies* are kind-specific write hooks. A *reviewer* runs the cluster's admission webhooks and policies. `Part`
+//! selects the fields that a write may change: the main resource, the status, those of another subresource (`Edit`), or
+//! all of them in the server's own writes (`Internal`).
 
 use super::accounts::Writer;
 use super::conventions::{self, allows_unconditional_update, has_generation};
@@ -108,6 +112,8 @@ impl Registry {
             OnConflict::Retry => self.options().attempts.max(1),
         };
         let reviewer = self.reviewer(scope, Operation::Update, target.name).await?;
+        // The writer determines how far the write may exceed the storage limit of the cluster's owner. Controllers get
+        // more room, unless the owner's webhooks or policies could have changed the object.
         let is_trusted = reviewer.is_none() && scope.user.in_group(GROUP_CONTROLLERS);
         let writer = if is_trusted { Writer::Controller } else { Writer::Client };
         for _ in 0..attempts {

@@ -38,7 +38,8 @@ pub(super) async fn validate(
     reject_if_invalid(kind, new, &violations(kind, &checks, new, old))
 }
 
-/// Validates a write through an [`Edit`] subresource, ignoring errors that the old object already had.
+/// Validates a write through an [`Edit`]: a subresource that changes only certain fields, such as a Pod's `resize`.
+/// Ignores errors that the old object already had.
 pub(super) fn validate_edit(kind: &Kind, edit: &Edit, new: &Value, old: &Value) -> Result<(), ApiError> {
     let mut errors = (edit.validate)(new, old);
     let old_errors = violations(kind, &[], old, None);
@@ -54,7 +55,8 @@ pub(super) fn reject_if_invalid(kind: &Kind, object: &Value, errors: &[FieldErro
     Err(ApiError::invalid(&kind.gvk.group, &kind.gvk.kind, meta::field(object, "name"), errors))
 }
 
-/// Collects the errors from the metadata, the kind's validation function, its schema and its storage kind.
+/// Collects the errors from the metadata, the kind's validation function and its schema. An object that is stored in
+/// another group or version is also validated in that form.
 fn violations(kind: &Kind, expression_checks: &[ExpressionCheck], new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = validate_object_meta(&new["metadata"], kind.is_namespaced(), kind.name_rule());
     if kind.is_built_in() && validates_finalizers(kind.resource()) {

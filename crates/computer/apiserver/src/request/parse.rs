@@ -1,4 +1,7 @@
 //! Parses a method and a URI into a `RequestInfo`, with the same rules as kube-apiserver.
+//!
+//! The server hosts many *logical clusters* (isolated Kubernetes APIs). The prefix `/clusters/<name>` selects one, and
+//! `/clusters/*` selects all.
 
 use super::{ClusterScope, RequestInfo, ResourceRequest};
 use apimachinery::status::ApiError;

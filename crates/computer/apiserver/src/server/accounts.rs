@@ -107,7 +107,8 @@ impl Accounts {
         Ok(history)
     }
 
-    /// A privileged client for the Clusters and NodeClaims of a DID. Its requests get 404 if there is no such account.
+    /// A privileged client for a user's Clusters and NodeClaims (requests for a node). It gets 404 if the account is
+    /// missing.
     #[must_use]
     pub fn workspace_client(&self, did: &str) -> Client {
         self.root.cluster(workspace_path(&workspace_name(did)))

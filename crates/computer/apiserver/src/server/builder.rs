@@ -1,4 +1,7 @@
 //! Assembles a [`Server`] from its layers.
+//!
+//! The server hosts many *logical clusters*, which are isolated Kubernetes APIs. The *workspace* `root` is the one
+//! through which the operator manages the others.
 
 use super::Server;
 use super::administration::Administration;
@@ -70,8 +73,8 @@ impl std::fmt::Debug for ServerBuilder {
 impl ServerBuilder {
     /// Loads the server's keys, opens the registry on `store`, and creates the workspace `root` if it is missing.
     ///
-    /// `base` receives the serving CA certificate as PEM and returns the objects of the base layer. To add a kind, pass
-    /// its definition in `definitions` and its write logic in [`registry::Options::strategies`].
+    /// `base` receives the serving CA certificate as PEM and returns the default objects that all clusters share. To
+    /// add a kind, pass its definition in `definitions` and its write logic in [`registry::Options::strategies`].
     ///
     /// # Errors
     /// If the store fails, stored data is corrupt, or a configuration file is invalid.
@@ -135,7 +138,8 @@ impl ServerBuilder {
         self
     }
 
-    /// Sets the handler that accepts node tunnels. It receives a null object, and the user `system:node:<name>`.
+    /// Sets the handler that accepts tunnels: the connections that nodes keep open so that the server can reach them.
+    /// The handler receives a null object, and the user `system:node:<name>`.
     #[must_use]
     pub fn node_tunnel(mut self, handler: Arc<dyn ConnectHandler>) -> Self {
         self.tunnel = Some(handler);
@@ -155,6 +159,7 @@ impl ServerBuilder {
         let administration = self.administration();
         let Self { registry, keys, definitions, options, issuers, auditor, handlers, tunnel, node_requests } = self;
         let mut handled_subresources: HashSet<_> = handlers.keys().cloned().collect();
+        // The `proxy` subresources work only if the registry has access to the node tunnels.
         if registry.options().nodes.is_some() {
             let core = |resource: &str| GroupResource { group: String::new(), resource: resource.to_owned() };
             handled_subresources

@@ -90,7 +90,7 @@ impl ClientCertVerifier for DeferredClientCertVerifier {
     }
 }
 
-/// A stream that holds a connection slot until it is dropped.
+/// A stream that counts toward the server's connection limits until it is dropped.
 pub(crate) struct SlotStream<S> {
     stream: S,
     _slot: Arc<ConnectionSlot>,

@@ -48,7 +48,7 @@ impl Storage {
         self.definitions().resource(&resource)
     }
 
-    /// Finds a registered or custom kind that a cluster serves.
+    /// Finds a kind that a cluster serves: one that was registered at startup, or else one from a CRD.
     pub(crate) async fn kind(
         &self,
         cluster_record: &LogicalClusterRecord,
@@ -57,6 +57,7 @@ impl Storage {
         resource: &str,
     ) -> Result<Option<Arc<Kind>>, ApiError> {
         let registered = match cluster_record.kind {
+            // A workspace is an API for managing clusters, and serves additional kinds for that purpose.
             LogicalClusterKind::Workspace => {
                 self.definitions().find_including_workspace_kinds(group, version, resource)
             }

@@ -1,6 +1,6 @@
 //! Normalizes objects and applies the defaults of their kind.
 //!
-//! A kind that is stored as another kind also gets the defaults of that kind.
+//! A kind that is stored in another group or version (its *storage kind*) also gets the defaults of that kind.
 
 use super::Kind;
 use super::kinds::StorageVersion;

@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 use std::io::Write as _;
 use store::Revision;
 
-/// The annotation that identifies an object's logical cluster in lists and watches across all clusters.
+/// The annotation that names an object's cluster in lists and watches across all clusters that the server hosts.
 pub const CLUSTER_ANNOTATION: &str = "kcp.io/cluster";
 
 const TOMBSTONE: u8 = 0;

@@ -128,6 +128,7 @@ impl Storage {
                     let prefix = keys::resource_prefix(&kind.resource());
                     for entry in &entries {
                         if let Some(parts) = keys::KeyParts::parse(&entry.key, &prefix) {
+                            // Subtract the bytes from the storage usage of the user who owns the cluster.
                             self.refund(parts.cluster, usage::size(entry), revision).await;
                         }
                     }

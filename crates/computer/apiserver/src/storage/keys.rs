@@ -1,4 +1,6 @@
 //! The key layout. An object is stored at `r/<group>/<resource>/<cluster>/<namespace>/<name>`.
+//!
+//! `<cluster>` names a *logical cluster*, one of the isolated Kubernetes APIs that share the store.
 
 use apimachinery::definition::GroupResource;
 use bytes::Bytes;
@@ -46,7 +48,7 @@ pub(crate) fn object(resource: &GroupResource, cluster: &str, namespace: Option<
     build_key(resource, [cluster, "/", namespace.unwrap_or(NO_NAMESPACE), "/", name]).into()
 }
 
-/// Key of a logical cluster's record.
+/// Key of a logical cluster's record, which holds its UID and client CA.
 pub(crate) fn logical_cluster(name: &str) -> Bytes {
     [LOGICAL_CLUSTERS_PREFIX, name].concat().into()
 }
@@ -54,7 +56,7 @@ pub(crate) fn logical_cluster(name: &str) -> Bytes {
 /// The prefix of all logical cluster records.
 pub(crate) const LOGICAL_CLUSTERS_PREFIX: &str = "lc/";
 
-/// The key that marks a logical cluster as purged, so that its name cannot be reused.
+/// The key that marks a logical cluster as permanently deleted, so that its name cannot be reused.
 pub(crate) fn purged(name: &str) -> Bytes {
     format!("deny/{name}").into()
 }

@@ -31,6 +31,7 @@ pub(crate) const INTERNAL_GROUP_SUFFIX: &str = ".internal.socialweb.computer";
 pub struct Kind {
     definition: Arc<ResourceDefinition>,
     resource: GroupResource,
+    /// Equals `resource`, except that the group of a registered kcp kind ends in `INTERNAL_GROUP_SUFFIX`.
     internal_resource: GroupResource,
     /// The resource under whose keys the objects are stored.
     storage_resource: GroupResource,
@@ -169,7 +170,8 @@ impl Kind {
         self.definition.scope == Scope::Namespaced
     }
 
-    /// Whether this type of logical cluster serves the kind.
+    /// Whether this type of cluster serves the kind. Workspaces serve all kinds, and ordinary clusters only those
+    /// marked `Audience::Every`.
     #[must_use]
     pub fn is_served_in(&self, cluster: LogicalClusterKind) -> bool {
         self.definition.audience == Audience::Every || cluster == LogicalClusterKind::Workspace

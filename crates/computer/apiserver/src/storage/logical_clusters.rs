@@ -173,6 +173,7 @@ impl Storage {
         let prefixes: BTreeSet<_> =
             kinds.map(|kind| keys::cluster_prefix(kind.storage_resource(), name, None)).collect();
         let mut ranges = self.custom_ranges(name).await?;
+        // These entries hold the key prefixes of custom kinds that the cluster has used, whose CRDs may be gone.
         let custom_kinds = Key::CustomKind { cluster: name, prefix: "" };
         for entry in self.tenancy_entries(custom_kinds).await? {
             ranges.push(KeyRange::prefix(decode::<String>(&entry)?));

@@ -58,7 +58,7 @@ fn objects_round_trip() {
         expected["metadata"]["resourceVersion"] = "7".into();
         assert_eq!(stored.value(Revision(7), None).unwrap(), expected);
         expected["metadata"]["annotations"]["kcp.io/cluster"] = "c".into();
-        // All-cluster reads omit the managed fields.
+        // A read across all hosted clusters names the object's cluster in an annotation, and omits the managed fields.
         meta::metadata_mut(&mut expected).remove("managedFields");
         let with_cluster = stored.value(Revision(7), Some("c")).unwrap();
         assert_eq!(with_cluster, expected);
@@ -82,6 +82,7 @@ fn corrupt_values_are_errors() {
         let _ =
             truncated.map(|object| (object.value(Revision(1), Some("c")), object.field("spec.nodeName").map(str::len)));
     }
+    // An empty value, an unknown type tag, offsets past the end, and offsets in the wrong order.
     for bytes in [&b""[..], &b"\x02"[..], &b"\x01\xff\xff\xff\xff\xff\xff\xff\xff"[..], &b"\x01\0\0\0\0\0\0\0\x05"[..]]
     {
         assert_eq!(Stored::decode(&Bytes::copy_from_slice(bytes)).unwrap_err().code, 500, "{bytes:?}");

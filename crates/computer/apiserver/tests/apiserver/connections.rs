@@ -118,7 +118,7 @@ async fn large_responses_are_compressed_on_request() {
 
 #[tokio::test]
 async fn long_list_is_streamed() {
-    // With a single seat, each list must release it when its response is complete.
+    // Only one request can run at a time, so each list must free that slot when its response is complete.
     let options = Options { max_requests_in_flight: 1, ..Options::default() };
     let paged = registry::Options { page_entries: 8, ..registry::Options::default() };
     let env = start_with(support::builder_with(options, paged).await).await;

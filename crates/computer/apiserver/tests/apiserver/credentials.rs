@@ -1,4 +1,7 @@
 //! Authentication with client certificates and tokens, and their scope of one cluster.
+//!
+//! The server hosts several clusters, including the operator's cluster `root`. `/clusters/<name>` selects one, and
+//! `/clusters/*` reads all of them, which only in-process controllers may do. Purging a cluster deletes it for good.
 
 use crate::support::{TIMEOUT, create_policy, get, post, send, start};
 use apimachinery::auth::GROUP_MASTERS;

@@ -103,6 +103,7 @@ async fn version_and_health_endpoints_respond() {
 #[tokio::test]
 async fn process_metrics_are_served_only_in_root() {
     let env = start().await;
+    // The metrics cover all hosted clusters, so only the operator's cluster `root` serves them.
     env.create_cluster("a").await;
     let response = get(&env.admin("root").await, "/metrics").await;
     assert_eq!(response.status, 200);

@@ -220,6 +220,7 @@ async fn node_sees_only_the_addresses_labels_and_ports_of_other_pods() {
         |status: Value| send(&admin, "PATCH", "/api/v1/namespaces/default/pods/web/status", json!({"status": status}));
     assert_eq!(set_status(json!({"podIP": "10.244.1.2"})).await.status, 200);
 
+    // Nodes read this stream to enforce NetworkPolicies.
     let path = "/clusters/root/nodes/n1/pod-peers";
     assert_eq!(get(&admin, path).await.status, 401, "only the node itself may open its stream");
     let mut stream = node.send(http::Request::get(path).body(bytes::Bytes::new()).unwrap()).await.unwrap();

@@ -87,6 +87,8 @@ async fn nodes_need_their_own_credentials() {
     let env = start().await;
     let admin = env.admin("root").await;
     for client in [&env.anonymous(), &admin] {
+        // `join` issues a node's certificate, and `tunnel` opens the connection through which the server reaches the
+        // node.
         for (method, path) in [("POST", "join"), ("GET", "tunnel"), ("POST", "tunnel")] {
             let response = send(client, method, &format!("/clusters/root/nodes/n/{path}"), json!({})).await;
             assert!(matches!(response.status, 401 | 403 | 404), "{method} {path}: {}", response.status);

@@ -51,7 +51,7 @@ impl TestResponse {
     }
 }
 
-/// Returns a builder with an in-memory store, all built-in kinds and the base layer.
+/// Returns a builder with an in-memory store, all built-in kinds, and the default objects that all clusters share.
 pub(crate) async fn builder(options: Options) -> ServerBuilder {
     // Test webhooks listen on loopback.
     let webhook_networks = vec!["127.0.0.0/8".parse().unwrap()];
@@ -105,7 +105,7 @@ impl TestServer {
         self.server.administration().certificate_authority()
     }
 
-    /// Creates a logical cluster.
+    /// Adds a cluster with its own objects and client CA. The server starts with only the cluster `root`.
     pub(crate) async fn create_cluster(&self, name: &str) {
         let ca = pki::new_client_authority(name).unwrap();
         self.server.registry().create_logical_cluster(name, LogicalClusterKind::Cluster, ca).await.unwrap();

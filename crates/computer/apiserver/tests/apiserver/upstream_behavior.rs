@@ -140,6 +140,7 @@ async fn only_the_default_token_of_a_pod_is_extended_to_a_year() {
     let admin = env.admin("root").await;
     create_pod(&admin).await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "name": "web"});
+    // Kubernetes recognizes the token that it mounts into every Pod by its lifetime of 3607 seconds.
     for (spec, expected_seconds) in [
         (json!({"expirationSeconds": 3607, "boundObjectRef": pod}), 365 * 86_400),
         (json!({"expirationSeconds": 3600, "boundObjectRef": pod}), 3600),

@@ -234,6 +234,7 @@ async fn invalid_patches_are_rejected() {
             response.body
         );
     }
+    // Like a custom resource, the server's own Cluster kind does not support strategic merge patch.
     let custom = "/apis/socialweb.computer/v1alpha1/clusters";
     harness.call("root", &format!("create {custom}"), json!({"metadata": {"name": "x"}, "spec": {}})).await.expect(201);
     let strategic = harness.patch("root", &format!("{custom}/x"), "strategic", json!({})).await;

@@ -55,6 +55,7 @@ async fn get_list_and_watch_return_partial_metadata() {
     let accept_object = [("accept", "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io")];
     let partial = harness.send("a", &format!("get {PODS}/x"), &accept_object, "").await.expect(200);
     assert_eq!((partial["kind"].as_str(), partial.get("spec")), (Some("PartialObjectMetadata"), None));
+    // `*` watches all clusters, and an annotation names the cluster of each object.
     let mut watch = harness.watch_as("*", "/api/v1/pods", accept_object[0].1).await;
     let event = watch.next().await.unwrap();
     assert_eq!(event["object"]["metadata"]["annotations"]["kcp.io/cluster"], "a");

@@ -250,6 +250,7 @@ async fn purge_removes_custom_resources() {
     let harness = Harness::new().await;
     harness.call("a", &format!("create {CRDS}"), crd()).await.expect(201);
     harness.call("a", &format!("create {SHIRTS}"), shirt("x", json!({}))).await.expect(201);
+    // Purging deletes a cluster with all its data. Object keys start with `r/<group>/<resource>/<cluster>/`.
     harness.registry.purge_logical_cluster("a").await.unwrap();
     let remaining = harness.store.range(&KeyRange::prefix("r/"), RangeOptions::default()).await.unwrap();
     let remaining: Vec<String> = remaining.entries.iter().map(|entry| entry.key.escape_ascii().to_string()).collect();

@@ -241,6 +241,7 @@ async fn page_reports_the_remaining_item_count() {
     for name in ["x", "y", "z"] {
         harness.call("a", &format!("create {CONFIG_MAPS}"), config_map(name)).await.expect(201);
     }
+    // There are four ConfigMaps, including the default `kube-root-ca.crt`. A list with a selector has no count.
     for (query, remaining) in [
         ("limit=1", Some(3)),
         ("limit=3", Some(1)),

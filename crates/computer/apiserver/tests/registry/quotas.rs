@@ -12,6 +12,7 @@ use store::{KeyRange, RangeOptions, Store as _};
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 
+/// Creates a quota with a false `status.used`, which the server should ignore.
 async fn create_quota(harness: &Harness, name: &str, hard: Value) -> Value {
     let quota = json!({"metadata": {"name": name}, "spec": {"hard": hard}, "status": {"used": {"pods": "77"}}});
     harness.call("a", &format!("create {QUOTAS}"), quota).await.expect(201)

@@ -16,6 +16,7 @@ fn service(name: &str, spec_overrides: Value) -> Value {
     service
 }
 
+/// Returns the store keys that reserve cluster IPs and node ports in cluster `a`.
 async fn allocations(harness: &Harness) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     for prefix in ["ip/a/", "port/a/"] {
@@ -60,6 +61,7 @@ async fn requested_cluster_ips_must_be_free_and_in_range() {
     harness.call("b", &create, service("x", with_cluster_ip("10.96.7.7"))).await.expect(201);
     for (address, error_text) in [
         ("10.96.7.7", "failed to allocate IP 10.96.7.7: provided IP is already allocated"),
+        // The default `kube-dns` Service has this address.
         ("10.96.0.10", "failed to allocate IP 10.96.0.10: provided IP is already allocated"),
         ("10.97.0.1", "the provided IP (10.97.0.1) is not in the valid range. The range of valid IPs is 10.96.0.0/16"),
     ] {

@@ -49,6 +49,7 @@ impl TestStore {
 
 #[async_trait]
 impl Store for TestStore {
+    /// `line_end` is the revision to read at.
     async fn get(&self, key: &[u8], line_end: Option<Revision>) -> Result<Option<Entry>, store::Error> {
         self.reads.fetch_add(1, Ordering::SeqCst);
         self.inner.get(key, line_end).await
@@ -114,11 +115,12 @@ pub(crate) fn options() -> Options {
     let cluster_resource = GroupResource { group: api::GROUP.into(), resource: "clusters".into() };
     // Test webhooks listen on loopback.
     let webhook_networks = vec!["127.0.0.0/8".parse().unwrap()];
+    // `hosts` names the resource whose objects each get their own Kubernetes API.
     Options { hosts: Some(cluster_resource), webhook_networks, ..Options::default() }
 }
 
 impl Harness {
-    /// Creates workspace `root` and clusters `a` and `b`.
+    /// Creates the clusters `a` and `b`, and `root`, which is a *workspace*: an API that also serves Cluster objects.
     pub(crate) async fn new() -> Self {
         Self::with(options(), store::memory::Options::default()).await
     }

@@ -22,6 +22,7 @@ pub(super) struct PolicyContext<'a> {
     equivalent_kinds: &'a [Arc<Kind>],
     /// Loaded when a policy first uses `authorizer`.
     permissions: OnceLock<Permissions<'a>>,
+    /// An empty rule set that stands in for `permissions` until that is loaded.
     no_permissions: Permissions<'a>,
 }
 

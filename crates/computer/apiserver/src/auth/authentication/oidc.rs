@@ -46,6 +46,7 @@ pub(crate) struct Issuers(Vec<Issuer>);
 struct Issuer {
     url: String,
     audiences: Vec<String>,
+    /// The hosted clusters that accept this issuer's tokens, or `*` for all. Defaults to the operator's cluster `root`.
     clusters: Vec<String>,
     claim_mapper: ClaimMapper,
     keys: KeyCache,

@@ -40,7 +40,7 @@ pub(crate) struct Claims {
     pub(crate) jti: String,
     /// `system:serviceaccount:<namespace>:<name>` or `system:node:<name>`.
     pub(crate) sub: String,
-    /// The logical cluster in which the token is valid.
+    /// The only cluster on this server in which the token is valid.
     #[serde(rename = "socialweb.computer/cluster")]
     pub(crate) cluster: String,
     /// Set in ServiceAccount tokens.

@@ -163,7 +163,7 @@ mod tests {
         assert!(cache.get("a").is_none(), "rules read before a change should not be cached");
     }
 
-    /// Events, for example from a purge, must not accumulate in the watch while no requests arrive.
+    /// Events, for example from deleting a cluster, must not accumulate in the watch while no requests arrive.
     #[tokio::test]
     async fn sweep_applies_pending_invalidations() {
         let store: Arc<dyn Store> = Arc::new(store::Memory::default());

@@ -1,4 +1,4 @@
-//! Compiles and evaluates the RBAC roles and bindings of one logical cluster.
+//! Compiles and evaluates the RBAC roles and bindings of one cluster.
 
 use super::attributes::Attributes;
 use apimachinery::auth::UserInfo;
@@ -46,7 +46,7 @@ struct Grant {
     source: Arc<str>,
 }
 
-/// The compiled rules of one logical cluster.
+/// The compiled rules of one cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     grants: HashMap<Subject, Vec<Grant>>,

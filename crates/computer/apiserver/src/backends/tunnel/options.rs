@@ -1,4 +1,5 @@
-//! Configuration of node tunnels and streams.
+//! Configuration of Pod streams (log, exec, attach, port-forward) and of the *tunnels* that carry them: the connections
+//! that nodes keep open so that the server can reach them.
 
 use std::time::Duration;
 

@@ -30,6 +30,7 @@ impl Resolver {
         }
         let target = (host.to_owned(), port);
         let lookup = move || target.to_socket_addrs().map(Iterator::collect);
+        // The executor runs jobs with a small input inline. An input size of `usize::MAX` forces a blocking thread.
         self.0.run(cluster, usize::MAX, lookup).await.map_err(io::Error::other)?
     }
 }

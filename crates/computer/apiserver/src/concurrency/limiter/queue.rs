@@ -98,7 +98,7 @@ impl Load {
 pub(crate) enum Arrival {
     /// It has a seat.
     Seated,
-    /// It is queued with this ticket.
+    /// It is queued. The number is its *ticket*, an ID with which it can leave the queue.
     Waiting(u64),
     /// Its flow has no queue slot left.
     Rejected,

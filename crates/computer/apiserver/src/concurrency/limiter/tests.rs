@@ -58,6 +58,8 @@ async fn the_seat_of_a_cancelled_request_goes_to_the_next() {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_requests_do_not_starve_a_throttled_cluster() {
+    // While `light` is active, `flood` is throttled to one seat. It never releases a permit, so it should get one more
+    // seat after each `STALL_THRESHOLD`.
     let limiter = ConcurrencyLimiter::with_throttling(64, 64, QUEUE_TIMEOUT, 1);
     let light = async {
         loop {

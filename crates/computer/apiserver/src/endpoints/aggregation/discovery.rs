@@ -146,6 +146,8 @@ impl Aggregator {
             serde_json::from_slice(&body).map_err(|error| error.to_string())
         };
         let timed_out = || "context deadline exceeded (Client.Timeout exceeded while awaiting headers)".to_owned();
+        // Give up the request's concurrency slot (seat) while waiting, so that a slow backend cannot block other
+        // clusters.
         tokio::time::timeout(FETCH_TIMEOUT, release_seat_during(Box::pin(fetch)))
             .await
             .unwrap_or_else(|_| Err(timed_out()))

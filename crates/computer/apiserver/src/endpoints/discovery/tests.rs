@@ -1,8 +1,11 @@
 //! Tests the discovery documents of the built-in kinds.
+//!
+//! `built_in(true)` selects the documents that list all kinds, including any that serve only to manage clusters.
 
 use super::*;
 use serde_json::Value;
 
+/// Builds a catalog in which `pods/log` is the only subresource with a registered handler.
 fn catalog() -> Catalog {
     let pods = GroupResource { group: String::new(), resource: "pods".into() };
     Catalog::new(apimachinery::builtin::all(), &HashSet::from([(pods, "log".to_owned())]))

@@ -19,7 +19,7 @@ const MAX_MANAGER_BYTES: usize = 128;
 /// The number of body bytes that an error message quotes.
 const EXCERPT_BYTES: usize = 30;
 
-/// An HTTP request for one kind in one logical cluster. Dereferences to its [`RequestScope`].
+/// An HTTP request for one kind in one cluster. Dereferences to its [`RequestScope`].
 pub(super) struct ResourceCall<'a> {
     pub(super) registry: &'a Registry,
     pub(super) scope: RequestScope<'a>,

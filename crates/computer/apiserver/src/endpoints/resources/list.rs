@@ -46,8 +46,8 @@ pub(super) async fn serve(
     let selection = options::selection(kind, request, info)?;
     let mut options = options::list_options(info)?;
     let use_stored_bytes = accept.is_plain_json();
-    // Stream an unpaginated list. The background task keeps the request's seat, so it must not wait for a conversion
-    // webhook.
+    // Stream an unpaginated list. The background task keeps the request's slot in the server's concurrency limit, so
+    // that task must not wait for a conversion webhook.
     let is_streamed = use_stored_bytes && options.limit.is_none() && !kind.has_conversion_webhook();
     if is_streamed {
         options.limit = Some(page_size(registry));

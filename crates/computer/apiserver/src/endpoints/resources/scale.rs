@@ -55,6 +55,7 @@ pub(super) async fn serve(
             let manager = call.apply_manager()?;
             let configuration = ApplyRequest {
                 object: to_parent_configuration(target, scale, &read_apply_body(call, API_VERSION).await?.0)?,
+                // The server built this configuration from the Scale, so no fields need protection from the client.
                 part: Part::Internal,
                 manager: &manager,
                 force: query::flag(call.info, "force"),

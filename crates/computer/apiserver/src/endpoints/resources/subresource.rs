@@ -1,5 +1,5 @@
 //! Dispatches the subresources that read or write a stored object: status, scale, binding, eviction, finalize, and
-//! those that a definition declares as an `Edit`.
+//! *edits*. An edit is a subresource that may change only certain fields, such as a Pod's `resize`.
 
 use super::accept::Accept;
 use super::call::ResourceCall;

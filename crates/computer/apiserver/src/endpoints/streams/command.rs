@@ -28,6 +28,7 @@ pub(super) enum Verb {
 
 /// Serves `exec` and `attach`.
 pub(super) struct RemoteCommand {
+    /// The connections through which the server reaches nodes.
     pub(super) hub: Arc<TunnelHub>,
     pub(super) verb: Verb,
 }
@@ -50,6 +51,7 @@ impl ConnectHandler for RemoteCommand {
             node: target.node()?.to_owned(),
             path: target.path(verb, Some(&container), &options),
         };
+        // The cluster counts as having an open stream until this guard is dropped.
         let stream_guard = self.hub.begin_stream(target.cluster);
         // The upgrade completes without waiting for the node, whose errors are sent on the error channel. After a failed
         // upgrade, kubectl would retry with SPDY and could run the command twice.

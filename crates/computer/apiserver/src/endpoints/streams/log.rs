@@ -57,6 +57,7 @@ impl RetainedLog {
 }
 
 pub(super) struct Log {
+    /// The connections through which the server reaches nodes.
     pub(super) hub: Arc<TunnelHub>,
     pub(super) retained: Option<Arc<dyn RetainedLogs>>,
 }

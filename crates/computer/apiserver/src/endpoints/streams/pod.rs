@@ -81,7 +81,7 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// The path of a tunnel request for this Pod.
+    /// The path of a request for this Pod to the agent on its node.
     pub(super) fn path(&self, verb: &str, container: Option<&str>, options: &impl Serialize) -> String {
         let json = serde_json::to_string(options).expect("options are plain data");
         let mut path = format!("/{verb}/{}/{}/{}", self.namespace, self.name, self.uid);

@@ -40,7 +40,7 @@ struct Destination {
     hub: Arc<TunnelHub>,
     cluster: String,
     node: String,
-    /// The path of the tunnel request: `/portforward/<namespace>/<pod>/<uid>`.
+    /// The path of the request to the Pod's node: `/portforward/<namespace>/<pod>/<uid>`.
     path: String,
     pod: String,
 }

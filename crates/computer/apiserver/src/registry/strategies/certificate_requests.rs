@@ -69,6 +69,7 @@ fn admit_new(context: &WriteContext<'_>, request: &mut Value) -> Result<(), ApiE
 fn check_signer_permission(scope: &RequestScope<'_>, part: Part, old: &Value, new: &Value) -> Result<(), String> {
     let signer = meta::string_field(&old["spec"], "signerName");
     let verb = match part {
+        // For a CSR, `Part::Edit` is a write to the `approval` subresource.
         Part::Edit(_) => "approve",
         Part::Status if new["status"] != old["status"] => "sign",
         _ => return Ok(()),

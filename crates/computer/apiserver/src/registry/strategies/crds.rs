@@ -69,9 +69,9 @@ impl Strategy for Crds {
     }
 }
 
-/// Rejects a `spec.group` that equals, or is a subdomain of, a group of the server's management API (the kinds that
-/// only workspaces serve). Groups borrowed from the kcp project are allowed in clusters, because the server stores its
-/// own kinds of those groups under other keys.
+/// Rejects a `spec.group` that equals, or is a subdomain of, a group of the API through which clusters are managed.
+/// That API borrows some groups from the kcp project. Ordinary clusters may use those, because the server stores its
+/// own kinds of those groups under other keys (`internal_resource`).
 pub(super) fn check_group_not_reserved(context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
     let group = meta::string_field(&object["spec"], "group");
     let is_reserved = context

@@ -28,7 +28,7 @@ impl Strategy for Namespaces {
     }
 
     fn preserve_fields(&self, part: Part, old: &Value, new: &mut Value) {
-        // Clients change `spec.finalizers` only through the `finalize` subresource.
+        // Clients change `spec.finalizers` only through the `finalize` subresource, which writes with `Part::Internal`.
         if part != Part::Internal {
             meta::set(meta::object_mut(new, "spec"), "finalizers", old["spec"].get("finalizers").cloned());
         }

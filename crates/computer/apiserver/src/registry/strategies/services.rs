@@ -78,6 +78,7 @@ fn release_ops(target: &Target<'_>, old: &Value) -> Vec<Op> {
 struct Allocations {
     acquired: Vec<Allocation>,
     released: Vec<Bytes>,
+    /// The Service's `<namespace>/<name>`, which is stored under each acquired key.
     owner: String,
 }
 
@@ -89,6 +90,8 @@ struct Allocation {
 
 struct Allocator<'a> {
     options: &'a Options,
+    /// The default objects that all clusters share, such as the `kubernetes` Service. Their IPs have no allocation
+    /// keys.
     base: &'a Base,
 }
 
@@ -189,7 +192,7 @@ impl Allocator<'_> {
         (u32::from(base), size.max(4))
     }
 
-    /// Picks a random address that no base Service uses. The transaction checks that it is free in the cluster.
+    /// Picks a random address that no default Service uses. The transaction checks that it is free in the cluster.
     fn pick_address(&self) -> Result<Ipv4Addr, ApiError> {
         let (base, size) = self.network();
         for _ in 0..self.options.allocation_attempts.max(1) {

@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// Parses a request. A path without a `/clusters/<name>` prefix goes to the cluster `home`.
 fn parse_request(method: &str, uri: &str) -> RequestInfo {
     let method = Method::from_bytes(method.as_bytes()).unwrap();
     parse(&method, &uri.parse().unwrap()).unwrap().resolve("home")

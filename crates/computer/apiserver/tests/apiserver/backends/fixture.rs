@@ -1,4 +1,7 @@
 //! Test fixture: an API server, a fake node that forwards connections, and an echo backend.
+//!
+//! The server reaches Pods through a *tunnel*: a connection that the node opens, on which the server sends HTTP/2
+//! requests.
 
 use crate::support::{self, TestServer, post, send};
 use apimachinery::auth::GROUP_NODES;

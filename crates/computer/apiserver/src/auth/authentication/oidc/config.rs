@@ -18,8 +18,8 @@ struct File {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct JwtAuthenticator {
     pub(super) issuer: Issuer,
-    /// An extension to the Kubernetes format: the logical clusters in which the users are valid, or `*`. Defaults to
-    /// the root workspace.
+    /// An extension to the Kubernetes format: the clusters on this server in which the users are valid, or `*` for all.
+    /// Defaults to `root`, the operator's management cluster.
     #[serde(default)]
     pub(super) clusters: Vec<String>,
     #[serde(default)]

@@ -3,6 +3,9 @@
 //! A *seat* is the right to run one request, and a *flow* is the requests of one user in one cluster. The queue prefers
 //! flows that have held seats for the least time. It also throttles a cluster whose *demand* (running plus queued
 //! requests) exceeds that of another active cluster. A request that runs for long counts as *stalled* on I/O.
+//!
+//! The arguments of `Queue::new` are the seats, the queue slots, and the fewest seats to which a cluster can be
+//! throttled. `usize::MAX` disables throttling.
 
 use super::*;
 
@@ -23,6 +26,7 @@ fn fill_seats(queue: &mut Queue<&'static str>, flow: &FlowKey) -> usize {
 
 #[test]
 fn one_flow_cannot_exhaust_seats_or_queue_slots() {
+    // One user can take about a third of the free capacity, and less if its cluster already holds some.
     let mut queue = Queue::new(27, 0, usize::MAX);
     assert_eq!(fill_seats(&mut queue, &flow("a", "one")), 9);
     assert_eq!(fill_seats(&mut queue, &flow("a", "two")), 3);
