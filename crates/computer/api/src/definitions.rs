@@ -63,6 +63,7 @@ fn build() -> Vec<ResourceDefinition> {
     vec![cluster, claim, workspace(&components), cluster_link(&components)]
 }
 
+/// Defines ClusterLink, which publishes the peer-to-peer address at which other hosts reach this server.
 fn cluster_link(components: &Components) -> ResourceDefinition {
     let mut link = definition(components, "ClusterLink", "clusterlinks", Rules::default());
     link.columns = vec![
@@ -117,6 +118,7 @@ fn definition(components: &Components, kind: &str, plural: &str, rules: Rules) -
         audience: Audience::Workspaces,
         selectable_fields: Vec::new(),
         rules,
+        // These kinds are not stored as another kind or version.
         kept_as: None,
         deprecation: None,
     }

@@ -15,7 +15,7 @@ pub const PROVIDER_LABEL: &str = "socialweb.computer/provider";
 pub const BIDDER_LABEL: &str = "socialweb.computer/bidder";
 /// Maximum length of each list of bidders.
 pub const MAX_LISTED_BIDDERS: usize = 32;
-/// Maximum size of a policy, which must fit in a market record.
+/// Maximum size of a policy (the rules for which bidders may win), which must fit in one AT Protocol record.
 pub const MAX_POLICY_BYTES: usize = 16 << 10;
 
 /// Where the new nodes of a cluster run.

@@ -1,4 +1,4 @@
-//! Implements the `k8s_openapi` traits for the kinds of this crate. All are cluster-scoped within their workspace.
+//! Implements the `k8s_openapi` traits for the kinds of this crate. None of them is namespaced.
 
 use crate::{API_VERSION, Cluster, GROUP, NodeClaim, TENANCY_GROUP, VERSION, Workspace};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

@@ -105,7 +105,7 @@ impl LocalNetwork {
         self.pds.active_accounts().await
     }
 
-    /// Signs a service-auth token that is valid for four minutes.
+    /// Signs a JWT with which the account can call `method` of the service `audience`. It is valid for four minutes.
     pub async fn service_token(&self, did: &Did, audience: &str, method: &str) -> Result<Secret> {
         Ok(Claims::new(did.clone(), audience, method, SERVICE_TOKEN_LIFETIME).sign(&self.signing_key(did).await?))
     }

@@ -29,7 +29,8 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 
 const MAX_HOSTS: usize = 100;
-/// The name of the network's own PDS. It keeps its cursor when its URL changes.
+/// The name of the network's own PDS. Other hosts are named by URL. A fixed name keeps the relay's position in this
+/// host's event stream when the URL changes.
 const LOCAL_HOST: &str = "local";
 
 pub(crate) struct Relay {

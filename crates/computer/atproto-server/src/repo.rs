@@ -35,6 +35,7 @@ pub(crate) struct Commit {
     /// The root of the tree.
     pub(crate) data: Cid,
     version: u8,
+    /// The previous commit. The format requires the field, but this server always writes null.
     prev: Option<Cid>,
     /// Empty while the signing input is encoded.
     #[serde(with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
@@ -112,13 +113,15 @@ pub(crate) struct CommitEvent {
     pub(crate) repo: Did,
     pub(crate) commit: Cid,
     pub(crate) rev: Tid,
+    /// The revision of the previous commit.
     since: Option<Tid>,
+    /// The root of the previous commit's tree.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) prev_data: Option<Cid>,
     pub(crate) ops: Vec<RecordOp>,
     #[serde(with = "serde_bytes")]
     pub(crate) blocks: Vec<u8>,
-    // The lexicon deprecates these fields but still requires them.
+    // The protocol's schema deprecates these fields but still requires them.
     blobs: Vec<Cid>,
     rebase: bool,
     too_big: bool,

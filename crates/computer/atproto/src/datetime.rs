@@ -1,4 +1,4 @@
-//! The Lexicon `datetime` format: timestamps that are valid in both RFC 3339 and ISO 8601.
+//! The AT Protocol's `datetime` format: timestamps that are valid in both RFC 3339 and ISO 8601.
 
 use crate::SyntaxError;
 use jiff::Timestamp;

@@ -47,6 +47,7 @@ pub enum Frame {
 
 #[derive(Serialize, Deserialize)]
 struct Header {
+    /// The event's type. An error frame has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     t: Option<String>,
     op: i64,
@@ -107,7 +108,7 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Connects to a subscription method, with the client's address guard and token.
+    /// Connects to a subscription method, with the client's token and its restrictions on private addresses.
     pub async fn open(client: &xrpc::Client, call: &Call) -> Result<Self, xrpc::Error> {
         Self::connect(&client.http, client.request(call), &call.nsid).await
     }

@@ -1,4 +1,7 @@
 //! An HTTP client for untrusted URLs, with an address guard and limits on size and time.
+//!
+//! The *address guard* prevents server-side request forgery. It permits only HTTPS to public addresses of other hosts,
+//! and the networks that the operator has allowed.
 
 use address_guard::Network;
 use bytes::Bytes;

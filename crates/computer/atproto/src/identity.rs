@@ -58,7 +58,7 @@ pub enum HandleResolution {
 /// Configuration of a [`Resolver`].
 #[derive(Clone, Debug)]
 pub struct ResolverOptions {
-    /// The PLC directory. The address guard applies to it too.
+    /// The PLC directory. If its address is private, the HTTP client must be configured to allow that network.
     pub plc_url: Url,
     /// The method of resolving handles.
     pub handles: HandleResolution,

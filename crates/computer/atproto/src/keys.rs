@@ -1,4 +1,8 @@
 //! ECDSA keys on the two curves of the AT Protocol, and their `did:key` and JWK forms.
+//!
+//! A `did:key` is a public key as text: `did:key:z`, then the base58 encoding of a key type prefix (*multicodec*) and
+//! the key. The `z` names that encoding (*multibase*). An ECDSA signature is valid with both `s` and its negation, and
+//! the *low-S* form uses the smaller.
 
 use crate::syntax::string_conversions;
 use crate::{random_bytes, sha256_base64url};
@@ -26,7 +30,7 @@ pub struct InvalidKey;
 /// An elliptic curve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Curve {
-    /// secp256k1, the usual curve of repository and rotation keys.
+    /// secp256k1, the usual curve of the keys that sign an account's records and identity changes.
     K256,
     /// NIST P-256, the curve of OAuth keys.
     P256,

@@ -1,4 +1,6 @@
 //! Validated identifiers. `FromStr` and serde are strict; `from_input` also accepts the forms that users type.
+//!
+//! In the AT Protocol, each account has a *repository* of JSON records, which are grouped by type into *collections*.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -83,7 +85,7 @@ identifier! {
     Handle, is_handle, str::to_ascii_lowercase, "a handle such as name.example.com"
 }
 identifier! {
-    /// The name of a collection or an XRPC method.
+    /// A namespaced identifier: the reverse-DNS name of a collection or an API method.
     Nsid, is_nsid, str::to_owned, "an NSID such as com.example.getThing"
 }
 identifier! {
@@ -95,7 +97,7 @@ identifier! {
     Tid, is_tid, str::to_owned, "a TID such as 3kaaaaaaaaa2a"
 }
 identifier! {
-    /// A content identifier in the Lexicon `cid` string format. The syntax is checked, but the hash is not decoded.
+    /// A content identifier (CID): a hash in text form. The syntax is checked, but the hash is not decoded.
     CidString, is_cid, str::to_owned, "a version 1 CID"
 }
 
@@ -146,6 +148,7 @@ fn is_record_key(text: &str) -> bool {
 }
 
 fn is_tid(text: &str) -> bool {
+    // 13 base32 digits hold 65 bits. The value fits in 64 if the first digit is below `k` (16).
     text.len() == 13 && text.chars().all(|c| TID_ALPHABET.contains(c)) && text < "k"
 }
 
@@ -168,6 +171,7 @@ impl Tid {
     /// Returns a TID for the current time, greater than all that this function returned before.
     pub fn now() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
+        // The low 10 bits distinguish TIDs of the same microsecond.
         NEXT.fetch_max(jiff::Timestamp::now().as_microsecond().unsigned_abs() << 10, Ordering::Relaxed);
         Self::from_bits(NEXT.fetch_add(1, Ordering::Relaxed))
     }

@@ -138,7 +138,7 @@ impl Client {
         Self { http, service, bearer: None }
     }
 
-    /// Returns a client that sends a service-auth or password-session token.
+    /// Returns a client that sends `token` in the `Authorization: Bearer` header.
     pub fn with_bearer(&self, token: Secret) -> Self {
         Self { bearer: Some(token), ..self.clone() }
     }

@@ -1,4 +1,7 @@
 //! Checks the parsers against the AT Protocol interop vectors in `../shared/oracle`. Skipped without them, except in CI.
+//!
+//! The vectors cover identifier syntax, the CBOR encoding of records with their content hashes (CIDs), signatures, and
+//! public keys in text form (`did:key`).
 #![cfg(test)]
 
 use atproto::identity::VerificationMethod;
@@ -101,6 +104,7 @@ fn signatures_and_legacy_key_formats() {
         let key: PublicKey = text(&case["publicKeyDid"]).parse().unwrap();
         let (message, signature) = (base64(&case["messageBase64"]), base64(&case["signatureBase64"]));
         assert_eq!(key.verify(&message, &signature), case["validSignature"], "{}", case["comment"]);
+        // The lenient check also accepts high-S ECDSA signatures, so only the DER-encoded cases fail it.
         assert_eq!(key.verify_malleable(&message, &signature), case["tags"][0] != "der-encoded");
         let method = json!({"id": "#a", "type": case["didDocSuite"], "publicKeyMultibase": case["publicKeyMultibase"]});
         assert_eq!(serde_json::from_value::<VerificationMethod>(method).unwrap().public_key(), Some(key));

@@ -1,4 +1,4 @@
-//! The guest control plane: the HTTP API that rented VMs (guests) call.
+//! The guest control plane: the HTTP API that rented VMs (guests) call on their host (the bidder).
 //!
 //! A guest logs in with an SSH key (see [`login`]), and then requests *workload tokens*, JWTs that identify it to one
 //! audience each. The renter (requester) lists the allowed audiences in a public *grant* record. One further audience
@@ -74,7 +74,7 @@ impl GuestApi {
         Ok(session)
     }
 
-    /// Returns the issuer and the subject of a guest's tokens, as its bid published them.
+    /// Returns the issuer and the subject of a guest's tokens, which this host published when it bid for the rental.
     fn issuer_and_subject(&self, guest: &Guest) -> Result<(String, String), ApiError> {
         let bid = self.bids.get(&guest.bid_name).filter(|bid| bid.state.phase == Phase::Running);
         let bid = &bid.ok_or_else(|| ApiError::forbidden("the VM's contract has ended"))?.state;
@@ -128,7 +128,7 @@ async fn issue_token(State(api): ApiState, Path(name): Path<String>, headers: He
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct EventInput {
-    /// The requester's record that accepted the bid. It identifies the contract.
+    /// The requester's record that accepted the bid. With its content hash, `accept_cid`, it identifies the rental.
     accept_uri: RecordUri,
     accept_cid: String,
     record: Value,

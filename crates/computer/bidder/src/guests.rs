@@ -1,8 +1,8 @@
-//! The credentials with which rented VMs (guests) authenticate to the bidder.
+//! The credentials with which rented VMs (guests) authenticate to their host, the bidder.
 //!
-//! A guest boots with a *role*, which is its login name, and a *bind secret*, with which it registers one SSH key. These
-//! are stored in the vault. Challenges and login tokens are kept in memory, so a guest logs in again after a restart of
-//! the bidder.
+//! A guest boots with a *role*, which is its login name, and a *bind secret*, with which it registers one SSH key.
+//! These are stored in the vault, an encrypted key-value store. Challenges and login tokens are kept in memory, so a
+//! guest logs in again after a restart of the bidder.
 
 use crate::unavailable;
 use atproto::{Secret, random_bytes, sha256};
@@ -27,7 +27,7 @@ const MAX_REQUESTS_PER_WINDOW: u32 = 100;
 pub(crate) struct Guest {
     pub(crate) vm_id: String,
     pub(crate) bid_name: String,
-    /// The public record with which the requester accepted the bid.
+    /// The public record with which the VM's renter accepted this host's bid.
     pub(crate) accept: StrongRef,
     /// Random, so that other guests cannot use up this guest's challenges or rate limit.
     pub(crate) role: String,

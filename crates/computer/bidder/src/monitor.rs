@@ -1,5 +1,8 @@
 //! Compares the host's VMs with the accepted bids. It ends the contracts of VMs that have exited, destroys VMs that have
 //! no contract, and maintains a ComputeVM object for each VM so that the operator can list them.
+//!
+//! A *bid* is this host's offer to run a VM for a renter (requester). Once accepted, it holds the *contract*, the state
+//! of that rental.
 
 use crate::service::terminate;
 use crate::vms::Vms;

@@ -1,7 +1,7 @@
-//! Advertises the bidder in its account's public repository.
+//! Advertises the bidder, a host that rents out VMs, in its account's public repository of records.
 //!
-//! The *offering* record holds the bidder's address and capacity. Requesters find it through AT Protocol relays, which
-//! index (crawl) repositories, and ignore it unless the *heartbeat* record is recent.
+//! The *offering* record holds the bidder's address and capacity. Renters (requesters) find it through AT Protocol
+//! relays, which index (crawl) repositories, and ignore it unless the *heartbeat* record is recent.
 
 use crate::{Bidder, Phase};
 use jiff::Timestamp;
@@ -48,7 +48,8 @@ impl Published {
     async fn refresh(&mut self, bidder: &Bidder) -> Result<()> {
         let did = bidder.repository.did();
         let has_link_relays = !bidder.endpoint.options().relays.is_empty();
-        // VMs need the relay too, so requesters should not select a host that cannot reach it.
+        // A link relay forwards peer-to-peer (iroh) connections, and is unrelated to the AT Protocol relays. VMs
+        // connect through it too, so requesters should not select a host that cannot reach one.
         if has_link_relays && timeout(RELAY_CONNECT_TIMEOUT, bidder.endpoint.online()).await.is_err() {
             return Err(crate::unavailable("no link relay is reachable; check --link-relay"));
         }
@@ -84,7 +85,8 @@ async fn put<T: RecordType + Sync>(bidder: &Bidder, fields: &T) -> Result<()> {
     bidder.repository.put(&Record::new(bidder.repository.did(), rkey::singleton(), fields, Timestamp::now())?).await
 }
 
-/// Stores the result of a refresh and the bidder's current operators in its status, and logs changes.
+/// Stores the result of a refresh and the accounts that the bidder acts for (its operators) in its status, and logs
+/// changes.
 async fn report(bidder: &Bidder, result: &Result<()>) -> Result<()> {
     let previous = bidder.status().await;
     let did = &previous.did;

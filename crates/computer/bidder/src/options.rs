@@ -27,7 +27,7 @@ pub struct Options {
     pub handle: Option<Handle>,
     /// The AT Protocol relays that index this bidder's records, and from which it streams requests.
     pub relays: Vec<Url>,
-    /// Jetstream servers to stream requests from instead. They send only the market's records.
+    /// Jetstream servers to stream requests from instead. They filter a relay's stream down to the VM market's records.
     pub jetstreams: Vec<Url>,
 }
 
@@ -55,7 +55,8 @@ pub struct Dependencies {
     pub sign_in: Option<crate::SignIn>,
     /// Resolves other accounts.
     pub resolver: Resolver,
-    /// The peer-to-peer endpoint at which requesters call the bidder. VMs may connect to its relays.
+    /// The peer-to-peer endpoint at which requesters call the bidder. VMs may connect to the iroh servers that relay
+    /// its traffic.
     pub endpoint: links::Endpoint,
     /// The socket of the API for VMs.
     pub guest_listener: TcpListener,
@@ -63,7 +64,7 @@ pub struct Dependencies {
     pub client: Client,
     /// Stores the bidder's keys and the secrets of its VMs.
     pub vault: Arc<dyn Vault>,
-    /// Runs the VMs. It must not be shared, because the bidder destroys VMs that belong to no contract.
+    /// Runs the VMs. It must not be shared, because the bidder destroys VMs that belong to no rental.
     pub provider: Arc<dyn NodeProvider>,
     /// Runs before each bid.
     pub check_host: HostCheck,

@@ -65,7 +65,8 @@ impl Bidder {
             guest_url: options.guest_url.clone(),
             relays: endpoint.options().relays.clone(),
         });
-        // The bidder has no public HTTP address, so its endpoint's ID names the issuer of the VMs' tokens.
+        // The bidder has no public HTTP address, so the public key of its peer-to-peer (iroh) endpoint names the issuer
+        // of the VMs' tokens.
         let public_url = format!("iroh://{}", endpoint.id());
         let issuer_uri = WorkloadIdentity::new(repository.did(), &public_url).issuer_uri;
         let mut bid_options = bidder::Options::new(options.capacity, public_url);
@@ -131,7 +132,7 @@ impl Bidder {
     }
 }
 
-/// Ends the contract of a bid. `bids` then destroys the VM and publishes `reason`.
+/// Ends the rental that resulted from a bid. `bids` then destroys the VM and publishes `reason`.
 pub(crate) async fn terminate(bids: &Bids, bid_name: &str, reason: TerminationReason) -> Result<()> {
     bids.update(bid_name, |bid, context| {
         bid.terminate(reason, None, context.now);

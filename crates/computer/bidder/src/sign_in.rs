@@ -1,4 +1,5 @@
-//! The loopback web page at which the operator signs the bidder in to its AT Protocol account with OAuth.
+//! The loopback web page at which the operator signs the bidder (this host, which rents out VMs) in to its AT Protocol
+//! account with OAuth.
 //!
 //! The page stays available, so that an expired session can be renewed without a restart. It needs no authentication of
 //! its own, because it accepts a session only for the configured account.
@@ -45,7 +46,7 @@ impl SignIn {
         Ok(Self { url, listener, client: oauth::Client::new(config, resolver, Arc::new(VaultSessions(vault))) })
     }
 
-    /// Returns the account's repository. Writes fail until the operator has signed in.
+    /// Returns a client that writes the account's public records. Writes fail until the operator has signed in.
     pub fn repository(&self, account: Did) -> Repository {
         Repository::oauth(self.client.clone(), account)
     }

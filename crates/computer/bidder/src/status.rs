@@ -1,4 +1,6 @@
 //! The status of a bidder and of the VMs that it rents out, as the operator sees them with kubectl.
+//!
+//! A bidder is a host that bids on other accounts' requests for VMs. They reach it over iroh, a peer-to-peer transport.
 
 use atproto::{Did, Handle, Url};
 use market_protocol::bidder::{self, Bid};
@@ -10,7 +12,7 @@ use std::collections::BTreeSet;
 /// The name of the MarketIdentity object that holds the bidder's [`Status`].
 pub const IDENTITY_NAME: &str = "bidder";
 
-/// Whether a bidder is available for new contracts.
+/// Whether a bidder is available for new rentals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// The bidder has not advertised itself yet.
@@ -81,6 +83,7 @@ impl VmStatus {
             bidder::Phase::Terminating => "Terminating",
         };
         Some(Self {
+            // A VM is named after the key (`rkey`) of the record with which the host confirmed the rental.
             name: bid.contract.as_ref()?.receipt.uri.rkey.to_string(),
             bid: bid.reference.uri.rkey.to_string(),
             phase: phase.into(),

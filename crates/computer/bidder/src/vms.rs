@@ -1,8 +1,9 @@
 //! Decides which requested VMs this host can run, and starts and destroys them.
 //!
 //! A request's `user_data` is a cloud-config that turns an ordinary cloud image into a node of the requester's cluster.
-//! This bidder never executes it. It extracts the address of the requester's server (the *gateway*), and passes that to
-//! its own node image.
+//! This host (the *bidder*) never executes it. The host extracts the address of the requester's server (the *gateway*),
+//! and passes that to its own node image. The address is a *ticket* for the peer-to-peer transport iroh: a public key
+//! and the relay servers through which the gateway is reachable.
 
 use crate::guests::Guests;
 use crate::{HostCheck, unavailable};
@@ -54,7 +55,7 @@ impl VmHost for Vms {
         };
         let request = NodeRequest {
             id: MachineId(id.into()),
-            // A provider connects the VMs of one cluster to each other, so each rented VM gets its own.
+            // A provider connects the VMs of one cluster to each other, so each rented VM gets its own cluster ID.
             cluster: id.into(),
             node_name: id.into(),
             cpus: bid.resources.cpus,

@@ -1,5 +1,5 @@
 //! The `NodeProvider` trait, which provisions machines that join a cluster as nodes. A provider can be backed by local
-//! microVMs or by a compute market.
+//! microVMs or by VMs that are rented from other hosts.
 //!
 //! The control plane's node autoscaler (the scaler) creates a `NodeClaim` object for each node that a cluster needs,
 //! and a provider supplies the machine for that claim.

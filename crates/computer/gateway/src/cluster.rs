@@ -157,6 +157,7 @@ impl Caller {
             "instance": cluster.metadata.uid,
             "server": self.server_url(cluster),
         });
+        // This condition explains why the cluster's nodes cannot be released.
         if let Some(refused) = cluster.status.conditions.iter().find(|condition| condition.reason == "TeardownRefused")
         {
             summary["teardownBlocked"] = refused.message.as_str().into();

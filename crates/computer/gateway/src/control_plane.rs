@@ -36,7 +36,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Removes the deny record if its reason is [`Denial::User`]. Certificates stay revoked.
     async fn lift_user_denial(&self, did: &Did) -> Result<()>;
 
-    /// Returns a privileged client for the account's Clusters and NodeClaims.
+    /// Returns a privileged client for the account's Cluster objects and NodeClaims (requests for node VMs).
     fn workspace_client(&self, account: &Account) -> Client;
 
     /// Returns a client that acts as the owner, and is confined to `cluster`.

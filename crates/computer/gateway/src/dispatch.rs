@@ -1,4 +1,5 @@
-//! Applies the checks that all requests share, and calls the route's handler.
+//! Applies the checks that all requests to the gateway (the public API and web console) share, and calls the route's
+//! handler.
 //!
 //! API methods follow XRPC, the AT Protocol's HTTP convention: they are served at `/xrpc/NSID`, where the NSID is the
 //! method's name. Concurrent calls are counted per user ID (`Did`) in `Leases`. Methods with `Access::Revoke` revoke
@@ -32,6 +33,7 @@ pub(crate) async fn handle(gateway: Arc<Gateway>, peer: IpAddr, request: Request
 
 async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Result<Response> {
     let (parts, body) = request.into_parts();
+    // Other hosts call these routes when nodes are rented from them. They use no cookies.
     if let Some(handler) = gateway.options.renting.as_deref().filter(|_| renting::is_route(parts.uri.path())) {
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;
         return renting::serve(&gateway, handler, parts, body).await;

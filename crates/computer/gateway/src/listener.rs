@@ -1,4 +1,4 @@
-//! Accepts connections and serves HTTP/1.1 on them.
+//! Accepts connections to the gateway (the public API and web console) and serves HTTP/1.1 on them.
 
 use crate::dispatch;
 use crate::limits::{Lease, Leases, address_key};

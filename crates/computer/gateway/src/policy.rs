@@ -1,4 +1,4 @@
-//! Decides which accounts may use the gateway.
+//! Decides which accounts may use the gateway, the public API and web console.
 //!
 //! The operator lists AT Protocol accounts by permanent ID (DID) or by user name (handle), and can also name
 //! *vouchers*, who may invite others. A voucher *vouches* for a user by publishing a record on the voucher's own data

@@ -1,4 +1,5 @@
-//! `GET /k8s/<cluster>/<path>`: read-only access to a cluster for the console.
+//! `GET /k8s/<cluster>/<path>`: read-only access to a cluster for the web console, which this server (the gateway)
+//! hosts.
 //!
 //! A tenant controls its cluster's responses. To keep them from running as pages of the gateway's origin, only listed
 //! resources are served, the content type is fixed, and no header is forwarded in either direction.

@@ -1,4 +1,4 @@
-//! The gateway's part in renting nodes from other hosts (bidders) on the compute market.
+//! The part of the public API server (the gateway) in renting nodes from other hosts (bidders) on the compute market.
 //!
 //! Nodes are rented with the OAuth tokens of the cluster's owner, who is identified by DID (AT Protocol account ID). So
 //! a gateway that rents requests more scopes at sign-in, and keeps the tokens after sign-out while clusters need them.

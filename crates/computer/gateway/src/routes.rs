@@ -1,4 +1,4 @@
-//! The table of all routes, except those that `renting` forwards for the compute market.
+//! The table of all routes, except those that `renting` forwards for renting nodes from other hosts.
 //!
 //! API methods follow XRPC, the AT Protocol's HTTP convention. Each has a reverse-DNS name (NSID) and a schema file
 //! (lexicon), and is a query (GET) or a procedure (POST). The table gives each an access level. `Full` needs an account
@@ -49,7 +49,7 @@ impl Route {
         Self { method, path, handler }
     }
 
-    /// Whether the route needs a session or a service token.
+    /// Whether the route needs a session or a JWT that the user's AT Protocol server signed.
     pub fn is_authenticated(&self) -> bool {
         matches!(self.handler, Handler::Method { .. } | Handler::Subscription | Handler::KubernetesProxy)
     }

@@ -37,11 +37,14 @@ pub(crate) struct Gateway {
     pub(crate) oauth: oauth::Client,
     pub(crate) policy: PolicyChecker,
     pub(crate) sessions: Sessions,
+    /// Unfinished browser sign-ins.
     pub(crate) sign_ins: PendingLogins<PendingSignIn>,
+    /// Unfinished command-line logins.
     pub(crate) device_logins: PendingLogins<DeviceLogin>,
     pub(crate) address_rates: RateLimiter<IpAddr>,
     pub(crate) account_rates: RateLimiter<Did>,
     pub(crate) calls: Leases<Did>,
+    /// Calls that revoke credentials. They are counted apart from `calls`, so that other calls cannot block them.
     pub(crate) revocations: Leases<Did>,
     pub(crate) subscriptions: Leases<Did>,
     pub(crate) proxy_reads: Leases<Did>,
@@ -176,7 +179,8 @@ impl Gateway {
         self.finish_sign_out(did).await
     }
 
-    /// Ends the streams of deleted sessions. Revokes the OAuth tokens unless another session or a rental needs them.
+    /// Ends the streams of deleted sessions. Revokes the OAuth tokens unless the account has another session, or needs
+    /// them to rent or release nodes on other hosts.
     pub(crate) async fn finish_sign_out(&self, did: &Did) -> Result<()> {
         self.sign_outs.acquire(did).value.notify_waiters();
         if self.sessions.list(did).await?.is_empty() && !self.needs_tokens_for_renting(did).await? {

@@ -44,7 +44,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// The hash of the token. Certificates record it as their issuer.
+    /// The hash of the token. It is recorded with each kubeconfig that the session requests, so that a sign-out can
+    /// revoke those.
     pub(crate) fn id(&self) -> &str {
         self.path.rsplit('/').next().unwrap_or_default()
     }

@@ -25,7 +25,7 @@ use serde_json::json;
 use std::net::IpAddr;
 use std::time::Instant;
 
-/// Proves the user's identity, and grants no access to their repository.
+/// Proves the user's identity, and grants no access to their data.
 const SCOPE: &str = "atproto";
 /// The additional rate limit tokens that a login costs, because it causes outgoing requests.
 const LOGIN_COST: u32 = 9;

@@ -121,7 +121,8 @@ impl Subscriber {
     }
 }
 
-/// Returns the protocol's name for the state of a rented machine.
+/// Returns the protocol's name for the state of a VM that is rented from another host (the bidder). `Held` means that
+/// the host has confirmed the rental and that it has not ended.
 fn contract_phase(rental: &api::market::Rental) -> &'static str {
     match rental.outcome.as_deref() {
         Some("Complete") => "Released",

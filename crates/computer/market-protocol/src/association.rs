@@ -1,4 +1,4 @@
-//! Association chains, which link an agent, such as a bidder's own account, to its operator.
+//! Association chains, which link an agent, such as a VM host's service account, to the account of its operator.
 //!
 //! A link needs the consent of both sides. The agent's DID document names the principal, and the principal's repository
 //! holds an [`Endorsement`] and an [`Association`] for the agent.

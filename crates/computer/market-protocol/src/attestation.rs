@@ -78,7 +78,7 @@ impl Signer {
 /// Decodes a record that has at least one valid signature by a bound key.
 ///
 /// This does not establish authorship, because the protocol lets a signature name any issuer. The record must come from
-/// its author's PDS or from a call that its author authenticated.
+/// the server that hosts its author's repository, or from a call that its author authenticated.
 pub fn verify<T: RecordType>(facts: &dyn Facts, record: &Record) -> Result<T> {
     let fields = record.parse()?;
     let entries = record.value["signatures"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -111,8 +111,8 @@ pub fn verify_receipt_binding(receipt: &Record, accept: &Record) -> Result<()> {
     Ok(())
 }
 
-/// Reads the payload of a verified record. Older peers do not sign payloads, which is safe because the parent's
-/// signature covers the payload's CID.
+/// Reads the record that a verified parent refers to as its payload, such as a bid's price. Older peers do not sign
+/// payloads, which is safe because the parent's signature covers the payload's CID.
 pub(crate) fn read_payload<T: RecordType>(facts: &dyn Facts, author: &Did, payload: &StrongRef) -> Result<T> {
     ensure!(payload.uri.repo == *author, Forbidden, "{} is not in the repository of {author}", payload.uri);
     let record = facts.resolve(payload)?;

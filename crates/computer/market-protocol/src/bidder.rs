@@ -52,7 +52,7 @@ pub struct Bid {
     pub rfp: StrongRef,
     /// The bid record.
     pub reference: StrongRef,
-    /// The bid's workload identity record.
+    /// The record that says how the VM obtains OIDC tokens from this bidder.
     pub config: Record,
     /// The requested VM.
     pub vm: Vm,
@@ -68,6 +68,7 @@ pub struct Bid {
     pub contract: Option<Contract>,
     /// The pending side effects.
     pub outbox: Outbox,
+    /// The requester's rules for who may serve the RFP, kept to be checked again at the accept.
     attached_policies: Vec<Policy>,
 }
 
@@ -81,8 +82,10 @@ pub struct Contract {
     pub receipt: StrongRef,
     /// The cause of the termination, once it has begun.
     pub termination: Option<Terminated>,
+    /// The address at which the requester wants to be notified of events.
     callback: Option<String>,
     published_events: BTreeSet<RecordKey>,
+    /// When polling first found that the requester had deleted its accept.
     accept_missing_since: Option<Timestamp>,
 }
 
@@ -99,7 +102,7 @@ pub fn receive(context: &Context<'_>, bid: &mut Option<Bid>, message: &Message) 
         (MessageKind::Accept, Some(bid)) => bid.receive_accept(context, message),
         (MessageKind::Accept, None) => Err(ErrorKind::RfpClosed.error("this bidder has no open bid on the RFP")),
         (MessageKind::Event, Some(bid)) => bid.receive_event(context, &message.record(context.facts)?),
-        // A delete can arrive after the finished bid was removed.
+        // A request to delete the VM can arrive after the finished bid was removed.
         (MessageKind::Event, None) => Ok(()),
         (MessageKind::Bid | MessageKind::Receipt, _) => Err(invalid("a bidder does not accept bids or receipts")),
     }

@@ -16,7 +16,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum ErrorKind {
     /// A message or record is malformed, too large, missing or incorrectly signed.
     InvalidRequest,
-    /// The author is not a party to the contract, or a policy denies it.
+    /// The message's author is not a party to the rental, or a trust policy denies the rental.
     Forbidden,
     /// The RFP or the bid has expired or is already decided.
     #[serde(rename = "RFPClosed")]

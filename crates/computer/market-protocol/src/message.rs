@@ -80,12 +80,13 @@ pub struct Message {
     pub kind: MessageKind,
     /// The record.
     pub reference: StrongRef,
-    /// The author's copy of the record. It is JSON text, because merge patches drop nulls that the signature covers.
+    /// The author's copy of the record. It is JSON text, because messages are stored in Kubernetes objects, where a
+    /// merge patch would drop nulls that the signature covers.
     content: Option<String>,
 }
 
 impl Message {
-    /// Parses a procedure's input. `caller` is the verified issuer of the service token.
+    /// Parses a procedure's input. `caller` is the account that signed the request's JWT.
     pub fn from_call(kind: MessageKind, caller: &Did, body: &[u8]) -> Result<Self> {
         ensure!(
             body.len() <= MAX_BODY_BYTES,
@@ -171,7 +172,7 @@ impl Message {
         }
     }
 
-    /// Converts a peer's response to the result of an outbox entry.
+    /// Converts a peer's response to the result of the call. A bidder can decline an RFP with a 2xx status.
     pub fn parse_response(status: u16, body: &Value) -> Result<()> {
         let declined = &body["declined"];
         let kind = match status {

@@ -48,14 +48,15 @@ impl Action {
 pub struct Call {
     /// The recipient.
     pub peer: Did,
-    /// A `DID#service` or an untrusted URL from the peer's record. `None` selects the endpoints of the peer's offering.
+    /// A `DID#service` or an untrusted URL from the peer's record. `None` selects the addresses that the peer
+    /// advertises.
     pub callback: Option<String>,
     /// The procedure and its input.
     pub message: Message,
 }
 
 impl Call {
-    /// Returns the `aud` claim of the service token.
+    /// Returns the `aud` claim of the JWT that authenticates the call. The protocol fixes the service names.
     pub fn audience(&self) -> String {
         let service =
             if self.message.kind == MessageKind::Event { "pdr_temp_compute_event" } else { "pdr_temp_market" };

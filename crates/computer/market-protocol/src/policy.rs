@@ -66,7 +66,7 @@ pub struct Terms<'a> {
     pub accept: Option<&'a StrongRef>,
     /// The number of CPUs of the VM.
     pub cpus: u32,
-    /// The NSID of the bid's price.
+    /// The type name of the bid's price record, which is either free or paid.
     pub bid_payload: &'a str,
 }
 
@@ -96,7 +96,8 @@ impl Policy {
         Ok(Self { name: name.into(), workflow: workflow.to_string().into(), args: Map::new(), policies: Vec::new() })
     }
 
-    /// Returns the default policy, which requires a vouch or a shared operator.
+    /// Returns the default policy, which requires a vouch unless both accounts act for the same operator. Tangled is
+    /// the application that defines vouch records.
     pub fn default_for(perspective: Perspective) -> Self {
         let name = match perspective {
             Perspective::Bidder => "bidder-tangled-vouch",

@@ -28,7 +28,7 @@ pub trait RecordType: Serialize + DeserializeOwned {
     }
 }
 
-/// The address of a record. The repository must be a DID, because a handle can change owners.
+/// The address of a record. The repository must be a DID, because a user name can change owners.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct RecordUri {
@@ -145,7 +145,7 @@ impl Record {
         Ok(fields)
     }
 
-    /// Returns `createdAt`, or else the time encoded in the record key if that is a TID.
+    /// Returns `createdAt`, or else the time encoded in the record key if that is a timestamp key.
     pub fn created_at(&self) -> Option<Timestamp> {
         let declared = self.value["createdAt"].as_str().and_then(|text| datetime::parse(text).ok());
         declared.or_else(|| crate::rkey::to_timestamp(&self.uri.rkey))

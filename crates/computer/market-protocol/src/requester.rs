@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 impl Contract {
     /// Validates `spec` and queues the RFP.
     pub fn new(context: &Context<'_>, spec: Spec) -> Result<Self> {
-        // Other bidders silently drop an RFP with any other user data.
+        // Other bidder implementations silently drop an RFP with any other user data.
         ensure!(
             spec.vm.user_data.starts_with("#cloud-config"),
             InvalidRequest,

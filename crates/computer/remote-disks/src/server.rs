@@ -56,6 +56,7 @@ impl RemoteDisks {
         move |stream: links::Stream| {
             let disks = disks.clone();
             async move {
+                // Only an authenticated client gets a larger QUIC receive window.
                 if let Err(error) = disks.serve_with(stream, |stream| stream.raise_receive_window()).await {
                     tracing::debug!(%error, "a remote disk's stream failed");
                 }

@@ -1,5 +1,5 @@
-//! Tests the disk server and client on real files, over in-memory streams. The tests send the NBD requests that a kernel
-//! would send. The end-to-end tests of the market use a real kernel.
+//! Tests the disk server and client on real files, over in-memory streams. The tests send the NBD requests that a
+//! kernel would send. The end-to-end tests of rented nodes use a real kernel.
 
 use compute_api::DiskAccess::{ReadOnly, ReadWrite};
 use compute_api::{DiskAccess, DiskAttacher, DiskError, MachineId};
@@ -170,6 +170,7 @@ async fn the_client_resends_requests_when_the_connection_breaks_within_a_message
     let fixture = Fixture::new().await;
     let (token, disks) = (fixture.attach("a", ReadWrite).await.unwrap(), fixture.disks.clone());
     let (mut kernel, client_end) = duplex(STREAM_BUFFER_BYTES);
+    // Each connection breaks in the middle of its fourth block.
     let connect = move || std::future::ready(Ok(connect_with_byte_limit(disks.clone(), 35_000)));
     let forwarder = tokio::spawn(async move { client::forward(client_end, &token, connect).await });
     let offset = |block: u8| u64::from(block) * BLOCK_BYTES as u64;

@@ -52,7 +52,7 @@ async fn get_secrets(
     let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let token = token.ok_or_else(|| unauthorized("the request has no workload token"))?;
     let machine = api.active_machine(&contract).ok_or_else(|| not_found("the contract does not exist or has ended"))?;
-    // Until it has confirmed, a winner can still be replaced by another bidder.
+    // The auction's winner can still be replaced until it has confirmed the rental with a receipt.
     let bidder = machine.confirmed_at().and(machine.winner());
     let bidder = bidder.ok_or_else(|| not_ready("the bidder's receipt has not arrived"))?;
     let audience = token_audience(machine.annotation(OWNER));

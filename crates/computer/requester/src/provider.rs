@@ -2,6 +2,9 @@
 //!
 //! A machine is backed by one market *contract*, the agreement with the host (*bidder*) that runs its VM. Owners and
 //! bidders are identified by DID, their permanent AT Protocol ID.
+//!
+//! A *workspace* is the partition of the API server that holds one account's Clusters and NodeClaims (requests for
+//! machines). A cluster's own objects are in another partition, whose unique name is `logical_cluster`.
 
 use crate::heartbeats::Heartbeats;
 use crate::machine::{
@@ -166,7 +169,8 @@ impl Requester {
     pub(crate) async fn begin_release(&self, id: &MachineId) -> Result<(), BoxError> {
         let Some(machine) = self.machine(id) else { return Ok(()) };
         self.close_joining(id, RELEASED_AT).await?;
-        // The cooldown of a bidder is read from the Cluster's status, which must be current before the replacement.
+        // Write the failure to the Cluster's status now, so that the request for a replacement node excludes a bidder
+        // that has just lost this one.
         if rental::failure(&machine).is_some()
             && let Err(error) = self.status.write(&machine, rental::summarize(&machine)).await
         {

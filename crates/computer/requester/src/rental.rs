@@ -85,7 +85,8 @@ fn steps(machine: &Machine) -> Vec<RentalStep> {
             Step::WinnerSelected => "WinnerSelected",
             Step::Accepted => "Accepted",
             Step::Receipt => "Confirmed",
-            // For a node, this step follows the receipt immediately.
+            // `Held` means that the VM is ready for use. For a node, it immediately follows the bidder's confirmation,
+            // so it adds no information.
             Step::Held => continue,
             Step::Releasing => RELEASING,
             Step::Released => RELEASED,

@@ -2,6 +2,9 @@
 //!
 //! Each Event is recorded twice: for the Cluster object, which only the server's operator can read with kubectl, and
 //! for the Node inside the cluster.
+//!
+//! A NodeClaim is the request for one node's VM. It is stored with the Cluster in the owner's partition of the API
+//! server (`workspace`). The cluster's own objects are in another partition (`logical_cluster`).
 
 use crate::machine::{CLUSTER, LOGICAL_CLUSTER, Machine, RELEASED_AT};
 use crate::rental::{self, COMPLETE, JOINED};
@@ -19,7 +22,8 @@ use tokio::time::{Instant, timeout_at};
 /// An auction takes several steps within milliseconds. They are reported together, so that the writes do not slow it.
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_CONFLICT_RETRIES: usize = 4;
-/// A released contract is dropped after this time even if its records remain, as they do if the owner never signs in.
+/// A released contract is dropped after this time even if its public records remain. Deleting them needs the owner's
+/// OAuth session, which may never be renewed.
 const MAX_RELEASE_DURATION: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// Starts the task that reports every change of a contract.

@@ -1,6 +1,7 @@
 //! Chooses between the local host and the compute market for each machine, and routes later calls accordingly.
 //!
-//! The router stores nothing. A machine is rented if it has a market contract, and local otherwise.
+//! The router stores nothing. A machine (a node's VM) is rented from another host if a market *contract* records its
+//! rental, and local otherwise.
 
 use crate::Requester;
 use crate::machine::workspace_of;
@@ -42,7 +43,8 @@ pub struct ProviderRouter<Local> {
 }
 
 impl<Local: NodeProvider> ProviderRouter<Local> {
-    /// Releases the rented machines whose NodeClaims are gone, as after a run of the server with renting disabled.
+    /// Releases the rented machines whose NodeClaims (the objects that requested them) are gone, as after a run of the
+    /// server with renting disabled.
     ///
     /// # Errors
     /// If the claims cannot be read or a release cannot be stored.
@@ -68,6 +70,7 @@ impl<Local: NodeProvider> ProviderRouter<Local> {
         if self.is_rented(&request.id) {
             return Ok(NodeSource::Market);
         }
+        // The partition of the API server that holds the Cluster object: an account's, or the operator's (`ROOT`).
         let workspace = workspace_of(&request.cluster);
         let cluster = match &options.cluster_name {
             Some(name) => self.client.cluster(workspace).get::<Cluster>("", name).await?,

@@ -1,4 +1,4 @@
-//! Builds the market request for a node's VM.
+//! Builds the request for a node's VM, on which other hosts (bidders) bid. Its *policy* decides which of them may win.
 //!
 //! The VM's description and the policy become public records, so they contain no secrets and no names of clusters or
 //! nodes. Accounts are identified by DID, their permanent AT Protocol ID.
@@ -47,7 +47,7 @@ pub(crate) fn build(
         agent_sha256: options.agent_sha256.clone(),
     };
     let vm = Vm {
-        // The role is part of the token's subject, so it must differ between nodes.
+        // The role is the VM's name in the subject of its identity token, so it must differ between nodes.
         role: format!("node-{}", request.id),
         user_data: node_api::cloud_config::render(&boot).map_err(|error| error.to_string())?,
         cpus: Some(request.cpus),

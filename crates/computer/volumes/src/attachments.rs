@@ -38,7 +38,8 @@ impl NodeService for Attachments {
         let response = match request {
             Request::Attach { .. } => {
                 self.authorize(node, handle).await?;
-                // A new image may still be marked as pending. Make it permanent before a node can write to it.
+                // A new image is marked as pending, which lets the provisioner discard it. Make it permanent before a
+                // node can write to it.
                 let bytes = files.run_blocking(handle, ImageFiles::commit).await.map_err(to_api_error)?;
                 let address = self.attacher.attach(&node.machine, &path, DiskAccess::ReadWrite).await;
                 json!(Attachment { address: address.map_err(disk_error)?, bytes })

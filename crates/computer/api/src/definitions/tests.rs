@@ -185,6 +185,7 @@ fn tables_have_expected_columns() {
     assert_eq!(table["rows"][0]["cells"], json!(["n", "demo", "n", null, null]));
 }
 
+/// Workspaces are the APIs in which accounts manage their clusters. The kinds must not appear inside those clusters.
 #[test]
 fn kinds_are_served_in_workspaces_only() {
     for definition in definitions() {

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// Self-registered handles must be under this reserved domain, because the PDS does not verify domain ownership.
 const USER_DOMAIN: &str = ".test";
-/// Also the longest lifetime of a token without `lxm`.
+/// The default lifetime of a JWT for another service. Also the maximum if the JWT is not limited to one method (`lxm`).
 const DEFAULT_SERVICE_TOKEN_SECS: i64 = 60;
 const MAX_SERVICE_TOKEN_SECS: i64 = 3600;
 
@@ -92,6 +92,7 @@ pub(super) async fn get_session(caller: Caller) -> JsonResult {
 }
 
 async fn start_session(pds: &Pds, did: Did) -> JsonResult {
+    // `transition:generic` is the scope that grants every permission.
     let grant = Grant { did, scope: "atproto transition:generic".into(), client: None };
     session_output(pds, pds.create_session(&atproto::random_token(), grant).await?).await
 }

@@ -1,4 +1,6 @@
 //! Password and OAuth sessions. A token has the form `SESSION_ID.RANDOM`, and only its hash is stored.
+//!
+//! `Pds` is the AT Protocol server that hosts the accounts, and a `Did` is an account ID.
 
 use super::Pds;
 use super::accounts::StoredAccount;
@@ -24,6 +26,7 @@ pub(super) struct Grant {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct ClientBinding {
     pub(super) client_id: String,
+    /// The key that the client must prove possession of with each request (RFC 9449).
     pub(super) dpop_key: PublicKey,
     /// The authentication key of a confidential client.
     pub(super) client_key: Option<PublicKey>,

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-/// The limit of `jacquard_repo`. The protocol allows longer paths.
+/// The limit of `jacquard_repo`, the crate that implements the repository's tree. The protocol allows longer paths.
 const MAX_PATH_BYTES: usize = 256;
 
 /// The input fields that all write methods share.

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const HOSTS: &str = "relay/hosts/";
 
-/// Retries of an event whose DID or repository is unavailable, about 80 seconds in all. The event is then dropped,
-/// so that one account cannot block its host. The account's next commit repairs the index.
+/// Retries of an event whose DID or repository is unavailable, about 80 seconds in all. The event is then dropped, so
+/// that one account cannot block its host. The account's next commit makes the relay download its records again.
 const MAX_EVENT_RETRIES: u32 = 11;
 
 #[derive(Clone, Serialize, Deserialize)]

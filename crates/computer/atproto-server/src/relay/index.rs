@@ -31,7 +31,8 @@ pub(super) struct RepoState {
     pub(super) inactive_status: Option<String>,
     /// The revision of the last forwarded commit.
     pub(super) forwarded_rev: Option<Tid>,
-    /// The commit that `record_counts` describes. After a download it can be newer than `forwarded_rev`.
+    /// The commit that `record_counts` describes. After the relay has downloaded the whole repository, it can be newer
+    /// than `forwarded_rev`.
     indexed: Option<Commit>,
     record_counts: BTreeMap<String, u64>,
 }

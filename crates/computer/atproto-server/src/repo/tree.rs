@@ -18,9 +18,10 @@ use jacquard_repo::{BlockStore, Mst};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A deeper tree would need a key whose hash starts with 64 zero bits.
+/// A key's level is half the number of leading zero bits of its hash. A deeper tree would need a key whose hash starts
+/// with 64 zero bits.
 const MAX_DEPTH: usize = 32;
-/// The DAG-CBOR encoding of `{"e": [], "l": null}`.
+/// A node with no entries and no left subtree: `{"e": [], "l": null}` in CBOR.
 pub(crate) const EMPTY_NODE: Bytes = Bytes::from_static(b"\xa2\x61e\x80\x61l\xf6");
 
 pub(crate) fn empty_root() -> Cid {

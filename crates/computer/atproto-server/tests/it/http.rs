@@ -1,4 +1,4 @@
-//! The address guard and the limits of the HTTP client.
+//! Tests that the HTTP client refuses private addresses that are not allowed (its *guard*), and enforces its limits.
 
 use crate::*;
 use atproto::http::{ErrorKind, Request};
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn the_guard_checks_literals_names_and_redirects() {
+    // Only 127.0.0.1 is allowed, so this listener must never receive a connection.
     let private = std::net::TcpListener::bind("127.0.0.2:0").unwrap();
     private.set_nonblocking(true).unwrap();
     let address = private.local_addr().unwrap();

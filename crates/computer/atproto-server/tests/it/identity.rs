@@ -33,6 +33,7 @@ async fn unknown_and_tombstoned_accounts_are_distinguished() {
     for unknown in ["unknown.test", numbered_did(2).as_str()] {
         assert_eq!(resolver.resolve(&unknown.parse().unwrap()).await, Err(ResolveError::NotFound(unknown.into())));
     }
+    // Deleting an account twice must succeed.
     for _ in 0..2 {
         network.tombstone(&did).await.unwrap();
     }

@@ -118,6 +118,7 @@ async fn registration_is_closed_and_failed_sign_ins_are_limited() {
     let fixture = Fixture::new().await;
     let input = json!({"handle": "new.test", "identifier": HANDLE, "password": "wrong"});
     assert_error(procedure(&fixture.pds, "server.createAccount", input.clone()).await, "registration is closed");
+    // The server allows 30 failed sign-ins per account in five minutes.
     for _ in 0..30 {
         assert_error(procedure(&fixture.pds, "server.createSession", input.clone()).await, "incorrect");
     }

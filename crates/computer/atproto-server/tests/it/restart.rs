@@ -45,6 +45,8 @@ async fn accounts_sessions_records_and_cursors_survive_restarts() {
     expect_frames(&mut subscribe(moved.network.relay_url(), 0).await, &frames).await;
 }
 
+/// An alias is an additional name in the account's identity document, set by a signed change (a PLC operation). The
+/// server rewrites that document when it moves to another port.
 #[tokio::test]
 async fn an_alias_needs_a_password_session_and_survives_a_move() {
     let directory = test_support::tempdir();
@@ -87,6 +89,7 @@ async fn keys_stay_under_the_secret_prefix_and_passwords_and_tokens_are_hashed()
 #[tokio::test]
 async fn a_newer_format_is_refused_untouched() {
     let store = Arc::new(store::Memory::new(Default::default()));
+    // The current format is 1. The byte 2 is the number 2 in CBOR.
     let ops = vec![Op::Put { key: "atproto/format".into(), value: vec![2].into() }];
     store.commit(Txn { ops, ..Txn::default() }).await.unwrap();
     let revision = store.revision();

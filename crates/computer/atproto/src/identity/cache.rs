@@ -1,4 +1,5 @@
-//! A bounded cache of resolution results. Concurrent lookups of one key share a fetch.
+//! A bounded cache of account lookups (user name to ID, or ID to identity document). Concurrent lookups of one key
+//! share a fetch.
 
 use super::{ResolveError, ResolverOptions};
 use lru::LruCache;
@@ -22,6 +23,7 @@ struct Entry<V> {
     /// The result and its expiry.
     result: Option<(Result<V, ResolveError>, Instant)>,
     fetch_lock: Arc<tokio::sync::Mutex<()>>,
+    /// When `limit_refresh` last allowed a refresh.
     last_limited_refresh: Option<Instant>,
 }
 

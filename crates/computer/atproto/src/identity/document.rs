@@ -80,7 +80,7 @@ impl DidDocument {
         self.also_known_as.iter().find_map(|uri| uri.strip_prefix("at://")?.parse().ok())
     }
 
-    /// Returns the key that signs commits and service-auth tokens.
+    /// Returns the key that signs changes to the account's records, and its JWTs for other services.
     pub fn signing_key(&self) -> Option<PublicKey> {
         self.verification_method.iter().find(|method| self.fragment(&method.id) == Some("atproto"))?.public_key()
     }

@@ -69,7 +69,8 @@ impl Client {
         Ok(call.parse_output(&response)?)
     }
 
-    /// Asks the account's PDS for a service-auth token. Needs the scope `rpc:METHOD?aud=*` or a wider one.
+    /// Asks the account's PDS for a JWT with which to call `method` of the service `audience` as the account. Needs the
+    /// scope `rpc:METHOD?aud=*` or a wider one.
     pub async fn service_token(&self, did: &Did, audience: &str, method: &str) -> Result<Secret, Error> {
         #[derive(serde::Deserialize)]
         struct Output {

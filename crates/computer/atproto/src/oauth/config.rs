@@ -1,4 +1,7 @@
 //! The identity of an OAuth client, and its metadata document.
+//!
+//! AT Protocol clients do not register with a server. The client ID is the URL of the metadata, or, for a client on the
+//! user's machine, `http://localhost` with the metadata in its query.
 
 use super::Error;
 use crate::jwt::{self, Header};

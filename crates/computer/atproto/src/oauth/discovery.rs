@@ -45,7 +45,7 @@ pub(super) async fn discover(http: &HttpClient, document: &DidDocument) -> Resul
     if server.issuer != origin(&issuer) {
         return Err(Error::Protocol("the server metadata names another issuer"));
     }
-    // The browser opens this URL, so the address guard never sees it.
+    // The browser opens this URL, so `HttpClient`, which refuses unsafe URLs, never checks it.
     if !["https", issuer.scheme()].contains(&server.authorization_endpoint.scheme()) {
         return Err(Error::Protocol("the authorization endpoint does not use https"));
     }

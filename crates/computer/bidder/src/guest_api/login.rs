@@ -1,8 +1,8 @@
 //! Authenticates a rented VM (guest) by its Ed25519 SSH host key.
 //!
-//! The guest first registers (*binds*) its key by signing the secret that the bidder gave it at boot. It can then log
-//! in at any time by signing a challenge. Signatures have the format of `ssh-keygen -Y sign`. `role` is the guest's
-//! login name.
+//! The guest first registers (*binds*) its key by signing the secret that this host gave it at boot. It can then log in
+//! at any time by signing a challenge. Signatures have the format of `ssh-keygen -Y sign`. `role` is the guest's login
+//! name.
 
 use super::{ApiError, ApiState, JsonResult};
 use atproto::{Secret, sha256};

@@ -35,7 +35,7 @@ pub(crate) async fn stop(Call { caller, input }: Call) -> Result<Value> {
     Ok(json!({"phase": Phase::of(&set_running(&caller, cluster, false).await?)}))
 }
 
-/// `wakeCluster`.
+/// `wakeCluster`: resumes a cluster whose Pods were stopped for lack of traffic.
 pub(crate) async fn wake(Call { caller, input }: Call) -> Result<Value> {
     let name = input.cluster_name()?;
     caller.ready_cluster(&name).await?;

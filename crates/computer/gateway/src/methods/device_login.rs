@@ -1,6 +1,8 @@
 //! Command-line login, modelled on the OAuth device flow (RFC 8628).
 //!
 //! The command line holds a secret device code. The user approves the short user code that is derived from it.
+//!
+//! These are methods of the public API (the gateway). A user has a permanent ID (`did`) and a user name (`handle`).
 
 use super::{AnonymousCall, Call, datetime, omit_nulls};
 use crate::auth::Caller;
@@ -102,7 +104,7 @@ pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
     })))
 }
 
-/// `approveDeviceLogin`. It creates the session, so that a revocation before the next poll also ends it.
+/// `approveDeviceLogin`. It creates the session, so that a revocation before the next poll also ends that session.
 pub(crate) async fn approve(Call { caller, input }: Call) -> Result<Value> {
     let approval: Approval = input.parse()?;
     let (gateway, user_code) = (&caller.gateway, normalize(&approval.user_code));

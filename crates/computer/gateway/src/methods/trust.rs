@@ -1,7 +1,7 @@
-//! The methods with which a user chooses the accounts that they trust on the compute market.
+//! The methods with which a user chooses the accounts that they trust on the compute market, where hosts rent out VMs.
 //!
-//! Trust is declared in public records of the user's AT Protocol account. The gateway writes them with the OAuth
-//! session from the user's sign-in.
+//! Trust is declared in public records of the user's AT Protocol account. This server (the gateway) writes them with
+//! the OAuth session from the user's sign-in.
 
 use super::Call;
 use crate::{Error, ErrorKind, Result};
@@ -17,7 +17,7 @@ pub(crate) async fn get(Call { caller, .. }: Call) -> Result<Value> {
     Ok(json!(Summary::read(&network, &caller.account.did).await.map_err(market_error)?))
 }
 
-/// `updateTrust`.
+/// `updateTrust`: changes the caller's trust in the account `subject`, and returns that account's ID (DID).
 pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
     struct Update {

@@ -17,15 +17,15 @@ use jiff::{SignedDuration, Timestamp};
 pub struct Options {
     /// The total resources of all VMs.
     pub capacity: Resources,
-    /// The public URL of the server that issues workload tokens.
+    /// The public URL of the server that issues OIDC tokens to the VMs.
     pub guest_control_plane_url: String,
-    /// The bidder's own policy.
+    /// The bidder's rules for which requests it serves.
     pub policy: Policy,
     /// Rejects new RFPs and accepts. Existing VMs keep running.
     pub suspended: bool,
     /// The maximum number of bids that await an accept.
     pub max_open_bids: usize,
-    /// The interval between reads of the requester's repository while a VM runs.
+    /// The interval between reads of the requester's public records while a VM runs.
     pub poll_interval: SignedDuration,
     /// The time for which an accept must be absent before its VM is destroyed.
     pub orphan_grace_period: SignedDuration,

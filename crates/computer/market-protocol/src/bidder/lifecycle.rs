@@ -66,7 +66,8 @@ impl Bid {
         Ok(())
     }
 
-    /// Publishes an address of the guest. Only the first report for each tag has an effect.
+    /// Publishes an address of the guest. A tag names an additional address. Only the first report for each tag has an
+    /// effect.
     pub fn report_address(&mut self, context: &Context<'_>, address: &OnNetwork) -> Result<()> {
         self.check_can_report()?;
         self.publish(context, |receipt| rkey::on_network(receipt, address.tag.as_deref()), address)
@@ -115,7 +116,8 @@ impl Bid {
         Ok(())
     }
 
-    /// Detects a release whose message was lost, and a requester that withdrew its accept without seeing the receipt.
+    /// Detects a delete event whose notification was lost, and a requester that withdrew its accept without seeing the
+    /// receipt.
     fn poll_requester(&mut self, context: &Context<'_>) {
         let Some(contract) = &mut self.contract else { return };
         let delete = RecordUri::new::<Event>(&self.rfp.uri.repo, rkey::delete(&contract.receipt.uri).event);
@@ -127,7 +129,7 @@ impl Bid {
                     self.terminate(TerminationReason::DeletedOnRequest, None, context.now);
                 }
             }
-            // An outage is not evidence of a release.
+            // An outage is not evidence that the requester has ended the rental.
             Err(_) => {}
         }
         if let Ok(Some(event)) = context.facts.record(&delete) {

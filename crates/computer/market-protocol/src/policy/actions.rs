@@ -34,10 +34,13 @@ const ACTIONS: [(&str, Action); 9] = [
 #[derive(Clone, Copy, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) enum Action {
+    /// Allows every request.
     Open,
     Vouch,
+    /// Allows only accounts with a common operator.
     OnlyMe,
     Mutuals,
+    /// Allows only the types of price record (free or paid) that `allowedPayloadNsids` lists.
     BidPayload,
     MaxCpus,
 }

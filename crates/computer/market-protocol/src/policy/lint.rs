@@ -1,4 +1,7 @@
 //! Finds mistakes in a policy before it is used, by running its workflow for two made-up accounts.
+//!
+//! A policy is a workflow in GitHub Actions syntax. It decides whether a host (bidder) may serve a requester's request
+//! for a VM (RFP), and reads the accounts' public records through `Facts`.
 
 use super::workflow::Workflow;
 use super::{Perspective, Request, Terms};

@@ -115,7 +115,7 @@ impl Resources {
 pub struct WorkloadIdentity {
     /// The OIDC issuer of the tokens.
     pub issuer_uri: String,
-    /// The last segment of the bidder's DID.
+    /// The last segment of the bidder's DID. It identifies the bidder in token subjects.
     pub actx: String,
     /// The template of the token subject.
     pub subject: String,
@@ -153,8 +153,8 @@ impl WorkloadIdentity {
 
     /// Returns the token subject of the VM named `role`.
     ///
-    /// Only a `did:plc` is shortened to its last segment. Otherwise `did:web:example.com:ID` would obtain the subjects
-    /// of `did:plc:ID`.
+    /// Only a `did:plc`, whose ID is a hash, is shortened to its last segment. The owner of a `did:web` chooses its
+    /// segments. If it were shortened too, `did:web:example.com:ID` would obtain the subjects of `did:plc:ID`.
     pub fn subject_for(&self, requester: &Did, role: &str) -> String {
         let requester = requester.as_str().strip_prefix("did:plc:").unwrap_or(requester.as_str());
         self.subject

@@ -52,7 +52,7 @@ impl Offering {
 pub struct Endpoint {
     /// `iroh`, `webrtc` or `https`.
     pub kind: String,
-    /// A ticket, a WebRTC listener or an origin, depending on the kind.
+    /// A peer-to-peer iroh address, a WebRTC listener or an origin, depending on the kind.
     pub address: String,
 }
 
@@ -74,7 +74,7 @@ impl RecordType for Heartbeat {
     const NSID: &'static str = "com.publicdomainrelay.temp.market.heartbeat";
 }
 
-/// The relays that a participant uses.
+/// The relays (servers that index and stream accounts' records) that a participant uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relays {
     /// The relay URLs.
@@ -142,7 +142,7 @@ impl RecordType for FreeBid {
     const NSID: &'static str = "com.publicdomainrelay.temp.market.bids.free";
 }
 
-/// The payload of a bid that requests payment with x402.
+/// The payload of a bid that requests payment with x402, a protocol for payments over HTTP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaidBid {
     /// The price per billing period.

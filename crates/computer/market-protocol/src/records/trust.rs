@@ -105,7 +105,7 @@ pub struct PolicyArguments {
     pub args: Option<Map<String, Value>>,
 }
 
-/// The requester's permission for a bidder to issue workload tokens to a guest.
+/// The requester's permission for a bidder to issue OIDC tokens to the rented VM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Grant {

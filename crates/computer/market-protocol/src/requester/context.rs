@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// The requester's XRPC server, as `DID#service` or a URL. Without one, it relies on streams and polling.
+    /// The requester's HTTP server for notifications from bidders, as `DID#service` or a URL. Without one, the
+    /// requester relies on event streams and polling.
     pub callback: Option<String>,
     /// The timeout for writing an RFP or an accept.
     pub write_timeout: SignedDuration,
@@ -66,7 +67,7 @@ pub struct Spec {
     pub bidder_dids: Vec<Did>,
     /// Bidders that cannot win.
     pub deny_bidder_dids: Vec<Did>,
-    /// The audiences for which the guest may obtain workload tokens.
+    /// The audiences for which the guest may obtain OIDC tokens from its host.
     pub token_audiences: Vec<String>,
     /// Whether the guest must report an address and host keys. A guest that only dials out needs neither.
     pub wait_for_network: bool,

@@ -146,7 +146,8 @@ impl Winner {
             receipt.accept == self.accept.reference() && receipt.rfp == accept.rfp && receipt.bid == accept.bid;
         ensure!(is_match, InvalidRequest, "the receipt is for another contract");
         verify_receipt_binding(record, &self.accept)?;
-        // Only older bidders put their own callback in the receipt.
+        // `submit_event` is an address for event notifications. Current bidders copy the renter's from the accept.
+        // Older ones write their own, to which the release must then be sent.
         if receipt.submit_event.is_some() && receipt.submit_event != accept.submit_event {
             self.bid.callback = receipt.submit_event;
         }

@@ -21,7 +21,7 @@ pub struct Contract {
     pub spec: Spec,
     /// The steps so far, oldest first.
     pub history: Vec<Transition>,
-    /// The current RFP, by which the runtime routes messages.
+    /// The current RFP. Incoming messages are matched to this contract by their RFP.
     pub rfp: Option<StrongRef>,
     /// The bidders that the current RFP was sent to.
     pub invited: Vec<Did>,
@@ -108,8 +108,9 @@ pub struct Candidate {
     pub payload_type: String,
     /// The price. Zero for a free bid.
     pub cost: u64,
-    /// The issuer and subject of the guest's workload tokens.
+    /// The issuer and subject of the guest's OIDC tokens.
     pub identity: Option<WorkloadIdentity>,
+    /// The address at which an older bidder wants to be called. `None` selects its advertised addresses.
     pub(super) callback: Option<String>,
 }
 

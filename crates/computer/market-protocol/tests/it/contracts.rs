@@ -100,6 +100,7 @@ fn failed_writes_are_explained_and_cleaned_up_later() {
     let mut fixture = Fixture::requested();
     fixture.env.network.offline.insert(did("requester"));
     fixture.contract = Contract::new(&fixture.env.requester(), Spec::new("other".into(), vm())).unwrap();
+    // The requester gives up on a write after 120 seconds.
     fixture.advance(120);
     assert_outcome(&fixture, Outcome::WriteFailed, "the PDS is offline");
     assert!(!fixture.contract.is_finished());
@@ -115,6 +116,7 @@ fn guest_without_an_address_is_released_unless_none_is_required() {
     {
         let mut fixture = Fixture::running();
         fixture.contract.spec.wait_for_network = wait_for_network;
+        // The guest has 240 seconds to report its address.
         fixture.advance(240);
         assert_eq!((fixture.contract.outcome, fixture.bid_phase()), (outcome, phase));
     }
@@ -143,6 +145,7 @@ fn vm_survives_an_outage_but_not_a_deleted_accept() {
     assert_eq!((fixture.contract.step(), fixture.bid_phase()), (Step::Held, Phase::Running));
     fixture.env.network.offline.clear();
     fixture.env.network.remove_all::<Accept>();
+    // The host destroys the VM 120 seconds after it first finds the accept missing.
     for (elapsed, phase) in [(1, Phase::Running), (119, Phase::Running), (1, Phase::Terminated)] {
         fixture.advance(elapsed);
         assert_eq!(fixture.bid_phase(), phase);

@@ -81,6 +81,8 @@ fn association_requires_alias_endorsement_and_association_record() {
     }
 }
 
+/// An association that is tied to a VM rental (contract) needs an expiry in the future. It also ends when the host
+/// publishes a termination event, or the renter deletes the `Accept` record that began the rental.
 #[test]
 fn association_ends_at_expiry_or_with_its_contract() {
     let mut network = Network::default();

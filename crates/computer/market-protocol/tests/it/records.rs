@@ -37,6 +37,7 @@ fn modified_copied_and_unbound_signatures_are_rejected() {
     check(&|record| record.value = json!([]), "is not a");
     check(&|record| *record = signed_record(&Signer { did: author.did.clone(), key: other.key.clone() }), "not bound");
 
+    // Replace the key's authorization with one for a purpose other than signing market records.
     network.put(author.key_binding("requester_associate", START).unwrap());
     assert_error(verify::<OnNetwork>(&network, &record), InvalidRequest, "not bound");
     network.offline.insert(author.did);
@@ -73,6 +74,7 @@ fn unknown_fields_nulls_and_unknown_reasons_are_tolerated() {
     );
 }
 
+/// The protocol's schemas (lexicons) require RFC 3339 times and version 1 content hashes (CIDs). `Qm` starts version 0.
 #[test]
 fn datetimes_and_cids_must_have_the_lexicon_syntax() {
     let uri = format!("at://did:plc:bidder/{}/self", Terminated::NSID);
@@ -86,6 +88,7 @@ fn datetimes_and_cids_must_have_the_lexicon_syntax() {
     assert_error(record.parse::<Terminated>(), InvalidRequest, "is not a version 1 CID");
 }
 
+/// Two kinds of account ID that end in the same segment must give their VMs different OIDC subjects.
 #[test]
 fn did_web_cannot_obtain_the_token_subject_of_a_did_plc() {
     let identity = WorkloadIdentity::new(&did("bidder"), "https://bidder.test");

@@ -1,4 +1,6 @@
 //! Tests the list of rentals (attempts to rent a VM from another host, the bidder) in a Cluster's status.
+//!
+//! A rental is *lost* if its node never joined or became unreachable. Its bidder is then excluded for a while.
 
 use super::*;
 
@@ -21,6 +23,7 @@ fn names(rentals: &[Rental]) -> Vec<&str> {
 #[test]
 fn failed_attempts_do_not_displace_active_or_lost_rentals() {
     let mut rentals = vec![rental(1, None), rental(2, Some(BIDDER_LOST))];
+    // Only the five newest of the rentals that ended for other reasons are kept.
     (3..100).for_each(|start| insert(&mut rentals, rental(start, Some("NoBids"))));
     assert_eq!(names(&rentals), ["1", "2", "95", "96", "97", "98", "99"]);
 
@@ -31,6 +34,7 @@ fn failed_attempts_do_not_displace_active_or_lost_rentals() {
     assert_eq!(rentals[0].outcome.as_deref(), Some(COMPLETE));
 }
 
+/// The rental's state machine (`Contract`) first queues a write that publishes the request. The test fails that write.
 #[test]
 fn a_refused_write_fails_the_rental_at_once_but_an_outage_does_not() {
     use market_protocol::requester::{Context, Options, Spec};

@@ -1,6 +1,8 @@
 //! Pushed authorization requests, and the form on which the user approves them.
 //!
 //! Every approval needs the password and the server sets no cookie, so the form needs no CSRF token.
+//!
+//! This is the OAuth flow (RFC 9126) of the AT Protocol server that hosts accounts (`Pds`). A `Did` is an account ID.
 
 use super::{Form, client, invalid_request, page};
 use crate::error::{Error, Result};

@@ -1,4 +1,7 @@
 //! Verifies DPoP proofs (RFC 9449).
+//!
+//! A proof is a single-use JWT that shows that an OAuth client holds the key of its tokens. `PdsState` is the state of
+//! the server that hosts the accounts.
 
 use crate::error::{Error, Result};
 use crate::pds::PdsState;

@@ -87,6 +87,8 @@ async fn random_commits_leave_the_same_nodes_as_a_fresh_build() {
     for key_count in [3, 5, 12, 120] {
         let (mut tree, mut records) = (Tree::build([]).await, BTreeMap::new());
         for round in 0..100 {
+            // Each round changes one to five paths. An absent record is created, and an existing one is usually deleted
+            // and otherwise updated.
             let random = atproto::sha256([key_count, round]);
             let mut ops = Vec::new();
             for byte in &random[1..=1 + usize::from(random[0] % 5)] {
@@ -112,6 +114,8 @@ async fn malformed_and_deep_trees_are_refused() {
         cid
     };
     let key = data::Ipld::Bytes(b"a/b".into());
+    // `l` is a node's left subtree and `e` its entries. This first entry claims to share a 9-byte prefix (`p`) with a
+    // previous key, which does not exist.
     let bad_prefix = add(ipld!({"l": null, "e": [{"k": key, "p": 9, "t": null, "v": empty_root()}]}));
     let deep = (0..100).fold(empty_root(), |child, _| add(ipld!({"l": child, "e": []})));
     for (root, reason) in [(bad_prefix, "malformed key"), (deep, "too deep")] {

@@ -78,6 +78,7 @@ fn replayed_rfp_is_rejected_even_without_stored_state() {
     assert_error(fixture.deliver::<Rfp>(), RfpClosed, "already been accepted");
     fixture.bid = None;
     assert_error(fixture.deliver::<Rfp>(), RfpClosed, "already bid");
+    // An RFP is valid for 600 seconds, and may be dated at most 300 seconds ahead.
     fixture.env.now = START + seconds(600);
     assert_error(fixture.deliver::<Rfp>(), RfpClosed, "older than 10m");
     fixture.env.now = START - seconds(301);
@@ -103,6 +104,7 @@ fn unvouched_peer_is_rejected_at_each_stage() {
 #[test]
 fn rejected_accept_stays_rejected_after_capacity_is_freed() {
     let mut fixture = Fixture::accepted();
+    // The VM needs both of the host's CPUs, so it would fit on the second delivery.
     for reserved_cpus in [1, 0] {
         fixture.env.usage.reserved.cpus = reserved_cpus;
         assert_error(fixture.deliver::<Accept>(), CapacityExceeded, "too little free capacity");

@@ -15,7 +15,8 @@ use market_protocol::{Message, Result, rkey};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The time after which the simulated user releases a VM. It exceeds the bidder's grace period for a missing accept.
+/// The time after which the simulated user releases a VM. It exceeds the bidder's grace period for destroying a VM
+/// whose rental record is missing.
 const HOLD_SECONDS: i64 = 200;
 
 fn json_round_trip<T: Serialize + DeserializeOwned>(state: &T) -> T {

@@ -96,6 +96,7 @@ impl World {
             network.vouch(&did("requester"), bidder);
         }
         let mut requester_options = requester::Options::default();
+        // With every fourth seed, the bidders cannot call the requester, which then depends on polling.
         requester_options.callback = (scenario.seed % 4 != 3).then(|| "https://requester.test".into());
         let mut world = Self {
             scenario,
@@ -134,6 +135,7 @@ impl World {
             tick_seconds = if world.durable_steps == steps_before { (tick_seconds * 2).min(60) } else { 1 };
             world.now += seconds(tick_seconds);
         }
+        // Only the requester's trust and signing key records may outlive its rentals.
         let is_leaked = |uri: &RecordUri| uri.repo == did("requester") && !uri.is::<Vouch>() && !uri.is::<KeyBinding>();
         if world.parties.iter().any(|party| !party.vms.is_empty()) {
             Err(Violation::LeakedVm)
