@@ -90,6 +90,10 @@ async fn request_certificate(config: &BootConfig, transport: Arc<HttpTransport>)
         .map_err(|error| IdentityError::InvalidResponse(error.to_string()))?;
     let unreachable = |source: BoxError| IdentityError::Unreachable { server: config.server.clone(), source };
     let response = transport.send(request).await.map_err(unreachable)?;
+    let server_time = response.headers().get(node_api::SERVER_TIME_HEADER);
+    if let Some(milliseconds) = server_time.and_then(|value| value.to_str().ok()?.parse().ok()) {
+        crate::boot::clock::advance_to_server_time(Duration::from_millis(milliseconds));
+    }
     let status = response.status();
     let body = read_body(response.into_body()).await.map_err(unreachable)?;
     if !status.is_success() {

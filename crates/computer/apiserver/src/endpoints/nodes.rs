@@ -99,7 +99,9 @@ impl NodeJoinHandler {
             Leaf { common_name: &user, organisations: &groups, names: &[], addresses: &[], lifetime: self.lifetime };
         let certificate = cluster_record.authority.sign(&leaf, &key).map_err(ApiError::internal)?;
         let response = JoinResponse { certificate: pki::certificate_pem(&certificate) };
-        Ok(respond::json(StatusCode::CREATED, &response))
+        let mut response = respond::json(StatusCode::CREATED, &response);
+        response.headers_mut().insert(node_api::SERVER_TIME_HEADER, jiff::Timestamp::now().as_millisecond().into());
+        Ok(response)
     }
 
     /// Records that a token has been used, or fails with 401 if it was used before. Also deletes records of expired

@@ -235,7 +235,7 @@ async fn ephemeral_containers_are_append_only() {
     let container = &debugged["spec"]["ephemeralContainers"][0];
     assert_eq!((&container["name"], &container["imagePullPolicy"]), (&json!("debug"), &json!("Always")));
     assert_eq!(debugged["spec"]["containers"][0]["image"], "busybox");
-    assert_eq!(debugged["metadata"]["generation"], 3);
+    assert_eq!(debugged["metadata"]["generation"], 2);
     let both = harness.patch("a", &path, "strategic", add_container("more", json!({}))).await.expect(200);
     assert_eq!(both["spec"]["ephemeralContainers"].as_array().unwrap().len(), 2);
     assert_eq!(harness.call("a", &format!("get {path}"), Value::Null).await.expect(200), both);

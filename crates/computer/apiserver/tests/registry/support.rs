@@ -49,10 +49,9 @@ impl TestStore {
 
 #[async_trait]
 impl Store for TestStore {
-    /// `line_end` is the revision to read at.
-    async fn get(&self, key: &[u8], line_end: Option<Revision>) -> Result<Option<Entry>, store::Error> {
+    async fn get(&self, key: &[u8], revision: Option<Revision>) -> Result<Option<Entry>, store::Error> {
         self.reads.fetch_add(1, Ordering::SeqCst);
-        self.inner.get(key, line_end).await
+        self.inner.get(key, revision).await
     }
     async fn range(&self, range: &KeyRange, options: RangeOptions) -> Result<RangeResult, store::Error> {
         self.reads.fetch_add(1, Ordering::SeqCst);

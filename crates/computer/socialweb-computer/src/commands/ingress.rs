@@ -34,6 +34,12 @@ async fn grant(clusters: &[StoredCluster], output: Format, host: &str, name: &st
     let grantee = by_logical_name.or(by_name).with_context(|| {
         format!("there is no cluster {name:?}; for an account's cluster, give the first label of its ingress address")
     })?;
+    let mut logical_names = clusters.iter().map(StoredCluster::logical_name);
+    if let Some(owner) =
+        logical_names.find(|name| *name != grantee.logical_name() && host.split('.').any(|label| label == *name))
+    {
+        bail!("{host} is in the subdomain of cluster {owner}, and cannot be granted; choose another name");
+    }
     match clusters.iter().find(|cluster| cluster.has_grant(host)).map(StoredCluster::logical_name) {
         None => grantee.set_grants(grantee.object.granted_hosts().chain([host]).collect()).await?,
         Some(holder) if holder == grantee.logical_name() => {}

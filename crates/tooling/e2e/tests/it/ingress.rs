@@ -137,6 +137,9 @@ fn check_host_names(env: &TestEnv, owner: &Tenant, rival: &Tenant) -> Result<()>
     custom.wait_for("/", 200, "owner")?;
     let error = grant(rival).err().context("the host was granted twice")?;
     ensure!(format!("{error:#}").contains("already granted"), "unexpected error: {error:#}");
+    let rival_cluster = rival.site.host.trim_end_matches(".localhost");
+    let error = env.run(&["ingress", "grant", &owner.site.host, "--cluster", rival_cluster]).err();
+    ensure!(format!("{error:?}").contains("is in the subdomain of cluster"), "unexpected result: {error:?}");
     ensure!(env.run(&["ingress", "list"])?.contains(&custom.host), "the grant is not listed");
     env.run(&["ingress", "revoke", &custom.host])?;
     custom.wait_for("/", 404, "no Ingress matches")
