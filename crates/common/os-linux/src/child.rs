@@ -33,6 +33,7 @@ pub fn confine(command: &mut Command, limits: ChildLimits) {
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
         crate::sched::reset_policy()?;
         if let Some(cgroup_procs) = &limits.cgroup {
+            // PID 0 stands for the writing process.
             rustix::io::write(cgroup_procs, b"0")?;
         }
         set_limit(Resource::Core, Some(0))?;

@@ -98,6 +98,7 @@ impl Jail {
     /// When it does not exist.
     pub fn device(&mut self, path: &Path) -> io::Result<()> {
         let metadata = fs::metadata(path)?;
+        // A user namespace cannot create device nodes, and a device that all users can open needs no new node.
         if self.user == User::Namespaced || metadata.mode() & 0o006 == 0o006 {
             return self.bind(path);
         }
@@ -214,6 +215,7 @@ pub fn spawn(mut command: Command, options: DetachedOptions, confinement: Confin
     let Confinement { jail, cgroups, inherited } = confinement;
     let enter_jail = jail.map(Jail::into_pre_exec_hook).transpose()?;
     let confine = move || {
+        // PID 0 stands for the writing process.
         cgroups.iter().try_for_each(|cgroup| rustix::io::write(cgroup, b"0").map(drop))?;
         inherited.iter().try_for_each(|fd| rustix::io::fcntl_setfd(fd, FdFlags::empty()))?;
         enter_jail.as_ref().map_or(Ok(()), |enter| enter())

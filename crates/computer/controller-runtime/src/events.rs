@@ -39,7 +39,7 @@ impl EventType {
 /// An event to record.
 #[derive(Clone, Debug)]
 pub struct NewEvent {
-    /// Logical cluster.
+    /// The name of the tenant cluster that contains the object. One recorder serves all clusters.
     pub cluster: Arc<str>,
     /// The involved object.
     pub about: ObjectReference,

@@ -1,6 +1,8 @@
 //! An in-memory API server for controller tests. It has no validation or defaulting, and implements only resource
 //! versions, uids, preconditions, finalizers, status subresources, propagation policies, and wildcard lists and
 //! watches.
+//!
+//! Like the real server, it hosts several clusters, each under `/clusters/<name>`. The wildcard `*` selects them all.
 
 mod store;
 

@@ -40,8 +40,8 @@ impl ApiKind {
         if self.group.is_empty() { self.version.to_string() } else { format!("{}/{}", self.group, self.version) }
     }
 
-    /// The path of the kind below a logical cluster, such as `/apis/apps/v1/namespaces/x/deployments`.
-    /// An empty namespace means all namespaces.
+    /// The path of the kind below a cluster's URL prefix, such as `/apis/apps/v1/namespaces/x/deployments`. An empty
+    /// namespace means all namespaces.
     #[must_use]
     pub fn path(&self, namespace: &str) -> String {
         let mut path = if self.group.is_empty() {

@@ -1,4 +1,4 @@
-//! A deduplicating work queue with per-key backoff.
+//! A deduplicating work queue with per-key backoff, shared by the clusters of all tenants.
 //!
 //! One worker processes a key at a time. A key that is added during processing is requeued afterwards. Concurrency per
 //! cluster is limited, because a tenant can block workers. When the queue is full, it drops new keys and reports an

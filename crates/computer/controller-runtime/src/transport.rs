@@ -10,7 +10,7 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// A response body, either buffered or streamed.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-/// Carries requests to an API server. Paths are absolute and name their logical cluster:
+/// Carries requests to an API server. Paths are absolute and name one of the clusters that the server hosts:
 /// `/clusters/<name>/api/v1/...`; `/clusters/*/...` lists or watches every cluster at once.
 ///
 /// An in-process transport has a fixed identity. An HTTP transport authenticates with its

@@ -210,6 +210,7 @@ impl Reconciler for AutoscalerReconciler {
             };
             readings = metrics_client.read(spec.metrics.as_deref().unwrap_or_default()).await;
         }
+        // Poll only while metrics can be expected. A new metrics API or node triggers a reconcile through its watch.
         if readings.api_is_served {
             action = Action::After(self.sync_period);
         }

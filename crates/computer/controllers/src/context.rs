@@ -50,7 +50,7 @@ impl Options {
 /// The dependencies of a controller.
 #[derive(Clone, Debug)]
 pub struct Context {
-    /// A client with access to all logical clusters.
+    /// A client with access to all tenant clusters on the API server.
     pub client: Client,
     /// Shared by all controllers.
     pub informers: Arc<Informers>,

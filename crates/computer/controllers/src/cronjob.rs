@@ -1,4 +1,7 @@
 //! The CronJob controller: creates Jobs on a schedule.
+//!
+//! `observe` puts the result of a write into the informer cache before the watch delivers it. `assume_deleting` does
+//! the same for a deletion.
 
 mod decide;
 

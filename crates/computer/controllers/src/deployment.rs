@@ -1,4 +1,7 @@
 //! Deployments: rolls out a Pod template by scaling one ReplicaSet up and the others down.
+//!
+//! `observe` puts the result of a write into the informer cache before the watch delivers it. `assume_deleting` does
+//! the same for a deletion.
 
 mod history;
 mod progress;
@@ -315,7 +318,7 @@ impl DeploymentSync<'_> {
         Ok(())
     }
 
-    /// Writes the status, when it has changed.
+    /// Writes the status if it has changed. If `sets` is empty, the ReplicaSets are read from the cache.
     async fn sync_status(&self, spec: &DeploymentSpec, sets: &[Arc<ReplicaSet>]) -> Result<Action, ClientError> {
         let now = jiff::Timestamp::now();
         let cached_sets;

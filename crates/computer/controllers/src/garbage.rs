@@ -43,6 +43,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
 /// Kinds by API group and kind, as owner references name them.
 fn owner_kinds(definitions: &[ResourceDefinition]) -> BTreeMap<(String, String), ApiKind> {
     let mut kinds = BTreeMap::new();
+    // `Audience::Every` marks the kinds that all clusters serve, as opposed to management kinds such as Cluster.
     for definition in definitions.iter().filter(|definition| definition.audience == Audience::Every) {
         let kind = ApiKind {
             group: definition.gvk.group.clone().into(),

@@ -1,4 +1,7 @@
 //! The history of a workload's template, as ControllerRevisions, which `kubectl rollout` reads.
+//!
+//! `observe` puts the result of a write into the informer cache before the watch delivers it. `assume_deleting` does
+//! the same for a deletion.
 
 use crate::meta::{controller_reference, is_controlled_by, labels, name, uid};
 use crate::template;

@@ -1,4 +1,7 @@
 //! Jobs: runs Pods until enough of them have succeeded, or too many have failed.
+//!
+//! As upstream, each Pod has a tracking finalizer until its result is recorded in the Job's status. To "untrack" a Pod
+//! is to remove that finalizer.
 
 mod decide;
 mod indexes;

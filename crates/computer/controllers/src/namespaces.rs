@@ -49,7 +49,8 @@ struct DeletableKind {
     supports_delete_collection: bool,
 }
 
-/// The namespaced kinds that support list and delete, in one version each.
+/// The namespaced kinds that support list and delete, in one version each. Only kinds that all clusters serve
+/// (`Audience::Every`) are included.
 fn deletable_kinds(definitions: &[ResourceDefinition]) -> Vec<DeletableKind> {
     let mut kinds = BTreeMap::new();
     for definition in definitions {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Clients expect to read back the values that they wrote.
+/// The reset is delayed because clients expect to read back the values that they wrote.
 const RESET_DELAY: Duration = Duration::from_secs(30);
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {

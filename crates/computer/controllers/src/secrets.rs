@@ -124,7 +124,8 @@ impl TokenReconciler {
     ) -> Result<Action, ClientError> {
         let is_cached =
             self.accounts.get(&key.sibling(account)).is_some_and(|existing| belongs_to(&secret.metadata, &existing));
-        // Confirm a cache miss with the API server: informers do not see unmodified built-in accounts, and may lag.
+        // Confirm a cache miss with the API server: informers may lag, and do not see the built-in accounts, which the
+        // server does not store until they are modified.
         let exists = is_cached
             || client
                 .get::<ServiceAccount>(&key.namespace, account)

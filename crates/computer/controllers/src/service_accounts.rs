@@ -102,7 +102,7 @@ impl NamespaceDefaults {
                 let config_map = ConfigMap { metadata, data: Some(data), ..ConfigMap::default() };
                 match client.create(&config_map).await {
                     Ok(config_map) => self.config_maps.observe(&key.cluster, &config_map),
-                    // It is in the base layer, or the cache is stale.
+                    // The ConfigMap is one of the API server's default objects, or the cache is stale.
                     Err(error) if error.is_already_exists() => {}
                     Err(error) => return Err(error),
                 }

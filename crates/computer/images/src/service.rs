@@ -68,7 +68,7 @@ impl NodeService for ImageService {
 }
 
 impl ImageService {
-    /// Creates the service. It records each cluster's pulls in `<clusters>/<logical cluster>/images`.
+    /// Creates the service. It records each cluster's pulls in `<clusters>/<cluster name>/images`.
     pub fn new(store: Store, clusters_dir: PathBuf, disks: Arc<dyn DiskAttacher>, options: Options) -> Self {
         let puller = Arc::new(Puller::new(store.cache.clone(), options));
         Self { store, clusters_dir, disks, puller, jobs: Arc::default() }

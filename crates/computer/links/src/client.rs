@@ -1,6 +1,10 @@
 //! Dials peers and pools the connections.
 //!
 //! Each pooled connection has a task that dials it, and closes it when it is idle or the peer has restarted.
+//!
+//! Connections use iroh (a peer-to-peer QUIC library). A ticket holds a peer's public key and addresses. For a ticket
+//! without addresses, a discovery (pkarr) server supplies them. The optional guard then removes private addresses, to
+//! prevent server-side request forgery.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -73,7 +77,8 @@ impl Client {
     }
 }
 
-/// Whether another stream can be opened on a connection. The dumbpipe program accepts only one.
+/// Whether another stream can be opened on a connection. The peer may be `dumbpipe`, iroh's TCP forwarding tool, which
+/// accepts only one stream per connection.
 fn is_reusable(connection: &Connection) -> bool {
     connection.close_reason().is_none() && connection.alpn() != dumbpipe::ALPN
 }

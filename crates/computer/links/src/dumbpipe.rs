@@ -1,4 +1,7 @@
 //! TCP forwarding that interoperates with the `dumbpipe` program. Each stream carries one TCP connection.
+//!
+//! `dumbpipe` is a netcat-like tool built on iroh (a peer-to-peer QUIC library). A link is a QUIC connection between
+//! two iroh endpoints.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,8 @@
 //! Binds an iroh endpoint and connects its accepting and dialing sides.
+//!
+//! iroh is a peer-to-peer QUIC library. Its connections, called links here, run directly over UDP or through a relay
+//! server. A ticket holds a peer's public key and addresses. The optional guard keeps untrusted tickets from reaching
+//! private addresses.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The crate's error type.
+//!
+//! A link is a connection made with iroh (a peer-to-peer QUIC library). A ticket holds a peer's public key and
+//! addresses. Discovery looks up the addresses of a ticket that has only the key, which is also called the endpoint ID.
 
 use std::io;
 
@@ -18,7 +21,7 @@ pub enum Error {
     /// The ticket holds only an endpoint ID, and discovery is disabled.
     #[error("the peer's ticket has no address, and no discovery server is configured")]
     NoAddress,
-    /// The address guard refused every address in the ticket.
+    /// No address in an untrusted ticket is public or in an allowed network.
     #[error("the peer's ticket has no address that is public or in an allowed network: {0}")]
     Forbidden(String),
     /// The peer refused or closed the connection, or discovery failed.

@@ -2,6 +2,9 @@
 //!
 //! Addresses are checked before dialing. The guard is also iroh's DNS resolver, so a relay's host name cannot be
 //! changed to a private address after that check (DNS rebinding).
+//!
+//! A ticket tells iroh (a peer-to-peer QUIC library) how to reach a peer. It holds the peer's public key, its IP
+//! addresses and the URLs of relay servers that forward packets to it.
 
 use std::future::ready;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,4 +1,6 @@
 //! HTTP/1.1 over link streams. The link provides the encryption, so there is no TLS.
+//!
+//! A link is a QUIC connection between two endpoints, each identified by its public key (the endpoint ID).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Encrypted connections over iroh between hosts that have no inbound ports.
+//! Encrypted connections over iroh (a peer-to-peer QUIC library) between hosts that have no inbound ports.
 //!
 //! A *link* is a QUIC connection between two [`Endpoint`]s, each identified by an Ed25519 public key. Its packets travel
 //! through a relay server that both hosts connect to, or directly over UDP. A [`Ticket`] holds the key and the relays

@@ -34,7 +34,7 @@ const QUEUE_LENGTH: usize = 256;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const REDIAL_DELAY: Duration = Duration::from_millis(250);
 
-/// The tickets of the other nodes, by Pod CIDR. The CIDRs must not overlap.
+/// The tickets (public keys and addresses) of the other nodes, by Pod CIDR. The CIDRs must not overlap.
 pub type Peers = BTreeMap<Ipv4Net, Ticket>;
 
 /// One node's membership in the mesh. Dropping it disconnects all peers.

@@ -1,4 +1,7 @@
 //! The configuration of an endpoint.
+//!
+//! An endpoint connects to peers with iroh (a peer-to-peer QUIC library), directly or through relay servers that
+//! forward packets. It dials a ticket, which holds the peer's public key (the endpoint ID) and addresses.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,4 +1,7 @@
 //! The relay server, which forwards encrypted packets between the endpoints that are connected to it.
+//!
+//! Endpoints are peers that use iroh (a peer-to-peer QUIC library). They need a relay when they cannot reach each other
+//! directly.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU32;

@@ -1,4 +1,6 @@
 //! Accepts connections and streams within the endpoint's limits, and dispatches them by ALPN.
+//!
+//! The endpoint uses iroh (a peer-to-peer QUIC library), which identifies each peer by its public key (`EndpointId`).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -68,6 +70,7 @@ impl Server {
 
     pub(crate) fn register(&self, alpn: &'static [u8], protocol: Protocol) {
         let mut protocols = lock(&self.protocols);
+        // dumbpipe is a TCP forwarding protocol with one stream per connection. Also serve our multi-stream variant.
         if alpn == dumbpipe::ALPN {
             protocols.insert(dumbpipe::MULTIPLEXED_ALPN, protocol.clone());
         }

@@ -1,4 +1,4 @@
-//! A bidirectional byte stream on a link.
+//! A bidirectional byte stream on a QUIC connection between two peers.
 
 use std::io;
 use std::pin::Pin;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::lock;
 
 /// The first bytes of every stream. QUIC announces a stream only with its first data, so this lets the server speak
-/// first. The value is dumbpipe's.
+/// first. The value is the one that the `dumbpipe` TCP forwarding tool sends, so that the two interoperate.
 const HANDSHAKE: [u8; 5] = *b"hello";
 
 /// The unread bytes that an incoming connection may buffer before its peer is authenticated.

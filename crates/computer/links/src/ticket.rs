@@ -1,4 +1,7 @@
 //! Tickets: the text form of an endpoint's public key and addresses.
+//!
+//! A ticket is all that iroh (a peer-to-peer QUIC library) needs to dial an endpoint. An address is either a UDP
+//! address or the URL of a relay server that forwards packets to the endpoint.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +16,7 @@ use crate::error::describe;
 const MAX_LENGTH: usize = 2048;
 const MAX_ADDRESSES: usize = 32;
 
-/// The ID and addresses of an endpoint, in the format of iroh and dumbpipe. A ticket holds no secret.
+/// The ID and addresses of an endpoint, in iroh's standard format. A ticket holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket(pub(crate) EndpointAddr);
 
@@ -43,7 +46,7 @@ impl fmt::Display for Ticket {
 impl FromStr for Ticket {
     type Err = Error;
 
-    /// Parses a ticket, with or without the `iroh://` prefix that market records use.
+    /// Parses a ticket, with or without the `iroh://` prefix that nodes add when they report their address.
     fn from_str(text: &str) -> Result<Self, Error> {
         if text.len() > MAX_LENGTH {
             return Err(Error::InvalidTicket(format!("longer than {MAX_LENGTH} bytes")));

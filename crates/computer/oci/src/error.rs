@@ -1,4 +1,7 @@
 //! Errors of image operations.
+//!
+//! In the comments and messages below, "the host" is the machine that pulls and caches images for its node VMs. Fields
+//! named `host` hold a remote server's name.
 
 use std::io;
 

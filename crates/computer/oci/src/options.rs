@@ -24,7 +24,7 @@ pub struct ImageOptions {
     pub registry_authorities: BTreeMap<String, String>,
     /// The proxy for HTTPS requests.
     pub proxy: Option<Proxy>,
-    /// Addresses at which a node reaches registries on its host's loopback interface, by `host:port`.
+    /// Addresses at which a node VM reaches registries on its host's loopback interface, by `host:port`.
     pub registry_addresses: BTreeMap<String, SocketAddr>,
     /// Name servers for registries' names; empty uses the system's resolver.
     pub name_servers: Vec<SocketAddr>,

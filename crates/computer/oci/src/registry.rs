@@ -153,6 +153,7 @@ impl<'a> Remote<'a> {
         match self.session.request(Method::HEAD, &path, 0).await.map(drop) {
             // A redirect to a blob store may be signed for GET only.
             Err(Error::Denied { .. } | Error::Status { status: 400 | 405 | 501, .. }) => {
+                // Request only the last byte.
                 self.session.request(Method::GET, &path, layer.size.saturating_sub(1)).await.map(drop)
             }
             result => result,

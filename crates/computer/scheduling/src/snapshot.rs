@@ -185,7 +185,8 @@ impl Snapshot {
             .for_each(|other| state.add_pod(other));
     }
 
-    /// The labels of a namespace. An unmodified built-in namespace is not recorded and has only its name label.
+    /// The labels of a namespace. A built-in namespace such as `default` is missing from the snapshot until a user
+    /// modifies it, and has only its name label.
     pub(super) fn namespace_labels(&self, name: &str) -> BTreeMap<String, String> {
         self.namespaces
             .get(name)

@@ -26,7 +26,8 @@ pub fn is_cordoned(node: &Node) -> bool {
     node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
 }
 
-/// The Unix time at which the scaler cordoned the node for removal. It is 0 if the annotation has no valid time.
+/// The Unix time at which the node autoscaler cordoned the node for removal. It is 0 if the annotation has no valid
+/// time.
 pub fn draining_since(node: &Node) -> Option<i64> {
     annotation(&node.metadata, SCALE_IN_ANNOTATION).filter(|_| is_cordoned(node)).map(|time| time.parse().unwrap_or(0))
 }

@@ -289,7 +289,7 @@ fn anti_affinity_of_existing_pods_is_respected() {
         placement(&snapshot, &pod_with_app_label("p", "web")),
         "0/3 nodes are available: 3 node(s) didn't satisfy existing pods anti-affinity rules."
     );
-    // The term does not apply to other namespaces.
+    // The term does not apply to other namespaces, so the result is not a "0/3 nodes are available" error.
     assert_ne!(
         placement(&snapshot, &pod("p", json!({"metadata": {"namespace": "other", "labels": {"app": "web"}}})))
             .chars()

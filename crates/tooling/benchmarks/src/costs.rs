@@ -105,6 +105,7 @@ impl InProcessServer {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let store =
             Arc::new(CountingStore::new(store::Embedded::open(directory, store::embedded::Options::default())?));
+        // The default objects that every cluster starts with, such as the `default` namespace.
         let base_objects = |root_ca_pem: &str| {
             base::objects(&base::BaseParams {
                 root_ca_pem: root_ca_pem.to_owned(),

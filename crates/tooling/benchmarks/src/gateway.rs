@@ -51,6 +51,7 @@ struct Gateway {
     server: Server,
     network: LocalNetwork,
     client: xrpc::Client,
+    /// The gateway's own DID, which is the `aud` claim of its service tokens.
     audience: String,
 }
 
@@ -111,6 +112,7 @@ impl Gateway {
             "--max-accounts=1000000",
             "--gateway-rate-limit=1000000",
             "--atproto-allow-network=127.0.0.1/32",
+            // The PLC directory resolves DIDs to public keys. The PDS (account server) resolves user names to DIDs.
             &format!("--plc-url={}", network.plc_url()),
             &format!("--handle-resolver={}", network.pds_url()),
         ];

@@ -52,6 +52,7 @@ impl Server {
         let _ = std::fs::remove_file(&kubeconfig);
         let started = Instant::now();
         let mut process = Command::new(program)
+            // `--no-prepare` skips preparing the kernel and VM image for nodes, which no benchmark starts.
             .args(["serve", "--no-prepare", "--log", "warn", "--state"])
             .arg(state)
             .args(flags)
@@ -125,6 +126,7 @@ pub(crate) fn client(kubeconfig: &str) -> Result<Client> {
     let cluster = &config["clusters"][0]["cluster"];
     let user = &config["users"][0]["user"];
     let url = cluster["server"].as_str().context("invalid kubeconfig")?;
+    // The server hosts many clusters, and the URL ends with the name of the one that this kubeconfig is for.
     let (server, workspace) = url.split_once("/clusters/").context("invalid kubeconfig")?;
     let mut options = HttpOptions::new(server, decode(&cluster["certificate-authority-data"])?);
     options.client_certificate = Some((decode(&user["client-certificate-data"])?, decode(&user["client-key-data"])?));

@@ -10,6 +10,7 @@ fn limits_apply_to_the_child() {
     command.args(["-c", "ulimit -t; ulimit -f; ulimit -c"]).stdout(Stdio::piped());
     confine(&mut command, ChildLimits { cpu_seconds: Some(7), file_bytes: Some(1024), ..ChildLimits::default() });
     let output = command.output().unwrap();
+    // `ulimit -f` counts 512-byte blocks.
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "7\n2\n0\n");
 }
 

@@ -6,6 +6,7 @@ use std::os::fd::AsRawFd;
 
 #[test]
 fn names_resolve_to_descriptors() {
+    // This process has PID 7. The last three arguments are `LISTEN_PID`, `LISTEN_FDS` and `LISTEN_FDNAMES`.
     let lookup = |name, pid, count, names| fd_number(name, 7, pid, count, names);
     let names = Some("key:identity:key");
     assert_eq!(lookup("key", Some("7"), Some("3"), names), Some(3));

@@ -73,6 +73,7 @@ fn tempfile_path() -> std::path::PathBuf {
 
 #[test]
 fn processes_are_found_by_a_whole_argument() {
+    // A sleep duration that no other process has as an argument.
     let marker = format!("{}.25", 100_000 + std::process::id());
     let process = spawn_detached(&mut silent_command("sleep", &[&marker]), OPTIONS).unwrap();
     // The child shows its own arguments only after exec, which `spawn` has waited for.

@@ -15,9 +15,11 @@ fn deep_tree_is_removed_without_recursion() {
     // Symlinks must not be followed.
     fs::write(directory.path().join("kept"), "x").unwrap();
     std::os::unix::fs::symlink("..", path.join("wide/up")).unwrap();
+    // This name has the form that `remove` gives to the directories that it moves.
     fs::create_dir(path.join("wide/.removed-1")).unwrap();
     let top = openat(CWD, &path, super::OFlags::DIRECTORY, Mode::empty()).unwrap();
     mkdirat(&top, "deep", Mode::RWXU).unwrap();
+    // Each iteration nests the tree one level deeper, without using a long path.
     for _ in 0..5_000 {
         mkdirat(&top, "next", Mode::RWXU).unwrap();
         renameat(&top, "deep", &top, "next/deep").unwrap();

@@ -1,3 +1,5 @@
+//! Tests of exponential backoff. `delay` takes the attempt number and a random value between 0 and 1.
+
 use super::*;
 
 const OPTIONS: BackoffOptions =

@@ -1,5 +1,8 @@
 //! The loop behind an informer: list, then watch from the list's version, and list again when that
 //! version is too old.
+//!
+//! One API server hosts many tenant clusters, called logical clusters. The loop uses wildcard requests, which return
+//! the objects of all of them.
 
 use super::InformerOptions;
 use super::objects::{Object, Objects};

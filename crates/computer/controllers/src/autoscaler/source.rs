@@ -107,7 +107,8 @@ impl MetricsClient<'_> {
             })
         };
         let usage = with_deadline(deadline, "resource", response).await;
-        // An idle cluster must own no timer. Its first node triggers a reconcile.
+        // Do not poll a cluster that has no nodes and no metrics, so that idle clusters use no CPU. Its first node
+        // triggers a reconcile.
         let is_idle = !self.cluster_has_nodes && usage.as_ref().is_ok_and(Vec::is_empty);
         (usage, api_is_served && !is_idle)
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 /// Finds and changes the scale of targets.
 #[derive(Debug)]
 pub(super) struct ScaleClient {
+    /// The built-in kinds, which are resolved without API discovery.
     pub(super) definitions: Arc<[ResourceDefinition]>,
 }
 

@@ -99,6 +99,7 @@ pub(super) fn calculate_replicas(
     for pod in missing {
         let assumed = match target {
             _ if ratio > 1.0 => 0,
+            // Usage is exactly on target, so there is no change to dampen.
             _ if ratio >= 1.0 => continue,
             Target::Utilization(target) => {
                 let request = requests.get(pod).copied().unwrap_or(0);

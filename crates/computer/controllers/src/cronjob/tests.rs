@@ -1,3 +1,6 @@
+//! Tests of the CronJob controller's plans. By default, the CronJob was created at 12:00:30 and runs every five
+//! minutes.
+
 use super::*;
 use serde_json::{Value, json};
 
@@ -50,11 +53,13 @@ fn job_is_created_once_when_due() {
     let never_ran = cron_job(json!({}), json!({}));
     let early = plan_at(&never_ran, &[], "2026-12-10T12:04:00Z");
     assert_eq!(summary(&early), no_changes);
+    // One minute until 12:05, plus the controller's margin of 100 ms.
     assert_eq!(early.requeue_after, Some(std::time::Duration::from_millis(60_100)));
 
     let due = plan_at(&never_ran, &[], "2026-12-10T12:05:01Z");
     assert_eq!(summary(&due), runs_at_12_05);
     let (created, _) = due.job_to_create.unwrap();
+    // The suffix is the scheduled time in minutes since the Unix epoch.
     assert_eq!(name(&created.metadata), "tick-29948405");
     assert_eq!(created.metadata.labels.unwrap()["app"], "tick");
     let annotations = created.metadata.annotations.unwrap();

@@ -1,4 +1,6 @@
 //! Computes the Pods that a DaemonSet creates and deletes, and its status.
+//!
+//! `hash` is the hash of the current Pod template. A Pod with another hash is outdated.
 
 use crate::history::HASH_LABEL;
 use crate::meta::{annotation, labels, name};
@@ -67,6 +69,7 @@ fn eligibility(spec: &DaemonSetSpec, node: &Node) -> Eligibility {
         relevant_taints.into_iter().any(|taint| !all_tolerations.iter().any(|toleration| tolerates(toleration, taint)))
     };
     Eligibility {
+        // A node that the node autoscaler is draining for removal gets no new Pods.
         should_run: draining_since(node).is_none() && !has_untolerated(&["NoSchedule", "NoExecute"]),
         may_keep_running: !has_untolerated(&["NoExecute"]),
     }

@@ -96,6 +96,7 @@ pub(super) fn new_replica_set(
     let mut selector = spec.selector.clone();
     selector.match_labels.get_or_insert_default().insert(HASH_LABEL.to_owned(), hash.clone());
     let mut annotations = inherited_annotations(deployment);
+    // The desired replicas plus `maxSurge`.
     let max_replicas = desired_replicas(spec).saturating_add(rollout_limits(spec).0);
     annotations.insert(REVISION.to_owned(), revision.to_string());
     annotations.insert(DESIRED_REPLICAS.to_owned(), desired_replicas(spec).to_string());

@@ -41,6 +41,7 @@ pub(super) fn status(
         conditions: None,
     };
     let mut conditions = Conditions { list: old_status.conditions.clone().unwrap_or_default(), now };
+    // The desired replicas minus `maxUnavailable`.
     let min_available = desired_replicas(spec) - rollout_limits(spec).1;
     if available_now >= min_available {
         conditions.set("Available", "True", "MinimumReplicasAvailable", "Deployment has minimum availability.");

@@ -67,6 +67,7 @@ fn rolling_update_stays_within_bounds() {
         let desired = 10;
         let web = deployment(desired, rolling_strategy(surge.clone(), unavailable.clone()), "new");
         let (max_surge, max_unavailable) = rollout::rollout_limits(spec(&web));
+        // The spec, status and available replica counts of each ReplicaSet.
         let (mut old, mut new) = ((desired, desired, desired), (0, 0, 0));
         let mut steps = 0;
         loop {

@@ -1,3 +1,5 @@
+//! Tests of the PodDisruptionBudget status. `total_scale` is the sum of the desired replicas of the Pods' controllers.
+
 use super::owners::LOOKUP_TIMEOUT;
 use super::*;
 use bytes::Bytes;
@@ -87,6 +89,8 @@ fn lookup_failure_allows_no_disruptions() {
 
 #[test]
 fn eviction_counts_until_deletion_is_observed() {
+    // Only `p0` still counts: `p1` is terminating, the entry of `p2` is past the two-minute timeout, and `gone` does
+    // not exist.
     let disrupted = json!({"disruptedPods": {
         "p0": "2026-01-01T00:02:30Z", "p1": "2026-01-01T00:02:30Z", "p2": "2026-01-01T00:00:59Z",
         "gone": "2026-01-01T00:02:30Z",

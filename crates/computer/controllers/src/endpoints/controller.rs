@@ -1,4 +1,7 @@
 //! Writes the Endpoints and EndpointSlices of Services.
+//!
+//! `observe` puts the result of a write into the informer cache before the watch delivers it. `assume_deleting` does
+//! the same for a deletion.
 
 use super::addresses::{is_ready, selector, selects_pod};
 use super::mirror::{MIRRORED_BY, mirror};
@@ -307,7 +310,7 @@ mod tests {
         reconciler.reconcile(&ObjectKey::new("c", "n", "s")).await
     }
 
-    /// A cluster can be purged before the informer sees the deletion of its Service.
+    /// A tenant's whole cluster can be deleted before the informer sees the deletion of its Service.
     #[tokio::test]
     async fn deleted_cluster_or_namespace_is_not_retried() {
         let purged = ApiError::new(404, "NotFound", "logical cluster \"c\" not found");

@@ -263,6 +263,7 @@ fn one_change_touches_one_slice() {
             .collect()
     };
     let mut name_counter = 0;
+    // No Pod has index 99, so all nine are ready. Each slice holds three endpoints.
     let existing = apply(Vec::new(), plan_for(&[], &pods_with_unready(99), 3), &mut name_counter);
     assert_eq!(existing.len(), 3);
     let plan = plan_for(&existing, &pods_with_unready(4), 3);

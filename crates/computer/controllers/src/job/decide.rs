@@ -1,4 +1,6 @@
 //! Computes the Pods that a Job creates and deletes, and its status.
+//!
+//! A Pod is "tracked" while it has the Job tracking finalizer, which keeps it until its result is in the Job's status.
 
 use super::indexes;
 use super::policies::{FailureAction, IndexFailures, failure_action, match_success_policy};

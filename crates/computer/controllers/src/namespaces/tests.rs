@@ -1,3 +1,5 @@
+//! Tests of how the namespace controller empties a terminating namespace and reports the remaining objects.
+
 use super::*;
 
 #[test]
@@ -16,6 +18,7 @@ fn each_namespaced_kind_is_listed_once() {
 #[test]
 fn objects_with_gc_finalizers_are_deleted_again() {
     let since = "2026-01-01T00:00:00Z";
+    // A second delete request switches a foreground or orphan deletion to the background, so that it cannot block.
     for (metadata, expected) in [
         (serde_json::json!({}), true),
         (serde_json::json!({"deletionTimestamp": since}), false),

@@ -1,4 +1,7 @@
 //! Table and property tests for node health, taints and eviction.
+//!
+//! `Health::look_again` is the time left until a node's heartbeat is overdue. The "quarantine" is the time for which a
+//! Pod is kept while the node that it is bound to has not registered.
 
 use super::*;
 use jiff::Timestamp;
@@ -131,6 +134,7 @@ fn eviction_follows_tolerations() {
     };
     let seconds = Duration::from_secs;
     let table = [
+        // Each case is evaluated at second 100. The number in `taint` is the second at which it was added.
         ("no taint", json!([]), vec![], Eviction::Stays),
         ("another effect", json!([]), vec![Taint { effect: "NoSchedule".into(), ..taint("x", None) }], Eviction::Stays),
         ("not tolerated", json!([]), vec![taint("x", Some(0))], Eviction::Now),

@@ -1,3 +1,5 @@
+//! Tests of the time left until a bootstrap token expires. `None` means never, and an invalid time counts as expired.
+
 use super::*;
 
 #[test]

@@ -1,3 +1,6 @@
+//! Tests of the StatefulSet controller's plans, status and PersistentVolumeClaims. The set `db` has the uid `s`, and
+//! `db-a` and `db-b` are its old and new revisions.
+
 use super::*;
 use jiff::Timestamp;
 use serde_json::{Value, json};

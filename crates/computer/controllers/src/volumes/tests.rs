@@ -1,4 +1,7 @@
 //! Table and property tests for volume binding.
+//!
+//! `MatchMode` names the caller that looks for a volume: the binder, the binder for a `WaitForFirstConsumer` claim
+//! (`PreBoundOnly`), or the scheduler.
 
 use super::claim::Observation;
 use super::matching::{BOUND_BY_CONTROLLER, MatchMode, best_match, class_of, is_bound};

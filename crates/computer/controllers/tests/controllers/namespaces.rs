@@ -35,6 +35,7 @@ async fn overwritten_limits_in_a_quota_status_are_reset_after_a_delay() {
     .await;
     let overwrite = Patch::Merge(json!({"status": {"hard": {"pods": "9"}}}));
     env.client.patch_status::<ResourceQuota>("default", "q", &overwrite).await.unwrap();
+    // The controller resets the status after 30 seconds, which is between the two checks.
     for expected in ["9", "1"] {
         tokio::time::sleep(Duration::from_secs(20)).await;
         let quota = env.client.get::<ResourceQuota>("default", "q").await.unwrap().unwrap();

@@ -1,6 +1,8 @@
 //! Images that the operator has imported from archives. Every cluster may use them, and they are never evicted.
 //!
 //! The directory holds `index.json` and one `<key>.erofs` per root file system. Writers lock the directory.
+//!
+//! A file that a node's VM uses as a disk is *pinned* by a shared file lock, which prevents its removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

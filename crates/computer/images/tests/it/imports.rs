@@ -36,6 +36,7 @@ fn invalid_archives_are_refused_and_leave_nothing() {
     let host = TestHost::new(&[]);
     let valid = docker_archive(&["app"], &[&layer("a", 10_000)]);
     let mut corrupted = valid.clone();
+    // Byte 8000 is inside the content of the layer's only file.
     corrupted[8000] ^= 1;
     assert_fails(host.import(&corrupted), "corrupt content");
     assert_fails(host.import(&valid[..8000]), "corrupt layer");

@@ -1,4 +1,7 @@
 //! Connection reuse, reconnection, and HTTP over streams.
+//!
+//! Peers connect over QUIC, directly or through a relay server. A ticket holds a peer's public key and addresses.
+//! `bind` starts an endpoint with an echo service, and `ping` and `open_echo` check that a byte comes back.
 
 use std::time::{Duration, Instant};
 

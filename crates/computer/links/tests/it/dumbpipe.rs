@@ -1,6 +1,9 @@
 //! Wire compatibility with the `dumbpipe` program, which forwards TCP over iroh.
 //!
 //! The program always contacts public servers, so a plain iroh endpoint takes its place.
+//!
+//! iroh is a peer-to-peer QUIC library. A ticket holds a peer's public key and addresses. In dumbpipe's protocol, the
+//! client starts every stream with `hello`.
 
 use links::{Error, SecretKey, Ticket, dumbpipe, testing};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,6 +19,7 @@ fn ticket_is_base32_of_version_key_and_address_count() {
     assert_eq!(Ticket::new(id, []).to_string(), text);
     assert_eq!(format!("iroh://{text}").parse(), Ok(Ticket::new(id, [])));
 
+    // A ticket may hold at most 32 addresses.
     let many_relays = Ticket::new(id, (1..=33).map(|port| format!("http://relay.test:{port}").parse().unwrap()));
     for invalid in ["", "endpoint", "endpointé", &text[..40], &text.repeat(100), &many_relays.to_string()] {
         assert!(matches!(invalid.parse::<Ticket>(), Err(Error::InvalidTicket(_))), "{invalid}");

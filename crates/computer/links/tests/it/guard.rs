@@ -1,6 +1,9 @@
 //! The address guard, which keeps an untrusted ticket (a peer's key and addresses) from reaching private addresses.
 //!
 //! All forbidden addresses in these tests are loopback ports that the tests bind themselves.
+//!
+//! A relay is a server that forwards packets between peers, and a discovery (pkarr) server maps a peer's key to its
+//! addresses. `bind` starts an endpoint with an echo service, and `open_echo` checks that a client can reach it.
 
 use address_guard::Network;
 use axum::Router;

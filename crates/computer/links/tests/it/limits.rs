@@ -1,4 +1,7 @@
 //! The limits on incoming connections and streams.
+//!
+//! Each server is a QUIC endpoint with an echo service, which clients dial by its ticket (public key and address).
+//! `plain_iroh_endpoint` uses the underlying QUIC library directly, so its connections are not pooled.
 
 use std::io::ErrorKind;
 

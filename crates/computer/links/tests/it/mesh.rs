@@ -1,6 +1,7 @@
 //! The Pod mesh, which carries IPv4 packets between a cluster's nodes. Node N has the Pod CIDR `10.244.N.0/24`.
 //!
-//! Packets are byte arrays that never reach a network interface.
+//! Nodes know each other by ticket (public key and addresses). Packets are byte arrays that never reach a network
+//! interface.
 
 use iroh::endpoint::Connection;
 use links::mesh::{self, Ipv4Net, Mesh, Peers};
@@ -55,6 +56,7 @@ async fn packets_up_to_the_mtu_arrive_unchanged_directly_and_through_a_relay() {
     let relay = start_relay().await;
     for options in [testing::options(), relay_only(relay.url())] {
         let (mut first, mut second) = start_cluster(options).await;
+        // These lengths span the size above which a packet needs two QUIC datagrams. 20 bytes is a bare IPv4 header.
         for length in (1100..=mesh::MTU).rev().chain([20]) {
             first.mesh.send(&packet(1, 2, length));
             assert_eq!(second.receive().await, packet(1, 2, length));
@@ -114,6 +116,8 @@ async fn cidr_can_move_to_a_new_node() {
 async fn packets_of_the_endpoint_itself_are_not_tunnelled() {
     let (first, mut second) = start_cluster(testing::options()).await;
     let endpoint_port = address_of(&first.endpoint).ip_addrs().next().unwrap().port();
+    // Both packets have the QUIC endpoint's UDP source port (bytes 20..22). The one whose source address (bytes 12..16)
+    // is the node's must be dropped, or the mesh would carry its own traffic.
     let mut from_pod = packet(1, 2, 50);
     from_pod[20..22].copy_from_slice(&endpoint_port.to_be_bytes());
     let mut from_node = from_pod.clone();

@@ -1,4 +1,7 @@
 //! The relay server: TLS, the client limit and restarts.
+//!
+//! A relay forwards packets between QUIC endpoints, which are "online" while connected to it. `bind` starts an endpoint
+//! with an echo service, and clients dial its ticket (public key and relay URL).
 
 use std::time::Duration;
 

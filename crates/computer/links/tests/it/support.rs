@@ -1,4 +1,7 @@
 //! Relays, endpoints and an echo protocol for the tests.
+//!
+//! Endpoints connect with iroh (a peer-to-peer QUIC library), directly or through a relay server that forwards their
+//! packets. A ticket holds a peer's public key and addresses.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
