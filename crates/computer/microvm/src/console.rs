@@ -1,4 +1,5 @@
-//! Scans a guest's serial console for status lines.
+//! Scans a guest's serial console for kernel panics and for the status lines of the node agent, which is the guest's
+//! init process.
 //!
 //! Guest output is untrusted, so lines are truncated and stripped of control characters.
 

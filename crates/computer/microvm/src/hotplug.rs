@@ -1,4 +1,4 @@
-//! Attaches files to a running machine as SCSI disks.
+//! Attaches files to a running QEMU VM (a *machine*) as SCSI disks.
 //!
 //! QEMU holds the only state: its devices, and the descriptor that carries each file's lock. So attachments survive a
 //! restart of the control plane, and the kernel releases the locks exactly when QEMU can no longer write.

@@ -53,7 +53,7 @@ pub(crate) struct Manifest {
     pub image_sha256: String,
     /// SHA-256 of each module by file name.
     pub modules: BTreeMap<String, String>,
-    /// The module file names of each module set, in load order.
+    /// The module file names of each set (a named group that a node loads together), in load order.
     pub sets: BTreeMap<String, Vec<String>>,
 }
 

@@ -234,7 +234,7 @@ impl Machine {
             }
             record.timings.ready_ms = Some(now_ms());
             state.record_dirty = true;
-            // A ready node has joined, so its secret is no longer needed.
+            // A ready node has joined its cluster, so the token for joining is no longer needed.
             if let Err(error) = self.remove_join_secret() {
                 tracing::warn!(error = %runtime::error_chain(&error), "cannot remove a used join secret");
             }
@@ -318,7 +318,7 @@ impl Machine {
         qemu::find_processes(&process_name(&self.dir))
     }
 
-    /// Overwrites and removes the join secret, which a guest must not be able to read again.
+    /// Overwrites and removes the drive with the token for joining the cluster, so that the guest cannot read it again.
     pub(crate) fn remove_join_secret(&self) -> Result<(), Error> {
         let path = self.dir.join(JOIN_FILE);
         let length = match fs::metadata(&path) {

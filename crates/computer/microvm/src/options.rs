@@ -1,4 +1,4 @@
-//! Paths, limits and timeouts of the provider.
+//! Paths, limits and timeouts of the provider that runs each node as a QEMU VM (a *machine*) on this host.
 
 use crate::{Acceleration, EgressOptions, KernelSource};
 use std::path::PathBuf;

@@ -14,7 +14,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// While no provider rotates a log, it may grow to this multiple of `max_log_bytes`.
+/// Logs are not rotated while the control plane is down. A log may then grow to this multiple of `max_log_bytes`.
 const LOG_GROWTH_FACTOR: u64 = 4;
 
 /// Arguments of every QEMU process: no default devices, and the seccomp filter.
@@ -206,7 +206,7 @@ pub(crate) fn command(guest: &VmConfig, options: &HostOptions) -> Command {
 pub(crate) fn base_command(options: &HostOptions) -> Command {
     let program = resolve_program(&options.qemu);
     let mut command = Command::new(&program);
-    // A jail has no /proc, so a relocated QEMU finds its firmware through its first argument.
+    // A sandboxed process has no /proc, so a relocated QEMU finds its firmware through its first argument.
     command
         .arg0(if program.starts_with("/usr/bin") { &options.qemu } else { &program })
         .env_clear()

@@ -1,5 +1,5 @@
 //! Builds the two drives that configure a machine: the seed image, which holds the boot configuration in cloud-init's
-//! NoCloud layout, and the join drive, which holds the join secret.
+//! NoCloud layout, and the join drive, which holds the single-use token with which the node joins its cluster.
 
 #[cfg(test)]
 mod tests;
@@ -35,6 +35,7 @@ pub(crate) struct Seed {
 impl Seed {
     /// Builds the seed from a request that contains a [`BootConfig`] or, for a VM that is rented out, a [`GuestBoot`].
     pub(crate) fn build(request: &NodeRequest, options: &HostOptions) -> Result<Self, Error> {
+        // Only a `GuestBoot` has the field `link`, which tells the VM how to reach the renting tenant's server.
         if parse_config::<serde_json::Value>(request)?.get("link").is_some() {
             return Self::for_rented_vm(request, &parse_config(request)?);
         }
@@ -46,7 +47,8 @@ impl Seed {
         })
     }
 
-    /// The tenant controls `guest.link`, so only the operator's URLs are allowed, and the VM shares no network.
+    /// The tenant controls `guest.link`, so the egress filter makes exceptions only for the URLs that this host's
+    /// operator has configured, and the VM shares no network.
     fn for_rented_vm(request: &NodeRequest, guest: &GuestBoot) -> Result<Self, Error> {
         let operator_urls = std::iter::once(&guest.control_plane).chain(&guest.relays);
         Ok(Self {

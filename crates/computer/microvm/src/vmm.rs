@@ -1,6 +1,7 @@
 //! Starts a node's virtual machine monitor (VMM), which is a confined QEMU process.
 //!
-//! QEMU opens no file of the state directory. It inherits its drives, links and monitor socket as descriptors.
+//! QEMU opens no file of the state directory. It inherits its drives, network sockets (`Links`) and monitor socket as
+//! descriptors.
 
 use crate::network::Links;
 use crate::qemu::{self, InheritedFds, Memory, VmConfig};

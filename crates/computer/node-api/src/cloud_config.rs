@@ -1,7 +1,8 @@
 //! The user data of a rented node: a cloud-config that installs the agent on an ordinary cloud image.
 //!
-//! The gateway calls [`render`] and publishes the result. A bidder (the host that rents out the VM) either passes it to
-//! cloud-init, or calls [`recognise`] and starts its own node image, which is faster.
+//! The server that hosts the node's cluster calls [`render`] and publishes the result. A bidder (the host that rents
+//! out the VM) either passes it to cloud-init, or calls [`recognise`] and starts its own VM image with the agent built
+//! in, which is faster. A `LinkBoot` holds the public settings with which the agent finds its cluster's server.
 //!
 //! The script and the unit are constant. All variable values are in data files, so no shell or unit parser sees them.
 //! Bidders compare the whole text, so any change to it needs a new [`LinkBoot::VERSION`].
@@ -90,7 +91,7 @@ pub fn render(boot: &LinkBoot) -> Result<String, InvalidLinkBoot> {
 }
 
 /// Returns the settings in `user_data` if it is exactly the output of [`render`]. Any other text may ask for something
-/// that the node image would not do.
+/// that the bidder's own image would not do.
 #[must_use]
 pub fn recognise(user_data: &str) -> Option<LinkBoot> {
     let first_file = user_data.lines().find_map(|line| line.strip_prefix(CONTENT_INDENT))?;

@@ -17,7 +17,7 @@ pub enum DiskAddress {
         /// The unit serial number. Target IDs are reused, so the node checks it before it uses the device.
         serial: String,
     },
-    /// A network block device on the control plane's host.
+    /// A network block device that the control plane serves to a node on another host.
     Link {
         /// The secret token that selects the disk and grants access to it.
         export: String,

@@ -31,7 +31,7 @@ pub const USER_DATA_HEADER: &str = "#socialweb-node";
 pub struct BootConfig {
     /// The API server as the node reaches it, `https://host:port`, without a path.
     pub server: String,
-    /// The name of the logical cluster that the node joins.
+    /// The name of the cluster that the node joins. One API server hosts many clusters.
     pub cluster: String,
     /// Name of the Node object.
     pub node_name: String,

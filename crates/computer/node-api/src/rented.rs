@@ -1,18 +1,18 @@
-//! The boot settings of a node that is rented on the compute market.
+//! The boot settings of a node that runs in a VM rented from a third party.
 //!
 //! The *gateway* hosts the node's cluster, and a *bidder* runs its VM. The VM's user data is public, so it contains only
 //! a [`LinkBoot`]. The agent obtains a *workload token*, a JWT that identifies the VM, from the bidder. It then connects
-//! to the gateway over a *link*, an encrypted iroh connection, and exchanges the token for its [`BootConfig`] and
-//! [`JoinSecret`].
+//! to the gateway over a *link*, an encrypted peer-to-peer connection made with the iroh library, and exchanges the
+//! token for its [`BootConfig`] and [`JoinSecret`].
 
 use crate::{BootConfig, JoinSecret};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The first line of a seed's `user-data` that contains a [`GuestBoot`] instead of a [`BootConfig`].
+/// The first line of a VM's `user-data` that contains a [`GuestBoot`] instead of a [`BootConfig`].
 pub const GUEST_USER_DATA_HEADER: &str = "#socialweb-guest";
 
-/// The path of the [`BootConfig`] in the response to `getSecrets`.
+/// The path of the [`BootConfig`] in the response to `getSecrets`, the gateway's endpoint for node credentials.
 pub const BOOT_CONFIG_PATH: &str = "/etc/socialweb/node/boot.json";
 
 /// The path of the [`JoinSecret`] in the response to `getSecrets`.
@@ -33,12 +33,12 @@ const MAX_NAME_BYTES: usize = 253;
 pub struct LinkBoot {
     /// Always [`LinkBoot::VERSION`].
     pub version: u32,
-    /// The iroh ticket of the gateway.
+    /// The gateway's iroh address, which includes its public key and relay servers.
     pub ticket: String,
     /// The CA certificates of the ticket's relays in PEM format, if they have a private CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay_ca_pem: Option<String>,
-    /// The name of the gateway's ComputeContract for this VM.
+    /// The name of the ComputeContract, the API object in which the gateway tracks the rental of this VM.
     pub contract: String,
     /// The audience that the gateway expects in the workload token.
     pub audience: String,
@@ -98,8 +98,8 @@ impl LinkBoot {
     }
 }
 
-/// The settings that a bidder passes to its own node image, in place of a [`BootConfig`]. The token on the join drive
-/// is then the single-use *bind secret*, with which the agent registers its key at the bidder.
+/// The settings that a bidder passes to its own node image, in place of a [`BootConfig`]. The token that the VM gets on
+/// its `join` drive is then the single-use *bind secret*, with which the agent registers its key at the bidder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct GuestBoot {
@@ -109,9 +109,9 @@ pub struct GuestBoot {
     pub control_plane: String,
     /// The bidder's name for the VM.
     pub role: String,
-    /// The AT URI of the contract's accept record.
+    /// The `at://` URI of the public AT Protocol record in which the tenant accepted the bidder's offer.
     pub accept_uri: String,
-    /// The CID of the contract's accept record.
+    /// The content hash (CID) of the record at `accept_uri`.
     pub accept_cid: String,
     /// The URLs of the iroh relays that the bidder's operator has configured, as the host reaches them. The egress filter
     /// allows them, even on the host's loopback interface or in a private network.

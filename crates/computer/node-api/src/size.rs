@@ -1,7 +1,7 @@
 //! The size of a node, and the resources that it offers to Pods.
 //!
-//! The scaler must know a node's allocatable resources before the node exists. They are therefore a function of the
-//! machine's nominal size, which the agent reads from [`SIZE_LABEL`], and not of what the guest kernel reports.
+//! The node autoscaler must know a node's allocatable resources before the node exists. They are therefore a function
+//! of the machine's nominal size, which the agent reads from [`SIZE_LABEL`], and not of what the guest kernel reports.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The CPU and memory usage that a node reports through its [tunnel](crate::tunnel), for `metrics.k8s.io`.
+//! The CPU and memory usage that a node reports for `metrics.k8s.io`. The API server requests it over the
+//! [tunnel](crate::tunnel), a connection that the node keeps open.
 //!
 //! The node computes CPU rates itself, so the control plane needs one request and keeps no state.
 

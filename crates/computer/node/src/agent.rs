@@ -76,7 +76,7 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     let Bootstrap { config, secret, images, runtime_options } = bootstrap::run(platform).await?;
     rustix::system::sethostname(config.node_name.as_bytes())?;
     let pod_cidr: Cidr = config.pod_cidr.parse()?;
-    // Machines may share an uplink address, so the node advertises the gateway address of its Pods.
+    // VMs behind QEMU's NAT all have the same `eth0` address, so the node advertises the gateway address of its Pods.
     let node_ip = pod_cidr.nth(1).ok_or("the Pod range has no gateway")?;
     network::join_cluster_network(config.cluster_cidr.parse()?, node_ip)
         .map_err(|error| format!("cannot join the cluster's network: {error}"))?;
@@ -108,6 +108,7 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
         recorder(node.client.clone(), node.config.node_name.clone(), EventOptions::default());
     tasks.spawn("events", write_events);
     recorder.node_event(&node.config.node_name, &node_uid, "Starting", "Starting kubelet.");
+    // The mesh is the encrypted network that carries Pod traffic to nodes on other hosts.
     tasks.spawn("mesh", crate::mesh::sync_task(node.client.clone(), &node.config)?);
     let (network, pod_networks) = network::start(&node, &mut tasks).await?;
     pods::start(&node, &mut tasks, pods::Dependencies { runtime, log_root, images, network, pod_networks, recorder });

@@ -1,7 +1,9 @@
-//! The node's iroh endpoint, which carries *links*: encrypted connections that need no inbound port.
+//! The node's endpoint for iroh, a peer-to-peer QUIC library. It carries *links*: encrypted connections that need no
+//! inbound port.
 //!
-//! A node that is rented on the compute market reaches its control plane (the *gateway*), its disks and the other nodes
-//! only over links. A local node binds an endpoint only if its cluster also has rented nodes.
+//! A node that is rented from a third party reaches its control plane (the *gateway*), its disks and the other nodes
+//! only over links. A local node, which runs on the control plane's host, binds an endpoint only if its cluster also
+//! has rented nodes.
 
 mod bidder;
 mod bootstrap;
@@ -58,6 +60,7 @@ pub(crate) async fn bind(relays: Vec<RelayUrl>, relay_ca_pem: Option<String>) ->
     bind_with_gateway(relays, relay_ca_pem, None).await
 }
 
+/// Like `bind`. On a rented node, `gateway` is the gateway's iroh address (its *ticket*).
 async fn bind_with_gateway(
     relays: Vec<RelayUrl>,
     relay_ca_pem: Option<String>,

@@ -63,6 +63,7 @@ struct Controller {
 impl Controller {
     async fn reconcile(&mut self) -> Result<(), BoxError> {
         let peers = self.members.peers_of(&self.own);
+        // `link` is this node's endpoint for encrypted connections. A local node creates it for its first peer.
         let link = match (link::current(), peers.values().next()) {
             (Some(link), _) => link,
             // All rented nodes use the control plane's relays, which the host's egress filter lets local nodes reach.

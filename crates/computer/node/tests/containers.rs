@@ -1,4 +1,5 @@
-//! Runs real containers. This executable is also the shim, so it does not use the standard test harness.
+//! Runs real containers. This executable is also the shim (the helper process that creates a container), so it does not
+//! use the standard test harness.
 //!
 //! The test needs root and cgroup v2. On a cgroup v1 host it re-executes itself in a mount namespace with cgroup v2.
 

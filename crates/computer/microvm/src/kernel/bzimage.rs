@@ -81,6 +81,7 @@ mod tests {
         kernel.extend((0..LZ4_BLOCK_BYTES + 1000).map(|index| (index % 251) as u8));
         let image = build_bzimage(&kernel);
         assert!(extract_kernel(&image) == Some(kernel), "several blocks are joined");
+        // Truncate the image in its setup header, before its payload, and before its last byte.
         for end in [0x1f0, 0x203, 0x249, 1000, image.len() - 1] {
             assert!(extract_kernel(&image[..end]).is_none(), "cut at {end}");
         }

@@ -16,6 +16,8 @@ fn local_kernel_options(root: &Path) -> HostOptions {
 fn a_cached_kernel_without_a_module_set_is_rebuilt() {
     let root = tempfile::tempdir().unwrap();
     let options = local_kernel_options(root.path());
+    // Simulate a cache entry from a release that did not need the `disk` group of modules. It must be rebuilt whether
+    // its format version (`layout`) is the previous one, 2, or the current one.
     for layout in [2, CACHE_FORMAT_VERSION] {
         let Kernel { image, mut manifest, .. } = ensure(&options).unwrap();
         manifest.layout = layout;

@@ -1,7 +1,8 @@
-//! The egress policy of a machine: an ordered list of rules, compiled to a socket filter.
+//! The egress policy of a node's VM (a *machine*): an ordered list of rules, compiled to a socket filter.
 //!
-//! The host kernel applies the filter to every Ethernet frame on its way from the VMM to the network process. It needs
-//! no privileges, and neither the guest nor the VMM can remove it.
+//! The host kernel applies the filter to every Ethernet frame on its way from the VMM to the *network process*, the
+//! helper that acts as switch and NAT for a cluster's VMs. The filter needs no privileges, and neither the guest nor
+//! the VMM can remove it.
 
 #[cfg(test)]
 mod tests;
@@ -41,7 +42,8 @@ pub struct EgressOptions {
     /// Additional networks to allow. Link-local addresses and the host's own addresses stay blocked even if one of
     /// these networks contains them, unless they are listed separately.
     pub networks: Vec<Ipv4Net>,
-    /// The URLs of iroh relays, as the host reaches them. They may be on its loopback interface or in a private network.
+    /// The URLs of the relay servers for iroh (peer-to-peer QUIC), as the host reaches them. They may be on its
+    /// loopback interface or in a private network.
     pub relays: Vec<String>,
 }
 

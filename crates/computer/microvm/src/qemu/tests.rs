@@ -35,6 +35,8 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
         .map(|nic| argv.iter().position(|argument| argument.starts_with(nic)).expect("the card is there"));
     assert!(nic_positions.is_sorted());
     assert!(position("q35").is_some() && position("-incoming").is_none() && position("-mon").is_none());
+    // A VM that will be snapshotted (`Template`) writes to its memory file. A VM that is restored (`Snapshot`) maps the
+    // file privately, and waits for its device state as an incoming migration.
     for (memory, shared, expects_incoming) in
         [(Memory::Template("/m,m".into()), "on", false), (Memory::Snapshot("/m,m".into()), "off", true)]
     {

@@ -70,6 +70,7 @@ pub(crate) fn remove(name: &str) {
         let file_name = entry.file_name();
         let Some(cgroup_name) = file_name.to_str().and_then(|name| name.strip_prefix(NAME_PREFIX)) else { continue };
         let age = entry.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|time| time.elapsed().ok());
+        // The names of all QEMU processes that have a cgroup start with `sw-`.
         if cgroup_name == name || (cgroup_name.starts_with("sw-") && age > Some(STALE_AGE)) {
             // The kernel does not remove a cgroup that has processes.
             let _ = fs::remove_dir(entry.path());

@@ -58,6 +58,8 @@ fn seed_omits_the_secret_and_invalid_config_is_reported() {
 
 #[test]
 fn rented_vm_has_its_own_network_and_reaches_only_the_operators_endpoints() {
+    // This VM is rented to a third party, who supplies `link`. The addresses in it must get no firewall exception.
+    // `controlPlane` and `relays` come from the host's operator, and do get one.
     let guest = serde_json::json!({
         "link": {
             "version": 1, "ticket": "t", "contract": "c", "audience": "api://10.9.9.9:1",

@@ -1,4 +1,5 @@
-//! Runs the provider and disk conformance suites.
+//! Runs the test suites that every implementation of `NodeProvider` and `DiskAttacher` must pass, against QEMU VMs on
+//! this host.
 
 use crate::host;
 use async_trait::async_trait;
@@ -28,6 +29,7 @@ impl Harness for HostHarness {
     }
 
     fn request(&self, id: &MachineId) -> NodeRequest {
+        // In the scenario `ready`, the test guest reports a successful boot and then idles.
         host::request(id, "ready")
     }
 

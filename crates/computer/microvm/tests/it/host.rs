@@ -1,4 +1,5 @@
-//! Test fixtures: a state directory per test, a shared cache and the test agent.
+//! Test fixtures: a state directory per test, a shared cache and the test agent, a small program that runs as PID 1 of
+//! each VM.
 
 use compute_api::{MachineId, MachineState, NodeProvider, NodeRequest, Secret};
 use microvm::{Acceleration, AccelerationChoice, HostOptions, HostProvider, Size};
@@ -59,7 +60,8 @@ pub(crate) fn id(name: &str) -> MachineId {
     MachineId(name.to_owned())
 }
 
-/// Builds a request. `scenario` selects the test agent's scenario.
+/// Builds a request. `scenario` tells the guest what to do after booting: report `ready`, load more `modules` first,
+/// report a `fatal` error, or cause a kernel `panic`.
 pub(crate) fn request(id: &MachineId, scenario: &str) -> NodeRequest {
     let config = BootConfig {
         server: "https://10.0.2.2:6443".to_owned(),
@@ -102,7 +104,8 @@ pub(crate) fn vmm_pids(state_dir: &Path) -> Vec<u32> {
     pids
 }
 
-/// IDs of all processes whose output goes to a file below a directory, such as network processes.
+/// IDs of all processes whose output goes to a file below a directory, such as the QEMU that acts as a cluster's
+/// switch.
 pub(crate) fn pids_logging_to(dir: &Path) -> Vec<u32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let matching =
@@ -151,6 +154,7 @@ pub(crate) async fn wait_until_running(provider: &HostProvider, id: &MachineId) 
     assert_eq!(state, MachineState::Running, "console: {console:?}");
 }
 
+/// Waits until the provider reports that the VM has failed permanently, and returns the reason.
 pub(crate) async fn wait_until_lost(provider: &HostProvider, id: &MachineId) -> String {
     eventually("the machine to be lost", || async {
         match provider.observe(id).await {

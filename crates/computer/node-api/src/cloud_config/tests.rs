@@ -1,4 +1,7 @@
 //! Tests of the cloud-config's text, and of its install script with the real `sh` and `curl`.
+//!
+//! The cloud-config installs the node agent on a rented VM. `render` builds it from a `LinkBoot`, the settings with
+//! which the agent finds its cluster's server. `recognise` recovers the settings, but only from unmodified text.
 
 use super::*;
 use std::fs;

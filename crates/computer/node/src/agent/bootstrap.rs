@@ -1,7 +1,7 @@
 //! Obtains the node's configuration and the single-use secret with which it joins its cluster.
 //!
 //! A local node reads both from drives: the *seed* drive (`cidata`) and the *join* drive. A node that is rented on the
-//! compute market fetches them from its control plane, as [`crate::link`] describes.
+//! compute market (a VM on a third party's host) fetches them from its control plane, as [`crate::link`] describes.
 
 use crate::boot::drives::{self, UserData};
 use crate::boot::modules::Modules;
@@ -81,7 +81,7 @@ async fn on_node_image() -> Result<Bootstrap, BoxError> {
             // that all of them share, then wait to be restored with a secret.
             images.import_archives().await;
             ["pod", "nft", "nft-filter"].into_iter().try_for_each(|module_set| Modules::system().load(module_set))?;
-            // Only some nodes need these sets, and they report a failure when they do.
+            // Only some nodes need these kernel modules, and they report a failure when they do.
             for module_set in ["nbd", "tun"] {
                 let _ = Modules::system().load(module_set);
             }
@@ -90,6 +90,7 @@ async fn on_node_image() -> Result<Bootstrap, BoxError> {
     };
     let (config, secret) = match drives::read_user_data(drive_path("cidata")?)? {
         UserData::Local(config) => (config, secret),
+        // Here the token from the join drive authenticates the VM to the *bidder*, the host that rents it out.
         UserData::Rented(guest) => link::bootstrap(&guest.link, Bidder::native(&guest, secret.token)?).await?,
     };
     Ok(Bootstrap { config, secret, images, runtime_options: runtime_options(Path::new("/sys/fs/cgroup")) })
@@ -99,6 +100,7 @@ async fn under_systemd() -> Result<Bootstrap, BoxError> {
     let link_boot = service::read_link_boot()?;
     let delegated_cgroup = service::prepare()?;
     let images = LocalImages::open(Vec::new())?;
+    // A cloud image is always rented. `Foreign` gets the VM's identity token from a script that its host installs.
     let (config, secret) = link::bootstrap(&link_boot, Bidder::Foreign).await?;
     service::record_join_attempt()?;
     Ok(Bootstrap { config, secret, images, runtime_options: runtime_options(&delegated_cgroup) })

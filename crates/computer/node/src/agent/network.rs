@@ -17,7 +17,8 @@ pub(super) fn join_cluster_network(cluster_cidr: Cidr, node_ip: Ipv4Addr) -> io:
     if !crate::link::is_rented() {
         return cluster::join(cluster_cidr, node_ip);
     }
-    // A rented node shares no Ethernet segment with its cluster. The Pod mesh adds more specific routes.
+    // A rented node runs on a third party's host, and shares no Ethernet segment with its cluster. The encrypted
+    // overlay network (`crate::mesh`) later adds more specific routes.
     let mut links = link::Links::open()?;
     links.add_address(link::index("lo")?, node_ip, 32)?;
     links.add_unreachable_route(cluster_cidr)

@@ -36,6 +36,7 @@ pub(super) fn start(node: &JoinedNode, tasks: &mut Tasks, dependencies: Dependen
     let control_plane = ControlPlane::new(client.clone(), &config.node_name);
 
     let pod_views = PodViews::default();
+    // The tunnel is a connection that the node opens, over which the API server sends log and exec requests.
     let tunnel_handler = TunnelHandler {
         runtime: runtime.clone(),
         pod_views: pod_views.clone(),

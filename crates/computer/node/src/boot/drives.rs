@@ -20,7 +20,7 @@ const MAX_CONFIG_BYTES: usize = 256 * 1024;
 pub(crate) enum UserData {
     /// The VM runs on its control plane's host.
     Local(BootConfig),
-    /// The VM is rented on the compute market.
+    /// The VM is rented from a third party, and fetches its cluster's configuration over the network.
     Rented(GuestBoot),
 }
 

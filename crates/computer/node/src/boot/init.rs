@@ -66,6 +66,7 @@ fn prepare_system() -> io::Result<()> {
     mount_bind("/proc/self/exe", AGENT_PATH)?;
     os_linux::isolation::set_read_only(Path::new(AGENT_PATH), true)?;
     fs::create_dir_all("/etc")?;
+    // QEMU's user-mode network forwards this address to the host's resolver.
     fs::write("/etc/resolv.conf", "nameserver 10.0.2.3\n")?;
     fs::write("/etc/hosts", "127.0.0.1 localhost\n")?;
     Modules::system().load("base")?;

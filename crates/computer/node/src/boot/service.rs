@@ -27,7 +27,7 @@ pub(crate) fn is_active() -> bool {
     IS_SERVICE.load(Ordering::Relaxed)
 }
 
-/// Reads the settings that cloud-init has written.
+/// Reads the settings for reaching the cluster's control plane, which cloud-init has written.
 pub(crate) fn read_link_boot() -> Result<LinkBoot, BoxError> {
     let read = || -> Result<LinkBoot, BoxError> { Ok(serde_json::from_slice(&fs::read(LINK_BOOT_PATH)?)?) };
     read()

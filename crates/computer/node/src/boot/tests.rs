@@ -1,4 +1,4 @@
-//! Tests of seed images, drive discovery and module lists.
+//! Tests of reading a VM's boot configuration from an ISO image, of drive discovery and of kernel module lists.
 
 use super::drives::{UserData, image_archives, parse_user_data};
 use super::iso::read_root_file;

@@ -2,6 +2,8 @@
 //!
 //! Mount targets are descriptors that the kernel has resolved within the container's root, so a symlink in an image
 //! cannot redirect a mount.
+//!
+//! This code runs in the helper process that creates the container. `Plan` is the container's validated configuration.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;

@@ -1,4 +1,7 @@
 //! Starts, tracks and removes the node's containers.
+//!
+//! A helper process, the *shim*, creates each container from a *plan* (its validated configuration), which the runtime
+//! writes to a request file.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::DirBuilder;

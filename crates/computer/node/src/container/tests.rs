@@ -1,4 +1,7 @@
 //! Unit tests of the runtime. `tests/containers.rs` runs real containers.
+//!
+//! Most tests check the *plan*: the validated configuration that the runtime derives from a container's spec, and
+//! passes to the helper process (the *shim*) that creates the container.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -68,6 +68,8 @@ impl ImageManager {
         warn: Warn<'_>,
     ) -> Result<PreparedImage, BoxError> {
         let reference = Reference::parse(name, DEFAULT_REGISTRY)?;
+        // `in_cluster` tells the host to leave the pull to the node. A node that cannot mount the host's images sets it
+        // too.
         let in_cluster = direct::is_in_cluster(&self.config, &reference.registry) || !can_mount_images().await;
         let pull = Pull { reference: reference.to_string(), credentials, in_cluster };
         let (mut request, mut last_warning) = (Request::Pull(pull.clone()), None);

@@ -1,4 +1,5 @@
-//! The services that a rented node needs from its *bidder*, the market participant that runs its VM.
+//! The services that a rented node needs from its *bidder*, the third party that runs its VM and rents it to the
+//! cluster's owner (the *tenant*).
 //!
 //! The bidder issues *workload tokens*, which are JWTs that identify the VM. It also publishes the VM's address, which
 //! tells the tenant that the VM has started.

@@ -1,8 +1,9 @@
 //! Connects a rented node to its *gateway*, the server that hosts its cluster.
 //!
-//! The agent gets a workload token from the *bidder* that runs its VM, and presents it to the gateway in exchange for the
-//! node's configuration and join secret. It then runs a local TCP proxy to the API server over iroh, so the rest of the
-//! agent works as on a local node. The agent never contacts the bidder again.
+//! The agent gets a *workload token*, a JWT that identifies the VM, from the *bidder*, the third party that runs the
+//! VM, and presents it to the gateway in exchange for the node's configuration and join secret. It then runs a local
+//! TCP proxy to the API server over iroh (peer-to-peer QUIC), so the rest of the agent works as on a local node. The
+//! agent never contacts the bidder again.
 
 use super::login::describe_rejection;
 use super::{Bidder, CONTRACT_ENDED, contract};
@@ -25,10 +26,12 @@ const MAX_SECRETS_BYTES: usize = 1 << 20;
 /// Returns the node's configuration, with the local proxy as its server, and its join secret.
 pub(crate) async fn bootstrap(boot: &LinkBoot, bidder: Bidder) -> Result<(BootConfig, JoinSecret), BoxError> {
     boot.validate()?;
+    // A ticket is an iroh address, which includes a public key and relay servers.
     let ticket: Ticket = boot.ticket.parse().map_err(|error| format!("the gateway's ticket is invalid: {error}"))?;
     let relays = ticket.relays().cloned().collect();
     let link = super::bind_with_gateway(relays, boot.relay_ca_pem.clone(), Some(ticket.clone())).await?;
     let gateway = link.endpoint.client(ticket);
+    // The contract is the rental of this VM. The agent exits when it ends.
     let contract_ended = contract::wait_until_ended(gateway.clone(), boot.contract.clone(), contract::POLL_INTERVAL);
     link.runtime.spawn(contract_ended.map(|()| CONTRACT_ENDED.notify_one()));
 
@@ -75,7 +78,7 @@ async fn start_api_proxy(gateway: links::Client) -> std::io::Result<SocketAddr> 
 }
 
 /// Retries `attempt` for `timeout`. Even a rejection may be temporary, because the VM can start before the bidder and the
-/// gateway have read each other's records.
+/// gateway have read each other's published records of the rental.
 pub(super) async fn retry<T, F: Future<Output = Result<T, BoxError>>>(
     action: &str,
     timeout: Duration,

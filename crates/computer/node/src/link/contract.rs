@@ -1,7 +1,7 @@
 //! Shuts a rented node down when its gateway (the server that hosts its cluster) no longer uses it.
 //!
-//! The gateway normally ends a rental with a record in the tenant's repository, which it cannot write if the tenant's
-//! sign-in has expired. A VM that powers off also ends its contract.
+//! The gateway normally ends a rental (a *contract*) by publishing a record from the cluster owner's AT Protocol
+//! account, which it cannot do if the owner's sign-in has expired. A VM that powers off also ends its contract.
 
 use bytes::Bytes;
 use http::StatusCode;

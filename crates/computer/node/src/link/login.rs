@@ -63,10 +63,12 @@ impl GuestClient {
         string_at(&parse_response(&path, &response)?, "/data/token")
     }
 
-    /// Asks the bidder to publish the VM's iroh address.
+    /// Asks the bidder to publish the address at which peers reach the VM through iroh (peer-to-peer QUIC).
     pub(super) async fn report_address(&self, address: &str) -> Result<(), BoxError> {
         const PATH: &str = "/v1/events";
+        // This audience names the bidder's own API, and `role` is the bidder's name for this VM.
         let token = self.workload_token(&format!("api://guest-kcp?actx={}", self.guest.role)).await?;
+        // The URI and content hash (CID) of the record that accepted the bidder's offer identify the rental.
         let event = json!({
             "acceptUri": self.guest.accept_uri,
             "acceptCid": self.guest.accept_cid,

@@ -1,7 +1,8 @@
 //! Makes an iroh relay on the host's loopback interface reachable from the VM, as a development setup needs.
 //!
-//! iroh identifies a relay by its URL, so all peers must use the same one. The agent therefore listens at the relay's
-//! address in the VM, and forwards connections to the host.
+//! A relay is a server that forwards traffic between peers of iroh, a peer-to-peer QUIC library. iroh identifies a
+//! relay by its URL, so all peers must use the same one. The agent therefore listens at the relay's address in the VM,
+//! and forwards connections to the host.
 
 use crate::net::link::UplinkConfig;
 use links::RelayUrl;

@@ -1,5 +1,8 @@
 //! Tests of how a rented node obtains its credentials. The bidder, which runs the VM and issues its tokens, and the
 //! gateway, which hosts the cluster, are scripted HTTP servers.
+//!
+//! The node registers (*binds*) a key with the bidder, signs a challenge to log in, and requests a JWT, which it
+//! presents to the gateway. A *contract* is the rental of the VM.
 
 use super::Bidder;
 use super::bidder::run_login_script;
@@ -93,10 +96,12 @@ async fn node_logs_in_again_after_a_bidder_restart_and_waits_for_the_gateway() {
 
     let requests = bidder.requests.lock().unwrap();
     let last_segments: Vec<_> = requests.iter().filter_map(|request| request.uri().path().rsplit('/').next()).collect();
+    // A token's path ends with the VM's name and the first 16 digits of the audience's digest.
     let token = "guest-vm1-ba7816bf8f01cfea";
     assert_eq!(last_segments, ["bind", "challenge", "login", token, "challenge", "login", token, token]);
     assert_eq!(requests[7].headers()["x-vault-token"], "session2");
     let key: ssh_key::PublicKey = requests[0].body()["host_key"].as_str().unwrap().parse().unwrap();
+    // The bind request signs the single-use secret, and each login signs its challenge.
     for (index, message) in [(0, "secret"), (2, "challenge1"), (5, "challenge2")] {
         let signature = requests[index].body()["signature"].as_str().unwrap().parse().unwrap();
         key.verify("prove-sshd", message.as_bytes(), &signature).unwrap();

@@ -18,7 +18,8 @@ const NAME: &str = "mesh0";
 /// The mesh's network interface, which exists until the agent exits.
 pub(super) struct Interface {
     mesh: Arc<Mesh>,
-    /// The runtime of the node's iroh endpoint. Packets are read and sent there, without switching threads.
+    /// The runtime of the node's encrypted connections to other hosts (`NodeLink`). Packets are read and sent there,
+    /// without switching threads.
     runtime: Handle,
     netlink: Links,
     index: u32,
@@ -72,7 +73,7 @@ async fn forward_outgoing(device: Arc<AsyncFd<OwnedFd>>, mesh: Arc<Mesh>) {
             Ok(length) => mesh.send(&packet[..length]),
             Err(error) => return tracing::error!(%error, "cannot read from {NAME}"),
         }
-        // A busy Pod must not starve the disks and the API connection, which share this thread.
+        // A busy Pod must not starve the network disks and the API connection, which share this thread.
         tokio::task::coop::consume_budget().await;
     }
 }

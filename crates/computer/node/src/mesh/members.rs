@@ -9,7 +9,7 @@ use links::Ticket;
 use links::mesh::{Ipv4Net, Peers};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The Node annotation that holds the node's public key and relay servers.
+/// The Node annotation that holds the node's *ticket*: its public key and relay servers.
 pub(super) const TICKET_ANNOTATION: &str = "socialweb.computer/mesh-ticket";
 /// The Node annotation that holds the private CA of these relays, if any. A relay sees only encrypted packets, so a
 /// wrong CA discloses nothing.

@@ -108,7 +108,8 @@ impl NetworkController {
         tokio::join!(watch, store_changes);
     }
 
-    /// Watches Namespaces and Pod addresses from the first NetworkPolicy on. Other clusters do not need them.
+    /// Watches Namespaces and Pod addresses from the first NetworkPolicy on. Clusters without policies do not need
+    /// them.
     async fn watch_policy_peers(&self, node_name: &str) {
         let _ = self.state.subscribe().wait_for(|state| !state.policies.objects.is_empty()).await;
         let watch_pods = async {

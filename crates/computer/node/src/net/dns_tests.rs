@@ -162,6 +162,7 @@ async fn long_responses_are_truncated_only_over_udp() {
 #[tokio::test]
 async fn malformed_queries_are_rejected_and_other_messages_ignored() {
     let (server, query) = (start_server(None).await, query("web.@", A));
+    // Each truncated query still has the 12-byte DNS header.
     for length in 12..query.len() {
         assert_eq!(describe(&receive(query_over_udp(server, &query[..length])).await), "FormErr", "cut at {length}");
     }

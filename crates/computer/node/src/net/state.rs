@@ -131,7 +131,7 @@ impl NetworkState {
     }
 }
 
-/// The node's nftables chains, and the forwards that they implement.
+/// The node's nftables chains, and the Service and host port mappings (*forwards*) that they implement.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Ruleset {
     pub(super) forwards: Vec<Forward>,

@@ -55,6 +55,7 @@ fn cidrs_are_parsed_and_address_reuse_is_delayed() {
 
 #[test]
 fn messages_are_padded_nested_and_numbered() {
+    // RTM_NEWLINK (16) with IFLA_IFNAME (3), and IFLA_INFO_KIND (1) nested in IFLA_LINKINFO (18).
     let mut message = netlink::Message::new(16, 0);
     message.string(3, "lo").nested(18, |inner| {
         inner.string(1, "veth");

@@ -53,10 +53,12 @@ pub(crate) struct Context {
     pub(crate) engine: Arc<dyn Engine>,
     /// If `None`, Pods get no network namespace, IPC namespace or shared memory.
     pub(crate) pod_networks: Option<Arc<PodNetworks>>,
+    /// Maintains the Service and NetworkPolicy rules. `None` in tests.
     pub(crate) network: Option<NetworkController>,
     /// `None` if the node cannot attach disks.
     pub(crate) persistent_volumes: Option<Arc<PersistentVolumes>>,
     pub(crate) recorder: Recorder,
+    /// The state that workers publish for log, exec and port forwarding requests.
     pub(crate) pod_views: PodViews,
     pub(crate) options: PodOptions,
     pub(crate) node_name: String,

@@ -39,6 +39,7 @@ struct Manager {
 struct ManagedPod {
     /// The object in the API, which may request a resize that has not been admitted.
     requested: Arc<Pod>,
+    /// The state that the Pod's worker task must reach. It has only the resources that have been admitted.
     desired: watch::Sender<DesiredPod>,
     worker: Id,
 }

@@ -130,6 +130,7 @@ pub(crate) async fn sync_volumes(
         // Like the kubelet, do not change the ownership of a claim that the Pod only reads.
         let fs_group = fs_group
             .filter(|_| volume.persistent_volume_claim.as_ref().is_none_or(|claim| claim.read_only != Some(true)));
+        // `pod_networks` is `None` only in unit tests, which must not mount anything.
         let tmpfs_bytes = tmpfs::required_bytes(volume, context.node_memory_bytes)
             .filter(|_| context.pod_networks.is_some() && !dir.exists());
         let write = move || {

@@ -298,7 +298,7 @@ fn count_files(dir: &Path) -> io::Result<usize> {
     Ok(total)
 }
 
-/// Validates a `subPath`. The shim resolves it at mount time, which prevents symlink races.
+/// Validates a `subPath`. The container runtime resolves it at mount time, which prevents symlink races.
 pub(crate) fn validate_sub_path(sub_path: &str) -> Result<PathBuf, String> {
     if sub_path.is_empty() || is_safe_relative(Path::new(sub_path)) {
         Ok(PathBuf::from(sub_path))

@@ -400,6 +400,7 @@ async fn resize_is_retried_and_follows_the_resize_policy() {
 
     harness.engine.refuses_resize.store(true, Ordering::Relaxed);
     harness.update_pod(|current| *current = pod(spec(&requests("1", "1Mi"))));
+    // The resize condition follows the five standard Pod conditions.
     let status = harness.wait_for_status("the error", |status| status["conditions"][5]["reason"] == "Error").await;
     assert_eq!(status["conditions"][5]["type"], "PodResizeInProgress");
     assert_eq!(status["containerStatuses"][0]["allocatedResources"]["memory"], "1Mi");

@@ -1,4 +1,4 @@
-//! Builds the tunnel's HTTP responses.
+//! Builds the node's HTTP responses to requests from the API server, such as logs and exec.
 
 use api_values::status::ApiError;
 use bytes::Bytes;

@@ -1,4 +1,5 @@
-//! Parses the paths and queries of tunnel requests.
+//! Parses the paths and queries of the requests that the API server sends over the *tunnel*, a connection that the node
+//! keeps open in place of a kubelet port.
 
 use serde::de::DeserializeOwned;
 
@@ -16,6 +17,7 @@ pub(super) struct Target {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Health,
+    /// Writes the cached data of all persistent volumes to their disks.
     Flush,
     Stats,
     Logs(Target),

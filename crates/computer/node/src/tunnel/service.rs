@@ -1,4 +1,7 @@
 //! Handles the API server's requests: logs, exec, attach, port forwarding, CONNECT, usage and health checks.
+//!
+//! The requests arrive over the *tunnel*, a connection that the node opens to the API server. A *view* is the latest
+//! published state of a Pod or container.
 
 // The error type is an HTTP response.
 #![allow(clippy::result_large_err)]

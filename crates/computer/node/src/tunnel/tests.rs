@@ -1,4 +1,6 @@
 //! Tests of the tunnel's routes, frames and CONNECT handler.
+//!
+//! The tunnel is a connection that the node opens, over which the API server sends log, exec and proxy requests.
 
 use super::frames::{exit_status, parse_terminal_size};
 use super::route::{Route, Target, parse_options, parse_route, query_parameter};

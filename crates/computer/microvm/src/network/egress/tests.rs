@@ -1,4 +1,7 @@
 //! Runs the compiled filter in the kernel. The frames cross a socket pair and never reach a network.
+//!
+//! A guest reaches its host's loopback interface at 10.0.2.2, and the host's DNS resolver at 10.0.2.3. In these tests,
+//! the API server is at 10.0.2.2:6443.
 
 use super::*;
 use std::os::unix::net::UnixDatagram;

@@ -82,7 +82,7 @@ fn handle_request(
     let empty = Full::new(Bytes::new());
     let authorization = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     if path == "/token" {
-        // "user:right"
+        // The Basic credential below is `user:right` in base64.
         let authorized = authorization == Some("Basic dXNlcjpyaWdodA==")
             && request.uri().query().is_some_and(|query| query.contains("scope=repository:team/app:pull"));
         return match authorized {
@@ -106,6 +106,7 @@ fn handle_request(
         let moved = status(StatusCode::TEMPORARY_REDIRECT).header(header::LOCATION, format!("/elsewhere{path}"));
         return moved.body(empty).unwrap();
     }
+    // The gzip magic number tells layers from the image's configuration.
     if path.contains("/blobs/") && bytes.starts_with(&[0x1f, 0x8b]) && state.truncations > 0 {
         state.truncations -= 1;
         return Response::new(Full::new(Bytes::from(bytes[..bytes.len() / 2].to_vec())));
