@@ -17,7 +17,7 @@ pub(crate) struct Options {
     arguments: Vec<String>,
 }
 
-/// The number of services in the Idunn benchmark.
+/// The number of services in the benchmark of Idunn, the deployment daemon.
 const IDUNN_SERVICE_COUNT: &str = "100";
 
 /// Builds and runs a benchmark.

@@ -1,5 +1,7 @@
-//! `cargo xtask demo`: signs in to a local compute market, and scales a cluster from zero nodes to a Pod on a rented
-//! VM and back. `cargo xtask demo idunn` deploys a service with Idunn instead.
+//! `cargo xtask demo`: signs in to a local compute market, and scales a cluster from zero nodes to a Pod on a rented VM
+//! and back. `cargo xtask demo idunn` deploys a service with Idunn, the deployment daemon, instead.
+//!
+//! On the market, the cluster server (*gateway*) rents VMs from other hosts (*bidders*).
 
 mod idunn;
 mod timings;

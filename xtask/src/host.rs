@@ -50,7 +50,7 @@ const PACKAGES: &[Package] = &[
 const CLUSTER_DEMO_PACKAGES: [&str; 6] =
     ["qemu-system-x86", "e2fsprogs", "make", "python3-pip", "busybox-static", "xz-utils"];
 
-/// The packages that the Idunn demo needs.
+/// The packages for the demo of Idunn, the deployment daemon.
 const IDUNN_DEMO_PACKAGES: [&str; 3] = ["bubblewrap", "git", "nginx"];
 
 /// The packages that build a Debian root file system. `uidmap` is needed only without root.

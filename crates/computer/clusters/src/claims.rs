@@ -142,6 +142,7 @@ impl NodeClaimReconciler {
             return Ok(Action::After(self.options.observe_interval));
         }
         let state = self.provider.observe(id).await;
+        // For a VM that is rented from another host, the provider applies its own join timeout.
         if self.provider.is_rented(id) {
             return match state {
                 MachineState::Lost { reason } => self.mark_failed(workspace, claim, true, &reason).await,
@@ -225,7 +226,8 @@ impl NodeClaimReconciler {
     /// example after `kubectl delete node` or the forced deletion of a Pod.
     async fn flush_volumes(&self, claim: &NodeClaim, id: &MachineId) -> Result<(), BoxError> {
         let Some(flusher) = &self.options.volume_flusher else { return Ok(()) };
-        // A machine that never registered a Node has no volumes, and the flush would only wait for its tunnel.
+        // A machine that never registered a Node has no volumes, and the flush would only wait for its agent to
+        // connect.
         let has_joined = claim.status.conditions.iter().any(|condition| condition.type_ == "Joined");
         if !has_joined && self.node(claim).is_none() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Controllers for virtual clusters. [`Clusters`] starts all of them:
+//! Controllers for virtual clusters. A `Workspace` is a user's account, and a `NodeClaim` requests the VM of one node.
+//! [`Clusters`] starts all of them:
 //!
 //! - The workspace controller deletes the `Cluster`s of a deleted `Workspace`.
 //! - The lifecycle controller initializes, stops and deletes `Cluster`s.

@@ -8,7 +8,7 @@ use node_api::size::NodeSize;
 /// Minimum time that an empty node is kept. A controller needs a moment to replace a Pod, and the node must not be
 /// released in that gap.
 const MIN_HOLD_SECONDS: i64 = 2;
-/// Each node takes one of the cluster's 256 Pod ranges.
+/// Each node takes one of the 256 /24 subnets of the cluster's Pod CIDR.
 const MAX_NODES: usize = 256;
 
 /// The effective scaling settings of one cluster. Durations are in seconds.

@@ -1,4 +1,6 @@
 //! Selects the Pod that receives a request or connection, and waits for one while the cluster wakes from sleep.
+//!
+//! An idle cluster *sleeps*: its Pods are stopped until a request arrives.
 
 use crate::Stream;
 use crate::context::Context;
@@ -92,7 +94,8 @@ pub(crate) struct Balancer<'a> {
     failures: Vec<(SocketAddr, String)>,
     wake_deadline: Instant,
     endpoint_deadline: Instant,
-    /// Set while the request waits for a wake, after which it must also wait for a slow start slot.
+    /// Set while the request waits for a wake, after which it must also wait for a `Slot`. Slots let such requests
+    /// through a few at a time, so that they do not overwhelm a Pod that has just started.
     needs_slot: bool,
     _slot: Option<Slot>,
 }

@@ -19,7 +19,9 @@ pub(crate) struct Context {
     pub(crate) shutdown: Shutdown,
     /// May act in every cluster.
     pub(crate) client: Client,
+    /// Looks up and wakes clusters, and connects to their Pods.
     pub(crate) clusters: Arc<dyn Clusters>,
+    /// Reports changes to the Cluster objects.
     pub(crate) cluster_objects: Informer<Cluster>,
     pub(crate) services: Informer<Service>,
     pub(crate) endpoint_slices: Informer<EndpointSlice>,

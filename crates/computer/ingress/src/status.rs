@@ -1,5 +1,7 @@
 //! The Ingress status controller: publishes each Ingress's address, and records an Event for each part of it that has
 //! no effect. Routing does not depend on this controller.
+//!
+//! An Ingress may use its cluster's own subdomain, and the host names that the operator has *granted* to the cluster.
 
 use crate::backend::Backend;
 use crate::context::Context;

@@ -1,7 +1,10 @@
 //! The role of a *bidder*: a host that rents out VMs.
 //!
-//! It keeps one `Bid` for each request for proposals (RFP) that it answers. If the requester accepts the bid, the same
-//! state tracks the VM until it is destroyed.
+//! It keeps one `Bid` for each request for proposals (RFP) that it answers. If the renting account (the *requester*)
+//! accepts the bid, the same state tracks the VM until it is destroyed.
+//!
+//! RFPs and bids are public AT Protocol records. A record's URI consists of its author's account ID (`repo`, a `Did`),
+//! its type and a key (`rkey`).
 
 use crate::{Driver, ErrorKind, Inputs, Kind, Object, Repository, Result, Role, lock, secrets};
 use async_trait::async_trait;

@@ -110,7 +110,8 @@ impl Contracts {
         self.transition(name, Reads::new(self.network()), |_, object| *object = None).await
     }
 
-    /// Deletes an account's MarketIdentity, and its signing key unless a contract still needs it.
+    /// Deletes the object that shows an account's sign-in state (its MarketIdentity), and its signing key unless a
+    /// contract still needs it.
     pub async fn forget_account(&self, account: &Did) -> Result<()> {
         if self.list().iter().all(|object| account_of(&object.state) != Some(account)) {
             self.role().vault.delete(&secrets::signer_path(account), Expected::Any).await.map_err(unavailable)?;
@@ -220,7 +221,8 @@ impl Role for Requester {
 
     fn accepts_from_stranger(contracts: &Contracts, message: &Message) -> bool {
         let uri = &message.reference.uri;
-        // A bid's key derives from its RFP, except with older bidders, whose keys lack the prefix.
+        // A bid's record key (`rkey`) is derived from its author (`repo`) and its RFP. Older bidders use other keys,
+        // without `bid-`, so their bids could answer any RFP.
         let may_answer =
             |rfp: &StrongRef| !uri.rkey.as_str().starts_with("bid-") || uri.rkey == rkey::bid(&uri.repo, rfp);
         let is_awaited_by =

@@ -36,7 +36,8 @@ const CHANGE_BUFFER: usize = 1024;
 pub struct DriverOptions {
     /// The event streams to follow.
     pub sources: Vec<Source>,
-    /// The URL at which [`Driver::router`] is served, if any. Callers may address their tokens to its `did:web`.
+    /// The URL at which [`Driver::router`] is served, if any. Callers may use `did:web:HOST`, the AT Protocol ID of
+    /// that URL's host, as the audience of their tokens.
     pub public_url: Option<Url>,
 }
 
@@ -68,7 +69,7 @@ struct Shared<R: Role> {
     task_receiver: Mutex<Option<mpsc::UnboundedReceiver<Task>>>,
 }
 
-/// The content of a StateSync object.
+/// The content of a StateSync object: the position in an event stream, or a message that awaits processing.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum StateSync {
@@ -77,7 +78,7 @@ enum StateSync {
 }
 
 impl<R: Role> Driver<R> {
-    /// Loads the stored states from the logical cluster of `client`. Nothing runs until [`Self::start`].
+    /// Loads the stored states through `client`. Nothing runs until [`Self::start`].
     pub async fn open(role: R, network: Network, client: Client, options: DriverOptions) -> Result<Self> {
         let (task_sender, task_receiver) = mpsc::unbounded_channel();
         let driver = Self(Arc::new(Shared {

@@ -76,6 +76,7 @@ impl Kind {
             schema: Arc::new(self.schema()),
             columns,
             subresources: Subresources::default(),
+            // Served in the management APIs, and not in tenants' clusters.
             audience: Audience::Workspaces,
             selectable_fields: Vec::new(),
             rules: Rules::default(),
@@ -113,6 +114,7 @@ impl Kind {
     fn columns(self) -> Vec<PrinterColumn> {
         let text = |name, path| column(name, "string", path);
         let computed = |name, cell| PrinterColumn { cell: Cell::Function(cell), ..text(name, "") };
+        // The renter is the author of the request for proposals (`rfp`).
         let requester = computed("Requester", |object, _| author(&object["status"]["rfp"]));
         let message = PrinterColumn { priority: 1, ..text("Message", ".status.message") };
         match self {

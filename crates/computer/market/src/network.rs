@@ -114,6 +114,7 @@ impl Network {
     }
 }
 
+/// Builds the request for the record with the URI's author (`repo`), type (`collection`) and key (`rkey`).
 pub(crate) fn get_record_call(uri: &RecordUri) -> Call {
     Call::query("com.atproto.repo.getRecord")
         .param("repo", &uri.repo)

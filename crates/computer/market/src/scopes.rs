@@ -1,7 +1,7 @@
 //! The OAuth scopes that an account must grant to rent VMs (as a requester) or to host them (as a bidder).
 //!
-//! A `repo:` scope permits writing one type of record, and an `rpc:` scope permits calling one method of a peer. Each
-//! list is separated by spaces, and omits the base scope `atproto`.
+//! A `repo:` scope permits writing one type of record, which is named by its `NSID`, and an `rpc:` scope permits
+//! calling one method of a peer. Each list is separated by spaces, and omits the base scope `atproto`.
 
 use atproto::oauth::scope::{Permission, Scope};
 use market_protocol::records::{

@@ -44,7 +44,7 @@ impl<T> Clone for Table<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> Table<T> {
-    /// Creates a table in the logical cluster of `client`.
+    /// Creates a table whose objects are stored through `client`.
     pub fn new(client: Client, kind: Kind) -> Self {
         Self { client, kind, state_type: PhantomData }
     }

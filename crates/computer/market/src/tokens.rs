@@ -81,7 +81,8 @@ impl TokenIssuer {
 }
 
 impl Network {
-    /// Checks that the winner of `contract` issued the token to that contract's VM. An invalid token is `Forbidden`.
+    /// Checks that the host that won a rental (`contract`) issued the token to that rental's VM. An invalid token is
+    /// `Forbidden`.
     pub async fn verify_workload_token(&self, token: &str, contract: &Contract, audience: &str) -> Result<()> {
         let token = parse(token, audience, jwt::now())?;
         let winner = contract.winner.as_ref().ok_or_else(|| rejected("is for a contract without a winner"))?;

@@ -117,6 +117,7 @@ pub async fn set_agent_of(
     if aliases.contains(&alias) == is_agent {
         return Ok(());
     }
+    // Only `did:plc` documents are kept in a directory (PLC) that the account's server can update.
     if !did.as_str().starts_with("did:plc:") {
         let verb = if is_agent { "add" } else { "remove" };
         let reason = format!("{did} hosts its own did.json; edit it to {verb} the alsoKnownAs entry {alias}");

@@ -1,4 +1,7 @@
 //! Command-line arguments.
+//!
+//! The *gateway* is a server's public API, to which users log in with AT Protocol (atproto) accounts. On the *compute
+//! market*, it rents nodes from other hosts (*bidders*).
 
 pub(crate) mod account;
 mod accounts;

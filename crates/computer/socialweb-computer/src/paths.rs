@@ -43,7 +43,7 @@ impl Paths {
         Ok(self.state()?.join("address"))
     }
 
-    /// The file with the gateway's public URL.
+    /// The file with the URL of the gateway, the server's public API and web console.
     pub(crate) fn gateway_url(&self) -> Result<PathBuf> {
         Ok(self.state()?.join("gateway-url"))
     }

@@ -83,7 +83,8 @@ impl Cli {
         Ok(std::fs::remove_dir_all(self.state())?)
     }
 
-    /// Lists the VMs of the development environment, including those that it rents from its own bidders.
+    /// Lists the VMs of the development environment, including those that it rents from its two sample VM hosts
+    /// (bidders).
     pub fn dev_machines(&self) -> Result<Vec<Machine>> {
         let lists =
             ["dev", "dev/bidder1.test", "dev/bidder2.test"].map(|path| machines::list(&self.state().join(path)));

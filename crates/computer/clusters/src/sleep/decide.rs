@@ -5,6 +5,9 @@
 //!                    ^                            |                           ^
 //!                    +----------idle--------- WakeFailed ---workloads ready---+
 //! ```
+//!
+//! A sleeping cluster keeps its objects but runs no Pods. Its workloads have changed if their `fingerprint`, a
+//! checksum, differs. A `blocker` describes an object that must not be stopped, such as a running Job.
 
 use super::snapshot::{Snapshot, Workload};
 use api::sleep::{SleepPhase, SleepStatus};

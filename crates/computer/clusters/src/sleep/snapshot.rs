@@ -1,4 +1,5 @@
-//! Summarizes a cluster's workloads from the informer caches, as the input of a sleep decision.
+//! Summarizes a cluster's workloads from the informer caches, for the controller that stops the Pods of idle clusters
+//! (*sleep*) and starts them again (*wake*).
 
 use super::blockers::{self, qualified_name};
 use api::Cluster;

@@ -1,4 +1,7 @@
 //! Tests of the decision to put a cluster to sleep or to wake it, with a simulated clock.
+//!
+//! A sleeping cluster runs no Pods, and has the reason `Idle`. An awake one is `Active` while its idle timer runs, and
+//! `KeptAwake` during a Job or a rollout. Changing the `fingerprint` simulates an edit of a workload.
 
 use super::decide::{Input, Timers, decide};
 use super::snapshot::{Delay, Snapshot, Workload};

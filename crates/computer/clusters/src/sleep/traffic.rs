@@ -1,4 +1,5 @@
-//! Records the open requests and streams of each cluster, for the sleep controller.
+//! Records the open requests and streams of each cluster, for the sleep controller, which stops the Pods of clusters
+//! without traffic.
 //!
 //! Clusters are identified by `status.logicalCluster`, their unique name on the server. A cluster has an entry only
 //! while it has open traffic or its idle timer runs.

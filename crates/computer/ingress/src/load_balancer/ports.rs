@@ -1,4 +1,6 @@
 //! The table of public TCP ports that are assigned to LoadBalancer Services, across all clusters.
+//!
+//! Ports are limited per *tenant*: the account that owns a cluster, or the cluster itself if the operator owns it.
 
 use super::forwarder::Forwarder;
 use crate::context::Context;

@@ -1,4 +1,7 @@
 //! Tests forwarded headers, streaming, WebSockets, HTTP/2 and TLS.
+//!
+//! `proxy.expose("first", ..)` routes `first.test` to a test application. It echoes at `/echo` and `/websocket`, and
+//! otherwise responds with the request's headers. Service port 81 uses HTTP/2.
 
 use crate::fixture::{Proxy, backend, read_until};
 use bytes::Bytes;

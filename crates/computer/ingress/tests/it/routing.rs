@@ -1,4 +1,7 @@
 //! Tests the choice of a Service and an endpoint, retries, and requests to a sleeping cluster.
+//!
+//! The host `first.test` belongs to the cluster `first`. A Service has one endpoint per listed node, which responds
+//! with `CLUSTER/NODE.`. The node `refusing` refuses connections, and `crashing` closes them without a response.
 
 use crate::fixture::{Proxy, backend, read_until};
 use api::sleep::SleepStatus;

@@ -1,4 +1,7 @@
 //! Tests that clusters are isolated from each other: host names, pooled connections and connection limits.
+//!
+//! The cluster `first` owns the subdomain `first.test`, and its Pod responds with `first/node.`. A *grant* is an
+//! annotation with which the operator gives a cluster further host names.
 
 use crate::fixture::{Proxy, wait_for_close};
 use api::ingress::HOSTS_ANNOTATION;

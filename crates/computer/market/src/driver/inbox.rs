@@ -3,6 +3,8 @@
 //! A message announces a record of a VM rental, which is identified by its request for proposals (RFP). It is
 //! acknowledged only when a crash can no longer lose it. Usually the state machine handles it at once. Otherwise it is
 //! stored as a StateSync object and retried in the background. Handling a message twice has no further effect.
+//!
+//! Accounts are identified by `Did`. The `repo` of a record's URI is the account that published it.
 
 use super::{Driver, Inputs, Role, StateSync};
 use crate::network::Reads;

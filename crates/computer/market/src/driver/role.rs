@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 /// The inputs of a state transition.
 pub struct Inputs<'a, R: Role> {
     pub(crate) driver: &'a Driver<R>,
+    /// The public records and identity documents that have been fetched for this transition.
     pub(crate) facts: &'a dyn Facts,
     pub(crate) signer: &'a Signer,
 }

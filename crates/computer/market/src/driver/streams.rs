@@ -24,6 +24,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// An older cursor is ignored. Replaying from it would delay new records, and most of the missed ones have expired.
 const MAX_CURSOR_AGE: SignedDuration = SignedDuration::from_hours(1);
+/// How far back to start without a cursor on a Jetstream, a stream that is filtered by record type. A firehose, the
+/// unfiltered stream, starts with the next event instead.
 const JETSTREAM_REPLAY: SignedDuration = SignedDuration::from_mins(1);
 /// A renter disconnects after this time without a rental.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +41,8 @@ pub(super) struct Cursor {
 }
 
 impl<R: Role> Driver<R> {
-    /// Follows a stream: always for a host, which waits for requests, and for a renter only while it has rentals.
+    /// Follows a stream: always for a VM host, which waits for requests for proposals (`Rfp`), and for a renter only
+    /// while it has rentals.
     pub(super) async fn follow(self, source: Source) {
         let cursor_name = format!("cursor-{}", name_hash(&source.to_string()));
         if R::MESSAGES.contains(&MessageKind::Rfp) {

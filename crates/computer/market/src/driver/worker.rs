@@ -48,6 +48,7 @@ struct Worker<R: Role> {
 /// Runs the worker for the state that `watcher` observes.
 pub(super) fn run<R: Role>(driver: Driver<R>, watcher: watch::Receiver<Stored<R>>) -> BoxFuture<'static, ()> {
     let name = watcher.borrow().name.clone();
+    // The request for proposals (RFP) that started the rental determines the account that this worker acts for.
     let account = R::rfp(&watcher.borrow().state).map(|rfp| driver.account_for(rfp));
     Box::pin(async move {
         let Some(account) = account else { return };

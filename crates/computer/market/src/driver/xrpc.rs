@@ -23,6 +23,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest lifetime with which account servers issue service tokens.
 const MAX_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+/// A token's audience is a DID, optionally followed by the protocol's name for the market or the event service.
 const AUDIENCE_SUFFIXES: [&str; 3] = ["#pdr_temp_market", "#pdr_temp_compute_event", ""];
 
 /// An HTTP status and a JSON body.
@@ -72,7 +73,8 @@ impl<R: Role> Driver<R> {
         let message = Message::from_call(kind, &caller, &body)?;
         let result = self.enqueue(Delivery::new(message.clone(), recipient))?.await;
         if let (MessageKind::Rfp | MessageKind::Accept, Ok(Some(name))) = (kind, &result) {
-            // The caller polls for the resulting bid or receipt after this reply, and should find it at the first attempt.
+            // A request for proposals (`Rfp`) results in a bid, and an `Accept` in a receipt. The caller polls for that
+            // record after this reply, and should find it at the first attempt.
             let _ = timeout(PUBLISH_TIMEOUT, self.wait_for_writes(name)).await;
         }
         let (status, body) = message.response(result.err().as_ref());
@@ -94,6 +96,7 @@ impl<R: Role> Driver<R> {
         Ok((verified.iss, if addressee == server { None } else { addressee }))
     }
 
+    /// Returns this server's own ID, which is `did:web:` followed by its public host name and port.
     fn server_did(&self) -> Option<Did> {
         let url = self.0.options.public_url.as_ref()?;
         // A `did:web` cannot contain an IP address, and only a server on loopback has one in its URL.

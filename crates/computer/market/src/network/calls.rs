@@ -1,8 +1,8 @@
 //! Sends HTTP requests to the other party of a VM rental.
 //!
-//! A host (bidder) lists its addresses in its *offering* record. An address is an HTTPS URL, or a ticket for iroh, a
-//! peer-to-peer transport that needs no inbound port. A renter puts a *callback* in its records instead: a URL, or
-//! `DID#service` for a URL in an account's identity document.
+//! A host (bidder) lists its addresses in its *offering* record. An address is an HTTPS URL, or a ticket (public key
+//! and relay servers) for iroh, a peer-to-peer transport that needs no inbound port. A renter puts a *callback* in its
+//! records instead: a URL, or `DID#service` for a URL in an account's identity document.
 
 use super::Network;
 use crate::{ErrorKind, Repository, Result, unavailable};
@@ -44,7 +44,8 @@ impl Network {
             let failure = match response.map(|(status, body)| Message::parse_response(status, &body)) {
                 Ok(Err(error)) if error.is_retryable() => error,
                 Ok(decision) => return decision,
-                // A final error would withdraw the accept, although the bidder may still see it in an event stream.
+                // A final error would withdraw the renter's acceptance of a bid, although the bidder may still see that
+                // record in an event stream.
                 Err(error) if call.message.kind == MessageKind::Accept => unavailable(error),
                 Err(error) => error,
             };
@@ -81,6 +82,7 @@ impl Network {
         let url = match callback.split_once('#').and_then(|(did, name)| Some((did.parse::<Did>().ok()?, name))) {
             Some((did, name)) => {
                 let document = self.resolver.resolve_did(&did).await.map_err(unavailable)?;
+                // These are the service types that the market protocol defines for identity documents.
                 ["PDRTempMarket", "PDRTempComputeEvent"].iter().find_map(|kind| document.service_endpoint(name, kind))
             }
             None => callback.parse().ok(),
@@ -134,7 +136,7 @@ impl Network {
     }
 }
 
-/// A URL that the address guard refuses is not worth retrying.
+/// Converts a failed request. It is not retried if the HTTP client refused the URL, for example for a private address.
 fn http_error(error: atproto::http::Error) -> crate::Error {
     use atproto::http::ErrorKind::{Forbidden, UnsupportedUrl};
     if matches!(error.kind, Forbidden | UnsupportedUrl) {

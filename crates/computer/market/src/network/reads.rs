@@ -2,6 +2,9 @@
 //!
 //! A decision is a synchronous function that reads from a `Snapshot`. If the snapshot lacks data, the decision reports
 //! the missing `Query`s. They are fetched concurrently, and the decision runs again.
+//!
+//! The data is public AT Protocol data: a record, the identity document of an account (`Did`), or whether one account
+//! follows another. The `repo` of a record's URI is its author.
 
 use super::Network;
 use crate::{ErrorKind, Result};

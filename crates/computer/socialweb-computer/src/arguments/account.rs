@@ -1,4 +1,6 @@
 //! Arguments of the `account` commands.
+//!
+//! An account belongs to an AT Protocol user, who has a permanent ID (DID) and a user name (handle).
 
 use super::units;
 use atproto::AtIdentifier;

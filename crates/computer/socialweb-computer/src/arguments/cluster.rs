@@ -1,4 +1,6 @@
 //! Arguments of the `cluster` commands.
+//!
+//! They act on the server on this host, or on a *gateway*, the public API of a remote server.
 
 use super::remote::RemoteFlags;
 use super::renting::ClusterMarketFlags;

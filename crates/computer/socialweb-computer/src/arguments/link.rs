@@ -7,7 +7,8 @@ use clap::Args;
 use links::{RelayUrl, Udp};
 use std::net::SocketAddr;
 
-/// The number of addresses that a peer dials from one ticket.
+/// The number of addresses that a peer dials from one *ticket*, the text in which a host publishes its public key and
+/// relay servers.
 const MAX_RELAYS: usize = 8;
 
 #[derive(Args, Clone, Default)]

@@ -1,4 +1,6 @@
 //! The subcommands of `run`, each of which runs one server in the foreground.
+//!
+//! On the compute market, a *bidder* rents out VMs as nodes to a *gateway*, a server that hosts users' clusters.
 
 use super::bidder::BidderOptions;
 use super::relay::RelayOptions;

@@ -206,7 +206,7 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
     })
 }
 
-/// Returns a client for each account's workspace and for `root`.
+/// Returns a client for each API that holds Cluster objects: one per account, and the operator's own (`root`).
 pub(super) async fn workspace_clients(root: &Client) -> Result<Vec<Client>> {
     let accounts: Vec<Workspace> = match root.list("", &ListOptions::default()).await {
         // A server of release 0.1.0 has no accounts.

@@ -93,7 +93,7 @@ async fn drain(client: &Client, terminate_after: Option<Duration>) -> Result<()>
     }
 }
 
-/// Ends the contracts of `vms`, and waits until they have been destroyed.
+/// Ends the rentals of `vms`, and waits until they have been destroyed.
 async fn terminate(client: &Client, vms: &[VmStatus]) -> Result<()> {
     for vm in vms {
         OperatorAction::Terminate.invoke(client, &vm.bid).await?;

@@ -36,6 +36,7 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
         return Ok(ExitCode::from(EXIT_NOT_RUNNING));
     }
     let (mut cluster_count, mut machine_count, all) = (0, 0, ListOptions::default());
+    // The operator and each account have a separate API (workspace) for their Clusters.
     for workspace in super::account::workspace_clients(&client).await.context("cannot list accounts")? {
         cluster_count += workspace.list::<Cluster>("", &all).await.context("cannot list clusters")?.len();
         // Each NodeClaim represents one VM.

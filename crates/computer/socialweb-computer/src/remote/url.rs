@@ -1,4 +1,4 @@
-//! Validates and normalizes the URL of a gateway.
+//! Validates and normalizes the URL of a gateway, the public API of a remote server.
 
 use anyhow::{Context, Result, ensure};
 use atproto::Url;

@@ -2,6 +2,9 @@
 //!
 //! It consists of the `bidder` crate, the local VM provider, an iroh endpoint at which renters call it, and a small API
 //! server that stores its state.
+//!
+//! A *bidder* answers renters' requests for VMs. It publishes its bids in the *repository* of its AT Protocol account,
+//! which `--local-repository` serves from this process.
 
 mod control_plane;
 mod host;

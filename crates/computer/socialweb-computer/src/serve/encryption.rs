@@ -11,7 +11,7 @@ use vault::{Encryption, EncryptionError};
 /// existing values.
 const ENCRYPTED_PREFIXES: &[&str] = &[
     "r/core/secrets/",
-    // The record of a logical cluster contains its CA key.
+    // The API server's record of each hosted cluster contains its CA key.
     "lc/",
     "pki/",
     vault::Embedded::KEY_PREFIX,

@@ -1,4 +1,5 @@
-//! The server's iroh endpoint, through which nodes on other hosts reach the Kubernetes API.
+//! The server's endpoint for iroh, a peer-to-peer transport, through which nodes on other hosts reach the Kubernetes
+//! API.
 //!
 //! One endpoint serves all clusters. Its *ticket* (public key and relay servers) is published as a ClusterLink object.
 
@@ -55,6 +56,7 @@ pub(super) async fn start(
     if api_address.ip().is_unspecified() {
         api_address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
+    // The dumbpipe protocol carries one TCP connection per stream.
     endpoint.serve(dumbpipe::ALPN, dumbpipe::forward_to(api_address));
 
     let (task_endpoint, shutdown) = (endpoint.clone(), tasks.shutdown().clone());

@@ -1,7 +1,8 @@
 //! Sets up the renting of nodes from other hosts (bidders) on the compute market.
 //!
 //! The *requester* rents VMs with the OAuth tokens that cluster owners grant when they sign in to the *gateway*, the
-//! public API. Rented VMs connect back through the server's *link endpoint*, an iroh endpoint that needs no open port.
+//! public API. It stores one *contract* per VM. Rented VMs connect back through the server's *link endpoint*, an iroh
+//! endpoint that needs no open port.
 
 mod agent_download;
 
@@ -93,7 +94,8 @@ pub(super) async fn start(
         relays: flags.market_relays.clone(),
         bidders: flags.market_bidders.clone(),
     };
-    // A Jetstream carries the same records as the relays, with far less other traffic.
+    // Bidders' records arrive on AT Protocol event streams. A Jetstream filters them by type, so it has far less
+    // traffic than a relay's full stream (firehose).
     let sources = if flags.market_jetstreams.is_empty() {
         flags.market_relays.iter().cloned().map(Source::Firehose).collect()
     } else {

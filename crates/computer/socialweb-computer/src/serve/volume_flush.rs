@@ -1,4 +1,5 @@
-//! Asks a node to write its volumes' cached data to disk. The request uses the node's tunnel to the API server.
+//! Asks a node to write its volumes' cached data to disk. The request uses the node's *tunnel*, the connection that it
+//! keeps open to the API server.
 
 use apiserver::streams::TunnelHub;
 use async_trait::async_trait;

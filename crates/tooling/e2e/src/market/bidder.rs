@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::path::PathBuf;
 
-/// The bidder logs this after it has published its offering.
+/// The bidder logs this after it has published the record that advertises it to renters.
 const READY_MESSAGE: &str = "the bidder is ready";
 
 /// A bidder with its own state directory. Dropping it kills the process and its VMs.
@@ -21,7 +21,7 @@ pub struct Bidder {
 
 impl Bidder {
     /// Prepares a bidder with capacity for four default nodes, without starting it. `launch` must have the flags of its
-    /// identity, the network and the link relay.
+    /// identity, the AT Protocol servers and the relay through which renters reach it.
     pub fn new(artifacts: &Artifacts, account: Account, launch: &Launch) -> Result<Self> {
         let agent = format!("--agent={}", artifacts.agent.display());
         let defaults = [&agent, "--cpus=4", "--memory=4Gi", "--disk=80Gi"].map(String::from);

@@ -1,4 +1,4 @@
-//! The AT Protocol servers and accounts of a test market.
+//! The AT Protocol servers and accounts of a test market, in which a *tenant* rents VMs from *bidders*.
 //!
 //! An account has a permanent ID (DID), a user name (handle) and a public repository of JSON records, which are grouped
 //! into collections. The PLC directory resolves DIDs, the PDS hosts repositories, and the relay indexes them.
@@ -133,7 +133,7 @@ impl Account {
         Ok(())
     }
 
-    /// Returns the `uri`, `cid` and `value` of up to 100 records of a collection.
+    /// Returns the `uri`, `cid` (content hash) and `value` of up to 100 records of a collection.
     pub fn records(&self, collection: &str) -> Result<Vec<Value>> {
         let list = Call::query("com.atproto.repo.listRecords").param("repo", &self.did).param("collection", collection);
         let mut listing: Value = block_on(self.pds.call(&list.param("limit", "100")))?;

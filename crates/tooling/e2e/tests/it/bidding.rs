@@ -55,7 +55,7 @@ fn is_offering_withdrawn(bidder: &Bidder) -> Result<bool> {
     Ok(bidder.account.records(OFFERING)?[0]["value"]["appliesTo"] == json!([]))
 }
 
-/// Deletes the cluster, and checks that no contract or VM remains.
+/// Deletes the cluster, and checks that no VM or record of a rental (ComputeContract) remains.
 fn clean_up(market: Market) -> Result<()> {
     market.cli.output("cluster delete app")?;
     let gateway_api = market.gateway.env.root_kubectl();

@@ -1,5 +1,5 @@
-//! Rents a node from a host that boots an ordinary Debian cloud image, in which the real cloud-init installs the agent.
-//! This takes several minutes, so only `cargo xtask e2e cloud-init` runs it.
+//! Rents a node from a host (*bidder*) that boots an ordinary Debian cloud image, in which the real cloud-init installs
+//! the agent. This takes several minutes, so only `cargo xtask e2e cloud-init` runs it.
 
 mod foreign_bidder;
 mod image;
@@ -63,6 +63,7 @@ fn debian_guest_joins_from_the_published_user_data_and_runs_a_pod() -> Result<()
     let kubectl = market.cluster("debian", &[])?;
     kubectl.apply(MANIFEST)?;
     until("a VM", WAIT_TIMEOUT, || Ok(bidder.vm_count() == 1))?;
+    // Stop bidding, so that no second VM can replace this one.
     block_on(bidder.service.set_suspended(true))?;
     until("the node to join", BOOT_TIMEOUT, || {
         ensure!(bidder.vm_count() == 1, "the VM has stopped; its console output is above");
@@ -76,7 +77,7 @@ fn debian_guest_joins_from_the_published_user_data_and_runs_a_pod() -> Result<()
     check_pod(&kubectl)?;
     check_node(&kubectl)?;
 
-    // A restarted agent powers the VM off, which ends the contract. The command may lose its connection.
+    // A restarted agent powers the VM off, which ends the rental. The command may lose its connection.
     let _ = run_on_node(&kubectl, "systemctl restart --no-block socialweb-node");
     until("the VM to power off", WAIT_TIMEOUT, || Ok(bidder.vm_count() == 0))?;
     let console = bidder.console()?;

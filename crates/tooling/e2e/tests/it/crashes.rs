@@ -34,7 +34,7 @@ fn a_restarted_server_adopts_its_node_without_restarting_containers() -> Result<
     env.crash();
     env.start()?;
     let kubectl = env.kubectl("survivor")?;
-    // `exec` succeeds once the node has reopened its tunnel.
+    // `exec` succeeds once the node has reconnected to the API server.
     until("the node's new connection", WAIT_TIMEOUT, || {
         Ok(kubectl.run(&["exec", "deployment/web", "--", "true"])?.status.success())
     })?;

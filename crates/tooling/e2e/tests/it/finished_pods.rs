@@ -69,6 +69,7 @@ fn logs_are_served_at_zero_nodes_and_after_a_restart() -> Result<()> {
     );
     kubectl.run(&["logs", "verbose", "--previous"])?.expect_error("was not retained")?;
 
+    // `logicalCluster` is the cluster's unique name on the server.
     let logical_cluster = cluster["status"]["logicalCluster"].as_str().context("no logical cluster")?;
     let logs_dir = env.directory().join("state/clusters").join(logical_cluster).join("logs");
     ensure!(logs_dir.read_dir()?.count() == 2, "expected retained logs for two Pods");

@@ -1,4 +1,6 @@
 //! Ingresses and LoadBalancer Services: TLS, rolling updates, and the isolation of two accounts on one server.
+//!
+//! The accounts create their clusters through the *gateway*, the server's public API.
 
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::{GatewayEnv, User, local_network};

@@ -1,6 +1,7 @@
 //! Tests the network access of a rented node.
 //!
-//! The node's VM runs on a *bidder*, and reaches the *gateway* that hosts its cluster only through a *relay*.
+//! The node's VM runs on another host (the *bidder*). It reaches its cluster's server (the *gateway*) only through a
+//! *relay*, which forwards their encrypted packets.
 
 use crate::FAST_SCALE_DOWN;
 use anyhow::{Result, ensure};

@@ -79,7 +79,7 @@ fn count_machines_per_bidder(market: &Market) -> Result<Vec<usize>> {
     market.bidders.iter().map(|bidder| Ok(bidder.machines()?.len())).collect()
 }
 
-/// Deletes a cluster, checks that no VM, disk or contract remains, and stops the market.
+/// Deletes a cluster, checks that no VM, disk or record of a rental (ComputeContract) remains, and stops the market.
 fn delete_and_check_cleanup(market: Market, cluster: &str) -> Result<()> {
     market.cli.output(&format!("cluster delete {cluster}"))?;
     // A VM is listed for as long as the directory with its disks exists.

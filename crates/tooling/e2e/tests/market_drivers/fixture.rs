@@ -1,7 +1,8 @@
 //! Starts and restarts the two parties to a VM rental: the renter (requester) and the host (bidder).
 //!
 //! Each party has an account on a local AT Protocol network, where it publishes records, and an in-memory API server,
-//! where it stores its state. The two accounts *vouch* for (trust) each other.
+//! where it stores its state. The two accounts *vouch* for (trust) each other. The requester's state of one rental is a
+//! *contract*, and a `Source` is an event stream that announces new records.
 
 use anyhow::{Result, ensure};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};

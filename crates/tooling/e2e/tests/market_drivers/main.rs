@@ -3,6 +3,9 @@
 //! The *requester* keeps a *contract* per VM. It publishes a request for proposals (RFP), the host (*bidder*) publishes
 //! a bid, the requester accepts it, and the bidder confirms with a receipt. The contract is then `Held`. Each party
 //! learns of the other's records from a direct call, or from an event stream in which a *cursor* marks its position.
+//!
+//! A stream comes from an account server (PDS), from a relay that merges such streams (both are a `Firehose`), or from
+//! Jetstream, which filters a relay's stream. StateSync objects store the cursors and the unprocessed messages.
 
 mod fixture;
 mod jetstream;

@@ -2,6 +2,9 @@
 //!
 //! Only the address and content hash (CID) of each new record are decoded. A stream is not trusted, so the recipient
 //! fetches the record from its author's server.
+//!
+//! The address consists of the author's account ID (`repo` or `did`), the record's type (`collection`) and its key
+//! (`rkey`). A *cursor* is a position in a stream.
 
 use crate::{ErrorKind, Result, unavailable};
 use atproto::data::Ipld;

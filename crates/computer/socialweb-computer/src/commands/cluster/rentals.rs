@@ -1,4 +1,6 @@
 //! Formats a cluster's compute market settings, and its attempts to rent nodes, for the `cluster` commands.
+//!
+//! Other hosts (*bidders*) bid to run each node. They are identified by their AT Protocol account ID (DID).
 
 use api::ClusterSpec;
 use api::market::{NodeSource, Rental};

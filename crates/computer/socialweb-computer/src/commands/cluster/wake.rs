@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 
 pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
-    // The fingerprint changes when the server has seen this request. Until then, a failure is that of an earlier wake.
+    // The fingerprint is a checksum that covers the last wake request, so it changes when the server has seen this one.
+    // Until then, a failure is that of an earlier wake.
     let old_fingerprint = get_running(backend, name).await?.status.sleep.map(|sleep| sleep.fingerprint);
     match backend {
         Backend::Local(client) => {

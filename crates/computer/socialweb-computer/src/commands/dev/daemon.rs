@@ -64,7 +64,7 @@ pub(super) async fn run(environment: &Environment, serve_flags: Vec<String>) -> 
 
 /// Exits with a usage error if the daemon would reject these flags of `serve`.
 pub(super) fn check_serve_flags(flags: &[String]) {
-    // Market flags require a link relay, whose port is not known yet.
+    // Market flags require a relay through which rented VMs connect, and its port is not known yet.
     let placeholder = "--link-relay=http://127.0.0.1:0".to_owned();
     parse_serve_flags(&[&[placeholder], flags].concat()).unwrap_or_else(|error| error.exit());
 }

@@ -76,7 +76,7 @@ pub(super) async fn has_machines(environment: &Environment) -> Result<bool> {
     Ok(list_machines(environment).await?.iter().any(|(_, ids)| !ids.is_empty()))
 }
 
-/// Lists the server's own VMs, and those that each bidder rents out to it.
+/// Lists the server's own VMs, and those that the environment's sample VM hosts (bidders) rent out to it.
 async fn list_machines(environment: &Environment) -> Result<Vec<(HostProvider, Vec<MachineId>)>> {
     let bidders = BIDDER_HANDLES.map(|handle| bidder_paths(environment, handle));
     let mut machines = Vec::new();

@@ -1,4 +1,6 @@
 //! Opens the VM provider of `run bidder`, and checks before each bid that this host can start the requested VM.
+//!
+//! A *bidder* rents out this host's VMs. A bid that the renter accepts becomes a *contract*.
 
 use crate::arguments::bidder::BidderOptions;
 use crate::paths::Paths;

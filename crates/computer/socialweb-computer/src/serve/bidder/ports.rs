@@ -1,4 +1,6 @@
 //! The file `bidder.json`, which marks a state directory of `run bidder` and keeps its ports stable across restarts.
+//!
+//! A *bidder* is the server that rents out this host's VMs.
 
 use crate::paths::write_private;
 use anyhow::{Context, Result, ensure};
@@ -25,7 +27,7 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    /// Fails for the directory of a `serve`, whose VMs the bidder would destroy because they have no contracts.
+    /// Fails for the directory of a `serve`, whose VMs the bidder would destroy because they belong to no rental.
     pub(super) fn load_or_create(state_dir: &Path) -> Result<Self> {
         let path = state_dir.join(FILE_NAME);
         if !path.try_exists()? {

@@ -1,7 +1,8 @@
 //! Tests the API from which a rented VM (*guest*) obtains *workload tokens*, the JWTs that identify it to its renter.
 //!
-//! The bidder and the renter run in this process. The VM provider is a fake that records each VM's boot settings, with
-//! which the test acts as that guest: it *binds* an SSH key with the secret from those settings, and logs in with it.
+//! The VM's host (the *bidder*) and the renter run in this process, and the renter keeps one *contract* per VM. The VM
+//! provider is a fake that records each VM's boot settings, with which the test acts as that guest: it *binds* an SSH
+//! key with the secret from those settings, and logs in with it.
 
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
@@ -126,6 +127,7 @@ impl Fixture {
 
     fn rent(&self, name: &str) -> Result<Guest> {
         self.request(name)?;
+        // The bidder confirms a rental with a receipt record, whose key (`rkey`) is the VM's ID.
         let contract = self.wait_for(name, |contract| contract.step() == Step::Receipt)?;
         let id = MachineId(contract.winner.and_then(|winner| winner.receipt).unwrap().uri.rkey.to_string());
         until("the VM", WAIT_TIMEOUT, || Ok(block_on(self.provider.observe(&id)) == MachineState::Running))?;
@@ -243,6 +245,7 @@ fn a_guest_obtains_only_its_own_granted_tokens() -> Result<()> {
     assert_eq!(other.report_address(&events_token, "iroh://own")?, "401 InvalidToken");
     assert_eq!(own.report_address(&events_token, "not a ticket")?, "400 InvalidRequest");
     assert_eq!(own.report_address(&events_token, "iroh://own")?, "200");
+    // The contract becomes `Held` when the renter has received the VM's address.
     let contract = fixture.wait_for("own", |contract| contract.step() == Step::Held)?;
     block_on(fixture.contracts.network().verify_workload_token(&token, &contract, GRANTED_AUDIENCE))?;
     let winner = contract.winner.unwrap();

@@ -2,6 +2,9 @@
 //!
 //! By default, a bidder rents VMs only to an account (the *tenant*) if the two have published *vouches* for each other,
 //! or if they act for the same *operator*.
+//!
+//! A bidder advertises itself with an *offering* record. It contains the bidder's peer-to-peer address (*ticket*),
+//! which is reached through a *link relay*.
 
 use super::{clean_up, deploy, is_offering_withdrawn};
 use anyhow::{Context, Result, ensure};

@@ -2,6 +2,9 @@
 //!
 //! A participant publishes signed records in its AT Protocol account, and *submits* them by calling the other party:
 //! the host (bidder) over a peer-to-peer link, or the renter's server (gateway) over HTTP.
+//!
+//! An account's ID is a `Did`. A record is identified by a URI, with its author (`repo`) and key (`rkey`), and by its
+//! content hash (`cid`). An `Rfp` requests a VM, and an `Accept` selects a bid for it.
 
 use anyhow::Result;
 use atproto::{Curve, Did, RecordKey, Secret, SigningKey, Tid};

@@ -82,6 +82,7 @@ fn check_invalid_bids(market: &Market, rfp: &Record) -> Result<()> {
     })
 }
 
+/// Calls the gateway with invalid tokens and bodies. A token's `lxm` claim names the one method that it may call.
 fn check_invalid_requests(market: &Market) -> Result<()> {
     let (gateway, peer) = (&market.gateway, Peer::new(market, "vouched.test")?);
     let method = MessageKind::Bid.method().context("bids have a method")?;

@@ -43,6 +43,7 @@ fn a_tenant_rents_from_the_agent_of_an_operator_that_it_vouches_for() -> Result<
     assert_eq!(agents()?, json!([{"did": bidder.account.did, "handle": "bidder1.test", "confirmed": true}]));
 
     request_node(&market)?;
+    // The bidder publishes a receipt when it has agreed to the rental.
     wait_for_record::<Receipt>(&bidder.account)?;
     cli.output("cluster delete rented")?;
 

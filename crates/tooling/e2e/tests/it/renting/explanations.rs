@@ -1,6 +1,8 @@
 //! A Pod stays pending because no node can be rented from the compute market, and its Events say why.
 //!
-//! The *tenant* owns the cluster, and *bidders* offer VMs. By default each must *vouch* for the other.
+//! The *tenant* owns the cluster, and *bidders* offer VMs. By default each must *vouch* for the other, by publishing a
+//! record of trust. A *rental*, in the Cluster's status, is one attempt to rent a node. In it, `Denied` means that the
+//! tenant's policy rejected a bid, and `Declined` that the bidder refused.
 
 use super::*;
 

@@ -1,6 +1,7 @@
 //! Tests `requester::Requester`, the `NodeProvider` that rents VMs, in this process against a real bidder (VM host).
 //!
-//! The requester keeps its state in memory. The VMs boot but cannot reach it, so they never join a cluster.
+//! The requester keeps its state, one *contract* per VM, in memory. It rents for the account `tenant`. The VMs boot but
+//! cannot reach it, so they never join a cluster.
 
 use super::*;
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
@@ -18,6 +19,7 @@ use tokio::sync::Mutex;
 use vault::Vault;
 
 const ACCOUNT_ID: &str = "0123456789abcdef";
+/// The server's unique name for the cluster `test`. It ends with the ID of the owner's account.
 const LOGICAL_CLUSTER: &str = "test-01234567-0123456789abcdef";
 
 struct Fixture<'a> {
@@ -164,7 +166,8 @@ impl Harness for Fixture<'_> {
         until("a VM to kill", WAIT_TIMEOUT, || Ok(self.vm(id).is_some_and(|vm| vm.kill().is_ok()))).unwrap();
     }
 
-    /// Releasing is asynchronous, so this waits for the cleanup of a contract that has ended.
+    /// Lists the secrets, contract and VM that remain of a machine. Releasing is asynchronous, so this waits for the
+    /// cleanup of a contract that has ended.
     async fn traces(&self, id: &MachineId) -> Vec<String> {
         let started = Instant::now();
         loop {
@@ -182,6 +185,7 @@ impl Harness for Fixture<'_> {
         }
     }
 
+    /// How long the conformance suite waits for a state change.
     fn patience(&self) -> Duration {
         WAIT_TIMEOUT
     }

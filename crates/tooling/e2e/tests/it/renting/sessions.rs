@@ -1,5 +1,5 @@
-//! The gateway rents and releases nodes with the OAuth tokens of the cluster's owner, the *tenant*. These tests end the
-//! tenant's sign-in in different ways while a VM is rented.
+//! The cluster server (*gateway*) rents and releases nodes with the OAuth tokens of the cluster's owner, the *tenant*.
+//! These tests end the tenant's sign-in in different ways while a VM is rented.
 
 use super::*;
 use vault::{Expected, Vault};
@@ -42,8 +42,10 @@ fn an_expired_sign_in_keeps_running_nodes_and_is_explained() -> Result<()> {
 
 #[test]
 fn tokens_outlive_a_sign_out_until_the_deleted_account_has_released_its_nodes() -> Result<()> {
+    // The periodic sweep deletes the tokens of deleted accounts, so it runs every second here.
     let market = start_market(1, &["--default-node-provider=market", "--tombstone-sweep-interval=1s"])?;
-    // A kubeconfig that was requested with a service token belongs to no session, so a sign-out does not revoke it.
+    // A kubeconfig that was requested with a JWT signed by the user's own key belongs to no session, so a sign-out does
+    // not revoke it.
     let user = e2e::gateway::User::create(&market.network.local, &market.tenant.handle)?;
     let (kubectl, _) = market.gateway.cluster(&user.tokens(), CLUSTER)?;
     market.gateway.call(&market.session, "deleteOtherSessions", &json!({}))?;
