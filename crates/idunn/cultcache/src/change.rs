@@ -1,4 +1,7 @@
 //! Atomic multi-record changes with optimistic concurrency control.
+//!
+//! A record is a struct that is stored in a file under its type (`kind`) and a key. A schema is one version of that
+//! type.
 
 use crate::file::CommitError;
 use crate::format::{Contents, Id, RawRecord};

@@ -4,7 +4,8 @@
 //! module that defines a type should use the names here.
 //!
 //! A *target* is a service or static site that Idunn deploys. A *capability* is a named interface that one service
-//! provides to others, and an *external provider* is one that Idunn does not run.
+//! provides to others, and an *external provider* is one that Idunn does not run. The types in `odin` belong to service
+//! discovery, which probes processes for readiness.
 
 // The constants stand in for enum variants, also in patterns, so they are named like variants.
 #![allow(non_upper_case_globals)]
@@ -208,7 +209,7 @@ impl crate::daemon::LiveStatus {
 }
 
 impl crate::daemon::Waiting {
-    /// The description.
+    /// A description of the condition that blocks the target.
     #[must_use]
     pub fn description(&self) -> &str {
         &self.what

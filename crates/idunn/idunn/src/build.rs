@@ -75,7 +75,7 @@ pub enum Progress {
     Running(String),
     /// The build failed with this message.
     Failed(String),
-    /// The build succeeded. The release is available until its workspace is removed.
+    /// The build succeeded, and its release is final (sealed). The release is available until its workspace is removed.
     Sealed(Box<BuiltRelease>),
 }
 
@@ -182,9 +182,9 @@ impl Builds {
         self.finish_without_building(deployment_id, &reason, Progress::Failed(reason.clone()))
     }
 
-    /// Makes an installed release the result of a deployment, without building.
+    /// Makes an installed release the result of a deployment, without building. Rollbacks use this.
     pub(crate) fn reuse(&self, deployment_id: &Name, built: &BuiltRelease) -> io::Result<()> {
-        let message = format!("reusing release {} of commit {}", built.release, built.facts.revision);
+        let message = format!("reusing release {} of commit {}", built.release, built.commit().revision);
         self.finish_without_building(deployment_id, &message, Progress::Sealed(Box::new(built.clone())))
     }
 

@@ -1,7 +1,8 @@
 //! The `idunn` command line.
 //!
 //! This module dispatches the subcommands. Most concern a target, which is one service or static site. They do not
-//! connect to the daemon: they read and update its files on disk.
+//! connect to the daemon: they read and update its files on disk. Each target has two configuration files: a recipe
+//! (build instructions in its repository) and a binding (the operator's settings on this host).
 
 pub mod arguments;
 mod diagnostics;
@@ -40,18 +41,22 @@ enum CommandError {
     Binding(#[from] BindingError),
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The target's current state does not allow the request.
     #[error(transparent)]
     Refused(#[from] CommandRejected),
     #[error(transparent)]
     Name(#[from] ParseNameError),
     #[error(transparent)]
     Serve(#[from] ServeError),
+    /// The services cannot be sorted by their dependencies, because of a cycle or a missing provider.
     #[error(transparent)]
-    Order(#[from] OrderError),
+    StartOrder(#[from] OrderError),
+    /// A Git repository cannot be fetched or verified.
     #[error(transparent)]
     Source(#[from] SourceError),
+    /// The validation errors of a recipe or binding.
     #[error(transparent)]
-    Recipe(#[from] Problems),
+    InvalidConfig(#[from] Problems),
     #[error("{0}")]
     Other(String),
     #[error("cannot write to stdout")]
@@ -76,13 +81,14 @@ pub fn run(arguments: Arguments) -> ExitCode {
     }
 }
 
+/// Runs the subcommand and returns its exit code.
 fn dispatch(arguments: Arguments) -> Result<u8> {
     let as_json = arguments.output == Output::Json;
     let paths = arguments.paths();
     let nginx = NginxOptions { configuration: "".into(), pid_file: "".into(), error_log: "".into() };
     let ctx = Context {
         release_store: ReleaseStore::new(&paths.state),
-        // These drivers only inspect services, so the paths of the `idunn-keeper` helper and of nginx are left empty.
+        // These drivers only inspect services, so the paths of the helper that starts them and of nginx are left empty.
         drivers: Drivers::new(paths.clone(), "".into(), nginx),
         state_store: StateStore::new(&paths.state),
         history: History::new(&paths.state, usize::MAX),
@@ -100,11 +106,14 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
         Command::Rollback(rollback) => requests::request_change(Operation::Rollback, &ctx, &rollback),
         Command::Restart(restart) => requests::request_change(Operation::Restart, &ctx, &restart),
         Command::Init(options) => init::init(&ctx, &arguments.root, &options),
+        // Odin is the service discovery server. It reports the readiness of the processes in the registry file.
         Command::Odin => crate::odin::server::run(&ctx.paths.registry())
             .map(|()| 0)
             .map_err(|error| CommandError::Other(runtime::error_chain(&*error))),
         Command::Cancel(options) => requests::cancel(&ctx, &options),
+        // Abandons a deployment that is too far along to be cancelled.
         Command::Expire(options) => requests::expire(&ctx, &options),
+        // The flag `--incarnations` adds the status of each process (instance).
         Command::Status { target, incarnations: show_instances } => {
             status::print_status(&ctx, target.as_deref(), show_instances, as_json)
         }
@@ -127,8 +136,9 @@ struct Context {
     paths: crate::system::paths::Paths,
     /// The durable state of each target, which the daemon polls for requests.
     state_store: StateStore,
-    /// Finished transactions.
+    /// Finished deployments and restarts.
     history: History,
+    /// The log of problems that need an operator, such as crash loops.
     incidents: Incidents,
     /// The operator's configuration of each target.
     bindings: Bindings,

@@ -74,6 +74,7 @@ pub(crate) struct InstanceContext {
     pub(crate) external: Vec<(Dependency, ExternalProvider)>,
 }
 
+// The names under which `cultcache`, the record file library, stores this type.
 impl Record for InstanceContext {
     const TYPE: &'static str = "idunn.incarnation_context";
     const SCHEMA: &'static str = "idunn.incarnation_context.v1";
@@ -151,6 +152,7 @@ impl<'a> Registry<'a> {
     /// Connects to a service without a route.
     fn connect_probe_socket(&self, entry: &RegisteredInstance) -> Result<UnixStream, String> {
         let ProcessSpec { target, release, .. } = entry.spec();
+        // The certificate ("activation") is published once the process has been seen running.
         let certificate = entry.certificate().as_ref().ok_or("it has no activation")?;
         let (releases, drivers) = match self.worker_access {
             WorkerAccess::Direct(releases, drivers) => (releases, drivers),
@@ -192,10 +194,13 @@ fn read_instances(registry_records: &Snapshot) -> Vec<RegisteredInstance> {
         let certificate: Option<InstanceCertificate> = registry_records.get(&key).ok().flatten();
         let context: InstanceContext = registry_records.get(&key).ok().flatten().unwrap_or_default();
         RegisteredInstance {
+            // Whether this instance is the one in service.
             admitted: certificate
                 .as_ref()
                 .is_some_and(|certificate| context.current_instance == Some(certificate.instance)),
+            // The instance's exclusive right to write the service's data.
             lease: registry_records.get::<Lease>(&key).ok().flatten(),
+            // The service's public key.
             anchor: registry_records.get(&TrustAnchor::key(&spec.target)).ok().flatten(),
             outside: context.external.into_iter().collect(),
             activation: certificate,
@@ -205,7 +210,7 @@ fn read_instances(registry_records: &Snapshot) -> Vec<RegisteredInstance> {
     selected.map(instance).collect()
 }
 
-/// Formats the status of each instance as text or JSON.
+/// Formats the status of each instance as text or JSON. The output calls instances "incarnations".
 #[must_use]
 pub fn catalogue(statuses: &[InstanceStatus], as_json: bool) -> String {
     if as_json {

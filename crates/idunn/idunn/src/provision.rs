@@ -145,6 +145,7 @@ fn requirements(binding: &Binding) -> Vec<Requirement> {
     unique
 }
 
+/// Lists the files that the binding names and that the operator must supply, such as secrets.
 fn operator_files(binding: &Binding) -> Vec<Requirement> {
     use DeniedAccess::{Read, Unrestricted, Write};
     let mut files = Vec::new();

@@ -1,8 +1,8 @@
 //! Fetches repositories, selects and verifies the commit to deploy, and unpacks its tree.
 //!
 //! The rules come from the binding, the operator's configuration of a service or site (target). It names the one branch
-//! that may be deployed, the oldest acceptable commit, and optionally the keys that must sign release tags. The recipe
-//! is the file of build instructions in the commit.
+//! that may be deployed (`admitted_ref`), the oldest acceptable commit, and optionally the keys that must sign release
+//! tags (the release authority). The recipe is the file of build instructions in the commit.
 
 mod git;
 pub(crate) mod lfs;

@@ -1,8 +1,9 @@
 //! Idunn's persistent records: target states, built releases, history, incidents and brakes (switches that pause
 //! deployments or restarts).
 //!
-//! Files are replaced atomically. The daemon and the CLI update the record of a target (a service or static site) by
-//! compare-and-swap. Large immutable data is stored separately, in one file per release.
+//! The `cultcache` library stores the records in `.cc` files, which it replaces atomically. The daemon and the CLI
+//! update the record of a target (a service or static site) by compare-and-swap. Large immutable data is stored
+//! separately, in one file per release.
 
 pub mod brakes;
 pub(crate) mod exit_log;

@@ -259,7 +259,7 @@ pub enum ProcessExit {
     Code(i32),
     /// It was terminated by this signal.
     Signal(i32),
-    /// The status is unknown, because the monitoring process was killed too.
+    /// The status is unknown, because the process that monitored it (its keeper) was killed too.
     Unseen,
 }
 

@@ -4,7 +4,7 @@
 use super::*;
 use proptest::prelude::*;
 
-/// Builds a file with an empty record for each (type, schema, key).
+/// Builds a file with an empty record (0x90, an empty MessagePack array) for each (type, schema, key).
 fn contents(records: &[(&str, &str, &str)]) -> Contents {
     let mut contents = Contents::default();
     for (kind, schema, key) in records {

@@ -24,6 +24,7 @@ fn writer_process() {
         let number = snapshot.get::<Counter>("a").unwrap().map_or(0, |count| count.number) + 1;
         let mut change = snapshot.change();
         for key in ATOMIC_KEYS {
+            // Vary the file's size from one commit to the next.
             let padding = ".".repeat(usize::try_from(number * 37 % 5000).unwrap());
             change.put(key, &Counter { number, padding }).unwrap();
         }

@@ -1,4 +1,6 @@
 //! A commit on a full disk keeps the old file and leaves no temporary files.
+//!
+//! `state_file` returns a handle for the record file `state.cc`, and `put` commits one sample record to it.
 
 use crate::records::{Counter, file_names, put, state_file};
 use cultcache::CommitError;

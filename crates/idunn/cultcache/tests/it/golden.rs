@@ -1,4 +1,6 @@
 //! Golden files, which every later version must read and reproduce byte for byte.
+//!
+//! `lamps.cc` is a record file with one sample record in each of two schema versions, `LampV1` and `Lamp`.
 
 use crate::records::{Lamp, LampV1, lamp};
 use cultcache::{File, Options};

@@ -1,4 +1,6 @@
 //! Lock timeouts, lock file permissions and concurrent writers.
+//!
+//! `state_file` returns a handle for the record file `state.cc`, and `put` commits one sample record to it.
 
 use crate::records::{Counter, lamp, put, state_file};
 use cultcache::{CommitError, File, LockError, Options};

@@ -134,7 +134,9 @@ struct Build<'a> {
 impl Build<'_> {
     fn run(&self, log: &mut Log) -> Result<BuiltRelease> {
         let selection = self.select_commit(log)?;
+        // Parse the recipe and check it against the binding.
         let plan = admit_commit(&selection.commit.revision, &selection.recipe, self.binding)?;
+        // If the service's data must be converted to a new format, check the destination before building.
         if data_transition(self.current.map(|current| &current.plan), &plan)? == DataTransition::Migrates {
             migration::StagingDir::check(self.binding.state_root().as_path())?;
         }
@@ -324,6 +326,7 @@ impl Build<'_> {
             let (workspace, cache) = (&*self.runner_tree(&step.runner), cache.as_path());
             let paths = StepPaths { name: &name, workspace, cache, scratch: &scratch };
             let mut step = step.clone();
+            // The `[program]` shorthand cannot list variables per step, so every step gets all of the runner's.
             if recipe.program.is_some() {
                 step.required_environment.extend(runner.environment.keys().chain(runner.secret_files.keys()).cloned());
             }
@@ -335,6 +338,7 @@ impl Build<'_> {
         Ok(())
     }
 
+    /// Writes the manifest, which makes the release final ("seals" it), and saves the build's result.
     fn finish_release(
         &self,
         plan: Plan,

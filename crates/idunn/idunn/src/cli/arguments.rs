@@ -245,7 +245,7 @@ impl Arguments {
 }
 
 impl DriverOptions {
-    /// Locates `idunn-keeper`.
+    /// Locates `idunn-keeper`, the helper executable that monitors services and proxies their traffic.
     pub(super) fn keeper_path(&self) -> Result<PathBuf> {
         let default_path = || Ok(std::env::current_exe()?.with_file_name("idunn-keeper"));
         let keeper = self.keeper.clone().map_or_else(default_path, Ok::<_, CommandError>)?;
@@ -288,11 +288,13 @@ impl Serve {
             keeper: self.host.keeper_path()?,
             nginx: self.host.nginx_options(),
             listen: self.listen,
+            // The intervals for polling for requests, and for rechecking idle targets.
             notice: Duration::from_millis(self.notice_millis),
             look_again: Duration::from_secs(self.look_again_seconds),
             stop_grace: Duration::from_secs(self.stop_grace_seconds),
             builds_at_once: self.builds.max(1),
             builds_waiting: self.builds_waiting,
+            // The size limit of a file that a build downloads, converted from MiB.
             most_input_bytes: self.most_input << 20,
             retain_logs: self.retain_logs.max(1),
             retain_history: self.retain_history.max(1),

@@ -2,7 +2,7 @@
 //! checks these itself, because the daemon cannot report them if it is stopped or its disk is full.
 //!
 //! A transaction is a deployment or restart, and its candidate is the new process. The write lease lets one process at
-//! a time write the service's data.
+//! a time write the service's data. Messages call the current release "admitted".
 
 use super::Context;
 use crate::config::bindings::BindingError;
@@ -77,19 +77,19 @@ pub(super) fn unenforced_lease_warning(ctx: &Context, target: &Name, release: &D
 }
 
 /// Formats the last output of a candidate that exited or reported itself failed.
-pub(super) fn last_output(ctx: &Context, target: &Name, tx: &Transaction) -> Option<String> {
-    let Some(Outcome::FailedBeforeFencing(failure) | Outcome::FailedAfterFencing(failure)) = &tx.outcome else {
+pub(super) fn last_output(ctx: &Context, target: &Name, deployment: &Transaction) -> Option<String> {
+    // Fencing is the phase that revokes the old process's write access. Failures on either side of it count.
+    let Some(Outcome::FailedBeforeFencing(failure) | Outcome::FailedAfterFencing(failure)) = &deployment.outcome else {
         return None;
     };
-    let release = tx.release().filter(|_| matches!(failure, Failure::Exited(_) | Failure::Unhealthy))?;
-    let from_driver =
-        ctx.release_store.get(target, &release.id()).ok().and_then(|built| {
-            ctx.drivers.workload(built.plan.binding()).ok()?.logs(&tx.instance, MAX_OUTPUT_BYTES).ok()
-        });
+    let release = deployment.release().filter(|_| matches!(failure, Failure::Exited(_) | Failure::Unhealthy))?;
+    let from_driver = ctx.release_store.get(target, &release.id()).ok().and_then(|built| {
+        ctx.drivers.workload(built.plan.binding()).ok()?.logs(&deployment.instance, MAX_OUTPUT_BYTES).ok()
+    });
     // The daemon saves the output before it removes the process's files.
     let output = from_driver.filter(|output| !output.is_empty()).or_else(|| {
         let saved = fs::read(ctx.paths.exit_log(target)).ok()?;
-        Some(crate::store::exit_log::find(&String::from_utf8_lossy(&saved), &tx.instance)?.into())
+        Some(crate::store::exit_log::find(&String::from_utf8_lossy(&saved), &deployment.instance)?.into())
     })?;
     let output = String::from_utf8_lossy(&output);
     let lines = output.lines().skip(output.lines().count().saturating_sub(MAX_OUTPUT_LINES));

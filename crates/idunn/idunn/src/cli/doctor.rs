@@ -131,6 +131,7 @@ fn check_host(ctx: &Context, findings: &mut Findings) {
 /// Checks that Odin, the discovery service, responds, if this host runs one.
 fn check_odin(ctx: &Context) -> std::result::Result<(), String> {
     let Some(odin) = client::configured_target(&ctx.paths)? else { return Ok(()) };
+    // Ask Odin for a report on itself.
     let report = client::Client::default().report(&ctx.paths, &ctx.state_store, &odin, &odin);
     report.map(drop).map_err(|client::Outage { cause, command }| {
         format!("{cause}; deployments wait: run `{command}`, or remove {}", ctx.paths.odin().display())
@@ -218,6 +219,7 @@ fn check_binding(binding: &Document<Binding>, drivers: &Drivers, findings: &mut 
     for brake in brakes::deployment(binding).into_iter().filter(|brake| !brake.is_clear()) {
         findings.add_warning(subject, format!("{brake}; try `{}`", brake.clear_command()));
     }
+    // The lifecycle brake pauses automatic restarts.
     let brake = brakes::lifecycle(binding);
     if !brake.is_clear() {
         findings.add_warning(subject, format!("{brake}; try `{}`", brake.clear_command()));

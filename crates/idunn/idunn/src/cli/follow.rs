@@ -158,19 +158,21 @@ impl DeploymentProgress {
     }
 
     /// Records the result of a finished deployment and returns its description.
-    fn finish(&mut self, ctx: &Context, target: &Name, tx: &Transaction) -> String {
-        let succeeded = matches!(tx.outcome, Some(Outcome::Succeeded | Outcome::Unchanged));
+    fn finish(&mut self, ctx: &Context, target: &Name, deployment: &Transaction) -> String {
+        let succeeded = matches!(deployment.outcome, Some(Outcome::Succeeded | Outcome::Unchanged));
         self.result = if succeeded { DeploymentResult::Succeeded } else { DeploymentResult::Failed };
-        // If the lease is not enforced, even a process that never held it could have written data.
-        let started_without_lease = tx.port_index().is_some() && !tx.may_have_written();
+        // If the lease is not enforced, even a process that never held it could have written data. A port is assigned
+        // just before the process starts.
+        let started_without_lease = deployment.port_index().is_some() && !deployment.may_have_written();
         let caveat = match self.lease_warning.take() {
             Some(warning) if !succeeded && started_without_lease => {
                 format!("          the state may have changed, because {warning}\n")
             }
             _ => String::new(),
         };
-        let details = diagnostics::last_output(ctx, target, tx).or_else(|| rollback_commit(ctx, target, tx));
-        format!("{}\n{caveat}{}", describe_outcome(tx), details.unwrap_or_default())
+        let details =
+            diagnostics::last_output(ctx, target, deployment).or_else(|| rollback_commit(ctx, target, deployment));
+        format!("{}\n{caveat}{}", describe_outcome(deployment), details.unwrap_or_default())
     }
 
     fn status_text(&self) -> String {
@@ -183,10 +185,10 @@ impl DeploymentProgress {
         let target = target_of(&self.id).unwrap_or_else(|| self.id.clone());
         let state = ctx.state_store.target(&target)?;
         let elapsed_secs = started.elapsed().as_secs_f32();
-        let transaction = state.as_ref().and_then(|state| state.transactions().find(|tx| tx.id == self.id));
+        let active = state.as_ref().and_then(|state| state.transactions().find(|deployment| deployment.id == self.id));
         // A request moves from the queue to the target's state, and from there to the history.
-        let finished = match transaction {
-            Some(tx) if tx.phase == Phase::Complete => Some(tx.clone()),
+        let finished = match active {
+            Some(deployment) if deployment.phase == Phase::Complete => Some(deployment.clone()),
             Some(_) => None,
             None if state.as_ref().is_some_and(|state| state.queue.iter().any(|request| request.id == self.id)) => None,
             None => match ctx.history.list()?.into_iter().find(|entry| entry.transaction.id == self.id) {
@@ -198,23 +200,26 @@ impl DeploymentProgress {
             },
         };
         if self.lease_warning.is_none()
-            && let Some(release) = transaction.or(finished.as_ref()).and_then(|tx| tx.release())
+            && let Some(release) = active.or(finished.as_ref()).and_then(|deployment| deployment.release())
         {
             self.lease_warning = diagnostics::unenforced_lease_warning(ctx, &target, &release.id());
         }
-        if let Some(tx) = finished {
-            let report = self.finish(ctx, &target, &tx);
+        if let Some(deployment) = finished {
+            let report = self.finish(ctx, &target, &deployment);
             return Ok(format!("{elapsed_secs:7.1}s  {} {report}", self.id));
         }
-        let phase = transaction.map_or("is queued", |tx| describe_phase(tx.phase));
+        let phase = active.map_or("is queued", |deployment| describe_phase(deployment.phase));
         let mut output = String::new();
-        let crashed = state.as_ref().and_then(|state| state.deployment.as_ref()).filter(|tx| tx.crashed_with_lease());
+        let crashed = state
+            .as_ref()
+            .and_then(|state| state.deployment.as_ref())
+            .filter(|deployment| deployment.crashed_with_lease());
         if let Some(advice) =
             state.as_ref().and_then(diagnostics::crash_with_lease_advice).filter(|_| self.crash_count == 0)
         {
             output = format!("{elapsed_secs:7.1}s  {advice}\n");
         }
-        self.crash_count = crashed.map_or(0, |tx| tx.attempt - 1);
+        self.crash_count = crashed.map_or(0, |deployment| deployment.attempt - 1);
         let waiting = state.map(|state| LiveStatus::of(&ctx.paths.live(&target), &state).waiting).unwrap_or_default();
 
         if phase != self.phase {
@@ -237,8 +242,10 @@ impl DeploymentProgress {
 }
 
 /// Names the commit that a successful rollback restored.
-fn rollback_commit(ctx: &Context, target: &Name, tx: &Transaction) -> Option<String> {
-    let release = tx.release().filter(|_| tx.kind == Operation::Rollback && tx.outcome == Some(Outcome::Succeeded))?;
+fn rollback_commit(ctx: &Context, target: &Name, deployment: &Transaction) -> Option<String> {
+    let release = deployment
+        .release()
+        .filter(|_| deployment.kind == Operation::Rollback && deployment.outcome == Some(Outcome::Succeeded))?;
     Some(format!(
         "          rolled back to commit {}\n",
         ctx.release_store.get(target, &release.id()).ok()?.commit().revision
@@ -264,37 +271,40 @@ pub(super) fn describe_phase(phase: Phase) -> &'static str {
     }
 }
 
-/// Describes the outcome of a transaction. The text follows its ID.
-pub(super) fn describe_outcome(tx: &Transaction) -> String {
-    let description = match (tx.kind, tx.took_over_at()) {
+/// Describes the outcome of a deployment. The text follows its ID.
+pub(super) fn describe_outcome(deployment: &Transaction) -> String {
+    let description = match (deployment.kind, deployment.took_over_at()) {
         (Operation::Down, _) => "`idunn status` shows whether the service is still running",
         (Operation::Remove, _) => "the removal may be partial",
         (_, None) => "the running release was not changed",
-        _ if tx.may_have_written() => "the candidate held the write lease, and its writes were not undone",
+        _ if deployment.may_have_written() => "the candidate held the write lease, and its writes were not undone",
         _ => "the previous state was restored",
     };
-    match &tx.outcome {
-        Some(Outcome::Succeeded) if tx.kind == Operation::Down => "is complete: the service is down".to_owned(),
-        Some(Outcome::Succeeded) if tx.kind == Operation::Remove => "is complete: the target is removed".to_owned(),
+    match &deployment.outcome {
+        Some(Outcome::Succeeded) if deployment.kind == Operation::Down => "is complete: the service is down".to_owned(),
+        Some(Outcome::Succeeded) if deployment.kind == Operation::Remove => {
+            "is complete: the target is removed".to_owned()
+        }
         Some(Outcome::Succeeded) => "is admitted".to_owned(),
-        Some(Outcome::Unchanged) if tx.kind == Operation::Down => {
+        Some(Outcome::Unchanged) if deployment.kind == Operation::Down => {
             "changed nothing: the service was already down".to_owned()
         }
         Some(Outcome::Unchanged) => {
             "changed nothing: the release is up to date (`--again` forces a deployment)".to_owned()
         }
         Some(Outcome::FailedBeforeFencing(failure) | Outcome::FailedAfterFencing(failure)) => {
-            format!("failed: {failure}\n          {description}{}", log_hint(tx, failure))
+            format!("failed: {failure}\n          {description}{}", log_hint(deployment, failure))
         }
         None => "is in progress".to_owned(),
     }
 }
 
 /// Suggests the log that explains a failure.
-fn log_hint(tx: &Transaction, failure: &Failure) -> String {
-    let target = target_of(&tx.id).map(|target| target.to_string()).unwrap_or_default();
+fn log_hint(deployment: &Transaction, failure: &Failure) -> String {
+    let target = target_of(&deployment.id).map(|target| target.to_string()).unwrap_or_default();
     match failure {
         Failure::Build(_) | Failure::Migration(_) => format!("; see `idunn logs {target} --build`"),
+        // `Unproven` is a timeout during which the new process failed its checks.
         Failure::Exited(_) | Failure::Unhealthy | Failure::Deadline(_) | Failure::Unproven(..) => {
             format!("; see `idunn logs {target}`")
         }
@@ -302,12 +312,16 @@ fn log_hint(tx: &Transaction, failure: &Failure) -> String {
     }
 }
 
-/// Summarizes a target's transactions for the status table.
+/// Summarizes a target's deployments and restarts for the status table.
 pub(super) fn summary(state: &TargetState) -> String {
     let mut parts: Vec<String> = state
         .transactions()
-        .map(|tx| {
-            format!("{} {}", tx.id, if tx.phase == Phase::Complete { "is draining" } else { describe_phase(tx.phase) })
+        .map(|deployment| {
+            format!(
+                "{} {}",
+                deployment.id,
+                if deployment.phase == Phase::Complete { "is draining" } else { describe_phase(deployment.phase) }
+            )
         })
         .collect();
     if !state.queue.is_empty() {

@@ -105,6 +105,7 @@ pub(super) fn init(ctx: &Context, root: &Path, options: &Init) -> Result<u8> {
         report += &create_file(&path, &format!("target = {}\n", toml_string(target)))?;
     }
     print(&report)?;
+    // Report anything that the recipe requests and the generated binding does not grant.
     if let Err(problems) = admit(&recipe, &binding) {
         print(&format!("Complete the binding before you deploy:\n{problems}\n"))?;
     }
@@ -134,6 +135,7 @@ fn next_steps(recipe: &Recipe, binding: &Binding) -> String {
     )
 }
 
+/// Warns if the unprivileged build user cannot reach `path`.
 fn warn_if_private(path: &Path) {
     let is_private = |path: &&Path| path.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 == 0);
     if let Some(private_ancestor) = path.ancestors().find(is_private).filter(|_| crate::system::command::is_root()) {
@@ -145,6 +147,7 @@ fn warn_if_private(path: &Path) {
     }
 }
 
+/// Derives the name of the service or site (the target) from the directory's name.
 fn default_target(worktree: &Path) -> Result<Name> {
     let directory = worktree.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     parse_name(directory.replace(|character: char| !character.is_ascii_alphanumeric(), "-").trim_matches('-'))

@@ -154,6 +154,7 @@ impl ServiceCursor {
 
 /// Returns the target's current instances, newest first.
 fn current_instances(state: &TargetState) -> impl Iterator<Item = Digest> {
+    // A deployment or restart (a transaction) can have a process only once it has been assigned a port.
     let started = state.transactions().filter(|tx| tx.port_index().is_some()).map(|tx| tx.instance);
     started.chain(state.current().map(|current| current.backend().instance))
 }

@@ -124,11 +124,13 @@ fn fetch_interfaces(ctx: &Context, targets: &[&Name]) -> Result<Vec<Result<Targe
         let timeout = Duration::from_secs(binding.repository.timeout_seconds.into());
         let (commit, recipe) =
             sources.select(target, &binding.repository, &Deadline::new(timeout, CancelToken::default()))?;
+        // `admit_commit` parses the recipe and checks it against the operator's configuration (the binding).
         Ok(interfaces_of(&admit_commit(&commit.revision, &recipe, binding)?))
     });
     Ok(fetched)
 }
 
+/// Extracts the capabilities and dependencies from a target's validated configuration.
 fn interfaces_of(plan: &Plan) -> TargetInterfaces {
     TargetInterfaces {
         target: plan.target().clone(),
@@ -139,7 +141,11 @@ fn interfaces_of(plan: &Plan) -> TargetInterfaces {
 
 /// Returns the ID of the target's latest unfinished request, if that is a deployment.
 fn pending_deployment(state: &TargetState) -> Option<Name> {
-    let in_progress = state.deployment.iter().filter(|tx| tx.phase.is_advancing()).map(|tx| (tx.kind, &tx.id));
+    let in_progress = state
+        .deployment
+        .iter()
+        .filter(|deployment| deployment.phase.is_advancing())
+        .map(|deployment| (deployment.kind, &deployment.id));
     let (kind, id) = in_progress.chain(state.queue.iter().map(|queued| (queued.kind, &queued.id))).last()?;
     matches!(kind, Operation::Deploy | Operation::Redeploy).then(|| id.clone())
 }

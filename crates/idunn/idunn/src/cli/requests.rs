@@ -87,13 +87,16 @@ pub(super) fn request_change(kind: Operation, ctx: &Context, options: &Change) -
 /// The suggested command depends on whether the new process has begun to take over, and whether it was already allowed
 /// to write data.
 fn check_idle(state: &TargetState) -> Result<()> {
-    let command = match (state.deployment.as_ref().filter(|tx| tx.phase.is_advancing()), state.queue.first()) {
-        (Some(tx), _) if tx.may_have_written() => format!("expire {} --accept-writes", tx.id),
-        (Some(tx), _) if tx.has_taken_over() => format!("expire {}", tx.id),
-        (Some(tx), _) => format!("cancel {}", tx.id),
-        (None, Some(request)) => format!("cancel {}", request.id),
-        (None, None) => return Ok(()),
-    };
+    let command =
+        match (state.deployment.as_ref().filter(|deployment| deployment.phase.is_advancing()), state.queue.first()) {
+            (Some(deployment), _) if deployment.may_have_written() => {
+                format!("expire {} --accept-writes", deployment.id)
+            }
+            (Some(deployment), _) if deployment.has_taken_over() => format!("expire {}", deployment.id),
+            (Some(deployment), _) => format!("cancel {}", deployment.id),
+            (None, Some(request)) => format!("cancel {}", request.id),
+            (None, None) => return Ok(()),
+        };
     Err(CommandError::Other(format!(
         "{} has an unfinished deployment: `idunn {command}` abandons it and keeps the release before it",
         state.target
@@ -118,7 +121,11 @@ pub(super) fn cancel(ctx: &Context, options: &DeploymentSelector) -> Result<u8> 
     print(&format!("{id} is cancelled\n"))?;
     let state = target_of(&id).and_then(|target| ctx.state_store.target(&target).ok()?);
     for state in state.iter().filter(|state| state.target.as_str() == options.deployment) {
-        let running = state.deployment.iter().filter(|tx| tx.phase.is_advancing()).map(|tx| &tx.id);
+        let running = state
+            .deployment
+            .iter()
+            .filter(|deployment| deployment.phase.is_advancing())
+            .map(|deployment| &deployment.id);
         for other in running.chain(state.queue.iter().map(|request| &request.id)) {
             print(&format!("{other} is still pending: `idunn cancel {other}` cancels it\n"))?;
         }
@@ -128,8 +135,10 @@ pub(super) fn cancel(ctx: &Context, options: &DeploymentSelector) -> Result<u8> 
 
 /// Abandons a deployment, even one that is too far along to be cancelled.
 pub(super) fn expire(ctx: &Context, options: &Expire) -> Result<u8> {
+    let selector = &options.order;
     let (id, requested_by) =
-        (resolve_deployment_id(ctx, &options.order.deployment)?, requester(options.order.requested_by.as_deref()));
+        (resolve_deployment_id(ctx, &selector.deployment)?, requester(selector.requested_by.as_deref()));
+    // Whether to restore the old release even if the new one may have written data.
     let writes = if options.accept_writes { Writes::Accept } else { Writes::Refuse };
     update_state_of_request(ctx, &id, |state| Ok(state.expire(&id, &requested_by, writes, now()?)?))?;
     print(&format!("{id} is abandoned; `idunn status` shows the recovery\n"))?;
@@ -140,7 +149,8 @@ pub(super) fn expire(ctx: &Context, options: &Expire) -> Result<u8> {
 fn resolve_deployment_id(ctx: &Context, text: &str) -> Result<Name> {
     let name = parse_name(text)?;
     let Some(state) = ctx.state_store.target(&name)? else { return Ok(name) };
-    let running = state.deployment.filter(|tx| tx.phase != Phase::Complete).map(|tx| tx.id);
+    let running =
+        state.deployment.filter(|deployment| deployment.phase != Phase::Complete).map(|deployment| deployment.id);
     Ok(running.or_else(|| state.queue.first().map(|request| request.id.clone())).unwrap_or(name))
 }
 

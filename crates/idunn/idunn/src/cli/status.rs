@@ -43,8 +43,9 @@ struct HostStatus<'a> {
     #[serde(rename = "no_room")]
     disk_error: Option<String>,
     targets: Vec<TargetStatus<'a>>,
+    /// The errors of target records that cannot be decoded.
     unreadable: Vec<String>,
-    /// Probe results, for `--incarnations` or a single target.
+    /// The probe result of each process. Present for a single target, or if `--incarnations` asks for all processes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "incarnations")]
     instance_statuses: Option<Vec<InstanceStatus>>,
@@ -84,6 +85,7 @@ pub(super) fn print_status(ctx: &Context, target: Option<&str>, show_instances: 
         write_table(targets, &mut text)?;
     }
     if let Some(statuses) = instance_statuses.filter(|statuses| show_instances || !statuses.is_empty()) {
+        // Append each process's readiness, formatted as text by the service discovery module (`odin`).
         text += &odin::catalogue(&statuses, false);
     }
     for item in &unreadable {
@@ -231,6 +233,7 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
     if let Some(current) = state.current() {
         write_field("process", current.backend().instance.to_string());
     }
+    // The one process that may write the service's data, and the sequence number of that permission.
     if let Some(grant) = state.lease.grant() {
         write_field("writes", format!("{} (lease {})", grant.instance, grant.epoch));
     }

@@ -153,6 +153,7 @@ impl Validator {
         self.problems.push(Problem::of_file(path, message));
     }
 
+    /// Runs the checks that involve several files, and builds the report.
     fn finish(mut self) -> Report {
         let bindings: Vec<&Document<Binding>> = self.bindings.iter().collect();
         if let Err(Problems(problems)) = check_together(&bindings) {

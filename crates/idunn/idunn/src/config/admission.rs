@@ -21,7 +21,7 @@ use std::fmt::Display;
 pub(crate) const IDENTITY_BUNDLE_ENV: &str = "GAMECULT_IDUNN_RUNTIME_BUNDLE";
 /// The variable with the address on which a routed service listens.
 pub(crate) const LISTEN_ADDRESS_ENV: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
-/// The variable with the path of the write lease.
+/// The variable with the path of the write lease, the file that names the one process that may write data.
 pub(crate) const WRITE_LEASE_ENV: &str = "GAMECULT_IDUNN_PROCESS_WRITE_LEASE";
 
 /// Checks a recipe against a binding and combines them into a plan.
@@ -37,7 +37,7 @@ pub fn admit(recipe: &Document<Recipe>, binding: &Document<Binding>) -> Result<P
     if problems.is_empty() { Ok(Plan::new(recipe.clone(), binding.clone())) } else { Err(Problems(problems)) }
 }
 
-/// Parses and admits the recipe of a commit.
+/// Parses the recipe of a commit and checks it against the binding.
 ///
 /// # Errors
 /// Fails like [`admit`], or if the recipe is invalid.
@@ -94,6 +94,7 @@ impl Comparison<'_> {
         self.compare_external_dependencies();
     }
 
+    /// Compares the dependencies on services that Idunn does not run.
     fn compare_external_dependencies(&mut self) {
         let (recipe, binding) = (self.recipe, self.binding);
         let requested = recipe.dependencies.iter().filter(|item| item.kind == DependencyKind::ExternalOperatorBinding);
@@ -258,6 +259,7 @@ impl Comparison<'_> {
         }
     }
 
+    /// Checks the variables of a `[program]`: an ordinary program that runs under Idunn's supervisor process.
     fn compare_program(&mut self) {
         let Some(program) = &self.recipe.program else { return };
         let workload = &self.binding.workload;
@@ -321,6 +323,7 @@ impl Comparison<'_> {
         );
     }
 
+    /// Checks that the host file that `carry` copies into a static site does not replace an artifact.
     fn compare_static(&mut self) {
         let Some(carry) = &self.binding.workload.carry else { return };
         let name_is_taken = self.recipe.artifacts.iter().any(|artifact| artifact.destination == carry.destination);

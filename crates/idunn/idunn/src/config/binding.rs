@@ -7,6 +7,8 @@
 //! The field names are the TOML keys, and the doc comments become the descriptions in `schemas/binding.json`. In them,
 //! a *presence response* is a process's signed reply to a health probe, the *trust anchor* is the public key that
 //! verifies it, and a *brake* is a file that pauses deployments or restarts.
+//!
+//! Build sandboxes are called *runners*. Files that end in `.cc` are Idunn's binary record files.
 
 mod paths;
 mod rules;

@@ -3,7 +3,8 @@
 //!
 //! A recipe only makes requests. The binding, which is the operator's configuration file on the host, must grant them,
 //! and defines the runners (build sandboxes). The write lease lets one process at a time write the service's state.
-//! Presence requests are Idunn's health probes. A new process is promoted when it takes over from the old one.
+//! Presence requests are Idunn's health probes. A new process is promoted when it takes over from the old one. A slot
+//! is one file or directory of the service's data, and CultCache is Idunn's own record file format.
 
 mod program;
 mod rules;

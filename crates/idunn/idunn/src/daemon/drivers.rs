@@ -2,7 +2,7 @@
 //! opened on first use.
 //!
 //! A workload driver runs processes, directly or through systemd. A route driver forwards client traffic to them,
-//! through nginx or the built-in proxy. `keeper` is the path of the helper executable `idunn-keeper`.
+//! through nginx or the built-in proxy. `helper_path` is the path of the helper executable `idunn-keeper`.
 
 use super::shared::BoxError;
 use crate::config::binding::{Binding, RouteDriver, WorkloadDriver};
@@ -39,7 +39,7 @@ pub struct NginxOptions {
 /// A cache of open drivers.
 pub struct Drivers {
     paths: Paths,
-    keeper: PathBuf,
+    helper_path: PathBuf,
     nginx: NginxOptions,
     /// Keyed by systemd unit prefix. The process driver has the empty key.
     workloads: Mutex<BTreeMap<String, Arc<dyn Workload>>>,
@@ -48,10 +48,10 @@ pub struct Drivers {
 }
 
 impl Drivers {
-    /// Creates an empty cache. The drivers store their files under `paths` and start helpers with `keeper`.
+    /// Creates an empty cache. The drivers store their files under `paths` and start helpers with `helper_path`.
     #[must_use]
-    pub fn new(paths: Paths, keeper: PathBuf, nginx: NginxOptions) -> Self {
-        Self { paths, keeper, nginx, workloads: Mutex::default(), routes: Mutex::default() }
+    pub fn new(paths: Paths, helper_path: PathBuf, nginx: NginxOptions) -> Self {
+        Self { paths, helper_path, nginx, workloads: Mutex::default(), routes: Mutex::default() }
     }
 
     /// Returns the workload driver of a binding.
@@ -73,7 +73,7 @@ impl Drivers {
         } else {
             Arc::new(process::ProcessDriver::open(process::Options::new(
                 self.paths.state.join("processes"),
-                &self.keeper,
+                &self.helper_path,
             ))?)
         };
         open_drivers.insert(key, driver.clone());
@@ -133,7 +133,7 @@ impl Drivers {
             None => Arc::new(L4ProxyDriver::open(l4::Options::new(
                 protocol,
                 self.paths.runtime.join(directory),
-                &self.keeper,
+                &self.helper_path,
             ))?),
             Some((nginx_kind, fragment_dir)) => {
                 let state_dir =

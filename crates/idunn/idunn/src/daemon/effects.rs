@@ -52,6 +52,7 @@ impl Daemon {
     /// Performs one effect.
     pub(super) fn perform(&self, state: &TargetState, effect: &Effect) -> Result<EffectOutput, BoxError> {
         match effect {
+            // Send a health probe, directly or through the proxy.
             Effect::Challenge { member: backend, via } => {
                 return Ok(EffectOutput::Probe(self.probe(state, *backend, *via)?));
             }
@@ -90,10 +91,12 @@ impl Daemon {
                     driver.withdraw(&id)?;
                 }
             }
+            // Publish a static site by switching its symlink.
             Effect::Flip(release) => {
                 let built = self.release_store.get(&state.target, release)?;
                 symlink_switch(&built).apply()?;
             }
+            // Update the list of processes for service discovery.
             Effect::Publish(entries) => self.publish(state, entries)?,
         }
         Ok(EffectOutput::Nothing)
@@ -129,7 +132,7 @@ impl Daemon {
 
     /// Starts the build of a deployment. Checks the host first, so that missing resources fail before a long build.
     fn start_build(&self, state: &TargetState, id: &Name) -> Result<(), BoxError> {
-        if state.deployment.as_ref().is_some_and(|tx| tx.kind == Operation::Rollback) {
+        if state.deployment.as_ref().is_some_and(|deployment| deployment.kind == Operation::Rollback) {
             return Ok(match self.rollback_release(state) {
                 Ok(built) => self.builds.reuse(id, &built),
                 Err(error) => self.builds.mark_failed(id, runtime::error_chain(&*error)),
@@ -145,8 +148,8 @@ impl Daemon {
         if !fatal.is_empty() {
             return Ok(self.builds.mark_failed(id, format!("this host is not ready for it: {}", fatal.join("; ")))?);
         }
-        let force =
-            state.deployment.as_ref().is_some_and(|tx| tx.kind == Operation::Redeploy) || self.secrets_changed(state);
+        let force = state.deployment.as_ref().is_some_and(|deployment| deployment.kind == Operation::Redeploy)
+            || self.secrets_changed(state);
         let current = state.current_release();
         // If the current release's record is unreadable, build a new release.
         let current = current.and_then(|release| self.release_store.get(&state.target, &release.id()).ok());
@@ -156,6 +159,7 @@ impl Daemon {
     fn install(&self, state: &TargetState, release: &Digest) -> Result<(), BoxError> {
         let built = self.release_store.get(&state.target, release)?;
         let releases = crate::release::InstalledReleases::open(built.plan.binding().release_root().as_path())?;
+        // `manifest.transaction` is the ID of the deployment that built the release.
         Ok(releases.install(release, &self.builds.release_dir(&built.manifest.transaction))?)
     }
 
@@ -169,11 +173,12 @@ impl Daemon {
         if binding.workload.previous_state_root.is_some() {
             StagingDir::clear(binding.state_root().as_path())?;
         }
+        // The trust anchor is the service's long-term public key.
         let anchor = read_trust_anchor(binding.trust_anchor().as_path())?;
         let spec = instance::process_spec(&built, backend.port_index(), anchor.signer);
         // No earlier attempt started the process, so its instance key can be replaced.
-        let seed = new_seed()?;
-        let key = SigningKey::from_seed(Role::Instance, &seed).public_key();
+        let instance_key_seed = new_seed()?;
+        let key = SigningKey::from_seed(Role::Instance, &instance_key_seed).public_key();
         let certificate = InstanceCertificate::issue(&spec, backend.instance, key, unix_millis(), &self.signing_key);
         let bundle = self.options.paths.instance(&state.target, &backend.instance);
         self.write_bundle(&bundle, &IdentityBundle::new(spec, certificate))?;
@@ -187,8 +192,11 @@ impl Daemon {
         }
         let releases = crate::release::InstalledReleases::open(binding.release_root().as_path())?;
         let release = releases.path(release);
-        let config = InstanceConfig { member: backend, bundle: &bundle, release, activation_key: seed, secrets };
+        let config =
+            InstanceConfig { member: backend, bundle: &bundle, release, activation_key: instance_key_seed, secrets };
         let mut launch = instance::launch(&built, config)?;
+        // An ordinary program runs under a supervisor, which is part of the helper executable `keeper`. Its settings
+        // depend on the deployment or restart (the transaction) that starts it.
         let transaction = state.transactions().find(|tx| tx.instance == backend.instance);
         supervisor::wrap(&mut launch, &built.plan, transaction, &self.options.keeper, &bundle)?;
         let options = StartOptions {
@@ -295,7 +303,8 @@ impl Daemon {
         }
     }
 
-    /// Sends a health probe. A missing or invalid response is a result, not an error.
+    /// Sends a health probe. The response is a signed health report, which messages call a "presence". A missing or
+    /// invalid response is a result, not an error.
     fn probe(&self, state: &TargetState, backend: Backend, via: Via) -> Result<ProbeResult, BoxError> {
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &backend.instance))?;
         let built = self.release_store.get(&state.target, &bundle.spec().release)?;

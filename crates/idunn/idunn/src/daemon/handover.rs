@@ -35,6 +35,7 @@ impl AwaitedEvent {
         if observed.lease.as_ref().is_some_and(|lease| *lease.value() == WriteLease::Locked) {
             return Some((Self::LeaseUnlocked, state.lease.since));
         }
+        // Check the last health probe of each unfinished deployment or restart.
         state.transactions().find_map(|tx| {
             let probe = observed.probe_results().iter().find(|probe| probe.value().instance == tx.instance)?;
             match (tx.phase, probe.value().response()) {
@@ -106,6 +107,7 @@ impl Daemon {
             return Ok(None);
         };
         if built.plan.enforces_lease() {
+            // `keeper` is the helper executable that enters the process's mount namespace.
             access::remount(&self.options.keeper, process.id, binding.state_root().as_path(), access)?;
         }
         Ok(Some(process))

@@ -23,7 +23,7 @@ pub struct LiveStatus {
 /// A condition that a target is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiting {
-    /// The description.
+    /// A description of the condition, for the operator.
     pub what: String,
     /// A command that may resolve it.
     pub command: Option<String>,

@@ -1,4 +1,5 @@
 //! The daemon's HTTP endpoints: health, metrics and the catalogue, which lists each running release and its readiness.
+//! The service discovery module, `odin`, produces the catalogue.
 //!
 //! Gauges are labelled by target (a service or site). In metric names, "admitted" means deployed. The counters track
 //! the reconcile loops: an observation reads a target's actual state, and an effect is an action such as starting a

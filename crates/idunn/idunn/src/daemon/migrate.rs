@@ -41,11 +41,15 @@ struct MigrationJob<'a> {
 
 impl Daemon {
     /// Returns the status of the candidate's migration.
-    pub(super) fn migration_status(&self, state: &TargetState, tx: &Transaction) -> Result<Migration, BoxError> {
-        match self.data_transition(state, tx)? {
+    pub(super) fn migration_status(
+        &self,
+        state: &TargetState,
+        deployment: &Transaction,
+    ) -> Result<Migration, BoxError> {
+        match self.data_transition(state, deployment)? {
             Err(reason) => Ok(Migration::Failed(reason)),
             Ok(DataTransition::Keeps) => Ok(Migration::Done),
-            Ok(DataTransition::Migrates) => match fs::read_to_string(self.result_path(state, &tx.instance)) {
+            Ok(DataTransition::Migrates) => match fs::read_to_string(self.result_path(state, &deployment.instance)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Migration::Pending),
                 Ok(reason) if reason.is_empty() => Ok(Migration::Done),
                 result => Ok(Migration::Failed(result?)),
@@ -54,17 +58,17 @@ impl Daemon {
     }
 
     /// Whether the candidate uses a migrated copy of the current release's state.
-    pub(super) fn migrates(&self, state: &TargetState, tx: &Transaction) -> Result<bool, BoxError> {
-        Ok(self.data_transition(state, tx)? == Ok(DataTransition::Migrates))
+    pub(super) fn migrates(&self, state: &TargetState, deployment: &Transaction) -> Result<bool, BoxError> {
+        Ok(self.data_transition(state, deployment)? == Ok(DataTransition::Migrates))
     }
 
     /// Determines whether the candidate keeps or migrates the state. The inner error means that it can do neither.
     fn data_transition(
         &self,
         state: &TargetState,
-        tx: &Transaction,
+        deployment: &Transaction,
     ) -> Result<Result<DataTransition, String>, BoxError> {
-        let Some(release) = tx.release() else { return Ok(Ok(DataTransition::Keeps)) };
+        let Some(release) = deployment.release() else { return Ok(Ok(DataTransition::Keeps)) };
         let previous = state
             .current()
             .map(|current| self.release_store.get(&state.target, &current.release().id()))
@@ -125,6 +129,7 @@ impl Daemon {
                     }
                     let mut launch = instance::migration(job.built, job.instance, release, job.staging.path())?;
                     if job.built.plan.recipe().program.is_some() {
+                        // Run the script through the helper executable, which makes it the owner of its output.
                         launcher::wrap(&mut launch, &self.options.keeper, &job.staging.path())?;
                     }
                     match job.driver.start(&launch) {
@@ -193,10 +198,10 @@ impl Daemon {
 
     /// Appends a migration's output to the build log.
     fn log_migration(&self, state: &TargetState, output: &[u8]) {
-        let Some(tx) = &state.deployment else { return };
+        let Some(deployment) = &state.deployment else { return };
         let mut text = b"==> migrating the state\n".to_vec();
         text.extend(output);
-        let log = fs::File::options().append(true).open(self.builds.log(&tx.id));
+        let log = fs::File::options().append(true).open(self.builds.log(&deployment.id));
         if let Err(error) = log.and_then(|mut log| log.write_all(&text)) {
             tracing::warn!(target = %state.target, "cannot save the migration's output: {error}");
         }
@@ -205,11 +210,12 @@ impl Daemon {
     /// Whether the deployment still needs the migration.
     fn migration_is_needed(&self, state: &TargetState, candidate: &Digest) -> Result<bool, BoxError> {
         let current = self.state_store.target(&state.target)?;
-        let tx = current.as_ref().and_then(|current| current.deployment.as_ref());
-        Ok(tx.is_some_and(|tx| tx.instance == *candidate && tx.phase == Phase::Fencing))
+        let deployment = current.as_ref().and_then(|current| current.deployment.as_ref());
+        Ok(deployment.is_some_and(|deployment| deployment.instance == *candidate && deployment.phase == Phase::Fencing))
     }
 
-    /// Adds a generation marker to the current release's state, if an older version of Idunn wrote none.
+    /// Adds the file that records the generation to the current release's data, if an older version of Idunn wrote
+    /// none.
     pub(super) fn ensure_generation_marker(&self, state: &TargetState) -> Result<(), BoxError> {
         let Some(current) = state.current() else { return Ok(()) };
         let built = self.release_store.get(&state.target, &current.release().id())?;

@@ -73,20 +73,21 @@ impl Daemon {
             link: observation.record(revision, "the link", self.observe_symlink(&releases_in_use)),
             releases: observation.record(revision, "releases", self.installed_releases(state, &releases_in_use)),
             workspaces: observation.record(revision, "workspaces", self.target_workspaces(&state.target)),
-            // The service discovery entries, followed by the discovery service's assessment of the new process.
+            // The service discovery entries, followed by the assessment of the new process by Odin, the discovery
+            // service.
             projection: observation.record(revision, "the projection", self.observe_registry(state, &releases_in_use)),
             odin: self.odin_verdict(state).map(|value| Versioned::new(revision, value)),
             ..Observed::default()
         };
         let drained = state.draining().filter(|drained| self.is_drained(state, *drained).unwrap_or_default());
         observed.set_drained_instance(drained.map(|drained| Versioned::new(revision, drained.instance)));
-        if let Some(tx) = &state.deployment {
-            let progress = if tx.release().is_none() { self.build_progress(&tx.id) } else { None };
-            let build = |progress| Build { transaction: tx.id.clone(), progress };
+        if let Some(deployment) = &state.deployment {
+            let progress = if deployment.release().is_none() { self.build_progress(&deployment.id) } else { None };
+            let build = |progress| Build { transaction: deployment.id.clone(), progress };
             observed.build = progress.map(|progress| Versioned::new(revision, build(progress)));
             if let Some(built) =
-                tx.release().and_then(|release| self.release_store.get(&state.target, &release.id()).ok())
-                && !tx.has_taken_over()
+                deployment.release().and_then(|release| self.release_store.get(&state.target, &release.id()).ok())
+                && !deployment.has_taken_over()
             {
                 observed.set_unmet_dependencies(observation.record(
                     revision,
@@ -97,14 +98,22 @@ impl Daemon {
                     .set_deployment_brakes(Some(Versioned::new(revision, brakes::deployment(built.plan.binding()))));
             }
         }
-        if let Some(tx) = state.deployment.as_ref().filter(|tx| tx.phase == Phase::Fencing) {
-            observed.migration = observation.record(revision, "the state", self.migration_status(state, tx));
+        // Data is migrated in the `Fencing` phase, after the old process has lost write access.
+        if let Some(deployment) = state.deployment.as_ref().filter(|deployment| deployment.phase == Phase::Fencing) {
+            observed.migration = observation.record(revision, "the state", self.migration_status(state, deployment));
         }
-        if let Some(tx) = state.deployment.as_ref().filter(|tx| tx.may_have_written() && tx.phase.is_advancing()) {
-            observed.set_writes_to_copy(observation.record(revision, "the state", self.migrates(state, tx)));
+        if let Some(deployment) = state
+            .deployment
+            .as_ref()
+            .filter(|deployment| deployment.may_have_written() && deployment.phase.is_advancing())
+        {
+            observed.set_writes_to_copy(observation.record(revision, "the state", self.migrates(state, deployment)));
         }
-        let current =
-            state.restart.as_ref().and_then(|tx| tx.release()).or(state.current().map(|deployed| deployed.release()));
+        let current = state
+            .restart
+            .as_ref()
+            .and_then(|restart| restart.release())
+            .or(state.current().map(|deployed| deployed.release()));
         if let Some(built) =
             current.and_then(|release| releases_in_use.iter().find(|built| built.release == release.id()))
         {
@@ -118,6 +127,7 @@ impl Daemon {
     fn is_drained(&self, state: &TargetState, backend: Backend) -> Result<bool, BoxError> {
         let built = self.release_of(state, &backend.instance)?;
         let route = self.drivers.route(built.plan.binding())?.zip(instance::route_entry(built.plan.binding(), backend));
+        // `is_left` asks the proxy whether all clients have left the backend.
         Ok(route.is_some_and(|(driver, route_entry)| driver.is_left(&route_entry)))
     }
 
@@ -130,7 +140,7 @@ impl Daemon {
                     processes.push(Process { instance, runs: true });
                 }
                 // The process's identity files exist, but it has not been started yet.
-                workload::Observed::Absent if state.transactions().any(|tx| tx.instance == instance) => {}
+                workload::Observed::Absent if state.transactions().any(|operation| operation.instance == instance) => {}
                 _ => processes.push(Process { instance, runs: false }),
             }
         }
@@ -205,9 +215,11 @@ impl Daemon {
         let mut releases = Vec::new();
         for root in self.release_roots(releases_in_use)? {
             releases.extend(root.list()?);
-            let rollback =
-                state.deployment.as_ref().filter(|tx| tx.kind == Operation::Rollback && tx.phase == Phase::Preparing);
-            if let Some(release_spec) = rollback.and_then(|tx| tx.release()) {
+            let rollback = state
+                .deployment
+                .as_ref()
+                .filter(|deployment| deployment.kind == Operation::Rollback && deployment.phase == Phase::Preparing);
+            if let Some(release_spec) = rollback.and_then(|deployment| deployment.release()) {
                 // Never roll back to a release that was modified on disk.
                 releases.retain(|release| *release != release_spec.id() || root.verify(release).is_ok());
             }
@@ -222,6 +234,7 @@ impl Daemon {
         Ok(releases)
     }
 
+    /// Returns the IDs of the target's deployments that still have a build directory.
     fn target_workspaces(&self, target: &Name) -> Result<Vec<Name>, BoxError> {
         let mut workspaces = self.builds.workspaces()?;
         workspaces.retain(|id| instance::target_of(id).as_ref() == Some(target));
@@ -234,6 +247,7 @@ impl Daemon {
             build::Progress::Unknown => return None,
             build::Progress::Waiting | build::Progress::Running(_) => BuildProgress::Running,
             build::Progress::Failed(reason) => BuildProgress::Failed(reason),
+            // `Sealed` means that the build succeeded.
             build::Progress::Sealed(built) => match instance::release_spec(&built) {
                 Err(reason) => BuildProgress::Failed(reason),
                 Ok(release) => match self.release_store.put(&built) {
@@ -261,6 +275,7 @@ pub(super) fn symlink_switch(built: &BuiltRelease) -> SymlinkSwitch {
         releases: binding.release_root().as_path().to_owned(),
         release: built.release.hex(),
         current: binding.current_link().as_path().to_owned(),
+        // A host-specific file to copy into the release.
         carry: binding.workload.carry.as_ref().map(|carry| Carry {
             source: carry.source.as_path().to_owned(),
             destination: carry.destination.to_string(),

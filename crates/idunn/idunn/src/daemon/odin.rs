@@ -13,11 +13,14 @@ impl Daemon {
     /// Asks Odin about the process that is being deployed. Returns `None` if the deployment is not in a phase that
     /// needs a verdict, the host does not run Odin, or Odin itself is being deployed.
     pub(super) fn odin_verdict(&self, state: &TargetState) -> Option<Verdict> {
-        let tx = state.deployment.as_ref()?;
-        let release = tx.release().filter(|release| release.is_service())?;
+        let deployment = state.deployment.as_ref()?;
+        let release = deployment.release().filter(|release| release.is_service())?;
         // `idunn restart` does not change the dependency graph, so it needs no verdict.
         let is_restart = state.serving().is_some_and(|deployed| deployed.release().id() == release.id());
-        if is_restart || !matches!(tx.phase, Phase::Preparing | Phase::Warming | Phase::Fencing | Phase::AwaitingReady)
+        // A verdict matters from the build until the new process is ready, except while that process is being started
+        // or given write access.
+        if is_restart
+            || !matches!(deployment.phase, Phase::Preparing | Phase::Warming | Phase::Fencing | Phase::AwaitingReady)
         {
             return None;
         }
@@ -26,7 +29,7 @@ impl Daemon {
             Ok(odin) => {
                 let odin = odin.filter(|odin| *odin != state.target)?;
                 match self.odin.report(&self.options.paths, &self.state_store, &odin, &state.target) {
-                    Ok(report) => return Some(report.verdict(&tx.instance)),
+                    Ok(report) => return Some(report.verdict(&deployment.instance)),
                     Err(outage) => (outage.cause, outage.command),
                 }
             }

@@ -34,6 +34,7 @@ struct IndexEntry {
     epoch: Option<u64>,
 }
 
+// The names under which `cultcache`, the record file library, stores this type.
 impl Record for TargetIndex {
     const TYPE: &'static str = "idunn.published_projection";
     const SCHEMA: &'static str = "idunn.published_projection.v1";
@@ -146,6 +147,7 @@ impl Daemon {
         let (spec, certificate) = match IdentityBundle::read(&self.options.paths.instance(&state.target, &instance)) {
             Ok(IdentityBundle { expected: spec, activation: certificate }) => (spec, Some(certificate)),
             Err(_) if !has_started => {
+                // Find the port that the unfinished deployment or restart has assigned to its new process.
                 let candidates = state.transactions().filter_map(idunn_promotion::Transaction::candidate_backend);
                 let backend = candidates.into_iter().find(|backend| backend.instance == instance);
                 let port_index = backend.ok_or("the candidate has no address yet")?.port_index();

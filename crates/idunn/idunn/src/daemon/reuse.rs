@@ -32,8 +32,10 @@ impl Daemon {
         let deployed: Vec<(Operation, Digest)> = history
             .map(|past| past.transaction)
             .chain(state.deployment.clone())
-            .filter(|tx| tx.outcome == Some(Outcome::Succeeded))
-            .filter_map(|tx| Some((tx.kind, tx.release().filter(|release_spec| release_spec.is_service())?.id())))
+            .filter(|deployment| deployment.outcome == Some(Outcome::Succeeded))
+            .filter_map(|deployment| {
+                Some((deployment.kind, deployment.release().filter(|release_spec| release_spec.is_service())?.id()))
+            })
             .collect();
         let was_forced =
             matches!(deployed.iter().find(|(_, release)| release == current), Some((Operation::Redeploy, _)));

@@ -57,6 +57,7 @@ pub(super) struct Daemon {
 impl Daemon {
     pub(super) fn open(options: Options, state_store: StateStore) -> Result<Self, ServeError> {
         let paths = options.paths.clone();
+        // The daemon's own key, which signs a certificate for each process that it starts.
         let signing_key = match SigningKey::open(&paths.identity(), Role::Idunn) {
             Ok(key) => key,
             Err(_) if !paths.identity().exists() => SigningKey::create(&paths.identity(), Role::Idunn)?,
@@ -73,6 +74,7 @@ impl Daemon {
             inputs: input::Inputs {
                 root: root.join("inputs"),
                 maximum_bytes: options.max_input_bytes(),
+                // Use the host's CA certificates.
                 authorities: None,
             },
             cgroups: crate::system::cgroup::Cgroups::open("/sys/fs/cgroup".as_ref(), "idunn-builds").ok(),
@@ -206,6 +208,7 @@ impl Daemon {
 
 /// Returns the IDs of the releases that a state refers to.
 pub(super) fn referenced_ids(state: &TargetState) -> Vec<Digest> {
+    // Transactions are the deployments and restarts in progress.
     let transactions = state.transactions().filter_map(|tx| tx.release());
     let site = state.site.into_iter().flat_map(|site| [Some(site.current()), site.previous()]).flatten();
     let current = state.current().map(|current| current.release());

@@ -170,6 +170,7 @@ impl Reconciler {
         super::failpoints::crash_point("written");
         for tx in new_state.transactions() {
             let previous = old_state.transactions().find(|other| other.id == tx.id);
+            // Log a new failure, whether it came before or after the old process lost write access (fencing).
             let failure = match &tx.outcome {
                 Some(Outcome::FailedBeforeFencing(reason) | Outcome::FailedAfterFencing(reason)) => Some(reason),
                 _ => None,
@@ -191,8 +192,8 @@ impl Reconciler {
     }
 
     fn perform(&mut self, state: &TargetState, effect: Effect, now: Time) {
-        // Show this effect in `idunn status`, unless that would hide something more useful. A new probe would hide the
-        // process's last response, and a queued effect would hide the one that is running.
+        // Show this effect in `idunn status`, unless that would hide something more useful. A new health probe
+        // (`Challenge`) would hide the process's last response, and a queued effect would hide the one that is running.
         let is_queued = self.background.as_ref().is_some_and(|background| background.effect != effect);
         if !is_queued && !matches!(effect, Effect::Challenge { .. }) {
             self.status_writer.update(
@@ -317,6 +318,7 @@ impl Reconciler {
                 (WaitReason::Building, Some(crate::build::Progress::Waiting)) => {
                     "queued behind other builds".to_owned()
                 }
+                // The effect was attempted without an error, but has not taken hold yet.
                 (WaitReason::Tried(effect, None), _) => effect.to_string(),
                 _ => reason.to_string(),
             };

@@ -2,7 +2,7 @@
 //!
 //! `idunn up` uses this to deploy several services (targets), such as a named group (profile). Each declares in its
 //! build instructions (recipe) the capabilities, or named interfaces, that it provides and needs. The capabilities of
-//! targets that are already deployed are available from the start.
+//! targets that are already deployed are available from the start. Messages call those targets "admitted".
 
 use super::providers::{is_required, satisfies};
 use idunn_runtime::{Capability, Dependency, DependencyKind, Name};
@@ -114,6 +114,7 @@ impl TargetInterfaces {
         selected.into_iter().map(|service| service.target.clone()).collect()
     }
 
+    /// Returns the dependencies that affect the order: those that are neither optional nor provided outside Idunn.
     fn required_dependencies(&self) -> impl Iterator<Item = &Dependency> {
         let is_managed = |dependency: &&Dependency| dependency.kind != DependencyKind::ExternalOperatorBinding;
         self.dependencies.iter().filter(|dependency| is_required(dependency)).filter(is_managed)

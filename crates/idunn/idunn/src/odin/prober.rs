@@ -128,11 +128,13 @@ fn certificate_digest(instance: &RegisteredInstance) -> Option<Digest> {
     instance.certificate().as_ref().map(idunn_runtime::InstanceCertificate::digest)
 }
 
+/// Requests a signed health report. To be valid, its sequence number must be greater than `after_sequence`.
 fn probe_process(
     instance: &RegisteredInstance,
     after_sequence: u64,
     connect: &dyn Fn(&RegisteredInstance) -> Result<UnixStream, String>,
 ) -> Result<ProbeResponse, String> {
+    // A fresh nonce, labelled with the name of the discovery service.
     let challenge = Challenge::new("odin", unix_millis()).map_err(|error| error.to_string())?;
     let target = &instance.spec().target;
     let report = match &instance.spec().route {

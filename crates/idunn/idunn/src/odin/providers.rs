@@ -1,7 +1,7 @@
 //! Matches dependencies to providers by interface, never by target name.
 //!
 //! A target is a service. An interface consists of a capability's name, schema and version. Consumers share a provider
-//! unless their dependency is `private`.
+//! unless their dependency is `private`. Messages call a deployed target "admitted".
 
 use idunn_runtime::{Capability, Dependency, DependencyKind, Name};
 use serde::{Serialize, Serializer};

@@ -3,6 +3,9 @@
 //! An instance is *verified* ("present" in the output) once its signed health report matches the spec and certificate
 //! that the daemon published for it. It is *ready* once it is also healthy, its required dependencies are ready, and,
 //! if it writes data, it holds the write lease that allows this.
+//!
+//! The output also calls the certificate an "activation", a health report a "presence", and the instance that is in
+//! service "admitted".
 
 use super::providers::{Offer, UnresolvedReason, is_required, providers};
 use super::types::{
@@ -92,6 +95,7 @@ pub fn offers<'a>(instances: &'a [RegisteredInstance], statuses: &[InstanceStatu
     deployed.map(offer).collect()
 }
 
+/// Returns the ready providers of a dependency. One that Idunn does not run must have passed its health check.
 fn resolve<'a>(
     dependency: &'a Dependency,
     consumer: &Name,
@@ -130,6 +134,7 @@ impl ResolvedDependency {
                 compatibility: dependency.compatibility.clone(),
                 minimum_capacity: dependency.minimum_capacity,
                 startup: dependency.startup,
+                // The reason that there is no provider.
                 lacks: resolution.as_ref().err().cloned(),
                 providers: resolution.unwrap_or_default().into_iter().cloned().collect(),
             }
@@ -209,6 +214,7 @@ impl RegisteredInstance {
 
     /// Verifies a health report and returns the failed checks.
     fn verify(&self, certificate: &InstanceCertificate, response: &ProbeResponse, now: u64) -> Vec<FailedCheck> {
+        // The trust anchor is the service's public key.
         let Some(anchor) = &self.anchor else {
             return vec![failed_check("trust-anchor", "one for its presence", None)];
         };

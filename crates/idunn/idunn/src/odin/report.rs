@@ -41,6 +41,7 @@ pub(super) fn sign(statuses: &[InstanceStatus], path: &str, key: &SigningKey) ->
 }
 
 impl Report {
+    /// Parses a response after checking that the deployed ("admitted") Odin process signed it for this `path`.
     pub(super) fn verify(body: &str, path: &str, key: &PublicKey) -> Result<Self> {
         let (signature, json) = body.split_once('\n').unwrap_or_default();
         let signature = BASE64_STANDARD.decode(signature).unwrap_or_default();
@@ -54,6 +55,7 @@ impl Report {
     /// `Present` if it is running but not ready yet.
     pub(crate) fn verdict(&self, instance: &Digest) -> Verdict {
         let Some(entry) = self.instances.iter().find(|entry| entry.instance.as_ref() == Some(instance)) else {
+            // The projection is the daemon's published list of processes.
             return Verdict::Disputed("Odin does not see the candidate in the projection".to_owned());
         };
         let reasons: Vec<String> =

@@ -3,6 +3,9 @@
 //! A readiness check compares a process's signed health report with the spec and certificate that the daemon registered
 //! for it. The process is *verified* if its identity matches, and *ready* if no check fails. The *lease* is the
 //! exclusive right to write a service's data.
+//!
+//! In field names and check codes, `expected` is the spec, `activation` is the certificate, and `presence` is the
+//! health report.
 
 use super::*;
 use idunn_runtime::{
@@ -49,6 +52,7 @@ fn dependency_on(kind: DependencyKind, label: &str) -> Dependency {
         minimum_capacity: 2,
         startup: Startup::BeforePromotion,
         provider: (kind == DependencyKind::ExternalOperatorBinding).then(|| name("elsewhere")),
+        // Optional details of the selected provider, which these tests do not need.
         provider_authority: None,
         provider_expected: None,
         provider_endpoint: None,
@@ -61,6 +65,7 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
     let spec = ProcessSpec {
         target: name(target),
         plan: Digest::of("plan"),
+        // The ID of this combination of release and configuration.
         incarnation: Digest::of("incarnation"),
         release: Digest::of("release"),
         source_repository: String::new(),
@@ -70,6 +75,7 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
         signer: service_key().id(),
         health_contract: name("health"),
         artifact: Digest::of("artifact"),
+        // The service stores no data, so it has no data format.
         state_generation: None,
         state_contract: None,
         needs_write_lease: false,
@@ -92,7 +98,9 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
             &daemon_key(),
         )),
         lease: None,
+        // The service's public key.
         anchor: Some(TrustAnchor::for_service(name(target), runtime, service_key().public_key(), NOW)),
+        // The process is in service and has no external providers.
         admitted: true,
         outside: BTreeMap::new(),
         expected: spec,
@@ -186,6 +194,7 @@ fn rejects_replayed_and_stale_responses() {
         // A restarted daemon has no sequence history, so it accepts any number.
         (&ledger, 0, NOW, &[]),
         (&ledger, 7, NOW, &["sequence"]),
+        // A report expires after 30 seconds.
         (&ledger, 0, NOW + 30_001, &["observed-at"]),
         (&restarted, 0, NOW, &["activation", "instance-id"]),
     ] {
@@ -433,13 +442,13 @@ fn reports_dependency_cycles() {
 #[test]
 fn skips_redundant_shared_providers() {
     use DependencyKind::{Private, Required, SharedInfrastructure};
-    let odin = |target| interfaces(target, &["discovery"], &[]);
+    let provider = |target| interfaces(target, &["discovery"], &[]);
     let order = |kind, deployed: &[TargetInterfaces]| {
-        order(&[interfaces("app", &[], &[(kind, "discovery")]), odin("odin-2")], deployed).unwrap()
+        order(&[interfaces("app", &[], &[(kind, "discovery")]), provider("odin-2")], deployed).unwrap()
     };
     let redundant = [(name("odin-2"), name("odin"))];
-    assert_eq!(order(SharedInfrastructure, &[odin("odin")]).redundant_providers(), redundant);
+    assert_eq!(order(SharedInfrastructure, &[provider("odin")]).redundant_providers(), redundant);
     assert_eq!(order(SharedInfrastructure, &[]).redundant_providers(), []);
-    assert_eq!(order(Required, &[odin("odin")]).redundant_providers(), []);
-    assert_eq!(order(Private, &[odin("odin")]).redundant_providers(), []);
+    assert_eq!(order(Required, &[provider("odin")]).redundant_providers(), []);
+    assert_eq!(order(Private, &[provider("odin")]).redundant_providers(), []);
 }

@@ -62,7 +62,7 @@ pub struct Observations {
 pub struct InstanceStatus {
     /// The target.
     pub target: Name,
-    /// The digest of the expected identity, which distinguishes the instances of a target.
+    /// The digest of the instance's `ProcessSpec`, which distinguishes the instances of a target.
     pub expected: Digest,
     /// Its release.
     pub release: Digest,

@@ -2,7 +2,7 @@
 //! unprivileged user who may pause one target's deployments).
 //!
 //! A target is a service or static site, and its binding is the operator's configuration file. A brake is a file that
-//! pauses deployments or, for the lifecycle brake, automatic restarts.
+//! pauses deployments or, for the lifecycle brake, automatic restarts. Odin is the service discovery server.
 
 use super::{Requirement, RequirementStatus, drivers, identity, removal, requirements};
 use crate::cli::arguments::DriverOptions;
@@ -397,6 +397,7 @@ fn request_removal(state_store: &StateStore, target: &Name) -> Result<()> {
     let request = Request { id: id.clone(), kind: Operation::Remove, by: accounts::caller(), at: submitted_at };
     let submitted = state_store.change::<Box<dyn Error>>(target, |state| {
         let state = state.ok_or("its record has just been removed")?;
+        // A queue limit of 1 rejects the removal if another request is waiting.
         Ok(state.submit(request.clone(), 1)?)
     })?;
     let deadline = Instant::now() + REMOVAL_TIMEOUT;

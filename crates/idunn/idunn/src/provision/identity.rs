@@ -1,4 +1,7 @@
 //! Checks and creates a service's signing key and its trust anchor (the public key with which Idunn verifies it).
+//!
+//! Both are stored in record files of the `cultcache` library. Their paths come from the binding, the operator's
+//! configuration of the service.
 
 use super::RequirementStatus;
 use crate::config::binding::{Binding, SERVICE_KEY_ENV};
@@ -13,7 +16,9 @@ use std::path::Path;
 pub(super) struct Identity {
     pub(super) key: AbsolutePath,
     pub(super) anchor: AbsolutePath,
+    /// The service's name.
     target: Name,
+    /// The service's ID across hosts, which defaults to its name.
     runtime: Name,
     /// The key ID that the operator's configuration (binding) requires, if any.
     expected_key_id: Option<String>,
@@ -79,8 +84,8 @@ impl Identity {
         write_anchor(self.anchor.as_path(), &self.anchor_for(key.public_key(), unix_millis()))
     }
 
-    fn anchor_for(&self, key: PublicKey, bound_at: u64) -> TrustAnchor {
-        TrustAnchor::for_service(self.target.clone(), self.runtime.clone(), key, bound_at)
+    fn anchor_for(&self, key: PublicKey, created_at: u64) -> TrustAnchor {
+        TrustAnchor::for_service(self.target.clone(), self.runtime.clone(), key, created_at)
     }
 }
 

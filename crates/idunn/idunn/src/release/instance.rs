@@ -2,7 +2,8 @@
 //! must report, and its command line and sandbox.
 //!
 //! The inputs are the release's recipe (from the repository) and binding (the operator's configuration), which together
-//! form its plan. Each process listens on one port of the binding's private port range.
+//! form its plan. Each process listens on one port of the binding's private port range. An instance is one start of
+//! that process, and a target is the service or site.
 
 #[cfg(test)]
 mod tests;
@@ -53,21 +54,28 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
     let seconds = |seconds: u32| Duration::from_secs(seconds.into());
     let deadlines = &binding.deadlines;
     Ok(RolloutPolicy {
+        // The kind of target.
         product: if is_static_site { TargetType::Site } else { TargetType::Service },
         routed: binding.route.is_some(),
+        // Whether a process needs the write lease, the exclusive right to write the service's data.
         leased: plan.recipe().needs_write_lease(),
         rollout: match (binding.rollout.strategy, binding.rollout.overlap) {
             (Strategy::StopThenStart, _) => Rollout::StopFirst,
             (_, true) => Rollout::Overlap,
+            // Start the new process, then stop the old one or revoke its write access before switching.
             _ => Rollout::Fenced,
         },
+        // The number of private ports.
         slots: port_count.and_then(|ports| u8::try_from(ports).ok()).unwrap_or(u8::MAX),
         retain: u8::try_from(binding.rollout.retain_releases).unwrap_or(u8::MAX),
         deadlines: Deadlines {
             installing: seconds(deadlines.installing),
             starting: seconds(deadlines.starting),
+            // For the new process to answer its first health probe.
             warming: seconds(deadlines.warming),
+            // For the old process to release the write lease.
             letting_go: seconds(deadlines.letting_go),
+            // For revoking write access from all processes.
             fencing: seconds(deadlines.fencing),
             ready: seconds(deadlines.ready),
             routing: seconds(deadlines.routing),
@@ -109,7 +117,8 @@ pub fn route_entry(binding: &Binding, backend: Backend) -> Option<crate::route::
     })
 }
 
-/// Returns the expected identity of the release on a given private port. The result is deterministic.
+/// Returns the spec of the release's process on a given private port. The process's health reports must match it, and
+/// be signed by the key `signer`. The result is deterministic.
 #[must_use]
 pub fn process_spec(built: &BuiltRelease, port_index: u8, signer: IdentityId) -> ProcessSpec {
     let (plan, binding, recipe) = (&built.plan, built.plan.binding(), built.plan.recipe());
@@ -124,21 +133,26 @@ pub fn process_spec(built: &BuiltRelease, port_index: u8, signer: IdentityId) ->
     ProcessSpec {
         target: plan.target().clone(),
         plan: plan.id(),
+        // An ID for this combination of release and configuration.
         incarnation: Digest::of(format!("idunn.incarnation.v1\0{}\0{}", plan.id(), built.release)),
         release: built.release,
         source_repository: binding.repository.origin.to_string(),
         source_revision: built.commit().revision.to_string(),
         recipe: Digest::of(recipe.text()),
+        // The service's name across hosts.
         runtime: binding.runtime_id().clone(),
         signer,
+        // A label that the service must repeat in its health reports.
         health_contract: service.map_or_else(|| plan.target().clone(), |service| service.health.contract.clone()),
         artifact: executable(built).map_or(built.release, |(_, digest)| digest),
+        // The version of the data format, and a digest of the recipe's list of data files.
         state_generation: recipe.state.as_ref().map(|state| state.schema_generation.clone()),
         state_contract: plan.state_contract(),
         needs_write_lease: recipe.needs_write_lease(),
         route: route.map(|((route, id), address)| Route {
             route: id.clone(),
             transport,
+            // The address for clients, and the private address of this process.
             stable_endpoint: route.stable_endpoint.to_string(),
             candidate_endpoint: transport.endpoint(address),
         }),
@@ -191,7 +205,9 @@ fn dependency(binding: &Binding, declared: &recipe::Dependency) -> Dependency {
             DependencyStartup::BeforePromotion => Startup::BeforePromotion,
         },
         provider: external.map(|external| external.provider_id.clone()),
+        // The party that selected the provider.
         provider_authority: external.map(|_| "operator".parse().expect("the literal is a valid name")),
+        // The digest of the provider's `ProcessSpec`. An external provider has none.
         provider_expected: None,
         provider_endpoint: external.map(|external| external.endpoint.to_string()),
     }
@@ -230,7 +246,8 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
     let (plan, binding) = (&built.plan, built.plan.binding());
     let workload = &binding.workload;
     let (name, digest) = executable(built).ok_or("the release has no program to start")?;
-    let (instance, port_index) = (config.member.instance, config.member.port_index());
+    let (backend, instance_key_seed) = (config.member, config.activation_key);
+    let (instance, port_index) = (backend.instance, backend.port_index());
     let mut environment: BTreeMap<String, String> =
         workload.environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     environment.insert(IDENTITY_BUNDLE_ENV.to_owned(), config.bundle.display().to_string());
@@ -247,6 +264,7 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
         environment.insert(WRITE_LEASE_ENV.to_owned(), record.to_string());
         read_only.extend(record.as_path().parent().map(Path::to_owned));
     }
+    // With enforcement, the daemon makes the data writable only when it grants the lease.
     if plan.enforces_lease() {
         read_only.push(binding.state_root().as_path().to_owned());
     } else if plan.recipe().state.is_some() {
@@ -254,7 +272,7 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
     }
     let mut credentials: BTreeMap<String, Secret> =
         config.secrets.into_iter().map(|(name, secret)| (name.to_string(), Secret::new(secret))).collect();
-    credentials.insert(INSTANCE_KEY_ENV.to_owned(), Secret::new(config.activation_key));
+    credentials.insert(INSTANCE_KEY_ENV.to_owned(), Secret::new(instance_key_seed));
     Ok(Launch {
         instance,
         target: plan.target().clone(),

@@ -58,6 +58,7 @@ fn install_and_prune_are_idempotent() {
     let mode = |name: &str| fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode("run"), mode("www/deep/index.html")), (0o555, 0o444));
     assert_eq!(releases.verify(&first).unwrap().transaction.as_str(), "tx-1");
+    // `Unsound` means that the files do not match the release ID.
     assert!(matches!(releases.install(&second, &directory.path().join("tx-1")), Err(ReleaseError::Unsound(_))));
     assert_eq!(releases.list().unwrap(), [first]);
     releases.install(&second, &directory.path().join("tx-2")).unwrap();

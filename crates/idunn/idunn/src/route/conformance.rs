@@ -3,7 +3,7 @@
 //! A driver's tests implement [`Harness`] and call [`run`]. The backends are threads that answer datagrams or HTTP/1.0,
 //! which both TCP and HTTP proxies can forward.
 //!
-//! A route forwards a fixed address to one backend, and a `RouteEntry` is that assignment. `preflight` is a
+//! A route forwards a fixed address (`stable`) to one backend, and a `RouteEntry` is that assignment. `preflight` is a
 //! dry run of `set`, and `withdraw` removes the route.
 
 use super::{Changed, Error, Route, RouteEntry};

@@ -4,7 +4,8 @@
 //! in `/proc` to learn which configuration the workers really use. It tests each fragment before installing it, and
 //! reloads nginx only after a change. Old workers finish their open connections.
 //!
-//! A `RouteEntry` names a route, the fixed address that its clients use, and its current backend.
+//! A `RouteEntry` names a route, the fixed address that its clients use (`stable`), and its current backend.
+//! `preflight` is a dry run of `set`, and `withdraw` removes a route. `Error::Unsettled` tells the caller to retry.
 
 mod fragment;
 mod workers;

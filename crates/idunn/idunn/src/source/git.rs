@@ -217,8 +217,8 @@ impl<'a> Git<'a> {
         self.check_exit(child.into_inner(), "ls-tree")
     }
 
-    /// Returns the commit and name of the release tag with the highest version. A key in the file `signers` must have
-    /// signed the tag.
+    /// Returns the commit and name of the release tag with the highest version. A key in the file `signers` (the
+    /// "release authority") must have signed the tag.
     pub(super) fn signed_release(&self, signers: &Path) -> Result<(Revision, String), SourceError> {
         let newest =
             self.run(["for-each-ref", "--sort=-version:refname", "--count=1", "--format=%(refname)", TAG_REF_PREFIX])?;

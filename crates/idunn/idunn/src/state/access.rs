@@ -1,7 +1,7 @@
 //! Controls a process's access to its state directory: the mount's read-only flag, and the ownership of the files.
 //!
 //! Only the process that holds a service's write lease may write its data. The daemon calls this module when it moves
-//! the lease to a new process. `keeper` is the path of the helper executable `idunn-keeper`.
+//! the lease to a new process. `helper_path` is the path of the helper executable `idunn-keeper`.
 
 use crate::system::command::is_root;
 use crate::system::helper;
@@ -40,9 +40,9 @@ struct Request {
 
 /// Changes the state mount of a running process. This takes a helper, because only a single-threaded process can enter
 /// a mount namespace. The kernel refuses [`Access::ReadOnly`] while a file is open for writing through the mount.
-pub(crate) fn remount(keeper: &Path, process: ProcessId, state_dir: &Path, access: Access) -> io::Result<()> {
+pub(crate) fn remount(helper_path: &Path, process: ProcessId, state_dir: &Path, access: Access) -> io::Result<()> {
     let request = Request { pid: process.pid, start_ticks: process.start_ticks, state: state_dir.to_owned(), access };
-    let output = helper::run(keeper, SUBCOMMAND, serde_json::to_string(&request)?.as_ref(), &[], HELPER_TIMEOUT)?;
+    let output = helper::run(helper_path, SUBCOMMAND, serde_json::to_string(&request)?.as_ref(), &[], HELPER_TIMEOUT)?;
     let cause = match output.as_str() {
         SUCCESS_OUTPUT => return Ok(()),
         "" => "idunn-keeper gave no answer; check that it has the same version as idunn",

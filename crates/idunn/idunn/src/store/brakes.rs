@@ -22,6 +22,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The key of a brake file's only record. `cultcache`, the record file library, stores values by type and key.
 const RECORD_KEY: &str = "stop";
 
 /// The operations that a brake pauses.
@@ -75,7 +76,7 @@ pub fn deployment(binding: &Binding) -> Vec<Brake> {
     std::iter::once(operator).chain(steward).collect()
 }
 
-/// Reads a binding's lifecycle brake.
+/// Reads a binding's lifecycle brake, which pauses automatic restarts.
 #[must_use]
 pub fn lifecycle(binding: &Binding) -> Brake {
     let file = BrakeFile::new(binding.lifecycle_brake().as_path(), Scope::Restart, binding.runtime_id().clone());

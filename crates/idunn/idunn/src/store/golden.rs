@@ -1,4 +1,6 @@
 //! Golden-file checks that detect accidental changes to the encoding of stored records.
+//!
+//! `cultcache` is the library that encodes the records, and a schema is one version of a record type.
 
 use cultcache::Record;
 use std::fmt::{Debug, Write};

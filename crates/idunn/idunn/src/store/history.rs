@@ -26,7 +26,7 @@ impl Record for HistoryEntry {
     const SCHEMA: &'static str = "idunn.past_transaction.v1";
 }
 
-/// The file `history.cc`.
+/// The file `history.cc`, a key-value file of the `cultcache` library.
 #[derive(Debug)]
 pub struct History {
     file: File,

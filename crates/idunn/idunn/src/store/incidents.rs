@@ -38,7 +38,7 @@ impl IncidentRecord {
     fn key(&self) -> String {
         let condition = match &self.incident.condition {
             &Condition::CrashLoop => "continuity-exhausted",
-            Condition::OperatorRequired(transaction) => transaction.as_str(),
+            Condition::OperatorRequired(operation_id) => operation_id.as_str(),
             Condition::Unresponsive => "unresponsive",
         };
         format!("{:020}.{}.{condition}", self.incident.opened.unix_millis, self.target)
@@ -52,8 +52,8 @@ impl IncidentRecord {
             &Condition::CrashLoop => {
                 format!("{target} is in a crash loop; see `idunn logs {target}`")
             }
-            Condition::OperatorRequired(transaction) => {
-                format!("{transaction} is stuck and needs an operator; see `idunn status {target}`")
+            Condition::OperatorRequired(operation_id) => {
+                format!("{operation_id} is stuck and needs an operator; see `idunn status {target}`")
             }
             Condition::Unresponsive => {
                 format!("{target} was unresponsive or unhealthy, and was restarted; see `idunn logs {target}`")
@@ -62,7 +62,7 @@ impl IncidentRecord {
     }
 }
 
-/// The file `incidents.cc`.
+/// The file `incidents.cc`, a key-value file of the `cultcache` library.
 #[derive(Debug)]
 pub struct Incidents {
     file: File,

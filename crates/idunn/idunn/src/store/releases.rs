@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The cache is cleared when it reaches this size.
 const CACHE_CAPACITY: usize = 256;
 
+/// The key of both records in a release's `.cc` file. The `cultcache` library tells them apart by type.
 const RECORD_KEY: &str = "release";
 
 impl Record for BuiltRelease {

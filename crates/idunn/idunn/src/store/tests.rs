@@ -20,12 +20,14 @@ fn time(second: u64) -> Time {
     Time { boot: Digest::of("boot"), up_millis: second * 1000, unix_millis: 1_700_000_000_000 + second }
 }
 
-fn release(product: TargetType, rollout: Rollout) -> ReleaseSpec {
+fn release(target_type: TargetType, rollout: Rollout) -> ReleaseSpec {
     let policy = RolloutPolicy {
-        product,
+        product: target_type,
         routed: true,
+        // The service needs the write lease, the exclusive right to write its data.
         leased: true,
         rollout,
+        // The number of private ports, and of releases to keep.
         slots: 3,
         retain: 2,
         deadlines: Deadlines::default(),
@@ -34,6 +36,7 @@ fn release(product: TargetType, rollout: Rollout) -> ReleaseSpec {
     ReleaseSpec::new(Digest::of("release"), Digest::of("plan"), policy)
 }
 
+/// Returns the record of one operation on a service, such as a deployment or restart.
 fn transaction(kind: Operation, phase: Phase, outcome: Option<Outcome>) -> Transaction {
     let backend = Backend::new(Digest::of("old"), 1);
     Transaction {
@@ -114,6 +117,7 @@ fn history_matches_the_golden_file() {
         Failure::StillRunning,
         Failure::NotDeployed,
     ];
+    // Fencing is the deployment phase that revokes the old process's write access.
     let outcomes = failures.into_iter().map(Outcome::FailedAfterFencing);
     let outcomes = outcomes.chain([Outcome::Unchanged, Outcome::FailedBeforeFencing(Failure::Unhealthy)]);
     let history_entry = |outcome| HistoryEntry {

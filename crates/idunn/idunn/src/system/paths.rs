@@ -1,6 +1,7 @@
 //! The locations of Idunn's configuration, state and runtime files.
 //!
-//! A target is a service or static site, and an instance is one start of its process.
+//! A target is a service or static site, and an instance is one start of its process. Files that end in `.cc` are
+//! Idunn's binary record files.
 
 use idunn_runtime::{Digest, Name};
 use rustix::fs::FallocateFlags;

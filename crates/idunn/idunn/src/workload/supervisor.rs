@@ -25,7 +25,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The subcommand of `idunn-keeper` that runs [`main`].
+/// The subcommand of the helper executable `idunn-keeper` that runs [`main`].
 pub const SUBCOMMAND: &str = "supervise";
 
 /// The polling interval while clients may be waiting.
@@ -81,6 +81,7 @@ impl Supervisor {
         while !self.proxy.is_stopping() {
             // Without the lease, pass requests to the process that replaced this one, or hold them if there is none.
             self.proxy.forward_to(self.config.successor());
+            // Wait briefly for a lease, then lock it for as long as the program runs.
             if lease.changed(None, FAST_POLL_INTERVAL).is_some()
                 && let Ok(guard) = lease.write()
             {

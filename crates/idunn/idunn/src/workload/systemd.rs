@@ -37,7 +37,7 @@ pub struct Options {
     pub unit_prefix: String,
     /// The timeout for starting a service, and for each request to systemd.
     pub start_timeout: Duration,
-    /// The units' `TimeoutStopSec`, which is an upper bound on every `grace`.
+    /// The units' `TimeoutStopSec`, which is an upper bound on the time between SIGTERM and SIGKILL.
     pub most_grace: Duration,
 }
 
@@ -163,6 +163,7 @@ impl SystemdDriver {
     }
 
     fn observe_active(&self, instance: &Digest, unit_state: &State) -> Result<Observed, Error> {
+        // This error tells the caller to observe again.
         let unsettled = || Error::Unsettled(*instance, "is starting or exiting");
         if unit_state.main_pid == 0 || unit_state.active_state == "activating" {
             return Err(unsettled());

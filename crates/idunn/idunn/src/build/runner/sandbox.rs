@@ -63,6 +63,7 @@ fn base_command(runner: &Runner) -> Command {
     command.stdin(Stdio::null()).current_dir("/");
     command.args(["--unshare-user", "--disable-userns", "--unshare-pid", "--unshare-ipc", "--unshare-uts"]);
     command.args(["--unshare-cgroup-try", "--hostname", "idunn", "--die-with-parent", "--new-session"]);
+    // The only network profile that this driver accepts is the host's network.
     let has_network = runner.network_profile.is_some();
     if !has_network {
         command.arg("--unshare-net");

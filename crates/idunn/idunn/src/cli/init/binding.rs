@@ -40,6 +40,7 @@ pub(super) fn generate(
     }
     if let Some(service) = recipe.service.as_ref().filter(|service| service.route_required) {
         writer.write_route(service.transport, other_bindings, options)?;
+        // A service that writes no data can run its old and new releases side by side.
         if !recipe.needs_write_lease() {
             writer.set("rollout.overlap", true);
         }
@@ -82,6 +83,7 @@ impl BindingWriter {
         }
         let branch = git(worktree, &["symbolic-ref", "HEAD"], "check out the branch to deploy")?;
         if branch != "refs/heads/main" {
+            // The branch to deploy from.
             self.set_string("repository.admitted_ref", branch);
         }
         Ok(())
@@ -115,6 +117,7 @@ impl BindingWriter {
                 options.state_group.as_ref().map_or(default_group, ToString::to_string),
             );
         }
+        // Mount the data read-only for every process except the one that holds the right to write (the lease).
         if recipe.needs_write_lease() {
             self.set("workload.enforce_lease", true);
         }
@@ -171,11 +174,13 @@ impl BindingWriter {
         }
         if recipe.service.is_some() {
             set_path("workload.runtime_root", "runtime");
+            // The private key that signs the service's health reports, and its public key.
             set_path(&format!("workload.secret_files.{SERVICE_KEY_ENV}"), "presence.cc");
             set_path("runtime_identity.trust_anchor_store", "anchor.cc");
         } else {
             set_path("workload.current_link", "current");
         }
+        // The files with which an operator pauses deployments and restarts.
         set_path("brakes.deployment_store", "deployment-brake.cc");
         set_path("brakes.lifecycle_store", "lifecycle-brake.cc");
     }

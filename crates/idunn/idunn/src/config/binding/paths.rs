@@ -1,10 +1,13 @@
 //! Resolves the paths and names of a deployed service or site (a target). Each getter returns the value from the
 //! operator's configuration file, the [`Binding`], or a default that is derived from the target's name.
+//!
+//! Files that end in `.cc` are Idunn's binary record files.
 
 use super::{Binding, RouteDriver};
 use crate::config::document::text::AbsolutePath;
 use idunn_runtime::Name;
 
+/// The default directory of brakes, the files that pause deployments or restarts.
 const BRAKE_DIRECTORY: &str = "/var/lib/gamecult/idunn-authority";
 
 impl Binding {

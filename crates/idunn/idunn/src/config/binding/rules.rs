@@ -27,6 +27,7 @@ impl Strict for Binding {
             self.check_static(findings);
         } else {
             let workload = &self.workload;
+            // `carry` copies a host file into each release of a static site.
             findings.add_if(workload.carry.is_some(), &["workload", "carry"], "requires the driver `static-release`");
             findings.add_if(
                 workload.current_link.is_some(),
@@ -198,7 +199,8 @@ impl Binding {
         }
     }
 
-    /// Rejects authority files (brakes, keys, the lease) that the service or a runner could write and therefore forge.
+    /// Rejects files that Idunn trusts (authority files) if the service or a runner could write and therefore forge
+    /// them.
     fn check_paths(&self, findings: &mut Findings) {
         let authority_files = self.authority_files();
         for (index, (field, path)) in authority_files.iter().enumerate() {
@@ -210,7 +212,8 @@ impl Binding {
         let previous = self.workload.previous_state_root.as_ref();
         let paths_overlap = previous.is_some_and(|previous| is_nested(previous, &self.state_root()));
         findings.add_if(paths_overlap, &["workload", "previous_state_root"], "must be outside `state_root`");
-        // The steward, an unprivileged user, owns the directory of their brake file and could replace anything in it.
+        // The steward, an unprivileged user, owns the directory of a file that pauses deployments, and could replace
+        // anything in it.
         let Some(steward) = &self.brakes.steward else { return };
         let field = ["brakes", "steward", "store"];
         let steward_dir = parent(&steward.store);
@@ -290,6 +293,7 @@ fn check_runner(name: &str, runner: &Runner, findings: &mut Findings) {
     let invalid = is_sandbox && profile.is_some_and(|profile| profile.as_str() != "host");
     findings.add_if(invalid, &field("network_profile"), "must be `host` or absent for the driver `sandbox`");
     findings.add_if(runner.allowed_programs.is_empty(), &field("allowed_programs"), "name at least one program");
+    // Affordances are the permissions of build steps.
     findings.unique(&runner.affordances, |_| field("affordances").map(str::to_owned).to_vec());
     let allows_cache = runner.allows(StepPermission::BuildCache);
     findings.add_if(

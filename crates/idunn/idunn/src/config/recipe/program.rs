@@ -93,8 +93,8 @@ impl Default for HealthCheck {
 }
 
 impl Recipe {
-    /// Fills in the fields that `[program]` stands for. Stored plans hold the recipe's text and are expanded again when
-    /// read, so the result for a given text must never change.
+    /// Fills in the fields that `[program]` stands for. Release records hold the recipe's text and are expanded again
+    /// when read, so the result for a given text must never change.
     pub(super) fn expand_program(&mut self, findings: &mut Findings) {
         let Some(program) = self.program.clone() else { return };
         self.check_program(&program, findings);
@@ -129,6 +129,7 @@ impl Recipe {
             });
         }
         if let Some(generation) = program.state {
+            // A slot declares one file or directory of data. This one covers the whole state directory.
             let slot = StateSlot {
                 id: parse_literal("state"),
                 relative_path: current_directory(),

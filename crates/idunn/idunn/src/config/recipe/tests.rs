@@ -2,6 +2,9 @@
 //!
 //! A recipe is the TOML file in which a repository says how it is built and run. Each table row replaces `from` with
 //! `to` in a valid example (the service `ledger` or a static website) and names the expected error.
+//!
+//! A slot is one file or directory of the service's data, and a generation is a version of that data's format. A
+//! writable slot may be opened only with the write lease, the exclusive right to write.
 
 use super::Recipe;
 use crate::config::document::Document;

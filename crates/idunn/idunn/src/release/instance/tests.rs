@@ -21,6 +21,7 @@ macro_rules! example {
     };
 }
 
+/// Creates a release record from a repository's build instructions (recipe) and the operator's settings (binding).
 fn built_release(recipe: &str, binding: &str) -> BuiltRelease {
     let (recipe, binding) = (Document::read("r", recipe.as_bytes()), Document::read("b", binding.as_bytes()));
     let plan = admit(&recipe.unwrap(), &binding.unwrap()).unwrap();
@@ -40,6 +41,7 @@ fn built_release(recipe: &str, binding: &str) -> BuiltRelease {
     });
     let manifest = Manifest {
         schema: ManifestSchema::V1,
+        // The ID of the deployment that built the release.
         transaction: "ledger-0".parse().unwrap(),
         target: plan.target().clone(),
         plan: plan.id(),
@@ -78,9 +80,11 @@ fn launch_has_paths_and_credentials_but_prints_no_secrets() {
     let ledger = example!("ledger");
     let secret = b"never printed".to_vec();
     let config = InstanceConfig {
+        // The process's ID and port index.
         member: Backend::new(Digest::of("instance"), 0),
         bundle: Path::new("/bundle"),
         release: "/release".into(),
+        // The seed of the process's signing key, which must not be printed either.
         activation_key: [7; 32],
         secrets: [("A_KEY".parse().unwrap(), secret)].into(),
     };

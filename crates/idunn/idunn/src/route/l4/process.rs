@@ -28,7 +28,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, watch};
 
-/// The subcommand of `idunn-keeper` that runs [`run_proxy`].
+/// The subcommand of the helper executable `idunn-keeper` that runs [`run_proxy`].
 pub const PROXY_SUBCOMMAND: &str = "hold-endpoint";
 
 /// The name of the control socket in a proxy's directory.

@@ -28,7 +28,7 @@ impl Backend {
     }
 }
 
-/// Serves one client.
+/// Serves one client. Closes the connection if no backend accepts it within `limits.wait`.
 pub(super) async fn forward(mut client: TcpStream, mut backend_rx: watch::Receiver<Backend>, limits: Limits) {
     let Ok(Some((mut upstream, address))) = tokio::time::timeout(limits.wait, connect(&mut backend_rx)).await else {
         return;

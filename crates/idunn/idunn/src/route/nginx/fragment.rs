@@ -1,6 +1,6 @@
 //! Generates the nginx configuration for one route.
 //!
-//! A `RouteEntry` names the route, its client-facing address and its backend. It is also saved as JSON in a
+//! A `RouteEntry` names the route, its client-facing address (`stable`) and its backend. It is also saved as JSON in a
 //! marker file, which the configuration declares as an extra error log. nginx therefore keeps the marker open, and
 //! Idunn can tell from `/proc` which backend each worker uses.
 

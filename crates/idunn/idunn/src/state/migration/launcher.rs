@@ -9,13 +9,13 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::{fs, io};
 
-/// The subcommand of `idunn-keeper` that runs [`main`].
+/// The subcommand of the helper executable `idunn-keeper` that runs [`main`].
 pub const SUBCOMMAND: &str = "migrate";
 
-/// Rewrites `launch` to run its script through this wrapper. `keeper` is the path of the helper executable
+/// Rewrites `launch` to run its script through this wrapper. `helper_path` is the path of the helper executable
 /// `idunn-keeper`.
-pub(crate) fn wrap(launch: &mut Launch, keeper: &Path, output_dir: &Path) -> io::Result<()> {
-    let script = std::mem::replace(&mut launch.executable, keeper.canonicalize()?);
+pub(crate) fn wrap(launch: &mut Launch, helper_path: &Path, output_dir: &Path) -> io::Result<()> {
+    let script = std::mem::replace(&mut launch.executable, helper_path.canonicalize()?);
     if crate::release::digest(&script)? != launch.executable_digest {
         return Err(io::Error::other(format!("{} was modified after the build", script.display())));
     }

@@ -1,9 +1,9 @@
 //! The settings that the daemon passes to a supervisor.
 //!
-//! A supervisor runs an ordinary program and proxies its traffic. It is a subcommand of the helper executable `keeper`,
-//! and gets these settings as a JSON argument. They combine the repository's run instructions (recipe) with the
-//! operator's configuration (binding). The write lease is the exclusive right to write the state directory, which the
-//! daemon revokes when it replaces a process.
+//! A supervisor runs an ordinary program and proxies its traffic. It is a subcommand of Idunn's helper executable, and
+//! gets these settings as a JSON argument. They combine the repository's run instructions (recipe) with the operator's
+//! configuration (binding). The write lease is the exclusive right to write the state directory, which the daemon
+//! revokes when it replaces a process.
 
 use crate::config::plan::Plan;
 use crate::config::recipe::{SupervisedProgram, Transport};
@@ -63,12 +63,13 @@ impl Config {
     }
 }
 
-/// Makes the launch of a `[program]` start the supervisor. Leaves other launches unchanged.
+/// Makes the launch of a `[program]` start the supervisor. Leaves other launches unchanged. `transaction` is the
+/// deployment or restart that starts the process.
 pub(crate) fn wrap(
     launch: &mut Launch,
     plan: &Plan,
     transaction: Option<&Transaction>,
-    keeper: &Path,
+    helper_path: &Path,
     bundle: &Path,
 ) -> io::Result<()> {
     let (recipe, binding) = (plan.recipe(), plan.binding());
@@ -93,7 +94,7 @@ pub(crate) fn wrap(
         bundle: bundle.to_owned(),
         lease_release_timeout: Duration::from_secs(binding.deadlines.letting_go.into()),
     };
-    launch.executable = keeper.canonicalize()?;
+    launch.executable = helper_path.canonicalize()?;
     launch.executable_digest = crate::release::digest(&launch.executable)?;
     launch.arguments = vec![super::SUBCOMMAND.to_owned(), serde_json::to_string(&config)?];
     Ok(())

@@ -1,4 +1,7 @@
 //! Health checks of a supervised program.
+//!
+//! The supervisor, a wrapper process around an ordinary program, runs an HTTP request, a command or a TCP connection
+//! attempt. A program with `Transport::Private` is a worker, which listens on no port.
 
 use super::child::Child;
 use crate::config::recipe::{SupervisedProgram, Transport};

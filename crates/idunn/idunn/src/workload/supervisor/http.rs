@@ -1,4 +1,7 @@
 //! Proxies HTTP/1 request by request, so that a client's connection survives a change of the backend.
+//!
+//! This runs in the supervisor, the wrapper process in front of a deployed program. It answers the daemon's health
+//! probes itself and forwards all other requests.
 
 use super::proxy::Proxy;
 use http_body_util::combinators::BoxBody;

@@ -26,6 +26,7 @@ const SNIFF_TIMEOUT: Duration = Duration::from_millis(100);
 pub(super) type Backend = Arc<SocketAddr>;
 
 pub(super) struct Proxy {
+    /// Produces the signed answers to health probes.
     pub(super) service: Service,
     backend: watch::Sender<Option<Backend>>,
     /// Set by SIGTERM. The accept loop and each client connection hold a receiver.
