@@ -26,7 +26,7 @@ use std::sync::Arc;
 use tokio::sync::MappedMutexGuard;
 
 const MAX_BODY_BYTES: usize = 32 << 10;
-/// Followed by the guest's role (its login name), this is the audience of `/v1/events`.
+/// The token audience of `/v1/events` is this prefix plus the guest's login name (`role`).
 const EVENTS_AUDIENCE_PREFIX: &str = "api://guest-kcp?actx=";
 
 type ApiState = State<Arc<GuestApi>>;
@@ -64,7 +64,7 @@ impl GuestApi {
             .with_state(Arc::new(self))
     }
 
-    /// Locks the session of a role, and counts a request against its rate limit.
+    /// Locks the session of the guest whose login name is `role`. Counts one request against its rate limit.
     async fn session(&self, role: &str) -> Result<MappedMutexGuard<'_, Session>, ApiError> {
         let session = self.vms.guests.find(|guest| guest.role == role).await;
         let mut session = session.ok_or_else(|| ApiError::forbidden("no VM has this role"))?;

@@ -1,8 +1,9 @@
 //! The credentials with which rented VMs (guests) authenticate to their host, the bidder.
 //!
-//! A guest boots with a *role*, which is its login name, and a *bind secret*, with which it registers one SSH key.
-//! These are stored in the vault, an encrypted key-value store. Challenges and login tokens are kept in memory, so a
-//! guest logs in again after a restart of the bidder.
+//! A guest boots with two credentials. The *role* is its login name. The *bind secret* lets it register one SSH key.
+//! Both are stored in the vault, an encrypted key-value store.
+//!
+//! Challenges and login tokens are kept only in memory. A guest logs in again after the bidder restarts.
 
 use crate::unavailable;
 use atproto::{Secret, random_bytes, sha256};

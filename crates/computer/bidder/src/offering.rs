@@ -1,7 +1,9 @@
-//! Advertises the bidder, a host that rents out VMs, in its account's public repository of records.
+//! Advertises this host to renters (requesters). The host is a *bidder*: it rents out VMs.
 //!
-//! The *offering* record holds the bidder's address and capacity. Renters (requesters) find it through AT Protocol
-//! relays, which index (crawl) repositories, and ignore it unless the *heartbeat* record is recent.
+//! The bidder publishes two records in its AT Protocol account. The *offering* holds its address and capacity. The
+//! *heartbeat* shows that it is online. Requesters ignore an offering without a recent heartbeat.
+//!
+//! Requesters find these records through AT Protocol relays, which are servers that index (crawl) accounts.
 
 use crate::{Bidder, Phase};
 use jiff::Timestamp;
@@ -85,8 +87,8 @@ async fn put<T: RecordType + Sync>(bidder: &Bidder, fields: &T) -> Result<()> {
     bidder.repository.put(&Record::new(bidder.repository.did(), rkey::singleton(), fields, Timestamp::now())?).await
 }
 
-/// Stores the result of a refresh and the accounts that the bidder acts for (its operators) in its status, and logs
-/// changes.
+/// Stores the result of a refresh in the bidder's status, and logs changes. Also updates `operators`, the accounts that
+/// the bidder acts for.
 async fn report(bidder: &Bidder, result: &Result<()>) -> Result<()> {
     let previous = bidder.status().await;
     let did = &previous.did;

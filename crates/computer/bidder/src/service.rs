@@ -65,8 +65,8 @@ impl Bidder {
             guest_url: options.guest_url.clone(),
             relays: endpoint.options().relays.clone(),
         });
-        // The bidder has no public HTTP address, so the public key of its peer-to-peer (iroh) endpoint names the issuer
-        // of the VMs' tokens.
+        // The issuer of the VMs' tokens needs a URL, but the bidder has no public HTTP address. Build the URL from the
+        // public key of its peer-to-peer (iroh) endpoint.
         let public_url = format!("iroh://{}", endpoint.id());
         let issuer_uri = WorkloadIdentity::new(repository.did(), &public_url).issuer_uri;
         let mut bid_options = bidder::Options::new(options.capacity, public_url);

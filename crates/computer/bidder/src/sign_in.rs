@@ -1,5 +1,7 @@
-//! The loopback web page at which the operator signs the bidder (this host, which rents out VMs) in to its AT Protocol
-//! account with OAuth.
+//! Serves an OAuth sign-in page on loopback.
+//!
+//! This host rents out VMs (it is a *bidder*) under an AT Protocol account. The operator opens the page to give the
+//! host access to that account.
 //!
 //! The page stays available, so that an expired session can be renewed without a restart. It needs no authentication of
 //! its own, because it accepts a session only for the configured account.

@@ -1,9 +1,11 @@
 //! Decides which requested VMs this host can run, and starts and destroys them.
 //!
-//! A request's `user_data` is a cloud-config that turns an ordinary cloud image into a node of the requester's cluster.
-//! This host (the *bidder*) never executes it. The host extracts the address of the requester's server (the *gateway*),
-//! and passes that to its own node image. The address is a *ticket* for the peer-to-peer transport iroh: a public key
-//! and the relay servers through which the gateway is reachable.
+//! A renter (requester) wants each VM as a node of its cluster. The request's `user_data` is a cloud-config that sets
+//! up such a node. This host (the *bidder*) never executes it. The host extracts the node's settings, and boots its own
+//! image with them.
+//!
+//! The settings include a *ticket*, the peer-to-peer (iroh) address of the renter's server (the *gateway*). A ticket
+//! consists of a public key and a list of relay servers.
 
 use crate::guests::Guests;
 use crate::{HostCheck, unavailable};

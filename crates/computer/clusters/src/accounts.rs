@@ -2,9 +2,10 @@
 //!
 //! The API server enforces both when a NodeClaim is created, so a stale cache only causes a retry.
 //!
-//! A Workspace object represents an account. The account's Clusters and NodeClaims (one per node) are stored in a
-//! separate partition of the API server, whose name is the account ID. The `cluster` field of their `ObjectKey` is
-//! therefore that ID, as is the Workspace's `spec.cluster`.
+//! A Workspace object represents an account, and a NodeClaim represents one node. Each account has its own partition of
+//! the API server for its Clusters and NodeClaims.
+//!
+//! Despite their names, `key.cluster` and `workspace.spec.cluster` hold the account ID here.
 
 use api::account::{ROOT, Resources, is_account_id};
 use api::{Cluster, NodeClaim, Workspace};

@@ -1,9 +1,10 @@
 //! The NodeClaim controller: provisions, monitors and releases the machine of each claim.
 //!
-//! As in Karpenter, a NodeClaim requests one machine (a VM from the `NodeProvider`) that joins a cluster as a Node. The
-//! autoscaler creates and deletes the claims. The API server hosts many isolated *logical clusters*, and this
-//! controller uses two per claim: `workspace` holds the NodeClaim, and `tenant` is the user's cluster, which holds the
-//! Node.
+//! As in Karpenter, a NodeClaim requests one machine (a VM) that joins a cluster as a Node. The autoscaler creates and
+//! deletes the claims.
+//!
+//! The API server stores objects in isolated partitions, called *logical clusters*. The `workspace` client accesses the
+//! partition that holds the NodeClaim. The `tenant` client accesses the one that holds the Node.
 
 use crate::conditions;
 use crate::observe::{is_ready, node_size};

@@ -1,8 +1,7 @@
-//! Maps logical clusters to their `Cluster` objects.
+//! Finds the `Cluster` object to reconcile when one of its Pods, Nodes or other objects changes.
 //!
-//! A logical cluster is the partition of the API server that holds one tenant cluster's Pods, Nodes and other objects.
-//! The `Cluster` object that describes it is stored outside of it. Controllers use this index to find the `Cluster` to
-//! reconcile when an object in the partition changes.
+//! Those objects are stored in an isolated partition of the API server, called a *logical cluster*. The `Cluster`
+//! object is stored elsewhere. This index maps the partition's name to that object's key.
 
 use api::Cluster;
 use controller_runtime::{Change, Informer, ObjectKey};

@@ -1,9 +1,10 @@
 //! The Cluster lifecycle controller: moves a cluster through Initializing, Ready and Draining, and stops it.
 //!
-//! A Cluster object and its NodeClaims (one per machine) are stored in the owner's `workspace`. The cluster's own
-//! objects are in its *logical cluster*, an isolated partition of the API server. A cluster that is stopped, or whose
-//! owner's account is denied (blocked), loses its nodes but keeps its objects. Draining means that the Cluster is being
-//! deleted, which removes both.
+//! A stopped cluster loses its nodes but keeps its data. The same happens if its owner's account is denied (blocked). A
+//! Draining cluster is being deleted, and loses both.
+//!
+//! The controller uses two partitions of the API server. `workspace` holds the Cluster object and its NodeClaims (one
+//! per machine). `logical_cluster` names the partition with the Pods, Nodes and other user data.
 
 use crate::accounts::Accounts;
 use crate::conditions;

@@ -34,7 +34,7 @@ pub struct Options {
     pub url: String,
     /// The API server as nodes reach it, `https://host:port`.
     pub node_url: String,
-    /// The URL of a cluster's Ingresses, with `*` in place of its logical cluster name, if the server serves them.
+    /// The URL template for Ingresses. `*` stands for a cluster's unique name. `None` if Ingresses are not served.
     pub ingress_url: Option<String>,
     /// The source of the traffic reports that keep clusters awake.
     pub traffic: crate::Traffic,
@@ -62,8 +62,8 @@ pub struct Options {
     pub volume_flusher: Option<std::sync::Arc<dyn crate::VolumeFlusher>>,
     /// Timeout for `volume_flusher`.
     pub flush_timeout: Duration,
-    /// How often to retry stopping or deleting a cluster when that was refused because the expiry time of its machines
-    /// is unknown or has passed.
+    /// Retry interval after a stop or deletion was refused. That happens if the provider's time limit for a machine is
+    /// unknown or has passed.
     pub gate_interval: Duration,
     /// Maximum concurrent reconciles per controller.
     pub workers: usize,

@@ -1,9 +1,10 @@
 //! The scaler: observes a cluster, decides which nodes it needs, and creates or deletes NodeClaims accordingly.
 //!
-//! This is the node autoscaler for all tenant clusters. As in Karpenter, a NodeClaim requests one machine. The `tenant`
-//! client accesses the cluster that is being scaled (its *logical cluster* in the shared API server). The `workspace`
-//! client accesses the owner's management API, which holds the Cluster and its NodeClaims. Clusters that are stopped,
-//! asleep, being deleted or owned by a denied (blocked) account are skipped.
+//! This is the node autoscaler for all clusters. As in Karpenter, a NodeClaim requests one machine. A cluster is
+//! skipped if it is stopped, asleep or being deleted, or if its owner's account is denied (blocked).
+//!
+//! The scaler uses two partitions of the API server. The `workspace` client accesses the Cluster object and its
+//! NodeClaims. The `tenant` client accesses the Pods and Nodes, in the partition that `logical_cluster` names.
 
 mod consolidation;
 mod decide;

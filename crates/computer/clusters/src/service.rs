@@ -1,8 +1,10 @@
 //! Starts the cluster controllers and connects them to their informers.
 //!
-//! The API server hosts many *logical clusters*, which are isolated sets of objects, and `key.cluster` names the one
-//! that an object is in. A user's account (a Workspace) has one for its Clusters and NodeClaims (requests for
-//! machines). Each Cluster has another for its Pods and Nodes. One instance of each controller serves all of them.
+//! The API server stores objects in isolated partitions, called *logical clusters*. `key.cluster` is the name of an
+//! object's partition. Each controller serves all partitions.
+//!
+//! A Workspace represents a user's account. Each account has a partition for its Cluster objects and NodeClaims
+//! (requests for machines). Each Cluster has another partition for its Pods and Nodes.
 
 use crate::accounts::Accounts;
 use crate::claims::NodeClaimReconciler;
@@ -49,8 +51,8 @@ impl Clusters {
         let cluster_index = ClusterIndex::new(&clusters);
         let workspaces = self.informers.of::<Workspace>();
         let accounts = Accounts::new(&self.informers, options.account_limits);
-        // By default, the queue limits concurrent reconciles per logical cluster. Here, many Clusters share one logical
-        // cluster, so that limit would let them block each other.
+        // By default, the queue limits concurrent reconciles per partition. Disable that limit, because an account's
+        // Clusters share a partition and would block each other.
         let queue = QueueOptions { per_cluster: usize::MAX, ..QueueOptions::default() };
         let controller_options = ControllerOptions { workers: options.workers, queue, ..ControllerOptions::default() };
 
@@ -143,7 +145,7 @@ fn node_index_key(logical_cluster: &str, node: &str) -> String {
     format!("{logical_cluster}/{node}")
 }
 
-/// Maps a change in a logical cluster to the key of its `Cluster`.
+/// Maps a changed object to the key of the `Cluster` that it belongs to.
 fn to_cluster_key<K: ApiResource>(
     cluster_index: &ClusterIndex,
 ) -> impl Fn(&Change<K>) -> Vec<ObjectKey> + Send + Sync + 'static {

@@ -57,9 +57,10 @@ fn positive(value: Option<i32>) -> Option<u32> {
     value.filter(|value| *value > 0).map(i32::unsigned_abs)
 }
 
-/// Lists the sizes that a new node can have. The host keeps one VM snapshot per size, so the list is short: memory
-/// doubles with each step, CPUs double one step later, and the disk, which is sparse, has either the default or the
-/// maximum size.
+/// Lists the sizes that a new node can have. The list is short, because the host keeps one VM snapshot per size.
+///
+/// Memory doubles with each step. CPUs start to double one step later. The disk is a sparse file, so two sizes are
+/// enough: the default and the maximum.
 fn sizes(options: &Options, spec: &ClusterSpec) -> Vec<NodeSize> {
     let doubled = |base: u32, times: u32, max: u32| base.saturating_mul(1 << times).min(max);
     let mut sizes = Vec::new();

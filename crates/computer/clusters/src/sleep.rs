@@ -198,8 +198,8 @@ impl Reconciler for SleepReconciler {
                 tracing::info!(cluster = %key, phase = desired.display_phase(), "the sleep phase changed");
             }
         }
-        // Pods are stopped only by a reconcile that began after the sleep was published. A request that still saw the
-        // cluster awake has been recorded by then, and cancels the sleep.
+        // Stop the Pods only if the status already said Asleep when this reconcile began. A request may have arrived
+        // just before that status was written. By now it has been recorded, and has cancelled the sleep.
         if cached.is_asleep() && desired.is_asleep() {
             return self.shut_down(key, &workspace, &tenant).await;
         }

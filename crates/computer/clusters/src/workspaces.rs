@@ -1,8 +1,10 @@
-//! The workspace controller: deletes the Clusters of a deleted Workspace, and then purges its logical cluster.
+//! The workspace controller: cleans up after the deletion of a user's account.
 //!
-//! A Workspace represents a user's account. Its *logical cluster*, named by `spec.cluster`, is the isolated partition
-//! of the API server that holds the account's Cluster objects. A finalizer keeps the Workspace until that partition is
-//! erased. The removal of each Cluster triggers another reconcile.
+//! A Workspace represents the account. The account's Cluster objects are stored in an isolated partition of the API
+//! server (a *logical cluster*). `spec.cluster` is the name of that partition.
+//!
+//! The controller first deletes the Clusters. Each removal triggers another reconcile. When none are left, it purges
+//! the partition and removes the Workspace's finalizer.
 
 use crate::update::update_object;
 use api::{Cluster, WORKSPACE_FINALIZER, Workspace};

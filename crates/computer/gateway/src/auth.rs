@@ -1,9 +1,12 @@
 //! Authenticates a request by its service token, session token or session cookie, and authorizes the account.
 //!
-//! Users are AT Protocol accounts, which have a permanent ID (DID) and a user name (handle). A *service token* is a
-//! short-lived JWT that the user's own server signs for one API method, whose name is the `nsid`. Sessions are issued
-//! by this gateway at sign-in. An account must be allowed by the operator's sign-in policy and must not be *denied*
-//! (blocked). `Denial::User` means that the user blocked it themselves by calling `revokeIdentity`.
+//! Users are AT Protocol accounts. Each has a permanent ID (DID) and a user name (handle).
+//!
+//! This server (the gateway) issues a session at sign-in. A *service token* is a short-lived JWT that the user's own
+//! server signs. It is valid for the one API method that `nsid` names.
+//!
+//! The operator's sign-in policy must allow the account, and the account must not be *denied* (blocked). Users can
+//! block their own account with the API method `revokeIdentity`. That is recorded as `Denial::User`.
 
 use crate::service::Gateway;
 use crate::sessions::{Session, SessionKind, TOKEN_PREFIX};
@@ -16,8 +19,8 @@ use http::{Method, header};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often an open stream checks for changes that it is not notified of, such as the sign-in policy no longer
-/// allowing the account.
+/// How often an open stream checks its access again. Some changes, such as a new result of the sign-in policy, send no
+/// notification.
 const REVALIDATION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The requirement that a method places on the account.
@@ -25,7 +28,7 @@ const REVALIDATION_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) enum Access {
     /// The policy admits the account, and it is not denied.
     Full,
-    /// Like `Full`, but also open to the service tokens of a user who called `revokeIdentity`.
+    /// Like `Full`, but users who blocked their own account may still call with a service token.
     Cleanup,
     /// Open to every existing account, because the method only revokes credentials.
     Revoke,

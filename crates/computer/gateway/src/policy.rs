@@ -1,8 +1,9 @@
 //! Decides which accounts may use the gateway, the public API and web console.
 //!
-//! The operator lists AT Protocol accounts by permanent ID (DID) or by user name (handle), and can also name
-//! *vouchers*, who may invite others. A voucher *vouches* for a user by publishing a record on the voucher's own data
-//! server (PDS). The gateway fetches that record and briefly caches the result.
+//! The operator lists AT Protocol accounts by permanent ID (DID) or by user name (handle).
+//!
+//! Accounts that are listed as *vouchers* may also invite other users. An invitation (a *vouch*) is a public record on
+//! the inviter's data server (PDS). The gateway fetches that record and briefly caches the result.
 
 use crate::limits::lock;
 use crate::{ErrorKind, Result};

@@ -1,7 +1,7 @@
-//! The part of the public API server (the gateway) in renting nodes from other hosts (bidders) on the compute market.
+//! Connects the gateway (the public API server) to the component that rents nodes from other hosts (bidders).
 //!
-//! Nodes are rented with the OAuth tokens of the cluster's owner, who is identified by DID (AT Protocol account ID). So
-//! a gateway that rents requests more scopes at sign-in, and keeps the tokens after sign-out while clusters need them.
+//! Renting uses the OAuth tokens of the cluster's owner. The gateway therefore requests extra scopes at sign-in. After
+//! a sign-out, it keeps the tokens for as long as the owner's clusters need them. A `Did` is the owner's account ID.
 
 use crate::routes::MAX_BODY_BYTES;
 use crate::service::Gateway;

@@ -64,7 +64,8 @@ async fn revoke_tombstoned(gateway: &Gateway) -> Result<()> {
 
 /// Revokes the tokens that were kept after a sign-out to rent and release nodes, once they are no longer needed.
 ///
-/// A sign-in stores its tokens before its session, so an account must be `signed_out` in two consecutive sweeps.
+/// A sign-in stores its tokens before its session, so it briefly looks like a sign-out. Tokens are therefore revoked
+/// only if two consecutive sweeps find no session. `signed_out` holds the previous sweep's accounts.
 async fn revoke_unneeded_tokens(gateway: &Gateway, signed_out: &mut BTreeSet<Did>) -> Result<()> {
     let current = gateway.sessions.signed_out_with_tokens().await?.into_iter().collect();
     let previous = std::mem::replace(signed_out, current);

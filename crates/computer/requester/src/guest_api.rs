@@ -1,4 +1,5 @@
-//! The HTTP API that the node agent of a rented VM calls before and beside the Kubernetes API.
+//! The HTTP API for the node agent in a rented VM. The agent fetches its join credential here, and checks whether the
+//! VM is still rented.
 //!
 //! A VM's user data is public, so the agent must fetch its join credential. It authenticates with a *workload token*: a
 //! JWT in which the host of the VM (the *bidder*) states which VM it was issued to. A *contract* is the rental of one

@@ -14,8 +14,7 @@ use std::time::{Duration, Instant};
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// An outage can begin one heartbeat interval after the last heartbeat, and the node then needs time to reconnect.
 const RECONNECT_ALLOWANCE: Duration = Duration::from_secs(25);
-/// A node's delay between attempts to reach the server that relays its connection to the control plane grows with the
-/// length of the outage, up to this value.
+/// The maximum delay between a node's attempts to reconnect to its relay server. The delay grows during an outage.
 const MAX_RELAY_BACKOFF: Duration = Duration::from_secs(35);
 /// Nodes are checked every second. A longer gap means that this process was paused, and could not receive heartbeats.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);

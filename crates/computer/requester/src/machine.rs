@@ -1,8 +1,8 @@
 //! The stored state of one rented machine: a market contract, and annotations that connect it to a cluster.
 //!
-//! A *contract* tracks the rental of one VM from another host (the *bidder*). Contracts are stored in the operator's
-//! own partition (workspace) of the API server and not with the cluster, because releasing a VM can take longer than
-//! deleting its cluster or account.
+//! A *contract* tracks the rental of one VM from another host (the *bidder*). Releasing a VM can take longer than
+//! deleting its cluster or account. Contracts are therefore stored apart from both, in the operator's partition of the
+//! API server.
 
 use jiff::Timestamp;
 use market::Object;

@@ -3,8 +3,8 @@
 //! A machine is backed by one market *contract*, the agreement with the host (*bidder*) that runs its VM. Owners and
 //! bidders are identified by DID, their permanent AT Protocol ID.
 //!
-//! A *workspace* is the partition of the API server that holds one account's Clusters and NodeClaims (requests for
-//! machines). A cluster's own objects are in another partition, whose unique name is `logical_cluster`.
+//! A *workspace* is one account's partition of the API server. It holds the account's Clusters and NodeClaims (requests
+//! for machines). `logical_cluster` is a cluster's unique ID.
 
 use crate::heartbeats::Heartbeats;
 use crate::machine::{

@@ -133,7 +133,8 @@ impl StatusWriter {
             && cluster.status.logical_cluster.as_deref() == Some(logical_cluster)
         {
             let before = cluster.status.rentals.clone();
-            // A restart can come between the deletion of a contract and its report. The next new rental repairs that.
+            // After a restart, the status may list a deleted contract as unfinished. Finish such entries whenever a new
+            // rental is added.
             if before.iter().all(|other| other.contract != rental.contract) {
                 let stale =
                     cluster.status.rentals.iter_mut().filter(|other| self.contracts.get(&other.contract).is_none());

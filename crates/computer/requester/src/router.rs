@@ -43,8 +43,8 @@ pub struct ProviderRouter<Local> {
 }
 
 impl<Local: NodeProvider> ProviderRouter<Local> {
-    /// Releases the rented machines whose NodeClaims (the objects that requested them) are gone, as after a run of the
-    /// server with renting disabled.
+    /// Releases the rented machines that no longer have a NodeClaim, the object that requested them. This can happen if
+    /// the server ran with renting disabled.
     ///
     /// # Errors
     /// If the claims cannot be read or a release cannot be stored.

@@ -11,7 +11,8 @@ use market_protocol::records::{Policy, Vm};
 use market_protocol::requester::Spec;
 use node_api::rented::LinkBoot;
 
-/// Parses a Cluster's `spec.market.policy`: the name of a built-in policy, or the YAML text of a workflow.
+/// Parses a Cluster's `spec.market.policy`. It is either the name of a built-in policy, or a custom policy in YAML (a
+/// *workflow*).
 ///
 /// # Errors
 /// A message for the user if the name is unknown, or the workflow is invalid or too large.
@@ -47,7 +48,7 @@ pub(crate) fn build(
         agent_sha256: options.agent_sha256.clone(),
     };
     let vm = Vm {
-        // The role is the VM's name in the subject of its identity token, so it must differ between nodes.
+        // `role` becomes part of the subject of the VM's identity token, so it must be unique.
         role: format!("node-{}", request.id),
         user_data: node_api::cloud_config::render(&boot).map_err(|error| error.to_string())?,
         cpus: Some(request.cpus),

@@ -82,8 +82,8 @@ fn to_yaml(mut config: serde_yaml_ng::Value) -> serde_yaml_ng::Result<String> {
     Ok(serde_yaml_ng::to_string(&config)?.replace("\\0\\0\"\n", "\"\n"))
 }
 
-/// Fails if the user lacks permission to read a file of the state directory, which says nothing about whether the
-/// server is running. Other errors are left to the code that reads the file.
+/// Fails if the user may not read `path`. Callers check this first, so that they do not mistake a permission error for
+/// a stopped server. Other errors are ignored here.
 pub(crate) fn check_permission(path: &Path) -> Result<()> {
     match std::fs::File::open(path) {
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => anyhow::bail!(

@@ -1,4 +1,4 @@
-//! `serve`: the whole control plane in one process.
+//! The `serve` command, which runs the whole control plane in one process.
 
 mod accounts;
 mod agent;

@@ -1,9 +1,9 @@
-//! Looks up the limit on total volume capacity that all clusters of an account share, for the volume provisioner.
+//! Looks up an account's limit on volume capacity. All Kubernetes clusters of the account share this limit.
 //!
-//! An account is a tenant. A *logical cluster* is a separate set of API objects in the shared API server, identified by
-//! an ID. The operator's logical cluster, `root`, has a `Workspace` object with the limits of each account. The
-//! Workspace's `spec.cluster` is the account's ID, and names the logical cluster that holds the account's `Cluster`
-//! objects. Each `Cluster` in turn has a logical cluster for its own claims and volumes.
+//! An account is a tenant. A `Workspace` object holds its limits.
+//!
+//! The API server stores objects in isolated partitions, which the code calls *logical clusters*. The `ROOT` partition
+//! holds all Workspaces. Each account has a partition for its `Cluster` objects.
 
 use crate::Options;
 use crate::files::ImageFiles;
@@ -32,6 +32,7 @@ pub(crate) struct Accounts {
 impl Accounts {
     pub(crate) fn new(informers: &Informers, default_limits: Resources) -> Self {
         let workspaces = informers.of::<Workspace>().store().clone();
+        // Despite its name, `spec.cluster` is the account ID.
         workspaces.add_index(ACCOUNT_INDEX, |workspace| workspace.spec.cluster.iter().cloned().collect());
         Self { workspaces, clusters: informers.of().store().clone(), default_limits }
     }
@@ -42,18 +43,21 @@ impl Accounts {
         Some(workspace.limits(self.default_limits).volume_bytes)
     }
 
+    /// Returns the IDs of the account's clusters.
     pub(crate) fn logical_clusters(&self, account: &str) -> Vec<String> {
         self.clusters.in_cluster(account).iter().filter_map(|cluster| cluster.status.logical_cluster.clone()).collect()
     }
 }
 
-/// Returns the work queue key for a logical cluster. All clusters of an account share one key, so they are reconciled
-/// one at a time and concurrent claims cannot exceed the account's limit. A cluster without an account has its own key.
+/// Returns the work queue key for a cluster: the ID of its account, or its own ID if it has no account.
+///
+/// The shared key makes an account's clusters reconcile one at a time. Otherwise, concurrent PVCs could exceed the
+/// account's limit.
 pub(crate) fn queue_key(logical_cluster: &str) -> ObjectKey {
     ObjectKey::new(account_of(logical_cluster).unwrap_or(logical_cluster), "", "")
 }
 
-/// The total capacity of the volumes of some logical clusters.
+/// Returns the total volume capacity of the clusters with these IDs.
 ///
 /// # Errors
 /// If a volume directory cannot be read.

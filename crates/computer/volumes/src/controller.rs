@@ -1,9 +1,11 @@
 //! The volume provisioner: computes the [`plan`] for each cluster and executes its steps.
 //!
-//! A volume is a disk image on the host. A new image is *pending*, and is *committed* (made permanent) once its
-//! PersistentVolume exists. One provisioner serves all clusters, and identifies each by its *logical cluster* ID. The
-//! clusters of an *account* (a tenant) share a capacity limit, so a queue key names either a whole account or one
-//! cluster that has no account.
+//! A volume is a disk image on the host. A new image is *pending*. It is *committed* (made permanent) once its
+//! PersistentVolume exists.
+//!
+//! One provisioner serves all clusters. `logical_cluster` is a cluster's unique ID. The clusters of an *account* (a
+//! tenant) share a capacity limit, so they are reconciled together under the account's ID. A cluster without an account
+//! is reconciled under its own ID.
 
 use crate::Options;
 use crate::accounts::{Accounts, Budget, queue_key, used_bytes};
@@ -26,7 +28,7 @@ use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The storage limits of the clusters that set one, in bytes, by logical cluster.
+/// Maps a cluster's ID to its storage limit in bytes, if it sets one.
 #[derive(Clone, Default)]
 pub(crate) struct StorageLimits(Arc<Mutex<BTreeMap<String, u64>>>);
 

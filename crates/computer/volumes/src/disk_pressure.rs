@@ -2,8 +2,10 @@
 //!
 //! The disk images of node VMs are sparse files, so a guest's write can fail because the host's disk is full. QEMU then
 //! pauses the VM, which cannot report the problem itself. This monitor records a warning Event on every unfinished Pod
-//! instead. Storing those Events needs disk space too, so the monitor keeps a reserve file while any node exists (each
-//! has a `NodeClaim`), and deletes the file when the disk fills up.
+//! instead.
+//!
+//! Storing those Events needs disk space too. The monitor therefore keeps a reserve file, and deletes it when the disk
+//! fills up. The file is needed only while nodes exist. Each node has a `NodeClaim` object.
 
 use crate::files::free_bytes;
 use api::NodeClaim;

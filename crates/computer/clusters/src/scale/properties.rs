@@ -2,9 +2,12 @@
 //!
 //! Each test generates a cluster snapshot (`Observation`) and checks the node autoscaler's decision for it. A *claim*
 //! is a request for one machine. `GiveUp` deletes failed claims, `Release` removes one idle node, and `Teardown`
-//! removes all nodes. In the input, `closed` means unschedulable, `wants` is a replica count, `each` is the requests
-//! per Pod, `only_on` restricts Pods to the listed nodes, `names_node` is the node that a pending Pod targets, and
-//! `follows_node` marks a DaemonSet or static Pod.
+//! removes all nodes.
+//!
+//! On a node, `closed` means unschedulable. On a workload, `wants` is the replica count and `each` is the requests per
+//! Pod. `only_on` restricts Pods to the listed nodes.
+//!
+//! On a Pod, `names_node` is the node that it waits for. `follows_node` marks a DaemonSet or static Pod.
 
 use super::*;
 use proptest::prelude::*;

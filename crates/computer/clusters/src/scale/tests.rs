@@ -3,9 +3,13 @@
 //! `Declined` if it could not start. `GiveUp` deletes failed claims, and `Teardown` removes all nodes. The *baseline*
 //! is the set of built-in workloads, which need no node.
 //!
-//! A node is `closed` if it is unschedulable, and `offers` its allocatable resources. A workload `wants` a number of
-//! Pods that request `each`, and `only_on` restricts them to the listed nodes. A Pod is `going` if it is terminating,
-//! `follows_node` if it belongs to a DaemonSet, and `names_node` if it is pending for a particular node.
+//! On a node, `closed` means unschedulable, and `offers` holds the allocatable resources.
+//!
+//! On a workload, `wants` is the replica count and `each` is the requests per Pod. `only_on` restricts Pods to the
+//! listed nodes.
+//!
+//! On a Pod, `going` means terminating, and `names_node` is the node that it waits for. `follows_node` marks a
+//! DaemonSet Pod.
 
 use super::*;
 

@@ -1,8 +1,10 @@
 //! Builds the NodeClaims for new nodes.
 //!
-//! A NodeClaim is the API object with which the autoscaler requests one machine. Each gets a *Pod range*, which is a
-//! /24 of 10.244.0.0/16 that no machine in the cluster snapshot (`View`) uses. `logical_cluster` is the server's unique
-//! name for the cluster, and `pod_limit` is the soft maximum of Pods on the node.
+//! The autoscaler creates one NodeClaim to request each machine. Each claim gets a *Pod range*: an unused /24 of
+//! 10.244.0.0/16.
+//!
+//! `View` lists the existing machines. `logical_cluster` is the cluster's unique ID. `pod_limit` is the soft maximum of
+//! Pods on the node.
 
 use crate::observe::{CLUSTER_LABEL, View};
 use api::{API_VERSION, Cluster, NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimSpec};

@@ -1,7 +1,7 @@
 //! Tests of how the node autoscaler builds NodeClaims (requests for machines) and stores its per-cluster timers.
 //!
-//! Each claim needs a free *range*, the N of the Pod CIDR `10.244.N.0/24`, and the cluster's *identity*, which is its
-//! names and UID. The last argument of `build_claims` is the number of Pods per node.
+//! A *range* is the N of a node's Pod CIDR, `10.244.N.0/24`. A cluster's *identity* is its names and UID. The last
+//! argument of `build_claims` is the number of Pods per node.
 
 use super::{StateMap, plan};
 use crate::observe::{Machine, View};

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// How long after a workload change the Pods that are not ready keep the cluster awake.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(600);
-/// A wake does not fail before this time, because the nodes of the previous run may still count against a limit.
+/// The minimum time before a wake can fail. The nodes from before the sleep may still count against a node limit.
 const MIN_WAKE_ATTEMPT: Duration = Duration::from_secs(5);
 /// The time that nodes get to update their Service rules, so that one workload can reach another that just started.
 const SERVICE_PROPAGATION_DELAY: Duration = Duration::from_secs(1);

@@ -104,7 +104,8 @@ pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
     })))
 }
 
-/// `approveDeviceLogin`. It creates the session, so that a revocation before the next poll also ends that session.
+/// `approveDeviceLogin`. The session is created here and not at the next poll. A revocation between the two calls
+/// therefore ends it too.
 pub(crate) async fn approve(Call { caller, input }: Call) -> Result<Value> {
     let approval: Approval = input.parse()?;
     let (gateway, user_code) = (&caller.gateway, normalize(&approval.user_code));

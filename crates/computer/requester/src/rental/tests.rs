@@ -58,7 +58,7 @@ fn a_refused_write_fails_the_rental_at_once_but_an_outage_does_not() {
 #[test]
 fn a_bidder_is_excluded_from_the_time_of_its_loss() {
     let mut rentals = [rental(10, Some(BIDDER_LOST)), rental(20, Some(BIDDER_LOST)), rental(30, Some(COMPLETE))];
-    // The late end of an unacknowledged release does not extend the exclusion.
+    // The first rental was lost at 10 s, and its release finishes only at 600 s. The exclusion still counts from 10 s.
     finish(&mut rentals[0], time(600));
     assert_eq!(bidders_lost_since(&rentals, time(15)), ["did:web:20.test"]);
     assert_eq!(bidders_lost_since(&rentals, time(25)), [""; 0]);

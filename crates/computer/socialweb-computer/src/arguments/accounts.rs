@@ -1,4 +1,4 @@
-//! The `serve` flags for the default limits of accounts.
+//! The server's command-line flags for the default limits of user accounts.
 
 use super::units;
 use api::account::Resources;

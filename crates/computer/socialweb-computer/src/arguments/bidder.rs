@@ -1,4 +1,5 @@
-//! Arguments of `run bidder`, which rents out this host's VMs, and of the `bidder` commands that manage it.
+//! Command-line arguments for the *bidder*, the server that rents out this host's VMs. The `run bidder` command starts
+//! it, and the `bidder` commands manage it.
 //!
 //! A bidder acts as an AT Protocol account, which has a permanent ID (DID), a user name (handle) and a public
 //! *repository* of records on a server (PDS). The PLC directory is the public registry of DIDs.
@@ -89,7 +90,7 @@ impl BidderOptions {
         MachineOptions { agent, kernel, egress, images: Vec::new() }
     }
 
-    /// Copies the VM flags of a `serve`.
+    /// Replaces the agent, kernel and egress flags with those in `machines`.
     pub(crate) fn set_machines(&mut self, machines: MachineOptions) {
         (self.agent, self.kernel, self.egress) = (machines.agent, machines.kernel, machines.egress);
     }

@@ -1,4 +1,5 @@
-//! Arguments of the `dev` commands.
+//! Arguments of the `dev` commands, which run a local development environment. The environment includes a server, and
+//! accepts the flags of the `serve` command for it.
 
 use super::existing_file;
 use super::remote::ConfigFlag;

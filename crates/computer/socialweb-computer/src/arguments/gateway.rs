@@ -1,4 +1,4 @@
-//! The `serve` flags that configure the gateway.
+//! The server's command-line flags for the gateway.
 //!
 //! The gateway is the public API (XRPC, which is JSON over HTTP) and web console. Users sign in with an AT Protocol
 //! (atproto) account, which has a permanent ID (DID), a user name (handle) and a home server (PDS). The PLC directory

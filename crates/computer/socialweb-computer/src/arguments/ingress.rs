@@ -1,4 +1,5 @@
-//! The `serve` flags for Ingresses, LoadBalancer Services and waking clusters, and the arguments of `ingress`.
+//! The server's flags for Ingresses, LoadBalancer Services and waking idle clusters. Also defines the `ingress`
+//! command, which grants host names to clusters.
 
 use super::{existing_file, units};
 use clap::{Args, Subcommand, value_parser};

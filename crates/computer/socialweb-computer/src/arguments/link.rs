@@ -7,8 +7,8 @@ use clap::Args;
 use links::{RelayUrl, Udp};
 use std::net::SocketAddr;
 
-/// The number of addresses that a peer dials from one *ticket*, the text in which a host publishes its public key and
-/// relay servers.
+/// The maximum number of relay servers. A host publishes its relays in a *ticket*, its iroh address. Peers dial at most
+/// this many of them.
 const MAX_RELAYS: usize = 8;
 
 #[derive(Args, Clone, Default)]

@@ -1,4 +1,5 @@
-//! Flags of `run relay`, the iroh server that forwards encrypted packets between hosts without inbound ports.
+//! Flags of the `run relay` command. It runs an iroh relay, which forwards encrypted packets between hosts that have no
+//! inbound ports.
 
 use super::{existing_file, units};
 use clap::Args;

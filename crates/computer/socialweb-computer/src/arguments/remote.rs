@@ -1,4 +1,4 @@
-//! Arguments that select a gateway, and those of `login` and `logout`.
+//! Flags that select a gateway, and the arguments of the `login` and `logout` commands.
 //!
 //! A gateway is the public API of a remote server. Users log in to it with their AT Protocol user name (handle) or
 //! permanent ID (DID).
@@ -33,8 +33,10 @@ pub(crate) struct RemoteFlags {
 }
 
 impl RemoteFlags {
-    /// Returns `--gateway`, or else `SOCIALWEB_GATEWAY`. The variable is read here and not by clap, so that `--local`
-    /// and `--state` can override it instead of conflicting with it.
+    /// Returns the URL from the `--gateway` flag, or else from the `SOCIALWEB_GATEWAY` variable.
+    ///
+    /// The flags that select the local server (`--local`, `--state`) must override the variable. If clap read the
+    /// variable, they would conflict with it instead.
     pub(crate) fn selected_gateway(&self) -> Result<Option<GatewayUrl>> {
         match std::env::var_os("SOCIALWEB_GATEWAY") {
             Some(text) if self.gateway.is_none() && !text.is_empty() => {

@@ -1,4 +1,5 @@
-//! The flags of `serve` and `cluster` for renting nodes from other hosts (bidders) on the compute market.
+//! Flags for renting nodes from other hosts (bidders). `RentingFlags` configure the server, which the `serve` command
+//! runs. `ClusterMarketFlags` configure one cluster.
 //!
 //! Bidders are identified by DID, the permanent ID of an AT Protocol (atproto) account.
 

@@ -1,4 +1,5 @@
-//! Arguments of `vouch`, `identity` and `policy`, which control whom an account rents VMs from or to.
+//! Arguments of the `vouch`, `identity` and `policy` commands. They control which accounts may rent VMs from each
+//! other.
 //!
 //! An AT Protocol account has a user name (handle), a permanent ID (DID) and a home server (PDS). The PLC directory is
 //! the public registry of DIDs. A *bidder* is a host that rents out VMs.

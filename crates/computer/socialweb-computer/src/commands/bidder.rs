@@ -1,4 +1,4 @@
-//! The `bidder` commands, with which an operator manages a running `run bidder` through its local API.
+//! The `bidder` commands, which manage a running bidder process through its local API.
 //!
 //! A bidder rents out this host's VMs to other accounts (*requesters*). It stores a Bid object for each request.
 
@@ -18,7 +18,7 @@ use serde_json::json;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// The same exit code as that of `status`.
+/// Exit code for a stopped bidder. It matches `systemctl status`.
 const EXIT_NOT_RUNNING: u8 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -136,7 +136,7 @@ async fn down(environment: &Environment, output: Format) -> Result<ExitCode> {
             nodes::stop_clusters(environment).await.unwrap_or_else(warn);
             process::stop(&daemon)?;
         }
-        // Without a record, the directory may belong to something other than `dev`.
+        // Without `dev.json`, the directory may not be a development environment.
         if environment.record_file().exists() {
             nodes::destroy_machines(environment).await?;
         }

@@ -1,4 +1,5 @@
-//! `image import|list|remove`. They work on the state directory, whether or not `serve` is running.
+//! The commands that import, list and remove container images. They work directly on the state directory, so the server
+//! does not have to be running.
 
 use crate::arguments::images::ImageCommand;
 use crate::output::{Format, table};

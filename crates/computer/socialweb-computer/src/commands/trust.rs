@@ -1,8 +1,10 @@
-//! `vouch`, `identity` and `policy`, which control whom an account rents VMs from or to.
+//! The `vouch`, `identity` and `policy` commands. They control which accounts may rent VMs from each other.
 //!
-//! A *vouch* is a public statement of trust in another AT Protocol account. An *agent*, such as a host's own account,
-//! shares the vouches of its *operator* once both have confirmed the association. An account has a user name (handle)
-//! and a permanent ID (DID).
+//! An AT Protocol account has a user name (handle) and a permanent ID (DID). A *vouch* is a public statement of trust
+//! in another account.
+//!
+//! One account (the *agent*) can act for another (its *operator*). For example, a host's account acts for the host's
+//! owner. Once both have confirmed this, the agent shares the operator's vouches.
 
 mod acting_account;
 

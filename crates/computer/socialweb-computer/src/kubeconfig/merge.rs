@@ -134,9 +134,10 @@ fn conflicts(config: &Value, new: &Value) -> bool {
         || (existing("users").is_some() && existing("clusters").is_none())
 }
 
-/// Renames the new entries to avoid a conflict. The URL of an operator's cluster ends with a unique name such as
-/// `dev-0123abcd`, which is used. The URL of a user's cluster (`/clusters/root:...`) has the same path on every server,
-/// so its entries are named `CONTEXT@HOST`.
+/// Renames the new entries to avoid a conflict. The name depends on the form of the server URL.
+///
+/// A path that starts with `/clusters/root:` can be the same on several servers, so the name is `CONTEXT@HOST`. Any
+/// other path ends in a unique ID such as `dev-0123abcd`, which becomes the name.
 fn use_unique_name(new: &mut Value) {
     let server = new["clusters"][0]["cluster"]["server"].as_str().unwrap_or_default();
     let name = match server.trim_start_matches("https://").split_once("/clusters/root:") {

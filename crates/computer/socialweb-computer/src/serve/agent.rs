@@ -1,4 +1,7 @@
-//! Locates the node agent: `--agent`, then the embedded one, then `socialweb-node` beside this program.
+//! Locates the node agent, the executable that runs in each node's VM.
+//!
+//! The `--agent` flag takes precedence. Next is the copy embedded in this program. The fallback is the file
+//! `socialweb-node` in this program's directory.
 
 use crate::paths::private_directory;
 use anyhow::{Context, Result};
@@ -34,7 +37,7 @@ pub(super) fn locate(agent_flag: Option<&Path>, cache_dir: &Path) -> Result<Path
     Ok(path)
 }
 
-/// Logs a warning, or prints it to stderr if there is no logger. Only `serve` sets one up.
+/// Logs a warning, or prints it to stderr if the current command has not set up a logger.
 fn warn(message: &str) {
     if tracing::enabled!(tracing::Level::ERROR) {
         tracing::warn!("{message}");

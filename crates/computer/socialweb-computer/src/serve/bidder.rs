@@ -3,8 +3,8 @@
 //! It consists of the `bidder` crate, the local VM provider, an iroh endpoint at which renters call it, and a small API
 //! server that stores its state.
 //!
-//! A *bidder* answers renters' requests for VMs. It publishes its bids in the *repository* of its AT Protocol account,
-//! which `--local-repository` serves from this process.
+//! A *bidder* answers renters' requests for VMs. It publishes its bids in a *repository*, the public records of its AT
+//! Protocol account. With the `--local-repository` flag, this process also hosts that repository.
 
 mod control_plane;
 mod host;

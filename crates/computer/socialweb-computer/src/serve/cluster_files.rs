@@ -1,8 +1,8 @@
 //! Deletes a cluster's files together with its objects: its volumes, its retained logs, and the records of which cached
 //! images it may use.
 //!
-//! A *logical cluster* is one tenant cluster's partition of the shared API server. When a `Cluster` object is deleted,
-//! its controller calls `purge` to erase that partition.
+//! The objects are stored in an isolated partition of the API server, called a *logical cluster*. During a deletion,
+//! the controller calls `purge` to erase that partition.
 
 use async_trait::async_trait;
 use controller_runtime::{ClientCredential, LogicalClusterError, LogicalClusters};

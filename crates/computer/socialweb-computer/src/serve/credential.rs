@@ -1,7 +1,7 @@
 //! Issues kubeconfigs: the operator's `admin.kubeconfig`, and those for tenant clusters.
 //!
-//! The API server hosts many isolated *logical clusters*, each at `/clusters/NAME`. Every tenant cluster is one. So is
-//! the workspace `root`, in which the operator manages Cluster objects.
+//! The API server has isolated partitions, called *logical clusters*. Each is served at `/clusters/NAME`, and a
+//! kubeconfig points to one of them. The operator's partition is the workspace `root`.
 
 use crate::kubeconfig;
 use crate::paths::write_private;

@@ -1,8 +1,10 @@
 //! Validates the gateway's flags, binds its socket and starts it.
 //!
-//! The gateway is the public API and web console through which users sign in with AT Protocol accounts and manage their
-//! clusters. It has its own port, separate from the Kubernetes API. `serve` binds it first, because the API server's
-//! certificate must include the public host name, and starts it once the API server is running.
+//! The gateway is the public API and web console through which users manage their clusters. It has its own port,
+//! separate from the Kubernetes API.
+//!
+//! Startup has two steps. `bind` runs before the API server starts, because that server's certificate needs the public
+//! host name. `start` runs once the API server is up.
 
 mod control_plane;
 

@@ -1,4 +1,4 @@
-//! Sets up the image store and the image service from the flags of `serve`.
+//! Sets up the container image store and the image service from the server's command-line flags.
 
 use crate::arguments::ServeOptions;
 use crate::arguments::images::{ImageFlags, PullMode};
@@ -27,7 +27,7 @@ pub(crate) fn import(store: &Store, archive: &Path, name: Option<&str>) -> Resul
     Ok(images)
 }
 
-/// Opens the store and imports the archives of `--image`.
+/// Opens the store, and imports the archives that were passed with the `--image` flag.
 pub(super) async fn prepare_store(state_dir: &Path, options: &ServeOptions) -> Result<Store> {
     let limits =
         CacheLimits { max_bytes: u64::from(options.image_flags.image_cache_mib) << 20, ..CacheLimits::default() };
@@ -72,8 +72,8 @@ pub(super) fn create_service(
     Arc::new(ImageService::new(store, state_dir.join("clusters"), disk_attacher, options))
 }
 
-/// Maps each registry, mirror and proxy that nodes need for `--image-pull node` to the address at which a node reaches
-/// it. The node's egress rules allow these addresses.
+/// Maps each registry, mirror and proxy to its address as seen from a node. The node's egress rules allow these
+/// addresses. The map is empty if the host pulls the images.
 pub(super) fn node_endpoints(flags: &ImageFlags, host_ip: Ipv4Addr) -> BTreeMap<String, String> {
     if flags.image_pull == PullMode::Host {
         return BTreeMap::new();

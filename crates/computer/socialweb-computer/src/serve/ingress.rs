@@ -97,7 +97,7 @@ async fn bind(address: SocketAddr, port_file: &Path) -> Result<TcpListener> {
     Ok(listener)
 }
 
-/// The URL of a cluster, with `*` in place of its label.
+/// Returns the URL template for Ingresses. `*` stands for a cluster's subdomain.
 fn url_pattern(options: &ingress::Options, ports: &[u16]) -> String {
     let (scheme, default_port) = if options.default_certificate.is_some() { ("https", 443) } else { ("http", 80) };
     match ports.first().filter(|_| !ports.contains(&default_port)) {

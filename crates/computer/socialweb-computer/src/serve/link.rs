@@ -19,8 +19,9 @@ const KEY_PATH: &str = "links/endpoint-key";
 /// The name of the ClusterLink and of its service.
 const LINK_NAME: &str = "apiserver";
 
-/// Binds an endpoint with the key in `vault`, which is generated on first use. A damaged key is never replaced, because
-/// running nodes can reach only the ticket that they started with.
+/// Binds an endpoint with the key in `vault`. The key is generated on first use.
+///
+/// A damaged key is never replaced. The key is part of this server's address, so running nodes could not reconnect.
 pub(crate) async fn bind(vault: &dyn Vault, options: links::Options) -> Result<Endpoint> {
     let key = match vault.get(KEY_PATH).await.context("cannot read the link key")? {
         Some(stored) => SecretKey::from_bytes(

@@ -1,8 +1,10 @@
 //! Sets up the renting of nodes from other hosts (bidders) on the compute market.
 //!
-//! The *requester* rents VMs with the OAuth tokens that cluster owners grant when they sign in to the *gateway*, the
-//! public API. It stores one *contract* per VM. Rented VMs connect back through the server's *link endpoint*, an iroh
-//! endpoint that needs no open port.
+//! The *requester* is the component that rents VMs. It stores one *contract* per VM. It acts with the OAuth tokens of
+//! the cluster's owner, who grants them at sign-in to the *gateway* (the public API).
+//!
+//! Rented VMs connect to this server over iroh, a peer-to-peer transport that needs no open port. The code calls these
+//! connections *links*.
 
 mod agent_download;
 

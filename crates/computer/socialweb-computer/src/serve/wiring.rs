@@ -1,7 +1,9 @@
 //! Creates the components of the control plane and connects them.
 //!
-//! One API server hosts every tenant cluster as an isolated *logical cluster*, and one set of controllers serves them
-//! all. Nodes are QEMU VMs on this host, or rented from other hosts. Each keeps a *tunnel* open to the API server for
+//! All clusters share one API server and one set of controllers. Each has an isolated partition of that server, called
+//! a *logical cluster*.
+//!
+//! Nodes are QEMU VMs on this host, or rented from other hosts. Each node keeps a *tunnel* open to the API server for
 //! logs, exec and port forwarding. The optional *gateway* is the public API and web console for users.
 
 use super::accounts::UsageReader;
@@ -225,7 +227,7 @@ async fn build_server(
     }
     let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
     let registry_options = apiserver::registry::Options {
-        // `hosts` is the resource whose objects each own a logical cluster.
+        // Give each Cluster object its own partition of the API server.
         hosts: Some(clusters.clone()),
         nodes: Some(tunnel_hub.clone()),
         resource_metrics: true,

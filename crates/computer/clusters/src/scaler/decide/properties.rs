@@ -1,9 +1,9 @@
 //! Property tests that check that the scaler and the scheduler agree, for generated Pod constraints and cluster
 //! settings.
 //!
-//! The scaler is the node autoscaler. On the in-memory `FakeCluster`, `step` runs the scheduler and one scaling
-//! decision, `join_node(i)` makes the i-th starting machine a Ready node (or returns `false` if there is none), and
-//! `settle` repeats both until nothing changes.
+//! The scaler is the node autoscaler. The tests drive an in-memory `FakeCluster`. `step` runs the scheduler and one
+//! scaling decision. `join_node(i)` turns the i-th starting machine into a Ready node, or returns `false` if none is
+//! starting. `settle` repeats both until nothing changes.
 
 use super::fake_cluster::*;
 use super::*;

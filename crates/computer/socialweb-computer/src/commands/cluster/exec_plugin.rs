@@ -64,8 +64,8 @@ impl Credential {
     }
 }
 
-/// Caches the first certificate, and returns the `exec` section of a kubeconfig. Its arguments name the target, so
-/// kubectl's environment cannot change it.
+/// Returns the `exec` section of a kubeconfig, and caches the first certificate if a gateway issued it. The arguments
+/// name the server explicitly, so that kubectl's environment cannot select another one.
 pub(super) fn configure(
     backend: &Backend,
     paths: &Paths,

@@ -5,7 +5,8 @@
 use api::ClusterSpec;
 use api::market::{NodeSource, Rental};
 
-/// Warns if one of the operator's own clusters selects the market.
+/// Warns if a cluster of the server's operator is set to rent nodes. Renting needs a user account, and such a cluster
+/// has none.
 pub(super) fn warn_about_missing_owner(provider: Option<NodeSource>) {
     if provider.is_some_and(|provider| provider != NodeSource::Local) {
         eprintln!(

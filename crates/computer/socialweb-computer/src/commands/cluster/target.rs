@@ -11,8 +11,8 @@ use anyhow::{Result, bail, ensure};
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// How long to wait before concluding that there is no local server. A script may have just started its first `serve`
-/// in the background.
+/// How long to wait before concluding that there is no local server. A script may have just started the server in the
+/// background for the first time.
 const FIRST_START_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) enum Target {
@@ -23,7 +23,7 @@ pub(super) enum Target {
     Gateway(Box<Login>),
 }
 
-/// Whether `serve` has ever run on the state directory. An unreadable directory counts as used.
+/// Whether a server has ever used the state directory. An unreadable directory counts as used.
 pub(crate) fn has_local_server(paths: &Paths) -> bool {
     paths.state().is_ok_and(|state| state.join("store").try_exists().unwrap_or(true))
 }
@@ -31,7 +31,8 @@ pub(crate) fn has_local_server(paths: &Paths) -> bool {
 /// Selects the target of a command that has no `--local` flag.
 pub(super) async fn select(paths: &Paths, flags: &RemoteFlags) -> Result<Target> {
     let state = paths.explicit_state();
-    // Clap merges the flag and the variable, so a value that differs from the variable must come from the flag.
+    // Clap fills `state` from either the `--state` flag or the environment variable. A value that differs from the
+    // variable must come from the flag.
     let has_state_flag =
         state.is_some_and(|state| std::env::var_os("SOCIALWEB_STATE").is_none_or(|value| value != state));
     if has_state_flag {

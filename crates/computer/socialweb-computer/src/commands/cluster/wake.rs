@@ -12,12 +12,12 @@ use controller_runtime::Patch;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The server normally reports a failure much earlier, after `serve --wake-timeout`.
+/// The maximum wait. The server has its own wake timeout, and normally reports a failure much earlier.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 
 pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
-    // The fingerprint is a checksum that covers the last wake request, so it changes when the server has seen this one.
-    // Until then, a failure is that of an earlier wake.
+    // The status may still show the failure of an earlier wake. Its fingerprint (a checksum) changes once the server
+    // has seen the new request, so save the old value to tell them apart.
     let old_fingerprint = get_running(backend, name).await?.status.sleep.map(|sleep| sleep.fingerprint);
     match backend {
         Backend::Local(client) => {

@@ -25,7 +25,7 @@ struct ServeArguments {
     options: ServeOptions,
 }
 
-/// Parses flags of `serve`, with the gateway enabled. A later flag overrides an earlier one.
+/// Parses the server's flags, with the gateway enabled. A later flag overrides an earlier one.
 fn parse_serve_flags(flags: &[String]) -> Result<ServeOptions, clap::Error> {
     let prefix =
         ["socialweb-computer dev up --", "--gateway-listen=127.0.0.1:0", "--atproto-allow-network=127.0.0.1/32"];
@@ -62,9 +62,9 @@ pub(super) async fn run(environment: &Environment, serve_flags: Vec<String>) -> 
     result.map(|(exit_code, (), ())| exit_code)
 }
 
-/// Exits with a usage error if the daemon would reject these flags of `serve`.
+/// Exits with a usage error if the daemon would reject these server flags.
 pub(super) fn check_serve_flags(flags: &[String]) {
-    // Market flags require a relay through which rented VMs connect, and its port is not known yet.
+    // Some flags require `--link-relay`, the relay through which rented VMs connect. Its port is not known yet.
     let placeholder = "--link-relay=http://127.0.0.1:0".to_owned();
     parse_serve_flags(&[&[placeholder], flags].concat()).unwrap_or_else(|error| error.exit());
 }

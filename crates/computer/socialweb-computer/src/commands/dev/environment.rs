@@ -1,8 +1,8 @@
 //! The files of a development environment.
 //!
-//! `dev up` starts a daemon that runs a server, its gateway (the public API) and local AT Protocol services for
-//! sign-in: an identity directory (PLC), an account server (PDS) and a relay. The other `dev` commands find them
-//! through these files.
+//! The `dev up` command starts a daemon, which the other `dev` commands find through these files. The daemon runs a
+//! server and its gateway (the public API). For sign-in, it also runs three AT Protocol services: an identity directory
+//! (PLC), an account server (PDS) and a relay.
 
 use crate::kubeconfig;
 use crate::paths::{Paths, write_private};
@@ -21,7 +21,7 @@ const LOG_TAIL_LINES: usize = 10;
 
 /// The location of a development environment.
 pub(super) struct Environment {
-    /// `dev` in the state directory. It is the state directory of the environment's server.
+    /// The directory `<state>/dev`. The environment's server keeps its state here.
     pub(super) directory: PathBuf,
     /// The paths of that server.
     pub(super) server_paths: Paths,
@@ -45,7 +45,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// The flags that connect `serve` or `run bidder` to the environment's services.
+    /// Returns the command-line flags that point a server at the environment's services.
     pub(super) fn network_flags(&self) -> Vec<String> {
         vec![
             format!("--plc-url={}", self.network.plc),
@@ -70,7 +70,7 @@ impl Environment {
         Ok(Self { server_paths: paths.with_state(directory.clone()), directory })
     }
 
-    /// Serializes `up` and `down` until the returned file is dropped.
+    /// Blocks other `dev up` and `dev down` commands until the returned file is dropped.
     pub(super) fn lock(&self) -> Result<File> {
         let lock = File::create(self.directory.join("command.lock")).and_then(|lock| lock.lock().map(|()| lock));
         lock.with_context(|| format!("cannot lock {}", self.directory.display()))

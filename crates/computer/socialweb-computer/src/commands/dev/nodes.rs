@@ -1,4 +1,5 @@
-//! Releases the environment's VMs at `dev down`, and resumes their clusters at `dev up`.
+//! Releases the VMs when the `dev down` command stops the development environment. Resumes their clusters when the
+//! `dev up` command starts it again.
 //!
 //! VMs normally outlive the server, so the development environment must stop them explicitly. Each VM has a NodeClaim
 //! object. Clusters and NodeClaims are stored in *workspaces*, which are separate management APIs: one per user
@@ -76,7 +77,7 @@ pub(super) async fn has_machines(environment: &Environment) -> Result<bool> {
     Ok(list_machines(environment).await?.iter().any(|(_, ids)| !ids.is_empty()))
 }
 
-/// Lists the server's own VMs, and those that the environment's sample VM hosts (bidders) rent out to it.
+/// Lists the VMs of the server and of the bidders. Bidders are the sample hosts that rent out VMs.
 async fn list_machines(environment: &Environment) -> Result<Vec<(HostProvider, Vec<MachineId>)>> {
     let bidders = BIDDER_HANDLES.map(|handle| bidder_paths(environment, handle));
     let mut machines = Vec::new();

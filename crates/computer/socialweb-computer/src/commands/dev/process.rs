@@ -1,4 +1,4 @@
-//! Starts, identifies and stops the daemon.
+//! Starts, finds and stops the daemon that runs the local development environment.
 //!
 //! The daemon holds a POSIX lock on a file, and the kernel reports the holder's PID. Unlike a PID file, this cannot be
 //! stale after a crash, a reboot or a copy of the directory. Child processes do not inherit the lock.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// The same exit code as that of `status`.
+/// Exit code for a stopped environment. It matches `systemctl status`.
 const NOT_RUNNING_EXIT_CODE: u8 = 3;
 const NOT_RUNNING: &str = "the development environment is not running; start it with `socialweb-computer dev up`";
 

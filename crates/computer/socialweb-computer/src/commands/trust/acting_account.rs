@@ -1,7 +1,7 @@
 //! Reads and changes the trust records of the AT Protocol account that a command acts as.
 //!
-//! After `login`, the gateway (a remote server's public API) does so on the user's behalf. With `--account`, the CLI
-//! contacts the account's own server instead.
+//! By default, the CLI calls the gateway (a remote server's public API) that the user is logged in to. With the
+//! `--account` flag, it contacts the account's own server instead.
 
 use crate::arguments::trust::ActingAccountFlags;
 use crate::remote::{Session, gateway_nsid};

@@ -1,4 +1,4 @@
-//! The Kubernetes API server that is embedded in `run bidder`. It stores the bidder's objects and runs no controllers.
+//! The Kubernetes API server inside the bidder process. It stores the bidder's objects and runs no controllers.
 //!
 //! A *bidder* rents out this host's VMs. It has one MarketIdentity for its account, and one Bid per offered VM. The
 //! operator reads those objects with kubectl, and controls the bidder through subresources.

@@ -1,4 +1,4 @@
-//! Opens the VM provider of `run bidder`, and checks before each bid that this host can start the requested VM.
+//! Opens the bidder's VM provider, and checks before each bid that this host can start the requested VM.
 //!
 //! A *bidder* rents out this host's VMs. A bid that the renter accepts becomes a *contract*.
 
@@ -49,7 +49,7 @@ impl Host {
             tracing::info!("preparing the guest image");
             let prepared = provider.prepare(default_node_size()).await;
             match prepared.context("this host cannot start VMs; run `socialweb-computer check-host`") {
-                // The existing contracts still need a bidder that can end them.
+                // Keep running, so that the VMs that are already rented can still be released.
                 Err(error) if has_vms => {
                     tracing::error!(error = format!("{error:#}"), "declining all requests until the next start");
                     check_host = Box::new(|_| Err("this host cannot start VMs".into()));

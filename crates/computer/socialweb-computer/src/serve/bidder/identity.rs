@@ -1,4 +1,5 @@
-//! Opens the AT Protocol account as which `run bidder` acts: with OAuth, with a password, or on its own server.
+//! Opens the AT Protocol account of the *bidder*, the server that rents out this host's VMs. The bidder signs in with
+//! OAuth or a password, or hosts the account itself.
 //!
 //! An account has a permanent ID (DID), a user name (handle) and a public *repository* of records. The first start binds
 //! the state directory to one DID. Later starts succeed without the network, so that an outage does not leave running
@@ -30,7 +31,8 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// `repository_port` is the last port of `--local-repository`, and is updated.
+    /// Opens the account. If the bidder hosts it on an automatically chosen port, `repository_port` is tried first and
+    /// receives the chosen port.
     pub(super) async fn open(
         flags: &IdentityFlags,
         client: &Client,
@@ -115,8 +117,10 @@ fn read_password(file: &Path) -> Result<Secret> {
     password.map(Secret::new).with_context(|| format!("the first line of {} must be the password", file.display()))
 }
 
-/// Names `--operator` in the bidder's DID document, which `own_resolver` resolves. A failure is not fatal, because most
-/// account servers allow this change only with a token that they send by email.
+/// If `flags.operator` is set, publishes that the bidder acts for that account. `resolver` looks up the operator, and
+/// `own_resolver` looks up the bidder.
+///
+/// A failure is only logged, because most account servers require an emailed token for this change.
 async fn declare_operator(
     flags: &IdentityFlags,
     resolver: &Resolver,

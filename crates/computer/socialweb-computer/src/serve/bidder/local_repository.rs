@@ -1,7 +1,9 @@
-//! `run bidder --local-repository`: hosts the bidder's AT Protocol account on an embedded account server (PDS).
+//! Hosts the bidder's AT Protocol account on an embedded account server (PDS). The *bidder* is the server that rents
+//! out this host's VMs. The `--local-repository` flag enables this mode.
 //!
-//! An account's ID (DID) is defined by a log of signed *operations* in a PLC directory. The embedded server writes that
-//! log to a private directory of its own, and [`LocalRepository::register`] copies it to the one that other parties use.
+//! A *PLC directory* is a web service that registers account IDs (DIDs). It keeps a log of signed *operations* for each
+//! ID. The embedded server writes to its own private PLC directory. [`LocalRepository::register`] copies the log to the
+//! public one.
 
 use super::ports::bind_preferred;
 use crate::arguments::bidder::IdentityFlags;

@@ -1,6 +1,6 @@
-//! The file `bidder.json`, which marks a state directory of `run bidder` and keeps its ports stable across restarts.
+//! Saves the bidder's ports in `bidder.json`, so that they stay the same across restarts.
 //!
-//! A *bidder* is the server that rents out this host's VMs.
+//! A *bidder* is the server that rents out this host's VMs. The file also marks a state directory as a bidder's.
 
 use crate::paths::write_private;
 use anyhow::{Context, Result, ensure};
@@ -22,12 +22,15 @@ pub(super) struct Ports {
     guest: u16,
     /// The operator's Kubernetes API.
     api: u16,
-    /// The server of `--local-repository`.
+    /// The optional HTTP server that hosts the bidder's account and its public records.
     pub(super) repository: u16,
 }
 
 impl Ports {
-    /// Fails for the directory of a `serve`, whose VMs the bidder would destroy because they belong to no rental.
+    /// Reads the file, and creates it if it is missing.
+    ///
+    /// Fails if another kind of server keeps its state in `state_dir`. A bidder destroys every VM that it has not
+    /// rented out, so it would destroy that server's VMs.
     pub(super) fn load_or_create(state_dir: &Path) -> Result<Self> {
         let path = state_dir.join(FILE_NAME);
         if !path.try_exists()? {

@@ -1,8 +1,7 @@
 //! Implements the gateway's control plane with the API server in this process.
 //!
 //! The gateway is the public API for users. Each account is stored as a Workspace object and identified by its owner's
-//! DID (AT Protocol user ID). To *deny* an account is to block it. A *logical cluster* is the API server's partition
-//! for one tenant cluster, and its name is the key for that cluster's certificates and history.
+//! DID (AT Protocol user ID). To *deny* an account is to block it.
 
 use crate::commands::account::SUSPENDED_AT_ANNOTATION;
 use crate::kubeconfig;
@@ -35,7 +34,8 @@ fn to_account(did: &Did, workspace: &Workspace) -> Account {
     }
 }
 
-/// Returns `status.logicalCluster`, which the API server sets when it creates the Cluster.
+/// Returns the cluster's unique ID, which the API server assigns at creation. Certificates and node history are stored
+/// under this ID.
 fn logical_cluster(cluster: &Cluster) -> &str {
     cluster.status.logical_cluster.as_deref().unwrap_or_default()
 }
