@@ -61,6 +61,10 @@ fn rewrite_links(page: &[u8], rewrite_url: impl Fn(&str) -> String) -> Vec<u8> {
     let (mut rewritten, mut copied_up_to) = (Vec::new(), 0);
     let ends_url = |byte: &u8| b"\"'>".contains(byte) || byte.is_ascii_whitespace();
     for offset in Tokenizer::new_with_emitter(page, url_offsets).flatten() {
+        // The tokenizer reports the offset of an unquoted value one byte late.
+        let previous = offset.saturating_sub(1);
+        let offset =
+            if page.get(previous).is_some_and(|byte| !ends_url(byte) && *byte != b'=') { previous } else { offset };
         // The source text is used instead of the decoded value, so that character references need no escaping.
         let (Some(before), Some(rest)) = (page.get(copied_up_to..offset), page.get(offset..)) else { continue };
         let Ok(url) = std::str::from_utf8(rest.split(ends_url).next().unwrap_or_default()) else { continue };
