@@ -21,6 +21,9 @@ use serde_json::Value;
 use std::sync::Arc;
 use tokio_tungstenite::tungstenite::Message;
 
+/// How long a node has to respond before the retained copy is served. A node on another host appears to be connected
+/// for some time after its VM was destroyed.
+const FALLBACK_DELAY: std::time::Duration = std::time::Duration::from_secs(3);
 const BASE64_PROTOCOL: &str = "base64.binary.k8s.io";
 const TRUNCATED_WARNING: &str = "299 - \"the Pod's node is gone, and only the end of this log was retained\"";
 
@@ -100,9 +103,14 @@ impl Log {
         let from_retained = retained.read(target.cluster, target.uid, &container, &options);
         // The node is preferred, because the copy may be truncated.
         if self.hub.is_connected(target.cluster, node) {
-            return match from_node.await {
-                Ok(response) => Ok(response),
-                Err(error) => from_retained.await?.ok_or(error)?.into_response(),
+            let mut from_node = std::pin::pin!(from_node);
+            return match tokio::time::timeout(FALLBACK_DELAY, &mut from_node).await {
+                Ok(Ok(response)) => Ok(response),
+                Ok(Err(error)) => from_retained.await?.ok_or(error)?.into_response(),
+                Err(_) => match from_retained.await? {
+                    Some(log) => log.into_response(),
+                    None => from_node.await,
+                },
             };
         }
         if let Some(log) = from_retained.await? {
