@@ -115,8 +115,7 @@ impl ReferenceNetwork {
     /// Waits for the code that the PDS would email to confirm a change to an account's identity.
     pub fn emailed_code(&self) -> Result<String> {
         const PREFIX: &str = "emailed code ";
-        let output = self.process.wait_for_output(PREFIX, REQUEST_TIMEOUT)?;
-        Ok(output.lines().find_map(|line| line.strip_prefix(PREFIX)).context("the PDS printed no code")?.into())
+        self.process.wait_for_rest_of_line(PREFIX, REQUEST_TIMEOUT)
     }
 
     /// Permanently deactivates a DID in the PLC directory.

@@ -82,12 +82,25 @@ impl Streaming {
     /// # Errors
     /// If `timeout` expires or the process closes its output first.
     pub fn wait_for_output(&self, expected: &str, timeout: Duration) -> Result<String> {
+        self.wait_for_match(expected, timeout, |output| output.contains(expected).then_some(output))
+    }
+
+    /// Waits for a complete line that contains `prefix`, and returns the text after it. Unlike the whole output, the
+    /// result does not depend on the order in which stdout and stderr were read.
+    ///
+    /// # Errors
+    /// If `timeout` expires or the process closes its output first.
+    pub fn wait_for_rest_of_line(&self, prefix: &str, timeout: Duration) -> Result<String> {
+        self.wait_for_match(prefix, timeout, |output| Some(output.split_once(prefix)?.1.split_once('\n')?.0))
+    }
+
+    fn wait_for_match(&self, expected: &str, timeout: Duration, find: impl Fn(&str) -> Option<&str>) -> Result<String> {
         let started = Instant::now();
         let mut state = self.capture.lock();
         loop {
             let text = String::from_utf8_lossy(&state.bytes).into_owned();
-            if text.contains(expected) {
-                return Ok(text);
+            if let Some(found) = find(&text) {
+                return Ok(found.to_owned());
             }
             let remaining = timeout.saturating_sub(started.elapsed());
             if state.closed_pipes == 2 || remaining.is_zero() {

@@ -1,8 +1,10 @@
-//! The WebSocket subprotocols of `exec` and `log` that kubectl does not use, and links in proxied HTML pages. The client
-//! session `running.session` covers SPDY and the Python client's port forwarding.
+//! Tests two features of the API server that kubectl itself does not use:
+//!
+//! - The older WebSocket subprotocols of a Pod's `exec` and `log` subresources.
+//! - Rewriting the links in an HTML page that is fetched through a Pod's `proxy` subresource.
 
 use crate::{WEB, test_env};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use e2e::WAIT_TIMEOUT;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -43,8 +45,7 @@ fn older_websocket_protocols_work_and_proxied_links_are_rewritten() -> Result<()
 
     // `kubectl proxy` adds TLS and the credentials.
     let proxy = kubectl.stream(&["proxy", "--port=0", "--reject-paths=^$"])?;
-    let banner = proxy.wait_for_output("Starting to serve on", WAIT_TIMEOUT)?;
-    let address = banner.split_whitespace().last().context("kubectl proxy printed no address")?;
+    let address = &proxy.wait_for_rest_of_line("Starting to serve on ", WAIT_TIMEOUT)?;
     let receive =
         |request: &str, subprotocol: &str| receive_all(address, &format!("{pod_path}/{request}"), subprotocol);
 
