@@ -1,0 +1,1 @@
+//! Archives of one cluster or of a whole server.

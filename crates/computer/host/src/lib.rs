@@ -1,0 +1,1 @@
+//! Installs, supervises and upgrades the server on a host.

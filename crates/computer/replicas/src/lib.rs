@@ -1,0 +1,1 @@
+//! Divides clusters among the replicas of a server.

@@ -1,0 +1,1 @@
+//! The etcd and PostgreSQL drivers of the store.
