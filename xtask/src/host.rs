@@ -14,6 +14,7 @@ const PACKAGES: &[Package] = &[
     Package { name: "qemu-system-x86", files: &["/usr/bin/qemu-system-x86_64"] },
     Package { name: "e2fsprogs", files: &["/usr/sbin/mke2fs", "/sbin/mke2fs"] },
     Package { name: "protobuf-compiler", files: &["/usr/bin/protoc", "/usr/local/bin/protoc"] },
+    Package { name: "libprotobuf-dev", files: &["/usr/include/google/protobuf/descriptor.proto"] },
     Package { name: "etcd-server", files: &["/usr/bin/etcd"] },
     Package { name: "postgresql", files: &["/usr/bin/pg_ctlcluster"] },
     Package { name: "make", files: &["/usr/bin/make"] },
@@ -50,8 +51,16 @@ const PACKAGES: &[Package] = &[
 ];
 
 /// The packages that the cluster demo needs.
-const CLUSTER_DEMO_PACKAGES: [&str; 7] =
-    ["qemu-system-x86", "e2fsprogs", "protobuf-compiler", "make", "python3-pip", "busybox-static", "xz-utils"];
+const CLUSTER_DEMO_PACKAGES: [&str; 8] = [
+    "qemu-system-x86",
+    "e2fsprogs",
+    "protobuf-compiler",
+    "libprotobuf-dev",
+    "make",
+    "python3-pip",
+    "busybox-static",
+    "xz-utils",
+];
 
 /// The packages for the demo of Idunn, the deployment daemon.
 const IDUNN_DEMO_PACKAGES: [&str; 3] = ["bubblewrap", "git", "nginx"];
