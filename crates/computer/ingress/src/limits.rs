@@ -70,6 +70,13 @@ impl Limiter {
     }
 }
 
+impl Permit {
+    /// Whether this permit counts against the tenant of `cluster`.
+    pub(crate) fn covers(&self, cluster: &str) -> bool {
+        *self.tenant == *tenant_of(cluster)
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = self.limiter.counts.lock().unwrap_or_else(PoisonError::into_inner);

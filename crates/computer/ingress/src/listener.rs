@@ -1,8 +1,8 @@
 //! Serves HTTP/1.1 and HTTP/2, with or without TLS, on one port.
 //!
 //! A new connection is *unassigned* until its first request names a cluster. From then on, it counts against the limits
-//! of that cluster's owner. Unassigned connections have a short timeout, and the oldest is closed when there are too
-//! many, so that silent connections cannot lock out other clients.
+//! of the tenant that its latest request named. Unassigned connections have a short timeout, and the oldest is closed
+//! when there are too many, so that silent connections cannot lock out other clients.
 
 use crate::context::Context;
 use crate::error::Error;
@@ -15,7 +15,7 @@ use runtime::BoxError;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
@@ -31,22 +31,23 @@ pub(crate) struct Connection {
     /// The cluster that the TLS handshake named. It is unset on a plain connection.
     pub(crate) tls_cluster: OnceLock<Arc<str>>,
     pub(crate) open_requests: watch::Sender<usize>,
-    permit: OnceLock<Permit>,
+    permit: Mutex<Option<Permit>>,
     evicted: Notify,
 }
 
 impl Connection {
-    /// Counts the connection against the limits of a cluster, unless it is already assigned.
+    /// Counts the connection against the limits of a cluster's tenant instead of the previous request's tenant. A
+    /// reverse proxy sends the requests of all tenants over the same connections.
     pub(crate) fn assign(&self, context: &Context, cluster: &str) -> Result<(), Error> {
-        if !self.is_assigned() {
-            let permit = context.connection_limiter.try_acquire(cluster, self.peer)?;
-            self.permit.get_or_init(|| permit);
+        let mut permit = self.permit.lock().unwrap_or_else(PoisonError::into_inner);
+        if !permit.as_ref().is_some_and(|permit| permit.covers(cluster)) {
+            *permit = Some(context.connection_limiter.try_acquire(cluster, self.peer)?);
         }
         Ok(())
     }
 
     fn is_assigned(&self) -> bool {
-        self.permit.get().is_some()
+        self.permit.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
     /// Completes if the connection is still unassigned when it is evicted or `timeout` expires.
@@ -80,7 +81,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: Arc<TcpListener>) -> 
             peer: socket.peer,
             tls_cluster: OnceLock::new(),
             open_requests: watch::Sender::new(0),
-            permit: OnceLock::new(),
+            permit: Mutex::default(),
             evicted: Notify::new(),
         });
         evict_oldest_if_full(&mut unassigned, options.max_unassigned_connections);

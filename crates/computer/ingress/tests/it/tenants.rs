@@ -3,10 +3,11 @@
 //! The cluster `first` owns the subdomain `first.test`, and its Pod responds with `first/node.`. A *grant* is an
 //! annotation with which the operator gives a cluster further host names.
 
-use crate::fixture::{Proxy, wait_for_close};
+use crate::fixture::{Proxy, read_until, wait_for_close};
 use api::ingress::HOSTS_ANNOTATION;
 use ingress::Options;
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
 
 #[tokio::test]
 async fn connections_are_reused_but_not_across_clusters_with_the_same_pod_address() {
@@ -54,6 +55,24 @@ async fn the_oldest_silent_connection_makes_room_for_a_new_client() {
     let (oldest, _newer) = (proxy.send("GET").await, proxy.send("").await);
     proxy.expect("first.test", "/", "200 OK").await;
     wait_for_close(oldest).await;
+}
+
+#[tokio::test]
+async fn a_shared_connection_counts_against_the_tenant_of_its_latest_request() {
+    let trusted_proxies = vec![std::net::Ipv4Addr::LOCALHOST.into()];
+    let proxy = Proxy::start(Options { max_connections_per_tenant: 2, trusted_proxies, ..Options::default() }).await;
+    for cluster in ["first", "second"] {
+        proxy.expose(cluster, &["node"]).await;
+    }
+    let mut pool = Vec::new();
+    for _ in 0..2 {
+        let mut socket = proxy.expect("first.test", "/", "first/node.").await;
+        socket.write_all(b"GET / HTTP/1.1\r\nHost: second.test\r\n\r\n").await.unwrap();
+        read_until(&mut socket, "second/node.").await;
+        pool.push(socket);
+    }
+    proxy.expect("first.test", "/", "first/node.").await;
+    proxy.expect("second.test", "/", "for this site").await;
 }
 
 #[tokio::test]
