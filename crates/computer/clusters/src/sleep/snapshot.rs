@@ -123,11 +123,7 @@ fn is_ready(pod: &Pod) -> bool {
 /// Explains why a Pod is not ready. Anonymous clients see the text, so it omits the messages of containers.
 fn delay_of(pod: &Pod, cluster: &Cluster) -> Delay {
     if node_of(pod).is_empty() {
-        let scaling = cluster.status.conditions.iter().find(|condition| condition.type_ == "Scaling");
-        return Delay {
-            message: scaling.map_or("its Pod has no node", |scaling| &scaling.message).to_owned(),
-            is_permanent: scaling.is_some_and(|scaling| PERMANENT_SCALING_REASONS.contains(&scaling.reason.as_str())),
-        };
+        return scaling_delay(cluster);
     }
     let mut containers = pod
         .status
@@ -141,4 +137,22 @@ fn delay_of(pod: &Pod, cluster: &Cluster) -> Delay {
         },
         None => Delay { message: "its Pod is not ready".to_owned(), is_permanent: false },
     }
+}
+
+/// Explains why a pending Pod has no node. It omits the messages of node providers, which can name the cluster's owner,
+/// the hosts that it rents from, and paths on the server.
+pub(super) fn scaling_delay(cluster: &Cluster) -> Delay {
+    let scaling = cluster.status.conditions.iter().find(|condition| condition.type_ == "Scaling");
+    let last_rental_outcome = cluster.status.rentals.last().and_then(|rental| rental.outcome.as_deref());
+    let (message, is_permanent) = match scaling.map(|scaling| (scaling.reason.as_str(), scaling.message.as_str())) {
+        Some((reason, message)) if PERMANENT_SCALING_REASONS.contains(&reason) => (message, true),
+        Some(("BackingOff" | "Declined", _)) => match last_rental_outcome {
+            Some("PolicyDenied") => ("a policy does not allow renting a node", true),
+            Some("SignInRequired") => ("the cluster's owner must sign in again to rent a node", true),
+            Some("NoBids") => ("no host has offered a node", false),
+            _ => ("a node failed to start", false),
+        },
+        _ => ("its Pod has no node yet", false),
+    };
+    Delay { message: message.to_owned(), is_permanent }
 }

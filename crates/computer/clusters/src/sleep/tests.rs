@@ -4,7 +4,9 @@
 //! `KeptAwake` during a Job or a rollout. Changing the `fingerprint` simulates an edit of a workload.
 
 use super::decide::{Input, Timers, decide};
-use super::snapshot::{Delay, Snapshot, Workload};
+use super::snapshot::{Delay, Snapshot, Workload, scaling_delay};
+use api::Cluster;
+use api::market::Rental;
 use api::sleep::SleepStatus;
 use jiff::Timestamp;
 use std::time::Duration;
@@ -128,4 +130,21 @@ fn an_impossible_wake_fails_early_and_the_cluster_sleeps_again() {
     assert_eq!(cluster.reason_after(10), "Waking", "the database can still start");
     cluster.set_ready_pods(0, 2);
     assert_eq!([0, 60].map(|seconds| cluster.reason_after(seconds)), ["WakeFailed", "Idle"]);
+}
+
+#[test]
+fn the_public_reason_omits_provider_messages_and_a_policy_denial_is_permanent() {
+    for (reason, outcome, expected) in [
+        ("BackingOff", Some("PolicyDenied"), ("a policy does not allow renting a node", true)),
+        ("Declined", Some("SignInRequired"), ("the cluster's owner must sign in again to rent a node", true)),
+        ("BackingOff", Some("NoBids"), ("no host has offered a node", false)),
+        ("BackingOff", None, ("a node failed to start", false)),
+        ("MachineLost", Some("PolicyDenied"), ("its Pod has no node yet", false)),
+    ] {
+        let mut cluster = Cluster::default();
+        crate::conditions::set(&mut cluster.status.conditions, "Scaling", true, reason, "did:plc:owner has no vouch");
+        cluster.status.rentals.push(Rental { outcome: outcome.map(str::to_owned), ..Rental::default() });
+        let delay = scaling_delay(&cluster);
+        assert_eq!((delay.message.as_str(), delay.is_permanent), expected, "{reason} after {outcome:?}");
+    }
 }
