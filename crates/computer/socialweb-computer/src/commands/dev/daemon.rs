@@ -25,11 +25,15 @@ struct ServeArguments {
     options: ServeOptions,
 }
 
-/// Parses the server's flags, with the gateway enabled. A later flag overrides an earlier one.
+/// Parses the server's flags, with the gateway and the Ingress controller enabled. A later flag overrides an earlier one.
 fn parse_serve_flags(flags: &[String]) -> Result<ServeOptions, clap::Error> {
     let prefix =
         ["socialweb-computer dev up --", "--gateway-listen=127.0.0.1:0", "--atproto-allow-network=127.0.0.1/32"];
-    Ok(ServeArguments::try_parse_from(prefix.into_iter().chain(flags.iter().map(String::as_str)))?.options)
+    // This flag is repeatable, so a later one would add an address instead of replacing the default.
+    let has_ingress_address = flags.iter().any(|flag| flag.starts_with("--ingress-listen"));
+    let ingress_address = (!has_ingress_address).then_some("--ingress-listen=127.0.0.1:0");
+    let arguments = prefix.into_iter().chain(ingress_address).chain(flags.iter().map(String::as_str));
+    Ok(ServeArguments::try_parse_from(arguments)?.options)
 }
 
 /// Serves until SIGINT or SIGTERM.
@@ -45,9 +49,6 @@ pub(super) async fn run(environment: &Environment, serve_flags: Vec<String>) -> 
     environment.write_record(&record)?;
 
     let mut options = parse_serve_flags(&[record.network_flags(), record.serve_flags.clone()].concat())?;
-    if options.ingress.ingress_listen.is_empty() {
-        options.ingress.ingress_listen.push((std::net::Ipv4Addr::LOCALHOST, 0).into());
-    }
     let gateway = &mut options.gateway;
     // Unless the flags set a sign-in policy, allow the local network's accounts.
     if !gateway.allow_anyone && gateway.allowed_accounts.is_empty() && gateway.vouchers.is_empty() {
@@ -104,4 +105,19 @@ async fn bind(url: &mut String) -> Result<Listener> {
     };
     *url = atproto::http::origin(&listener.url);
     Ok(listener)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_serve_flags;
+
+    #[test]
+    fn ingress_flags_work_with_the_default_address_and_can_replace_it() {
+        for (flag, address) in
+            [("--load-balancer-ports=20000-20003", "127.0.0.1:0"), ("--ingress-listen=127.0.0.1:80", "127.0.0.1:80")]
+        {
+            let options = parse_serve_flags(&[flag.to_owned()]).unwrap();
+            assert_eq!(options.ingress.ingress_listen, [address.parse().unwrap()]);
+        }
+    }
 }
