@@ -120,6 +120,11 @@ impl Kubectl {
         Streaming::start(&mut self.command(arguments))
     }
 
+    /// Like [`Self::stream`], but `exec` and `attach` use SPDY instead of WebSockets.
+    pub fn stream_over_spdy(&self, arguments: &[&str]) -> Result<Streaming> {
+        Streaming::start(self.command(arguments).env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "false"))
+    }
+
     /// Forwards a free local port to a port of `target`, and waits until kubectl is listening.
     pub fn port_forward(&self, target: &str, port: u16) -> Result<PortForward> {
         PortForward::start(self.stream(&["port-forward", target, &format!(":{port}")])?)

@@ -119,9 +119,15 @@ fn check_cp(env: &TestEnv, kubectl: &Kubectl) -> Result<()> {
 }
 
 fn check_attach(kubectl: &Kubectl) -> Result<()> {
+    check_attach_with(kubectl, Kubectl::stream_over_spdy)?;
+    kubectl.run_ok(&["delete", "pod/echo"])?;
+    check_attach_with(kubectl, Kubectl::stream)
+}
+
+fn check_attach_with(kubectl: &Kubectl, stream: fn(&Kubectl, &[&str]) -> Result<e2e::Streaming>) -> Result<()> {
     kubectl.apply(ECHO_POD)?;
     kubectl.wait(&["pod/echo"], "--for=condition=Ready")?;
-    let mut attached = kubectl.stream(&["attach", "-i", "echo"])?;
+    let mut attached = stream(kubectl, &["attach", "-i", "echo"])?;
     attached.write_stdin("attached input\n")?;
     attached.wait_for_output("attached input", WAIT_TIMEOUT)?;
     attached.close_stdin();
