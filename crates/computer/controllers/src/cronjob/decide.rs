@@ -88,10 +88,13 @@ pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned_jobs: &[Arc<Job
             return plan;
         }
     };
-    plan.requeue_after = schedule.next(now, &time_zone).map(|next| delay_until(next, now));
-    let Some(PastRuns { last: scheduled_time, count }) = due_runs(cron_job, spec, &schedule, &time_zone, now) else {
-        return plan;
-    };
+    let due = due_runs(cron_job, spec, &schedule, &time_zone, now);
+    // An `@every` schedule counts from the previous run. Counting only from now would postpone the next run at each
+    // reconcile, such as the one after a restart or hibernation.
+    let previous_run = due.as_ref().map(|runs| runs.last).or_else(|| last_run_or_creation(cron_job));
+    let next_runs = previous_run.into_iter().chain([now]).filter_map(|after| schedule.next(after, &time_zone));
+    plan.requeue_after = next_runs.filter(|next| *next > now).min().map(|next| delay_until(next, now));
+    let Some(PastRuns { last: scheduled_time, count }) = due else { return plan };
     if count > MAX_MISSED_RUNS {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
         plan.events.push(PlannedEvent::warning("TooManyMissedTimes", message));
@@ -118,6 +121,11 @@ fn delay_until(next: Timestamp, now: Timestamp) -> Duration {
     Duration::try_from(next.duration_since(now)).unwrap_or_default() + Duration::from_millis(100)
 }
 
+fn last_run_or_creation(cron_job: &CronJob) -> Option<Timestamp> {
+    let last = cron_job.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
+    last.or(cron_job.metadata.creation_timestamp.as_ref()).map(|time| time.0)
+}
+
 /// The scheduled times that have passed since the last run and are within the starting deadline.
 fn due_runs(
     cron_job: &CronJob,
@@ -126,8 +134,7 @@ fn due_runs(
     time_zone: &TimeZone,
     now: Timestamp,
 ) -> Option<PastRuns> {
-    let last = cron_job.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
-    let mut earliest = last.or(cron_job.metadata.creation_timestamp.as_ref()).map(|time| time.0)?;
+    let mut earliest = last_run_or_creation(cron_job)?;
     if let Some(deadline) = spec.starting_deadline_seconds {
         earliest = earliest.max(now.checked_sub(SignedDuration::from_secs(deadline)).ok()?);
     }

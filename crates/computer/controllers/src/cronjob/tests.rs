@@ -47,6 +47,15 @@ fn summary(plan: &Plan) -> (Option<String>, Vec<&str>, Vec<&str>) {
 }
 
 #[test]
+fn an_early_reconcile_does_not_postpone_an_interval_schedule() {
+    let never_ran = cron_job(json!({"schedule": "@every 1h"}), json!({}));
+    for (now, delay_millis) in [("2026-12-10T13:00:25Z", 5_100), ("2026-12-10T13:00:31Z", 3_599_100)] {
+        let plan = plan_at(&never_ran, &[], now);
+        assert_eq!(plan.requeue_after, Some(std::time::Duration::from_millis(delay_millis)), "{now}");
+    }
+}
+
+#[test]
 fn job_is_created_once_when_due() {
     let no_changes = (None, vec![], vec![]);
     let runs_at_12_05 = (Some("2026-12-10T12:05:00Z".to_owned()), vec![], vec![]);
