@@ -4,10 +4,13 @@
 //! (moved to its own task) to free the worker for other tenants. The work queue is bounded. After it has dropped keys,
 //! the controller resyncs: it walks the informers' caches and enqueues their keys again.
 
+mod parking;
+
 use crate::{ApiResource, BoxError, Change, Informer, Key, ObjectKey, Outcome, Queue, QueueOptions};
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking::Parking;
 use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet, error_chain};
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -79,6 +82,7 @@ pub struct Controller<K = ObjectKey> {
     queue: Queue<K>,
     resync_sources: Vec<ResyncSource>,
     sync_waiters: Vec<WaitForSync>,
+    parking: Parking<K>,
 }
 
 impl<K> fmt::Debug for Controller<K> {
@@ -91,7 +95,14 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     /// Creates a controller that watches nothing yet.
     #[must_use]
     pub fn new(name: &'static str, options: ControllerOptions) -> Self {
-        Self { name, options, queue: Queue::new(options.queue), resync_sources: Vec::new(), sync_waiters: Vec::new() }
+        Self {
+            name,
+            options,
+            queue: Queue::new(options.queue),
+            resync_sources: Vec::new(),
+            sync_waiters: Vec::new(),
+            parking: Parking::default(),
+        }
     }
 
     /// The work queue, for adding keys that do not come from an informer.
@@ -147,6 +158,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     /// Makes the workers wait until the informer has synced.
     #[must_use]
     pub fn require<O: ApiResource>(mut self, informer: &Informer<O>) -> Self {
+        self.parking.hibernation = informer.hibernation().clone();
         let informer = informer.clone();
         self.sync_waiters.push(Box::new(move || {
             let informer = informer.clone();
@@ -164,12 +176,14 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             queue: self.queue,
             resync_sources: self.resync_sources,
             sync_waiters: self.sync_waiters,
+            parking: self.parking,
             resync: Mutex::default(),
             reconciler,
             grace: self.options.grace,
             shutdown: tasks.shutdown().clone(),
             detach_permits: Arc::new(Semaphore::new(workers * MAX_DETACHED_PER_WORKER)),
         });
+        runner.parking.hibernation.add_controller(Arc::<Runner<K>>::downgrade(&runner));
         for worker in 0..workers {
             let runner = runner.clone();
             let policy = TaskPolicy::Restart(BackoffOptions::default());
@@ -194,6 +208,7 @@ struct Runner<K> {
     queue: Queue<K>,
     resync_sources: Vec<ResyncSource>,
     sync_waiters: Vec<WaitForSync>,
+    parking: Parking<K>,
     resync: Mutex<ResyncState>,
     reconciler: Arc<dyn Reconciler<K>>,
     grace: Duration,
@@ -240,6 +255,10 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
     }
 
     async fn process(&self, key: K) {
+        if self.parking.try_park(&key) {
+            self.queue.done(key, Outcome::Done);
+            return self.resync_after_overflow();
+        }
         let reconcile = AssertUnwindSafe(self.reconciler.reconcile(&key)).catch_unwind();
         let outcome = match tokio::time::timeout(self.timeout, reconcile).await {
             Ok(Ok(Ok(Action::Done))) => Outcome::Done,

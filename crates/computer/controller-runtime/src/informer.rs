@@ -9,11 +9,11 @@ mod store;
 
 #[cfg(all(debug_assertions, not(test)))]
 pub(crate) use objects::Object;
+pub(crate) use reflector::Reflector;
 pub use store::{Change, Indexer, OWNER_INDEX, Store};
 
 use crate::client::decode;
-use crate::{ApiKind, ApiResource, Client};
-use reflector::Reflector;
+use crate::{ApiKind, ApiResource, Client, Hibernation, HibernationStore};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -50,11 +50,12 @@ impl Default for InformerOptions {
 pub struct Informer<K> {
     store: Store<K>,
     synced: watch::Receiver<bool>,
+    hibernation: Hibernation,
 }
 
 impl<K> Clone for Informer<K> {
     fn clone(&self) -> Self {
-        Self { store: self.store.clone(), synced: self.synced.clone() }
+        Self { store: self.store.clone(), synced: self.synced.clone(), hibernation: self.hibernation.clone() }
     }
 }
 
@@ -63,6 +64,12 @@ impl<K: ApiResource> Informer<K> {
     #[must_use]
     pub fn store(&self) -> &Store<K> {
         &self.store
+    }
+
+    /// Reports which clusters the cache holds.
+    #[must_use]
+    pub fn hibernation(&self) -> &Hibernation {
+        &self.hibernation
     }
 
     /// Whether the initial list has completed.
@@ -88,6 +95,7 @@ async fn wait_until_set(mut flag: watch::Receiver<bool>) {
 pub struct Informers {
     client: Client,
     options: InformerOptions,
+    hibernation: Hibernation,
     registry: Mutex<Registry>,
 }
 
@@ -95,6 +103,7 @@ pub struct Informers {
 struct Registry {
     informers: HashMap<TypeId, Box<dyn Any + Send>>,
     unstarted: Vec<Reflector>,
+    is_started: bool,
 }
 
 impl std::fmt::Debug for Informers {
@@ -107,7 +116,20 @@ impl Informers {
     /// Creates an empty factory. `client` may be for any logical cluster.
     #[must_use]
     pub fn new(client: &Client, options: InformerOptions) -> Self {
-        Self { client: client.cluster("*"), options, registry: Mutex::default() }
+        Self { client: client.cluster("*"), options, hibernation: Hibernation::default(), registry: Mutex::default() }
+    }
+
+    /// Makes the informers omit the clusters that `store` marks as hibernated. Call this before [`of`](Self::of).
+    #[must_use]
+    pub fn with_hibernation(mut self, store: Arc<dyn HibernationStore>) -> Self {
+        self.hibernation = Hibernation::new(store);
+        self
+    }
+
+    /// Hibernates and wakes clusters, and reports which of them the caches hold.
+    #[must_use]
+    pub fn hibernation(&self) -> &Hibernation {
+        &self.hibernation
     }
 
     /// The informer of a kind. It is started by the next [`start`](Self::start).
@@ -119,7 +141,7 @@ impl Informers {
             return existing.clone();
         }
         let (sender, synced) = watch::channel(false);
-        let informer = Informer { store: Store::new(), synced };
+        let informer = Informer { store: Store::new(), synced, hibernation: self.hibernation.clone() };
         registry.informers.insert(TypeId::of::<K>(), Box::new(informer.clone()));
         registry.unstarted.push(Reflector {
             client: self.client.clone(),
@@ -128,6 +150,8 @@ impl Informers {
             decode: |raw_json| Ok(Arc::new(decode::<K>(raw_json)?)),
             objects: informer.store.objects().clone(),
             synced: sender,
+            hibernation: self.hibernation.clone(),
+            update_lock: tokio::sync::RwLock::default(),
         });
         informer
     }
@@ -137,6 +161,7 @@ impl Informers {
         let unstarted = std::mem::take(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner).unstarted);
         for reflector in unstarted {
             let (reflector, shutdown) = (Arc::new(reflector), tasks.shutdown().clone());
+            self.hibernation.add_reflector(&reflector);
             let name = format!("informer {}", reflector.kind.qualified());
             tasks.spawn(name, TaskPolicy::Restart(self.options.backoff), move || {
                 let (reflector, shutdown) = (reflector.clone(), shutdown.clone());
@@ -145,6 +170,9 @@ impl Informers {
                     Ok(())
                 }
             });
+        }
+        if !std::mem::replace(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner).is_started, true) {
+            self.hibernation.start(self.options.backoff, tasks);
         }
     }
 }

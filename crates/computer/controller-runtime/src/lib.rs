@@ -16,6 +16,7 @@ mod deprecated;
 mod events;
 #[cfg(feature = "test-util")]
 mod fake;
+mod hibernation;
 mod http_transport;
 mod informer;
 mod key;
@@ -36,6 +37,7 @@ pub use deprecated::Note;
 pub use events::{EventOptions, EventRecorder, EventType, NewEvent, reference};
 #[cfg(feature = "test-util")]
 pub use fake::FakeApi;
+pub use hibernation::{ClusterSpan, Hibernation, HibernationStore, ListScope, Marker, MarkerChange, MarkerSnapshot};
 pub use http_transport::{HttpOptions, HttpTransport, HttpTransportError};
 pub use informer::{Change, Indexer, Informer, InformerOptions, Informers, OWNER_INDEX, Store};
 pub use key::{CLUSTER_ANNOTATION, Key, ObjectKey};

@@ -4,6 +4,7 @@
 //! cluster is limited, because a tenant can block workers. When the queue is full, it drops new keys and reports an
 //! [overflow](Queue::take_overflow), after which the producer must add all keys again.
 
+mod inspect;
 mod ready;
 
 use crate::Key;

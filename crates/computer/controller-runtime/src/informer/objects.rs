@@ -189,14 +189,55 @@ impl Objects {
         let handlers = self.handlers();
         let resource_version: u64 = resource_version.parse().unwrap_or(0);
         self.write().watch_version = resource_version;
+        self.replace_cached(&handlers, self.after(None, usize::MAX), resource_version, objects);
+    }
+
+    /// Replaces one cluster's objects with the result of a list at `resource_version`.
+    pub(super) fn replace_cluster(&self, cluster: &Arc<str>, resource_version: u64, objects: Vec<(Arc<str>, Object)>) {
+        let handlers = self.handlers();
+        let cached = self.read().in_cluster(cluster).map(|(key, object)| (key.clone(), object.clone())).collect();
+        self.replace_cached(&handlers, cached, resource_version, objects);
+    }
+
+    pub(super) fn has_objects_in(&self, cluster: &Arc<str>) -> bool {
+        self.read().in_cluster(cluster).next().is_some()
+    }
+
+    /// Removes one cluster's objects without notifying the handlers.
+    pub(super) fn evict_cluster(&self, cluster: &Arc<str>) {
+        let _handlers = self.handlers();
+        let keys: Vec<ObjectKey> = self.read().in_cluster(cluster).map(|(key, _)| key.clone()).collect();
+        keys.iter().for_each(|key| self.evict(&[], key));
+    }
+
+    /// Like [`Self::remove`], but notifies the handlers even if the object is not cached. That is the case when the
+    /// deletion is the write that wakes a hibernated cluster.
+    pub(super) fn report_deletion(&self, cluster: &Arc<str>, object: &Object) {
+        let handlers = self.handlers();
+        self.advance(version_of(&**object));
+        let key = ObjectKey::of(cluster.clone(), object.meta());
+        match self.get(&key) {
+            Some(existing) if existing.meta().uid == object.meta().uid => self.evict(&handlers, &key),
+            Some(_) => {}
+            None => handlers.iter().for_each(|handler| handler(&key, Some(object), None)),
+        }
+    }
+
+    fn replace_cached(
+        &self,
+        handlers: &[Handler],
+        cached: Vec<(ObjectKey, Object)>,
+        resource_version: u64,
+        objects: Vec<(Arc<str>, Object)>,
+    ) {
         let listed: BTreeSet<ObjectKey> =
             objects.iter().map(|(cluster, object)| ObjectKey::of(cluster.clone(), object.meta())).collect();
-        for (key, object) in self.after(None, usize::MAX) {
+        for (key, object) in cached {
             // A newer object is one of our own writes after the list.
             if !listed.contains(&key)
                 && version_of(&*object).is_none_or(|cached_version| cached_version <= resource_version)
             {
-                self.evict(&handlers, &key);
+                self.evict(handlers, &key);
             }
         }
         for (cluster, object) in objects {
@@ -206,7 +247,7 @@ impl Objects {
                     Some(cached_version) != version_of(&*object) && cached_version <= resource_version
                 })
             }) {
-                self.put(&handlers, &cluster, object);
+                self.put(handlers, &cluster, object);
             }
         }
     }
@@ -272,6 +313,11 @@ impl Objects {
 }
 
 impl State {
+    fn in_cluster<'a>(&'a self, cluster: &'a Arc<str>) -> impl Iterator<Item = (&'a ObjectKey, &'a Object)> {
+        let first = ObjectKey { cluster: cluster.clone(), namespace: Arc::default(), name: Arc::default() };
+        self.objects.range(first..).take_while(move |(key, _)| key.cluster == *cluster)
+    }
+
     fn unindex(&mut self, key: &ObjectKey, object: &dyn AnyObject) {
         for (name, indexer) in &self.indexers {
             for value in indexer(object) {

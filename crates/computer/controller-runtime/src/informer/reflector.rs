@@ -4,10 +4,12 @@
 //! One API server hosts many tenant clusters, called logical clusters. The loop uses wildcard requests, which return
 //! the objects of all of them.
 
+mod clusters;
+
 use super::InformerOptions;
 use super::objects::{Object, Objects};
 use crate::client::{ApiRequest, api_error};
-use crate::{ApiKind, CLUSTER_ANNOTATION, Client, ClientError, ListOptions};
+use crate::{ApiKind, BoxError, CLUSTER_ANNOTATION, Client, ClientError, Hibernation, ListOptions};
 use api_values::status::ApiError;
 use bytes::{Bytes, BytesMut};
 use http::Method;
@@ -18,11 +20,11 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
 use tokio::time::Instant;
 
 /// Keeps the cache of one kind up to date. It is not generic, so it is compiled once instead of once per kind.
-pub(super) struct Reflector {
+pub(crate) struct Reflector {
     pub(super) client: Client,
     pub(super) options: InformerOptions,
     pub(super) kind: ApiKind,
@@ -31,6 +33,10 @@ pub(super) struct Reflector {
     pub(super) objects: Arc<Objects>,
     /// Set when the initial list has completed.
     pub(super) synced: watch::Sender<bool>,
+    pub(super) hibernation: Hibernation,
+    /// The loop locks this exclusively to update the cache, and the load of a cluster holds a shared lock. Otherwise, a
+    /// load could restore an object whose deletion the watch has just delivered.
+    pub(super) update_lock: RwLock<()>,
 }
 
 impl Reflector {
@@ -38,13 +44,14 @@ impl Reflector {
     pub(super) async fn run(&self) {
         let resource = self.kind.qualified();
         let mut backoff = Backoff::new(self.options.backoff);
+        let mut is_first_attempt = !self.has_synced();
         loop {
-            let mut resource_version = match self.list().await {
+            let mut resource_version = match self.list(std::mem::take(&mut is_first_attempt)).await {
                 Ok(resource_version) => resource_version,
                 Err(error) => {
                     // Keep the cache: a failed list does not mean that the objects are gone.
                     let delay = backoff.next_delay();
-                    tracing::warn!(resource, error = error_chain(&error), ?delay, "cannot list");
+                    tracing::warn!(resource, error = error_chain(&*error), ?delay, "cannot list");
                     tokio::time::sleep(delay).await;
                     continue;
                 }
@@ -74,7 +81,21 @@ impl Reflector {
     }
 
     /// Replaces the cache with a full list and returns its resource version.
-    async fn list(&self) -> Result<String, ClientError> {
+    async fn list(&self, is_first_attempt: bool) -> Result<String, BoxError> {
+        let _guard = self.update_lock.write().await;
+        let (objects, resource_version) = match self.list_active(is_first_attempt).await? {
+            Some((objects, revision)) => (objects, revision.to_string()),
+            None => self.list_all().await?,
+        };
+        let mut clusters: Vec<Arc<str>> = objects.iter().map(|(cluster, _)| cluster.clone()).collect();
+        clusters.dedup();
+        self.objects.replace(&resource_version, objects);
+        // A later list must not restart the idle period of clusters that it leaves unchanged.
+        clusters.iter().for_each(|cluster| self.hibernation.track(cluster));
+        Ok(resource_version)
+    }
+
+    async fn list_all(&self) -> Result<(Vec<(Arc<str>, Object)>, String), ClientError> {
         let mut objects = Vec::new();
         let mut collect = |item: &RawValue| {
             objects.extend(self.decode_object(item));
@@ -82,8 +103,7 @@ impl Reflector {
         };
         let resource = self.client.dynamic(self.kind.clone());
         let resource_version = resource.for_each("", &ListOptions::default(), &mut collect).await?;
-        self.objects.replace(&resource_version, objects);
-        Ok(resource_version)
+        Ok((objects, resource_version))
     }
 
     /// Watches until the server ends the watch.
@@ -96,7 +116,7 @@ impl Reflector {
         );
         let request = ApiRequest::new(Method::GET, path.clone(), Bytes::new());
         let transport_error =
-            |source: crate::BoxError| ClientError::Transport { method: Method::GET, path: path.clone(), source };
+            |source: BoxError| ClientError::Transport { method: Method::GET, path: path.clone(), source };
         let deadline = Instant::now() + options.watch_timeout + options.watch_grace;
         let response = self.client.send(&request).await?;
         let status = response.status();
@@ -111,6 +131,7 @@ impl Reflector {
             let Ok(data) = frame.into_data() else { continue };
             buffer.extend_from_slice(&data);
             if status.is_success() {
+                let _guard = self.update_lock.write().await;
                 while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                     let line = buffer.split_to(end + 1);
                     self.handle_event(resource_version, &line).map_err(|error| match error {
@@ -151,9 +172,11 @@ impl Reflector {
             Some((cluster, object)) => {
                 let event_version = object.meta().resource_version.clone();
                 match &*event.type_ {
+                    "DELETED" if self.hibernation.store().is_some() => self.objects.report_deletion(&cluster, &object),
                     "DELETED" => self.objects.remove(&cluster, &*object),
                     _ => self.objects.apply(&cluster, object),
                 }
+                self.hibernation.record_change(&cluster);
                 event_version
             }
             // A bookmark, or an object that was skipped.
