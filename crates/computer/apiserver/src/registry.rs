@@ -38,12 +38,12 @@ use crate::concurrency::executor::FairExecutor;
 use crate::concurrency::keyed_mutex::KeyedMutex;
 use crate::pki::Authority;
 use crate::storage::encoding::Object;
-use crate::storage::{Limits, Storage, keys};
+use crate::storage::{Limits, Storage, hibernation, keys};
 use apimachinery::definition::{GroupResource, ResourceDefinition};
 use apimachinery::status::ApiError;
 use serde_json::Value;
 use std::sync::Arc;
-use store::{Revision, Store};
+use store::{KeyRange, Revision, Store};
 
 /// Serves the objects of every kind in every logical cluster. Clones share the same state.
 #[derive(Clone)]
@@ -224,6 +224,8 @@ impl Registry {
         // The `join` keys record the single-use tokens with which nodes have joined the cluster.
         let mut other_keys = vec![keys::cluster_range("join", name)];
         other_keys.extend(self.0.strategies.iter().flat_map(|strategy| strategy.cluster_keys(name)));
+        // This key is last, because its deletion makes the informers load whatever remains of a hibernated cluster.
+        other_keys.push(KeyRange::key(hibernation::marker_key(name)));
         self.storage().purge_logical_cluster(name, other_keys).await
     }
 

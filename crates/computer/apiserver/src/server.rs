@@ -5,6 +5,7 @@ mod administration;
 mod builder;
 mod compaction;
 mod expiry;
+mod hibernation;
 mod linger;
 mod local;
 mod tls;

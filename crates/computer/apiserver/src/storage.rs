@@ -15,6 +15,7 @@ pub(crate) mod custom_kinds;
 pub(crate) mod defaulting;
 pub(crate) mod encoding;
 pub(crate) mod expire;
+pub(crate) mod hibernation;
 pub(crate) mod keys;
 pub(crate) mod kinds;
 pub(crate) mod list;

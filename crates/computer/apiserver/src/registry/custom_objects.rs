@@ -74,7 +74,7 @@ pub(crate) async fn watch(registry: &Registry, after: Option<Revision>) -> Resul
 }
 
 /// The key ranges between those of the kinds that were registered at startup. All custom resources lie in these gaps.
-fn custom_key_ranges(registry: &Registry) -> Vec<KeyRange> {
+pub(crate) fn custom_key_ranges(registry: &Registry) -> Vec<KeyRange> {
     let mut registered: Vec<KeyRange> =
         registry.definitions().iter().map(|kind| KeyRange::prefix(kind.key_prefix().to_owned())).collect();
     registered.sort_by(|a, b| a.start.cmp(&b.start));
@@ -132,7 +132,7 @@ fn custom_event(registry: &Registry, change: &Change, revision: Revision) -> Res
 }
 
 /// Converts a stored object to a `CustomObject`.
-fn to_item(key: &[u8], object: &Object, revision: Revision) -> Result<Option<Value>, ApiError> {
+pub(crate) fn to_item(key: &[u8], object: &Object, revision: Revision) -> Result<Option<Value>, ApiError> {
     let Some((resource, cluster)) = key_parts(key) else { return Ok(None) };
     let mut object = object.value(revision, Some(cluster))?;
     let api_version = object["apiVersion"].as_str().unwrap_or_default();

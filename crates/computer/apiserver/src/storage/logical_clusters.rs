@@ -168,7 +168,7 @@ impl Storage {
 
     /// The key ranges of a cluster's objects. Custom resources come first, because a retried purge needs the CRDs to
     /// find them.
-    pub(super) async fn object_ranges(&self, name: &str) -> Result<Vec<KeyRange>, ApiError> {
+    pub(crate) async fn object_ranges(&self, name: &str) -> Result<Vec<KeyRange>, ApiError> {
         let kinds = self.definitions().iter().filter(|kind| kind.is_stored());
         let prefixes: BTreeSet<_> =
             kinds.map(|kind| keys::cluster_prefix(kind.storage_resource(), name, None)).collect();

@@ -5,9 +5,9 @@
 
 use super::encoding::{Object, Stored, tombstone};
 use super::kinds::Kind;
-use super::logical_clusters::LogicalClusterRecord;
+use super::logical_clusters::{LogicalClusterKind, LogicalClusterRecord};
 use super::usage::Allowance;
-use super::{Storage, keys, meta, no_such_cluster, store_error};
+use super::{Storage, hibernation, keys, meta, no_such_cluster, store_error};
 use crate::concurrency::sessions::Revocation;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -235,7 +235,8 @@ impl Storage {
         task.await.map_err(ApiError::internal)?
     }
 
-    /// Commits a transaction, on the additional condition that the logical cluster still exists.
+    /// Commits a transaction, on the additional condition that the logical cluster still exists. The
+    /// transaction also wakes the cluster if it is hibernated.
     pub(crate) async fn commit(
         &self,
         cluster_record: &LogicalClusterRecord,
@@ -243,6 +244,9 @@ impl Storage {
     ) -> Result<CommitResult, ApiError> {
         let cluster_key = keys::logical_cluster(&cluster_record.name);
         txn.conditions.push((cluster_key.clone(), Condition::Present));
+        if cluster_record.kind == LogicalClusterKind::Cluster {
+            txn.ops.push(hibernation::wake_op(&cluster_record.name));
+        }
         match self.store().commit(txn).await.map_err(store_error)? {
             Commit::Done { revision } => Ok(CommitResult::Done(revision)),
             Commit::Conflict { key, .. } if key == cluster_key => Err(no_such_cluster(&cluster_record.name)),

@@ -8,7 +8,7 @@ use crate::concurrency::sessions::Revocation;
 use crate::registry::accounts::admit_one_more;
 use crate::registry::{Strategy, Transaction};
 use crate::storage::tenancy::{Closed, Key};
-use crate::storage::{LogicalClusterKind, Part, Target, meta};
+use crate::storage::{LogicalClusterKind, Part, Target, hibernation, meta};
 use api::account::{account_of, logical_cluster_name};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -65,6 +65,11 @@ impl Strategy for Clusters {
         if let (Some(account), None) = (account_of(cluster), new) {
             transaction.txn.ops.push(Key::Cluster { account, name: transaction.target.name }.delete());
         }
+        if let (Some(old), Some(new)) = (old, new)
+            && controller_inputs(old) != controller_inputs(new)
+        {
+            transaction.txn.ops.push(hibernation::wake_op(cluster));
+        }
         match new.and_then(closed_reason) {
             state if state == old.and_then(closed_reason) => {}
             None => transaction.txn.ops.push(Key::Closed { cluster }.delete()),
@@ -79,6 +84,13 @@ impl Strategy for Clusters {
 
 fn logical_cluster(object: &Value) -> &str {
     meta::string_field(&object["status"], "logicalCluster")
+}
+
+/// The fields of a Cluster that affect how its objects are reconciled. Changing one wakes a hibernated cluster.
+fn controller_inputs(object: &Value) -> [&Value; 4] {
+    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    let ready = conditions.find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null);
+    [&object["spec"], &object["metadata"]["annotations"], &object["status"]["sleep"], &ready["reason"]]
 }
 
 /// The reason that the cluster rejects requests, if any. Deleting an account's cluster revokes its credentials
