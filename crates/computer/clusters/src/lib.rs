@@ -6,6 +6,7 @@
 //! - The scaler simulates the scheduler to create and delete `NodeClaim`s.
 //! - The NodeClaim controller provisions machines from a `compute_api::NodeProvider`.
 //! - The sleep controller stops the Pods of clusters without traffic, and wakes the clusters on demand.
+//! - The hibernation controller removes idle clusters from the informer caches.
 //! - The log collector archives the logs of finished Pods.
 //!
 //! The [`scale`] module is a legacy API that is kept for compatibility.
@@ -14,6 +15,7 @@ mod accounts;
 mod claims;
 mod cluster_index;
 mod conditions;
+mod hibernation;
 mod lifecycle;
 mod logs;
 mod machine_index;
@@ -29,6 +31,7 @@ mod update;
 mod workspaces;
 
 pub use claims::VolumeFlusher;
+pub use hibernation::ClusterCounts;
 pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;

@@ -40,6 +40,9 @@ pub struct Options {
     pub traffic: crate::Traffic,
     /// The time that the workloads of a waking cluster have to become ready.
     pub wake_timeout: Duration,
+    /// The idle time after which a cluster without nodes leaves the informer caches. `None` wakes all hibernated
+    /// clusters. This has no effect without [`controller_runtime::Informers::with_hibernation`].
+    pub hibernate_after: Option<Duration>,
     /// Range of Service addresses, CIDR.
     pub service_cidr: String,
     /// Address on which nodes answer cluster DNS.
@@ -89,6 +92,7 @@ impl Default for Options {
             ingress_url: None,
             traffic: crate::Traffic::default(),
             wake_timeout: Duration::from_secs(120),
+            hibernate_after: Some(Duration::from_secs(300)),
             service_cidr: "10.96.0.0/16".to_owned(),
             cluster_dns: "10.96.0.10".to_owned(),
             cluster_domain: "cluster.local".to_owned(),

@@ -9,6 +9,7 @@
 use crate::accounts::Accounts;
 use crate::claims::NodeClaimReconciler;
 use crate::cluster_index::ClusterIndex;
+use crate::hibernation::{Hibernator, logical_cluster_of};
 use crate::lifecycle::LifecycleReconciler;
 use crate::options::Options;
 use crate::scaler::Scaler;
@@ -112,8 +113,14 @@ impl Clusters {
         }
         SleepReconciler::new(self.client.clone(), self.informers.clone(), cluster_index.clone(), options.clone())
             .spawn(controller_options, tasks);
+        Hibernator::new(self.client.clone(), &self.informers, cluster_index.clone(), options.hibernate_after).spawn(
+            &self.informers,
+            controller_options,
+            tasks,
+        );
         // The scaler has no primary watch, so an empty cluster is never reconciled.
         Controller::new("scaler", controller_options)
+            .reads_clusters(logical_cluster_of(clusters.store()))
             .watch(&clusters, |change| match (&change.before, &change.after) {
                 (Some(before), Some(after)) if before.spec != after.spec || before.is_asleep() != after.is_asleep() => {
                     vec![change.key.clone()]

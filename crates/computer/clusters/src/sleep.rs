@@ -16,6 +16,7 @@ mod traffic;
 pub use traffic::{Traffic, TrafficGuard};
 
 use crate::cluster_index::ClusterIndex;
+use crate::hibernation::logical_cluster_of;
 use crate::observe::observe;
 use crate::shutdown::{self, Step};
 use crate::{Options, conditions};
@@ -57,6 +58,7 @@ impl SleepReconciler {
     pub(crate) fn spawn(self, controller_options: ControllerOptions, tasks: &mut TaskSet) {
         let traffic = self.options.traffic.clone();
         let mut controller = Controller::new("sleep", controller_options)
+            .reads_clusters(logical_cluster_of(&self.clusters))
             .watch(&self.informers.of::<Cluster>(), move |change| {
                 let cluster = change.object();
                 if change.after.is_none() {

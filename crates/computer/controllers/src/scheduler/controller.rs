@@ -97,6 +97,8 @@ pub fn spawn(client: &Client, informers: &Informers, recorder: EventRecorder, op
         .watch(&daemon_sets, |change| cluster_if(change, true))
         .watch(&limit_ranges, |change| cluster_if(change, true))
         .require(&budgets)
+        // The Pending Pods of a sleeping cluster are retried forever, which must not keep it from hibernating.
+        .without_durable_timers()
         .spawn(tasks, Arc::new(scheduler));
 }
 
