@@ -1,5 +1,6 @@
 //! The state that the listeners and the controllers of this crate share.
 
+use crate::error::Error;
 use crate::hosts::Hosts;
 use crate::limits::Limiter;
 use crate::proxy::Pool;
@@ -63,6 +64,14 @@ impl Context {
             client,
             clusters,
         }
+    }
+
+    /// Waits until the caches hold the cluster's objects, which they do not while it is hibernated.
+    pub(crate) async fn load(&self, cluster: &str) -> Result<(), Error> {
+        self.services.hibernation().wake(cluster).await.map_err(|error| {
+            tracing::warn!(cluster, error = runtime::error_chain(&*error), "cannot load a hibernated cluster");
+            Error::Unavailable("the cluster could not be loaded; try again later".to_owned())
+        })
     }
 
     /// Waits until all caches are filled. Before that, valid requests would get 404.

@@ -29,7 +29,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Starts the controller if the operator has configured a port range.
 pub(crate) fn spawn(context: Arc<Context>, events: EventRecorder, tasks: &mut TaskSet) {
     let Some(range) = context.options.load_balancer_ports.clone() else { return };
-    Controller::<Arc<str>>::new("load-balancers", ControllerOptions::default())
+    let controller = Controller::<Arc<str>>::new("load-balancers", ControllerOptions::default());
+    // The reconciler ignores a cluster's Services until it is loaded, so reconcile it again afterwards.
+    let queue = controller.queue().clone();
+    context.services.hibernation().subscribe(move |cluster| _ = queue.add(cluster.clone()));
+    controller
+        .reconcile_hibernated()
         .watch(&context.services, |change| {
             let is_relevant = change.before.iter().chain(&change.after).any(|service| is_served(service));
             if is_relevant { vec![change.key.cluster.clone()] } else { Vec::new() }
@@ -62,6 +67,10 @@ impl Reconciler<Arc<str>> for LoadBalancerReconciler {
             self.table().release_others(cluster_name, &BTreeSet::new());
             return Ok(Action::Done);
         };
+        if !self.context.services.hibernation().is_loaded(cluster_name) {
+            let is_listening = self.table().listen_on_reserved_ports(cluster_name);
+            return Ok(if is_listening { Action::Done } else { Action::After(RETRY_INTERVAL) });
+        }
         let services = self.context.services.store().in_cluster(cluster_name);
         let wanted = wanted_targets(cluster_name, &services);
         // A port is freed only after its record is gone, so that a crash cannot leave it recorded for two clusters.

@@ -52,6 +52,7 @@ async fn forward(
     if connection.tls_cluster.get().is_some_and(|tls_cluster| *tls_cluster != cluster) {
         return Err(Error::Misdirected);
     }
+    context.load(&cluster).await?;
     let (ingress, backend) = context.routes.find(&cluster, &target.host, &target.path).ok_or(Error::NotFound)?;
     let backend = Backend::of_ingress(context, &ingress, &backend)?;
     let guard = RequestGuard::acquire(context, &connection, &cluster)?;

@@ -23,6 +23,7 @@ pub(crate) struct Budget {
 }
 
 /// Looks up accounts in the informer caches.
+#[derive(Clone)]
 pub(crate) struct Accounts {
     workspaces: Store<Workspace>,
     clusters: Store<Cluster>,

@@ -16,7 +16,7 @@ use api::Cluster;
 use api::account::{account_of, is_account_id};
 use async_trait::async_trait;
 use controller_runtime::{
-    Action, BoxError, Change, Client, DeleteOptions, EventRecorder, ObjectKey, Patch, Reconciler, Store,
+    Action, BoxError, Change, Client, DeleteOptions, EventRecorder, Hibernation, ObjectKey, Patch, Reconciler, Store,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -60,6 +60,7 @@ pub(crate) struct Provisioner {
     pub volumes: Store<PersistentVolume>,
     pub limits: StorageLimits,
     pub accounts: Accounts,
+    pub hibernation: Hibernation,
     pub events: EventRecorder,
     pub options: Options,
 }
@@ -95,6 +96,10 @@ impl Provisioner {
     }
 
     async fn reconcile_cluster(&self, cluster: &Arc<str>, account: Option<Budget>) -> Result<Action, BoxError> {
+        // The caches lack the claims and volumes of a hibernated cluster. Its images still count for its account.
+        if !self.hibernation.is_loaded(cluster) {
+            return Ok(Action::Done);
+        }
         let (client, files) = (self.client.cluster(cluster.clone()), ImageFiles::new(&self.options, cluster));
         let files_to_list = files.clone();
         let snapshot = Snapshot {

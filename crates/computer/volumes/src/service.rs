@@ -8,7 +8,7 @@ use crate::accounts::{Accounts, queue_key};
 use crate::attachments::Attachments;
 use crate::controller::{Provisioner, StorageLimits};
 use crate::disk_pressure;
-use api::account::Resources;
+use api::account::{Resources, is_account_id};
 use api::{Cluster, Workspace};
 use compute_api::{DiskAttacher, NodeService};
 use controller_runtime::{
@@ -62,16 +62,35 @@ pub fn start(
     let events = EventRecorder::start(client, node_api::volume::DRIVER, EventOptions::default(), tasks);
     disk_pressure::start(options.state_dir.clone(), informers, events.clone(), tasks);
     let limits = StorageLimits::default();
+    let accounts = Accounts::new(informers, options.account_limits);
     let provisioner = Provisioner {
         client: client.clone(),
         claims: claims.store().clone(),
         volumes: volumes.store().clone(),
         limits: limits.clone(),
-        accounts: Accounts::new(informers, options.account_limits),
+        accounts: accounts.clone(),
+        hibernation: informers.hibernation().clone(),
         events: events.clone(),
         options: options.clone(),
     };
-    Controller::new("volume-provisioner", ControllerOptions::default())
+    let controller = Controller::new("volume-provisioner", ControllerOptions::default());
+    // The provisioner skips a cluster until it is loaded, so reconcile it again afterwards.
+    let (queue, cached_claims, cached_volumes) =
+        (controller.queue().clone(), claims.store().clone(), volumes.store().clone());
+    informers.hibernation().subscribe(move |cluster| {
+        if !cached_claims.in_cluster(cluster).is_empty() || !cached_volumes.in_cluster(cluster).is_empty() {
+            queue.add(queue_key(cluster));
+        }
+    });
+    controller
+        .reconcile_hibernated()
+        .reads_clusters(move |key: &ObjectKey| {
+            if is_account_id(&key.cluster) {
+                accounts.logical_clusters(&key.cluster).into_iter().map(Arc::from).collect()
+            } else {
+                vec![key.cluster.clone()]
+            }
+        })
         .watch(&claims, cluster_key)
         .watch(&volumes, cluster_key)
         .watch(&informers.of::<Cluster>(), move |change| limits.apply(change).into_iter().collect())

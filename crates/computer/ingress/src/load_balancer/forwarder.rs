@@ -48,10 +48,11 @@ async fn accept_connections(context: Arc<Context>, listener: TcpListener, target
 }
 
 async fn forward(context: &Context, target: &Target, socket: ClientSocket) -> Result<(), BoxError> {
+    let _permit = context.connection_limiter.try_acquire(&target.service.cluster, socket.peer)?;
+    context.load(&target.service.cluster).await?;
     if !context.services.store().get(&target.service).is_some_and(|service| allows_source(&service, socket.peer)) {
         return Err("the client is outside loadBalancerSourceRanges".into());
     }
-    let _permit = context.connection_limiter.try_acquire(&target.service.cluster, socket.peer)?;
     let _keep_awake = context.clusters.keep_awake(&target.service.cluster);
     let port = ServiceBackendPort { number: Some(target.port), name: None };
     let mut balancer = Balancer::new(context, Backend::resolve(context, target.service.clone(), &port)?, socket.peer);

@@ -94,6 +94,16 @@ impl PortTable {
         Err(last_error)
     }
 
+    /// Listens on the ports that a hibernated cluster had before a server restart. Returns whether all are open.
+    pub(super) fn listen_on_reserved_ports(&mut self, cluster: &str) -> bool {
+        let targets = self.assignments.keys().filter(|target| &*target.service.cluster == cluster);
+        let mut is_listening = true;
+        for target in targets.cloned().collect::<Vec<_>>() {
+            is_listening &= self.assign(target).is_ok();
+        }
+        is_listening
+    }
+
     /// Closes and frees the ports of a cluster, except those of `targets_to_keep`.
     pub(super) fn release_others(&mut self, cluster: &str, targets_to_keep: &BTreeSet<Target>) {
         self.assignments.retain(|target, _| &*target.service.cluster != cluster || targets_to_keep.contains(target));
