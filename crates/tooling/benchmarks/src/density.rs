@@ -3,6 +3,8 @@
 //! One server process hosts many virtual Kubernetes clusters, each defined by a `Cluster` object. An idle cluster has
 //! no nodes, so the benchmark samples only the server process.
 
+pub(crate) mod used;
+
 use crate::server::{Server, Usage};
 use anyhow::{Context, Result, ensure};
 use api::{API_VERSION, Cluster, ClusterPhase};

@@ -34,6 +34,12 @@ enum Benchmark {
         /// Requests in flight
         #[arg(long, default_value_t = 32)]
         concurrency: usize,
+        /// Put five stopped applications into each cluster, and measure after the clusters have hibernated
+        #[arg(long)]
+        used: bool,
+        /// The server's idle period for --used
+        #[arg(long, value_name = "DURATION", default_value = "5s")]
+        hibernate_after: String,
     },
     /// Latency of one cluster while another floods the server
     Fairness(fairness::Options),
@@ -54,7 +60,10 @@ fn main() -> Result<()> {
             println!();
             runtime.block_on(api::run(&arguments.program, &options))
         }
-        Benchmark::Density { clusters, concurrency } => {
+        Benchmark::Density { clusters, concurrency, used: true, hibernate_after } => {
+            runtime.block_on(density::used::run(&arguments.program, &clusters, concurrency, &hibernate_after))
+        }
+        Benchmark::Density { clusters, concurrency, .. } => {
             runtime.block_on(density::run(&arguments.program, &clusters, concurrency))
         }
         Benchmark::Fairness(options) => runtime.block_on(fairness::run(&arguments.program, &options)),
