@@ -152,6 +152,10 @@ pub(crate) struct ServeOptions {
     pub(crate) hold: u32,
     #[command(flatten)]
     pub(crate) node_limits: cluster::NodeLimits,
+    /// Idle time after which a cluster without nodes leaves the server's memory until its next write or timer; 0
+    /// disables hibernation
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::seconds)]
+    pub(crate) hibernate_after: u32,
     /// How long an Event is kept after its last update; 0 disables expiry
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
     pub(crate) event_ttl: u32,

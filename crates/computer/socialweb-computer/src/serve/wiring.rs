@@ -129,7 +129,8 @@ pub(super) async fn start(
     // This client spans all logical clusters.
     let client = Client::wildcard(Arc::new(server.local(controller_user())));
     let endpoint = super::link::start(options, store.clone(), address, &client, &mut tasks).await?;
-    let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
+    let informers =
+        Arc::new(Informers::new(&client, InformerOptions::default()).with_hibernation(server.hibernation_store()));
     let mut market = None;
     if let (true, Some(endpoint), Some(gateway)) = (options.renting.is_enabled(), &endpoint, &mut gateway) {
         let vault = Arc::new(vault::Embedded::new(store.clone()));
@@ -171,6 +172,7 @@ pub(super) async fn start(
             url: url.clone(),
             node_url,
             join_token_lifetime: renting::join_token_lifetime(&options.renting).unwrap_or(defaults.join_token_lifetime),
+            hibernate_after: (options.hibernate_after > 0).then(|| Duration::from_secs(options.hibernate_after.into())),
             logs: Some(logs),
             volume_flusher: Some(Arc::new(TunnelFlusher::new(tunnel_hub))),
             max_node_cpus: options.node_limits.max_node_cpus,

@@ -22,6 +22,7 @@ mod encryption;
 mod finished_pods;
 mod gateway;
 mod getting_started;
+mod hibernation;
 mod idunn;
 mod images;
 mod in_cluster;
