@@ -77,13 +77,15 @@ pub(super) fn status(
     if let Some((reason, message)) = failure {
         let unchanged =
             existing.filter(|existing| existing.status == "True" && existing.reason.as_deref() == Some(reason));
-        conditions.push(ReplicaSetCondition {
+        // Keep the first message, as upstream does. It can contain a generated Pod name, and rewriting it would trigger
+        // the next reconcile without backoff.
+        conditions.push(unchanged.unwrap_or_else(|| ReplicaSetCondition {
             type_: "ReplicaFailure".to_owned(),
             status: "True".to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
-            last_transition_time: unchanged.and_then(|existing| existing.last_transition_time).or(Some(Time(now))),
-        });
+            last_transition_time: Some(Time(now)),
+        }));
     }
     let non_zero = |count: i32| (count != 0).then_some(count);
     let status = ReplicaSetStatus {

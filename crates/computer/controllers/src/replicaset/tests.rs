@@ -71,7 +71,7 @@ fn failure_condition_is_set_and_cleared() {
     let at = |second| jiff::Timestamp::from_second(second).unwrap();
     let first = status(&set, &[], Some(("FailedCreate", "quota".into())), at(1)).status;
     set.status = Some(first.clone());
-    let again = status(&set, &[], Some(("FailedCreate", "quota".into())), at(2)).status;
+    let again = status(&set, &[], Some(("FailedCreate", "quota, for another Pod".into())), at(2)).status;
     assert_eq!(again, first, "the same failure does not change the status");
     assert_eq!(status(&set, &[], None, at(3)).status.conditions, None);
 }
