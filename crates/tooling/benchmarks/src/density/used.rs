@@ -6,7 +6,7 @@ use super::{POLL_INTERVAL, SETTLE_TIME, WAIT_TIMEOUT, cluster_name, create_clust
 use crate::server::Server;
 use anyhow::{Context, Result, ensure};
 use api::Cluster;
-use controller_runtime::{Client, ListOptions};
+use controller_runtime::{ApiKind, Client, ListOptions};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 use std::ops::Range;
@@ -32,8 +32,8 @@ pub(crate) async fn run(
     fill_clusters(&server.client, 0..1, 1).await?;
     wait_until_hibernated(&server.client, 1).await?;
     let baseline = settled_usage(&server).await?;
-    println!("baseline with one used cluster: {baseline}");
-    let per_cluster = |rss_kib: u64, count: usize| (rss_kib as f64 - baseline.rss_kib as f64) / (count - 1) as f64;
+    let baseline_kib = anonymous_kib(&server)?;
+    println!("baseline with one used cluster: {baseline}; {baseline_kib} KiB anonymous");
 
     let mut previous_count = 1;
     for &count in cluster_counts {
@@ -43,7 +43,9 @@ pub(crate) async fn run(
         // Wait longer than usual, because idle threads and caches have their own expiry timers.
         tokio::time::sleep(SETTLE_TIME * 8).await;
         let usage = settled_usage(&server).await?;
-        println!("{count} used idle clusters: {usage}; {:.1} KiB per cluster", per_cluster(usage.rss_kib, count));
+        let used_kib = anonymous_kib(&server)?;
+        let per_cluster = (used_kib - baseline_kib) / (count - 1) as f64;
+        println!("{count} used idle clusters: {usage}; {used_kib} KiB anonymous, {per_cluster:.1} KiB per cluster");
         previous_count = count;
     }
 
@@ -55,6 +57,7 @@ pub(crate) async fn run(
         millis(server.ready_after),
         millis(cpu_time(&server)?)
     );
+    println!("after the restart: {} KiB anonymous", anonymous_kib(&server)?);
     println!("a write to a hibernated cluster is reconciled after {:.1} ms", millis(time_wake(&server.client).await?));
     Ok(())
 }
@@ -72,8 +75,13 @@ async fn fill_clusters(client: &Client, indexes: Range<usize>, concurrency: usiz
 }
 
 async fn tenant_client(client: &Client, index: usize) -> Result<Client> {
-    let cluster: Cluster = client.get("", &cluster_name(index)).await?.context("the cluster does not exist")?;
-    Ok(client.cluster(cluster.status.logical_cluster.context("the cluster has no status.logicalCluster")?))
+    let (name, clusters, started) = (cluster_name(index), client.dynamic(ApiKind::of::<Cluster>()), Instant::now());
+    while clusters.get("", &name).await?.is_none_or(|cluster| cluster["status"]["phase"] != "Ready") {
+        ensure!(started.elapsed() < WAIT_TIMEOUT, "cluster {name} is not Ready after {WAIT_TIMEOUT:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let response = clusters.create_subresource("", &name, api::KUBECONFIG, &json!({})).await?;
+    crate::server::client(response["status"]["kubeconfig"].as_str().context("the response contains no kubeconfig")?)
 }
 
 /// The objects of one application, each with the path of its collection.
@@ -117,6 +125,13 @@ async fn time_wake(client: &Client) -> Result<Duration> {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     Ok(started.elapsed())
+}
+
+/// The server's resident memory without the pages of its executable, which the kernel may drop at any time.
+fn anonymous_kib(server: &Server) -> Result<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.id()))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+    Ok(line.and_then(|line| line.split_whitespace().next()).context("/proc/PID/status has no RssAnon")?.parse()?)
 }
 
 /// The user and system time of the server's process.
