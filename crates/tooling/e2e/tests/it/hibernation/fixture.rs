@@ -9,15 +9,18 @@ use apimachinery::builtin::{self, base};
 use apiserver::registry::LogicalClusterKind;
 use apiserver::{Server, ServerBuilder};
 use controller_runtime::{Client, InformerOptions, Informers, LogicalClusters as _};
+use futures_util::StreamExt as _;
 use runtime::{Shutdown, TaskSet};
 use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
+use store::{KeyRange, WatchItem};
 
 /// Longer than the controllers' polling intervals and first retries.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 const MAX_QUIET_PERIODS: usize = 100;
+const MAX_WRITES_PER_PERIOD: u64 = 400;
 
 pub(super) struct ApiServer {
     pub(super) server: Server,
@@ -68,7 +71,16 @@ impl ApiServer {
         let registry = self.server.registry();
         for _ in 0..MAX_QUIET_PERIODS {
             let revision = registry.store().revision();
-            tokio::time::sleep(QUIET_PERIOD).await;
+            let mut items = registry.store().watch(&KeyRange::prefix("r/"), revision).await?;
+            let deadline = tokio::time::Instant::now() + QUIET_PERIOD;
+            while let Ok(item) = tokio::time::timeout_at(deadline, items.next()).await {
+                // Controllers in a busy loop would keep the clock from advancing.
+                if let WatchItem::Changes { revision: latest, changes } = item.context("the watch ended")??
+                    && latest.0 > revision.0 + MAX_WRITES_PER_PERIOD
+                {
+                    bail!("the controllers are in a loop; the last write was {changes:?}");
+                }
+            }
             if registry.store().revision() == revision {
                 return Ok(());
             }
