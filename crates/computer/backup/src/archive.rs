@@ -1,0 +1,335 @@
+//! The file format that cluster exports and server backups share. All functions block.
+//!
+//! ```text
+//! archive   "socialweb-computer archive", version: u32, header frame, block frames, 0: u32, SHA-256 of all of these
+//! frame     length: u32, bytes
+//! header    JSON, never encrypted
+//! block     whole records, compressed with DEFLATE, then encrypted if the header names a key
+//! ```
+//!
+//! Numbers are big-endian. The checksum can be verified without the key. An encrypted block is authenticated together
+//! with the header and its own position, and the last record marks the end, so no block can be changed, moved or
+//! dropped. A writer that fails sends the length `0xffffffff` and a frame with the reason.
+
+mod record;
+#[cfg(test)]
+mod tests;
+
+pub use record::Record;
+
+use crate::{Error, Result};
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::DeflateDecoder;
+use flate2::write::DeflateEncoder;
+use ring::digest::{Context, Digest, SHA256, SHA256_OUTPUT_LEN};
+use ring::rand::{SecureRandom, SystemRandom};
+use serde::{Deserialize, Serialize};
+use std::io::{self, ErrorKind, Read, Write};
+use store::Revision;
+use vault::Key;
+
+/// The media type of an archive.
+pub const MEDIA_TYPE: &str = "application/octet-stream";
+
+const MAGIC: &[u8; 26] = b"socialweb-computer archive";
+const FORMAT_VERSION: u32 = 1;
+/// A block is written when its records reach this size.
+const BLOCK_BYTES: usize = 1 << 20;
+/// The limit of a block, both compressed and uncompressed. It leaves room for the largest store entry.
+const MAX_BLOCK_BYTES: usize = 8 << 20;
+const MAX_HEADER_BYTES: usize = 64 << 10;
+const ABORT_MARKER: u32 = u32::MAX;
+
+/// What an archive contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    /// The objects and volumes of one cluster.
+    Cluster,
+    /// The store and the files of a server.
+    Server,
+}
+
+/// The unencrypted start of an archive.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Header {
+    /// What the archive contains.
+    pub kind: Kind,
+    /// When it was written.
+    pub created_at: jiff::Timestamp,
+    /// The ID of the key that encrypts it, if it is encrypted.
+    pub key_id: Option<String>,
+    /// The store revision of a backup.
+    pub revision: Option<u64>,
+    /// Random bytes, so that the blocks of one archive are not valid in another.
+    nonce: [u8; 16],
+}
+
+impl Header {
+    /// Fails unless the archive is of the kind `expected`.
+    ///
+    /// # Errors
+    /// [`Error::WrongKind`], which names the command for this archive.
+    pub fn require(&self, expected: Kind) -> Result<()> {
+        match self.kind {
+            kind if kind == expected => Ok(()),
+            Kind::Cluster => Err(Error::WrongKind("this is an export of one cluster; use `cluster import`")),
+            Kind::Server => Err(Error::WrongKind("this is a backup of a whole server; use `restore`")),
+        }
+    }
+}
+
+/// The associated data of an encrypted block. No store key has this prefix, so a block is never a valid store value.
+fn associated_data(header: &Digest, index: u64) -> Vec<u8> {
+    [b"\0archive block", header.as_ref(), &index.to_be_bytes()].concat()
+}
+
+/// Writes an archive.
+pub struct Writer<W> {
+    output: W,
+    checksum: Context,
+    header_digest: Digest,
+    key: Option<Key>,
+    block: Vec<u8>,
+    block_index: u64,
+}
+
+impl<W: Write> Writer<W> {
+    /// Writes the header. With a `key`, everything after it is encrypted.
+    ///
+    /// # Errors
+    /// If `output` fails.
+    pub fn new(output: W, kind: Kind, key: Option<Key>) -> Result<Self> {
+        Self::with_revision(output, kind, key, None)
+    }
+
+    pub(crate) fn with_revision(
+        mut output: W,
+        kind: Kind,
+        key: Option<Key>,
+        revision: Option<Revision>,
+    ) -> Result<Self> {
+        let mut nonce = [0; 16];
+        SystemRandom::new().fill(&mut nonce).map_err(|_| random_failed())?;
+        let (key_id, revision) = (key.as_ref().map(Key::id), revision.map(|revision| revision.0));
+        let header = Header { kind, created_at: jiff::Timestamp::now(), key_id, revision, nonce };
+        let header = serde_json::to_vec(&header).map_err(io::Error::other)?;
+        let start = [MAGIC.as_slice(), &FORMAT_VERSION.to_be_bytes(), &frame(&header)].concat();
+        let mut checksum = Context::new(&SHA256);
+        checksum.update(&start);
+        output.write_all(&start)?;
+        Ok(Self { output, header_digest: checksum.clone().finish(), checksum, key, block: Vec::new(), block_index: 0 })
+    }
+
+    /// Appends a record.
+    ///
+    /// # Errors
+    /// If the output fails or the record is too large.
+    pub fn write(&mut self, record: &Record) -> Result<()> {
+        record.encode(&mut self.block);
+        if self.block.len() >= BLOCK_BYTES { self.write_block() } else { Ok(()) }
+    }
+
+    /// Continues the archive on another output, and returns the previous one.
+    pub fn replace_output<V>(self, output: V) -> (Writer<V>, W) {
+        let Self { output: previous, checksum, header_digest, key, block, block_index } = self;
+        (Writer { output, checksum, header_digest, key, block, block_index }, previous)
+    }
+
+    /// Completes the archive.
+    ///
+    /// # Errors
+    /// If the output fails.
+    pub fn finish(mut self) -> Result<W> {
+        self.block.push(record::END);
+        self.write_block()?;
+        self.checksum.update(&frame(&[]));
+        self.output.write_all(&[&frame(&[]), self.checksum.finish().as_ref()].concat())?;
+        self.output.flush()?;
+        Ok(self.output)
+    }
+
+    /// Ends the archive so that a reader fails with [`Error::Aborted`].
+    ///
+    /// # Errors
+    /// If the output fails.
+    pub fn abort(mut self, reason: &str) -> Result<()> {
+        self.output.write_all(&[&ABORT_MARKER.to_be_bytes(), &frame(reason.as_bytes())[..]].concat())?;
+        Ok(self.output.flush()?)
+    }
+
+    fn write_block(&mut self) -> Result<()> {
+        let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(&self.block)?;
+        let mut bytes = encoder.finish()?;
+        if let Some(key) = &self.key {
+            bytes =
+                key.seal(&associated_data(&self.header_digest, self.block_index), &bytes).ok_or_else(random_failed)?;
+        }
+        if self.block.len().max(bytes.len()) > MAX_BLOCK_BYTES {
+            return Err(io::Error::other("an entry is too large for an archive").into());
+        }
+        self.block.clear();
+        self.block_index += 1;
+        let bytes = frame(&bytes);
+        self.checksum.update(&bytes);
+        Ok(self.output.write_all(&bytes)?)
+    }
+}
+
+/// Prefixes `bytes`, which are at most [`MAX_BLOCK_BYTES`], with their length.
+fn frame(bytes: &[u8]) -> Vec<u8> {
+    [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
+}
+
+fn random_failed() -> io::Error {
+    io::Error::other("the random number generator failed")
+}
+
+/// Reads an archive, which may be untrusted. Its memory use is bounded by the size limit of a block.
+///
+/// The checksum is at the end, so the caller must be able to undo what it does with the records until
+/// [`Self::next_record`] has returned `None`.
+pub struct Reader<R> {
+    frames: Frames<R>,
+    header: Header,
+    header_digest: Digest,
+    key: Option<Key>,
+    block: Bytes,
+    block_index: u64,
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads the header.
+    ///
+    /// # Errors
+    /// If the input is not an archive of a known version.
+    pub fn open(input: R) -> Result<Self> {
+        let mut frames = Frames { input, checksum: Context::new(&SHA256) };
+        match frames.read_array() {
+            Ok(magic) if magic == *MAGIC => {}
+            Ok(_) | Err(Error::Truncated) => return Err(Error::NotAnArchive),
+            Err(error) => return Err(error),
+        }
+        match u32::from_be_bytes(frames.read_array()?) {
+            FORMAT_VERSION => {}
+            0 => return Err(Error::NotAnArchive),
+            version => return Err(Error::NewerFormat(version)),
+        }
+        let header: Header = serde_json::from_slice(&frames.next(MAX_HEADER_BYTES)?)
+            .map_err(|_| Error::Damaged("its header is malformed"))?;
+        let header_digest = frames.checksum.clone().finish();
+        Ok(Self { frames, header, header_digest, key: None, block: Bytes::new(), block_index: 0 })
+    }
+
+    /// The archive's header.
+    pub fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// Selects the archive's key among `keys`. From then on, every record is known to be written by a holder of the key.
+    ///
+    /// # Errors
+    /// If the key is not among them, or the archive is not encrypted.
+    pub fn decrypt_with(&mut self, keys: &[Key]) -> Result<()> {
+        let id = self.header.key_id.as_ref().ok_or(Error::Damaged("it is not encrypted"))?;
+        let key = keys.iter().find(|key| key.id() == *id);
+        self.key = Some(key.ok_or_else(|| Error::MissingKey(id.escape_debug().to_string()))?.clone());
+        Ok(())
+    }
+
+    /// Returns the next record, or `None` after the end of the archive has been verified.
+    ///
+    /// # Errors
+    /// If the archive is truncated or damaged, or the input fails.
+    pub fn next_record(&mut self) -> Result<Option<Record>> {
+        if self.block.is_empty() {
+            self.block = self.read_block()?;
+        }
+        let record = Record::decode(&mut self.block)?;
+        if record.is_none() {
+            if !self.block.is_empty() || !self.frames.next(MAX_BLOCK_BYTES)?.is_empty() {
+                return Err(Error::Damaged("it continues after its last record"));
+            }
+            self.frames.verify_end()?;
+        }
+        Ok(record)
+    }
+
+    /// Reads the rest of the archive and verifies only its checksum, which needs no key.
+    ///
+    /// # Errors
+    /// If the archive is truncated or damaged, or the input fails.
+    pub fn verify_checksum(mut self) -> Result<Header> {
+        while !self.frames.next(MAX_BLOCK_BYTES)?.is_empty() {}
+        self.frames.verify_end()?;
+        Ok(self.header)
+    }
+
+    fn read_block(&mut self) -> Result<Bytes> {
+        let mut bytes = self.frames.next(MAX_BLOCK_BYTES)?;
+        if let Some(key) = &self.key {
+            let opened = key.unseal(&associated_data(&self.header_digest, self.block_index), &bytes);
+            bytes = opened.ok_or(Error::Damaged("a block fails authentication"))?;
+        }
+        self.block_index += 1;
+        let mut block = Vec::new();
+        match DeflateDecoder::new(bytes.as_slice()).take(MAX_BLOCK_BYTES as u64 + 1).read_to_end(&mut block) {
+            Ok(1..=MAX_BLOCK_BYTES) => Ok(block.into()),
+            _ => Err(Error::Damaged("a block cannot be decompressed")),
+        }
+    }
+}
+
+/// Splits the input into frames, and computes its checksum.
+struct Frames<R> {
+    input: R,
+    checksum: Context,
+}
+
+impl<R: Read> Frames<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> Result<()> {
+        self.input.read_exact(buffer).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof => Error::Truncated,
+            _ => Error::Io(error),
+        })?;
+        self.checksum.update(buffer);
+        Ok(())
+    }
+
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N]> {
+        let mut array = [0; N];
+        self.read(&mut array).map(|()| array)
+    }
+
+    fn next(&mut self, max_bytes: usize) -> Result<Vec<u8>> {
+        let length = u32::from_be_bytes(self.read_array()?);
+        if length != ABORT_MARKER {
+            return self.read_content(length, max_bytes);
+        }
+        let length = u32::from_be_bytes(self.read_array()?);
+        let reason = self.read_content(length, MAX_HEADER_BYTES)?;
+        Err(Error::Aborted(String::from_utf8_lossy(&reason).replace(char::is_control, " ")))
+    }
+
+    fn read_content(&mut self, length: u32, max_bytes: usize) -> Result<Vec<u8>> {
+        if length as usize > max_bytes {
+            return Err(Error::Damaged("a block is too large"));
+        }
+        let mut bytes = vec![0; length as usize];
+        self.read(&mut bytes).map(|()| bytes)
+    }
+
+    fn verify_end(&mut self) -> Result<()> {
+        let computed = self.checksum.clone().finish();
+        if self.read_array::<SHA256_OUTPUT_LEN>()? != computed.as_ref() {
+            return Err(Error::Damaged("its checksum does not match"));
+        }
+        match self.read_array::<1>() {
+            Err(Error::Truncated) => Ok(()),
+            Err(error) => Err(error),
+            Ok(_) => Err(Error::Damaged("other data follows its checksum")),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Copies sparse files within the state directory, and into and out of archives. All functions block.
+
+use crate::archive::{Record, Writer};
+use crate::{Error, Result};
+use bytes::Bytes;
+use runtime::Shutdown;
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
+use std::fs::{DirBuilder, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+const CHUNK_BYTES: usize = 1 << 20;
+static ZEROS: [u8; 4096] = [0; 4096];
+
+/// A state directory, and the conditions under which copying into it stops.
+#[derive(Clone, Debug)]
+pub struct Disk {
+    /// The state directory.
+    pub state_dir: PathBuf,
+    /// A copy fails rather than leave less free space than this.
+    pub min_free_bytes: u64,
+    /// Cancels the copies in progress.
+    pub shutdown: Shutdown,
+}
+
+impl Disk {
+    /// Creates a file without a name, which the kernel deletes when it is closed or the process crashes.
+    pub(crate) fn scratch_file(&self) -> io::Result<File> {
+        tempfile::tempfile_in(&self.state_dir)
+    }
+
+    /// Creates a file and its directories, which only the owner can access. Fails if the file exists.
+    pub(crate) fn create(&self, path: &Path) -> io::Result<File> {
+        DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
+        File::options().read(true).write(true).create_new(true).mode(0o600).open(path)
+    }
+
+    /// Fsyncs a file, and the directories between it and the state directory.
+    pub(crate) fn sync(&self, path: &Path) -> io::Result<()> {
+        let mut paths = path.ancestors().take_while(|path| path.starts_with(&self.state_dir));
+        paths.try_for_each(|path| File::open(path)?.sync_all())
+    }
+
+    pub(crate) fn check_running(&self) -> io::Result<()> {
+        if self.shutdown.is_triggered() { Err(io::Error::other("the process is stopping")) } else { Ok(()) }
+    }
+
+    /// Fails if writing `bytes` more would leave too little free space, or the server is stopping.
+    pub(crate) fn reserve(&self, bytes: usize) -> io::Result<()> {
+        self.check_running()?;
+        let stats = rustix::fs::statvfs(&self.state_dir)?;
+        if stats.f_bavail.saturating_mul(stats.f_frsize) < self.min_free_bytes.saturating_add(bytes as u64) {
+            let message = "the host's disk has too little free space for the copy; its operator must free space";
+            return Err(io::Error::new(ErrorKind::StorageFull, message));
+        }
+        Ok(())
+    }
+
+    /// Copies `size` bytes into an empty file. Shares their blocks if the file system supports reflinks.
+    pub(crate) fn copy(&self, source: &File, target: &File, size: u64) -> Result<()> {
+        self.reserve(0)?;
+        if rustix::fs::ioctl_ficlone(target, source).is_ok() {
+            return Ok(());
+        }
+        target.set_len(size)?;
+        for_each_chunk(source, size, |offset, bytes| {
+            self.reserve(bytes.len())?;
+            Ok(target.write_all_at(&bytes, offset)?)
+        })
+    }
+}
+
+/// Visits the parts of a file that are neither holes nor all zero, up to `size`.
+fn for_each_chunk(file: &File, size: u64, mut visit: impl FnMut(u64, Bytes) -> Result<()>) -> Result<()> {
+    let mut offset = 0;
+    while offset < size {
+        offset = match seek(file, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => break,
+            start => start.map_err(io::Error::from)?,
+        };
+        // A concurrent writer may have punched a hole at `offset`. Reading one byte ensures progress.
+        let end = seek(file, SeekFrom::Hole(offset)).map_err(io::Error::from)?.max(offset + 1).min(size);
+        while offset < end {
+            let mut bytes = vec![0; (end - offset).min(CHUNK_BYTES as u64) as usize];
+            file.read_exact_at(&mut bytes, offset)?;
+            let length = bytes.len() as u64;
+            if bytes.chunks(ZEROS.len()).any(|page| page != &ZEROS[..page.len()]) {
+                visit(offset, bytes.into())?;
+            }
+            offset += length;
+        }
+    }
+    Ok(())
+}
+
+/// Appends a file to an archive.
+pub(crate) fn write_file(writer: &mut Writer<impl Write>, path: String, file: &File) -> Result<()> {
+    let size = file.metadata()?.len();
+    writer.write(&Record::File { path, size })?;
+    for_each_chunk(file, size, |offset, bytes| writer.write(&Record::Data { offset, bytes }))
+}
+
+/// A file that is being extracted from an archive. It never grows beyond its declared size.
+pub(crate) struct Extraction {
+    file: File,
+    size: u64,
+    /// The end of the last part.
+    position: u64,
+}
+
+impl Extraction {
+    pub(crate) fn create(disk: &Disk, path: &Path, size: u64) -> Result<Self> {
+        let file = disk.create(path).map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => Error::Damaged("it contains a file twice"),
+            _ => error.into(),
+        })?;
+        file.set_len(size)?;
+        Ok(Self { file, size, position: 0 })
+    }
+
+    pub(crate) fn write(&mut self, disk: &Disk, offset: u64, bytes: &[u8]) -> Result<()> {
+        let end = offset.saturating_add(bytes.len() as u64);
+        if bytes.is_empty() || offset < self.position || end > self.size {
+            return Err(Error::Damaged("a file's data is out of order or exceeds its size"));
+        }
+        self.position = end;
+        disk.reserve(bytes.len())?;
+        Ok(self.file.write_all_at(bytes, offset)?)
+    }
+}
+
+/// Lists a directory, which may be missing. Names that are not UTF-8 are skipped, because the server creates none.
+pub(crate) fn file_names(directory: &Path) -> io::Result<Vec<String>> {
+    let entries = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let names = entries.map(|entry| entry.map(|entry| entry.file_name().into_string().ok()));
+    let mut names = names.filter_map(Result::transpose).collect::<io::Result<Vec<_>>>()?;
+    names.sort();
+    Ok(names)
+}

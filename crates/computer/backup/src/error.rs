@@ -1,0 +1,59 @@
+//! The crate's error type.
+
+use std::io;
+
+/// The result of an operation of this crate.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why an archive or a snapshot could not be written or read.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The input does not start like an archive.
+    #[error("this is not an archive that `cluster export` or `backup` wrote")]
+    NotAnArchive,
+    /// The archive has a newer format.
+    #[error("the archive has format version {0}, which needs a newer release")]
+    NewerFormat(u32),
+    /// The archive is for another command.
+    #[error("{0}")]
+    WrongKind(&'static str),
+    /// The input ends before the archive does.
+    #[error("the archive is truncated; copy or create it again")]
+    Truncated,
+    /// A checksum does not match, or the content violates the format.
+    #[error("the archive is damaged ({0}); copy or create it again")]
+    Damaged(&'static str),
+    /// The writer failed after it had started the archive, for this reason.
+    #[error("the server could not finish the archive: {0}")]
+    Aborted(String),
+    /// None of the given keys has this ID.
+    #[error("the backup is encrypted with the key {0}; pass a key file that contains it with --encryption-key-file")]
+    MissingKey(String),
+    /// The volumes exceed a limit.
+    #[error("{0}")]
+    Limit(String),
+    /// No consistent copy of this volume could be made.
+    #[error("volume {0} is moving between nodes, or a node of another server process has it; try again")]
+    VolumeBusy(String),
+    /// The store discarded the revision that was being read.
+    #[error("the store changed too much while it was being read; try again when there are fewer writes")]
+    Compacted,
+    /// The store failed.
+    #[error(transparent)]
+    Store(store::Error),
+    /// A file or a connection failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl From<store::Error> for Error {
+    fn from(error: store::Error) -> Self {
+        if matches!(error, store::Error::Compacted { .. }) { Self::Compacted } else { Self::Store(error) }
+    }
+}
+
+/// Runs blocking work on a thread of its own.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    runtime::spawn_blocking(work).await.map_err(io::Error::other)?
+}

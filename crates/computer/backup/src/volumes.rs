@@ -1,0 +1,325 @@
+//! Crash-consistent copies of a cluster's volumes, which are the image files in `clusters/<cluster>/volumes`.
+//!
+//! A node that has a volume holds an exclusive lock on its image. An image that is not locked is copied under a shared
+//! lock. An attached one is copied without pausing its node, in three steps:
+//!
+//! 1. The [`Attachments`] start to track which blocks the node writes.
+//! 2. The image is copied while the node keeps writing.
+//! 3. The `Attachments` copy the tracked blocks as they are at one instant.
+//!
+//! The result is what the disk would hold after a power failure at that instant. Volumes that are attached to the same
+//! node share the instant.
+
+#[cfg(test)]
+mod tests;
+
+use crate::archive::Writer;
+use crate::disk::{self, Extraction};
+use crate::error::blocking;
+use crate::{Disk, Error, Result};
+use async_trait::async_trait;
+use std::collections::BTreeSet;
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// How often a snapshot is attempted while volumes are being attached or detached.
+const MAX_ATTEMPTS: usize = 4;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_HANDLE_LENGTH: usize = 63;
+/// The length of an image is a multiple of this.
+const BLOCK_BYTES: u64 = 4096;
+
+/// The nodes that have volumes attached.
+#[async_trait]
+pub trait Attachments: Send + Sync + 'static {
+    /// Starts to track the writes to those of `images` that a node of `cluster` has.
+    async fn track_writes(&self, cluster: &str, images: &[PathBuf]) -> io::Result<()>;
+
+    /// Updates the copy of each tracked image with the blocks that were written since [`Self::track_writes`], and stops
+    /// tracking. Returns those images. An image that has been detached in between is not among them.
+    async fn copy_writes(&self, cluster: &str, copies: &[(PathBuf, Arc<File>)]) -> io::Result<Vec<PathBuf>>;
+}
+
+/// Limits on the volumes of a new cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The number of volumes.
+    pub volumes: usize,
+    /// Their total capacity.
+    pub cluster_bytes: u64,
+    /// The capacity that the cluster's account has left, if it has an account.
+    pub account_bytes: Option<u64>,
+}
+
+impl Limits {
+    /// Checks a number of volumes and their total capacity.
+    ///
+    /// # Errors
+    /// [`Error::Limit`], which names the limit.
+    pub fn check(&self, volumes: usize, bytes: u64) -> Result<()> {
+        let needed = bytes >> 20;
+        let message = if volumes > self.volumes {
+            format!("a cluster can have at most {} volumes", self.volumes)
+        } else if let Some(left) = self.account_bytes.filter(|left| bytes > *left) {
+            format!(
+                "the volumes need at least {needed} MiB, but the account's volume limit leaves {} MiB; delete a volume, \
+                 or ask the operator to raise the limit",
+                left >> 20
+            )
+        } else if bytes > self.cluster_bytes {
+            format!(
+                "the volumes need at least {needed} MiB, but the storage limit of a cluster is {} MiB; the operator can \
+                 raise it with `serve --max-cluster-storage`",
+                self.cluster_bytes >> 20
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Error::Limit(message))
+    }
+}
+
+/// The copy of one volume.
+#[derive(Debug)]
+pub struct Snapshot {
+    /// The image's file name.
+    name: String,
+    file: Arc<File>,
+}
+
+impl Snapshot {
+    /// Appends the volume to an archive, as `prefix` followed by its file name. This function blocks.
+    ///
+    /// # Errors
+    /// If the copy cannot be read or the archive cannot be written.
+    pub fn write(&self, writer: &mut Writer<impl Write>, prefix: &str) -> Result<()> {
+        disk::write_file(writer, format!("{prefix}{}", self.name), &self.file)
+    }
+}
+
+/// The volumes of all clusters.
+pub struct Volumes {
+    disk: Disk,
+    attachments: Arc<dyn Attachments>,
+    /// The clusters that have a snapshot in progress. A node tracks writes for one snapshot at a time.
+    busy: Mutex<BTreeSet<String>>,
+    finished: Notify,
+}
+
+impl Volumes {
+    /// Creates the handle for a state directory.
+    #[must_use]
+    pub fn new(disk: Disk, attachments: Arc<dyn Attachments>) -> Self {
+        Self { disk, attachments, busy: Mutex::default(), finished: Notify::new() }
+    }
+
+    pub(crate) fn disk(&self) -> &Disk {
+        &self.disk
+    }
+
+    /// Copies the volumes of a cluster to temporary files.
+    ///
+    /// # Errors
+    /// If the disk is full, or a volume cannot be copied consistently.
+    pub async fn snapshot(&self, cluster: &str) -> Result<Vec<Snapshot>> {
+        self.copy_all(cluster, None).await
+    }
+
+    /// Copies the volumes of `source` to the new cluster `target`, durably.
+    ///
+    /// # Errors
+    /// Like [`Self::snapshot`], or if the volumes exceed `limits`. The caller then calls [`Self::delete`] for `target`.
+    pub async fn fork(&self, source: &str, target: &str, limits: Limits) -> Result<()> {
+        let (disk, directory) = (self.disk.clone(), directory(&self.disk, target));
+        let snapshots = self.copy_all(source, Some((directory.clone(), limits))).await?;
+        blocking(move || Ok(snapshots.iter().try_for_each(|snapshot| disk.sync(&directory.join(&snapshot.name)))?))
+            .await
+    }
+
+    /// Returns the receiver of the volumes that an archive has for the new cluster `target`.
+    #[must_use]
+    pub fn importer(&self, target: &str, limits: Limits) -> Importer {
+        let directory = directory(&self.disk, target);
+        Importer { disk: self.disk.clone(), directory, limits, names: Vec::new(), bytes: 0, current: None }
+    }
+
+    /// Deletes the files of a cluster that was never published.
+    ///
+    /// # Errors
+    /// If a file cannot be deleted.
+    pub async fn delete(&self, cluster: &str) -> Result<()> {
+        let directory = self.disk.state_dir.join("clusters").join(cluster);
+        blocking(move || remove_directory(&directory)).await
+    }
+
+    async fn copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Vec<Snapshot>> {
+        let _lock = self.lock(cluster).await;
+        let mut attempts = 1;
+        loop {
+            match self.try_copy_all(cluster, target.clone()).await {
+                Err(Error::VolumeBusy(_)) if attempts < MAX_ATTEMPTS => attempts += 1,
+                result => return result,
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn try_copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Vec<Snapshot>> {
+        let source = directory(&self.disk, cluster);
+        let images = blocking(move || open_images(&source)).await?;
+        let attached: Vec<PathBuf> =
+            images.iter().filter(|image| image.is_attached).map(|image| image.path.clone()).collect();
+        if let Some((_, limits)) = &target {
+            limits.check(images.len(), images.iter().map(|image| image.size).sum())?;
+        }
+        if !attached.is_empty() {
+            self.attachments.track_writes(cluster, &attached).await?;
+        }
+        let disk = self.disk.clone();
+        let copied =
+            blocking(move || copy_images(&disk, images, target.as_ref().map(|(path, _)| path.as_path()))).await?;
+        let incomplete = copied.iter().filter(|(path, _)| attached.contains(path));
+        let incomplete: Vec<_> = incomplete.map(|(path, snapshot)| (path.clone(), snapshot.file.clone())).collect();
+        if !incomplete.is_empty() {
+            let completed = self.attachments.copy_writes(cluster, &incomplete).await?;
+            if let Some(path) = attached.iter().find(|path| !completed.contains(path)) {
+                return Err(Error::VolumeBusy(path.file_stem().unwrap_or_default().to_string_lossy().into_owned()));
+            }
+        }
+        Ok(copied.into_iter().map(|(_, snapshot)| snapshot).collect())
+    }
+
+    async fn lock<'a>(&'a self, cluster: &'a str) -> ClusterLock<'a> {
+        loop {
+            let finished = self.finished.notified();
+            if self.busy.lock().unwrap_or_else(PoisonError::into_inner).insert(cluster.to_owned()) {
+                return ClusterLock { volumes: self, cluster };
+            }
+            finished.await;
+        }
+    }
+}
+
+struct ClusterLock<'a> {
+    volumes: &'a Volumes,
+    cluster: &'a str,
+}
+
+impl Drop for ClusterLock<'_> {
+    fn drop(&mut self) {
+        self.volumes.busy.lock().unwrap_or_else(PoisonError::into_inner).remove(self.cluster);
+        self.volumes.finished.notify_waiters();
+    }
+}
+
+fn directory(disk: &Disk, cluster: &str) -> PathBuf {
+    disk.state_dir.join("clusters").join(cluster).join("volumes")
+}
+
+fn remove_directory(path: &Path) -> Result<()> {
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Whether `name` is `<handle>.img`, or `<handle>.pending` for a volume that is being provisioned.
+fn is_image_name(name: &str) -> bool {
+    name.split_once('.').is_some_and(|(handle, extension)| {
+        matches!(extension, "img" | "pending")
+            && (1..=MAX_HANDLE_LENGTH).contains(&handle.len())
+            && handle.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    })
+}
+
+/// An open image. Unless it is attached, `file` holds a shared lock, so no node can attach it.
+struct Image {
+    name: String,
+    path: PathBuf,
+    file: File,
+    size: u64,
+    is_attached: bool,
+}
+
+fn open_images(directory: &Path) -> Result<Vec<Image>> {
+    let open = |name: String| {
+        let path = directory.join(&name);
+        let file = match File::open(&path) {
+            // It has been renamed or deleted since the directory was listed.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(Error::VolumeBusy(name)),
+            file => file?,
+        };
+        let is_attached = match file.try_lock_shared() {
+            Ok(()) => false,
+            Err(TryLockError::WouldBlock) => true,
+            Err(TryLockError::Error(error)) => return Err(error.into()),
+        };
+        Ok(Image { name, path, size: file.metadata()?.len(), file, is_attached })
+    };
+    disk::file_names(directory)?.into_iter().filter(|name| is_image_name(name)).map(open).collect()
+}
+
+/// Copies each image into `target`, or else to a temporary file, and releases its lock.
+fn copy_images(disk: &Disk, mut images: Vec<Image>, target: Option<&Path>) -> Result<Vec<(PathBuf, Snapshot)>> {
+    // An earlier attempt may have left files.
+    target.map_or(Ok(()), remove_directory)?;
+    images.sort_by_key(|image| image.is_attached);
+    let copy = |Image { name, path, file, size, .. }| {
+        let copy = target.map_or_else(|| disk.scratch_file(), |target| disk.create(&target.join(&name)))?;
+        disk.copy(&file, &copy, size)?;
+        Ok((path, Snapshot { name, file: Arc::new(copy) }))
+    };
+    images.into_iter().map(copy).collect()
+}
+
+/// Writes the volumes of an untrusted archive into one cluster's directory. All methods block.
+pub struct Importer {
+    disk: Disk,
+    directory: PathBuf,
+    limits: Limits,
+    names: Vec<String>,
+    bytes: u64,
+    current: Option<Extraction>,
+}
+
+impl Importer {
+    /// Starts a volume.
+    ///
+    /// # Errors
+    /// If the name or the size is not that of a volume, or a limit is exceeded.
+    pub fn start_file(&mut self, name: String, size: u64) -> Result<()> {
+        if !is_image_name(&name) || size == 0 || !size.is_multiple_of(BLOCK_BYTES) {
+            return Err(Error::Damaged("a volume has an invalid name or size"));
+        }
+        // Usage is counted per handle, so a second image of the same volume would escape the limits.
+        if self.names.iter().any(|other| other.split('.').next() == name.split('.').next()) {
+            return Err(Error::Damaged("it contains a volume twice"));
+        }
+        self.bytes = self.bytes.saturating_add(size);
+        self.limits.check(self.names.len() + 1, self.bytes)?;
+        self.disk.reserve(0)?;
+        self.current = Some(Extraction::create(&self.disk, &self.directory.join(&name), size)?);
+        self.names.push(name);
+        Ok(())
+    }
+
+    /// Writes a part of the current volume.
+    ///
+    /// # Errors
+    /// If the part is outside the volume, or the disk is full.
+    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
+        self.current.as_mut().ok_or(Error::Damaged("it has data outside a file"))?.write(&self.disk, offset, bytes)
+    }
+
+    /// Fsyncs the volumes.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn finish(self) -> Result<()> {
+        Ok(self.names.iter().try_for_each(|name| self.disk.sync(&self.directory.join(name)))?)
+    }
+}

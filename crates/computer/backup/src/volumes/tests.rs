@@ -1,0 +1,65 @@
+use super::*;
+use std::fs;
+use std::os::unix::fs::{FileExt, MetadataExt};
+
+const LIMITS: Limits = Limits { volumes: 2, cluster_bytes: 2 << 30, account_bytes: None };
+
+/// Stands for a server process that has none of the nodes.
+struct NoNodes;
+
+#[async_trait]
+impl Attachments for NoNodes {
+    async fn track_writes(&self, _: &str, _: &[PathBuf]) -> io::Result<()> {
+        Ok(())
+    }
+
+    async fn copy_writes(&self, _: &str, _: &[(PathBuf, Arc<File>)]) -> io::Result<Vec<PathBuf>> {
+        Ok(Vec::new())
+    }
+}
+
+fn volumes(state_dir: &Path, min_free_bytes: u64) -> Volumes {
+    let disk = Disk { state_dir: state_dir.to_owned(), min_free_bytes, shutdown: runtime::Shutdown::new() };
+    Volumes::new(disk, Arc::new(NoNodes))
+}
+
+#[tokio::test]
+async fn a_fork_is_sparse_and_never_copies_an_image_that_an_unknown_node_writes() {
+    let state = tempfile::tempdir().unwrap();
+    let volumes = volumes(state.path(), 0);
+    let image = volumes.disk.create(&directory(&volumes.disk, "a").join("v.img")).unwrap();
+    image.set_len(1 << 30).unwrap();
+    image.write_all_at(b"row", 1 << 29).unwrap();
+    volumes.fork("a", "b", LIMITS).await.unwrap();
+    let (copy, mut row) = (File::open(directory(&volumes.disk, "b").join("v.img")).unwrap(), [0; 3]);
+    copy.read_exact_at(&mut row, 1 << 29).unwrap();
+    let metadata = copy.metadata().unwrap();
+    assert_eq!((&row, metadata.len()), (b"row", 1 << 30));
+    assert!(metadata.blocks() * 512 <= 1 << 20);
+
+    let small_account = Limits { account_bytes: Some(1 << 29), ..LIMITS };
+    assert!(matches!(volumes.fork("a", "c", small_account).await, Err(Error::Limit(_))));
+    image.lock().unwrap();
+    assert!(matches!(volumes.snapshot("a").await, Err(Error::VolumeBusy(name)) if name == "v"));
+}
+
+#[test]
+fn an_import_stays_within_its_directory_its_limits_and_the_free_space() {
+    let state = tempfile::tempdir().unwrap();
+    let mut importer = volumes(state.path(), 0).importer("a", LIMITS);
+    for name in ["../../b/volumes/v.img", "/v.img", "v", ".img", "v.img/x", "v.img.img"] {
+        assert!(matches!(importer.start_file(name.into(), 4096), Err(Error::Damaged(_))), "{name}");
+    }
+    assert!(matches!(importer.write(0, b"x"), Err(Error::Damaged(_))));
+    importer.start_file("v.img".into(), 8192).unwrap();
+    importer.write(4096, b"x").unwrap();
+    for offset in [0, 4096, 8192, u64::MAX] {
+        assert!(matches!(importer.write(offset, b"x"), Err(Error::Damaged(_))), "{offset}");
+    }
+    assert!(matches!(importer.start_file("v.pending".into(), 4096), Err(Error::Damaged(_))));
+    assert!(matches!(importer.start_file("w.img".into(), 2 << 30), Err(Error::Limit(_))));
+    assert_eq!(fs::read_dir(state.path().join("clusters/a/volumes")).unwrap().count(), 1);
+
+    let full = volumes(state.path(), u64::MAX).importer("b", LIMITS).start_file("v.img".into(), 4096);
+    assert!(matches!(full, Err(Error::Io(error)) if error.kind() == ErrorKind::StorageFull));
+}
