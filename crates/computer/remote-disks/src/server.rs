@@ -11,8 +11,9 @@ use export::Export;
 use futures_util::FutureExt;
 use node_api::disk::DiskAddress;
 use registry::{Registry, TOKEN_LENGTH};
+use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -48,6 +49,47 @@ impl RemoteDisks {
     pub async fn revoke(&self, machine: &MachineId) -> io::Result<()> {
         let machine = machine.clone();
         self.with_registry(move |registry| registry.revoke(&machine)).await
+    }
+
+    /// Starts to track the writes to those of `files` that a machine has attached.
+    ///
+    /// # Errors
+    /// When the runtime is shutting down.
+    pub async fn track_writes(&self, files: Vec<PathBuf>) -> io::Result<()> {
+        let find = move |registry: &mut Registry| {
+            Ok(Vec::from_iter(files.iter().filter_map(|file| registry.find_writer(file))))
+        };
+        let exports = self.with_registry(find).await?;
+        blocking(move || {
+            exports.iter().for_each(|export| export.track_writes());
+            Ok(())
+        })
+        .await
+    }
+
+    /// Updates the copy of each file that [`Self::track_writes`] tracks with the blocks that have changed, as of one
+    /// instant. Returns those files. Each file may be listed once, and in only one call at a time.
+    ///
+    /// # Errors
+    /// When a file cannot be read or written.
+    pub async fn copy_writes(&self, copies: Vec<(PathBuf, Arc<File>)>) -> io::Result<Vec<PathBuf>> {
+        let find = move |registry: &mut Registry| {
+            Ok(Vec::from_iter(
+                copies.into_iter().filter_map(|(file, copy)| Some((registry.find_writer(&file)?, file, copy))),
+            ))
+        };
+        let attached = self.with_registry(find).await?;
+        blocking(move || {
+            let pairs: Vec<_> = attached.iter().map(|(export, _, copy)| (&**export, &**copy)).collect();
+            let tracked = Export::copy_writes(&pairs)?;
+            Ok(attached
+                .iter()
+                .zip(tracked)
+                .filter(|(_, tracked)| *tracked)
+                .map(|((_, file, _), _)| file.clone())
+                .collect())
+        })
+        .await
     }
 
     /// Returns the handler for the streams of the protocol [`crate::ALPN`].

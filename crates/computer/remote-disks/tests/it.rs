@@ -124,6 +124,27 @@ async fn attachments_and_locks_survive_a_restart() {
 }
 
 #[tokio::test]
+async fn a_copy_receives_the_writes_since_tracking_started() {
+    let fixture = Fixture::new().await;
+    let (mut stream, _) = fixture.start_session(&fixture.attach("a", ReadWrite).await.unwrap()).await;
+    let copy_path = fixture.state_dir.path().join("copy.img");
+    let copies = vec![(fixture.volume.clone(), std::sync::Arc::new(File::create(&copy_path).unwrap()))];
+    write(&mut stream, 0, &[1; 512]).await.unwrap();
+    fixture.disks.track_writes(vec![fixture.volume.clone()]).await.unwrap();
+    fs::copy(&fixture.volume, &copy_path).unwrap();
+    write(&mut stream, 0, &[0; 512]).await.unwrap();
+    write(&mut stream, DISK_BYTES / 2 - 512, &[2; 1024]).await.unwrap();
+    assert_eq!(fixture.disks.copy_writes(copies.clone()).await.unwrap(), std::slice::from_ref(&fixture.volume));
+    assert!(fs::read(&copy_path).unwrap() == fs::read(&fixture.volume).unwrap());
+
+    // A new attachment has not tracked the writes of the previous one.
+    fixture.disks.track_writes(vec![fixture.volume.clone()]).await.unwrap();
+    fixture.disks.detach(&MachineId("a".into()), &fixture.volume).await.unwrap();
+    fixture.attach("b", ReadWrite).await.unwrap();
+    assert!(fixture.disks.copy_writes(copies).await.unwrap().is_empty());
+}
+
+#[tokio::test]
 async fn a_revoked_machine_cannot_write_reconnect_or_attach() {
     let fixture = Fixture::new().await;
     let lost_token = fixture.attach("lost", ReadWrite).await.unwrap();

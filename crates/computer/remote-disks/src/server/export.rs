@@ -6,6 +6,7 @@
 use crate::protocol::{Command, Request};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
@@ -13,11 +14,16 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
+/// The granularity of tracked writes.
+const TRACKED_BLOCK_BYTES: u64 = 256 << 10;
+
 pub(super) struct Export {
     pub read_only: bool,
     /// `None` after [`Self::close`]. The mutex is held during I/O.
     file: Mutex<Option<File>>,
     newest_session: watch::Sender<u64>,
+    /// The blocks that were written since [`Self::track_writes`]. Locked only while `file` is.
+    written_blocks: Mutex<Option<BTreeSet<u64>>>,
 }
 
 impl Export {
@@ -25,7 +31,37 @@ impl Export {
     pub(super) fn open(path: &Path, read_only: bool) -> io::Result<Self> {
         let file = File::options().read(true).write(!read_only).open(path)?;
         if read_only { file.try_lock_shared() } else { file.try_lock() }?;
-        Ok(Self { read_only, file: Mutex::new(Some(file)), newest_session: watch::Sender::new(0) })
+        let (newest_session, written_blocks) = (watch::Sender::new(0), Mutex::default());
+        Ok(Self { read_only, file: Mutex::new(Some(file)), newest_session, written_blocks })
+    }
+
+    /// Starts to record which blocks the node writes.
+    pub(super) fn track_writes(&self) {
+        let _file = self.lock_file();
+        *self.lock_written_blocks() = Some(BTreeSet::new());
+    }
+
+    /// Writes the tracked blocks of each export to its copy, and stops tracking. The I/O of all exports waits meanwhile,
+    /// so the copies are of one instant. Returns whether each export was tracked.
+    pub(super) fn copy_writes(copies: &[(&Self, &File)]) -> io::Result<Vec<bool>> {
+        let files: Vec<_> = copies.iter().map(|(export, _)| export.lock_file()).collect();
+        let copy_blocks = |((export, copy), file): (&(&Self, &File), &MutexGuard<'_, Option<File>>)| {
+            let (Some(file), Some(blocks)) = (file.as_ref(), export.lock_written_blocks().take()) else {
+                return Ok(false);
+            };
+            let size_bytes = file.metadata()?.len();
+            copy.set_len(size_bytes)?;
+            for offset in blocks.iter().map(|block| block * TRACKED_BLOCK_BYTES) {
+                let mut data = vec![0; size_bytes.saturating_sub(offset).min(TRACKED_BLOCK_BYTES) as usize];
+                file.read_exact_at(&mut data, offset)?;
+                let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+                if data.iter().any(|byte| *byte != 0) || fallocate(copy, hole, offset, data.len() as u64).is_err() {
+                    copy.write_all_at(&data, offset)?;
+                }
+            }
+            Ok(true)
+        };
+        copies.iter().zip(&files).map(copy_blocks).collect()
     }
 
     /// Ends the current session, waits for its I/O, and unlocks the file.
@@ -89,6 +125,11 @@ impl Export {
         if offset.saturating_add(length) > size_bytes {
             return Err(Errno::INVAL.into());
         }
+        if matches!(request.command, Command::Write | Command::Trim)
+            && let Some(blocks) = self.lock_written_blocks().as_mut()
+        {
+            blocks.extend(offset / TRACKED_BLOCK_BYTES..(offset + length).div_ceil(TRACKED_BLOCK_BYTES));
+        }
         let mut data = vec![0; request.reply_payload_length()];
         match request.command {
             Command::Read => file.read_exact_at(&mut data, offset)?,
@@ -102,6 +143,10 @@ impl Export {
             Command::Flush | Command::Disconnect => {}
         }
         Ok(data)
+    }
+
+    fn lock_written_blocks(&self) -> MutexGuard<'_, Option<BTreeSet<u64>>> {
+        self.written_blocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_file(&self) -> MutexGuard<'_, Option<File>> {

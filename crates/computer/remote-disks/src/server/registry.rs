@@ -115,6 +115,13 @@ impl Registry {
         self.attachments.get(&hash(token)).map(|attachment| attachment.export.clone())
     }
 
+    /// Returns the export through which a machine writes to `file`.
+    pub(super) fn find_writer(&self, file: &Path) -> Option<Arc<Export>> {
+        let path = self.relative_path(file);
+        let mut writers = self.attachments.values().filter(|attachment| !attachment.record.read_only);
+        writers.find(|attachment| attachment.record.path == path).map(|attachment| attachment.export.clone())
+    }
+
     pub(super) fn detach(&mut self, machine: &MachineId, file: &Path) -> io::Result<()> {
         let path = self.relative_path(file);
         self.remove_matching(machine, |record| record.path == path)
