@@ -151,6 +151,16 @@ spec:
   await assert.rejects(remove(), { error: "NotFound" });
 }
 
+async function checkCopies(): Promise<void> {
+  await call("forkCluster", { source: name, name: "fork", stopped: true });
+  const archive = await call<Uint8Array>("exportCluster", { name: "fork" });
+  const { nsid, headers } = await prepare("importCluster");
+  await gateway.call(nsid, { name: "imported" }, archive, { headers, encoding: "application/octet-stream" });
+  await call("deleteObject", { cluster: "imported", apiVersion: "example.com/v1", kind: "Widget", name: "a" });
+  for (const copy of ["fork", "imported"]) await call("deleteCluster", { name: copy });
+  await until("the deletions", async () => (await call<{ clusters: Fields[] }>("listClusters")).clusters.length === 2);
+}
+
 async function checkJob(): Promise<void> {
   const containers = [{ name: "main", image, command: ["sh", "-c", "seq 1000000000000000 1000000000004000; echo end"] }];
   const spec = { template: { spec: { restartPolicy: "Never", containers } } };
@@ -184,6 +194,7 @@ await waitForEvent("#info", { name: "SnapshotComplete" });
 await checkLifecycle();
 await checkKubeconfigs();
 await checkApply();
+await checkCopies();
 await checkJob();
 await checkDeviceLogin();
 assert.deepEqual(await call("getTrust"), { did: pds.did, handle, vouches: [], agents: [], operators: [] });

@@ -10,7 +10,7 @@ use crate::limits::{Leases, address_key};
 use crate::methods::{AnonymousCall, Call, Input};
 use crate::routes::{self, Handler, MAX_BODY_BYTES};
 use crate::service::Gateway;
-use crate::{Error, ErrorKind, Result, console, proxy, renting, sign_in, subscription};
+use crate::{Error, ErrorKind, Result, console, proxy, renting, sign_in, subscription, transfers};
 use atproto::Did;
 use axum::Json;
 use axum::extract::Request;
@@ -85,6 +85,8 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         Handler::SignInCallback => Ok(sign_in::callback(&gateway, &parts).await),
         Handler::Subscription => subscription::serve(&gateway, parts, route.nsid()).await,
         Handler::KubernetesProxy => proxy::serve(&gateway, parts).await,
+        Handler::Export => transfers::export(&gateway, &parts, route.nsid()).await,
+        Handler::Import => transfers::import(&gateway, &parts, route.nsid(), body).await,
         Handler::ClientMetadata => Ok(Json(gateway.oauth.config().metadata()).into_response()),
         Handler::DidDocument => Ok(Json(gateway.site.did_document()).into_response()),
         Handler::Health => Ok("ok".into_response()),

@@ -29,6 +29,7 @@ mod site;
 mod subscription;
 mod sweep;
 mod tls;
+mod transfers;
 mod websocket;
 
 pub use control_plane::{Account, ControlPlane};
@@ -39,3 +40,4 @@ pub use renting::{AGENT_PATH, Renting, oauth_client};
 pub use routes::{ROUTES, Route};
 pub use service::start;
 pub use tls::TlsFiles;
+pub use transfers::{Archive, SpecFilter, Transfers};

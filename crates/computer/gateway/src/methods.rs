@@ -84,7 +84,7 @@ impl Input {
     }
 
     /// Parses the `name` field.
-    fn cluster_name(&self) -> Result<ClusterName> {
+    pub(crate) fn cluster_name(&self) -> Result<ClusterName> {
         #[derive(Deserialize)]
         struct Named {
             name: ClusterName,

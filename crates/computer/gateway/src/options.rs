@@ -4,7 +4,7 @@
 //! identity, which has a permanent ID (DID) and a user name (handle). Programs can instead send a *service token*, a
 //! JWT that the user's atproto server signs. `/k8s` is the console's read-only proxy to a cluster.
 
-use crate::{Renting, SignInPolicy, TlsFiles};
+use crate::{Renting, SignInPolicy, TlsFiles, Transfers};
 use atproto::{HttpOptions, ResolverOptions, Url};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -35,6 +35,8 @@ pub struct Options {
     pub limits: Limits,
     /// Enables renting nodes from the compute market.
     pub renting: Option<Arc<dyn Renting>>,
+    /// Forks, exports and imports clusters. Without it, those methods fail.
+    pub transfers: Option<Arc<dyn Transfers>>,
 }
 
 impl Options {
@@ -51,6 +53,7 @@ impl Options {
             sweep_interval: Duration::from_secs(3600),
             limits: Limits::default(),
             renting: None,
+            transfers: None,
         }
     }
 }

@@ -36,6 +36,8 @@ pub(crate) enum Handler {
     AnonymousMethod(MethodFn<AnonymousCall>),
     Subscription,
     KubernetesProxy,
+    Export,
+    Import,
     StartSignIn,
     SignInCallback,
     ClientMetadata,
@@ -51,7 +53,14 @@ impl Route {
 
     /// Whether the route needs a session or a JWT that the user's AT Protocol server signed.
     pub fn is_authenticated(&self) -> bool {
-        matches!(self.handler, Handler::Method { .. } | Handler::Subscription | Handler::KubernetesProxy)
+        matches!(
+            self.handler,
+            Handler::Method { .. }
+                | Handler::Subscription
+                | Handler::KubernetesProxy
+                | Handler::Export
+                | Handler::Import
+        )
     }
 
     /// Returns the NSID, if the route is an XRPC method.
@@ -98,6 +107,9 @@ pub static ROUTES: &[Route] = &[
     xrpc!(GET, "computer.socialweb.gateway.listClusterDetails", Cleanup, clusters::list_details),
     xrpc!(POST, "computer.socialweb.gateway.updateCluster", Full, clusters::update),
     xrpc!(POST, "computer.socialweb.gateway.wakeCluster", Full, clusters::wake),
+    xrpc!(POST, "computer.socialweb.gateway.forkCluster", Full, crate::transfers::fork),
+    Route::new(Method::GET, "/xrpc/computer.socialweb.gateway.exportCluster", Handler::Export),
+    Route::new(Method::POST, "/xrpc/computer.socialweb.gateway.importCluster", Handler::Import),
     xrpc!(GET, "computer.socialweb.gateway.getNodeHistory", Cleanup, clusters::node_history),
     xrpc!(POST, "computer.socialweb.gateway.applyManifests", Full, objects::apply_all, MAX_MANIFEST_BODY_BYTES),
     xrpc!(POST, "computer.socialweb.gateway.deleteObject", Full, objects::delete),

@@ -7,6 +7,7 @@
 use super::{Call, datetime, kubeconfigs};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, Phase, check_not_draining, name_of, not_found};
+use crate::service::Gateway;
 use crate::{Error, Limits, Result};
 use api::Cluster;
 use controller_runtime::{DeleteOptions, Patch};
@@ -89,7 +90,7 @@ pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
     Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
 }
 
-fn public_object(caller: &Caller, mut cluster: Cluster) -> Value {
+pub(crate) fn public_object(caller: &Caller, mut cluster: Cluster) -> Value {
     cluster.status.url = Some(caller.server_url(&cluster));
     cluster.metadata.managed_fields = None;
     json!(cluster)
@@ -103,11 +104,15 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
         spec: Map<String, Value>,
     }
     let Update { name, spec } = input.parse()?;
-    let other_settings = caller.gateway.check_renting_settings(spec.clone())?;
-    check_settings(&other_settings, &caller.gateway.options.limits)?;
+    check_spec(&caller.gateway, &spec)?;
     check_not_draining(&caller.cluster(&name).await?)?;
     let cluster = patch_spec(&caller, &name, spec.into()).await?;
     Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
+}
+
+/// Checks that an account may choose these settings.
+pub(crate) fn check_spec(gateway: &Gateway, spec: &Map<String, Value>) -> Result<()> {
+    check_settings(&gateway.check_renting_settings(spec.clone())?, &gateway.options.limits)
 }
 
 /// Allows only known settings, because a privileged client writes the patch. The API server checks the minimums.

@@ -1,11 +1,13 @@
 // The gateway's XRPC methods. The types follow the schemas in the repository's `lexicons` directory.
 
 import type { Condition, KubeObject } from "../kubernetes/types";
-import { getJson, postJson, withQuery } from "./http";
+import { getJson, postJson, send, withQuery } from "./http";
 import type { MarketSettings, Rental } from "./market";
 
 const CLUSTER = "/xrpc/com.publicdomainrelay.temp.cluster";
 const GATEWAY = "/xrpc/computer.socialweb.gateway";
+/** Copying volumes can take long. The gateway ends a transfer after this time. */
+const COPY_TIMEOUT_MS = 3_600_000;
 
 export type Resources = Record<"clusters" | "nodes" | "volumeBytes" | "apiBytes", number>;
 
@@ -87,6 +89,12 @@ export const gateway = {
   wakeCluster: (name: string) => postJson(`${GATEWAY}.wakeCluster`, { name }),
   deleteCluster: (name: string) => postJson(`${CLUSTER}.deleteCluster`, { name }),
   updateCluster: (name: string, spec: Settings) => postJson(`${GATEWAY}.updateCluster`, { name, spec }),
+  forkCluster: (source: string, name: string) => postJson(`${GATEWAY}.forkCluster`, { source, name }, COPY_TIMEOUT_MS),
+  exportClusterUrl: (name: string) => withQuery(`${GATEWAY}.exportCluster`, { name }),
+  importCluster: (name: string, archive: Blob) => {
+    const request = { method: "POST", headers: { "content-type": "application/octet-stream" }, body: archive };
+    return send(withQuery(`${GATEWAY}.importCluster`, { name }), request, COPY_TIMEOUT_MS);
+  },
   getNodeHistory: (name: string, signal: AbortSignal) =>
     getJson<NodeHistory>(withQuery(`${GATEWAY}.getNodeHistory`, { name }), signal),
 

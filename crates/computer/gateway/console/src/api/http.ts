@@ -23,8 +23,8 @@ export function withQuery(path: string, query: Query): string {
 }
 
 /** Sends a request. For an error response, throws the message of its XRPC error or Kubernetes Status. */
-export async function send(url: string, init: RequestInit): Promise<Response> {
-  const timeout = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+export async function send(url: string, init: RequestInit, timeoutMs = REQUEST_TIMEOUT_MS): Promise<Response> {
+  const timeout = AbortSignal.timeout(timeoutMs);
   const signal = init.signal ? AbortSignal.any([init.signal, timeout]) : timeout;
   const response = await fetch(url, { ...init, signal, cache: "no-store" }).catch(() => {
     init.signal?.throwIfAborted();
@@ -45,8 +45,8 @@ export async function getJson<T>(url: string, signal?: AbortSignal): Promise<T> 
   return (await response.json()) as T;
 }
 
-export async function postJson<T>(url: string, input: object): Promise<T> {
+export async function postJson<T>(url: string, input: object, timeoutMs?: number): Promise<T> {
   const headers = { "content-type": "application/json" };
-  const response = await send(url, { method: "POST", headers, body: JSON.stringify(input) });
+  const response = await send(url, { method: "POST", headers, body: JSON.stringify(input) }, timeoutMs);
   return (await response.json()) as T;
 }

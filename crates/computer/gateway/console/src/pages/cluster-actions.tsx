@@ -23,30 +23,33 @@ export function ClusterBadge({ cluster }: { cluster: Cluster }) {
   return <Badge label={state} tone={TONES[state]} />;
 }
 
+export function NameField({ form }: { form: { name: string } }) {
+  const hint = "Up to 63 lowercase letters, digits and hyphens.";
+  return <Field id="name" label="Name" hint={hint} required {...bind(form, "name")} />;
+}
+
+/** Returns the trimmed name of a new cluster. Throws if it is invalid or taken. */
+export function checkNewName(account: Account, text: string): string {
+  const name = text.trim();
+  if (!DNS_LABEL.test(name)) {
+    throw new Error("Use up to 63 lowercase letters, digits and hyphens, with no hyphen at either end.");
+  }
+  if (account.value?.clusters.some(({ metadata }) => metadata.name === name)) {
+    throw new Error(`You already have a cluster named ${name}. Choose another name.`);
+  }
+  return name;
+}
+
 export function openCreateDialog(account: Account): void {
   const form = { name: "" };
   openDialog({
     title: "New cluster",
     description: "The cluster starts with no nodes. You can change its node sizes and limits later.",
-    fields: () => (
-      <Field
-        id="name"
-        label="Name"
-        hint="Up to 63 lowercase letters, digits and hyphens."
-        required
-        {...bind(form, "name")}
-      />
-    ),
+    fields: () => <NameField form={form} />,
     submitLabel: "Create cluster",
     submit: async () => {
-      const name = form.name.trim();
-      if (!DNS_LABEL.test(name)) {
-        throw new Error("Use up to 63 lowercase letters, digits and hyphens, with no hyphen at either end.");
-      }
       // createCluster is idempotent, and would start an existing cluster.
-      if (account.value?.clusters.some(({ metadata }) => metadata.name === name)) {
-        throw new Error(`You already have a cluster named ${name}. Choose another name.`);
-      }
+      const name = checkNewName(account, form.name);
       await gateway.createCluster(name);
       await account.refresh();
       location.hash = clusterLink(name);

@@ -9,6 +9,7 @@ import { Button, IconButton } from "../ui/controls";
 import { Age, Empty, Stat } from "../ui/display";
 import { Table } from "../ui/table";
 import { ClusterBadge, StartStopButton, openCreateDialog, openDeleteDialog } from "./cluster-actions";
+import { openImportDialog } from "./cluster-copies";
 
 /** The fraction of a limit at which its meter changes colour. */
 const WARNING_THRESHOLD = 0.9;
@@ -33,9 +34,14 @@ export function ClusterList({ account, state }: { account: Account; state: Accou
     <div key="clusters" class="stack">
       <header class="row spread">
         <h1>Clusters</h1>
-        <Button variant="primary" icon="plus" onclick={create}>
-          New cluster
-        </Button>
+        <div class="row">
+          <Button variant="primary" icon="plus" onclick={create}>
+            New cluster
+          </Button>
+          <Button icon="file" onclick={() => openImportDialog(account)}>
+            Import
+          </Button>
+        </div>
       </header>
       <section class="card stats" aria-label="Account usage">
         {usage("Clusters", "clusters", formatNumber)}

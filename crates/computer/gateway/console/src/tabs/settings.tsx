@@ -4,6 +4,7 @@ import { type Settings, gateway } from "../api/gateway";
 import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { openDeleteDialog } from "../pages/cluster-actions";
+import { openExportDialog, openForkDialog } from "../pages/cluster-copies";
 import { Button, Field, Form, inputValue } from "../ui/controls";
 import { Card, ErrorNotice } from "../ui/display";
 import { toast } from "../ui/toast";
@@ -100,6 +101,18 @@ function create({ account, name, cluster }: TabContext): View {
           {edits.size > 0 && <Button onclick={() => edits.clear()}>Discard</Button>}
         </div>
       </Form>
+      <Card
+        title="Copy this cluster"
+        description="A fork is a new cluster with the same objects and volumes. An export saves them as a file."
+        actions={[
+          <Button icon="copy" onclick={() => openForkDialog(account, name)}>
+            Fork
+          </Button>,
+          <Button icon="download" onclick={() => openExportDialog(name)}>
+            Export
+          </Button>,
+        ]}
+      />
       <Card
         title="Delete this cluster"
         description="Permanently deletes its objects, volumes and logs."

@@ -19,10 +19,15 @@ export function Snippet({ label, text }: { label: string; text: string }) {
   );
 }
 
-export function saveFile(name: string, text: string): void {
+export function saveUrl(name: string, url: string): void {
   const link = document.createElement("a");
   link.download = name;
-  link.href = URL.createObjectURL(new Blob([text], { type: "application/octet-stream" }));
+  link.href = url;
   link.click();
-  setTimeout(() => URL.revokeObjectURL(link.href), OBJECT_URL_LIFETIME_MS);
+}
+
+export function saveFile(name: string, text: string): void {
+  const url = URL.createObjectURL(new Blob([text], { type: "application/octet-stream" }));
+  saveUrl(name, url);
+  setTimeout(() => URL.revokeObjectURL(url), OBJECT_URL_LIFETIME_MS);
 }

@@ -1,0 +1,138 @@
+//! The methods that fork, export and import clusters.
+//!
+//! An export or import streams an archive of any size, so these two methods do not use the JSON conventions of the
+//! others. A stream ends when the caller's access does.
+
+use crate::auth::{Access, Caller};
+use crate::cluster::{ClusterName, Phase, check_not_draining};
+use crate::methods::clusters::{check_spec, public_object};
+use crate::methods::{Call, Input};
+use crate::service::Gateway;
+use crate::{Account, Error, ErrorKind, Result};
+use api::Cluster;
+use async_trait::async_trait;
+use axum::Json;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use http::header;
+use http::request::Parts;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use std::io;
+use std::sync::Arc;
+use std::task::Poll;
+
+/// The bytes of a cluster's archive.
+pub type Archive = BoxStream<'static, io::Result<Bytes>>;
+
+/// Turns the `spec` of an archived Cluster into the `spec` to use, or gives the reason why it is not allowed.
+pub type SpecFilter = Box<dyn FnOnce(Map<String, Value>) -> Result<Map<String, Value>, String> + Send>;
+
+/// The component that copies clusters. It applies the account's limits, and finishes or undoes a copy even if the
+/// caller drops the future. With `stopped`, the new cluster has `spec.running: false`.
+#[async_trait]
+pub trait Transfers: Send + Sync + 'static {
+    /// Creates the cluster `name` as a copy of one of the account's clusters.
+    async fn fork(&self, source: &Cluster, name: &str, stopped: bool) -> Result<Cluster>;
+
+    /// Returns the archive of a cluster.
+    async fn export(&self, cluster: &Cluster) -> Result<Archive>;
+
+    /// Creates the cluster `name` from an untrusted archive.
+    async fn import(
+        &self,
+        account: &Account,
+        name: &str,
+        stopped: bool,
+        filter: SpecFilter,
+        archive: Archive,
+    ) -> Result<Cluster>;
+}
+
+impl std::fmt::Debug for dyn Transfers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Transfers")
+    }
+}
+
+fn transfers(gateway: &Gateway) -> Result<Arc<dyn Transfers>> {
+    let missing = || ErrorKind::MethodNotImplemented.with("this gateway cannot copy clusters");
+    gateway.options.transfers.clone().ok_or_else(missing)
+}
+
+/// `forkCluster`.
+pub(crate) async fn fork(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Fork {
+        source: ClusterName,
+        name: ClusterName,
+        #[serde(default)]
+        stopped: bool,
+    }
+    let Fork { source, name, stopped } = input.parse()?;
+    let source = caller.cluster(&source).await?;
+    check_not_draining(&source)?;
+    Ok(output(&caller, transfers(&caller.gateway)?.fork(&source, &name, stopped).await?))
+}
+
+/// `exportCluster`.
+pub(crate) async fn export(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&str>) -> Result<Response> {
+    let caller = Caller::authenticate(gateway, parts, nsid, Access::Full).await?;
+    let name = Input::query(parts).cluster_name()?;
+    let cluster = caller.cluster(&name).await?;
+    check_not_draining(&cluster)?;
+    let archive = transfers(gateway)?.export(&cluster).await?;
+    tracing::info!(did = %caller.account.did, cluster = &*name, "exporting a cluster");
+    let disposition = format!("attachment; filename=\"{}.cluster\"", &*name);
+    let headers = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CONTENT_DISPOSITION, &disposition)];
+    Ok((headers, Body::from_stream(until_access_ends(archive, Arc::new(caller)))).into_response())
+}
+
+/// `importCluster`.
+pub(crate) async fn import(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&str>, body: Body) -> Result<Response> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Import {
+        name: ClusterName,
+        #[serde(default)]
+        stopped: bool,
+        #[serde(default)]
+        default_settings: bool,
+    }
+    let caller = Arc::new(Caller::authenticate(gateway, parts, nsid, Access::Full).await?);
+    let Import { name, stopped, default_settings } = Input::query(parts).parse()?;
+    let filter_gateway = gateway.clone();
+    let filter = Box::new(move |spec: Map<String, Value>| {
+        if default_settings {
+            return Ok(Map::new());
+        }
+        let explain = |error: Error| {
+            format!("the archive's settings are not allowed here: {error}; import it with default settings")
+        };
+        check_spec(&filter_gateway, &spec).map(|()| spec).map_err(explain)
+    });
+    let archive = until_access_ends(body.into_data_stream().map_err(io::Error::other).boxed(), caller.clone());
+    let cluster = transfers(gateway)?.import(&caller.account, &name, stopped, filter, archive).await?;
+    Ok(Json(output(&caller, cluster)).into_response())
+}
+
+fn output(caller: &Caller, cluster: Cluster) -> Value {
+    json!({"phase": Phase::of(&cluster), "cluster": public_object(caller, cluster)})
+}
+
+/// Makes a stream fail when the caller signs out or is blocked, or the stream reaches its maximum duration.
+fn until_access_ends(mut archive: Archive, caller: Arc<Caller>) -> Archive {
+    let mut ended = Some(async move { caller.wait_for_access_end().await }.boxed());
+    let poll = move |context: &mut std::task::Context<'_>| match ended.as_mut().map(|ended| ended.poll_unpin(context)) {
+        None => Poll::Ready(None),
+        Some(Poll::Pending) => archive.poll_next_unpin(context),
+        Some(Poll::Ready(error)) => {
+            ended = None;
+            Poll::Ready(Some(Err(io::Error::other(error))))
+        }
+    };
+    stream::poll_fn(poll).boxed()
+}
