@@ -28,6 +28,12 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         nodes: NodeFlags,
     },
+    /// Create a cluster as a copy of another, with its objects and volumes but new credentials
+    Fork(ForkOptions),
+    /// Write a cluster's objects and volumes to an archive. Secrets in it are not encrypted
+    Export(ExportOptions),
+    /// Create a cluster from the archive that `cluster export` wrote
+    Import(ImportOptions),
     /// Change the settings of a cluster. A new node size applies to nodes that start afterwards
     Update {
         /// The cluster's name
@@ -93,6 +99,39 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         no_wait: bool,
     },
+}
+
+#[derive(Args)]
+pub(crate) struct ForkOptions {
+    /// The cluster to copy. It keeps running
+    pub(crate) source: String,
+    /// The new cluster's name
+    pub(crate) name: String,
+    /// Create the cluster stopped, so that its workloads do not run until `cluster start`
+    #[arg(long)]
+    pub(crate) stopped: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct ExportOptions {
+    /// The cluster's name
+    pub(crate) name: String,
+    /// The file to create. It must not exist
+    pub(crate) file: PathBuf,
+}
+
+#[derive(Args)]
+pub(crate) struct ImportOptions {
+    /// The archive
+    pub(crate) file: PathBuf,
+    /// The new cluster's name
+    pub(crate) name: String,
+    /// Create the cluster stopped, so that its workloads do not run until `cluster start`
+    #[arg(long)]
+    pub(crate) stopped: bool,
+    /// Ignore the archive's cluster settings, such as the node size and the market policy
+    #[arg(long)]
+    pub(crate) default_settings: bool,
 }
 
 #[derive(Args)]

@@ -4,6 +4,7 @@
 //! commands change a Cluster object and then poll its status until the change has taken effect.
 
 mod backend;
+mod copies;
 mod exec_plugin;
 mod kubeconfigs;
 mod rentals;
@@ -50,6 +51,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) 
     match options.command {
         ClusterCommand::Create { name, nodes } => create(backend, output, &name, &nodes, &target_flag).await?,
         ClusterCommand::Update { name, nodes, reset } => update(backend, output, &name, &nodes, &reset).await?,
+        ClusterCommand::Fork(options) => copies::fork(backend, paths, output, options).await?,
+        ClusterCommand::Export(options) => copies::export(backend, paths, output, options).await?,
+        ClusterCommand::Import(options) => copies::import(backend, paths, output, options).await?,
         ClusterCommand::List => {
             let clusters = backend.list().await?;
             output.print(&clusters, || match clusters.as_slice() {

@@ -1,0 +1,22 @@
+//! Arguments of `backup` and `restore`.
+
+use clap::Args;
+use std::path::PathBuf;
+
+#[derive(Args)]
+pub(crate) struct BackupOptions {
+    /// The file to create. It must not exist
+    pub(crate) file: PathBuf,
+}
+
+#[derive(Args)]
+pub(crate) struct RestoreOptions {
+    /// The file that `backup` wrote
+    pub(crate) file: PathBuf,
+    /// A copy of the original server's key file. The backup does not contain it
+    #[arg(long, value_name = "FILE", env = "SOCIALWEB_ENCRYPTION_KEY_FILE")]
+    pub(crate) encryption_key_file: Option<PathBuf>,
+    /// Check that the whole backup can be decrypted and read, and write nothing
+    #[arg(long)]
+    pub(crate) verify_only: bool,
+}

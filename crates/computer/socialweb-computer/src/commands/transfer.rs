@@ -1,0 +1,206 @@
+//! The HTTP client for forks, exports, imports and backups, on the local server or on a gateway.
+//!
+//! These requests can take hours and carry archives of any size. The CLI's other clients buffer their requests and
+//! limit their duration, so this one is separate. Like them, it follows no redirects and uses no proxy.
+
+use crate::kubeconfig::Access;
+use crate::paths::Paths;
+use crate::remote::{Login, gateway_nsid, printable};
+use anyhow::{Context, Result, bail, ensure};
+use api::Cluster;
+use backup::archive::{Header, Kind, MEDIA_TYPE, Reader};
+use backup::stream::{self, StreamReader};
+use futures_util::{StreamExt, TryStreamExt};
+use http::{Method, header};
+use reqwest::{RequestBuilder, Response};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use serde_json::{Value, json};
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Detects a peer that has disappeared while the client waits for a response.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_JSON_BYTES: usize = 4 << 20;
+
+/// An archive that has been downloaded and verified.
+pub(crate) struct Saved {
+    pub(crate) header: Header,
+    pub(crate) bytes: u64,
+}
+
+pub(crate) struct TransferClient {
+    http: reqwest::Client,
+    /// The URL of the root workspace, or of the gateway.
+    url: atproto::Url,
+    /// The session token, if the server is a gateway.
+    token: Option<atproto::Secret>,
+}
+
+impl TransferClient {
+    /// Creates a client that acts as the operator of the local server.
+    pub(crate) fn local(paths: &Paths) -> Result<Self> {
+        let path = paths.admin_kubeconfig()?;
+        let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        let access = Access::parse(&text).with_context(|| format!("{} is not a kubeconfig", path.display()))?;
+        let key = PrivateKeyDer::from_pem_slice(access.credential.key.as_bytes())?;
+        let tls = tls_config(certificates(&access.ca_pem)?, rustls::RootCertStore::empty())?
+            .with_client_auth_cert(certificates(&access.credential.certificate)?, key)?;
+        Ok(Self { http: http_client(tls)?, url: access.url.parse()?, token: None })
+    }
+
+    /// Creates a client that acts as the account of a saved login.
+    pub(crate) fn gateway(login: &Login) -> Result<Self> {
+        let mut trusted = certificates(login.certificate_authority.as_deref().unwrap_or_default())?;
+        let mut roots = rustls::RootCertStore::empty();
+        if login.gateway.as_url().scheme() == "https" {
+            trusted.extend(rustls_native_certs::load_native_certs().certs);
+            roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+        }
+        let http = http_client(tls_config(trusted, roots)?.with_no_client_auth())?;
+        Ok(Self { http, url: login.gateway.as_url().clone(), token: Some(login.token.clone()) })
+    }
+
+    pub(crate) async fn fork(&self, source: &str, name: &str, stopped: bool) -> Result<Cluster> {
+        let request = match self.token {
+            None => {
+                self.request(Method::POST, "fork", &[("source", source), ("name", name), ("stopped", flag(stopped))])
+            }
+            Some(_) => self
+                .request(Method::POST, "fork", &[])
+                .header(header::CONTENT_TYPE, "application/json")
+                .body(json!({"source": source, "name": name, "stopped": stopped}).to_string()),
+        };
+        created_cluster(send(request).await?).await
+    }
+
+    pub(crate) async fn export(&self, name: &str, file: &Path) -> Result<Saved> {
+        download(self.request(Method::GET, "export", &[("name", name)]), file).await
+    }
+
+    pub(crate) async fn import(
+        &self,
+        file: &Path,
+        name: &str,
+        stopped: bool,
+        default_settings: bool,
+    ) -> Result<Cluster> {
+        let open = || File::open(file).with_context(|| format!("cannot read {}", file.display()));
+        let mut source = open()?;
+        // The server checks this too, but only after the upload. A pipe can be read only once.
+        if source.metadata()?.is_file() {
+            let reader = Reader::open(BufReader::new(open()?))?;
+            reader.header().require(Kind::Cluster)?;
+            runtime::spawn_blocking(move || reader.verify_checksum()).await??;
+        }
+        let body = stream::produce(move |mut output| Ok(io::copy(&mut source, &mut output).map(drop)?));
+        let parameters = [("name", name), ("stopped", flag(stopped)), ("defaultSettings", flag(default_settings))];
+        let request = self.request(Method::POST, "import", &parameters).header(header::CONTENT_TYPE, MEDIA_TYPE);
+        created_cluster(send(request.body(reqwest::Body::wrap_stream(body))).await?).await
+    }
+
+    pub(crate) async fn backup(&self, file: &Path) -> Result<Saved> {
+        download(self.request(Method::GET, "backup", &[]), file).await
+    }
+
+    fn request(&self, method: Method, operation: &str, parameters: &[(&str, &str)]) -> RequestBuilder {
+        let path = match self.token {
+            None => format!("/transfers/{operation}"),
+            Some(_) => format!("/xrpc/{}", gateway_nsid(&format!("{operation}Cluster"))),
+        };
+        let mut url = atproto::http::append_path(&self.url, &path);
+        url.query_pairs_mut().extend_pairs(parameters);
+        let request = self.http.request(method, url);
+        match &self.token {
+            None => request,
+            Some(token) => request.bearer_auth(token.expose()),
+        }
+    }
+}
+
+fn flag(value: bool) -> &'static str {
+    if value { "true" } else { "false" }
+}
+
+fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
+    Ok(CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>()?)
+}
+
+fn tls_config(
+    trusted: Vec<CertificateDer<'static>>,
+    mut roots: rustls::RootCertStore,
+) -> Result<rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert>> {
+    roots.add_parsable_certificates(trusted);
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots))
+}
+
+fn http_client(tls: rustls::ClientConfig) -> Result<reqwest::Client> {
+    let builder = reqwest::Client::builder().tls_backend_preconfigured(tls).redirect(reqwest::redirect::Policy::none());
+    Ok(builder.no_proxy().connect_timeout(CONNECT_TIMEOUT).tcp_keepalive(KEEPALIVE_INTERVAL).build()?)
+}
+
+/// Sends a request. An error response, which is a Kubernetes Status or an XRPC error, becomes its message.
+async fn send(request: RequestBuilder) -> Result<Response> {
+    let response = request.send().await.context("the connection to the server failed")?;
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
+    }
+    match read_json(response).await.ok().as_ref().and_then(|error| error["message"].as_str()) {
+        Some(message) => bail!("{}", printable(message)),
+        None => bail!("the server responded with {status}"),
+    }
+}
+
+async fn read_json(mut response: Response) -> Result<Value> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        body.extend_from_slice(&chunk);
+        ensure!(body.len() <= MAX_JSON_BYTES, "the server's response is too large");
+    }
+    Ok(serde_json::from_slice(&body)?)
+}
+
+async fn created_cluster(response: Response) -> Result<Cluster> {
+    let mut output = read_json(response).await?;
+    let cluster = output.get_mut("cluster").map(Value::take).unwrap_or_default();
+    serde_json::from_value(cluster).context("the response has an invalid `cluster` field")
+}
+
+/// Saves an archive with mode 0600. The file gets its name only after its checksum has been verified.
+async fn download(request: RequestBuilder, path: &Path) -> Result<Saved> {
+    let path = std::path::absolute(path)?;
+    ensure!(path.symlink_metadata().is_err(), "{} exists; delete it, or choose another name", path.display());
+    let directory = path.parent().unwrap_or(&path).to_owned();
+    let partial = tempfile::Builder::new().prefix("socialweb-").suffix(".partial").tempfile_in(&directory);
+    let partial = partial.with_context(|| format!("cannot create a file in {}", directory.display()))?;
+    // The server sends nothing while it copies a cluster's volumes, which can take long.
+    let input = StreamReader::without_timeout(send(request).await?.bytes_stream().map_err(io::Error::other).boxed());
+    let save = move || {
+        let header = Reader::open(Tee { input, copy: partial.as_file() })?.verify_checksum()?;
+        partial.as_file().sync_all()?;
+        let file = partial.persist_noclobber(&path)?;
+        File::open(directory)?.sync_all()?;
+        Ok(Saved { header, bytes: file.metadata()?.len() })
+    };
+    let saved: Result<Saved> = runtime::spawn_blocking(save).await?;
+    saved.context("the download failed, and no file was written")
+}
+
+/// Writes everything that is read to a file.
+struct Tee<'a> {
+    input: StreamReader,
+    copy: &'a File,
+}
+
+impl Read for Tee<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.input.read(buffer)?;
+        self.copy.write_all(&buffer[..length]).map(|()| length)
+    }
+}

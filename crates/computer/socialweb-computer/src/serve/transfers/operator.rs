@@ -1,0 +1,76 @@
+//! Serves the operator's requests below `/clusters/root/transfers/`. The API server has authorized them.
+//!
+//! | Request | Parameters | Body | Response |
+//! | --- | --- | --- | --- |
+//! | `POST fork` | `source`, `name`, `stopped` | | `{"cluster": ...}` |
+//! | `GET export` | `name` | | The archive |
+//! | `POST import` | `name`, `stopped`, `defaultSettings` | The archive | `{"cluster": ...}` |
+//! | `GET backup` | | | The archive |
+
+use super::{Destination, Transfers};
+use api::Cluster;
+use api::account::ROOT;
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use apiserver::connect::ConnectHandler;
+use apiserver::request::RequestContext;
+use async_trait::async_trait;
+use backup::stream::{ByteStream, StreamReader};
+use controller_runtime::{Body, BoxError};
+use futures_util::{StreamExt, TryStreamExt};
+use http::{Request, Response, header};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, StreamBody};
+use serde_json::{Map, Value, json};
+
+#[async_trait]
+impl ConnectHandler for Transfers {
+    async fn connect(
+        &self,
+        context: &RequestContext,
+        _: Value,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
+        let info = &context.info;
+        let required = |name: &str| info.query(name).ok_or_else(|| ApiError::bad_request(format!("{name} is missing")));
+        let is_set = |name: &str| info.query(name) == Some("true");
+        match (info.verb.as_str(), info.path.as_str()) {
+            ("post", "/transfers/fork") => {
+                let source = self.operator_cluster(required("source")?).await?;
+                created(&self.fork(&source, required("name")?, is_set("stopped")).await?)
+            }
+            ("get", "/transfers/export") => {
+                download(self.export(&self.operator_cluster(required("name")?).await?).await?)
+            }
+            ("post", "/transfers/import") => {
+                let input =
+                    StreamReader::new(request.into_body().into_data_stream().map_err(std::io::Error::other).boxed());
+                let (name, default_settings) = (required("name")?.to_owned(), is_set("defaultSettings"));
+                let destination = Destination { workspace: ROOT.to_owned(), name, stopped: is_set("stopped") };
+                let filter = Box::new(move |spec| Ok(if default_settings { Map::new() } else { spec }));
+                created(&self.import(destination, filter, input).await?)
+            }
+            ("get", "/transfers/backup") => download(self.backup().await?),
+            _ => Err(ApiError::no_such_path()),
+        }
+    }
+}
+
+impl Transfers {
+    async fn operator_cluster(&self, name: &str) -> Result<Cluster, ApiError> {
+        let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
+        let cluster = self.registry.get(ROOT, &clusters, None, name).await?;
+        let cluster = cluster.ok_or_else(|| ApiError::not_found(api::GROUP, "clusters", name))?;
+        serde_json::from_value(cluster).map_err(ApiError::internal)
+    }
+}
+
+fn created(cluster: &Cluster) -> Result<Response<Body>, ApiError> {
+    let body = Full::from(json!({"cluster": cluster}).to_string()).map_err(|never| match never {}).boxed_unsync();
+    Response::builder().header(header::CONTENT_TYPE, "application/json").body(body).map_err(ApiError::internal)
+}
+
+fn download(archive: ByteStream) -> Result<Response<Body>, ApiError> {
+    let body = Body::new(StreamBody::new(archive.map_ok(Frame::data).map_err(BoxError::from)));
+    Response::builder().header(header::CONTENT_TYPE, backup::archive::MEDIA_TYPE).body(body).map_err(ApiError::internal)
+}
