@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, DebianImage, Kubectl, Registry, TestEnv, WAIT_TIMEOUT, until};
 use std::path::Path;
 
-const GUESTBOOK_MANIFEST: &str = include_str!("manifests/guestbook.yaml");
+pub(crate) const GUESTBOOK_MANIFEST: &str = include_str!("manifests/guestbook.yaml");
 
 #[test]
 fn postgresql_keeps_its_rows_across_zero_nodes_and_crashes() -> Result<()> {
@@ -60,7 +60,7 @@ fn scale(kubectl: &Kubectl, replicas: u32) -> Result<()> {
 }
 
 /// Sends a request to the front end, which responds with the number of rows.
-fn send_request(kubectl: &Kubectl, method: &str) -> Result<u64> {
+pub(crate) fn send_request(kubectl: &Kubectl, method: &str) -> Result<u64> {
     let url = format!("/api/v1/namespaces/default/{}:80/proxy/cgi-bin/visits", web_pod_path(kubectl)?);
     let response = match method {
         "POST" => kubectl.output(&["create", "--raw", &url, "-f", "/dev/null"])?,
@@ -74,7 +74,7 @@ fn web_pod_path(kubectl: &Kubectl) -> Result<String> {
 }
 
 /// Returns the number of rows, retrying until the application responds.
-fn count_rows(kubectl: &Kubectl) -> Result<u64> {
+pub(crate) fn count_rows(kubectl: &Kubectl) -> Result<u64> {
     let mut rows = Ok(0);
     let wait_result = until("a response of the application", 3 * WAIT_TIMEOUT, || {
         kubectl.run(&["wait", "pod/db-0", "--for=condition=Ready", "--timeout=10s"])?;

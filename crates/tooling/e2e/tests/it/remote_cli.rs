@@ -17,17 +17,22 @@ use std::fs;
 use std::net::TcpListener;
 
 /// A gateway, and a CLI that is logged in to it as `first.test`.
-struct Fixture {
-    cli: Cli,
-    gateway: GatewayEnv,
+pub(crate) struct Fixture {
+    pub(crate) cli: Cli,
+    pub(crate) gateway: GatewayEnv,
     url: String,
     network: LocalNetwork,
 }
 
 impl Fixture {
     fn new() -> Result<Self> {
+        Self::with_flags(&[])
+    }
+
+    pub(crate) fn with_flags(flags: &[&str]) -> Result<Self> {
         let network = local_network()?;
-        let gateway = GatewayEnv::new(&network, &["--allow-account=first.test,second.test", "--no-prepare"])?;
+        let flags = [&["--allow-account=first.test,second.test", "--no-prepare"], flags].concat();
+        let gateway = GatewayEnv::new(&network, &flags)?;
         let fixture =
             Self { cli: Cli::new(Artifacts::from_environment()?)?, url: origin(&gateway.url), gateway, network };
         let output = fixture.login("first.test", true)?;

@@ -60,7 +60,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
     // One input fits all methods, because they ignore unknown fields.
     let input = |cluster: &str| {
         json!({
-            "name": cluster, "cluster": cluster, "namespace": "default", "apiVersion": "batch/v1", "kind": "Job",
+            "name": cluster, "cluster": cluster, "source": cluster, "namespace": "default", "apiVersion": "batch/v1", "kind": "Job",
             "serial": other_serial, "userCode": other_login["userCode"], "spec": {"nodes": {"max": 1}},
             "manifest": {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": cluster}},
         })
@@ -90,6 +90,9 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                 );
                 let expected = match method {
                     "revokeKubeconfig" => "404 KubeconfigNotFound",
+                    "forkCluster" => "409 Conflict",
+                    // The input is not an archive.
+                    "importCluster" => "400 InvalidRequest",
                     "getJob" | "deleteObject" => "404 NotFound",
                     "getDeviceLogin" | "approveDeviceLogin" => "404 LoginNotFound",
                     // This gateway does not use the compute market.

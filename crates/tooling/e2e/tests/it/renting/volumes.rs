@@ -2,6 +2,7 @@
 
 use super::{CLUSTER, start_market};
 use anyhow::Result;
+use backup::archive::{Reader, Record};
 
 const WRITER: &str = r#"
 apiVersion: v1
@@ -32,6 +33,17 @@ fn a_volume_expands_and_keeps_unsynced_writes_when_the_cluster_stops_during_a_la
     kubectl.wait(&["deployment/writer"], "--for=condition=Available")?;
     kubectl.apply(&WRITER.replace("64Mi", "256Mi"))?;
     kubectl.until("pvc/data", |claim| claim["status"]["capacity"]["storage"] == "256Mi")?;
+
+    // An export flushes the volume and copies it while the rented node has it.
+    shell("echo written-before-the-export >/data/first")?.ok()?;
+    market.cli.run(&format!("cluster export {CLUSTER} rented.cluster"))?.ok()?;
+    let mut archive = Reader::open(std::fs::File::open(market.cli.home().join("rented.cluster"))?)?;
+    let mut is_exported = false;
+    while let Some(record) = archive.next_record()? {
+        is_exported |=
+            matches!(record, Record::Data { bytes, .. } if String::from_utf8_lossy(&bytes).contains("written-before"));
+    }
+    assert!(is_exported, "the export lacks the volume's data");
 
     shell("dd if=/dev/zero of=/data/large bs=1M count=150 >/dev/null 2>&1 & sleep 2; echo kept >/data/note")?.ok()?;
     market.cli.run(&format!("cluster stop {CLUSTER}"))?.ok()?;

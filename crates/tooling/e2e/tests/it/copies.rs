@@ -1,0 +1,141 @@
+//! `cluster fork`, `cluster export`, `cluster import`, `backup` and `restore`.
+
+mod accounts;
+mod backups;
+mod bad_archives;
+mod database;
+
+use anyhow::{Context, Result, ensure};
+use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use serde_json::{Value, json};
+use std::time::Instant;
+
+const CRD: &str = include_str!("manifests/shirts.yaml");
+const OBJECTS: &str = include_str!("manifests/copied.yaml");
+
+fn env_without_nodes() -> Result<TestEnv> {
+    TestEnv::new(Artifacts::from_environment()?, &["--no-prepare"])
+}
+
+/// The path of a file in a test's directory.
+fn file(env: &TestEnv, name: &str) -> String {
+    env.directory().join(name).display().to_string()
+}
+
+/// Requires a command to fail with a message that contains `expected`.
+fn expect_error(result: Result<String>, expected: &str) -> Result<()> {
+    let error = format!("{:#}", result.err().with_context(|| format!("expected the error {expected:?}"))?);
+    ensure!(error.contains(expected), "expected {expected:?}, got: {error}");
+    Ok(())
+}
+
+/// Applies the sample objects, and waits until the controllers have acted on them.
+fn populate(kubectl: &Kubectl) -> Result<()> {
+    kubectl.apply(CRD)?;
+    kubectl.apply(OBJECTS)?;
+    kubectl.wait(&["-n", "shop", "pvc/data"], "--for=jsonpath={.status.phase}=Bound")?;
+    kubectl.wait(&["-n", "shop", "deployment/web"], "--for=jsonpath={.status.replicas}=1")?;
+    // These change default objects, which a cluster does not store until then.
+    kubectl.run_ok(&["label", "namespace/default", "service/kubernetes", "copied=yes"])?;
+    kubectl.run_ok(&["delete", "clusterrole/edit"])
+}
+
+/// The names and UIDs of the sample objects and of those that controllers have created for them.
+fn identities(kubectl: &Kubectl) -> Result<String> {
+    let kinds = "all,pvc,pv,secrets,serviceaccounts,shirts,namespaces,rolebindings,clusterroles";
+    kubectl.output(&["get", kinds, "-A", "-o", "custom-columns=KIND:.kind,NAME:.metadata.name,UID:.metadata.uid"])
+}
+
+fn token(kubectl: &Kubectl) -> Result<String> {
+    kubectl.output(&["get", "secret/token", "-o", "go-template={{.data.token | base64decode}}"])
+}
+
+/// Returns a kubectl with the address of `cluster` and another credential.
+fn with_user(cluster: &Kubectl, user: Value) -> Result<Kubectl> {
+    let mut config = kubeconfig(cluster)?;
+    config["users"][0]["user"] = user;
+    let path = cluster.kubeconfig().with_extension("other-user");
+    std::fs::write(&path, config.to_string())?;
+    Ok(cluster.with_kubeconfig(path))
+}
+
+fn kubeconfig(kubectl: &Kubectl) -> Result<Value> {
+    Ok(serde_json::from_str(&kubectl.output(&["config", "view", "--raw", "-o", "json"])?)?)
+}
+
+/// Checks that `copy` has the objects of `source`, the server's state that belongs to them, and its own credentials.
+fn check_copy(source: &Kubectl, copy: &Kubectl) -> Result<()> {
+    assert_eq!(identities(copy)?, identities(source)?);
+    assert_eq!(
+        copy.output(&["get", "-n", "shop", "secret/password", "-o", "jsonpath={.data.password}"])?,
+        "aHVudGVyMg=="
+    );
+    assert_eq!(copy.names(&["namespaces,services", "-l", "copied=yes"])?.len(), 2);
+
+    copy.run(&["create", "configmap", "banned"])?.expect_error("this name is banned")?;
+    copy.run(&["create", "service", "clusterip", "a", "--tcp=80", "-n", "shop"])?.expect_error("exceeded quota")?;
+    copy.run(&["create", "service", "clusterip", "a", "--tcp=80", "--clusterip=10.96.7.7"])?
+        .expect_error("already allocated")?;
+    copy.run(&["create", "service", "nodeport", "a", "--tcp=80", "--node-port=30080"])?
+        .expect_error("already allocated")?;
+
+    let list = ["get", "--raw", "/api/v1/namespaces/default/services"];
+    let certificate = |kubectl: &Kubectl| Ok::<_, anyhow::Error>(kubeconfig(kubectl)?["users"][0]["user"].take());
+    with_user(copy, json!({"token": token(copy)?}))?.run_ok(&list)?;
+    for user in [json!({"token": token(source)?}), certificate(source)?] {
+        with_user(copy, user)?.run(&["get", "services"])?.expect_error("You must be logged in")?;
+    }
+
+    // The controllers manage the copy, and only the copy.
+    let pods = |kubectl: &Kubectl| Ok::<_, anyhow::Error>(kubectl.names(&["pods", "-n", "shop"])?.len());
+    copy.run_ok(&["scale", "-n", "shop", "deployment/web", "--replicas=2"])?;
+    until("a second Pod", WAIT_TIMEOUT, || Ok(pods(copy)? == 2))?;
+    copy.run_ok(&["delete", "-n", "shop", "deployment/web"])?;
+    until("the garbage collector", WAIT_TIMEOUT, || Ok(pods(copy)? == 0))?;
+    assert_eq!(pods(source)?, 1);
+    Ok(())
+}
+
+#[test]
+fn a_fork_and_an_import_on_another_server_have_the_objects_and_new_credentials() -> Result<()> {
+    let (env, other) = (env_without_nodes()?, env_without_nodes()?);
+    let source = env.cluster("source", &["--max-nodes=3"])?;
+    populate(&source)?;
+
+    env.run(&["cluster", "fork", "source", "fork"])?;
+    check_copy(&source, &env.kubectl("fork")?)?;
+    expect_error(env.run(&["cluster", "fork", "source", "fork"]), "already exists")?;
+    expect_error(env.run(&["cluster", "fork", "source", "Not/Valid"]), "metadata.name")?;
+    expect_error(env.run(&["cluster", "fork", "missing", "a"]), "there is no cluster")?;
+
+    let archive = file(&env, "source.cluster");
+    env.run(&["cluster", "export", "source", &archive])?;
+    expect_error(env.run(&["cluster", "export", "source", &archive]), "exists")?;
+    other.run(&["cluster", "import", &archive, "imported"])?;
+    check_copy(&source, &other.kubectl("imported")?)?;
+    assert_eq!(other.root_kubectl().get("cluster/imported")?["spec"]["nodes"]["max"], 3);
+
+    other.run(&["cluster", "import", &archive, "plain", "--stopped", "--default-settings"])?;
+    assert_eq!(other.root_kubectl().get("cluster/plain")?["spec"], json!({"running": false, "nodes": {}}));
+    // The credentials of a cluster do not reach the operator's endpoints.
+    source.run(&["get", "--raw", "/transfers/backup"])?.expect_error("NotFound")?;
+    source.run(&["get", "--raw", "/clusters/root/transfers/backup"])?.expect_error("You must be logged in")?;
+    other.teardown()?;
+    env.teardown()
+}
+
+#[test]
+fn a_fork_has_all_of_a_thousand_objects() -> Result<()> {
+    let env = env_without_nodes()?;
+    let objects = (0..1000).map(|index| bad_archives::config_map("default", &format!("c{index}"), &"x".repeat(1024)));
+    bad_archives::write_archive(&file(&env, "large.cluster"), objects)?;
+    env.run(&["cluster", "import", &file(&env, "large.cluster"), "large"])?;
+    for name in ["first", "second", "third"] {
+        let started = Instant::now();
+        let output = env.run(&["cluster", "fork", "large", name])?;
+        eprintln!("{} (the command took {:?})", output.trim(), started.elapsed());
+    }
+    // The default namespace also has `kube-root-ca.crt`.
+    assert_eq!(env.kubectl("third")?.names(&["configmaps"])?.len(), 1001);
+    env.teardown()
+}
