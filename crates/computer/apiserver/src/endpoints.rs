@@ -63,6 +63,8 @@ pub(crate) struct Endpoints {
     pub(crate) handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
     /// Accepts the connections that nodes keep open so that the server can reach them.
     pub(crate) tunnel: Option<Arc<dyn ConnectHandler>>,
+    /// Serves the forks, exports, imports and backups of the operator.
+    pub(crate) transfers: std::sync::OnceLock<Arc<dyn ConnectHandler>>,
     /// Serves the other requests that nodes send outside the Kubernetes API.
     pub(crate) node_requests: Option<Arc<dyn NodeRequestHandler>>,
     pub(crate) join_handler: NodeJoinHandler,
@@ -129,6 +131,10 @@ impl Endpoints {
         let Some(resource) = context.info.resource.clone() else {
             if context.info.path == "/metrics" && context.info.verb == "get" && cluster == ROOT_CLUSTER {
                 return Ok(respond::with_content_type(StatusCode::OK, metrics::MEDIA_TYPE, metrics::render()));
+            }
+            if context.info.is_transfer() {
+                let handler = self.transfers.get().ok_or_else(|| ApiError::unavailable("the server is starting"))?;
+                return handler.connect(&context, Value::Null, request).await;
             }
             let prefix = paths::cluster_prefix(request.uri());
             if let Some(response) = openid::serve(&self.keys, cluster, &prefix, &context.info, &request) {

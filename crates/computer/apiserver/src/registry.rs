@@ -9,6 +9,7 @@
 mod accounts;
 pub(crate) mod apply;
 pub(crate) mod conventions;
+mod copy;
 mod create;
 pub(crate) mod custom_objects;
 pub(crate) mod delete;
@@ -27,6 +28,7 @@ pub(crate) mod watch;
 pub use crate::storage::{
     CLUSTER_ANNOTATION, Definitions, Kind, LogicalClusterKind, LogicalClusterRecord, OpenError, Part, Reader, Target,
 };
+pub use copy::{ClusterContent, NewCluster};
 pub use options::Options;
 pub use strategy::{ExpressionCheck, Extensions, Strategy, WriteContext};
 pub use transaction::Transaction;

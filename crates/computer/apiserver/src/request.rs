@@ -79,6 +79,11 @@ impl ResourceRequest {
 }
 
 impl RequestInfo {
+    /// Whether the request is for a path below `/transfers/` in the root workspace.
+    pub(crate) fn is_transfer(&self) -> bool {
+        self.path.starts_with("/transfers/") && matches!(&self.cluster, ClusterScope::One(name) if name == ROOT_CLUSTER)
+    }
+
     /// The first value of a query parameter.
     #[must_use]
     pub fn query(&self, name: &str) -> Option<&str> {

@@ -73,6 +73,12 @@ impl Server {
         self.filters.endpoints.registry.clone()
     }
 
+    /// Sets the handler of the operator's requests below `/transfers/` in the workspace `root`, which have no deadline
+    /// and no limit on the size of the body. The handler receives a null object. Only the first call has an effect.
+    pub fn serve_transfers(&self, handler: Arc<dyn crate::connect::ConnectHandler>) {
+        self.filters.endpoints.transfers.get_or_init(|| handler);
+    }
+
     /// A handle to manage logical clusters and issue credentials.
     #[must_use]
     pub fn administration(&self) -> Administration {

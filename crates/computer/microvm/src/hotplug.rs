@@ -77,7 +77,7 @@ pub(crate) fn disk_error(error: io::Error) -> DiskError {
 
 /// Returns the name of a file's QEMU block node, which is also the disk's serial number. The path is canonicalized,
 /// because the state directory may be reached by another path after a restart.
-fn block_node_name(path: &Path) -> String {
+pub(crate) fn block_node_name(path: &Path) -> String {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     format!("d{}", &files::sha256(path.as_os_str().as_encoded_bytes())[..19])
 }
@@ -94,7 +94,7 @@ fn lock_file(file: &File, access: DiskAccess) -> Result<(), DiskError> {
     }
 }
 
-fn add_block_node(monitor: &mut Monitor, name: &str, file: File, access: DiskAccess) -> io::Result<()> {
+pub(crate) fn add_block_node(monitor: &mut Monitor, name: &str, file: File, access: DiskAccess) -> io::Result<()> {
     let fdset_id = monitor.execute("add-fd", &json!({}), Some(file.into()))?["fdset-id"].clone();
     let block_node = json!({
         "driver": "file", "node-name": name, "filename": format!("/dev/fdset/{fdset_id}"), "locking": "off",

@@ -5,6 +5,7 @@
 //! ([`HostProvider::prepare`]) and cached.
 
 mod acceleration;
+mod changed_blocks;
 mod check;
 mod console;
 mod error;

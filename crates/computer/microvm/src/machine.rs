@@ -123,6 +123,19 @@ impl Machine {
         }
     }
 
+    /// Runs an operation on the monitor. Returns the default value if QEMU has exited.
+    pub(crate) fn if_running<T: Default>(
+        &self,
+        operation: impl FnOnce(&mut Monitor) -> std::io::Result<T>,
+    ) -> Result<T, DiskError> {
+        match self.connect_monitor() {
+            Err(error) if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) => {
+                Ok(T::default())
+            }
+            monitor => monitor.and_then(|mut monitor| operation(&mut monitor)).map_err(hotplug::disk_error),
+        }
+    }
+
     /// Resumes the machine if a full disk has paused it and there is free space again.
     pub(crate) fn resume_after_disk_full(&self) {
         if self.dir.join(monitor::SOCKET_FILE).exists()

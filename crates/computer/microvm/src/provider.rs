@@ -10,7 +10,7 @@ use crate::machine::{self, Machine};
 use crate::prepared::{BootFiles, prepare};
 use crate::record::Timings;
 use crate::template::{self, Template};
-use crate::{Error, HostOptions, Size, check, files};
+use crate::{Error, HostOptions, Size, changed_blocks, check, files};
 use async_trait::async_trait;
 use compute_api::{
     Accepted, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest,
@@ -108,6 +108,29 @@ impl HostProvider {
         let boot_files = self.inner.ensure_boot_files().await?;
         let hardware = Hardware { size, disk_mib: self.inner.options.default_disk_mib };
         self.inner.ensure_template(&boot_files, hardware).await.map(drop)
+    }
+
+    /// Starts to track a machine's writes to those of `files` that it has attached.
+    ///
+    /// # Errors
+    /// When QEMU does not respond. A machine that is not running on this host is not an error.
+    pub async fn track_writes(&self, id: &MachineId, files: Vec<PathBuf>) -> Result<(), DiskError> {
+        let track = move |machine: &Machine| machine.if_running(|monitor| changed_blocks::track(monitor, &files));
+        self.inner.with_monitor(id, track).await.unwrap_or(Ok(()))
+    }
+
+    /// Updates the copy of each file that [`Self::track_writes`] tracks with the blocks that have changed, as of one
+    /// instant. Returns those files.
+    ///
+    /// # Errors
+    /// When QEMU does not respond or the disk is full.
+    pub async fn copy_writes(
+        &self,
+        id: &MachineId,
+        copies: Vec<(PathBuf, Arc<File>)>,
+    ) -> Result<Vec<PathBuf>, DiskError> {
+        let copy = move |machine: &Machine| machine.if_running(|monitor| changed_blocks::copy(monitor, &copies));
+        self.inner.with_monitor(id, copy).await.unwrap_or(Ok(Vec::new()))
     }
 
     /// Returns when a machine was requested, started and ready.

@@ -5,6 +5,7 @@
 
 pub(crate) mod account;
 mod accounts;
+pub(crate) mod backup;
 pub(crate) mod bidder;
 mod cluster;
 pub(crate) mod dev;
@@ -23,7 +24,10 @@ pub(crate) mod run;
 pub(crate) mod trust;
 mod units;
 
-pub(crate) use cluster::{ClusterCommand, ClusterOptions, CredentialOptions, KubeconfigOptions, NodeFlags, Setting};
+pub(crate) use cluster::{
+    ClusterCommand, ClusterOptions, CredentialOptions, ExportOptions, ForkOptions, ImportOptions, KubeconfigOptions,
+    NodeFlags, Setting,
+};
 
 use crate::commands::refresh_kernel::KernelFlags;
 use crate::output::Format;
@@ -88,6 +92,10 @@ pub(crate) enum Command {
     /// Manage the keys that encrypt secrets in the store
     #[command(subcommand)]
     Key(encryption::KeyCommand),
+    /// Write an encrypted backup of the running server: its store, volumes and imported images
+    Backup(backup::BackupOptions),
+    /// Verify a backup, and restore it into an empty state directory
+    Restore(backup::RestoreOptions),
     /// Show whether the server is running, and its numbers of clusters and VMs
     Status,
     /// Check that this host can run nodes, and suggest fixes

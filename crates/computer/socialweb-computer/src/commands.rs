@@ -1,6 +1,7 @@
 //! Implementations of the subcommands other than `serve`.
 
 pub(crate) mod account;
+pub(crate) mod backup;
 pub(crate) mod bidder;
 pub(crate) mod check_host;
 pub(crate) mod cluster;
@@ -13,6 +14,7 @@ pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod relay;
 pub(crate) mod status;
+mod transfer;
 pub(crate) mod trust;
 
 use crate::output::Format;

@@ -15,6 +15,7 @@ mod listen;
 mod node_services;
 mod renting;
 mod retained_logs;
+mod transfers;
 mod volume_flush;
 mod wiring;
 

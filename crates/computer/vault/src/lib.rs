@@ -14,6 +14,7 @@ mod key;
 mod key_file;
 mod keyring;
 mod model;
+mod sealing;
 
 pub use embedded::Embedded;
 pub use encrypted_store::EncryptedStore;
@@ -21,6 +22,7 @@ pub use encryption::{Encryption, EncryptionError, KeyStatus};
 pub use key::{KEY_BYTES, Key};
 pub use key_file::generate_key_file;
 pub use model::{Error, Expected, MAX_PATH_BYTES, MAX_VALUE_BYTES, Secret, Versioned, validate_path, validate_value};
+pub use sealing::read_key_file;
 
 use async_trait::async_trait;
 

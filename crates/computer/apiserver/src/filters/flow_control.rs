@@ -63,6 +63,7 @@ fn is_exempt(info: &RequestInfo, user: &UserInfo) -> bool {
 /// Whether a request is a watch or a stream, which has no deadline.
 pub(super) fn is_long_running(info: &RequestInfo) -> bool {
     info.verb == "watch"
+        || info.is_transfer()
         || info
             .resource
             .as_ref()

@@ -91,7 +91,7 @@ impl Registry {
     }
 
     /// Runs the strategies' mutations and mutating admission. Both run a second time if admission changed the object.
-    async fn mutate_new(
+    pub(super) async fn mutate_new(
         &self,
         context: &mut WriteContext<'_>,
         reviewer: Option<&Reviewer<'_>>,
@@ -115,7 +115,7 @@ impl Registry {
     }
 
     /// Runs validation, the strategies' checks and validating admission.
-    async fn validate_new(
+    pub(super) async fn validate_new(
         &self,
         context: &mut WriteContext<'_>,
         reviewer: Option<&Reviewer<'_>>,
@@ -167,7 +167,7 @@ impl Registry {
 }
 
 /// Sets the system metadata, the defaults and the managed fields of a new object.
-fn initialize(kind: &Kind, object: &mut Value, tracking: &FieldTracking<'_>) {
+pub(super) fn initialize(kind: &Kind, object: &mut Value, tracking: &FieldTracking<'_>) {
     let metadata = meta::metadata_mut(object);
     metadata.insert("uid".into(), meta::new_uid().into());
     metadata.insert("creationTimestamp".into(), meta::rfc3339(meta::now()).into());

@@ -15,7 +15,7 @@ pub(crate) mod pod_actions;
 mod pod_security;
 mod pods;
 mod quotas;
-mod services;
+pub(super) mod services;
 mod status_conditions;
 mod token_secrets;
 mod volume_claims;

@@ -99,7 +99,8 @@ impl<'a> Transaction<'a> {
     pub fn create_logical_cluster(&mut self, name: &str, kind: LogicalClusterKind) -> Result<(), ApiError> {
         check_cluster_name(name)?;
         if !self.dry_run {
-            let creation = LogicalClusterRecord::new(name, meta::new_uid(), kind, new_authority(name)?).create_txn()?;
+            let uid = self.extensions.get::<super::copy::BaseUid>().map_or_else(meta::new_uid, |uid| uid.0.clone());
+            let creation = LogicalClusterRecord::new(name, uid, kind, new_authority(name)?).create_txn()?;
             self.txn.conditions.extend(creation.conditions);
             self.txn.ops.extend(creation.ops);
         }

@@ -178,6 +178,7 @@ impl ServerBuilder {
             aggregator: Aggregator { registry: registry.clone(), keys: Arc::clone(&keys) },
             handlers,
             tunnel,
+            transfers: std::sync::OnceLock::new(),
             node_requests,
             join_handler: NodeJoinHandler { registry: registry.clone(), lifetime: options.node_certificate_lifetime },
             max_body_bytes: options.max_body_bytes,

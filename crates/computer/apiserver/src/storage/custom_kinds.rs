@@ -116,6 +116,15 @@ impl Storage {
         Ok((kinds, digest))
     }
 
+    /// Returns the served kinds of a CRD that need not be stored yet.
+    pub(crate) async fn kinds_of_crd(
+        &self,
+        cluster_record: &LogicalClusterRecord,
+        crd: Stored,
+    ) -> Result<Vec<Arc<Kind>>, ApiError> {
+        Ok(self.compile_crd(cluster_record, crd).await?.map(|crd| crd.kinds.clone()).unwrap_or_default())
+    }
+
     async fn compile_crd(
         &self,
         cluster_record: &LogicalClusterRecord,

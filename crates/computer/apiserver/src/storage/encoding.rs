@@ -98,6 +98,11 @@ impl Object {
         self.bytes.clone()
     }
 
+    /// The JSON, which has no resource version.
+    pub(crate) fn json(&self) -> Bytes {
+        self.bytes.slice(self.json_offset..)
+    }
+
     /// The size of the JSON.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len() - self.json_offset

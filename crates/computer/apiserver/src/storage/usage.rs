@@ -53,6 +53,11 @@ impl Allowance {
 
 type SharedMeter = Arc<OnceCell<Meter>>;
 
+/// Keeps an account's meter in memory while it counts objects that a new scan would not find.
+pub(crate) struct Reservation {
+    _meter: SharedMeter,
+}
+
 /// The meters of the active accounts, with the time of their last use.
 #[derive(Default)]
 pub(super) struct Meters(Mutex<BTreeMap<String, (SharedMeter, Instant)>>);
@@ -126,6 +131,17 @@ impl Storage {
         // After a commit, subtract the bytes that the write freed. After a failure, undo the charge above.
         meter.refund(&record.name, if committed { before.saturating_sub(after) } else { growth });
         result
+    }
+
+    /// Charges the objects of a cluster that does not exist yet to its account, if it has one. Purging the cluster
+    /// refunds them.
+    pub(crate) async fn reserve(&self, cluster: &str, bytes: u64) -> Result<Option<Reservation>, ApiError> {
+        let Some(account) = account_of(cluster) else { return Ok(None) };
+        let limit = self.account_limits(account).await?.map_or(u64::MAX, |limits| limits.stored_bytes);
+        let shared = self.0.meters.acquire(account);
+        let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
+        meter.charge(cluster, bytes, limit).map_err(|used| exceeded(bytes, used, limit))?;
+        Ok(Some(Reservation { _meter: shared }))
     }
 
     /// Subtracts bytes that were deleted at `revision` without [`Self::commit_metered`].

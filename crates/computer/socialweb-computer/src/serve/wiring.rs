@@ -137,6 +137,17 @@ pub(super) async fn start(
             renting::Dependencies { client: &client, informers: &informers, vault, endpoint, disks: &disks, agent };
         market = Some(renting::start(dependencies, &options.renting, &mut gateway.options, &mut tasks).await?);
     }
+    let node_disks = super::transfers::NodeDisks {
+        registry: server.registry(),
+        local: host.clone(),
+        rented: disks.clone(),
+        tunnels: tunnel_hub.clone(),
+    };
+    let transfers =
+        super::transfers::start(&server, node_disks, volume_options.clone(), options, shutdown.clone()).await;
+    if let Some(gateway) = &mut gateway {
+        gateway.options.transfers = Some(Arc::new(transfers));
+    }
     let provider = Arc::new(ProviderRouter {
         client: client.clone(),
         local: host,

@@ -12,6 +12,7 @@ mod cluster_link;
 mod cluster_settings;
 mod confinement;
 mod console;
+mod copies;
 mod crashes;
 mod custom_resources;
 mod database;

@@ -2,7 +2,7 @@
 //!
 //! Each allocation is a key in the store. Candidates are picked at random, and a conflict retries the write.
 
-use crate::registry::{Options, Strategy, Transaction};
+use crate::registry::{Options, Registry, Strategy, Transaction};
 use crate::storage::base::Base;
 use crate::storage::kinds::is_core;
 use crate::storage::{Target, keys, meta};
@@ -63,6 +63,21 @@ impl Strategy for Services {
     fn cluster_keys(&self, cluster: &str) -> Vec<KeyRange> {
         vec![keys::cluster_range("ip", cluster), keys::cluster_range("port", cluster)]
     }
+}
+
+/// Checks the cluster IP and node ports of a Service that is copied into a new cluster, and returns the keys and values
+/// that reserve them.
+pub(in crate::registry) fn allocation_keys(
+    registry: &Registry,
+    target: &Target<'_>,
+    service: &mut Value,
+) -> Result<Vec<(Bytes, Bytes)>, ApiError> {
+    let base = registry.storage().base();
+    let default = base.get(target.kind, target.record, &keys::relative(target.namespace, target.name));
+    let default = default.map(|default| default.parse()).transpose()?;
+    let allocations = Allocator { options: registry.options(), base }.allocate(target, service, default.as_ref())?;
+    let owner = Bytes::from(allocations.owner);
+    Ok(allocations.acquired.into_iter().map(|allocation| (allocation.key, owner.clone())).collect())
 }
 
 /// The operations that release the allocations of a deleted Service.
