@@ -15,7 +15,9 @@ use crate::request::{AuditAnnotations, ClusterScope, RequestContext, RequestInfo
 use crate::storage::logical_clusters::new_authority;
 use crate::storage::objects::with_resource_version;
 use crate::storage::usage::Reservation;
-use crate::storage::{Kind, LogicalClusterKind, LogicalClusterRecord, Part, keys, meta, no_such_cluster, store_error};
+use crate::storage::{
+    Kind, LogicalClusterKind, LogicalClusterRecord, Part, hibernation, keys, meta, no_such_cluster, store_error,
+};
 use api::account::{is_account_id, logical_cluster_name};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::status::ApiError;
@@ -263,14 +265,15 @@ impl NewCluster {
     }
 }
 
-/// The operations that keep a cluster's objects out of the lists and watches of controllers.
+/// The operations that keep a cluster's objects out of the caches of controllers: a hibernation marker
+/// without a wake time.
 fn hide_from_controllers(cluster: &str) -> Vec<Op> {
-    vec![Op::Put { key: format!("hibernation/{cluster}").into(), value: Bytes::from_static(b"{}") }]
+    vec![Op::Put { key: hibernation::marker_key(cluster), value: Bytes::from_static(b"{}") }]
 }
 
 /// The operations that undo [`hide_from_controllers`], after which controllers load all objects of the cluster.
 fn show_to_controllers(cluster: &str) -> Vec<Op> {
-    vec![Op::Delete { key: format!("hibernation/{cluster}").into() }]
+    vec![hibernation::wake_op(cluster)]
 }
 
 fn staging_key(cluster: &str) -> Bytes {
