@@ -119,7 +119,8 @@ fn a_fork_and_an_import_on_another_server_have_the_objects_and_new_credentials()
     assert_eq!(other.root_kubectl().get("cluster/plain")?["spec"], json!({"running": false, "nodes": {}}));
     // The credentials of a cluster do not reach the operator's endpoints.
     source.run(&["get", "--raw", "/transfers/backup"])?.expect_error("NotFound")?;
-    source.run(&["get", "--raw", "/clusters/root/transfers/backup"])?.expect_error("You must be logged in")?;
+    let tenant_in_root = with_user(&env.root_kubectl(), kubeconfig(&source)?["users"][0]["user"].take())?;
+    tenant_in_root.run(&["get", "--raw", "/transfers/backup"])?.expect_error("You must be logged in")?;
     other.teardown()?;
     env.teardown()
 }

@@ -137,7 +137,7 @@ fn interrupt_import(env: &TestEnv, interrupt: impl FnOnce() -> Result<()>) -> Re
 
     let mut command = std::process::Command::new(e2e::Artifacts::from_environment()?.program);
     command.args(["cluster", "import", "/dev/stdin", "partial", "--state"]).arg(env.directory().join("state"));
-    let mut import = command.stdin(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).spawn()?;
+    let import = command.stdin(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).spawn()?;
     import.stdin.as_ref().map_or(Ok(()), |mut stdin| stdin.write_all(&archive))?;
     until("the staged volume", WAIT_TIMEOUT, || Ok(!traces(env, "directory \"partial")?.is_empty()))?;
     ensure!(traces(env, "r/apps/deployments/partial")?.len() == 1, "the objects are not staged");
