@@ -23,10 +23,17 @@ pub(crate) const MARKERS_PREFIX: &str = "hibernation/";
 struct StoredMarker {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     wake_at: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    staged: bool,
 }
 
 pub(crate) fn marker_key(cluster: &str) -> Bytes {
     [MARKERS_PREFIX, cluster].concat().into()
+}
+
+/// The operation that hides a fork or import from controllers until [`wake_op`].
+pub(crate) fn stage_op(cluster: &str) -> Op {
+    Op::Put { key: marker_key(cluster), value: Bytes::from_static(br#"{"staged":true}"#) }
 }
 
 /// The operation that wakes a cluster. It changes nothing if the cluster is active.
@@ -43,7 +50,7 @@ pub(crate) fn marked_cluster(key: &[u8]) -> Arc<str> {
 /// treat a cluster as active.
 pub(crate) fn decode_marker(entry: &Entry) -> Option<Marker> {
     let stored: StoredMarker = serde_json::from_slice(&entry.value).ok()?;
-    Some(Marker { revision: entry.modified.0, wake_at: stored.wake_at })
+    Some(Marker { revision: entry.modified.0, wake_at: stored.wake_at, is_staged: stored.staged })
 }
 
 /// Reads a key range page by page, at one revision, without the objects of some clusters.
@@ -165,7 +172,7 @@ impl Storage {
         prepared_at: Revision,
         wake_at: Option<Timestamp>,
     ) -> Result<bool, ApiError> {
-        let value = serde_json::to_vec(&StoredMarker { wake_at }).map_err(ApiError::internal)?;
+        let value = serde_json::to_vec(&StoredMarker { wake_at, staged: false }).map_err(ApiError::internal)?;
         let condition = (marker_key(cluster), Condition::ModifiedAt(prepared_at));
         Ok(self.put_marker(cluster, value.into(), condition).await?.is_some())
     }

@@ -95,7 +95,7 @@ impl State {
                 let is_approved = |activity: &Activity| {
                     activity.eviction_approved_at.is_some_and(|approved_at| approved_at < marker.revision)
                 };
-                if !self.active.get(cluster).is_none_or(is_approved) {
+                if !marker.is_staged && !self.active.get(cluster).is_none_or(is_approved) {
                     return false;
                 }
                 self.active.remove(cluster);
@@ -149,7 +149,20 @@ mod tests {
     use super::*;
 
     fn marker(revision: u64, wake_second: Option<i64>) -> Marker {
-        Marker { revision, wake_at: wake_second.map(|second| Timestamp::from_second(second).unwrap()) }
+        Marker {
+            revision,
+            wake_at: wake_second.map(|second| Timestamp::from_second(second).unwrap()),
+            is_staged: false,
+        }
+    }
+
+    #[test]
+    fn a_staged_cluster_is_evicted_and_loaded_even_if_its_objects_arrive_before_its_marker() {
+        let (mut state, cluster) = (State::default(), Arc::from("a"));
+        state.record_change(&cluster, Instant::now());
+        assert!(state.apply(&cluster, Some(Marker { is_staged: true, ..marker(5, None) })));
+        assert!(state.apply(&cluster, None));
+        assert_eq!(state.phase(&cluster), Phase::Loading);
     }
 
     #[test]

@@ -16,6 +16,9 @@ pub struct Marker {
     pub revision: u64,
     /// When the cluster must wake for its next timer.
     pub wake_at: Option<Timestamp>,
+    /// Whether the cluster is a fork or import that is still being written. Such a cluster is evicted even if it seems
+    /// to be in use, because an informer can receive its first objects before the marker arrives.
+    pub is_staged: bool,
 }
 
 /// A logical cluster and its new marker, which is `None` if the cluster is not hibernated.

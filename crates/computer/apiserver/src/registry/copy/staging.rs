@@ -1,6 +1,7 @@
 //! Writes the objects of a new cluster while it is hidden, and then publishes or discards it.
 //!
 //! The key `staging/<logical cluster>` exists from the first write until the cluster is published or fully discarded.
+//! A hibernation marker keeps the objects out of the informers, which load them all when publishing deletes it.
 //! Discarding starts by writing the cluster's purge marker. Every staging and publishing transaction requires that
 //! marker to be absent, so a cluster is never both published and discarded, even by different server processes.
 
@@ -171,8 +172,7 @@ impl NewCluster {
             let Some(key) = ObjectPath::parse(&path).map(|path| path.key(&cluster)) else { continue };
             if is_crd(&path) { &mut first } else { &mut rest }.push((key, value));
         }
-        let mut ops = vec![Op::Put { key: staging_key(&cluster), value: Bytes::new() }];
-        ops.extend(hide_from_controllers(&cluster));
+        let ops = vec![Op::Put { key: staging_key(&cluster), value: Bytes::new() }, hibernation::stage_op(&cluster)];
         let unused = [keys::logical_cluster(&cluster), keys::purged(&cluster), staging_key(&cluster)];
         this.commit(Txn { conditions: unused.map(|key| (key, Condition::Absent)).into(), ops }).await?;
 
@@ -251,7 +251,7 @@ impl NewCluster {
             // The purge marker is a condition of creating any logical cluster.
             transaction.txn.conditions.push((staging_key(&self.record.name), Condition::Present));
             transaction.txn.ops.push(Op::Delete { key: staging_key(&self.record.name) });
-            transaction.txn.ops.extend(show_to_controllers(&self.record.name));
+            transaction.txn.ops.push(hibernation::wake_op(&self.record.name));
             match transaction.commit(&current, Some(&mut object)).await? {
                 Outcome::DryRun => return Ok(object),
                 Outcome::Committed { revision, .. } => return Ok(with_resource_version(object, revision)),
@@ -263,17 +263,6 @@ impl NewCluster {
         }
         Err(ApiError::too_many_requests(format!("{name:?} could not be created, please try again"), 1))
     }
-}
-
-/// The operations that keep a cluster's objects out of the caches of controllers: a hibernation marker
-/// without a wake time.
-fn hide_from_controllers(cluster: &str) -> Vec<Op> {
-    vec![Op::Put { key: hibernation::marker_key(cluster), value: Bytes::from_static(b"{}") }]
-}
-
-/// The operations that undo [`hide_from_controllers`], after which controllers load all objects of the cluster.
-fn show_to_controllers(cluster: &str) -> Vec<Op> {
-    vec![hibernation::wake_op(cluster)]
 }
 
 fn staging_key(cluster: &str) -> Bytes {

@@ -31,6 +31,17 @@ pub(super) fn config_map(namespace: &str, name: &str, data: &str) -> Record {
     object(&format!("core/configmaps/{namespace}/{name}"), json!({"data": {"a": data}}))
 }
 
+/// A Deployment without a ReplicaSet. Its Pod is never scheduled.
+pub(super) fn deployment() -> Record {
+    let spec =
+        json!({"schedulingGates": [{"name": "example.com/never"}], "containers": [{"name": "a", "image": e2e::IMAGE}]});
+    let template = json!({"metadata": {"labels": {"app": "a"}}, "spec": spec});
+    object(
+        "apps/deployments/default/a",
+        json!({"spec": {"selector": {"matchLabels": {"app": "a"}}, "template": template}}),
+    )
+}
+
 pub(super) fn volume(name: &str, size: u64) -> Record {
     Record::File { path: name.to_owned(), size }
 }
@@ -123,14 +134,11 @@ fn an_invalid_archive_is_rejected_with_its_cause_and_leaves_nothing() -> Result<
 /// Imports the start of an archive through a pipe. Calls `interrupt` once the objects are in the store, then ends the
 /// input. Returns the result of the import.
 fn interrupt_import(env: &TestEnv, interrupt: impl FnOnce() -> Result<()>) -> Result<Result<String>> {
-    let pod =
-        json!({"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "a", "image": e2e::IMAGE}]}});
-    let deployment = json!({"spec": {"selector": {"matchLabels": {"app": "a"}}, "template": pod}});
     let mut archive = Vec::new();
     let mut writer = start_archive(&mut archive, &json!({}))?;
     // A megabyte of data completes a block, so the server receives these records.
     let data = Record::Data { offset: 0, bytes: vec![1; 1 << 20].into() };
-    for record in [object("apps/deployments/default/a", deployment), volume("a.img", 16 << 20), data] {
+    for record in [deployment(), volume("a.img", 16 << 20), data] {
         writer.write(&record)?;
     }
     drop(writer);
