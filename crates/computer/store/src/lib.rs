@@ -4,6 +4,7 @@
 //! [`conformance`] suite. The default driver, [`embedded`], uses local files and needs no server.
 
 pub mod conformance;
+pub mod driver;
 pub mod embedded;
 pub mod memory;
 mod model;
@@ -53,7 +54,7 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Error::OutOfSpace`] if the disk is full: nothing was applied, and reads continue to work. A failed condition
-    /// is not an error; see [`Commit::Conflict`].
+    /// is not an error; see [`Commit::Conflict`]. After [`Error::Unavailable`], the outcome is unknown.
     async fn commit(&self, txn: Txn) -> Result<Commit, Error>;
 
     /// Streams changes to a range with revision greater than `after`, in revision order, without
@@ -76,7 +77,8 @@ pub trait Store: Send + Sync + 'static {
     /// [`Error::Future`] when `revision` is beyond the current one.
     async fn compact(&self, revision: Revision) -> Result<(), Error>;
 
-    /// The newest acknowledged revision.
+    /// The newest acknowledged revision. If several processes share the store, their commits appear here after a short
+    /// delay, and at the latest when a read has returned them.
     fn revision(&self) -> Revision;
 
     /// The oldest revision that can still be read or watched from.

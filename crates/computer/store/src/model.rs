@@ -262,6 +262,9 @@ pub enum Error {
     /// The driver failed; the message names the operation and the cause.
     #[error("store failure: {0}")]
     Failed(String),
+    /// The store's server did not respond in time. A commit that fails this way may still be applied.
+    #[error("the store is unavailable: {0}")]
+    Unavailable(String),
     /// The store is shutting down.
     #[error("the store is closed")]
     Closed,

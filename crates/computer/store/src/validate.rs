@@ -6,15 +6,18 @@ use std::collections::BTreeSet;
 
 /// A driver's size limits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub struct Limits {
     /// Maximum combined size of a key and its value.
-    pub(crate) entry_bytes: usize,
+    pub entry_bytes: usize,
     /// Maximum total size of a transaction's keys and values.
-    pub(crate) txn_bytes: usize,
+    pub txn_bytes: usize,
 }
 
 /// Checks a transaction and returns its size in bytes.
-pub(crate) fn validate(txn: &Txn, limits: Limits) -> Result<usize, Error> {
+///
+/// # Errors
+/// [`Error::Invalid`] if it is malformed, or [`Error::TooLarge`] if it exceeds `limits`.
+pub fn validate(txn: &Txn, limits: Limits) -> Result<usize, Error> {
     let mut total_bytes = 0;
     let mut keys: BTreeSet<&Bytes> = BTreeSet::new();
     let mut ranges: Vec<&KeyRange> = Vec::new();

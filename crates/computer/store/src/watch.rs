@@ -11,8 +11,8 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use hub::Hub;
-pub(crate) use stream::{ChangeLog, Chunk, Watch};
+pub use hub::Hub;
+pub use stream::{ChangeLog, Chunk, Watch};
 
 use crate::{Change, Revision};
 use std::time::Duration;
@@ -46,14 +46,18 @@ impl Default for WatchOptions {
 
 /// All changes of one committed transaction, in operation order.
 #[derive(Debug)]
-pub(crate) struct Event {
-    pub(crate) revision: Revision,
-    pub(crate) changes: Vec<Change>,
+pub struct Event {
+    /// The transaction's revision.
+    pub revision: Revision,
+    /// The changes. An event without any only advances the revision.
+    pub changes: Vec<Change>,
     pub(crate) bytes: usize,
 }
 
 impl Event {
-    pub(crate) fn new(revision: Revision, changes: Vec<Change>) -> Self {
+    /// Creates the event of a transaction.
+    #[must_use]
+    pub fn new(revision: Revision, changes: Vec<Change>) -> Self {
         let bytes = changes.iter().map(change_bytes).sum();
         Self { revision, changes, bytes }
     }

@@ -7,7 +7,7 @@ use super::file::{self, Directory, OpenFile, store_error};
 use super::schema::{HISTORY, LIVE, LOG, META, Record, State, decode_live, encode_live, history_cost, live_cost};
 use super::shrink::copy_table;
 use super::{Embedded, Options, recovery};
-use crate::Error;
+use crate::{Error, Revision};
 use bytes::Bytes;
 use redb::{ReadableDatabase, ReadableTable};
 use std::path::Path;
@@ -48,6 +48,24 @@ impl Offline {
     /// [`Error::Failed`] if recovery fails.
     pub fn open(self) -> Result<Embedded, Error> {
         Embedded::open_locked(self.directory, self.options)
+    }
+
+    /// Sets the revision of a new store, so that it can continue the revisions of another. Older revisions count as
+    /// compacted.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the store has ever been written to.
+    pub fn start_at(&mut self, revision: Revision) -> Result<(), Error> {
+        let mut journal = self.directory.open_journal(&self.options)?;
+        let file = recovery::open(&self.directory, &self.options, &mut journal)?;
+        let state = recovery::prepare(&file)?;
+        if state.revision != 0 {
+            return Err(Error::Invalid(format!("the store is already at revision {}", state.revision)));
+        }
+        let state = State { revision: revision.0, compacted: revision.0, ..state };
+        let write_txn = file.begin_write().map_err(rewrite_error)?;
+        write_txn.open_table(META).map_err(rewrite_error)?.insert("", state.encode()).map_err(rewrite_error)?;
+        write_txn.commit().map_err(rewrite_error)
     }
 
     /// Replaces every value, current or historical, with `transform(key, value)`, and sets the store's label. Keys and

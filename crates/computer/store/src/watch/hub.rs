@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Delivers transactions in revision order and keeps the most recent ones in a ring buffer.
 ///
 /// Lock order: the hub, then a watcher's queue.
-pub(crate) struct Hub {
+pub struct Hub {
     pub(super) options: WatchOptions,
     state: Mutex<State>,
     /// Copy of [`State::last_revision`] that is read without the lock.
@@ -55,7 +55,9 @@ pub(super) enum Attach {
 }
 
 impl Hub {
-    pub(crate) fn new(options: WatchOptions, revision: Revision) -> Self {
+    /// Creates a hub whose first event will follow `revision`.
+    #[must_use]
+    pub fn new(options: WatchOptions, revision: Revision) -> Self {
         Self {
             options,
             state: Mutex::new(State {
@@ -72,7 +74,7 @@ impl Hub {
     }
 
     /// The newest published revision.
-    pub(crate) fn revision(&self) -> Revision {
+    pub fn revision(&self) -> Revision {
         Revision(self.revision.load(Ordering::Acquire))
     }
 
@@ -80,7 +82,7 @@ impl Hub {
     ///
     /// `acknowledge` runs after the revision has advanced but before watchers are woken, so that a large fan-out does
     /// not delay the replies to writers.
-    pub(crate) fn publish(&self, events: Vec<Arc<Event>>, acknowledge: impl FnOnce()) {
+    pub fn publish(&self, events: Vec<Arc<Event>>, acknowledge: impl FnOnce()) {
         let Some(newest) = events.last() else { return acknowledge() };
         let mut state = self.lock();
         state.last_revision = newest.revision;
@@ -99,7 +101,7 @@ impl Hub {
     }
 
     /// Advances to `revision` when the history up to it is lost. All current watches fail and must list again.
-    pub(crate) fn skip_to(&self, revision: Revision) {
+    pub fn skip_to(&self, revision: Revision) {
         let mut state = self.lock();
         (state.ring, state.ring_bytes) = (VecDeque::new(), 0);
         (state.ring_start, state.last_revision) = (revision, revision);
@@ -110,7 +112,7 @@ impl Hub {
     }
 
     /// Frees the ring buffer. Watches that start at an older revision then read the store's retained history.
-    pub(crate) fn free_ring(&self) {
+    pub fn free_ring(&self) {
         let mut state = self.lock();
         state.ring = VecDeque::new();
         state.ring_bytes = 0;
@@ -125,7 +127,7 @@ impl Hub {
     }
 
     /// Terminates all watches and rejects new ones.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
         state.ring.clear();

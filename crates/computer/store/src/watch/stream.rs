@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// A driver's retained history.
 #[async_trait]
-pub(crate) trait ChangeLog: Send + Sync + 'static {
+pub trait ChangeLog: Send + Sync + 'static {
     /// Returns a batch of transactions after revision `after`, oldest first. The driver chooses the batch size.
     ///
     /// # Errors
@@ -27,14 +27,15 @@ pub(crate) trait ChangeLog: Send + Sync + 'static {
 }
 
 /// A batch of consecutive transactions.
-pub(crate) struct Chunk {
-    pub(crate) events: Vec<Arc<Event>>,
+pub struct Chunk {
+    /// The transactions, oldest first.
+    pub events: Vec<Arc<Event>>,
     /// The last revision that the batch covers.
-    pub(crate) through: Revision,
+    pub through: Revision,
 }
 
 /// The stream behind [`crate::Store::watch`].
-pub(crate) struct Watch {
+pub struct Watch {
     hub: Arc<Hub>,
     log: Arc<dyn ChangeLog>,
     range: KeyRange,
@@ -55,7 +56,8 @@ enum Phase {
 }
 
 impl Watch {
-    pub(crate) fn new(hub: Arc<Hub>, log: Arc<dyn ChangeLog>, range: KeyRange, after: Revision) -> Self {
+    /// Starts a watch of the changes to `range` after revision `after`, which the caller has checked.
+    pub fn new(hub: Arc<Hub>, log: Arc<dyn ChangeLog>, range: KeyRange, after: Revision) -> Self {
         let progress_timer = Box::pin(sleep(hub.options.progress_interval));
         let mut watch = Self {
             hub,
