@@ -1,1 +1,52 @@
-//! The etcd and PostgreSQL drivers of the store.
+//! The etcd and PostgreSQL drivers of the [`Store`] trait, and migration between stores.
+//!
+//! Any number of processes can open the same store. Reads and commits go to the server, so they are linearizable across
+//! processes. Each process follows all commits with one change feed, from which it serves its watches.
+//!
+//! Every call has a timeout, after which it fails with [`Error::Unavailable`]. Reads are retried on the other
+//! endpoints. A commit is retried only if it certainly was not applied.
+
+mod backend;
+mod etcd;
+mod failover;
+mod follower;
+pub mod migrate;
+mod options;
+mod postgres;
+mod remote;
+mod tls;
+mod url;
+
+pub use options::Options;
+pub use url::redact;
+
+use backend::Backend;
+use std::sync::Arc;
+use store::{Error, Store};
+use url::{Driver, StoreUrl};
+
+/// Connects to the store at `url`, and initializes it if it is new.
+///
+/// ```text
+/// etcd://HOST:PORT,HOST:PORT/PREFIX
+/// etcds://USER@HOST:PORT/PREFIX?ca-file=FILE&cert-file=FILE&key-file=FILE&password-file=FILE
+/// postgres://USER@HOST:PORT/DATABASE?schema=NAME&sslmode=verify-full&sslrootcert=FILE&password-env=VARIABLE
+/// ```
+///
+/// # Errors
+/// If the URL is invalid, no endpoint responds, the server rejects the credentials, the store has an unknown format, or
+/// it is the source or the unfinished target of a migration. No message contains the password.
+pub async fn open(url: &str, options: Options) -> Result<Arc<dyn Store>, Error> {
+    let store = remote::Remote::start(connect(url, &options).await?, options).await?;
+    migrate::check_complete(&store).await?;
+    migrate::check_not_moved(&store).await?;
+    Ok(Arc::new(store))
+}
+
+async fn connect(url: &str, options: &Options) -> Result<Arc<dyn Backend>, Error> {
+    let url = StoreUrl::parse(url).map_err(|reason| Error::Failed(format!("invalid store URL: {reason}")))?;
+    Ok(match url.driver {
+        Driver::Etcd => Arc::new(etcd::Etcd::connect(&url, options).await?),
+        Driver::Postgres => Arc::new(postgres::Postgres::connect(&url, options).await?),
+    })
+}

@@ -1,0 +1,9 @@
+//! Tests of both drivers against Debian's etcd and PostgreSQL servers.
+#![allow(clippy::unwrap_used)]
+
+mod conformance;
+mod faults;
+mod fixture;
+mod migration;
+mod opening;
+mod sharing;

@@ -1,0 +1,13 @@
+//! Debian's etcd and PostgreSQL servers, started in temporary directories and killed on drop.
+//!
+//! Each server listens on a random loopback address of its own, so that no other socket takes its port during a
+//! restart. All methods block.
+
+mod certificates;
+mod etcd;
+mod postgres;
+mod process;
+
+pub use certificates::Certificates;
+pub use etcd::Etcd;
+pub use postgres::Postgres;
