@@ -10,8 +10,11 @@
 //! Opening the store performs step 2 whenever the label names another key, so a crash needs no other recovery.
 
 mod error;
+mod guard;
+mod shared;
 
 pub use error::EncryptionError;
+pub use shared::SharedEncryption;
 
 use crate::encrypted_store::Cipher;
 use crate::keyring::Keyring;
@@ -19,20 +22,36 @@ use crate::{EncryptedStore, Key, key_file};
 use EncryptionError as Error;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use store::Store;
 use store::embedded::{Offline, Options, read_label};
 
 const LABEL_VERSION: u32 = 1;
 
-/// Describes how a store is encrypted. Stored as JSON in the header of its data file.
-#[derive(PartialEq, Eq, Serialize, Deserialize)]
+/// Describes how a store is encrypted. Stored as JSON in the header of its data file, or in a shared store.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Label {
     version: u32,
     key_id: String,
     prefixes: BTreeSet<String>,
+    /// While a shared store is being rotated, the label under which some values are still encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    previous: Option<Box<Label>>,
+}
+
+impl Label {
+    fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("a label has only strings and integers")
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, Error> {
+        match serde_json::from_slice(bytes) {
+            Ok(label @ Self { version: LABEL_VERSION, .. }) => Ok(label),
+            _ => Err(Error::UnknownFormat),
+        }
+    }
 }
 
 /// The encryption settings of one embedded store. All methods block on file I/O.
@@ -91,7 +110,7 @@ impl Encryption {
             }
             result => result?,
         }
-        let cipher = self.label()?.map(|label| self.cipher(label)).transpose()?;
+        let cipher = self.label()?.map(|label| cipher(&self.key_file, label)).transpose()?;
         let store = Arc::new(offline.open()?);
         Ok(match cipher {
             Some(Cipher { key, prefixes }) => Arc::new(EncryptedStore::new(store, key, prefixes)),
@@ -106,7 +125,7 @@ impl Encryption {
     pub fn status(&self) -> Result<KeyStatus, Error> {
         let label = self.label()?;
         let keyring = match &label {
-            Some(label) => Some(self.read_keys(label)?.0),
+            Some(label) => Some(read_keys(&self.key_file, label)?.0),
             None => key_file::read(&self.key_file)?,
         };
         if keyring.is_none() && !self.generate_key {
@@ -123,11 +142,11 @@ impl Encryption {
     /// If the store is open or not encrypted, the key file is unusable, or the disk is full. The store stays readable.
     pub fn rotate(&self) -> Result<(), Error> {
         // Check before locking, which creates the store.
-        self.read_keys(&self.required_label()?)?;
+        read_keys(&self.key_file, &self.required_label()?)?;
         let mut offline = Offline::lock(&self.directory, self.store_options)?;
         {
             let writer = key_file::Writer::lock(&self.key_file)?;
-            let (keyring, store_key) = self.read_keys(&self.required_label()?)?;
+            let (keyring, store_key) = read_keys(&self.key_file, &self.required_label()?)?;
             if keyring.primary().id() == store_key.id() {
                 writer.write(&keyring.with_new_key().map_err(key_file::invalid(&self.key_file))?)?;
             }
@@ -141,16 +160,7 @@ impl Encryption {
     /// If the key is unknown or in use, or a rotation has not finished.
     pub fn retire(&self, id: &str) -> Result<(), Error> {
         let writer = key_file::Writer::lock(&self.key_file)?;
-        let (keyring, store_key) = self.read_keys(&self.required_label()?)?;
-        if keyring.get(id).is_none() {
-            Err(Error::UnknownKey(id.to_owned()))
-        } else if keyring.primary().id() != store_key.id() {
-            Err(Error::RotationPending)
-        } else if id == store_key.id() {
-            Err(Error::KeyInUse(id.to_owned()))
-        } else {
-            writer.write(&keyring.without(id).map_err(key_file::invalid(&self.key_file))?)
-        }
+        remove_key(writer, &self.key_file, &self.required_label()?, id)
     }
 
     /// Rewrites the store, unless all prefixes are already encrypted with the primary key.
@@ -162,15 +172,15 @@ impl Encryption {
         }
         let keyring = key_file::read(&self.key_file)?.ok_or_else(|| self.no_key_file())?;
         let prefixes = old_label.iter().flat_map(|label| &label.prefixes).chain(&self.prefixes).cloned().collect();
-        let label = Label { version: LABEL_VERSION, key_id: keyring.primary().id(), prefixes };
+        let label = Label { version: LABEL_VERSION, key_id: keyring.primary().id(), prefixes, previous: None };
         if old_label.as_ref() == Some(&label) {
             return Ok(());
         }
         key_file::sync(&self.key_file)?;
         tracing::info!(key = label.key_id, store = %self.directory.display(), "encrypting the store");
-        let encoded_label = serde_json::to_vec(&label).expect("a label has only strings and integers");
-        let old = old_label.map(|label| self.cipher(label)).transpose()?;
-        let new = self.cipher(label)?;
+        let encoded_label = label.encode();
+        let old = old_label.map(|label| cipher(&self.key_file, label)).transpose()?;
+        let new = cipher(&self.key_file, label)?;
         // Here `store_key` is the name under which `value` is stored, not an encryption key.
         Ok(offline.rewrite(&encoded_label, |store_key, mut value| {
             if let Some(old) = &old {
@@ -182,33 +192,43 @@ impl Encryption {
     }
 
     fn label(&self) -> Result<Option<Label>, Error> {
-        let Some(bytes) = read_label(&self.directory)? else { return Ok(None) };
-        match serde_json::from_slice(&bytes) {
-            Ok(label @ Label { version: LABEL_VERSION, .. }) => Ok(Some(label)),
-            _ => Err(Error::UnknownFormat),
-        }
+        read_label(&self.directory)?.map(|bytes| Label::decode(&bytes)).transpose()
     }
 
     fn required_label(&self) -> Result<Label, Error> {
         self.label()?.ok_or_else(|| Error::NotEncrypted(self.directory.clone()))
     }
 
-    /// Returns the content of the key file, and the key that `label` names.
-    fn read_keys(&self, label: &Label) -> Result<(Keyring, Key), Error> {
-        let (path, id) = (self.key_file.clone(), label.key_id.clone());
-        let Some(keyring) = key_file::read(&path)? else { return Err(Error::MissingKey { path, id }) };
-        match keyring.get(&id).cloned() {
-            Some(key) => Ok((keyring, key)),
-            None => Err(Error::WrongKey { path, id, found: keyring.ids() }),
-        }
-    }
-
-    fn cipher(&self, label: Label) -> Result<Cipher, Error> {
-        let (_, key) = self.read_keys(&label)?;
-        Ok(Cipher { key, prefixes: label.prefixes.into_iter().collect() })
-    }
-
     fn no_key_file(&self) -> Error {
         Error::NoKeyFile { path: self.key_file.clone() }
+    }
+}
+
+/// Returns the content of the key file at `path`, and the key that `label` names.
+fn read_keys(path: &Path, label: &Label) -> Result<(Keyring, Key), Error> {
+    let (path, id) = (path.to_owned(), label.key_id.clone());
+    let Some(keyring) = key_file::read(&path)? else { return Err(Error::MissingKey { path, id }) };
+    match keyring.get(&id).cloned() {
+        Some(key) => Ok((keyring, key)),
+        None => Err(Error::WrongKey { path, id, found: keyring.ids() }),
+    }
+}
+
+fn cipher(path: &Path, label: Label) -> Result<Cipher, Error> {
+    let (_, key) = read_keys(path, &label)?;
+    Ok(Cipher { key, prefixes: label.prefixes.into_iter().collect() })
+}
+
+/// Removes the key `id` from the key file at `path`, unless the store with `label` may need it.
+fn remove_key(writer: key_file::Writer, path: &Path, label: &Label, id: &str) -> Result<(), Error> {
+    let (keyring, store_key) = read_keys(path, label)?;
+    if keyring.get(id).is_none() {
+        Err(Error::UnknownKey(id.to_owned()))
+    } else if keyring.primary().id() != store_key.id() {
+        Err(Error::RotationPending)
+    } else if id == store_key.id() {
+        Err(Error::KeyInUse(id.to_owned()))
+    } else {
+        writer.write(&keyring.without(id).map_err(key_file::invalid(path))?)
     }
 }

@@ -4,7 +4,7 @@
 //! Every driver passes the [`conformance`] suite.
 //!
 //! [`EncryptedStore`] encrypts selected values of any store. [`Encryption`] opens the embedded store with a key file,
-//! encrypts its existing data and rotates its key.
+//! encrypts its existing data and rotates its key. [`SharedEncryption`] does so for a store that several servers share.
 
 pub mod conformance;
 mod embedded;
@@ -17,7 +17,7 @@ mod model;
 
 pub use embedded::Embedded;
 pub use encrypted_store::EncryptedStore;
-pub use encryption::{Encryption, EncryptionError, KeyStatus};
+pub use encryption::{Encryption, EncryptionError, KeyStatus, SharedEncryption};
 pub use key::{KEY_BYTES, Key};
 pub use key_file::generate_key_file;
 pub use model::{Error, Expected, MAX_PATH_BYTES, MAX_VALUE_BYTES, Secret, Versioned, validate_path, validate_value};

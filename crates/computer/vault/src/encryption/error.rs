@@ -67,6 +67,9 @@ pub enum EncryptionError {
     /// The store in this directory does not exist or is not encrypted yet.
     #[error("there is no encrypted store in {0}")]
     NotEncrypted(PathBuf),
+    /// A shared store has no label, the entry that names its key.
+    #[error("the store was not initialized by a server or a migration")]
+    Unlabelled,
     /// The key file has no key with this ID.
     #[error("the key file has no key with the ID {0:?}")]
     UnknownKey(String),
