@@ -107,6 +107,11 @@ impl TestEnv {
         Ok(())
     }
 
+    /// Replaces the flags with which [`TestEnv::start`] runs `serve`.
+    pub fn set_flags(&mut self, flags: &[&str]) {
+        self.launch.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    }
+
     /// The server's process ID. Fails if it is not running.
     pub fn pid(&self) -> Result<u32> {
         self.server.borrow().as_ref().map(Server::pid).context("the server is not running")

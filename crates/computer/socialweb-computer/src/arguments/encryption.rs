@@ -1,5 +1,6 @@
 //! Flags and subcommands for encryption at rest.
 
+use super::store::StoreFlags;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
@@ -12,6 +13,15 @@ pub(crate) struct EncryptionFlags {
     pub(crate) encryption_key_file: Option<PathBuf>,
 }
 
+/// Flags that locate the store and its key file.
+#[derive(Args)]
+pub(crate) struct KeyFlags {
+    #[command(flatten)]
+    pub(crate) encryption: EncryptionFlags,
+    #[command(flatten)]
+    pub(crate) store: StoreFlags,
+}
+
 #[derive(Subcommand)]
 pub(crate) enum KeyCommand {
     /// Create a key file for --encryption-key-file
@@ -20,14 +30,14 @@ pub(crate) enum KeyCommand {
         file: PathBuf,
     },
     /// Check the key file, and show which key encrypts the store
-    Status(EncryptionFlags),
+    Status(KeyFlags),
     /// Add a new key and re-encrypt the store with it. The server must be stopped
-    Rotate(EncryptionFlags),
+    Rotate(KeyFlags),
     /// Delete an old key from the key file. Backups that were encrypted with it become unreadable
     Retire {
         /// The key's ID, as shown by `key status`
         id: String,
         #[command(flatten)]
-        flags: EncryptionFlags,
+        flags: KeyFlags,
     },
 }

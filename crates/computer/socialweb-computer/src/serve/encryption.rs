@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use store::Store;
-use vault::{Encryption, EncryptionError};
+use vault::{Encryption, EncryptionError, SharedEncryption};
 
 /// Values are encrypted if their store key has one of these prefixes. If a prefix is added, the next start encrypts its
 /// existing values.
@@ -19,7 +19,7 @@ const ENCRYPTED_PREFIXES: &[&str] = &[
 ];
 const DEFAULT_KEY_FILE: &str = "encryption.key";
 /// How long to retry while the store is locked.
-const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens or creates the store in `state_dir`. Without `key_file`, the key is kept in `state_dir` too.
 pub(crate) async fn open_store(state_dir: &Path, key_file: Option<&Path>) -> Result<Arc<dyn Store>> {
@@ -56,6 +56,14 @@ pub(crate) fn settings(state_dir: &Path, key_file: Option<&Path>) -> Encryption 
     encryption
 }
 
+/// Returns the encryption settings of a store in etcd or PostgreSQL.
+pub(crate) fn shared_settings(state_dir: &Path, key_file: Option<&Path>) -> SharedEncryption {
+    let embedded = settings(state_dir, key_file);
+    let mut encryption = SharedEncryption::new(embedded.key_file, ENCRYPTED_PREFIXES);
+    encryption.generate_key = embedded.generate_key;
+    encryption
+}
+
 /// Retries `operation` briefly, because a server that was just killed may still hold the store's lock.
 pub(crate) fn retry_while_locked<T>(operation: impl Fn() -> Result<T, EncryptionError>) -> Result<T, EncryptionError> {
     let started = Instant::now();
@@ -67,6 +75,22 @@ pub(crate) fn retry_while_locked<T>(operation: impl Fn() -> Result<T, Encryption
             result => return result,
         }
     }
+}
+
+/// Like [`with_hint`], for a store in etcd or PostgreSQL.
+pub(crate) fn with_shared_hint(error: EncryptionError) -> anyhow::Error {
+    let hint = match &error {
+        EncryptionError::MissingKey { .. } | EncryptionError::WrongKey { .. } => {
+            "All servers of a store need the same key file: copy it from another one or from a backup, and pass it with \
+             --encryption-key-file. Nothing was changed"
+        }
+        EncryptionError::RotationPending => {
+            "Stop all servers, and finish it with `socialweb-computer key rotate --store URL`"
+        }
+        EncryptionError::Unlabelled => "Check the URL",
+        _ => return with_hint(error),
+    };
+    anyhow!("{error}. {hint}")
 }
 
 /// Appends the command or flag that fixes the error.
