@@ -174,6 +174,10 @@ pub(crate) fn store_error(error: store::Error) -> ApiError {
         }
         store::Error::TooLarge { limit, .. } => ApiError::too_large(limit),
         store::Error::WatchLagged => ApiError::expired("the watch fell behind"),
+        store::Error::Unavailable(_) => {
+            tracing::warn!(%error, "a store request failed");
+            ApiError::unavailable("the store is unavailable")
+        }
         store::Error::Closed => ApiError::unavailable("the server is shutting down"),
         error => {
             tracing::error!(%error, "the store failed");

@@ -20,6 +20,7 @@ pub(crate) mod relay;
 pub(crate) mod remote;
 pub(crate) mod renting;
 pub(crate) mod run;
+pub(crate) mod store;
 pub(crate) mod trust;
 mod units;
 
@@ -85,6 +86,9 @@ pub(crate) enum Command {
     /// Grant host names to the Ingresses of clusters
     #[command(subcommand)]
     Ingress(ingress::IngressCommand),
+    /// Move the data between the embedded store, etcd and PostgreSQL
+    #[command(subcommand)]
+    Store(store::StoreCommand),
     /// Manage the keys that encrypt secrets in the store
     #[command(subcommand)]
     Key(encryption::KeyCommand),
@@ -170,6 +174,8 @@ pub(crate) struct ServeOptions {
     pub(crate) webhook_networks: Vec<apiserver::Network>,
     #[command(flatten)]
     pub(crate) audit: AuditOptions,
+    #[command(flatten)]
+    pub(crate) store: store::StoreFlags,
     #[command(flatten)]
     pub(crate) encryption: encryption::EncryptionFlags,
     #[command(flatten)]

@@ -13,6 +13,7 @@ pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod relay;
 pub(crate) mod status;
+pub(crate) mod store;
 pub(crate) mod trust;
 
 use crate::output::Format;

@@ -15,6 +15,7 @@ mod listen;
 mod node_services;
 mod renting;
 mod retained_logs;
+pub(crate) mod stores;
 mod volume_flush;
 mod wiring;
 
@@ -40,7 +41,7 @@ pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<Exit
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
 
-    let store = encryption::open_store(&state_dir, options.encryption.encryption_key_file.as_deref()).await?;
+    let store = stores::open(&state_dir, &options).await?;
     let listener = listen::bind(&paths.address()?, options.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
     let gateway = gateway::BoundGateway::bind(paths, &options, address).await?;

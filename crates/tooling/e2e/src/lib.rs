@@ -38,6 +38,7 @@ pub use program::CommandOutput;
 pub use registry::Registry;
 pub use streaming::Streaming;
 pub use test_env::{INSTALLED_PROGRAM_VARIABLE, TestEnv};
+pub use test_support::stores;
 pub use wait::{WAIT_TIMEOUT, until};
 
 #[allow(deprecated)]

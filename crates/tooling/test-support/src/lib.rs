@@ -1,8 +1,9 @@
-//! Shared test helpers: polling with a timeout, child process guards, temporary directories and a fuzzer.
+//! Shared test helpers: polling with a timeout, child process guards, temporary directories, database servers and a fuzzer.
 
 mod deprecated;
 mod fuzz;
 mod json;
+pub mod stores;
 #[cfg(test)]
 mod tests;
 

@@ -99,7 +99,8 @@ impl Default for Options {
             bookmark_interval: Duration::from_secs(30),
             shared_event_bytes: 1 << 20,
             purge_entries: 512,
-            expire_entries: 512,
+            // One condition each, and etcd accepts 128 in a transaction.
+            expire_entries: 100,
             max_custom_kinds: 2000,
             custom_kind_idle: Duration::from_secs(300),
             compilations: std::thread::available_parallelism().map_or(2, |cpus| (cpus.get() / 2).max(2)),

@@ -44,6 +44,7 @@ mod renting;
 mod scaling;
 mod sleep;
 mod stateful;
+mod stores;
 mod stream_protocols;
 mod systemd;
 mod upgrade;
