@@ -46,6 +46,9 @@ impl Etcd {
             })
         });
         let response = response.await?;
+        failover
+            .call(Kind::Idempotent, |session| Box::pin(async move { session.connection.check_access().await }))
+            .await?;
         let marker = response.kvs().first().ok_or_else(not_initialized)?;
         let layout = Layout::new(&url.namespace, marker.value(), marker.mod_revision())?;
         Ok(Self { failover, compacted: AtomicU64::new(layout.first_revision.0), layout })

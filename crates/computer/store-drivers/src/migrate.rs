@@ -17,6 +17,8 @@ use store::{Commit, Condition, Entry, Error, KeyRange, Op, RangeOptions, Revisio
 const INCOMPLETE_KEY: &[u8] = b"\0migration";
 /// Set by [`mark_source`]. The value describes the target.
 const MOVED_KEY: &[u8] = b"\0moved";
+/// Written and deleted to advance the revision.
+const SCRATCH_KEY: &[u8] = b"\0scratch";
 /// Number of entries per read, and the maximum per transaction.
 const BATCH_ENTRIES: usize = 128;
 /// Maximum size of a transaction with several entries. It is well below etcd's request limit.
@@ -128,7 +130,18 @@ pub async fn copy(source: &dyn Store, target: &dyn Store) -> Result<Summary, Err
     }
     write(target, batch).await?;
     verify(source, target, target_revision).await?;
+    discard_history(target).await?;
     Ok(summary)
+}
+
+/// Compacts past the revisions of all copied entries. The copy is in key order, so those revisions are states that never
+/// existed, and the API server would replay them to a watch that appears to be older than its cluster.
+async fn discard_history(target: &dyn Store) -> Result<(), Error> {
+    let key = Bytes::from_static(SCRATCH_KEY);
+    for op in [Op::Put { key: key.clone(), value: Bytes::new() }, Op::Delete { key }] {
+        target.commit(Txn { conditions: Vec::new(), ops: vec![op] }).await?;
+    }
+    target.compact(target.revision()).await
 }
 
 async fn write(target: &dyn Store, entries: Vec<Entry>) -> Result<(), Error> {

@@ -4,7 +4,7 @@ use crate::arguments::encryption::{KeyCommand, KeyFlags};
 use crate::output::{Format, table};
 use crate::paths::Paths;
 use crate::serve::encryption::{retry_while_locked, settings, shared_settings, with_hint, with_shared_hint};
-use crate::serve::stores::{require_embedded, require_unused};
+use crate::serve::stores::{lock_state, require_embedded, require_unused};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::os::unix::fs::MetadataExt as _;
@@ -37,7 +37,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: KeyCommand) -> R
         KeyCommand::Status(flags) => print_status(&Target::open(paths, flags).await?, output, "").await?,
         KeyCommand::Rotate(flags) => {
             let target = Target::open(paths, flags).await?;
-            target.rotate().await.context("cannot rotate the key")?;
+            target.rotate(&paths.state()?).await.context("cannot rotate the key")?;
             print_status(&target, output, BACKUP_REMINDER).await?;
         }
         KeyCommand::Retire { id, flags } => {
@@ -62,13 +62,16 @@ impl Target {
         Ok(Self::External(shared_settings(&state_dir, key_file), store))
     }
 
-    async fn rotate(&self) -> Result<()> {
+    async fn rotate(&self, state_dir: &Path) -> Result<()> {
         match self {
             Self::Embedded(encryption) => {
                 check_owner(&encryption.directory)?;
                 retry_while_locked(|| encryption.rotate()).map_err(with_hint)
             }
             Self::External(encryption, store) => {
+                if state_dir.is_dir() {
+                    lock_state(state_dir).await?;
+                }
                 require_unused(&**store).await?;
                 encryption.rotate(&**store).await.map_err(with_shared_hint)
             }

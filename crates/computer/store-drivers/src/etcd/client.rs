@@ -59,6 +59,22 @@ impl Connector for EtcdConnector {
     }
 }
 
+impl Connection {
+    /// Checks that the user may read all keys. Otherwise the change feed would fail later, with no clear error.
+    pub(super) async fn check_access(&self) -> Result<(), Failure> {
+        // Revision 1 has no keys, and is usually compacted. etcd checks the permission first.
+        let options = GetOptions::new().with_all_keys().with_count_only().with_revision(1);
+        match self.kv.clone().get("", Some(options)).await {
+            Err(etcd_client::Error::GRpcStatus(status)) if status.code() == Code::PermissionDenied => {
+                let hint = "run `etcdctl role grant-permission ROLE read '' --from-key`";
+                Err(Error::Failed(format!("the etcd user must be allowed to read all keys; {hint}")).into())
+            }
+            Err(error) if !is_out_of_range(&error) => Err(classify(error)),
+            _ => Ok(()),
+        }
+    }
+}
+
 /// Whether a request named a compacted or future revision.
 pub(super) fn is_out_of_range(error: &etcd_client::Error) -> bool {
     matches!(error, etcd_client::Error::GRpcStatus(status) if status.message().contains("mvcc: required revision"))

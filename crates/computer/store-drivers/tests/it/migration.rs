@@ -36,7 +36,7 @@ async fn check_migration(url: &str) {
     assert!(content(&*target).await == content(&source).await);
 
     let entries = target.range(&all_keys(), RangeOptions::default()).await.unwrap().entries;
-    assert!(entries.iter().all(|entry| entry.created > old_revision));
+    assert!(entries.iter().all(|entry| old_revision < entry.created && entry.modified < target.compacted()));
     assert!(matches!(target.watch(&all_keys(), old_revision).await, Err(Error::Compacted { .. })));
     assert!(matches!(target.get(b"small/0", Some(old_revision)).await, Err(Error::Compacted { .. })));
     let conditions = vec![("written late".into(), Condition::ModifiedAt(old_revision))];

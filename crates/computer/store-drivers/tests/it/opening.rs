@@ -1,6 +1,7 @@
 //! Credentials, certificates and format markers.
 
-use crate::fixture::{open, options, put};
+use crate::fixture::{all_keys, next_changes, open, options, put};
+use etcd_client::Permission;
 use std::time::Duration;
 use store_drivers::Options;
 use test_support::eventually;
@@ -31,7 +32,7 @@ async fn etcd_checks_certificates_passwords_and_the_format() {
     let etcd = Etcd::start_with_tls(1).unwrap();
     check_untrusted_server(&etcd.url(), etcd.certificates().unwrap()).await;
 
-    let etcd = Etcd::start(1).unwrap();
+    let mut etcd = Etcd::start(1).unwrap();
     expect_error(&etcd.url(), Options { create: false, ..options() }, "there is no store").await;
     let address = etcd.addresses()[0];
     let mut client = etcd_client::Client::connect([address.to_string()], None).await.unwrap();
@@ -41,15 +42,26 @@ async fn etcd_checks_certificates_passwords_and_the_format() {
     client.user_add("root", Postgres::PASSWORD, None).await.unwrap();
     client.role_add("root").await.unwrap();
     client.user_grant_role("root", "root").await.unwrap();
+    for name in ["prefix", "reader"] {
+        client.user_add(name, Postgres::PASSWORD, None).await.unwrap();
+        client.role_add(name).await.unwrap();
+        client.user_grant_role(name, name).await.unwrap();
+        client.role_grant_permission(name, Permission::read_write("/socialweb/").with_prefix()).await.unwrap();
+    }
+    client.role_grant_permission("reader", Permission::read("").with_all_keys()).await.unwrap();
     client.auth_enable().await.unwrap();
     expect_error(&etcd.url(), options(), "etcd rejected").await;
     expect_error(&format!("etcd://root:{}x@{address}", Postgres::PASSWORD), options(), "authentication failed").await;
-    let mut etcd = etcd;
-    let store = open(&format!("etcd://root:{}@{address}", Postgres::PASSWORD)).await;
+    expect_error(&format!("etcd://prefix:{}@{address}", Postgres::PASSWORD), options(), "read all keys").await;
+    let store = open(&format!("etcd://reader:{}@{address}", Postgres::PASSWORD)).await;
+    let mut watch = store.watch(&all_keys(), store.revision()).await.unwrap();
     let revision = put(&*store, "key", "v").await;
+    assert_eq!(next_changes(&mut watch).await.0, revision);
     // A restart invalidates the token.
     etcd.restart_member(0).unwrap();
     assert_eq!(store.get(b"key", None).await.unwrap().unwrap().modified, revision);
+    let revision = put(&*store, "key", "v").await;
+    assert_eq!(next_changes(&mut watch).await.0, revision);
 }
 
 #[tokio::test]

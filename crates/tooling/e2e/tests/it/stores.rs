@@ -41,9 +41,7 @@ fn check_old_version(kubectl: &Kubectl, old: &Value) -> Result<()> {
     ensure!(new["metadata"]["uid"] == old["metadata"]["uid"] && resource_version(&new)? > old_version, "{old}\n{new}");
     kubectl.run_with(&["replace", "-f", "-"], old.to_string())?.expect_error("has been modified")?;
     let path = format!("/api/v1/secrets?watch=1&timeoutSeconds=30&resourceVersion={old_version}");
-    let server = kubectl.output(&["config", "view", "--minify", "-o", "jsonpath={.clusters[0].cluster.server}"])?;
-    let prefix = server.find("/clusters/").map_or("", |start| server[start..].trim());
-    let watch = kubectl.run(&["get", "--raw", &format!("{prefix}{path}")])?;
+    let watch = kubectl.run(&["get", "--raw", &path])?;
     ensure!(format!("{}{}", watch.output, watch.errors).contains("too old resource version"), "{watch:?}");
     Ok(())
 }
@@ -110,6 +108,7 @@ fn an_external_store_is_encrypted_and_its_key_rotates() -> Result<()> {
         ensure!((postgres.execute(&sql)? == "t") == is_readable, "{text}");
     }
 
+    expect_error(&env, &["key", "rotate", "--store", &url], "Stop the running server")?;
     env.crash();
     let (key_file, saved) = (env.directory().join("state/encryption.key"), directory.path().join("old.key"));
     fs::rename(&key_file, &saved)?;
