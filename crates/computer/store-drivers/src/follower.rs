@@ -70,9 +70,8 @@ impl Follower {
             return Ok(());
         }
         let error = self.fatal_error.get_or_init(|| {
-            let message = format!(
-                "the revision went back from {before} to {current}, so the database has lost commits; restart the server"
-            );
+            let message =
+                format!("the revision went back from {before} to {current}, so commits were lost; restart the server");
             tracing::error!("{message}");
             Error::Failed(message)
         });
@@ -137,7 +136,7 @@ impl Follower {
         loop {
             match self.follow_once().await {
                 Error::Compacted { oldest, .. } if oldest > self.hub.revision() => {
-                    tracing::warn!(%oldest, "the store was compacted past the change feed; all watches must list again");
+                    tracing::warn!(%oldest, "the store was compacted past the change feed; watches must list again");
                     self.observe_compaction(oldest);
                     self.hub.skip_to(oldest);
                     self.published.send_replace(oldest);

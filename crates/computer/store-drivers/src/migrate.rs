@@ -34,8 +34,8 @@ pub struct Summary {
     pub bytes: u64,
 }
 
-/// Opens the existing store at `url` as a source. Unlike [`open`](crate::open), accepts one that was migrated before, so
-/// that its data can be recovered.
+/// Opens the existing store at `url` as a source. Unlike [`open`](crate::open), accepts one that was migrated before,
+/// so that its data can be recovered.
 ///
 /// # Errors
 /// If the store does not exist, is the target of an unfinished migration, or cannot be opened.
@@ -134,8 +134,8 @@ pub async fn copy(source: &dyn Store, target: &dyn Store) -> Result<Summary, Err
     Ok(summary)
 }
 
-/// Compacts past the revisions of all copied entries. The copy is in key order, so those revisions are states that never
-/// existed, and the API server would replay them to a watch that appears to be older than its cluster.
+/// Compacts past the revisions of all copied entries. The copy is in key order, so those revisions are states that
+/// never existed, and the API server would replay them to a watch that appears to be older than its cluster.
 async fn discard_history(target: &dyn Store) -> Result<(), Error> {
     let key = Bytes::from_static(SCRATCH_KEY);
     for op in [Op::Put { key: key.clone(), value: Bytes::new() }, Op::Delete { key }] {

@@ -37,7 +37,8 @@ const PAGE: &str = "SELECT revision, compacted, e.* FROM store_meta LEFT JOIN (
 // `+ 0` keeps the planner from choosing the index on `modified`, with which it would read and sort the whole store.
 const PAGE_AT: &str = "SELECT revision, compacted, e.* FROM store_meta LEFT JOIN (
     SELECT key, value, created, modified FROM store_entries
-    WHERE key >= $1 AND key < $2 AND modified + 0 <= $4 AND coalesce(replaced > $4, true) ORDER BY key LIMIT $3) e ON true";
+    WHERE key >= $1 AND key < $2 AND modified + 0 <= $4 AND coalesce(replaced > $4, true)
+    ORDER BY key LIMIT $3) e ON true";
 const COUNT: &str = "SELECT revision, compacted, (
     SELECT count(*) FROM store_entries WHERE key >= $1 AND key < $2 AND replaced IS NULL) FROM store_meta";
 const COUNT_AT: &str = "SELECT revision, compacted, (
@@ -92,7 +93,8 @@ async fn prepare_schema(client: &Client, schema: &str, create: bool) -> Result<(
             }
             // `CREATE SCHEMA IF NOT EXISTS` would need a privilege even if the schema exists.
             let sql = format!(
-                "DO $$ BEGIN IF to_regnamespace('\"{schema}\"') IS NULL THEN CREATE SCHEMA \"{schema}\"; END IF; END $$;\n{}",
+                "DO $$ BEGIN IF to_regnamespace('\"{schema}\"') IS NULL THEN CREATE SCHEMA \"{schema}\"; END IF; \
+                 END $$;\n{}",
                 include_str!("postgres/schema.sql")
             );
             let created = client.batch_execute(&sql).await;

@@ -1,4 +1,5 @@
-//! Shared test helpers: polling with a timeout, child process guards, temporary directories, database servers and a fuzzer.
+//! Shared test helpers: polling with a timeout, child process guards, temporary directories, database servers and a
+//! fuzzer.
 
 mod deprecated;
 mod fuzz;

@@ -72,9 +72,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: StoreCommand) ->
         json!({"entries": summary.entries, "bytes": summary.bytes, "revision": revision.0, "oldStore": old_store});
     output.print(&report, || {
         let flag = if to == EMBEDDED { "without" } else { "with the new URL in" };
-        let kept = old_store.as_ref().map(|path| format!("\nThe old store is in {path}. Delete it when the new one works."));
+        let kept = old_store.as_ref().map(|path| format!("\nThe old store is kept in {path}."));
         format!(
-            "Copied and verified {} entries ({} bytes) in {}.\nStart the server {flag} --store, and with the same key file.{}",
+            "Copied and verified {} entries ({} bytes) in {}.\n\
+             Start the server {flag} --store, and with the same key file.{}",
             summary.entries,
             summary.bytes,
             describe(&to),

@@ -81,8 +81,8 @@ pub(crate) fn retry_while_locked<T>(operation: impl Fn() -> Result<T, Encryption
 pub(crate) fn with_shared_hint(error: EncryptionError) -> anyhow::Error {
     let hint = match &error {
         EncryptionError::MissingKey { .. } | EncryptionError::WrongKey { .. } => {
-            "All servers of a store need the same key file: copy it from another one or from a backup, and pass it with \
-             --encryption-key-file. Nothing was changed"
+            "All servers of a store need the same key file: copy it from another one or from a backup, and pass it \
+             with --encryption-key-file. Nothing was changed"
         }
         EncryptionError::RotationPending => {
             "Stop all servers, and finish it with `socialweb-computer key rotate --store URL`"

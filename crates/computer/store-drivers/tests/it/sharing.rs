@@ -47,7 +47,7 @@ async fn watches_see_all_writers_in_order(a: &dyn Store, b: &dyn Store) {
         let conditions = vec![(entry.key, Condition::ModifiedAt(entry.modified))];
         store.commit(Txn { conditions, ..put_txn("counter", (count + 1).to_string()) }).await.unwrap();
     };
-    join_all([a, b, a, b].map(|store| increment(store))).await;
+    join_all([a, b, a, b].map(increment)).await;
     for count in 1..=INCREMENTS {
         let (revision, changes) = next_changes(&mut watch).await;
         assert_eq!(revision.0, start.0 + count);

@@ -74,10 +74,10 @@ fn a_cluster_migrates_through_all_drivers() -> Result<()> {
     expect_error(&env, &["serve", "--store", &etcd_url], "was migrated to postgres://")?;
     start(&mut env, &["--store", &postgres_url], &kubectl)?;
     check_old_version(&kubectl, &secret)?;
-    postgres.restart()?;
-    until("the cluster", WAIT_TIMEOUT, || Ok(kubectl.run(&["get", "namespaces"])?.status.success()))?;
     check_cluster(&kubectl, "on-postgres")?;
     let secret = kubectl.get("secret/login")?;
+    postgres.restart()?;
+    until("the server to reconnect", WAIT_TIMEOUT, || Ok(kubectl.run(&["get", "secret/login"])?.status.success()))?;
 
     env.crash();
     env.run(&["store", "migrate", "--from", &postgres_url, "--to", "embedded"])?;
