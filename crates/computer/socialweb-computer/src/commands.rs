@@ -15,6 +15,7 @@ pub(crate) mod refresh_kernel;
 pub(crate) mod relay;
 pub(crate) mod status;
 mod transfer;
+pub(crate) mod store;
 pub(crate) mod trust;
 
 use crate::output::Format;
