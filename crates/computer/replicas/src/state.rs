@@ -1,0 +1,119 @@
+//! The state that the tasks of one replica share.
+
+use crate::{Error, Phase, Shard, Shards, Table};
+use runtime::Shutdown;
+use std::sync::Arc;
+use store::Revision;
+use tokio::time::Instant;
+
+/// Where the requests for a shard go.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Route {
+    /// Distinguishes this route from all earlier ones in the process.
+    pub id: u64,
+    /// The owner's address, or `None` if this replica is the owner.
+    pub remote: Option<Arc<str>>,
+    /// Triggered when the shard moves or this replica's lease expires.
+    pub ended: Shutdown,
+}
+
+/// The condition that the replica's transactions carry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fence {
+    /// Increases each time that the replica finds itself removed from the table.
+    pub(crate) term: u64,
+    /// The revision of the fence key.
+    pub(crate) revision: Revision,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    /// The stage that the replica announces in its next heartbeat.
+    pub(crate) phase: Phase,
+    /// The shards that have VMs on this host.
+    pub(crate) pinned: Shards,
+    /// The shards whose controllers should run.
+    pub(crate) assigned: Shards,
+    /// The shards whose controllers may be running. The supervisor sets it before it starts them, and clears it after
+    /// they have stopped.
+    pub(crate) running: Shards,
+    /// `None` while the replica is not in the table.
+    pub(crate) fence: Option<Fence>,
+    /// `None` if the lease has expired.
+    pub(crate) lease_deadline: Option<Instant>,
+    /// The table at the last heartbeat.
+    pub(crate) table: Arc<Table>,
+    /// Set if the replica cannot continue.
+    pub(crate) failure: Option<Error>,
+    /// By shard number.
+    routes: Vec<Option<Route>>,
+    /// A local route that lasts as long as the lease.
+    own_route: Option<Route>,
+    last_route_id: u64,
+}
+
+impl State {
+    pub(crate) fn new() -> Self {
+        Self {
+            phase: Phase::Starting,
+            pinned: Shards::NONE,
+            assigned: Shards::NONE,
+            running: Shards::NONE,
+            fence: None,
+            lease_deadline: None,
+            table: Arc::default(),
+            failure: None,
+            routes: vec![None; Shard::COUNT.into()],
+            own_route: None,
+            last_route_id: 0,
+        }
+    }
+
+    /// Reads the clock, because a process that was frozen may serve a request before any of its timers fire.
+    pub(crate) fn has_lease(&self) -> bool {
+        self.lease_deadline.is_some_and(|deadline| Instant::now() < deadline)
+    }
+
+    /// The route of a shard or, without one, the route to this replica.
+    pub(crate) fn route(&self, shard: Option<Shard>) -> Option<Route> {
+        let route = shard.map_or(&self.own_route, |shard| &self.routes[shard.index()]);
+        route.clone().filter(|_| self.has_lease())
+    }
+
+    /// Records a successful heartbeat of the replica `name`.
+    pub(crate) fn renew_lease(&mut self, name: &str, table: Table, deadline: Instant) {
+        if self.own_route.is_none() {
+            self.own_route = Some(self.new_route(None));
+        }
+        for shard in Shards::ALL.iter() {
+            let previous = self.table.owner(shard).map(|(_, member)| &member.process);
+            let owner = table.owner(shard);
+            if self.routes[shard.index()].is_none() || previous != owner.map(|(_, member)| &member.process) {
+                let remote = owner.map(|(owner, member)| (owner != name).then(|| member.address.as_str().into()));
+                let route = remote.map(|remote| self.new_route(remote));
+                end(std::mem::replace(&mut self.routes[shard.index()], route));
+            }
+        }
+        self.lease_deadline = Some(deadline);
+        self.table = Arc::new(table);
+    }
+
+    /// Ends all routes and tells the supervisor to stop the controllers.
+    pub(crate) fn drop_lease(&mut self) {
+        self.lease_deadline = None;
+        self.assigned = Shards::NONE;
+        self.routes.iter_mut().chain([&mut self.own_route]).for_each(|route| end(route.take()));
+    }
+
+    fn new_route(&mut self, remote: Option<Arc<str>>) -> Route {
+        self.last_route_id += 1;
+        Route { id: self.last_route_id, remote, ended: Shutdown::new() }
+    }
+}
+
+fn end(route: Option<Route>) {
+    if let Some(route) = route {
+        route.ended.trigger();
+    }
+}

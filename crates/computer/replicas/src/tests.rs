@@ -1,0 +1,156 @@
+//! Runs several replicas on one in-memory store, with paused time.
+
+mod leases;
+mod machines;
+
+use crate::{Options, Replica, Shard, Shards, Supervisor, Workload};
+use async_trait::async_trait;
+use runtime::{BoxError, Shutdown, TaskPolicy, TaskSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use store::{Commit, Entry, Error, KeyRange, Op, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+/// One replica's connection to the store. While it is down, calls wait, as they would in a network partition.
+struct Link {
+    store: Arc<store::Memory>,
+    is_up: watch::Sender<bool>,
+}
+
+impl Link {
+    async fn wait(&self) -> &dyn Store {
+        sleep(Duration::from_millis(3)).await;
+        self.is_up.subscribe().wait_for(|is_up| *is_up).await.unwrap();
+        &*self.store
+    }
+}
+
+#[async_trait]
+impl Store for Link {
+    async fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, Error> {
+        self.wait().await.get(key, at).await
+    }
+
+    async fn range(&self, range: &KeyRange, options: RangeOptions) -> Result<RangeResult, Error> {
+        self.wait().await.range(range, options).await
+    }
+
+    /// The link can fail between the commit and its response.
+    async fn commit(&self, txn: Txn) -> Result<Commit, Error> {
+        let outcome = self.wait().await.commit(txn).await;
+        self.wait().await;
+        outcome
+    }
+
+    async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error> {
+        self.wait().await.watch(range, after).await
+    }
+
+    async fn compact(&self, revision: Revision) -> Result<(), Error> {
+        self.wait().await.compact(revision).await
+    }
+
+    fn revision(&self) -> Revision {
+        self.store.revision()
+    }
+
+    fn compacted(&self) -> Revision {
+        self.store.compacted()
+    }
+}
+
+fn put(key: &str) -> Txn {
+    Txn { conditions: Vec::new(), ops: vec![Op::Put { key: key.to_owned().into(), value: "".into() }] }
+}
+
+/// The revision, the replica and the shards of each acknowledged write of a controller.
+type Writes = Arc<Mutex<Vec<(Revision, String, Shards)>>>;
+
+/// A controller that writes continuously.
+struct Writer {
+    replica: Replica,
+    writes: Writes,
+}
+
+#[async_trait]
+impl Workload for Writer {
+    async fn start(&mut self, shards: Shards, tasks: &mut TaskSet) -> Result<(), BoxError> {
+        let (replica, writes) = (self.replica.clone(), self.writes.clone());
+        // It ignores the shutdown signal, so the supervisor must abort it.
+        tasks.spawn("writer", TaskPolicy::Fail, move || {
+            let (replica, writes) = (replica.clone(), writes.clone());
+            async move {
+                loop {
+                    if let Ok(Commit::Done { revision }) = replica.store().commit(put("data")).await {
+                        writes.lock().unwrap().push((revision, replica.options().name.clone(), shards));
+                    }
+                    sleep(Duration::from_millis(200)).await;
+                }
+            }
+        });
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct Network {
+    store: Arc<store::Memory>,
+    writes: Writes,
+}
+
+struct Process {
+    replica: Replica,
+    link: Arc<Link>,
+    shutdown: Shutdown,
+    supervisor: JoinHandle<Result<(), BoxError>>,
+}
+
+impl Network {
+    async fn start(&self, name: &str) -> Process {
+        self.start_with(Options::new(name, name)).await.unwrap()
+    }
+
+    async fn start_with(&self, options: Options) -> Result<Process, crate::Error> {
+        let link = Arc::new(Link { store: self.store.clone(), is_up: watch::Sender::new(true) });
+        let (replica, shutdown) = (Replica::join(link.clone(), options).await?, Shutdown::new());
+        let writer = Box::new(Writer { replica: replica.clone(), writes: self.writes.clone() });
+        let supervisor = Supervisor::start(replica.clone(), writer, shutdown.clone()).await.unwrap();
+        Ok(Process { replica, link, shutdown, supervisor: runtime::spawn(supervisor.run()) })
+    }
+}
+
+impl Process {
+    fn set_connected(&self, is_up: bool) {
+        self.link.is_up.send_replace(is_up);
+    }
+
+    fn running(&self) -> Shards {
+        self.replica.state().borrow().running
+    }
+
+    /// The name of a cluster whose controllers run in this process.
+    fn own_cluster(&self) -> String {
+        (0..10_000).map(|number| format!("c{number}")).find(|name| self.running().contains(Shard::of(name))).unwrap()
+    }
+}
+
+/// Returns the time that it took for `condition` to hold.
+async fn until(description: &str, condition: impl Fn() -> bool) -> Duration {
+    let started = Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for {description}");
+        sleep(Duration::from_millis(20)).await;
+    }
+    started.elapsed()
+}
+
+async fn until_balanced(processes: &[&Process]) -> Duration {
+    let is_balanced = || {
+        let counts = || processes.iter().map(|process| process.running().len());
+        let all = processes.iter().fold(Shards::NONE, |all, process| all | process.running());
+        all == Shards::ALL && counts().sum::<usize>() == 64 && counts().max().unwrap() - counts().min().unwrap() <= 1
+    };
+    until("an even distribution", is_balanced).await
+}
