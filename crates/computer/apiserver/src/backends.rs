@@ -4,6 +4,7 @@
 //! inbound port, so the server reaches the destination through a *tunnel*: a connection that its node keeps open.
 
 pub(crate) mod forward;
+pub(crate) mod replica;
 pub(crate) mod resolve;
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,8 @@
 //! They run in this order: authentication, audit, access, impersonation, flow control with the request deadline, and
 //! authorization. Requests from in-process controllers pass only audit and authorization.
 //!
-//! The access filter refuses revoked certificates, suspended user accounts and stopped clusters.
+//! The access filter refuses revoked certificates, suspended user accounts and stopped clusters. If the server has
+//! replicas, a request for another replica's cluster is forwarded after authentication.
 
 mod access;
 pub mod audit;
@@ -11,6 +12,7 @@ mod authentication;
 mod authorization;
 mod deadline;
 mod flow_control;
+pub(crate) mod forwarding;
 mod impersonation;
 mod nodes;
 
@@ -55,6 +57,8 @@ pub(crate) struct FilterChain {
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) auditor: Option<Auditor>,
+    /// Set if the server has replicas.
+    pub(crate) forwarder: Option<forwarding::Forwarder>,
     pub(crate) options: Options,
     /// Limits the requests in flight. A watch counts only while it starts.
     pub(crate) request_limiter: ConcurrencyLimiter,
@@ -97,8 +101,16 @@ impl FilterChain {
         if is_head { respond::without_body(response) } else { response }
     }
 
-    async fn handle(&self, caller: Caller<'_>, id: &str, request: Request<Body>) -> Result<Response<Body>, ApiError> {
+    async fn handle(
+        &self,
+        caller: Caller<'_>,
+        id: &str,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
         let parsed = parse(request.method(), request.uri())?;
+        if let Some(forwarder) = &self.forwarder {
+            forwarder.check_lease(caller, &parsed)?;
+        }
         let (user, info) = match caller {
             Caller::Local(user) => {
                 let mut info = parsed.resolve(ROOT_CLUSTER);
@@ -109,11 +121,24 @@ impl FilterChain {
             Caller::Network(peer) => {
                 if let (Some(path), Some(ClusterScope::One(cluster))) = (&parsed.node, &parsed.cluster) {
                     let (path, cluster) = (path.clone(), cluster.clone());
+                    if let Some(forwarder) = &self.forwarder {
+                        // This keeps the connection from being evicted as unauthenticated.
+                        Box::pin(self.authenticator.authenticate_certificate(peer)).await?;
+                        let info = parsed.clone().resolve(ROOT_CLUSTER);
+                        if let Some(response) = Box::pin(forwarder.forward(caller, id, &info, &mut request)).await? {
+                            return Ok(response);
+                        }
+                    }
                     return self.serve_node(peer, &cluster, &path, parsed, request).await;
                 }
                 self.authenticate(peer, parsed, request.headers()).await
             }
         };
+        if let (Some(forwarder), Ok(_)) = (&self.forwarder, &user)
+            && let Some(response) = Box::pin(forwarder.forward(caller, id, &info, &mut request)).await?
+        {
+            return Ok(response);
+        }
         let audit_record = match &self.auditor {
             Some(auditor) => {
                 let unknown_user = UserInfo::default();

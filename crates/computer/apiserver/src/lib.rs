@@ -18,7 +18,7 @@
 //! | `admission` | Admission webhooks and CEL policies |
 //! | `auth`, `backends` | Authenticators and authorizers; outbound connections to nodes, Services and webhooks |
 //! | `storage` | Keys, encoding, version conversion, the base layer, and the read-only [`registry::Reader`] |
-//! | `concurrency`, `connect`, `expressions`, `http_util`, `pki` | Building blocks that read no API objects |
+//! | `concurrency`, `connect`, `expressions`, `http_util`, `pki`, `routing` | Building blocks that read no API objects |
 //! | `cache`, `codec`, `options`, `request` | Shared types |
 //!
 //! # Life of a request
@@ -53,6 +53,7 @@ mod options;
 pub mod pki;
 pub mod registry;
 pub mod request;
+pub mod routing;
 mod server;
 mod storage;
 

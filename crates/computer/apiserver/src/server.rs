@@ -7,6 +7,7 @@ mod compaction;
 mod expiry;
 mod linger;
 mod local;
+mod revocations;
 mod tls;
 
 pub use accounts::Accounts;
@@ -21,6 +22,7 @@ use crate::filters::{Caller, FilterChain};
 use crate::options::Options;
 use crate::pki::ServerKeys;
 use crate::registry::Registry;
+use crate::routing::{self, Hello};
 use crate::storage::expire::ExpiringKind;
 use apimachinery::auth::UserInfo;
 use apimachinery::builtin::admission::signers;
@@ -90,10 +92,19 @@ impl Server {
     /// # Errors
     /// If TLS cannot be set up.
     pub async fn serve(&self, listener: TcpListener, shutdown: Shutdown) -> Result<(), rustls::Error> {
-        let acceptor = TlsAcceptor::from(Arc::new(tls::config(Arc::clone(&self.keys))?));
+        let mut config = tls::config(Arc::clone(&self.keys))?;
+        let mut connections: JoinSet<()> = JoinSet::new();
+        if self.filters.forwarder.is_some() {
+            config.alpn_protocols.push(routing::ALPN.to_vec());
+            let (storage, shutdown) = (self.filters.storage().clone(), shutdown.clone());
+            let revision = storage.store().revision();
+            connections.spawn(async move {
+                shutdown.unless_triggered(revocations::follow(storage, revision)).await;
+            });
+        }
+        let acceptor = TlsAcceptor::from(Arc::new(config));
         let options = &self.filters.options;
         let slots = Connections::new(options.max_connections, options.max_unknown_connections);
-        let mut connections: JoinSet<()> = JoinSet::new();
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL.min(options.rbac_cache_idle));
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -192,7 +203,7 @@ impl Connection {
         let stream = tls::SlotStream::new(stream, Arc::clone(&slot));
         let options: &Options = &filters.options;
         let handshake = tokio::time::timeout(options.handshake_timeout, acceptor.accept(stream));
-        let tls = match shutdown.unless_triggered(handshake).await {
+        let mut tls = match shutdown.unless_triggered(handshake).await {
             Some(Ok(Ok(tls))) => tls,
             Some(Ok(Err(error))) => {
                 tracing::debug!(%address, error = error_chain(&error), "a TLS handshake failed");
@@ -202,7 +213,17 @@ impl Connection {
         };
         let certificate =
             tls.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(|c| c.clone().into_owned());
-        let peer = Arc::new(Peer::new(address.ip(), certificate, slot));
+        let peer = match filters.forwarder.as_ref().filter(|_| tls.get_ref().1.alpn_protocol() == Some(routing::ALPN)) {
+            None => Arc::new(Peer::new(address.ip(), certificate, slot)),
+            Some(forwarder) => {
+                let hello = Hello::accept(&mut tls, forwarder.router.secret());
+                let hello = tokio::time::timeout(options.handshake_timeout, hello).await;
+                match hello.map_err(std::io::Error::from).flatten().and_then(|hello| Peer::forwarded(hello, slot)) {
+                    Ok(peer) => Arc::new(peer),
+                    Err(error) => return tracing::debug!(%address, %error, "rejected a connection from a replica"),
+                }
+            }
+        };
         let builder = http_builder(options);
         let drain_limits =
             linger::DrainLimits { max_bytes: options.max_unwanted_bytes, timeout: options.request_timeout };

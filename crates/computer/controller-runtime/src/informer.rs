@@ -84,11 +84,15 @@ async fn wait_until_set(mut flag: watch::Receiver<bool>) {
     }
 }
 
+/// Decides from its logical cluster and its content whether an object is cached.
+type Filter = Arc<dyn Fn(&str, &dyn Any) -> bool + Send + Sync>;
+
 /// A shared informer factory, which creates one informer per kind on demand.
 pub struct Informers {
     client: Client,
     options: InformerOptions,
     registry: Mutex<Registry>,
+    filter: Option<Filter>,
 }
 
 #[derive(Default)]
@@ -107,7 +111,14 @@ impl Informers {
     /// Creates an empty factory. `client` may be for any logical cluster.
     #[must_use]
     pub fn new(client: &Client, options: InformerOptions) -> Self {
-        Self { client: client.cluster("*"), options, registry: Mutex::default() }
+        Self { client: client.cluster("*"), options, registry: Mutex::default(), filter: None }
+    }
+
+    /// Makes the informers ignore an object unless `filter` accepts its logical cluster and the object itself. The
+    /// result for an object must not change during its life.
+    #[must_use]
+    pub fn with_filter(self, filter: impl Fn(&str, &dyn Any) -> bool + Send + Sync + 'static) -> Self {
+        Self { filter: Some(Arc::new(filter)), ..self }
     }
 
     /// The informer of a kind. It is started by the next [`start`](Self::start).
@@ -128,6 +139,7 @@ impl Informers {
             decode: |raw_json| Ok(Arc::new(decode::<K>(raw_json)?)),
             objects: informer.store.objects().clone(),
             synced: sender,
+            filter: self.filter.clone(),
         });
         informer
     }
@@ -142,6 +154,7 @@ impl Informers {
                 let (reflector, shutdown) = (reflector.clone(), shutdown.clone());
                 async move {
                     shutdown.unless_triggered(reflector.run()).await;
+                    reflector.objects.remove_handlers();
                     Ok(())
                 }
             });

@@ -18,6 +18,7 @@ use crate::http_util::headers::{TOKEN_PROTOCOL_PREFIX, header_values};
 use crate::options::Options;
 use crate::pki::ServerKeys;
 use crate::request::GROUP_CONTROLLERS;
+use crate::routing::{ConnectionRoutes, Hello};
 use crate::storage::Reader;
 use apimachinery::auth::{GROUP_AUTHENTICATED, UserInfo};
 use apimachinery::definition::GroupResource;
@@ -54,6 +55,7 @@ pub(crate) struct Peer {
     slot: Option<Arc<ConnectionSlot>>,
     certificate: Option<CertificateDer<'static>>,
     verified: tokio::sync::Mutex<Option<(Instant, Option<Identity>)>>,
+    pub(crate) routes: ConnectionRoutes,
 }
 
 impl Peer {
@@ -62,7 +64,22 @@ impl Peer {
         certificate: Option<CertificateDer<'static>>,
         slot: Arc<ConnectionSlot>,
     ) -> Self {
-        Self { address: Some(address), slot: Some(slot), certificate, verified: tokio::sync::Mutex::default() }
+        Self { address: Some(address), slot: Some(slot), certificate, ..Self::default() }
+    }
+
+    /// The client on whose behalf another replica has connected.
+    pub(crate) fn forwarded(hello: Hello, slot: Arc<ConnectionSlot>) -> std::io::Result<Self> {
+        Ok(Self {
+            address: hello.address,
+            slot: Some(slot),
+            certificate: hello.decode_certificate()?,
+            routes: ConnectionRoutes { hops: hello.hops, owner: hello.owner, ..ConnectionRoutes::default() },
+            ..Self::default()
+        })
+    }
+
+    pub(crate) fn certificate(&self) -> Option<&CertificateDer<'static>> {
+        self.certificate.as_ref()
     }
 
     /// Counts the connection toward the limit of `identity`. Fails with 429 if that limit is reached.
@@ -107,6 +124,12 @@ impl Authenticator {
         headers: &HeaderMap,
         cluster: &str,
     ) -> Result<Option<Identity>, ApiError> {
+        if let Some(owner) = peer.routes.owner.clone() {
+            let user = UserInfo { name: owner.user, groups: owner.groups, ..UserInfo::default() };
+            let identity = Identity { user, cluster: owner.cluster };
+            peer.assign_to(&identity).await?;
+            return Ok(Some(identity));
+        }
         if let Some(identity) = self.authenticate_certificate(peer).await? {
             return Ok(Some(identity));
         }

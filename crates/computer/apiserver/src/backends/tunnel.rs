@@ -25,7 +25,7 @@ use serde_json::Value;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use tokio::sync::Notify;
 
 const NODE_USER_PREFIX: &str = "system:node:";
@@ -57,7 +57,7 @@ pub struct TunnelHub {
     /// Notified when a node connects.
     connected: Notify,
     next_id: AtomicU64,
-    stream_observer: OnceLock<StreamObserver>,
+    stream_observer: RwLock<Option<StreamObserver>>,
 }
 
 impl std::fmt::Debug for TunnelHub {
@@ -75,18 +75,18 @@ impl TunnelHub {
             tunnels: Mutex::default(),
             connected: Notify::new(),
             next_id: AtomicU64::new(0),
-            stream_observer: OnceLock::new(),
+            stream_observer: RwLock::default(),
         })
     }
 
     /// Calls `observer` with the cluster's name whenever a client starts an exec, attach, port-forward, proxy or
-    /// followed log stream to a Pod. The returned value is dropped when the stream ends. Only one observer can be set.
+    /// followed log stream to a Pod. The returned value is dropped when the stream ends. It replaces any earlier observer.
     pub fn observe_streams(&self, observer: impl Fn(&str) -> Box<dyn Send + Sync> + Send + Sync + 'static) {
-        self.stream_observer.get_or_init(|| Box::new(observer));
+        *self.stream_observer.write().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(observer));
     }
 
     pub(crate) fn begin_stream(&self, cluster: &str) -> Option<StreamGuard> {
-        self.stream_observer.get().map(|observer| observer(cluster))
+        self.stream_observer.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|observer| observer(cluster))
     }
 
     fn tunnels(&self) -> std::sync::MutexGuard<'_, HashMap<ClusterAndNode, Tunnel>> {

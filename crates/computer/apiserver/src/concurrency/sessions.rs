@@ -21,6 +21,8 @@ pub(crate) enum Revocation {
     Cluster(String),
     /// The sessions of the owner certificate with this serial number.
     Certificate(String),
+    /// Every session.
+    All,
 }
 
 /// All open sessions, keyed by their memory address. Clones share the same state.
@@ -66,6 +68,7 @@ impl Session {
             Revocation::Account(account) => api::account::account_of(&self.cluster) == Some(account),
             Revocation::Cluster(cluster) => self.cluster == *cluster,
             Revocation::Certificate(serial) => self.serial.as_ref() == Some(serial),
+            Revocation::All => true,
         }
     }
 

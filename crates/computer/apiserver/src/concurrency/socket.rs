@@ -36,6 +36,11 @@ impl ClosableStream {
 }
 
 impl CloseHandle {
+    /// Whether the stream still exists.
+    pub(crate) fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
     /// Fails all pending and future reads and writes.
     pub(crate) fn close(&self) {
         let Some(state) = self.0.upgrade() else { return };

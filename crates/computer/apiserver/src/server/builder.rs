@@ -19,10 +19,12 @@ use crate::endpoints::token_request::TokenRequests;
 use crate::endpoints::{Endpoints, proxy};
 use crate::filters::FilterChain;
 use crate::filters::audit::Auditor;
+use crate::filters::forwarding::Forwarder;
 use crate::options::Options;
 use crate::pki::{self, ServerKeys};
 use crate::registry::{self, Registry};
 use crate::request::ROOT_CLUSTER;
+use crate::routing::Router;
 use crate::storage::LogicalClusterKind;
 use apimachinery::definition::{GroupResource, ResourceDefinition};
 use runtime::Shutdown;
@@ -59,6 +61,7 @@ pub struct ServerBuilder {
     options: Options,
     issuers: Issuers,
     auditor: Option<Auditor>,
+    router: Option<Arc<dyn Router>>,
     handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
     tunnel: Option<Arc<dyn ConnectHandler>>,
     node_requests: Option<Arc<dyn NodeRequestHandler>>,
@@ -112,6 +115,7 @@ impl ServerBuilder {
             options,
             issuers,
             auditor,
+            router: None,
             handlers: HashMap::new(),
             tunnel: None,
             node_requests: None,
@@ -153,11 +157,19 @@ impl ServerBuilder {
         self
     }
 
+    /// Makes the server one of several replicas on its store. With `None`, it serves every cluster itself.
+    #[must_use]
+    pub fn router(mut self, router: Option<Arc<dyn Router>>) -> Self {
+        self.router = router;
+        self
+    }
+
     /// Builds the server.
     #[must_use]
     pub fn build(self) -> Server {
         let administration = self.administration();
-        let Self { registry, keys, definitions, options, issuers, auditor, handlers, tunnel, node_requests } = self;
+        let Self { registry, keys, definitions, options, issuers, auditor, handlers, tunnel, node_requests, router } =
+            self;
         let mut handled_subresources: HashSet<_> = handlers.keys().cloned().collect();
         // The `proxy` subresources work only if the registry has access to the node tunnels.
         if registry.options().nodes.is_some() {
@@ -170,6 +182,9 @@ impl ServerBuilder {
         let authenticator = Arc::new(Authenticator::new(reader.clone(), Arc::clone(&keys), issuers, &options));
         let authorizer = Arc::new(Authorizer::new(reader.clone(), &options));
         let stopping = Shutdown::new();
+        if let Some(router) = &router {
+            registry.storage().set_router(Arc::clone(router));
+        }
         let endpoints = Endpoints {
             keys: Arc::clone(&keys),
             authenticator: Arc::clone(&authenticator),
@@ -191,6 +206,7 @@ impl ServerBuilder {
             authenticator,
             authorizer,
             auditor,
+            forwarder: router.map(|router| Forwarder::new(router, Arc::clone(&keys), stopping.clone())),
             request_limiter: ConcurrencyLimiter::with_throttling(
                 options.max_requests_in_flight,
                 options.max_requests_waiting,

@@ -10,12 +10,13 @@ use super::custom_kinds::is_custom;
 use super::objects::CommitResult;
 use super::tenancy::Key;
 use super::{LogicalClusterRecord, Storage, keys, store_error};
+use crate::routing::Router;
 use api::account::account_of;
 use apimachinery::quantity::{Format, Quantity};
 use apimachinery::status::ApiError;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use store::{Entry, KeyRange, Op, RangeOptions, Revision, Txn};
 use tokio::sync::OnceCell;
@@ -23,6 +24,8 @@ use tokio::time::Instant;
 
 /// How long the meter of an inactive account stays in memory.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a replica uses its count for an account whose writes go to another replica.
+const REMOTE_METER_TTL: Duration = Duration::from_secs(10);
 /// The number of entries per read during a scan. It is small, because each entry can have several megabytes.
 const SCAN_PAGE_ENTRIES: usize = 64;
 /// The reserve is a quarter of the limit, but at least this size.
@@ -53,22 +56,44 @@ impl Allowance {
 
 type SharedMeter = Arc<OnceCell<Meter>>;
 
-/// The meters of the active accounts, with the time of their last use.
+/// The meters of the active accounts, with the time of their last use. The router is set if the server has replicas.
 #[derive(Default)]
-pub(super) struct Meters(Mutex<BTreeMap<String, (SharedMeter, Instant)>>);
+pub(super) struct Meters(Mutex<BTreeMap<String, (SharedMeter, Instant, Validity)>>, OnceLock<Arc<dyn Router>>);
+
+/// A meter is exact only while all of the account's writes pass through this process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Validity {
+    Always,
+    /// While this replica owns the account through the route with this ID.
+    Route(u64),
+    Until(Instant),
+}
 
 impl Meters {
     /// Returns an account's meter, which is not evicted while the caller holds it. Otherwise, a second scan could start
     /// during the caller's write and miss that write.
     fn acquire(&self, account: &str) -> SharedMeter {
         let (mut meters, now) = (lock(&self.0), Instant::now());
-        let (meter, last_used) = meters.entry(account.to_owned()).or_insert_with(|| (Arc::default(), now));
+        let current = match self.1.get().map(|router| router.route(account)) {
+            None => Validity::Always,
+            Some(Some(route)) if route.remote.is_none() => Validity::Route(route.id),
+            Some(_) => Validity::Until(now + REMOTE_METER_TTL),
+        };
+        let (meter, last_used, validity) =
+            meters.entry(account.to_owned()).or_insert_with(|| (Arc::default(), now, current));
+        let is_valid = match (*validity, current) {
+            (Validity::Until(expiry), Validity::Until(_)) => now < expiry,
+            (earlier, current) => earlier == current,
+        };
+        if !is_valid {
+            (*meter, *validity) = (Arc::default(), current);
+        }
         *last_used = now;
         Arc::clone(meter)
     }
 
     pub(super) fn sweep(&self) {
-        lock(&self.0).retain(|_, (meter, used)| Arc::strong_count(meter) > 1 || used.elapsed() < IDLE_TIMEOUT);
+        lock(&self.0).retain(|_, (meter, used, _)| Arc::strong_count(meter) > 1 || used.elapsed() < IDLE_TIMEOUT);
     }
 }
 
@@ -99,6 +124,11 @@ impl Meter {
 }
 
 impl Storage {
+    /// Makes the meters follow the ownership of their accounts.
+    pub(crate) fn set_router(&self, router: Arc<dyn Router>) {
+        self.0.meters.1.get_or_init(|| router);
+    }
+
     /// The size of the objects in an account's clusters.
     pub(crate) async fn stored_bytes(&self, account: &str) -> Result<u64, ApiError> {
         let shared = self.0.meters.acquire(account);

@@ -99,6 +99,11 @@ impl Objects {
         handlers.push(handler);
     }
 
+    /// Handlers often refer to caches, including this one, and would otherwise keep them in memory after shutdown.
+    pub(super) fn remove_handlers(&self) {
+        self.handlers().clear();
+    }
+
     pub(super) fn get(&self, key: &ObjectKey) -> Option<Object> {
         self.read().objects.get(key).cloned()
     }

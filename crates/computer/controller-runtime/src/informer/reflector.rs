@@ -31,6 +31,7 @@ pub(super) struct Reflector {
     pub(super) objects: Arc<Objects>,
     /// Set when the initial list has completed.
     pub(super) synced: watch::Sender<bool>,
+    pub(super) filter: Option<super::Filter>,
 }
 
 impl Reflector {
@@ -187,6 +188,7 @@ impl Reflector {
             metadata.annotations = None;
         }
         match cluster {
+            Some(cluster) if self.filter.as_ref().is_some_and(|filter| !filter(&cluster, &*object)) => None,
             Some(cluster) => Some((cluster.into(), object)),
             None => {
                 tracing::error!(resource = self.kind.qualified(), "skipping an object without a cluster annotation");
