@@ -48,6 +48,11 @@ impl Paths {
         Ok(self.state()?.join("gateway-url"))
     }
 
+    /// The file in which a server with an external store lists its replicas.
+    pub(crate) fn replicas(&self) -> Result<PathBuf> {
+        Ok(self.state()?.join("replicas.json"))
+    }
+
     /// The administrator's kubeconfig.
     pub(crate) fn admin_kubeconfig(&self) -> Result<PathBuf> {
         Ok(self.state()?.join("admin.kubeconfig"))

@@ -1,16 +1,70 @@
-//! `status`: reports whether the server is running, and counts its clusters and VMs.
+//! `status`: reports whether the server is running, counts its clusters and VMs, and lists its replicas.
 
 use crate::kubeconfig;
-use crate::output::Format;
+use crate::output::{self, Format};
 use crate::paths::Paths;
 use anyhow::{Context, Result};
 use api::{Cluster, NodeClaim};
 use controller_runtime::ListOptions;
+use replicas::{Phase, Shard, Shards, Table};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::process::ExitCode;
 
 /// Exit code for a stopped server. It matches `systemctl status`.
 const EXIT_NOT_RUNNING: u8 = 3;
+
+/// One of the servers on an external store.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReplicaStatus {
+    name: String,
+    address: String,
+    phase: Phase,
+    /// Whether it is the server of this state directory.
+    local: bool,
+    /// Whether it runs the gateway and the other tasks that exist once per store.
+    leader: bool,
+    /// The groups of clusters that it owns.
+    shards: Shards,
+    /// The number of clusters in those shards. The command computes it.
+    clusters: usize,
+}
+
+/// Describes the replicas. `serve` writes the result to a file for this command.
+pub(crate) fn replicas_in(table: &Table, local_name: &str) -> Vec<ReplicaStatus> {
+    let describe = |(name, member): (&String, &replicas::Member)| ReplicaStatus {
+        name: name.clone(),
+        address: member.address.clone(),
+        phase: member.phase,
+        local: name == local_name,
+        leader: member.shards.contains(Shard::ROOT),
+        shards: member.shards,
+        clusters: 0,
+    };
+    table.members.iter().map(describe).collect()
+}
+
+/// Returns an empty list for a server with the embedded store.
+fn read_replicas(paths: &Paths) -> Result<Vec<ReplicaStatus>> {
+    let path = paths.replicas()?;
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        json => serde_json::from_slice(&json?).with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+fn format_replicas(replicas: &[ReplicaStatus]) -> String {
+    let row = |replica: &ReplicaStatus| {
+        let roles = [(replica.leader, "leader"), (replica.local, "local")];
+        let roles: Vec<_> = roles.into_iter().filter_map(|(applies, role)| applies.then_some(role)).collect();
+        let counts = [replica.shards.len(), replica.clusters].map(|count| count.to_string());
+        let names = [replica.name.clone(), replica.address.clone(), format!("{:?}", replica.phase)];
+        names.into_iter().chain(counts).chain([roles.join(",")]).collect()
+    };
+    let rows: Vec<_> = replicas.iter().map(row).collect();
+    let headings = ["REPLICA", "ADDRESS", "PHASE", "SHARDS", "CLUSTERS", "ROLES"];
+    if rows.is_empty() { String::new() } else { format!("\n\n{}", output::table(&headings, &rows)) }
+}
 
 /// Runs the command.
 pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
@@ -36,22 +90,32 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
         return Ok(ExitCode::from(EXIT_NOT_RUNNING));
     }
     let (mut cluster_count, mut machine_count, all) = (0, 0, ListOptions::default());
+    let mut replicas = read_replicas(paths)?;
     // The operator and each account have a separate API (workspace) for their Clusters.
     for workspace in super::account::workspace_clients(&client).await.context("cannot list accounts")? {
-        cluster_count += workspace.list::<Cluster>("", &all).await.context("cannot list clusters")?.len();
+        let clusters = workspace.list::<Cluster>("", &all).await.context("cannot list clusters")?;
+        cluster_count += clusters.len();
+        for replica in &mut replicas {
+            let names = clusters.iter().filter_map(|cluster| cluster.status.logical_cluster.as_deref());
+            replica.clusters += names.filter(|name| replica.shards.contains(Shard::of(name))).count();
+        }
         // Each NodeClaim represents one VM.
         machine_count += workspace.list::<NodeClaim>("", &all).await.context("cannot list NodeClaims")?.len();
     }
-    let status_json = json!({
+    let mut status_json = json!({
         "running": true, "state": state_dir, "address": address,
         "clusters": cluster_count, "machines": machine_count,
     });
+    if !replicas.is_empty() {
+        status_json["replicas"] = json!(replicas);
+    }
     output.print(&status_json, || {
         format!(
-            "running at {address}\nstate:     {}\nclusters:  {}\nmachines:  {}",
+            "running at {address}\nstate:     {}\nclusters:  {}\nmachines:  {}{}",
             state_dir.display(),
             cluster_count,
-            machine_count
+            machine_count,
+            format_replicas(&replicas)
         )
     })?;
     Ok(ExitCode::SUCCESS)

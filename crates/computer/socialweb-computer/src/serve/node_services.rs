@@ -11,26 +11,28 @@ use bytes::Bytes;
 use clusters::MachineIndex;
 use compute_api::{CallingNode, NodeService};
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 /// Maps the last segment of a request path to the service that handles it.
 pub(super) type NodeServices = BTreeMap<&'static str, Arc<dyn NodeService>>;
 
 /// Finds the calling node's VM and passes the request to a service. The services are clients of the API server, so they
-/// are set after the server is built.
+/// are set after the server is built, and again whenever the controllers restart.
 #[derive(Default)]
-pub(super) struct NodeServiceRouter(OnceLock<(MachineIndex, NodeServices)>);
+pub(super) struct NodeServiceRouter(RwLock<Option<Arc<(MachineIndex, NodeServices)>>>);
 
 impl NodeServiceRouter {
     pub(super) fn set(&self, machine_index: MachineIndex, services: NodeServices) {
-        self.0.get_or_init(|| (machine_index, services));
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new((machine_index, services)));
     }
 }
 
 #[async_trait]
 impl NodeRequestHandler for NodeServiceRouter {
     async fn handle(&self, cluster: &str, node: &str, service: &str, body: Bytes) -> Result<Bytes, ApiError> {
-        let (machine_index, services) = self.0.get().ok_or_else(|| ApiError::unavailable("the server is starting"))?;
+        let current = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let (machine_index, services) =
+            current.as_deref().ok_or_else(|| ApiError::unavailable("the server is starting"))?;
         let service = services.get(service).ok_or_else(ApiError::no_such_path)?;
         let machine = machine_index
             .get(cluster, node)

@@ -5,6 +5,9 @@
 //!
 //! Nodes are QEMU VMs on this host, or rented from other hosts. Each node keeps a *tunnel* open to the API server for
 //! logs, exec and port forwarding. The optional *gateway* is the public API and web console for users.
+//!
+//! With an external store, several *replicas* divide the clusters into *shards*. [`start`] runs once per process, and
+//! [`start_controllers`] runs again whenever the replica's shards change.
 
 use super::accounts::UsageReader;
 use super::cluster_files::ClusterFileCleanup;
@@ -12,6 +15,7 @@ use super::credential::{AdminKubeconfigIssuer, KubeconfigHandler};
 use super::gateway::BoundGateway;
 use super::node_services::{NodeServiceRouter, NodeServices};
 use super::renting::{self, RentedDisks};
+use super::replication::Replication;
 use super::retained_logs::ArchiveReader;
 use super::volume_flush::TunnelFlusher;
 use crate::arguments::{AuditOptions, ServeOptions};
@@ -26,10 +30,11 @@ use compute_api::NodeProvider;
 use controller_runtime::{Client, InformerOptions, Informers, LogicalClusters};
 use microvm::{HostOptions, HostProvider};
 use remote_disks::RemoteDisks;
+use replicas::{Machines, Shard, Shards};
 use requester::ProviderRouter;
 use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
@@ -50,30 +55,50 @@ pub(super) struct ControlPlane {
     pub(super) admin_issuer: AdminKubeconfigIssuer,
 }
 
+/// The parts of the control plane that outlast a restart of the controllers.
+#[derive(Clone)]
+pub(super) struct Components {
+    pub(super) options: Arc<ServeOptions>,
+    /// The address that the API server listens on.
+    pub(super) address: SocketAddr,
+    state_dir: PathBuf,
+    store: Arc<dyn Store>,
+    server: apiserver::Server,
+    client: Client,
+    logical_clusters: Arc<dyn LogicalClusters>,
+    router: Arc<NodeServiceRouter>,
+    tunnel_hub: Arc<TunnelHub>,
+    logs: LogArchive,
+    image_store: images::Store,
+    disks: RemoteDisks,
+    machines: Machines<HostProvider>,
+    agent: PathBuf,
+}
+
 /// Starts the API server, the controllers, the VM provider and the gateway.
 pub(super) async fn start(
     store: Arc<dyn Store>,
+    replication: Option<&Replication>,
     listener: TcpListener,
-    mut gateway: Option<BoundGateway>,
+    gateway: Option<BoundGateway>,
     mut vm_options: HostOptions,
     options: &ServeOptions,
     shutdown: Shutdown,
 ) -> Result<ControlPlane> {
+    let store = replication.map_or(store, |replication| replication.replica.store());
     let state_dir = vm_options.state_dir.clone();
     // This locks the files that rented nodes have attached, so it must precede the cleanup of the image store.
     let disks = RemoteDisks::open(&state_dir).await.context("cannot open the disks of rented nodes")?;
     let image_store = super::images::prepare_store(&state_dir, options).await?;
     let address = listener.local_addr()?;
-    let (url, node_url) = (local_url(address), format!("https://{}", address_from_guest(address)));
     let router = Arc::new(NodeServiceRouter::default());
     let logs = LogArchive::new(&vm_options.state_dir);
     let tunnel_hub = TunnelHub::new(StreamOptions::default());
     let server =
         build_server(store.clone(), &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone())
-            .await?;
-    let mut volume_options = volumes::Options::new(state_dir.clone());
-    volume_options.max_cluster_bytes = u64::from(options.max_cluster_storage) << 20;
-    volume_options.account_limits = options.account_limits.limits();
+            .await?
+            .router(replication.map(|replication| Arc::new(replication.clone()) as _))
+            .build();
     let logical_clusters: Arc<dyn LogicalClusters> =
         Arc::new(ClusterFileCleanup { inner: Arc::new(server.administration()), state_dir: state_dir.clone() });
 
@@ -86,15 +111,6 @@ pub(super) async fn start(
             if let Some(listener) = listener {
                 task_server.serve(listener, task_shutdown).await?;
             }
-            Ok(())
-        }
-    });
-
-    let (task_server, task_shutdown) = (server.clone(), shutdown.clone());
-    tasks.spawn("event expiry", TaskPolicy::Restart(BackoffOptions::default()), move || {
-        let (task_server, task_shutdown) = (task_server.clone(), task_shutdown.clone());
-        async move {
-            task_server.expire_events(&task_shutdown).await;
             Ok(())
         }
     });
@@ -128,18 +144,91 @@ pub(super) async fn start(
 
     // This client spans all logical clusters.
     let client = Client::wildcard(Arc::new(server.local(controller_user())));
-    let endpoint = super::link::start(options, store.clone(), address, &client, &mut tasks).await?;
-    let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
+    let machines = match replication {
+        Some(replication) => replication.share_machines(host, &client, &mut tasks).await?,
+        None => Machines::unshared(host),
+    };
+    let admin_issuer = AdminKubeconfigIssuer { logical_clusters: logical_clusters.clone(), url: local_url(address) };
+    let components = Components {
+        options: Arc::new(options.clone()),
+        address,
+        state_dir,
+        store,
+        server,
+        client,
+        logical_clusters,
+        router,
+        tunnel_hub,
+        logs,
+        image_store,
+        disks,
+        machines,
+        agent,
+    };
+    match replication {
+        Some(replication) => replication.supervise(components, gateway, &mut tasks).await?,
+        None => start_controllers(&components, Shards::ALL, gateway, &mut tasks).await?,
+    }
+    Ok(ControlPlane { tasks, admin_issuer })
+}
+
+/// Starts the controllers for the clusters in `shards`. If these include the shard of `root`, it also starts the tasks
+/// that run once per store.
+pub(super) async fn start_controllers(
+    components: &Components,
+    shards: Shards,
+    mut gateway: Option<BoundGateway>,
+    tasks: &mut TaskSet,
+) -> Result<()> {
+    let Components {
+        options: _,
+        address,
+        state_dir,
+        store,
+        server,
+        client,
+        logical_clusters,
+        router,
+        tunnel_hub,
+        logs,
+        image_store,
+        disks,
+        machines,
+        agent,
+    } = components.clone();
+    let options = &*components.options;
+    let advertised = advertised_address(address, options);
+    let (url, node_url) = (local_url(advertised), format!("https://{}", address_from_guest(advertised)));
+    let mut volume_options = volumes::Options::new(state_dir.clone());
+    volume_options.max_cluster_bytes = u64::from(options.max_cluster_storage) << 20;
+    volume_options.account_limits = options.account_limits.limits();
+    let mut endpoint = None;
+    if shards.contains(Shard::ROOT) {
+        let (task_server, task_shutdown) = (server.clone(), tasks.shutdown().clone());
+        tasks.spawn("event expiry", TaskPolicy::Restart(BackoffOptions::default()), move || {
+            let (task_server, task_shutdown) = (task_server.clone(), task_shutdown.clone());
+            async move {
+                task_server.expire_events(&task_shutdown).await;
+                Ok(())
+            }
+        });
+        endpoint = super::link::start(options, store.clone(), address, &client, tasks).await?;
+    }
+    let mut informers = Informers::new(&client, InformerOptions::default());
+    if shards != Shards::ALL {
+        informers = informers.with_filter(move |cluster, object| shards.contains(Shard::of_object(cluster, object)));
+    }
+    let informers = Arc::new(informers);
     let mut market = None;
     if let (true, Some(endpoint), Some(gateway)) = (options.renting.is_enabled(), &endpoint, &mut gateway) {
         let vault = Arc::new(vault::Embedded::new(store.clone()));
         let dependencies =
             renting::Dependencies { client: &client, informers: &informers, vault, endpoint, disks: &disks, agent };
-        market = Some(renting::start(dependencies, &options.renting, &mut gateway.options, &mut tasks).await?);
+        market = Some(renting::start(dependencies, &options.renting, &mut gateway.options, tasks).await?);
     }
     let provider = Arc::new(ProviderRouter {
         client: client.clone(),
-        local: host,
+        local: Arc::new(machines),
         market,
         remote_disks: Arc::new(RentedDisks(disks)),
         default_source: options.renting.default_node_provider,
@@ -148,19 +237,18 @@ pub(super) async fn start(
         tracing::warn!(error = runtime::error_chain(&*error), "cannot release unused rented VMs");
     }
     let controller_options = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
-    controllers::run(&client, &informers, controller_options, &mut tasks);
+    controllers::run(&client, &informers, controller_options, tasks);
     let mut services = NodeServices::new();
     services.insert(
         node_api::volume::SERVICE,
-        volumes::start(&client, &informers, provider.clone(), volume_options, &mut tasks),
+        volumes::start(&client, &informers, provider.clone(), volume_options, tasks),
     );
     services.insert(
         oci::protocol::SERVICE,
         super::images::create_service(image_store, &state_dir, provider.clone(), options),
     );
     router.set(MachineIndex::new(&informers.of()), services);
-    let defaults =
-        super::ingress::start(options, &state_dir, tunnel_hub.clone(), &client, &informers, &mut tasks).await?;
+    let defaults = super::ingress::start(options, &state_dir, tunnel_hub.clone(), &client, &informers, tasks).await?;
     Clusters {
         client,
         informers: informers.clone(),
@@ -182,12 +270,12 @@ pub(super) async fn start(
             ..defaults
         },
     }
-    .spawn(&mut tasks);
-    informers.start(&mut tasks);
+    .spawn(tasks);
+    informers.start(tasks);
     if let Some(gateway) = gateway {
-        gateway.start(&server, store, &mut tasks).await?;
+        gateway.start(&server, store, tasks).await?;
     }
-    Ok(ControlPlane { tasks, admin_issuer: AdminKubeconfigIssuer { logical_clusters, url } })
+    Ok(())
 }
 
 /// Periodically returns free heap pages, such as those of deleted clusters, to the kernel.
@@ -206,7 +294,7 @@ async fn build_server(
     router: Arc<NodeServiceRouter>,
     logs: LogArchive,
     tunnel_hub: Arc<TunnelHub>,
-) -> Result<apiserver::Server> {
+) -> Result<ServerBuilder> {
     let mut server_options = apiserver::Options {
         shutdown_grace: SHUTDOWN_GRACE,
         event_lifetime: Duration::from_secs(options.event_ttl.into()),
@@ -218,6 +306,10 @@ async fn build_server(
     server_options.serving_addresses.push(KUBERNETES_SERVICE_IP.into());
     if !address.ip().is_unspecified() {
         server_options.serving_addresses.push(address.ip());
+    }
+    let advertised = advertised_address(address, options);
+    if advertised != address {
+        server_options.serving_addresses.push(advertised.ip());
     }
     for name in &options.names {
         match name.parse::<IpAddr>() {
@@ -242,7 +334,7 @@ async fn build_server(
             root_ca_pem: ca_pem.to_owned(),
             kubernetes_ip: KUBERNETES_SERVICE_IP,
             dns_ip: DNS_SERVICE_IP,
-            api_server: address_from_guest(address),
+            api_server: address_from_guest(advertised),
             service_network,
         });
         objects.extend((!options.ingress.ingress_listen.is_empty()).then(ingress::default_class));
@@ -260,15 +352,14 @@ async fn build_server(
         .connect(
             clusters,
             api::KUBECONFIG,
-            Arc::new(KubeconfigHandler { logical_clusters: administration, url: local_url(address) }),
+            Arc::new(KubeconfigHandler { logical_clusters: administration, url: local_url(advertised) }),
         )
         .connect(pods(), "log", streams::log_with_retained(&tunnel_hub, Arc::new(ArchiveReader(logs))))
         .connect(pods(), "exec", streams::exec(&tunnel_hub))
         .connect(pods(), "attach", streams::attach(&tunnel_hub))
         .connect(pods(), "portforward", streams::port_forward(&tunnel_hub))
         .node_tunnel(Arc::new(tunnel_hub))
-        .node_requests(router)
-        .build())
+        .node_requests(router))
 }
 
 fn audit_options(options: &AuditOptions) -> Option<audit::Options> {
@@ -295,6 +386,11 @@ pub(super) fn controller_user() -> UserInfo {
         groups: vec![GROUP_MASTERS.to_owned(), apiserver::GROUP_CONTROLLERS.to_owned()],
         ..UserInfo::default()
     }
+}
+
+/// The address for nodes, Pods and kubeconfigs: that of the load balancer, if there is one.
+pub(super) fn advertised_address(listen_address: SocketAddr, options: &ServeOptions) -> SocketAddr {
+    options.replicas.control_plane_endpoint.unwrap_or(listen_address)
 }
 
 /// Returns the server's URL for clients on this host.

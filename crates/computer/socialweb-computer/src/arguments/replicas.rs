@@ -1,0 +1,37 @@
+//! Flags for running several *replicas* of `serve` on one external store.
+
+use super::units;
+use clap::Args;
+use std::net::SocketAddr;
+
+/// A shorter lease would expire during a leader election of the store.
+const MIN_LEASE_SECONDS: u32 = 2;
+const MAX_LEASE_SECONDS: u32 = 300;
+
+#[derive(Args, Clone)]
+pub(crate) struct ReplicaFlags {
+    /// Address at which other replicas on the same --store reach this one [default: that of --listen]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    pub(crate) replica_address: Option<String>,
+    /// How long a replica keeps its clusters after its last heartbeat
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_lease)]
+    pub(crate) replica_lease: u32,
+    /// Address of a TCP load balancer in front of all replicas, for nodes, Pods and new kubeconfigs
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub(crate) control_plane_endpoint: Option<SocketAddr>,
+}
+
+fn parse_address(text: &str) -> Result<String, String> {
+    match text.parse::<http::uri::Authority>() {
+        Ok(address) if address.port().is_some() && !address.host().is_empty() && !text.contains('@') => {
+            Ok(text.to_owned())
+        }
+        _ => Err("expected a host and a port, such as 10.0.0.1:6443".to_owned()),
+    }
+}
+
+fn parse_lease(text: &str) -> Result<u32, String> {
+    Some(units::seconds(text)?)
+        .filter(|seconds| (MIN_LEASE_SECONDS..=MAX_LEASE_SECONDS).contains(seconds))
+        .ok_or_else(|| format!("expected between {MIN_LEASE_SECONDS} and {MAX_LEASE_SECONDS} seconds"))
+}
