@@ -1,0 +1,182 @@
+//! Starts replicas that share a store, an encryption key and a directory of volumes, behind a load balancer.
+
+use super::proxy::{Partition, Proxy};
+use anyhow::{Context, Result};
+use controller_runtime::{Client, HttpOptions, HttpTransport};
+use e2e::gateway::{block_on, string};
+use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use replicas::{Shard, Shards};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use std::fs;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// A client gives up on a replica after this time, because the replica may be frozen.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Fleet {
+    pub(super) replicas: Vec<Replica>,
+    pub(super) balancer: Proxy,
+    /// The flags of the last replica.
+    pub(super) flags: Vec<String>,
+    _shared_directory: TempDir,
+}
+
+pub(super) struct Replica {
+    pub(super) env: TestEnv,
+    pub(super) address: SocketAddr,
+    /// Separates the replica from the store.
+    pub(super) partition: Arc<Partition>,
+    _store_proxies: Vec<Proxy>,
+}
+
+/// A cluster.
+pub(super) struct Tenant {
+    shard: Shard,
+    /// Connects through the load balancer.
+    pub(super) kubectl: Kubectl,
+    /// One client per replica, with the same certificate.
+    pub(super) clients: Vec<Client>,
+}
+
+impl Fleet {
+    /// `store_url` receives the addresses of one replica's proxies for the `store_members`.
+    pub(super) fn start(
+        count: usize,
+        store_members: &[SocketAddr],
+        store_url: impl Fn(&[SocketAddr]) -> String,
+        extra_flags: &[&str],
+    ) -> Result<Self> {
+        let (shared, balancer) = (tempfile::tempdir()?, Proxy::start(Vec::new(), Arc::default())?);
+        let (key_file, volumes) = (shared.path().join("key").display().to_string(), shared.path().join("clusters"));
+        fs::create_dir(&volumes)?;
+        let (mut replicas, mut flags) = (Vec::new(), Vec::new());
+        for index in 0..count {
+            let partition = Arc::<Partition>::default();
+            let proxies = store_members.iter().map(|member| Proxy::start(vec![*member], partition.clone()));
+            let proxies = proxies.collect::<Result<Vec<_>>>()?;
+            flags = vec![
+                format!("--store={}", store_url(&proxies.iter().map(|proxy| proxy.address).collect::<Vec<_>>())),
+                format!("--encryption-key-file={key_file}"),
+                format!("--control-plane-endpoint={}", balancer.address),
+                "--no-prepare".to_owned(),
+            ];
+            flags.extend(extra_flags.iter().map(|flag| (*flag).to_owned()));
+            let arguments: Vec<&str> = flags.iter().map(String::as_str).collect();
+            let env = TestEnv::without_server(Artifacts::from_environment()?, &arguments)?;
+            if index == 0 {
+                env.run(&["key", "generate", &key_file])?;
+            }
+            let state = env.directory().join("state");
+            std::os::unix::fs::symlink(&volumes, state.join("clusters"))?;
+            env.start()?;
+            let address = fs::read_to_string(state.join("address"))?.trim().trim_start_matches("https://").parse()?;
+            replicas.push(Replica { env, address, partition, _store_proxies: proxies });
+        }
+        balancer.set_backends(replicas.iter().map(|replica| replica.address).collect());
+        Ok(Self { replicas, balancer, flags, _shared_directory: shared })
+    }
+
+    /// The index of a replica other than `index`.
+    pub(super) fn other(&self, index: usize) -> usize {
+        (index + 1) % self.replicas.len()
+    }
+
+    /// Waits until all replicas report the same owners, and each owns its share of the shards.
+    pub(super) fn wait_until_balanced(&self) -> Result<()> {
+        let share = usize::from(Shard::COUNT) / self.replicas.len();
+        until("an even distribution of shards", WAIT_TIMEOUT, || {
+            let view = |replica: &Replica| replica.status().iter().map(shards_in).collect::<Vec<_>>();
+            let views: Vec<_> = self.replicas.iter().map(view).collect();
+            let is_even = views[0].iter().all(|shards| (share..=share + 1).contains(&shards.len()));
+            Ok(is_even && views.iter().all(|view| view.len() == views.len() && *view == views[0]))
+        })
+    }
+
+    /// Waits until exactly one replica reports that it owns the cluster, and returns its index.
+    pub(super) fn owner(&self, tenant: &Tenant) -> Result<usize> {
+        let mut owners = Vec::new();
+        until("an owner", WAIT_TIMEOUT, || {
+            owners = (0..self.replicas.len()).filter(|index| self.replicas[*index].owns(tenant)).collect();
+            Ok(owners.len() == 1)
+        })?;
+        Ok(owners[0])
+    }
+
+    pub(super) fn create_cluster(&self, name: &str, flags: &[&str]) -> Result<Tenant> {
+        self.wait_until_balanced()?;
+        let kubectl = self.replicas[0].env.cluster(name, flags)?;
+        let config: Value = serde_json::from_str(&kubectl.output(&["config", "view", "--raw", "-o", "json"])?)?;
+        let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
+        let decode = |value| anyhow::Ok(String::from_utf8(data_encoding::BASE64.decode(string(value)?.as_bytes())?)?);
+        let server = string(&cluster["server"])?;
+        let (_, logical_name) = server.split_once("/clusters/").context("the URL names no cluster")?;
+        let client = |replica: &Replica| {
+            let ca = decode(&cluster["certificate-authority-data"])?;
+            let mut options = HttpOptions::new(format!("https://{}", replica.address), ca);
+            options.client_certificate =
+                Some((decode(&user["client-certificate-data"])?, decode(&user["client-key-data"])?));
+            Ok(Client::new(Arc::new(HttpTransport::new(options)?), logical_name))
+        };
+        let clients = self.replicas.iter().map(client).collect::<Result<_>>()?;
+        Ok(Tenant { shard: Shard::of(logical_name), kubectl, clients })
+    }
+
+    pub(super) fn teardown(self) -> Result<()> {
+        self.replicas.into_iter().try_for_each(|replica| replica.env.teardown())
+    }
+}
+
+impl Replica {
+    /// The replicas that the `status` command lists, or none if it fails.
+    fn status(&self) -> Vec<Value> {
+        let status = self.env.run(&["status", "-o", "json"]).unwrap_or_default();
+        let status: Value = serde_json::from_str(&status).unwrap_or_default();
+        status["replicas"].as_array().cloned().unwrap_or_default()
+    }
+
+    /// The shards that this replica reports as its own.
+    pub(super) fn shards(&self) -> Shards {
+        self.status().iter().find(|replica| replica["local"] == true).map(shards_in).unwrap_or_default()
+    }
+
+    pub(super) fn owns(&self, tenant: &Tenant) -> bool {
+        self.shards().contains(tenant.shard)
+    }
+
+    /// Whether `/readyz` fails because the replica has no lease.
+    pub(super) fn reports_lost_store(&self) -> bool {
+        self.env.run(&["status"]).is_err_and(|error| error.to_string().contains("cannot reach the store"))
+    }
+
+    pub(super) fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill_process(Pid::from_raw(self.env.pid()?.try_into()?).context("the PID is zero")?, signal)?)
+    }
+}
+
+fn shards_in(status: &Value) -> Shards {
+    serde_json::from_value(status["shards"].clone()).unwrap_or_default()
+}
+
+impl Tenant {
+    /// Returns whether a replica acknowledges the creation of `object` in time.
+    pub(super) fn try_create(&self, replica: usize, path: &str, object: &Value) -> bool {
+        block_on(with_timeout(self.clients[replica].post_json(path, object))).is_some()
+    }
+
+    pub(super) fn try_get(&self, replica: usize, path: &str) -> Option<Value> {
+        block_on(with_timeout(self.clients[replica].get_json(path)))
+    }
+
+    /// Returns the flag that sends a kubectl command to one replica.
+    pub(super) fn server_flag(&self, replica: &Replica) -> String {
+        format!("--server=https://{}/clusters/{}", replica.address, self.clients[0].cluster_name())
+    }
+}
+
+pub(super) async fn with_timeout<E>(request: impl Future<Output = Result<Value, E>>) -> Option<Value> {
+    tokio::time::timeout(REQUEST_TIMEOUT, request).await.ok()?.ok()
+}
