@@ -19,6 +19,7 @@ mod reference;
 pub(crate) mod relay;
 pub(crate) mod remote;
 pub(crate) mod renting;
+mod replicas;
 pub(crate) mod run;
 pub(crate) mod store;
 pub(crate) mod trust;
@@ -180,6 +181,8 @@ pub(crate) struct ServeOptions {
     pub(crate) encryption: encryption::EncryptionFlags,
     #[command(flatten)]
     pub(crate) link: link::LinkArguments,
+    #[command(flatten)]
+    pub(crate) replicas: replicas::ReplicaFlags,
     /// Log format: human or json
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     pub(crate) log_format: String,

@@ -14,6 +14,7 @@ pub(crate) mod link;
 mod listen;
 mod node_services;
 mod renting;
+mod replication;
 mod retained_logs;
 pub(crate) mod stores;
 mod volume_flush;
@@ -47,7 +48,9 @@ pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<Exit
     let gateway = gateway::BoundGateway::bind(paths, &options, address).await?;
     options.names.extend(gateway.as_ref().map(gateway::BoundGateway::api_host));
     let vm_options = host_options(paths, &options.machines)?;
-    let control_plane = wiring::start(store, listener, gateway, vm_options, &options, shutdown.clone()).await?;
+    let replication = replication::Replication::join(paths, &store, address, &options).await?;
+    let control_plane =
+        wiring::start(store, replication.as_ref(), listener, gateway, vm_options, &options, shutdown.clone()).await?;
 
     let (kubeconfig, address_file) = (paths.admin_kubeconfig()?, paths.address()?);
     let write_result = control_plane
@@ -63,7 +66,11 @@ pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<Exit
     tracing::info!(address = %address, state = %state_dir.display(), ready_ms = started.elapsed().as_millis(), "serving");
     let mut tasks = control_plane.tasks;
     credential::spawn_renewal(&mut tasks, control_plane.admin_issuer, kubeconfig);
-    tasks.join(SHUTDOWN_TIMEOUT).await.context("the control plane stopped")?;
+    let stopped = tasks.join(SHUTDOWN_TIMEOUT).await;
+    if let Some(replication) = replication {
+        replication.replica.leave().await;
+    }
+    stopped.context("the control plane stopped")?;
     tracing::info!("stopped; nodes keep running, and the next start adopts them");
     Ok(ExitCode::SUCCESS)
 }

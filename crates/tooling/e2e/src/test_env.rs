@@ -82,7 +82,11 @@ impl TestEnv {
         env.start_installed(program)
     }
 
-    fn without_server(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
+    /// Like [`TestEnv::new`], but leaves the start of the server to [`TestEnv::start`].
+    ///
+    /// # Errors
+    /// When the directory cannot be created.
+    pub fn without_server(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("socialweb-computer-").tempdir()?;
         fs::create_dir(server::state(directory.path()))?;
         let launch =

@@ -41,6 +41,7 @@ mod preemption;
 mod proxies;
 mod remote_cli;
 mod renting;
+mod replicas;
 mod scaling;
 mod sleep;
 mod stateful;

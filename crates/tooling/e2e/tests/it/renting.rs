@@ -6,6 +6,7 @@
 mod explanations;
 mod provider;
 mod sessions;
+mod store_outage;
 mod volumes;
 
 use crate::{FAST_SCALE_DOWN, WEB};
