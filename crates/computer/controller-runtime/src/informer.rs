@@ -91,12 +91,16 @@ async fn wait_until_set(mut flag: watch::Receiver<bool>) {
     }
 }
 
+/// Decides from its logical cluster and its content whether an object is cached.
+type Filter = Arc<dyn Fn(&str, &dyn Any) -> bool + Send + Sync>;
+
 /// A shared informer factory, which creates one informer per kind on demand.
 pub struct Informers {
     client: Client,
     options: InformerOptions,
     hibernation: Hibernation,
     registry: Mutex<Registry>,
+    filter: Option<Filter>,
 }
 
 #[derive(Default)]
@@ -116,7 +120,13 @@ impl Informers {
     /// Creates an empty factory. `client` may be for any logical cluster.
     #[must_use]
     pub fn new(client: &Client, options: InformerOptions) -> Self {
-        Self { client: client.cluster("*"), options, hibernation: Hibernation::default(), registry: Mutex::default() }
+        Self {
+            client: client.cluster("*"),
+            options,
+            hibernation: Hibernation::default(),
+            registry: Mutex::default(),
+            filter: None,
+        }
     }
 
     /// Makes the informers omit the clusters that `store` marks as hibernated. Call this before [`of`](Self::of).
@@ -130,6 +140,13 @@ impl Informers {
     #[must_use]
     pub fn hibernation(&self) -> &Hibernation {
         &self.hibernation
+    }
+
+    /// Makes the informers ignore an object unless `filter` accepts its logical cluster and the object itself. The
+    /// result for an object must not change during its life.
+    #[must_use]
+    pub fn with_filter(self, filter: impl Fn(&str, &dyn Any) -> bool + Send + Sync + 'static) -> Self {
+        Self { filter: Some(Arc::new(filter)), ..self }
     }
 
     /// The informer of a kind. It is started by the next [`start`](Self::start).
@@ -152,6 +169,7 @@ impl Informers {
             synced: sender,
             hibernation: self.hibernation.clone(),
             update_lock: tokio::sync::RwLock::default(),
+            filter: self.filter.clone(),
         });
         informer
     }
@@ -167,6 +185,7 @@ impl Informers {
                 let (reflector, shutdown) = (reflector.clone(), shutdown.clone());
                 async move {
                     shutdown.unless_triggered(reflector.run()).await;
+                    reflector.objects.remove_handlers();
                     Ok(())
                 }
             });

@@ -14,8 +14,8 @@ pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod relay;
 pub(crate) mod status;
-mod transfer;
 pub(crate) mod store;
+mod transfer;
 pub(crate) mod trust;
 
 use crate::output::Format;

@@ -37,6 +37,7 @@ pub(crate) struct Reflector {
     /// The loop locks this exclusively to update the cache, and the load of a cluster holds a shared lock. Otherwise, a
     /// load could restore an object whose deletion the watch has just delivered.
     pub(super) update_lock: RwLock<()>,
+    pub(super) filter: Option<super::Filter>,
 }
 
 impl Reflector {
@@ -210,6 +211,7 @@ impl Reflector {
             metadata.annotations = None;
         }
         match cluster {
+            Some(cluster) if self.filter.as_ref().is_some_and(|filter| !filter(&cluster, &*object)) => None,
             Some(cluster) => Some((cluster.into(), object)),
             None => {
                 tracing::error!(resource = self.kind.qualified(), "skipping an object without a cluster annotation");
