@@ -4,6 +4,7 @@ pub mod accounts;
 pub mod cgroup;
 pub mod command;
 pub(crate) mod disk;
-pub(crate) mod helper;
 pub mod paths;
 pub(crate) mod permissions;
+
+pub(crate) use supervision::helper;

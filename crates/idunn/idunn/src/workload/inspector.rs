@@ -3,10 +3,9 @@
 use super::{Error, IoContext, Process};
 use idunn_runtime::Digest;
 use os_linux::process::{self, ProcessId};
-use ring::digest::{Context, SHA256};
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -62,20 +61,12 @@ impl ProcessInspector {
 
     /// Returns the digest of a file, cached until the file changes.
     fn digest(&self, path: &Path) -> io::Result<Digest> {
-        let mut file = File::open(path)?;
+        let file = File::open(path)?;
         let version = file_version(&file)?;
         if let Some(cached) = self.cache().get(&version) {
             return Ok(*cached);
         }
-        let mut context = Context::new(&SHA256);
-        let mut buffer = vec![0; 1 << 16];
-        loop {
-            match file.read(&mut buffer)? {
-                0 => break,
-                bytes_read => context.update(&buffer[..bytes_read]),
-            }
-        }
-        let digest = Digest::from_bytes(context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"));
+        let digest = Digest::from_bytes(supervision::digest::sha256(file)?);
         let mut cache = self.cache();
         if cache.len() >= CACHE_CAPACITY {
             cache.clear();

@@ -6,7 +6,6 @@
 
 mod driver;
 mod keeper;
-mod output;
 mod records;
 mod sandbox;
 

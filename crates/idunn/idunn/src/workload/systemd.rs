@@ -3,7 +3,6 @@
 //! systemd unloads a unit that exits successfully, and all transient units on reboot. The driver therefore writes a
 //! record before it starts a unit. An instance with a record but no unit has exited.
 
-mod bus;
 mod unit;
 
 pub use crate::deprecated::systemd::*;
@@ -11,9 +10,8 @@ pub use crate::deprecated::systemd::*;
 use super::inspector::ProcessInspector;
 use super::{Error, IoContext, Launch, Observed, ProcessExit, StartOptions, Workload, users};
 use crate::system::helper;
-use bus::{Bus, State};
 use idunn_runtime::Digest;
-use os_linux::process::{self, ProcessId};
+use os_linux::process::{self, Ended, ProcessId};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
@@ -21,6 +19,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+use supervision::systemd::{self, Bus, State};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -186,7 +185,12 @@ impl SystemdDriver {
 
 impl Workload for SystemdDriver {
     fn check(&self) -> Result<Vec<String>, Error> {
-        let version = self.bus.version()?;
+        let version = self.bus.version().map_err(|error| match error {
+            systemd::Error::Bus { source, .. } => Error::Refused(format!(
+                "systemd does not answer on this host ({source}); use the workload driver `process`"
+            )),
+            error => error.into(),
+        })?;
         let mut warnings = Vec::new();
         if version < unit::MIN_VERSION {
             return Err(Error::Refused(format!(
@@ -220,7 +224,7 @@ impl Workload for SystemdDriver {
         let mut properties =
             unit::properties(launch, &unit, &secrets, self.options.most_grace, unit::has_memory_controller());
         properties.extend(unit::optional_properties(options));
-        if let Err(error) = self.bus.start(&unit, properties) {
+        if let Err(error) = self.bus.start_transient(&unit, properties).map_err(Error::from) {
             if matches!(error, Error::Refused(_)) {
                 // systemd rejected the unit, so remove the record to allow another attempt.
                 self.remove(&launch.instance)?;
@@ -240,7 +244,7 @@ impl Workload for SystemdDriver {
         }
         match self.bus.state(&self.unit_name(instance))? {
             None if !record.accepted => Ok(Observed::Exited(ProcessExit::Unknown)),
-            Some(unit_state) if unit_state.active_state == "failed" => Ok(Observed::Exited(unit_state.exit_status())),
+            Some(unit_state) if unit_state.active_state == "failed" => Ok(Observed::Exited(exit_status(&unit_state))),
             Some(unit_state) if unit_state.active_state != "inactive" => self.observe_active(instance, &unit_state),
             // The unit exited successfully or on SIGTERM. systemd unloads such units immediately.
             _ => Ok(Observed::Exited(ProcessExit::Code(0))),
@@ -253,10 +257,10 @@ impl Workload for SystemdDriver {
         match unit_state.active_state.as_str() {
             "inactive" | "failed" => Ok(()),
             _ if grace.is_zero() || unit_state.stopping_for().is_some_and(|elapsed| elapsed >= grace) => {
-                self.bus.kill(&unit)
+                Ok(self.bus.kill(&unit)?)
             }
             "deactivating" => Ok(()),
-            _ => self.bus.stop(&unit),
+            _ => Ok(self.bus.stop(&unit)?),
         }
     }
 
@@ -320,6 +324,23 @@ impl Workload for SystemdDriver {
             Ok(tail)
         };
         read().context(|| format!("read the journal of {instance}"))
+    }
+}
+
+impl From<systemd::Error> for Error {
+    fn from(error: systemd::Error) -> Self {
+        match error {
+            systemd::Error::Refused(message) => Self::Refused(message),
+            systemd::Error::Bus { action, source } => Self::System { action, source },
+        }
+    }
+}
+
+fn exit_status(unit_state: &State) -> ProcessExit {
+    match unit_state.exit_status() {
+        Some(Ended::Exited(code)) => ProcessExit::Code(code),
+        Some(Ended::Signalled(signal)) => ProcessExit::Signal(signal),
+        None => ProcessExit::Unknown,
     }
 }
 

@@ -7,7 +7,7 @@
 
 use super::keeper::{KEEPER_SUBCOMMAND, Request, SELF_CHECK_ARGUMENT};
 use super::records::{InstanceDir, Owner, ProcessRecord, StopRequest};
-use super::{output, sandbox};
+use super::sandbox;
 use crate::system::cgroup::Cgroups;
 use crate::system::helper;
 use crate::workload::inspector::ProcessInspector;
@@ -22,6 +22,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+use supervision::output;
 
 /// The name prefix of an instance directory that is being removed.
 const REMOVED_PREFIX: &str = ".removed-";

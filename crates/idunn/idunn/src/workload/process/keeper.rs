@@ -3,7 +3,6 @@
 //! It reads the service's command, sandbox settings and secrets from stdin and forks into the background. It reports a
 //! start error on stdout. Closing stdout without output means that the service is running.
 
-use super::output::Output;
 use super::records::{InstanceDir, ProcessRecord};
 use super::sandbox;
 use crate::system::cgroup::Group;
@@ -25,6 +24,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
+use supervision::output::Output;
 
 /// The subcommand of `idunn-keeper` that runs [`run_keeper`].
 pub const KEEPER_SUBCOMMAND: &str = "keep-instance";

@@ -1,4 +1,4 @@
-//! The startup protocol of helper processes that outlive the daemon.
+//! The startup protocol of helper processes that outlive the process that starts them.
 //!
 //! A helper reads its request from stdin and forks into the background. It signals readiness by closing stdout. Any
 //! output before that is an error message.
@@ -21,13 +21,7 @@ const MAX_REQUEST_BYTES: u64 = 16 << 20;
 ///
 /// # Errors
 /// Fails if it cannot be run, or takes longer than `timeout`.
-pub(crate) fn run(
-    program: &Path,
-    subcommand: &str,
-    argument: &OsStr,
-    input: &[u8],
-    timeout: Duration,
-) -> io::Result<String> {
+pub fn run(program: &Path, subcommand: &str, argument: &OsStr, input: &[u8], timeout: Duration) -> io::Result<String> {
     let mut child = Command::new(program)
         .args([subcommand.as_ref(), argument])
         .env_clear()
@@ -52,8 +46,8 @@ fn communicate(child: &mut Child, input: &[u8], timeout: Duration) -> io::Result
     child.stdout.take().map_or(Ok(Vec::new()), |output| read_message(output, timeout))
 }
 
-/// Reads to EOF within `timeout`, and returns the first [`MAX_MESSAGE_BYTES`].
-pub(crate) fn read_message(output: impl Read + AsFd, timeout: Duration) -> io::Result<Vec<u8>> {
+/// Reads to EOF within `timeout`, and returns the first 8 KiB.
+pub fn read_message(output: impl Read + AsFd, timeout: Duration) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     read_with_timeout(output, timeout, |bytes| {
         text.extend_from_slice(&bytes[..bytes.len().min(MAX_MESSAGE_BYTES - text.len())])
@@ -62,7 +56,7 @@ pub(crate) fn read_message(output: impl Read + AsFd, timeout: Duration) -> io::R
 }
 
 /// Reads to EOF within `timeout`, and passes each chunk to `consume`.
-pub(crate) fn read_with_timeout(
+pub fn read_with_timeout(
     mut output: impl Read + AsFd,
     timeout: Duration,
     mut consume: impl FnMut(&[u8]),
@@ -91,21 +85,21 @@ pub(crate) fn read_with_timeout(
 }
 
 /// In the helper: reads the request from stdin.
-pub(crate) fn read_request() -> io::Result<Vec<u8>> {
+pub fn read_request() -> io::Result<Vec<u8>> {
     let mut request = Vec::new();
     io::stdin().take(MAX_REQUEST_BYTES).read_to_end(&mut request)?;
     Ok(request)
 }
 
-/// In the helper: detaches from the daemon's session, descriptors and working directory.
-pub(crate) fn detach() -> io::Result<()> {
+/// In the helper: detaches from its parent's session, descriptors and working directory.
+pub fn detach() -> io::Result<()> {
     os_linux::process::close_others_on_exec()?;
     rustix::process::setsid()?;
     Ok(rustix::process::chdir("/")?)
 }
 
-/// In the helper: redirects the standard streams to `/dev/null`, which signals readiness to the daemon.
-pub(crate) fn close_stdio() -> io::Result<()> {
+/// In the helper: redirects the standard streams to `/dev/null`, which signals readiness to its parent.
+pub fn close_stdio() -> io::Result<()> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
     rustix::stdio::dup2_stdin(null.as_fd())?;
     rustix::stdio::dup2_stdout(null.as_fd())?;

@@ -5,7 +5,8 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 /// A log writer that rotates its file when it is full.
-pub(super) struct Output {
+#[derive(Debug)]
+pub struct Output {
     path: PathBuf,
     file: File,
     length: u64,
@@ -14,14 +15,14 @@ pub(super) struct Output {
 
 impl Output {
     /// Opens `path` for appending. Both files together stay within `max_bytes`.
-    pub(super) fn open(path: &Path, max_bytes: u64) -> io::Result<Self> {
+    pub fn open(path: &Path, max_bytes: u64) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let length = file.metadata()?.len();
         Ok(Self { path: path.to_owned(), file, length, max_file_bytes: (max_bytes / 2).max(1) })
     }
 
     /// Copies until EOF. Drops output that cannot be written, as on a full disk, so that the service never blocks.
-    pub(super) fn copy(mut self, mut reader: impl Read) {
+    pub fn copy(mut self, mut reader: impl Read) {
         let mut buffer = vec![0; 1 << 14];
         loop {
             match reader.read(&mut buffer) {
@@ -53,7 +54,7 @@ fn rotated_path(path: &Path) -> PathBuf {
 }
 
 /// Returns the last `max_bytes` of the log.
-pub(super) fn tail(path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
+pub fn tail(path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
     let newest = tail_of(path, max_bytes)?;
     let mut text = tail_of(&rotated_path(path), max_bytes - newest.len())?;
     text.extend(newest);
@@ -88,7 +89,7 @@ mod tests {
             max_bytes in 2u64..64,
             requested in 0usize..80,
         ) {
-            let directory = test_support::tempdir();
+            let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("output");
             let written: Vec<u8> = (0..chunk_sizes.iter().sum::<usize>()).map(|index| index as u8).collect();
             let mut rest = written.as_slice();

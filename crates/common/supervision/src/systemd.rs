@@ -1,6 +1,6 @@
 //! A minimal D-Bus client for systemd.
 
-use super::super::{Error, ProcessExit};
+use os_linux::process::Ended;
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::io;
@@ -14,20 +14,46 @@ const MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
 const PROPERTIES_INTERFACE: &str = "org.freedesktop.DBus.Properties";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 
-/// Connects on first use, and reconnects after an I/O error.
+/// A failed request.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// systemd rejected the request, so a retry would fail too.
+    #[error("{0}")]
+    Refused(String),
+    /// The request or its response was lost. A retry may succeed.
+    #[error("cannot {action}")]
+    Bus {
+        /// The operation that failed.
+        action: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+}
+
+/// A client of the system's service manager. Its methods block, and must not be called in an async runtime.
+///
+/// It connects on first use, and reconnects after an I/O error.
 #[derive(Debug)]
-pub(super) struct Bus {
+pub struct Bus {
     timeout: Duration,
     connection: Mutex<Option<Connection>>,
 }
 
 /// The state of a unit.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct State {
-    pub(super) active_state: String,
-    pub(super) main_pid: u32,
+pub struct State {
+    /// Such as `active`, `activating` or `failed`.
+    pub active_state: String,
+    /// The state that is specific to the unit's type, such as `running` or `auto-restart`.
+    pub sub_state: String,
+    /// Whether a job, such as a restart, is queued or running.
+    pub has_job: bool,
+    /// The unit's cgroup, relative to the root of the hierarchy.
+    pub control_group: String,
+    /// The PID of the main process, or 0 if there is none.
+    pub main_pid: u32,
     /// Differs each time that a unit of this name is started.
-    pub(super) invocation_id: Vec<u8>,
+    pub invocation_id: Vec<u8>,
     /// As in `waitid`: 1 exited, 2 killed, 3 dumped core. 0 while the process is running.
     exec_main_code: i32,
     exec_main_status: i32,
@@ -36,16 +62,17 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn exit_status(&self) -> ProcessExit {
+    /// Returns how the main process ended, if that is known.
+    pub fn exit_status(&self) -> Option<Ended> {
         match self.exec_main_code {
-            1 => ProcessExit::Code(self.exec_main_status),
-            2 | 3 => ProcessExit::Signal(self.exec_main_status),
-            _ => ProcessExit::Unknown,
+            1 => Some(Ended::Exited(self.exec_main_status)),
+            2 | 3 => Some(Ended::Signalled(self.exec_main_status)),
+            _ => None,
         }
     }
 
     /// Returns how long the unit has been deactivating.
-    pub(super) fn stopping_for(&self) -> Option<Duration> {
+    pub fn stopping_for(&self) -> Option<Duration> {
         let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).ok()?;
         (self.active_state == "deactivating")
             .then(|| now.saturating_sub(Duration::from_micros(self.inactive_since_micros)))
@@ -53,7 +80,8 @@ impl State {
 }
 
 impl Bus {
-    pub(super) fn new(timeout: Duration) -> Self {
+    /// Creates a client whose requests time out after `timeout`.
+    pub fn new(timeout: Duration) -> Self {
         Self { timeout, connection: Mutex::default() }
     }
 
@@ -92,12 +120,10 @@ impl Bus {
     }
 
     /// The major version.
-    pub(super) fn version(&self) -> Result<u32, Error> {
+    pub fn version(&self) -> Result<u32, Error> {
         let version: zbus::Result<OwnedValue> =
             self.call(MANAGER_PATH, PROPERTIES_INTERFACE, "Get", &(MANAGER_INTERFACE, "Version"));
-        let version = version.map_err(|error| {
-            Error::Refused(format!("systemd does not answer on this host ({error}); use the workload driver `process`"))
-        })?;
+        let version = version.map_err(|error| bus_error("ask systemd for its version".to_owned(), error))?;
         let text = String::try_from(version).unwrap_or_default();
         let digits: String =
             text.chars().skip_while(char::is_ascii_alphabetic).take_while(char::is_ascii_digit).collect();
@@ -105,20 +131,23 @@ impl Bus {
     }
 
     /// Starts a transient unit.
-    pub(super) fn start(&self, unit: &str, properties: Vec<(&str, Value<'_>)>) -> Result<(), Error> {
+    pub fn start_transient(&self, unit: &str, properties: Vec<(&str, Value<'_>)>) -> Result<(), Error> {
         let auxiliary_units: Vec<(&str, Vec<(&str, Value<'_>)>)> = Vec::new();
-        match self.call_manager("StartTransientUnit", &(unit, "fail", properties, auxiliary_units)) {
-            Ok(OwnedObjectPath { .. }) => Ok(()),
-            // systemd rejected the request, so a retry would fail too.
-            Err(zbus::Error::MethodError(name, text, _)) => {
-                Err(Error::Refused(format!("systemd refuses {unit}: {}", text.unwrap_or_else(|| name.to_string()))))
-            }
-            Err(error) => Err(bus_error(format!("start {unit}"), error)),
-        }
+        check_start_job(unit, self.call_manager("StartTransientUnit", &(unit, "fail", properties, auxiliary_units)))
+    }
+
+    /// Queues a job that stops a unit if it is running, and then starts it.
+    pub fn restart(&self, unit: &str) -> Result<(), Error> {
+        check_start_job(unit, self.call_manager("RestartUnit", &(unit, "replace")))
+    }
+
+    /// Makes systemd read its unit files again.
+    pub fn reload(&self) -> Result<(), Error> {
+        self.call_manager("Reload", &()).map_err(|error| bus_error("reload systemd's unit files".to_owned(), error))
     }
 
     /// `None` when systemd has no such unit.
-    pub(super) fn state(&self, unit: &str) -> Result<Option<State>, Error> {
+    pub fn state(&self, unit: &str) -> Result<Option<State>, Error> {
         let action = || format!("ask systemd for {unit}");
         let path: OwnedObjectPath = match self.call_manager("GetUnit", &unit) {
             Err(error) if is_no_such_unit(&error) => return Ok(None),
@@ -132,12 +161,16 @@ impl Bus {
             };
         let mut properties = Properties(properties);
         let mut active_state: String = properties.take("ActiveState");
-        if active_state == "inactive" && properties.has_job() {
+        let has_job = properties.has_job();
+        if active_state == "inactive" && has_job {
             // The start job is queued but has not run yet.
             "activating".clone_into(&mut active_state);
         }
         Ok(Some(State {
             active_state,
+            sub_state: properties.take("SubState"),
+            has_job,
+            control_group: properties.take("ControlGroup"),
             main_pid: properties.take("MainPID"),
             invocation_id: properties.take("InvocationID"),
             exec_main_code: properties.take("ExecMainCode"),
@@ -146,23 +179,24 @@ impl Bus {
         }))
     }
 
-    pub(super) fn stop(&self, unit: &str) -> Result<(), Error> {
+    /// Queues a job that stops a unit.
+    pub fn stop(&self, unit: &str) -> Result<(), Error> {
         let job: zbus::Result<OwnedObjectPath> = self.call_manager("StopUnit", &(unit, "replace"));
         ignore_no_such_unit(job.map(drop), || format!("stop {unit}"))
     }
 
     /// Sends SIGKILL to every process of a unit.
-    pub(super) fn kill(&self, unit: &str) -> Result<(), Error> {
+    pub fn kill(&self, unit: &str) -> Result<(), Error> {
         ignore_no_such_unit(self.call_manager("KillUnit", &(unit, "all", 9i32)), || format!("kill {unit}"))
     }
 
     /// Resets a failed unit, so that systemd unloads it.
-    pub(super) fn reset_failed(&self, unit: &str) -> Result<(), Error> {
+    pub fn reset_failed(&self, unit: &str) -> Result<(), Error> {
         ignore_no_such_unit(self.call_manager("ResetFailedUnit", &unit), || format!("reset {unit}"))
     }
 
     /// Lists the loaded units that match `pattern`.
-    pub(super) fn units(&self, pattern: &str) -> Result<Vec<String>, Error> {
+    pub fn units(&self, pattern: &str) -> Result<Vec<String>, Error> {
         type Unit = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
         let no_states: [&str; 0] = [];
         let units: zbus::Result<Vec<Unit>> =
@@ -189,6 +223,16 @@ impl Properties {
     }
 }
 
+fn check_start_job(unit: &str, job: zbus::Result<OwnedObjectPath>) -> Result<(), Error> {
+    match job {
+        Ok(_) => Ok(()),
+        Err(zbus::Error::MethodError(name, text, _)) => {
+            Err(Error::Refused(format!("systemd refuses {unit}: {}", text.unwrap_or_else(|| name.to_string()))))
+        }
+        Err(error) => Err(bus_error(format!("start {unit}"), error)),
+    }
+}
+
 fn is_no_such_unit(error: &zbus::Error) -> bool {
     let unknown = ["org.freedesktop.systemd1.NoSuchUnit", "org.freedesktop.DBus.Error.UnknownObject"];
     matches!(error, zbus::Error::MethodError(name, _, _) if unknown.contains(&name.as_str()))
@@ -202,5 +246,5 @@ fn ignore_no_such_unit(result: zbus::Result<()>, action: impl FnOnce() -> String
 }
 
 fn bus_error(action: String, error: zbus::Error) -> Error {
-    Error::System { action, source: io::Error::other(error) }
+    Error::Bus { action, source: io::Error::other(error) }
 }
