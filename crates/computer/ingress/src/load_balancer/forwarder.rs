@@ -21,10 +21,9 @@ pub(super) struct Forwarder {
 
 impl Forwarder {
     pub(super) fn start(context: Arc<Context>, public_port: u16, target: Target) -> std::io::Result<Self> {
-        let listener = std::net::TcpListener::bind((context.options.load_balancer_address, public_port))?;
-        listener.set_nonblocking(true)?;
+        let listener = socket_handover::bind((context.options.load_balancer_address, public_port).into())?;
         let closed = context.shutdown.child();
-        runtime::spawn(accept_connections(context, TcpListener::from_std(listener)?, target, closed.clone()));
+        runtime::spawn(accept_connections(context, listener, target, closed.clone()));
         Ok(Self { closed })
     }
 }
@@ -44,6 +43,10 @@ async fn accept_connections(context: Arc<Context>, listener: TcpListener, target
                 tracing::debug!(service = %target.service, %error, "a load balancer connection failed");
             }
         });
+    }
+    // At shutdown, the port stays open for the next process.
+    if !context.shutdown.is_triggered() {
+        socket_handover::release(&listener);
     }
 }
 

@@ -45,6 +45,7 @@ pub(crate) async fn serve(paths: &Paths, options: &BidderOptions) -> Result<()> 
         return Ok(());
     };
     let Connections { endpoint, local_repository } = started?;
+    socket_handover::notify_ready();
     tasks.spawn("memory", TaskPolicy::Restart(BackoffOptions::default()), move || {
         wiring::trim_heap_periodically(shutdown.clone())
     });
@@ -83,8 +84,8 @@ async fn start(paths: &Paths, options: &BidderOptions, tasks: &mut TaskSet) -> R
     let Identity { resolver, repository, handle, sign_in, local_repository } =
         Identity::open(&options.identity, &client, store, &vault, &mut ports.repository).await?;
     let Host { provider, check_host, has_vms } = Host::open(vm_options, options).await?;
-    let guest_listener = ports.bind_guest_port(has_vms).await?;
-    let api_listener = ports.bind_api_port().await?;
+    let guest_listener = ports.bind_guest_port(has_vms)?;
+    let api_listener = ports.bind_api_port()?;
     ports.save(&state_dir)?;
 
     let endpoint = link::bind(&*vault, link_options).await?;

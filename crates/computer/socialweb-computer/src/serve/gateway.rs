@@ -47,7 +47,7 @@ impl BoundGateway {
         // Reject an insecure configuration before opening the port.
         resolve_public_url(flags, address)?;
         let last_port = std::fs::read_to_string(&url_file).ok().and_then(|url| Url::parse(url.trim()).ok()?.port());
-        let listener = bind_listener(address, last_port.filter(|_| flags.public_url.is_none())).await?;
+        let listener = bind_listener(address, last_port.filter(|_| flags.public_url.is_none()))?;
         let options = gateway_options(serve_options, resolve_public_url(flags, listener.local_addr()?)?);
         let api_url = resolve_api_url(flags, api_address)?;
         Ok(Some(Self { listener, options, api_url, url_file, state_dir: paths.state()? }))
@@ -84,14 +84,13 @@ impl BoundGateway {
 }
 
 /// Binds to `address`. For port 0, tries `last_port` first, because cookies and saved logins are tied to the URL.
-async fn bind_listener(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListener> {
+fn bind_listener(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListener> {
     if let Some(port) = last_port.filter(|_| address.port() == 0)
-        && let Ok(listener) = TcpListener::bind((address.ip(), port)).await
+        && let Ok(listener) = socket_handover::bind((address.ip(), port).into())
     {
         return Ok(listener);
     }
-    TcpListener::bind(address)
-        .await
+    socket_handover::bind(address)
         .with_context(|| format!("cannot listen on {address}; free the port, or change --gateway-listen"))
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn start(
         ingress::Options { load_balancer_address: first_address.ip(), wake_timeout, ..proxy_options(serve_options)? };
     let (mut listeners, mut ports) = (Vec::new(), Vec::new());
     for address in &flags.ingress_listen {
-        let listener = bind(*address, &state_dir.join(PORT_FILE)).await?;
+        let listener = bind(*address, &state_dir.join(PORT_FILE))?;
         ports.push(listener.local_addr()?.port());
         listeners.push(listener);
     }
@@ -79,15 +79,14 @@ fn proxy_options(serve_options: &ServeOptions) -> Result<ingress::Options> {
 }
 
 /// Binds an address. For port 0, it prefers the port in `port_file`, so that URLs survive a restart.
-async fn bind(address: SocketAddr, port_file: &Path) -> Result<TcpListener> {
+fn bind(address: SocketAddr, port_file: &Path) -> Result<TcpListener> {
     if address.port() == 0
         && let Some(port) = std::fs::read_to_string(port_file).ok().and_then(|text| text.trim().parse::<u16>().ok())
-        && let Ok(listener) = TcpListener::bind((address.ip(), port)).await
+        && let Ok(listener) = socket_handover::bind((address.ip(), port).into())
     {
         return Ok(listener);
     }
-    let listener = TcpListener::bind(address)
-        .await
+    let listener = socket_handover::bind(address)
         .with_context(|| format!("cannot listen on {address}; free the port, or change --ingress-listen"))?;
     if address.port() == 0
         && let Err(error) = write_private(port_file, &format!("{}\n", listener.local_addr()?.port()))

@@ -20,7 +20,7 @@ pub(super) async fn bind(address_file: &Path, requested_address: Option<SocketAd
     }
     let started = Instant::now();
     loop {
-        match TcpListener::bind(address).await {
+        match socket_handover::bind(address) {
             Ok(listener) => return Ok(listener),
             Err(error) if error.kind() == ErrorKind::AddrInUse && started.elapsed() < BIND_TIMEOUT => {
                 tokio::time::sleep(RETRY_INTERVAL).await;

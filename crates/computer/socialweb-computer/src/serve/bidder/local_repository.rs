@@ -16,7 +16,6 @@ use serde_json::Value;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use store::Store;
-use tokio::net::TcpListener;
 use vault::{Expected, Vault};
 
 /// An account needs a user name. This one does not resolve, so other parties use the DID.
@@ -45,8 +44,8 @@ impl LocalRepository {
             "other hosts must reach the repository; pass its public address as --local-repository-url"
         );
         let mut pds = Listener::new(match address.port() {
-            0 => bind_preferred(address.ip(), last_port).await?,
-            _ => TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?,
+            0 => bind_preferred(address.ip(), last_port)?,
+            _ => socket_handover::bind(address).with_context(|| format!("cannot listen on {address}"))?,
         })?;
         pds.url = flags.local_repository_url.clone().unwrap_or(pds.url);
         let listeners = Listeners { pds, plc: Listener::loopback(0).await?, relay: Listener::loopback(0).await? };

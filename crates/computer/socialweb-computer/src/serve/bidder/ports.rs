@@ -51,24 +51,24 @@ impl Ports {
     }
 
     /// The port cannot change while VMs exist, because it is in their boot settings and egress filters.
-    pub(super) async fn bind_guest_port(&mut self, has_vms: bool) -> Result<TcpListener> {
+    pub(super) fn bind_guest_port(&mut self, has_vms: bool) -> Result<TcpListener> {
         if !has_vms {
-            return bind_preferred(LOOPBACK, &mut self.guest).await;
+            return bind_preferred(LOOPBACK, &mut self.guest);
         }
-        TcpListener::bind((LOOPBACK, self.guest)).await.with_context(|| {
+        socket_handover::bind((LOOPBACK, self.guest).into()).with_context(|| {
             format!("cannot listen on {LOOPBACK}:{}, to which this bidder's VMs connect; free the port", self.guest)
         })
     }
 
-    pub(super) async fn bind_api_port(&mut self) -> Result<TcpListener> {
-        bind_preferred(LOOPBACK, &mut self.api).await
+    pub(super) fn bind_api_port(&mut self) -> Result<TcpListener> {
+        bind_preferred(LOOPBACK, &mut self.api)
     }
 }
 
 /// Binds `port` if it is free and otherwise any port, and updates `port`.
-pub(super) async fn bind_preferred(ip: IpAddr, port: &mut u16) -> Result<TcpListener> {
-    let listener = match TcpListener::bind((ip, *port)).await {
-        Err(error) if error.kind() == ErrorKind::AddrInUse => TcpListener::bind((ip, 0)).await,
+pub(super) fn bind_preferred(ip: IpAddr, port: &mut u16) -> Result<TcpListener> {
+    let listener = match socket_handover::bind((ip, *port).into()) {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => socket_handover::bind((ip, 0).into()),
         listener => listener,
     };
     let listener = listener.with_context(|| format!("cannot listen on {ip}"))?;
