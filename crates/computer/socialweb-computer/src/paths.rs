@@ -28,6 +28,16 @@ impl Paths {
         self.state.as_deref()
     }
 
+    /// The value of `--cache` or `SOCIALWEB_CACHE`.
+    pub(crate) fn explicit_cache(&self) -> Option<&Path> {
+        self.cache.as_deref()
+    }
+
+    /// These paths, resolved so that they no longer depend on the working directory.
+    pub(crate) fn to_absolute(&self) -> Result<Self> {
+        Ok(Self { state: Some(self.state()?), cache: Some(self.cache()?) })
+    }
+
     /// These paths with another state directory.
     pub(crate) fn with_state(&self, state: PathBuf) -> Self {
         Self { state: Some(state), ..self.clone() }

@@ -4,6 +4,7 @@
 
 use super::bidder::BidderOptions;
 use super::relay::RelayOptions;
+use super::service::RunServiceOptions;
 use clap::Subcommand;
 
 #[derive(Subcommand)]
@@ -12,4 +13,6 @@ pub(crate) enum RunCommand {
     Bidder(Box<BidderOptions>),
     /// Run an iroh relay, through which gateways, bidders and rented nodes reach each other
     Relay(Box<RelayOptions>),
+    /// Run the gateway or the bidder from a configuration file, as an installed service does
+    Service(RunServiceOptions),
 }

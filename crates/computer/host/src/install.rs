@@ -1,0 +1,187 @@
+//! `install`: creates a server's account, directories, configuration file and service, and starts it.
+//!
+//! Each step checks its result first, so a repeated or interrupted installation changes only what is missing.
+
+use crate::account::{self, Account};
+use crate::error::{Error, IoContext, Result};
+use crate::installation::{self, Installation, RECORD_FORMAT, Record, Settings};
+use crate::layout::{Layout, PROGRAM, Role};
+use crate::manager::{ManagerKind, Phase};
+use crate::releases::{self, Release};
+use crate::{config, files, upgrade};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The configuration of a gateway that is installed without one.
+const DEFAULT_GATEWAY_CONFIG: &str = r#"# Each key is a flag of `socialweb-computer serve`, without the leading dashes.
+# Apply changes with `socialweb-computer units restart gateway`.
+
+# The Kubernetes API. Running nodes keep the address that it had when they started.
+listen = "127.0.0.1:6443"
+
+# The public API and the web console.
+gateway-listen = "127.0.0.1:8788"
+# public-url = "https://clusters.example.com"
+# allow-account = ["you.example.com"]
+"#;
+
+/// The choices of `install`. A missing one keeps its installed value, or else gets its default.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The file to copy as the configuration.
+    pub config_file: Option<PathBuf>,
+    /// The service manager.
+    pub manager: Option<ManagerKind>,
+    /// An existing account to run the server.
+    pub user: Option<String>,
+    /// The absolute path of the state directory.
+    pub state_dir: Option<PathBuf>,
+    /// The absolute path of the cache directory.
+    pub cache_dir: Option<PathBuf>,
+    /// How long the server may take to become ready.
+    pub timeout: Duration,
+}
+
+/// Installs this executable, unless a release is installed already. `flags` are the server's flags. Returns the
+/// installation, and whether the server was started or restarted.
+///
+/// # Errors
+/// If an option or the configuration is invalid, or the server does not become ready. A running server then keeps its
+/// configuration.
+pub fn install(layout: &Layout, options: &Options, flags: &clap::Command) -> Result<(Installation, bool)> {
+    let config = choose_config(layout, options.config_file.as_deref(), flags)?;
+    let _lock = installation::lock(layout)?;
+    let existing = Installation::open(layout)?;
+    let settings = choose_settings(layout, options, existing.as_ref().map(|existing| &existing.record.settings))?;
+    if layout.is_system() && settings.user == layout.role.default_user() {
+        account::create(&settings.user, &settings.state_dir)?;
+    }
+    let account = Account::get(&settings.user)?;
+    create_owned_directory(&settings.state_dir, account, &settings.user)?;
+    create_owned_directory(&settings.cache_dir, account, &settings.user)?;
+
+    let (digest, previous) = match existing {
+        Some(mut existing) => {
+            upgrade::finish_interrupted(&mut existing, options.timeout)?;
+            (existing.record.current.sha256, existing.record.previous)
+        }
+        None => (releases::add(layout, Path::new("/proc/self/exe"), None)?, None),
+    };
+    let config_file = layout.config_file();
+    let old_config = files::read(&config_file)?;
+    let staged = stage_config(layout, &config, account)?;
+    let current: Release = settings.check(layout, digest, &staged)?.or_else(|output| {
+        files::remove(&staged)?;
+        let source = options.config_file.as_deref().unwrap_or(&config_file);
+        Err(Error::Refused(output.replace(&*staged.to_string_lossy(), &source.to_string_lossy())))
+    })?;
+    files::rename(&staged, &config_file)?;
+    releases::select(layout, digest)?;
+    let installation = Installation::new(layout.clone(), Record { format: RECORD_FORMAT, settings, current, previous });
+    installation.save()?;
+    installation.prune()?;
+
+    let (manager, spec) = (&installation.manager, installation.spec());
+    let (was_running, was_registered) = (manager.status()?.phase == Phase::Running, manager.is_registered(&spec)?);
+    if was_running && was_registered && old_config.as_ref() == Some(&config) {
+        return Ok((installation, false));
+    }
+    manager.register(&spec)?;
+    match (installation.restart(options.timeout), old_config.filter(|_| was_running)) {
+        (Err(Error::NotReady(reason)), Some(old_config)) => {
+            files::rename(&stage_config(layout, &old_config, account)?, &config_file)?;
+            installation.restart(options.timeout)?;
+            Err(Error::NotReady(format!("the previous configuration was restored, because {reason}")))
+        }
+        (Err(Error::NotReady(reason)), None) => {
+            manager.stop()?;
+            let (role, file) = (layout.role, config_file.display());
+            Err(Error::NotReady(format!(
+                "the {role} is installed but stopped, because {reason}\nFix {file}, and run `{PROGRAM} install {role}`"
+            )))
+        }
+        (result, _) => result.map(|()| (installation, true)),
+    }
+}
+
+/// Returns the content of the configuration file. Its syntax and keys are checked before anything is created.
+fn choose_config(layout: &Layout, source: Option<&Path>, flags: &clap::Command) -> Result<Vec<u8>> {
+    let installed = layout.config_file();
+    let Some(path) = source.or(installed.exists().then_some(&*installed)) else {
+        return match layout.role {
+            Role::Gateway => Ok(DEFAULT_GATEWAY_CONFIG.into()),
+            Role::Bidder => Err(Error::Refused(
+                "a bidder has no default configuration. Pass --config-file with a TOML file such as:\n\n    \
+                 cpus = 8\n    memory = \"16Gi\"\n    disk = \"200Gi\"\n    link-relay = \"https://relay.example.com\"\n    \
+                 account = \"bidder.example.com\""
+                    .to_owned(),
+            )),
+        };
+    };
+    let content = config::read(path)?;
+    // The installed release may know other keys than this program, and checks them itself.
+    if !layout.record_file().exists() {
+        config::Config::parse(path, &content, flags)?;
+    }
+    Ok(content)
+}
+
+/// Writes a configuration beside the installed one. It may hold credentials, so only the server's group can read it.
+fn stage_config(layout: &Layout, content: &[u8], account: Account) -> Result<PathBuf> {
+    let staged = files::staging_path(&layout.config_file());
+    files::create_directory(staged.parent().expect("the file is in a directory"), 0o755)?;
+    files::write_new(&staged, content, 0o640)?;
+    if rustix::process::geteuid().is_root() {
+        std::os::unix::fs::chown(&staged, None, Some(account.gid)).path_context("set the group of", &staged)?;
+    }
+    Ok(staged)
+}
+
+fn choose_settings(layout: &Layout, options: &Options, installed: Option<&Settings>) -> Result<Settings> {
+    let has_systemd = layout.is_system() && Path::new("/run/systemd/system").is_dir();
+    let caller = || supervision::accounts::login(rustix::process::geteuid().as_raw());
+    let defaults = installed.cloned().unwrap_or_else(|| Settings {
+        manager: if has_systemd { ManagerKind::Systemd } else { ManagerKind::Supervisor },
+        user: if layout.is_system() { layout.role.default_user() } else { caller() },
+        state_dir: layout.default_state_dir(),
+        cache_dir: layout.default_cache_dir(),
+    });
+    let settings = Settings {
+        manager: options.manager.unwrap_or(defaults.manager),
+        user: options.user.clone().unwrap_or(defaults.user),
+        state_dir: options.state_dir.clone().unwrap_or(defaults.state_dir),
+        cache_dir: options.cache_dir.clone().unwrap_or(defaults.cache_dir),
+    };
+    if let Some(Settings { manager, user, state_dir, cache_dir }) =
+        installed.filter(|installed| **installed != settings)
+    {
+        let (role, state_dir, cache_dir) = (layout.role, state_dir.display(), cache_dir.display());
+        return Err(Error::Refused(format!(
+            "the {role} is installed with --manager {manager} --user {user} --state {state_dir} --cache {cache_dir}. To \
+             change these, run `{PROGRAM} uninstall {role}` first, which keeps the data"
+        )));
+    }
+    if settings.manager == ManagerKind::Systemd && !has_systemd {
+        let reason = if layout.is_system() { "systemd is not running" } else { "systemd cannot be used with --root" };
+        return Err(Error::Refused(format!("{reason}; pass --manager supervisor")));
+    }
+    let paths = [&layout.root, &settings.state_dir, &settings.cache_dir];
+    if let Some(path) = paths.iter().find(|path| path.to_str().is_none_or(|path| path.contains(char::is_control))) {
+        return Err(Error::Refused(format!("{path:?} is not printable UTF-8; choose another directory")));
+    }
+    Ok(settings)
+}
+
+/// Creates a private directory for the account. An existing directory is never given to another owner.
+fn create_owned_directory(path: &Path, account: Account, user: &str) -> Result<()> {
+    if files::create_directory(path, 0o700)? && rustix::process::geteuid().is_root() {
+        std::os::unix::fs::chown(path, Some(account.uid), Some(account.gid)).path_context("set the owner of", path)?;
+    }
+    let owner = path.metadata().path_context("read", path)?.uid();
+    if owner == account.uid {
+        return Ok(());
+    }
+    let (owner, path) = (supervision::accounts::login(owner), path.display());
+    Err(Error::Refused(format!("{path} belongs to {owner}. Pass --user {owner}, or run `chown -R {user}: {path}`")))
+}

@@ -1,0 +1,214 @@
+//! An installed server: its record, and the operations that the commands share.
+
+use crate::error::{Error, IoContext, Result};
+use crate::files;
+use crate::layout::{Layout, PROGRAM};
+use crate::manager::{self, ManagerKind, ServiceManager, ServiceSpec};
+use crate::releases::{self, BuildInfo, Release, Sha256};
+use crate::supervisor::launcher;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use supervision::helper;
+
+pub(crate) const RECORD_FORMAT: u32 = 1;
+const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The content of `installation.json`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Record {
+    pub(crate) format: u32,
+    #[serde(flatten)]
+    pub(crate) settings: Settings,
+    /// The last release that became ready. The `current` link differs from it during an upgrade.
+    pub(crate) current: Release,
+    pub(crate) previous: Option<Release>,
+}
+
+/// The choices that were made at installation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Settings {
+    pub(crate) manager: ManagerKind,
+    pub(crate) user: String,
+    pub(crate) state_dir: PathBuf,
+    pub(crate) cache_dir: PathBuf,
+}
+
+impl Settings {
+    /// Returns the command that runs `program` as the server.
+    fn spec(&self, layout: &Layout, program: PathBuf, config_file: &Path) -> ServiceSpec {
+        let mut arguments = vec!["run".to_owned(), "service".to_owned(), layout.role.to_string()];
+        for (flag, path) in [("--config-file", config_file), ("--state", &self.state_dir), ("--cache", &self.cache_dir)]
+        {
+            arguments.extend([flag.to_owned(), path.display().to_string()]);
+        }
+        ServiceSpec { program, arguments, user: self.user.clone(), home: self.state_dir.clone() }
+    }
+
+    /// Asks a release, under the server's account, whether it accepts a configuration file and can open the state
+    /// directory. This changes no file, and works while the server is running. The inner error is the release's output.
+    pub(crate) fn check(
+        &self,
+        layout: &Layout,
+        digest: Sha256,
+        config_file: &Path,
+    ) -> Result<std::result::Result<Release, String>> {
+        let mut spec = self.spec(layout, releases::executable(layout, digest), config_file);
+        spec.arguments.push("--check".to_owned());
+        let run = || -> io::Result<_> {
+            let (reader, writer) = io::pipe()?;
+            let mut child = launcher::spawn(&spec, None, &BTreeMap::new(), &writer)?;
+            drop(writer);
+            let output = helper::read_message(reader, CHECK_TIMEOUT).inspect_err(|_| drop(child.kill()));
+            Ok((child.wait()?, output?))
+        };
+        let (status, output) = run().path_context("check", &spec.program)?;
+        let output = String::from_utf8_lossy(&output);
+        let build = output.lines().last().and_then(|line| serde_json::from_str::<BuildInfo>(line).ok());
+        Ok(match build {
+            Some(build) if status.success() => Ok(Release { sha256: digest, build }),
+            _ if status.success() => Err(format!("it is not a build of {PROGRAM}")),
+            // The argument parser of a build that predates `run service` exits with this code.
+            _ if status.code() == Some(2) => Err(format!(
+                "it has no `run service` command, so it is not {PROGRAM}, or it is a build such as 0.1.0 that can \
+                 neither run as a service nor open an encrypted store"
+            )),
+            _ if output.trim().is_empty() => Err(format!("it failed with {status}")),
+            _ => Err(output.trim().trim_start_matches("error: ").to_owned()),
+        })
+    }
+}
+
+/// An installed server.
+pub struct Installation {
+    pub(crate) layout: Layout,
+    pub(crate) record: Record,
+    pub(crate) manager: Box<dyn ServiceManager>,
+}
+
+impl Installation {
+    pub(crate) fn new(layout: Layout, record: Record) -> Self {
+        Self { manager: manager::open(record.settings.manager, &layout), layout, record }
+    }
+
+    /// Reads an installation. Returns `None` if the role is not installed.
+    ///
+    /// # Errors
+    /// If the record is unreadable, or has an unknown format.
+    pub fn open(layout: &Layout) -> Result<Option<Self>> {
+        let path = layout.record_file();
+        let Some(bytes) = files::read(&path)? else { return Ok(None) };
+        let record = serde_json::from_slice::<Record>(&bytes).ok().filter(|record| record.format == RECORD_FORMAT);
+        let record = record.ok_or_else(|| {
+            let program = layout.current_link().join(PROGRAM);
+            Error::Refused(format!(
+                "{} is damaged or from a newer release; run this command with {}, or remove the file and install again",
+                path.display(),
+                program.display()
+            ))
+        })?;
+        Ok(Some(Self::new(layout.clone(), record)))
+    }
+
+    /// Opens an installation for a command that changes it. The file holds the lock.
+    pub(crate) fn open_locked(layout: &Layout) -> Result<(Self, File)> {
+        let missing = || Error::Refused(format!("no {0} is installed; run `{PROGRAM} install {0}`", layout.role));
+        Self::open(layout)?.ok_or_else(missing)?;
+        let lock = lock(layout)?;
+        Ok((Self::open(layout)?.ok_or_else(missing)?, lock))
+    }
+
+    /// The installation's paths.
+    #[must_use]
+    pub fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    /// The server's state directory.
+    #[must_use]
+    pub fn state_dir(&self) -> &Path {
+        &self.record.settings.state_dir
+    }
+
+    /// The release that the server runs.
+    #[must_use]
+    pub fn current(&self) -> &Release {
+        &self.record.current
+    }
+
+    /// The release to which a rollback returns.
+    #[must_use]
+    pub fn previous(&self) -> Option<&Release> {
+        self.record.previous.as_ref()
+    }
+
+    /// The service manager.
+    #[must_use]
+    pub fn manager_kind(&self) -> ManagerKind {
+        self.record.settings.manager
+    }
+
+    /// The server's account.
+    #[must_use]
+    pub fn user(&self) -> &str {
+        &self.record.settings.user
+    }
+
+    /// Stops an installed server and closes its ports. Its VMs keep running.
+    ///
+    /// # Errors
+    /// If the role is not installed, or the server does not stop.
+    pub fn stop(layout: &Layout) -> Result<()> {
+        let (installation, _lock) = Self::open_locked(layout)?;
+        installation.manager.stop()
+    }
+
+    pub(crate) fn spec(&self) -> ServiceSpec {
+        let layout = &self.layout;
+        self.record.settings.spec(layout, layout.current_link().join(PROGRAM), &layout.config_file())
+    }
+
+    /// Checks a release against the installed configuration file. See [`Settings::check`].
+    pub(crate) fn check(&self, digest: Sha256) -> Result<std::result::Result<Release, String>> {
+        self.record.settings.check(&self.layout, digest, &self.layout.config_file())
+    }
+
+    pub(crate) fn restart(&self, timeout: Duration) -> Result<()> {
+        manager::restart_and_wait(&*self.manager, &self.spec(), timeout)
+    }
+
+    pub(crate) fn save(&self) -> Result<()> {
+        let json = serde_json::to_vec_pretty(&self.record).context("encode the installation's record")?;
+        files::replace(&self.layout.record_file(), &json, 0o644)
+    }
+
+    /// Removes the releases other than the current and the previous one.
+    pub(crate) fn prune(&self) -> Result<()> {
+        let recorded = self.previous().into_iter().chain([self.current()]).map(|release| release.sha256);
+        releases::prune(&self.layout, &recorded.chain(releases::selected(&self.layout)).collect::<Vec<_>>())
+    }
+}
+
+/// Checks the caller's privileges, and excludes other commands that change the role's installation.
+pub(crate) fn lock(layout: &Layout) -> Result<File> {
+    if layout.is_system() && !rustix::process::geteuid().is_root() {
+        return Err(Error::Refused(
+            "this command needs root; use sudo, or pass --root with a directory of yours".into(),
+        ));
+    }
+    let directory = layout.program_dir();
+    files::create_directory(&directory, 0o755)?;
+    let lock = File::open(&directory).path_context("open", &directory)?;
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => {
+            Err(Error::Refused(format!("another command is changing the {}; wait for it to finish", layout.role)))
+        }
+        Err(TryLockError::Error(error)) => Err(error).path_context("lock", &directory),
+    }
+}

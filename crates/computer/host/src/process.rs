@@ -1,0 +1,165 @@
+//! HostProcess objects, which describe the long-lived processes of an installation.
+//!
+//! Like the mirror of a static Pod, an object reports a process and does not control it. The facts come from the
+//! service manager, the VMs' records and the kernel.
+
+use crate::error::{IoContext, Result};
+use crate::installation::Installation;
+use crate::layout::Role;
+use crate::manager::{ManagerKind, Phase};
+use os_linux::process::{Process, ProcessId, start_ticks};
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+pub(crate) const GROUP: &str = "host.socialweb.computer";
+pub(crate) const VERSION: &str = "v1alpha1";
+pub(crate) const KIND: &str = "HostProcess";
+
+/// The purpose of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum ProcessType {
+    /// The service manager, on hosts without systemd.
+    Supervisor,
+    /// The gateway or the bidder.
+    Server,
+    /// The QEMU process of one node.
+    #[serde(rename = "VM")]
+    Vm,
+    /// The QEMU process that connects the VMs of one cluster.
+    Network,
+}
+
+/// A process that the server has started and recorded, and that outlives it.
+#[derive(Clone, Debug)]
+pub struct Child {
+    /// Its purpose.
+    pub kind: ProcessType,
+    /// A name that is unique among the children of its kind.
+    pub name: String,
+    /// Its PID and start time.
+    pub id: ProcessId,
+    /// The executable that it should run.
+    pub expected_executable: PathBuf,
+}
+
+impl Child {
+    /// Whether the process exists. One whose state is unknown counts as running.
+    pub(crate) fn is_running(&self) -> bool {
+        !matches!(Process::open(self.id), Ok(None))
+    }
+}
+
+/// Lists the recorded children of the server that has the given state directory.
+pub type ListChildren = fn(&Path) -> io::Result<Vec<Child>>;
+
+/// One long-lived process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostProcess {
+    /// A name that is unique on the host, such as `gateway-server`.
+    pub name: String,
+    /// The installation to which it belongs.
+    pub role: Role,
+    /// The manager of that installation.
+    pub manager: ManagerKind,
+    /// Its purpose.
+    pub kind: ProcessType,
+    /// Its state.
+    pub phase: Phase,
+    /// Its PID, while it exists.
+    pub pid: Option<u32>,
+    /// The file that it executes, if the caller may read that.
+    pub executable: Option<PathBuf>,
+}
+
+impl HostProcess {
+    /// Returns the API object. Its name starts with the host's, because several hosts can share one store.
+    #[must_use]
+    pub fn to_object(&self) -> Value {
+        let host = host_name();
+        json!({
+            "apiVersion": format!("{GROUP}/{VERSION}"),
+            "kind": KIND,
+            "metadata": {"name": format!("{host}.{}", self.name)},
+            "spec": {"host": host, "role": self.role, "manager": self.manager, "type": self.kind},
+            "status": {
+                "phase": self.phase,
+                "pid": self.pid,
+                "executable": self.executable.as_deref().map(Path::to_string_lossy),
+            },
+        })
+    }
+}
+
+/// The processes of one installation.
+pub(crate) struct Processes<'a> {
+    pub(crate) role: Role,
+    pub(crate) manager: ManagerKind,
+    pub(crate) supervisor_pid: Option<u32>,
+    pub(crate) server: (Phase, Option<u32>),
+    pub(crate) children: &'a [Child],
+}
+
+impl Processes<'_> {
+    pub(crate) fn describe(&self) -> Vec<HostProcess> {
+        let describe = |kind, name: &str, (phase, pid): (Phase, Option<u32>)| HostProcess {
+            name: format!("{}-{}", self.role, dns_label(name)),
+            role: self.role,
+            manager: self.manager,
+            kind,
+            phase,
+            pid,
+            executable: pid.and_then(|pid| fs::read_link(executable_link(pid)).ok()),
+        };
+        let supervisor =
+            self.supervisor_pid.map(|pid| describe(ProcessType::Supervisor, "supervisor", (Phase::Running, Some(pid))));
+        let children = self.children.iter().map(|child| {
+            let prefix = if child.kind == ProcessType::Vm { "vm" } else { "network" };
+            let state = if child.is_running() { (Phase::Running, Some(child.id.pid)) } else { (Phase::Failed, None) };
+            describe(child.kind, &format!("{prefix}-{}", child.name), state)
+        });
+        supervisor.into_iter().chain([describe(ProcessType::Server, "server", self.server)]).chain(children).collect()
+    }
+}
+
+/// Lists the processes of an installation. It works while the server is down.
+///
+/// # Errors
+/// If the service manager or the state directory cannot be read.
+pub fn list(installation: &Installation, list_children: ListChildren) -> Result<Vec<HostProcess>> {
+    let (status, state_dir) = (installation.manager.status()?, installation.state_dir());
+    let processes = Processes {
+        role: installation.layout.role,
+        manager: installation.manager_kind(),
+        supervisor_pid: status.supervisor_pid,
+        server: (status.phase, status.pid),
+        children: &list_children(state_dir).path_context("list the VMs in", state_dir)?,
+    };
+    Ok(processes.describe())
+}
+
+/// This host's name, in a form that is valid in the name of an object.
+pub(crate) fn host_name() -> String {
+    let name = dns_label(&rustix::system::uname().nodename().to_string_lossy());
+    if name.is_empty() { "localhost".to_owned() } else { name }
+}
+
+fn dns_label(text: &str) -> String {
+    text.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-").trim_matches('-').to_owned()
+}
+
+pub(crate) fn executable_link(pid: u32) -> PathBuf {
+    format!("/proc/{pid}/exe").into()
+}
+
+/// Opens the process that currently has a PID.
+pub(crate) fn open(pid: u32) -> io::Result<Option<Process>> {
+    start_ticks(pid)?.map_or(Ok(None), |start_ticks| Process::open(ProcessId { pid, start_ticks }))
+}
+
+/// Returns the first number in a line of `/proc/PID/status`.
+pub(crate) fn status_field(pid: u32, name: &str) -> Option<u32> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.split_whitespace().next()?.parse().ok())
+}

@@ -1,0 +1,109 @@
+//! `uninstall`: stops a server and removes its service and releases. Its data is removed only on request.
+
+use crate::account::{self, Account};
+use crate::error::{Error, IoContext, Result};
+use crate::files;
+use crate::installation::{self, Installation};
+use crate::layout::{Layout, PROGRAM, Role};
+use crate::manager::STOP_TIMEOUT;
+use crate::process::{self, ListChildren, ProcessType};
+use os_linux::process::Process;
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+
+/// The choices of `uninstall`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// Also remove the configuration file, the logs, the default state and cache directories, and the default account.
+    pub purge: bool,
+    /// Kill running VMs instead of refusing.
+    pub kill_vms: bool,
+}
+
+/// The result of `uninstall`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Outcome {
+    /// Whether the role was installed.
+    pub was_installed: bool,
+    /// The files and directories that remain.
+    pub kept: Vec<PathBuf>,
+}
+
+/// Uninstalls a role. It succeeds if the role is not installed, so that kept data can be purged later.
+///
+/// # Errors
+/// If VMs are running, or a file cannot be removed.
+pub fn uninstall(layout: &Layout, options: Options, list_children: ListChildren) -> Result<Outcome> {
+    let _lock = installation::lock(layout)?;
+    let installation = Installation::open(layout)?;
+    let default_paths =
+        [layout.config_file(), layout.default_state_dir(), layout.default_cache_dir(), layout.log_dir()];
+    let mut kept = default_paths.to_vec();
+    if let Some(installation) = &installation {
+        let settings = &installation.record.settings;
+        let uid = Account::find(&settings.user)?.map(|account| account.uid);
+        if !options.kill_vms {
+            ensure_no_vms(layout.role, &settings.state_dir, list_children)?;
+        }
+        installation.manager.stop()?;
+        // The server may have started a VM since the check.
+        if !options.kill_vms {
+            ensure_no_vms(layout.role, &settings.state_dir, list_children)?;
+        }
+        kill_children(&settings.state_dir, uid, list_children)?;
+        installation.manager.unregister()?;
+        kept.extend(
+            [&settings.state_dir, &settings.cache_dir]
+                .into_iter()
+                .filter(|path| !default_paths.contains(path))
+                .cloned(),
+        );
+    }
+    let has_custom_directory = kept.len() > default_paths.len();
+    if options.purge {
+        default_paths.iter().try_for_each(|path| files::remove(path).map(drop))?;
+        // A later account with the same UID would own the directories that remain.
+        if layout.is_system() && !has_custom_directory {
+            account::delete(&layout.role.default_user())?;
+        }
+    }
+    files::remove(&layout.program_dir())?;
+    for path in default_paths.iter().chain(&[layout.program_dir(), layout.runtime_dir()]) {
+        // This fails if the directory has other content, such as the other role's.
+        let _ = std::fs::remove_dir(path.parent().expect("the path is below the root"));
+    }
+    kept.retain(|path| path.exists());
+    Ok(Outcome { was_installed: installation.is_some(), kept })
+}
+
+fn ensure_no_vms(role: Role, state_dir: &Path, list_children: ListChildren) -> Result<()> {
+    let children = list_children(state_dir).path_context("list the VMs in", state_dir)?;
+    let count = children.iter().filter(|child| child.kind == ProcessType::Vm && child.is_running()).count();
+    if count == 0 {
+        return Ok(());
+    }
+    let fix = match role {
+        Role::Gateway => "Stop or delete their clusters".to_owned(),
+        Role::Bidder => format!("Run `{PROGRAM} bidder drain --state-dir {}`", state_dir.display()),
+    };
+    Err(Error::Refused(format!(
+        "the {role} has running VMs ({count}). {fix}, or pass --kill-vms, which loses their unflushed writes"
+    )))
+}
+
+fn kill_children(state_dir: &Path, uid: Option<u32>, list_children: ListChildren) -> Result<()> {
+    for child in list_children(state_dir).path_context("list the VMs in", state_dir)? {
+        let kill = || -> std::io::Result<()> {
+            let Some(handle) = Process::open(child.id)? else { return Ok(()) };
+            // The account can write the records, so root must not kill other users' processes on its behalf.
+            if uid == Some(0) || process::status_field(child.id.pid, "Uid") == uid {
+                handle.kill()?;
+                handle.wait_ended(STOP_TIMEOUT)?;
+            }
+            Ok(())
+        };
+        kill().context(&format!("kill process {}", child.id.pid))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! The commands that install and upgrade a server as a service of this host.
+
+use super::ingress::parse_positive_duration;
+use clap::{Args, Subcommand};
+use host::{ManagerKind, Role, Sha256};
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Subcommand)]
+pub(crate) enum ServiceCommand {
+    /// Install this program as a service, with its own account and configuration file, and start it
+    Install(InstallOptions),
+    /// Stop an installed service and remove it. Its data is kept unless --purge is given
+    Uninstall(UninstallOptions),
+    /// Switch an installed service to another executable, without closing its ports or stopping its VMs
+    Upgrade(UpgradeOptions),
+    /// Switch an installed service back to its previous executable
+    Rollback(SwitchFlags),
+    /// List, audit, restart and stop the processes of the installed services
+    Units(UnitsOptions),
+    /// Run the built-in service manager. Only `install` and `units restart` use it
+    #[command(name = host::supervisor::SUBCOMMAND, hide = true)]
+    Supervise { arguments: Vec<String> },
+}
+
+#[derive(Args)]
+pub(crate) struct RootFlag {
+    /// Use this directory in place of /. No account or systemd unit is created there
+    #[arg(long, global = true, value_name = "DIR", default_value = "/")]
+    pub(crate) root: PathBuf,
+}
+
+#[derive(Args)]
+pub(crate) struct TimeoutFlag {
+    /// How long the server may take to become ready
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_positive_duration)]
+    timeout: u32,
+}
+
+impl TimeoutFlag {
+    pub(crate) fn get(&self) -> Duration {
+        Duration::from_secs(self.timeout.into())
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct OptionalRole {
+    /// The service. Required only if both are installed
+    pub(crate) role: Option<Role>,
+}
+
+#[derive(Args)]
+pub(crate) struct InstallOptions {
+    /// The server to install
+    pub(crate) role: Role,
+    /// TOML file to install as the configuration. Its keys are the server's flags
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config_file: Option<PathBuf>,
+    /// The service manager [default: systemd if it is running, else the supervisor]
+    #[arg(long)]
+    pub(crate) manager: Option<ManagerKind>,
+    /// Run the server under this existing account [default: a new system account, socialweb-ROLE]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutFlag,
+    #[command(flatten)]
+    pub(crate) root: RootFlag,
+}
+
+#[derive(Args)]
+pub(crate) struct UninstallOptions {
+    /// The service to remove
+    pub(crate) role: Role,
+    /// Also delete its configuration, account, logs, and default state and cache directories, with all clusters in them
+    #[arg(long)]
+    pub(crate) purge: bool,
+    /// Kill its running VMs instead of refusing. Their unflushed writes are lost
+    #[arg(long)]
+    pub(crate) kill_vms: bool,
+    #[command(flatten)]
+    pub(crate) root: RootFlag,
+}
+
+#[derive(Args)]
+pub(crate) struct UpgradeOptions {
+    /// The new socialweb-computer executable
+    #[arg(long, value_name = "FILE")]
+    pub(crate) binary: PathBuf,
+    /// The SHA-256 that the executable must have
+    #[arg(long, value_name = "HEX")]
+    pub(crate) sha256: Sha256,
+    #[command(flatten)]
+    pub(crate) switch: SwitchFlags,
+}
+
+#[derive(Args)]
+pub(crate) struct SwitchFlags {
+    #[command(flatten)]
+    pub(crate) service: OptionalRole,
+    /// Accept an executable with another state format. Going back to an earlier format needs a backup
+    #[arg(long)]
+    pub(crate) allow_format_change: bool,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutFlag,
+    #[command(flatten)]
+    pub(crate) root: RootFlag,
+}
+
+#[derive(Args)]
+pub(crate) struct UnitsOptions {
+    #[command(flatten)]
+    pub(crate) root: RootFlag,
+    #[command(subcommand)]
+    pub(crate) command: UnitsCommand,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum UnitsCommand {
+    /// List the releases and the long-lived processes: servers, VMs and their networks
+    #[command(visible_alias = "ls")]
+    List,
+    /// Check that the files and the running processes are those that were installed
+    Audit,
+    /// Check the configuration file, then start or restart a server. Its ports stay open
+    Restart {
+        #[command(flatten)]
+        service: OptionalRole,
+        #[command(flatten)]
+        timeout: TimeoutFlag,
+    },
+    /// Stop a server and close its ports. Its VMs keep running
+    Stop(OptionalRole),
+}
+
+/// The arguments of `run service`. Every later release must accept them, because installed units contain them.
+#[derive(Args)]
+pub(crate) struct RunServiceOptions {
+    /// The server to run
+    pub(crate) role: Role,
+    /// TOML file whose keys are the flags of `serve` or `run bidder`
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config_file: PathBuf,
+    /// Only check the file and the store's format and key, and print this build's version and state format as JSON
+    #[arg(long)]
+    pub(crate) check: bool,
+}

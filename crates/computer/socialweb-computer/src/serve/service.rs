@@ -1,0 +1,87 @@
+//! `run service`: runs the gateway or the bidder from a configuration file. An installed service runs this command.
+
+use super::{bidder, encryption, renting};
+use crate::arguments::ServeOptions;
+use crate::arguments::bidder::BidderOptions;
+use crate::arguments::service::RunServiceOptions;
+use crate::paths::Paths;
+use crate::{kubeconfig, output};
+use anyhow::{Context, Result};
+use clap::{Args, FromArgMatches};
+use host::config::{self, Config};
+use host::process::{Child, ProcessType};
+use host::{BuildInfo, Role};
+use std::path::Path;
+use std::process::ExitCode;
+
+/// The format in which this build writes the state directory. Release 0.1.0 wrote format 1, and format 2 encrypts the
+/// store. Increase it when the previous release can no longer use what this build has written: `upgrade` and `rollback`
+/// compare it.
+const STATE_FORMAT: u32 = 2;
+
+/// Runs the command.
+pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode> {
+    let (role, paths) = (options.role, paths.to_absolute()?);
+    let config_file = std::path::absolute(&options.config_file)?;
+    let config = Config::parse(&config_file, &config::read(&config_file)?, &flags(role))?;
+    // Relative paths in the file start at its directory.
+    std::env::set_current_dir(config_file.parent().context("the configuration file has no directory")?)?;
+    match role {
+        Role::Gateway => {
+            let server = ServeOptions::from_arg_matches(&config.matches(&[])?)?;
+            if options.check {
+                renting::check_flags(&server)?;
+                return check(&paths, server.encryption.encryption_key_file.as_deref());
+            }
+            // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.
+            let _ = os_linux::sched::set_batch_policy();
+            crate::block_on(with_mirror(&paths, role, super::run(&paths, server)))
+        }
+        Role::Bidder => {
+            let state_flag = format!("--state-dir={}", paths.state()?.display());
+            let server = BidderOptions::from_arg_matches(&config.matches(&[state_flag])?)?;
+            if options.check {
+                market::policy::load(&server.policy).context("invalid policy")?;
+                return check(&paths, server.encryption.encryption_key_file.as_deref());
+            }
+            crate::block_on(with_mirror(&paths, role, bidder::run(&paths, server)))
+        }
+    }
+}
+
+/// Returns the flags of a server, which are the keys of its configuration file.
+pub(crate) fn flags(role: Role) -> clap::Command {
+    match role {
+        Role::Gateway => ServeOptions::augment_args(clap::Command::new("serve")),
+        Role::Bidder => BidderOptions::augment_args(clap::Command::new("run bidder")),
+    }
+}
+
+/// Lists the QEMU processes of a server.
+pub(crate) fn list_children(state_dir: &Path) -> std::io::Result<Vec<Child>> {
+    let microvm::Inventory { machines, networks, qemu, .. } = microvm::Inventory::read(state_dir)?;
+    let machines = machines.into_iter().map(|process| (ProcessType::Vm, process));
+    let networks = networks.into_iter().map(|process| (ProcessType::Network, process));
+    let to_child = |(kind, (name, id))| Child { kind, name, id, expected_executable: qemu.clone() };
+    Ok(machines.chain(networks).map(to_child).collect())
+}
+
+/// Checks the header of the store and its key without opening it, because the running server holds its lock.
+fn check(paths: &Paths, key_file: Option<&Path>) -> Result<ExitCode> {
+    let state_dir = paths.state()?;
+    let status = encryption::settings(&state_dir, key_file).status().map_err(encryption::with_hint);
+    status.with_context(|| format!("this build cannot open the store in {}", state_dir.display()))?;
+    let build = BuildInfo { version: env!("CARGO_PKG_VERSION").to_owned(), state_format: STATE_FORMAT };
+    output::write_line(&serde_json::to_string(&build)?)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs a server, and publishes its HostProcess objects meanwhile.
+async fn with_mirror(paths: &Paths, role: Role, server: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
+    let admin_kubeconfig = paths.admin_kubeconfig()?;
+    let connect = move || Ok(kubeconfig::client(&admin_kubeconfig)?);
+    let mirror = runtime::spawn(host::mirror::run(role, paths.state()?, list_children, connect));
+    let result = Box::pin(server).await;
+    mirror.abort();
+    result
+}
