@@ -1,4 +1,5 @@
-//! `cargo xtask e2e systemd`: tests Idunn, the deployment daemon, in a Debian VM that runs systemd.
+//! `cargo xtask e2e systemd`: tests Idunn, the deployment daemon, and the installed services in Debian VMs that run
+//! systemd.
 
 use crate::clients::create_if_missing;
 use crate::host;
@@ -21,24 +22,41 @@ find . -xdev \\( -path './dev/*' -o -path './proc/*' -o -path './sys/*' -o -path
     -o -path './usr/share/locale/*' \\) -prune -o -print > tmp/list
 cpio --quiet --create --format=newc < tmp/list > tmp/root.cpio";
 
-/// Builds the root file system, boots it and runs the test inside the VM.
+/// A test that has its own VM.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Scenario {
+    /// Idunn's systemd driver and a deployment
+    Idunn,
+    /// The gateway and the bidder, from `install` to `uninstall`
+    Services,
+}
+
+/// Builds the root file system, and runs all scenarios or `only` one.
 ///
 /// `release` is a Debian codename, and defaults to the host's.
-pub(crate) fn run(release: Option<&str>) -> Result<()> {
+pub(crate) fn run(release: Option<&str>, only: Option<Scenario>) -> Result<()> {
     host::install_debian_vm_packages()?;
     let root_archive = build_root_archive(release)?;
-    // Selects only the necessary packages, which is faster in a fresh clone.
-    let package_flags = ["--package", "idunn", "--package", "idunn-runtime", "--package", "e2e", "--test", "e2e"];
+    // `--workspace` selects the same features as the other test commands, so that they share their builds.
+    let package_flags = ["--workspace", "--test", "e2e"];
+    let mut build = cargo(&["build"]);
+    if only != Some(Scenario::Services) {
+        build.args(["--bin", "idunn", "--bin", "idunn-keeper", "--bin", "idunn-provision", "--example", "ledger"]);
+    }
+    if only != Some(Scenario::Idunn) {
+        build.args(["--bin", "socialweb-computer"]);
+    }
+    run_step("building the programs and the tests", build.args(package_flags), "Fix the compiler errors.")?;
+    let filter = match only {
+        None => "systemd::",
+        Some(Scenario::Idunn) => "systemd::idunn",
+        Some(Scenario::Services) => "systemd::services",
+    };
     run_step(
-        "building Idunn and its test",
-        cargo(&["build", "--bins", "--example", "ledger"]).args(package_flags),
-        "Fix the compiler errors.",
-    )?;
-    run_step(
-        "Idunn on Debian",
+        "the tests on Debian",
         cargo(&["test", "--quiet"])
             .args(package_flags)
-            .args(["--", "--nocapture", "systemd::"])
+            .args(["--", "--nocapture", "--test-threads=1", filter])
             .env("E2E_DEBIAN", root_archive)
             .env("E2E_PROGRAMS", target_directory().join("debug"))
             .env("E2E_CACHE", cache_directory())

@@ -1,8 +1,10 @@
-//! Tests Idunn under systemd in a Debian VM. Only `cargo xtask e2e systemd` runs it.
+//! Tests under systemd in a Debian VM. Only `cargo xtask e2e systemd` runs them.
 //!
-//! Idunn is the deployment daemon, and its systemd *workload driver* runs services as units. On the host, the test
-//! boots a VM that contains this test binary and watches the console for a success marker. Inside the VM, the same test
-//! runs the driver's conformance suite and deploys the example service `ledger`.
+//! On the host, each test boots a VM that contains this test binary, and watches the console for a success marker. The
+//! same test then runs inside the VM. One tests Idunn, the deployment daemon, whose systemd *workload driver* runs
+//! services as units. The other installs, upgrades and uninstalls `socialweb-computer`.
+
+mod service;
 
 use anyhow::{Context, Result, ensure};
 use e2e::idunn::run_systemd_scenario;
@@ -25,9 +27,12 @@ const CACHE_VARIABLE: &str = "E2E_CACHE";
 
 /// Set when systemd in the VM re-executes this test.
 const INSIDE_VM_VARIABLE: &str = "E2E_INSIDE_DEBIAN";
-const TEST_NAME: &str = "systemd::debian_vm_passes_the_conformance_suite_and_deploys_a_service";
+const IDUNN_TEST_NAME: &str = "systemd::idunn_passes_the_conformance_suite_and_deploys_a_service";
+const SERVICES_TEST_NAME: &str = "systemd::services_are_installed_upgraded_and_uninstalled";
 
-const MEMORY_MIB: u32 = 1024;
+const IDUNN_MEMORY_MIB: u32 = 1024;
+/// The root file system is in memory, and holds several copies of the program.
+const SERVICES_MEMORY_MIB: u32 = 2816;
 /// The VM's time limit. Emulation is about ten times slower than the host.
 const VM_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -42,39 +47,55 @@ export TERM=dumb
 exec chroot . /lib/systemd/systemd --system --unit=e2e.service --show-status=no
 ";
 
-/// The paths of the example service and of this test in the VM.
+/// The paths of the example service, the server and this test in the VM.
+const SERVER_BINARY: &str = "usr/local/bin/socialweb-computer";
 const LEDGER_BINARY: &str = "usr/local/lib/ledger";
 const TEST_BINARY: &str = "usr/local/lib/e2e";
 
 const SUCCESS_MARKER: &str = "all tests in the VM passed";
 
 #[test]
-fn debian_vm_passes_the_conformance_suite_and_deploys_a_service() -> Result<()> {
+fn idunn_passes_the_conformance_suite_and_deploys_a_service() -> Result<()> {
     if std::env::var_os(INSIDE_VM_VARIABLE).is_some() {
-        return run_inside_vm();
+        return run_inside_vm(test_idunn);
     }
-    let started_at = Instant::now();
-    let path_from_env = |variable| {
-        let path = std::env::var_os(variable).map(PathBuf::from);
-        path.with_context(|| format!("{variable} is not set: run `cargo xtask e2e systemd`"))
-    };
-    let programs_dir = path_from_env(PROGRAMS_VARIABLE)?;
-    // The files to add to the VM's root file system.
-    let mut extras =
-        vec![text_file("init", 0o755, INIT_SCRIPT), text_file("etc/systemd/system/e2e.service", 0o644, &test_unit())];
     let idunn_unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../idunn/idunn/examples/idunn.service");
-    extras.push(text_file("etc/systemd/system/idunn.service", 0o644, &fs::read_to_string(idunn_unit)?));
+    let mut extras = vec![text_file("etc/systemd/system/idunn.service", 0o644, &fs::read_to_string(idunn_unit)?)];
     for (path, program) in [
-        ("usr/local/bin/idunn", programs_dir.join("idunn")),
-        ("usr/local/bin/idunn-keeper", programs_dir.join("idunn-keeper")),
-        ("usr/local/bin/idunn-provision", programs_dir.join("idunn-provision")),
-        (LEDGER_BINARY, programs_dir.join("examples/ledger")),
-        (TEST_BINARY, std::env::current_exe()?),
+        ("usr/local/bin/idunn", "idunn"),
+        ("usr/local/bin/idunn-keeper", "idunn-keeper"),
+        ("usr/local/bin/idunn-provision", "idunn-provision"),
+        (LEDGER_BINARY, "examples/ledger"),
     ] {
-        extras.push(Extra { path, mode: 0o755, content: read_stripped(&program, &programs_dir.join("stripped"))? });
+        extras.push(executable(path, Path::new(program))?);
     }
+    run_in_vm(IDUNN_TEST_NAME, "nginx.service dbus.socket", extras, IDUNN_MEMORY_MIB)
+}
+
+#[test]
+fn services_are_installed_upgraded_and_uninstalled() -> Result<()> {
+    if std::env::var_os(INSIDE_VM_VARIABLE).is_some() {
+        return run_inside_vm(|| service::run(&Path::new("/").join(SERVER_BINARY)));
+    }
+    let extras = vec![executable(SERVER_BINARY, Path::new("socialweb-computer"))?];
+    run_in_vm(SERVICES_TEST_NAME, "dbus.socket", extras, SERVICES_MEMORY_MIB)
+}
+
+fn path_from_env(variable: &str) -> Result<PathBuf> {
+    let path = std::env::var_os(variable).map(PathBuf::from);
+    path.with_context(|| format!("{variable} is not set: run `cargo xtask e2e systemd`"))
+}
+
+/// Boots a VM with the files `extras`, and runs one test in it after `units` have started.
+fn run_in_vm(test_name: &str, units: &str, mut extras: Vec<Extra<'static>>, memory_mib: u32) -> Result<()> {
+    let started_at = Instant::now();
+    extras.extend([
+        text_file("init", 0o755, INIT_SCRIPT),
+        text_file("etc/systemd/system/e2e.service", 0o644, &test_unit(test_name, units)),
+        executable(TEST_BINARY, &std::env::current_exe()?)?,
+    ]);
     let root = path_from_env(ROOT_ARCHIVE_VARIABLE)?;
-    let machine = Standalone { root: &root, extras: &extras, cpus: 2, memory_mib: MEMORY_MIB };
+    let machine = Standalone { root: &root, extras: &extras, cpus: 2, memory_mib };
     let mut machine = machine.boot(&path_from_env(CACHE_VARIABLE)?)?;
     println!("{:7.1} s  the machine starts", started_at.elapsed().as_secs_f32());
 
@@ -99,31 +120,32 @@ fn debian_vm_passes_the_conformance_suite_and_deploys_a_service() -> Result<()> 
     Ok(())
 }
 
-/// Returns an executable without its debug information, which is most of its size. Leaves a copy in `directory`.
-fn read_stripped(program: &Path, directory: &Path) -> Result<Vec<u8>> {
-    fs::create_dir_all(directory)?;
-    let copy = directory.join(program.file_name().context("the path has no file name")?);
-    let status = Command::new("strip").args(["--strip-debug", "-o"]).args([copy.as_path(), program]).status();
+/// Returns a built program without its symbols, which are most of its size, as the VM's file `path`.
+fn executable(path: &'static str, program: &Path) -> Result<Extra<'static>> {
+    let programs_dir = path_from_env(PROGRAMS_VARIABLE)?;
+    let (program, copy) = (programs_dir.join(program), tempfile::tempdir_in(&programs_dir)?);
+    let stripped = copy.path().join("stripped");
+    let status = Command::new("strip").arg("-o").args([&stripped, &program]).status();
     ensure!(status.context("binutils are not installed")?.success(), "{} cannot be stripped", program.display());
-    Ok(fs::read(copy)?)
+    Ok(Extra { path, mode: 0o755, content: fs::read(stripped)? })
 }
 
 fn text_file(path: &'static str, mode: u32, content: &str) -> Extra<'static> {
     Extra { path, mode, content: content.into() }
 }
 
-/// Returns the unit that runs this test and then powers off the VM.
-fn test_unit() -> String {
+/// Returns the unit that runs a test and then powers off the VM.
+fn test_unit(test_name: &str, units: &str) -> String {
     format!(
         "[Unit]
-Wants=nginx.service dbus.socket
-After=nginx.service dbus.socket
+Wants={units}
+After={units}
 SuccessAction=poweroff-immediate
 FailureAction=poweroff-immediate
 [Service]
 Type=oneshot
 Environment={INSIDE_VM_VARIABLE}=1 RUST_BACKTRACE=0
-ExecStart=/{TEST_BINARY} --exact {TEST_NAME} --nocapture
+ExecStart=/{TEST_BINARY} --exact {test_name} --nocapture
 StandardOutput=tty
 "
     )
@@ -147,9 +169,15 @@ impl Harness for SystemdHarness {
     }
 }
 
-fn run_inside_vm() -> Result<()> {
+fn run_inside_vm(test: fn() -> Result<()>) -> Result<()> {
     let version = Command::new("systemctl").arg("--version").output()?;
     println!("{}", String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or_default());
+    test()?;
+    println!("{SUCCESS_MARKER}");
+    Ok(())
+}
+
+fn test_idunn() -> Result<()> {
     // Avoid `/tmp`, which is private in each unit.
     let harness = SystemdHarness {
         state_dir: "/var/lib/conformance/state".into(),
@@ -158,7 +186,5 @@ fn run_inside_vm() -> Result<()> {
     fs::create_dir_all(&harness.scratch)?;
     println!("driver warnings: {:?}", harness.open().check()?);
     conformance::run(&harness);
-    run_systemd_scenario(&Path::new("/").join(LEDGER_BINARY))?;
-    println!("{SUCCESS_MARKER}");
-    Ok(())
+    run_systemd_scenario(&Path::new("/").join(LEDGER_BINARY))
 }

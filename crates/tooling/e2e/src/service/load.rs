@@ -1,0 +1,81 @@
+//! Clients that send requests continuously while a server is replaced.
+
+use crate::{WAIT_TIMEOUT, until};
+use anyhow::{Result, ensure};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+/// The pause between requests. It is much shorter than the time for which a restart would close a port.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Default)]
+struct Statistics {
+    successes: usize,
+    errors: Vec<String>,
+    slowest: Duration,
+}
+
+/// A set of clients, each of which opens one connection after another. Dropping it stops them.
+#[derive(Debug, Default)]
+pub struct Load {
+    clients: Vec<(&'static str, Arc<Mutex<Statistics>>)>,
+}
+
+impl Load {
+    /// Starts a client that calls `request` repeatedly.
+    pub fn add(&mut self, name: &'static str, request: impl FnMut() -> Result<()> + Send + 'static) {
+        let statistics = Arc::default();
+        let weak = Arc::downgrade(&statistics);
+        std::thread::spawn(move || repeat(&weak, request));
+        self.clients.push((name, statistics));
+    }
+
+    /// Waits until each client has had another success, and checks that no connection has been refused so far. Other
+    /// errors are allowed, because a server that stops closes the connections that it has accepted.
+    pub fn check(&self) -> Result<()> {
+        for (name, statistics) in &self.clients {
+            let before = lock(statistics).successes;
+            let recovered = until("a success", WAIT_TIMEOUT, || Ok(lock(statistics).successes > before));
+            let errors = &lock(statistics).errors;
+            ensure!(recovered.is_ok(), "the requests to {name} keep failing: {:?}", errors.last());
+            let refusal = errors.iter().find(|error| error.contains("Connection refused"));
+            ensure!(refusal.is_none(), "{name} refused a connection: {refusal:?}");
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::check`], and then stops the clients and prints their statistics.
+    pub fn finish(self) -> Result<()> {
+        self.check()?;
+        for (name, statistics) in &self.clients {
+            let Statistics { successes, errors, slowest } = &*lock(statistics);
+            println!(
+                "{name}: {successes} succeeded, the slowest in {slowest:.1?}; {} failed: {errors:?}",
+                errors.len()
+            );
+        }
+        Ok(())
+    }
+}
+
+fn repeat(statistics: &Weak<Mutex<Statistics>>, mut request: impl FnMut() -> Result<()>) {
+    loop {
+        let started = Instant::now();
+        let result = request();
+        let Some(shared) = statistics.upgrade() else { return };
+        let mut statistics = lock(&shared);
+        match result {
+            Ok(()) => {
+                statistics.successes += 1;
+                statistics.slowest = statistics.slowest.max(started.elapsed());
+            }
+            Err(error) => statistics.errors.push(format!("{error:#}")),
+        }
+        drop(statistics);
+        std::thread::sleep(REQUEST_INTERVAL);
+    }
+}
+
+fn lock(statistics: &Mutex<Statistics>) -> MutexGuard<'_, Statistics> {
+    statistics.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,217 @@
+//! Installation, upgrade and rollback under the built-in supervisor, in a temporary root directory.
+
+use crate::ingress::expose_load_balancer;
+use anyhow::{Context, Result, ensure};
+use e2e::ingress::{Site, free_port};
+use e2e::service::{Load, ServiceHost};
+use e2e::{Artifacts, Kubectl, WAIT_TIMEOUT, until};
+use serde_json::Value;
+use std::fs::{self, File};
+use std::io::Read;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const SITE: &str = include_str!("manifests/site.yaml");
+/// The offset of the format version, a big-endian `u32`, in the store's data file.
+const STORE_FORMAT_OFFSET: u64 = 8;
+
+/// Starts clients for the gateway's two ports.
+pub(crate) fn start_load(host: &ServiceHost) -> Result<Load> {
+    let (api, gateway, mut load) = (host.site("address")?, host.site("gateway-url")?, Load::default());
+    // The API answers plain HTTP with a TLS alert, which shows that a server has accepted the connection.
+    load.add("the API", move || Ok(api.send("/")?.read_exact(&mut [0])?));
+    load.add("the gateway", move || gateway.expect("/", 200, "html"));
+    Ok(load)
+}
+
+pub(crate) fn is_closed(site: &Site) -> bool {
+    TcpStream::connect((Ipv4Addr::LOCALHOST, site.port)).is_err()
+}
+
+pub(crate) fn digest(release: &Value) -> Result<String> {
+    Ok(release["sha256"].as_str().context("the release has no digest")?.to_owned())
+}
+
+/// The cache that all tests share.
+fn shared_cache() -> Result<PathBuf> {
+    let default = || Some(Path::new(&std::env::var_os("HOME")?).join(".cache"));
+    let base = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(default).context("HOME is not set")?;
+    Ok(base.join("socialweb-computer"))
+}
+
+fn container_status(kubectl: &Kubectl) -> Result<Value> {
+    let pods = kubectl.list(&["pods"])?;
+    ensure!(pods.len() == 1, "expected one Pod: {pods:?}");
+    Ok(pods[0]["status"]["containerStatuses"][0].clone())
+}
+
+#[test]
+fn upgrade_and_rollback_refuse_no_connection_and_restart_no_container() -> Result<()> {
+    let artifacts = Artifacts::from_environment()?;
+    let (agent, image) = (artifacts.agent.display(), artifacts.image.display());
+    let config = format!(
+        "agent = '{agent}'\nimage = ['{image}']\ngateway-listen = '127.0.0.1:0'\ningress-listen = '127.0.0.1:0'\n\
+         load-balancer-ports = {}\n",
+        free_port()?
+    );
+    let host = ServiceHost::staged(artifacts.clone())?;
+    // A service does not inherit the proxy variables that the download of the kernel may need.
+    host.operate(&format!("prepare-host --agent {agent}"))?;
+    let (config, cache) = (host.write("gateway.toml", &config)?, shared_cache()?);
+    let installed = host.json(&format!("install gateway --config-file {config} --cache {}", cache.display()))?;
+    let first = digest(&installed["current"])?;
+    host.operate("cluster create shop")?;
+    let (kubectl, root_kubectl) = (host.kubectl("shop")?, host.root_kubectl("gateway"));
+    kubectl.apply(SITE)?;
+    expose_load_balancer(&kubectl, "public")?;
+    let next = host.next_release()?;
+    kubectl.wait(&["deployment/site"], "--for=condition=Available")?;
+    let (ingress, balancer) =
+        (Site::of_cluster(&root_kubectl.get("cluster/shop")?)?, Site::of_service(&kubectl, "public")?);
+    let (container, vm) = (container_status(&kubectl)?, host.process("gateway", "VM")?);
+    let mut load = start_load(&host)?;
+    for (name, site) in [("the Ingress", ingress), ("the LoadBalancer", balancer.clone())] {
+        site.wait_for("/", 200, "version 1")?;
+        load.add(name, move || site.expect("/", 200, "version 1"));
+    }
+    let expect_serving = |release: &str| host.expect_release(release).and_then(|()| load.check());
+
+    host.run(&next.upgrade())?.ok()?;
+    expect_serving(&next.sha256)?;
+    kubectl.run_ok(&["create", "configmap", "written-by-next"])?;
+
+    let crashing = host.faulty_release("crashing", "echo 'a bug at startup'; exit 7")?;
+    let message = host.run(&crashing.upgrade())?.expect_error("The switch was undone")?;
+    ensure!(message.contains("exited with code 7") && message.contains("a bug at startup"), "{message}");
+    expect_serving(&next.sha256)?;
+
+    // The failed upgrade has not replaced the previous release.
+    host.run("rollback")?.ok()?;
+    expect_serving(&first)?;
+    host.crash_server()?;
+    load.finish()?;
+
+    kubectl.get("configmap/written-by-next")?;
+    let after = container_status(&kubectl)?;
+    ensure!(after["containerID"] == container["containerID"] && after["restartCount"] == 0, "restarted: {after}");
+    ensure!(after["state"] == container["state"], "the container's start time changed: {after}");
+    ensure!(host.process("gateway", "VM")?.id() == vm.id(), "the VM was replaced");
+    until("a clean audit", WAIT_TIMEOUT, || Ok(host.run("units audit")?.status.success()))
+        .or_else(|_| host.run("units audit")?.ok().map(drop))?;
+    let pids = |objects: &[Value]| {
+        let mut pids: Vec<_> = objects.iter().map(|object| object["status"]["pid"].as_u64()).collect();
+        pids.sort_unstable();
+        pids
+    };
+    let listed: Vec<Value> = serde_json::from_value(host.json("units list")?["processes"].take())?;
+    ensure!(listed.len() == 4, "expected the supervisor, the server, a VM and its network: {listed:?}");
+    until("the HostProcess objects", WAIT_TIMEOUT, || {
+        Ok(pids(&root_kubectl.list(&["hostprocesses"])?) == pids(&listed))
+    })?;
+
+    // An inherited port closes with its Service, although the supervisor holds a duplicate.
+    kubectl.run_ok(&["delete", "service/public"])?;
+    until("the LoadBalancer's port to close", WAIT_TIMEOUT, || Ok(is_closed(&balancer)))?;
+    host.run("uninstall gateway")?.expect_error("--kill-vms")?;
+    host.run("uninstall gateway --purge --kill-vms")?.ok()?;
+    ensure!(vm.wait_ended(Duration::ZERO)?, "the VM is still running");
+    ensure!(cache.exists() && !host.state("gateway").exists(), "--purge must delete only the default directories");
+    Ok(())
+}
+
+fn install_gateway(host: &ServiceHost) -> Result<Value> {
+    let config = host.write("gateway.toml", "no-prepare = true\ngateway-listen = '127.0.0.1:0'\n")?;
+    host.json(&format!("install gateway --config-file {config}"))
+}
+
+#[test]
+fn unusable_releases_are_refused_or_undone() -> Result<()> {
+    let host = ServiceHost::staged(Artifacts::from_environment()?)?;
+    let first = digest(&install_gateway(&host)?["current"])?;
+    let (server, load) = (host.process("gateway", "Server")?, start_load(&host)?);
+    host.run("rollback")?.expect_error("no previous release")?;
+    // Release 0.1.0 exits like this, because it does not know the command.
+    let old = host.script("old", "echo 'error: unrecognized subcommand' >&2; exit 2")?;
+    host.run(&format!("upgrade --binary {} --sha256 {first}", old.path.display()))?.expect_error("has the SHA-256")?;
+    host.run(&old.upgrade())?.expect_error("nor open an encrypted store")?;
+    let check = r#"case "$*" in *--check) echo '{"version": "9.0.0", "stateFormat": 99}'; exit;; esac"#;
+    let newer = host.script("newer", &format!("{check}\nexec \"$PROGRAM\" \"$@\""))?;
+    host.run(&newer.upgrade())?.expect_error("a rollback will need a backup")?;
+    ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused release restarted the server");
+    let releases = host.path("/opt/socialweb-computer/gateway/releases");
+    ensure!(fs::read_dir(releases)?.count() == 1, "a refused release was kept");
+
+    let hanging = host.faulty_release("hanging", "exec sleep 600")?;
+    host.run(&format!("{} --timeout 1", hanging.upgrade()))?.expect_error("did not become ready within 1 s")?;
+    host.expect_release(&first)?;
+
+    host.run(&format!("{} --allow-format-change", newer.upgrade()))?.ok()?;
+    // The script has executed another file than the release.
+    let audit = host.run("units audit")?;
+    ensure!(!audit.status.success() && audit.output.contains("which is not release 9.0.0"), "{audit:?}");
+    let server = host.process("gateway", "Server")?;
+    let message = host.run("rollback")?.expect_error("but the state has format 99")?;
+    ensure!(message.contains("units stop gateway") && message.contains("backup"), "no way out: {message}");
+    // The flag does not override the previous release's own check of the store's header.
+    let store = File::options().read(true).write(true).open(host.state("gateway").join("store/store.redb"))?;
+    let mut format = [0; 4];
+    store.read_exact_at(&mut format, STORE_FORMAT_OFFSET)?;
+    store.write_all_at(&99_u32.to_be_bytes(), STORE_FORMAT_OFFSET)?;
+    host.run("rollback --allow-format-change")?.expect_error("the data file has format 99")?;
+    ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused rollback restarted the server");
+    load.finish()?;
+
+    // The way out that the message describes. Restoring the header stands for restoring a backup.
+    host.run("units stop gateway")?.ok()?;
+    ensure!(is_closed(&host.site("address")?), "a stopped server's port is open");
+    store.write_all_at(&format, STORE_FORMAT_OFFSET)?;
+    host.run("rollback --allow-format-change")?.ok()?;
+    host.expect_release(&first)?;
+
+    // An upgrade that is killed after it has moved the link leaves this state.
+    let link = host.path("/opt/socialweb-computer/gateway/current");
+    fs::remove_file(&link)?;
+    std::os::unix::fs::symlink(Path::new("releases").join(&newer.sha256), &link)?;
+    ensure!(digest(&host.json(&newer.upgrade())?["previous"])? == first, "the interrupted upgrade was not completed");
+    host.run("uninstall gateway --purge")?.ok().map(drop)
+}
+
+#[test]
+fn install_is_idempotent_and_uninstall_keeps_the_data() -> Result<()> {
+    let host = ServiceHost::staged(Artifacts::from_environment()?)?;
+    let install_with =
+        |config: &str| host.run(&format!("install gateway --config-file {}", host.write("a.toml", config)?));
+    install_with("\ngateway_listen = 1")?.expect_error("a.toml:2: unknown key \"gateway_listen\"; did you mean")?;
+    ensure!(!host.path("/").exists(), "an invalid configuration created files");
+    install_gateway(&host)?;
+    host.operate("cluster create kept")?;
+    let server = host.process("gateway", "Server")?;
+    ensure!(install_gateway(&host)?["changed"] == false, "a repeated installation changed something");
+    install_with("hold = 'soon'")?.expect_error("a.toml:1: invalid value 'soon' for 'hold'")?;
+    host.run("install gateway --user nobody")?.expect_error("uninstall gateway")?;
+    ensure!(host.process("gateway", "Server")?.id() == server.id(), "the server was restarted");
+
+    let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let message = install_with(&format!("no-prepare = true\ngateway-listen = '{}'", taken.local_addr()?))?
+        .expect_error("the previous configuration was restored")?;
+    ensure!(message.contains("free the port"), "the server's error is missing: {message}");
+
+    host.with_bidder(|| {
+        host.run("rollback")?.expect_error("add `gateway` or `bidder`")?;
+        let kubectl = host.root_kubectl("bidder");
+        until("the bidder's HostProcess objects", WAIT_TIMEOUT, || Ok(kubectl.names(&["hostprocesses"])?.len() == 2))?;
+        host.run("uninstall bidder --purge")?.ok().map(drop)
+    })?;
+
+    let supervisor = host.process("gateway", "Supervisor")?;
+    host.run("uninstall gateway")?.ok()?;
+    ensure!(supervisor.wait_ended(Duration::ZERO)?, "the supervisor is still running");
+    ensure!(host.json("uninstall gateway")?["wasInstalled"] == false, "the gateway is still installed");
+    host.run("install gateway")?.ok()?;
+    ensure!(host.operate("cluster list")?.contains("kept"), "the cluster is lost");
+    let outcome = host.json("uninstall gateway --purge")?;
+    ensure!(outcome["kept"] == serde_json::json!([]) && !host.state("gateway").exists(), "files remain: {outcome}");
+    Ok(())
+}
