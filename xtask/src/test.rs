@@ -21,7 +21,7 @@ pub(crate) struct Options {
 pub(crate) struct EndToEndOptions {
     /// Only the tests whose path contains this, such as `crashes` [default: all but `systemd` and `cloud-init`]
     ///
-    /// `systemd` tests Idunn in a Debian VM. It takes several minutes without KVM, so it runs only when named.
+    /// `systemd` tests Idunn and the installed services in Debian VMs. It takes several minutes without KVM.
     ///
     /// `cloud-init` rents a node that boots a Debian cloud image. It also takes several minutes.
     ///
@@ -30,6 +30,9 @@ pub(crate) struct EndToEndOptions {
     /// The Debian release for the `systemd` test [default: this host's]
     #[arg(long, value_name = "CODENAME")]
     debian: Option<String>,
+    /// Run only this scenario of the `systemd` test
+    #[arg(long, value_name = "SCENARIO")]
+    only: Option<debian::Scenario>,
 }
 
 /// Runs all checks and tests.
@@ -66,9 +69,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 /// Runs the end-to-end tests.
 pub(crate) fn run_end_to_end(options: &EndToEndOptions) -> Result<()> {
     if options.filter.as_deref() == Some("systemd") {
-        return debian::run(options.debian.as_deref());
+        return debian::run(options.debian.as_deref(), options.only);
     }
-    ensure!(options.debian.is_none(), "`--debian` applies only to the `systemd` test");
+    ensure!(
+        options.debian.is_none() && options.only.is_none(),
+        "`--debian` and `--only` apply only to the `systemd` test"
+    );
     host::install_test_packages()?;
     if options.filter.as_deref() == Some("install") {
         return dist::test_installations();

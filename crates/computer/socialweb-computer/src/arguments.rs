@@ -20,6 +20,7 @@ pub(crate) mod relay;
 pub(crate) mod remote;
 pub(crate) mod renting;
 pub(crate) mod run;
+pub(crate) mod service;
 pub(crate) mod trust;
 mod units;
 
@@ -88,6 +89,8 @@ pub(crate) enum Command {
     /// Manage the keys that encrypt secrets in the store
     #[command(subcommand)]
     Key(encryption::KeyCommand),
+    #[command(flatten)]
+    Service(service::ServiceCommand),
     /// Show whether the server is running, and its numbers of clusters and VMs
     Status,
     /// Check that this host can run nodes, and suggest fixes

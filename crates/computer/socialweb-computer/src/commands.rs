@@ -12,6 +12,7 @@ pub(crate) mod login;
 pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod relay;
+pub(crate) mod service;
 pub(crate) mod status;
 pub(crate) mod trust;
 

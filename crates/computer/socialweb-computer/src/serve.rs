@@ -15,6 +15,7 @@ mod listen;
 mod node_services;
 mod renting;
 mod retained_logs;
+pub(crate) mod service;
 mod volume_flush;
 mod wiring;
 
@@ -60,6 +61,7 @@ pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<Exit
         write_result => write_result?,
     }
     tracing::info!(address = %address, state = %state_dir.display(), ready_ms = started.elapsed().as_millis(), "serving");
+    socket_handover::notify_ready();
     let mut tasks = control_plane.tasks;
     credential::spawn_renewal(&mut tasks, control_plane.admin_issuer, kubeconfig);
     tasks.join(SHUTDOWN_TIMEOUT).await.context("the control plane stopped")?;

@@ -22,6 +22,7 @@ mod port_forward;
 mod program;
 mod registry;
 mod server;
+pub mod service;
 mod streaming;
 mod test_env;
 mod wait;

@@ -285,6 +285,7 @@ fn definitions() -> Vec<ResourceDefinition> {
     let mut definitions = apimachinery::builtin::definitions();
     definitions.extend(api::definitions());
     definitions.extend(market::definitions());
+    definitions.push(host::mirror::definition());
     definitions
 }
 

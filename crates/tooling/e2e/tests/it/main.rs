@@ -42,6 +42,7 @@ mod proxies;
 mod remote_cli;
 mod renting;
 mod scaling;
+mod service;
 mod sleep;
 mod stateful;
 mod stream_protocols;

@@ -75,6 +75,7 @@ impl ControlPlane {
             let (name, kind, verbs) = (subresource.into(), definition.gvk.clone(), vec!["create".into()]);
             definition.subresources.connect.push(ConnectSubresource { name, kind, verbs });
         }
+        definitions.push(host::mirror::definition());
         definitions.extend(apimachinery::builtin::definitions());
         let options = apiserver::Options { shutdown_grace: SHUTDOWN_GRACE, ..apiserver::Options::default() };
         let mut builder = ServerBuilder::open(store, definitions, |_| Vec::new(), options, Default::default())
