@@ -30,9 +30,10 @@ const INSIDE_VM_VARIABLE: &str = "E2E_INSIDE_DEBIAN";
 const IDUNN_TEST_NAME: &str = "systemd::idunn_passes_the_conformance_suite_and_deploys_a_service";
 const SERVICES_TEST_NAME: &str = "systemd::services_are_installed_upgraded_and_uninstalled";
 
-const IDUNN_MEMORY_MIB: u32 = 1024;
-/// The root file system is in memory, and holds several copies of the program.
-const SERVICES_MEMORY_MIB: u32 = 2816;
+/// The free space in the VM's root file system, which is in memory.
+const MIN_FREE_BYTES: u64 = 256 << 20;
+/// The number of further copies of the server that the test of the services has room for.
+const SERVER_COPIES: u64 = 5;
 /// The VM's time limit. Emulation is about ten times slower than the host.
 const VM_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -69,7 +70,7 @@ fn idunn_passes_the_conformance_suite_and_deploys_a_service() -> Result<()> {
     ] {
         extras.push(executable(path, Path::new(program))?);
     }
-    run_in_vm(IDUNN_TEST_NAME, "nginx.service dbus.socket", extras, IDUNN_MEMORY_MIB)
+    run_in_vm(IDUNN_TEST_NAME, "nginx.service dbus.socket", extras, MIN_FREE_BYTES)
 }
 
 #[test]
@@ -78,7 +79,8 @@ fn services_are_installed_upgraded_and_uninstalled() -> Result<()> {
         return run_inside_vm(|| service::run(&Path::new("/").join(SERVER_BINARY)));
     }
     let extras = vec![executable(SERVER_BINARY, Path::new("socialweb-computer"))?];
-    run_in_vm(SERVICES_TEST_NAME, "dbus.socket", extras, SERVICES_MEMORY_MIB)
+    let free_bytes = MIN_FREE_BYTES + SERVER_COPIES * extras[0].content.len() as u64;
+    run_in_vm(SERVICES_TEST_NAME, "dbus.socket", extras, free_bytes)
 }
 
 fn path_from_env(variable: &str) -> Result<PathBuf> {
@@ -87,7 +89,7 @@ fn path_from_env(variable: &str) -> Result<PathBuf> {
 }
 
 /// Boots a VM with the files `extras`, and runs one test in it after `units` have started.
-fn run_in_vm(test_name: &str, units: &str, mut extras: Vec<Extra<'static>>, memory_mib: u32) -> Result<()> {
+fn run_in_vm(test_name: &str, units: &str, mut extras: Vec<Extra<'static>>, free_bytes: u64) -> Result<()> {
     let started_at = Instant::now();
     extras.extend([
         text_file("init", 0o755, INIT_SCRIPT),
@@ -95,6 +97,9 @@ fn run_in_vm(test_name: &str, units: &str, mut extras: Vec<Extra<'static>>, memo
         executable(TEST_BINARY, &std::env::current_exe()?)?,
     ]);
     let root = path_from_env(ROOT_ARCHIVE_VARIABLE)?;
+    let used_bytes = fs::metadata(&root)?.len() + extras.iter().map(|extra| extra.content.len() as u64).sum::<u64>();
+    // The file system may use half of the memory that the packed archive leaves.
+    let memory_mib = u32::try_from((used_bytes + 2 * (used_bytes + free_bytes)) >> 20)?;
     let machine = Standalone { root: &root, extras: &extras, cpus: 2, memory_mib };
     let mut machine = machine.boot(&path_from_env(CACHE_VARIABLE)?)?;
     println!("{:7.1} s  the machine starts", started_at.elapsed().as_secs_f32());
