@@ -22,6 +22,7 @@ pub(crate) mod remote;
 pub(crate) mod renting;
 mod replicas;
 pub(crate) mod run;
+pub(crate) mod service;
 pub(crate) mod store;
 pub(crate) mod trust;
 mod units;
@@ -101,6 +102,8 @@ pub(crate) enum Command {
     Backup(backup::BackupOptions),
     /// Verify a backup, and restore it into an empty state directory
     Restore(backup::RestoreOptions),
+    #[command(flatten)]
+    Service(service::ServiceCommand),
     /// Show whether the server is running, and its numbers of clusters and VMs
     Status,
     /// Check that this host can run nodes, and suggest fixes

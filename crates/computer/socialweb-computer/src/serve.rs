@@ -16,6 +16,7 @@ mod node_services;
 mod renting;
 mod replication;
 mod retained_logs;
+pub(crate) mod service;
 pub(crate) mod stores;
 mod transfers;
 mod volume_flush;
@@ -65,6 +66,7 @@ pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<Exit
         write_result => write_result?,
     }
     tracing::info!(address = %address, state = %state_dir.display(), ready_ms = started.elapsed().as_millis(), "serving");
+    socket_handover::notify_ready();
     let mut tasks = control_plane.tasks;
     credential::spawn_renewal(&mut tasks, control_plane.admin_issuer, kubeconfig);
     let stopped = tasks.join(SHUTDOWN_TIMEOUT).await;

@@ -45,6 +45,7 @@ mod remote_cli;
 mod renting;
 mod replicas;
 mod scaling;
+mod service;
 mod sleep;
 mod stateful;
 mod stores;
