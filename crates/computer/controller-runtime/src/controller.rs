@@ -4,6 +4,7 @@
 //! (moved to its own task) to free the worker for other tenants. The work queue is bounded. After it has dropped keys,
 //! the controller resyncs: it walks the informers' caches and enqueues their keys again.
 
+use crate::stats::Recorder;
 use crate::{ApiResource, BoxError, Change, Informer, Key, ObjectKey, Outcome, Queue, QueueOptions};
 use async_trait::async_trait;
 use futures_util::FutureExt;
@@ -158,7 +159,9 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     /// Starts the workers.
     pub fn spawn(self, tasks: &mut TaskSet, reconciler: Arc<dyn Reconciler<K>>) {
         let workers = self.options.workers.max(1);
+        let queue = self.queue.clone();
         let runner = Arc::new(Runner {
+            stats: Recorder::register(self.name, Box::new(move || queue.lengths())),
             name: self.name,
             timeout: self.options.timeout,
             queue: self.queue,
@@ -189,6 +192,7 @@ struct ResyncState {
 }
 
 struct Runner<K> {
+    stats: Arc<Recorder>,
     name: &'static str,
     timeout: Duration,
     queue: Queue<K>,
@@ -240,6 +244,8 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
     }
 
     async fn process(&self, key: K) {
+        let started = std::time::Instant::now();
+        self.stats.reconcile_started();
         let reconcile = AssertUnwindSafe(self.reconciler.reconcile(&key)).catch_unwind();
         let outcome = match tokio::time::timeout(self.timeout, reconcile).await {
             Ok(Ok(Ok(Action::Done))) => Outcome::Done,
@@ -273,6 +279,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
                 Outcome::Failed
             }
         };
+        self.stats.reconcile_finished(started.elapsed(), outcome == Outcome::Failed);
         self.queue.done(key, outcome);
         self.resync_after_overflow();
     }

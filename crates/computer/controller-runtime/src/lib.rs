@@ -25,6 +25,7 @@ mod queue;
 #[cfg(all(debug_assertions, not(test)))]
 #[doc(hidden)]
 pub mod shared_code;
+mod stats;
 mod transport;
 
 pub use client::{
@@ -42,4 +43,5 @@ pub use key::{CLUSTER_ANNOTATION, Key, ObjectKey};
 pub use kind::{ApiKind, ApiResource, ScopeOf, encode};
 pub use logical_clusters::{ClientCredential, LogicalClusterError, LogicalClusters};
 pub use queue::{Outcome, Queue, QueueOptions};
+pub use stats::{ControllerStats, controller_stats};
 pub use transport::{Body, BoxError, Transport};

@@ -243,6 +243,12 @@ impl<K: Key> Queue<K> {
         self.lock().entries.len()
     }
 
+    /// The number of all keys, and of those that wait for their delay.
+    pub(crate) fn lengths(&self) -> (usize, usize) {
+        let inner = self.lock();
+        (inner.entries.len(), inner.delayed.len())
+    }
+
     /// Whether no key is queued or being processed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
