@@ -18,6 +18,7 @@ pub(crate) mod proxy;
 mod resource_metrics;
 mod resources;
 mod reviews;
+pub(crate) mod rotation;
 pub mod streams;
 pub(crate) mod token_request;
 
@@ -46,6 +47,7 @@ use http_body_util::BodyExt as _;
 use nodes::NodeJoinHandler;
 use paths::Health;
 use reviews::ReviewContext;
+use rotation::Rotation;
 use runtime::Shutdown;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -66,6 +68,7 @@ pub(crate) struct Endpoints {
     /// Serves the other requests that nodes send outside the Kubernetes API.
     pub(crate) node_requests: Option<Arc<dyn NodeRequestHandler>>,
     pub(crate) join_handler: NodeJoinHandler,
+    pub(crate) rotation: Rotation,
     pub(crate) max_body_bytes: usize,
     /// Serializes the escalation check and the write of roles and bindings, per cluster.
     pub(crate) rbac_write_locks: KeyedMutex,
@@ -128,7 +131,11 @@ impl Endpoints {
         }
         let Some(resource) = context.info.resource.clone() else {
             if context.info.path == "/metrics" && context.info.verb == "get" && cluster == ROOT_CLUSTER {
-                return Ok(respond::with_content_type(StatusCode::OK, metrics::MEDIA_TYPE, metrics::render()));
+                let text = metrics::render(self.registry.storage(), &self.keys);
+                return Ok(respond::with_content_type(StatusCode::OK, metrics::MEDIA_TYPE, text));
+            }
+            if context.info.path.starts_with(rotation::PATH_PREFIX) && cluster == ROOT_CLUSTER {
+                return self.rotation.serve(&context.info).boxed().await;
             }
             let prefix = paths::cluster_prefix(request.uri());
             if let Some(response) = openid::serve(&self.keys, cluster, &prefix, &context.info, &request) {

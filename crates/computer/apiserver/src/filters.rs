@@ -13,6 +13,7 @@ mod deadline;
 mod flow_control;
 mod impersonation;
 mod nodes;
+pub(crate) mod request_labels;
 
 use crate::auth::authentication::{Authenticator, Identity, Peer};
 use crate::auth::authorization::Authorizer;
@@ -20,7 +21,7 @@ use crate::concurrency::limiter::ConcurrencyLimiter;
 use crate::endpoints::Endpoints;
 use crate::http_util::{bodies, respond};
 use crate::options::Options;
-use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext, RequestInfo, parse};
+use crate::request::{ClusterScope, ParsedRequest, ROOT_CLUSTER, RequestContext, RequestInfo, parse};
 use crate::storage::{Reader, Storage};
 use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
@@ -28,6 +29,7 @@ use audit::{AuditDetails, AuditRecord, AuditRequest, Auditor};
 use controller_runtime::Body;
 use flow_control::is_long_running;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
+use request_labels::RequestLabels;
 use runtime::Shutdown;
 use std::pin::pin;
 use std::sync::Arc;
@@ -56,6 +58,7 @@ pub(crate) struct FilterChain {
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) auditor: Option<Auditor>,
     pub(crate) options: Options,
+    pub(crate) request_labels: RequestLabels,
     /// Limits the requests in flight. A watch counts only while it starts.
     pub(crate) request_limiter: ConcurrencyLimiter,
     /// Limits the open watches and streams.
@@ -79,10 +82,19 @@ impl FilterChain {
         let is_head = request.method() == http::Method::HEAD;
         let encoding = respond::accepted_encoding(request.headers());
         let id = if is_network || self.auditor.is_some() { audit::id(request.headers()) } else { String::new() };
-        let response = match self.handle(caller, &id, request).await {
-            Ok(response) => response,
-            Err(error) => respond::status_error_in(encoding, &error),
+        let parsed = parse(request.method(), request.uri());
+        let (verb, resource) = match &parsed {
+            Ok(parsed) => self.request_labels.get(&parsed.verb, parsed.resource.as_ref()),
+            Err(_) => self.request_labels.get("", None),
         };
+        let origin = if matches!(caller, Caller::Local(_)) { "internal" } else { "client" };
+        let timer = self.storage().metrics().requests.start(origin, verb, resource);
+        let result = match parsed {
+            Ok(parsed) => self.handle(caller, &id, parsed, request).await,
+            Err(error) => Err(error),
+        };
+        let response = result.unwrap_or_else(|error| respond::status_error_in(encoding, &error));
+        timer.finish(response.status().as_u16());
         if !is_network {
             return response;
         }
@@ -97,8 +109,13 @@ impl FilterChain {
         if is_head { respond::without_body(response) } else { response }
     }
 
-    async fn handle(&self, caller: Caller<'_>, id: &str, request: Request<Body>) -> Result<Response<Body>, ApiError> {
-        let parsed = parse(request.method(), request.uri())?;
+    async fn handle(
+        &self,
+        caller: Caller<'_>,
+        id: &str,
+        parsed: ParsedRequest,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
         let (user, info) = match caller {
             Caller::Local(user) => {
                 let mut info = parsed.resolve(ROOT_CLUSTER);

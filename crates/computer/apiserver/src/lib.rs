@@ -64,4 +64,6 @@ pub use endpoints::streams;
 pub use filters::audit;
 pub use options::Options;
 pub use request::GROUP_CONTROLLERS;
-pub use server::{Accounts, Administration, LocalTransport, OpenError, OwnerTransport, Server, ServerBuilder};
+pub use server::{
+    Accounts, Administration, KeyUpdates, LocalTransport, OpenError, OwnerTransport, Server, ServerBuilder,
+};

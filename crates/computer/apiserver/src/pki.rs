@@ -7,6 +7,7 @@ mod authority;
 mod certificate;
 mod deprecated;
 mod der;
+mod key_set;
 mod request;
 mod server_keys;
 #[cfg(test)]
@@ -16,9 +17,9 @@ pub use authority::{Authority, Leaf};
 pub use certificate::{SubjectAltName, Usage};
 #[allow(deprecated)]
 pub use deprecated::{Alternative, Requested, RequestedKey, requested, requested_key};
+pub(crate) use key_set::{KeySet, SigningKey};
 pub use request::{CsrPublicKey, ParsedCsr, parse_csr, parse_csr_public_key};
 pub use server_keys::ServerKeys;
-pub(crate) use server_keys::SigningKey;
 
 /// The organization in the subject of every client CA. The common name is the logical cluster.
 pub const CLIENT_AUTHORITY_ORGANISATION: &str = "socialweb-computer client CA";
@@ -43,6 +44,11 @@ pub enum Error {
 /// Encodes a certificate as PEM.
 pub(crate) fn certificate_pem(der: &[u8]) -> String {
     authority::pem("CERTIFICATE", der)
+}
+
+/// Decodes the first block of a PEM text.
+pub(crate) fn from_pem(text: &str) -> Result<Vec<u8>, String> {
+    x509_parser::pem::parse_x509_pem(text.as_bytes()).map(|(_, pem)| pem.contents).map_err(|e| e.to_string())
 }
 
 /// Encodes a PKCS #8 key as PEM.

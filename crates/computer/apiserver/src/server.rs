@@ -5,6 +5,7 @@ mod administration;
 mod builder;
 mod compaction;
 mod expiry;
+mod key_updates;
 mod linger;
 mod local;
 mod tls;
@@ -12,6 +13,7 @@ mod tls;
 pub use accounts::Accounts;
 pub use administration::Administration;
 pub use builder::{OpenError, ServerBuilder};
+pub use key_updates::KeyUpdates;
 pub use local::{LocalTransport, OwnerTransport};
 
 use crate::auth::authentication::Peer;
@@ -85,6 +87,18 @@ impl Server {
         self.accounts.clone()
     }
 
+    /// A handle to observe key rotations.
+    #[must_use]
+    pub fn key_updates(&self) -> KeyUpdates {
+        KeyUpdates { storage: self.filters.storage().clone(), keys: Arc::clone(&self.keys) }
+    }
+
+    /// The metrics that `/metrics` reports. The embedding program records those of its controllers here.
+    #[must_use]
+    pub fn metrics(&self) -> Arc<metrics::Metrics> {
+        Arc::clone(self.filters.storage().metrics())
+    }
+
     /// Serves connections until `shutdown`, then waits up to [`Options::shutdown_grace`] for requests in flight.
     ///
     /// # Errors
@@ -94,6 +108,9 @@ impl Server {
         let options = &self.filters.options;
         let slots = Connections::new(options.max_connections, options.max_unknown_connections);
         let mut connections: JoinSet<()> = JoinSet::new();
+        // Dropping the set stops the task.
+        let mut key_watch = JoinSet::new();
+        key_watch.spawn(Arc::clone(&self.keys).follow_store());
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL.min(options.rbac_cache_idle));
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -157,6 +174,7 @@ impl Server {
 
     async fn housekeeping(&self) {
         self.filters.authorizer.sweep().await;
+        self.filters.authenticator.sweep();
         self.filters.endpoints.registry.sweep();
         self.filters.endpoints.catalog.sweep();
         if let Err(error) = self.keys.renew_if_due().await {

@@ -18,7 +18,9 @@ pub(crate) mod expire;
 pub(crate) mod keys;
 pub(crate) mod kinds;
 pub(crate) mod list;
+mod list_cache;
 pub(crate) mod logical_clusters;
+mod measured;
 pub(crate) mod meta;
 pub(crate) mod objects;
 mod reader;
@@ -42,10 +44,12 @@ use apimachinery::status::ApiError;
 use base::Base;
 use conversion::ConversionWebhookFactory;
 use custom_kinds::CustomKinds;
+use list_cache::ListCache;
+use metrics::Metrics;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use store::Store;
+use store::{Revision, Store};
 
 /// An inconsistency in the definitions or base objects with which a registry is opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,7 +87,10 @@ struct Inner {
     base: Base,
     /// Compiled CRDs, by digest.
     compiled_crds: IdleCache<Arc<CustomKinds>>,
-    records: IdleCache<Arc<LogicalClusterRecord>>,
+    /// Each record is cached with the revision of its last change.
+    records: IdleCache<(Arc<LogicalClusterRecord>, Revision)>,
+    list_cache: ListCache,
+    metrics: Arc<Metrics>,
     /// The number of bytes that each active user account stores.
     meters: usage::Meters,
     /// Tracks which connections use which clusters, so that revoking access can end their requests.
@@ -105,12 +112,16 @@ impl Storage {
         let definitions = Definitions::new(definitions)?;
         let base = Base::new(base, &definitions)?;
         let (compiled_crds, records) = (IdleCache::new(limits.max_custom_kinds), IdleCache::new(limits.max_records));
+        let metrics = Arc::new(Metrics::default());
+        metrics.store.errors.declare(&measured::ERROR_REASONS);
         Ok(Self(Arc::new(Inner {
             store,
             definitions,
             base,
             compiled_crds,
             records,
+            list_cache: ListCache::default(),
+            metrics,
             meters: usage::Meters::default(),
             sessions: Sessions::default(),
             executor,
@@ -140,14 +151,19 @@ impl Storage {
         &self.0.sessions
     }
 
+    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
+        &self.0.metrics
+    }
+
     fn limits(&self) -> &Limits {
         &self.0.limits
     }
 
-    /// Evicts idle custom kinds, logical cluster records and usage meters.
+    /// Evicts idle custom kinds, logical cluster records, cached ranges and usage meters.
     pub(crate) fn sweep(&self) {
         self.0.compiled_crds.sweep(self.limits().custom_kind_idle);
         self.0.meters.sweep();
+        self.0.list_cache.sweep();
         self.0.records.sweep(logical_clusters::RECORD_IDLE_TIMEOUT);
     }
 }

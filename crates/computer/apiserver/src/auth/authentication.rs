@@ -9,6 +9,7 @@ mod bootstrap;
 pub(crate) mod certificate;
 mod expired_node;
 pub(crate) mod oidc;
+mod token_cache;
 pub(crate) mod tokens;
 
 use crate::concurrency::connections::ConnectionSlot;
@@ -33,6 +34,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use store::Revision;
+use token_cache::TokenCache;
 use tokens::{AUDIENCE, BoundObjects, Claims, Reference};
 use tokio::time::Instant;
 
@@ -53,7 +56,16 @@ pub(crate) struct Peer {
     /// The connection's entry in the server's connection limits.
     slot: Option<Arc<ConnectionSlot>>,
     certificate: Option<CertificateDer<'static>>,
-    verified: tokio::sync::Mutex<Option<(Instant, Option<Identity>)>>,
+    verified: tokio::sync::Mutex<Option<Verification>>,
+}
+
+/// The result of verifying a client certificate.
+#[derive(Clone, Debug)]
+struct Verification {
+    time: Instant,
+    /// The cluster that issued the certificate, and the version of its record, which holds the trusted CAs.
+    issuer: Option<(Arc<str>, Option<Revision>)>,
+    identity: Option<Identity>,
 }
 
 impl Peer {
@@ -87,13 +99,25 @@ impl Peer {
 pub(crate) struct Authenticator {
     reader: Reader,
     keys: Arc<ServerKeys>,
+    tokens: TokenCache,
     issuers: Issuers,
     certificate_cache_ttl: Duration,
 }
 
 impl Authenticator {
     pub(crate) fn new(reader: Reader, keys: Arc<ServerKeys>, issuers: Issuers, options: &Options) -> Self {
-        Self { reader, keys, issuers, certificate_cache_ttl: options.certificate_recheck }
+        Self {
+            reader,
+            keys,
+            tokens: TokenCache::default(),
+            issuers,
+            certificate_cache_ttl: options.certificate_recheck,
+        }
+    }
+
+    /// Evicts idle tokens from the cache.
+    pub(crate) fn sweep(&self) {
+        self.tokens.sweep();
     }
 
     /// Authenticates a network request. Returns `None` if it has no credentials. `cluster` is the request's target, and
@@ -122,27 +146,39 @@ impl Authenticator {
         Ok(None)
     }
 
-    /// Authenticates the connection's client certificate. The verification result is cached, but the existence of the
-    /// cluster is checked on every call.
+    /// Authenticates the connection's client certificate. The result is cached until the cluster is purged or its CA
+    /// changes, which every call checks.
     pub(crate) async fn authenticate_certificate(&self, peer: &Peer) -> Result<Option<Identity>, ApiError> {
         let Some(certificate) = &peer.certificate else { return Ok(None) };
-        let mut verified = peer.verified.lock().await;
-        let cached = match &*verified {
-            Some((verified_at, cached)) if verified_at.elapsed() < self.certificate_cache_ttl => cached.clone(),
+        let cached = peer.verified.lock().await.clone();
+        let identity = match cached {
+            Some(cached) if self.is_current(&cached).await? => cached.identity,
             _ => {
-                let fresh = self.verify_at(certificate, jiff::Timestamp::now()).await?;
-                *verified = Some((Instant::now(), fresh.clone()));
-                fresh
+                // Read the version first, so that a concurrent change invalidates the result.
+                let issuer = match certificate::issuing_cluster(certificate) {
+                    Some(cluster) => {
+                        Some((cluster.as_str().into(), self.reader.logical_cluster_version(&cluster).await?))
+                    }
+                    None => None,
+                };
+                let identity = self.verify_at(certificate, jiff::Timestamp::now()).await?;
+                *peer.verified.lock().await =
+                    Some(Verification { time: Instant::now(), issuer, identity: identity.clone() });
+                identity
             }
         };
-        drop(verified);
-        match cached {
-            Some(identity) if self.cluster_exists(&identity.cluster).await? => {
-                peer.assign_to(&identity).await?;
-                Ok(Some(identity))
-            }
-            _ => Ok(None),
+        if let Some(identity) = &identity {
+            peer.assign_to(identity).await?;
         }
+        Ok(identity)
+    }
+
+    async fn is_current(&self, verification: &Verification) -> Result<bool, ApiError> {
+        if verification.time.elapsed() >= self.certificate_cache_ttl {
+            return Ok(false);
+        }
+        let Some((cluster, version)) = &verification.issuer else { return Ok(true) };
+        Ok(self.reader.logical_cluster_version(cluster).await? == *version)
     }
 
     async fn verify_at(
@@ -152,7 +188,8 @@ impl Authenticator {
     ) -> Result<Option<Identity>, ApiError> {
         let Some(cluster) = certificate::issuing_cluster(certificate) else { return Ok(None) };
         let Some(cluster_record) = self.reader.logical_cluster(&cluster).await? else { return Ok(None) };
-        let user = certificate::verify(certificate, &cluster_record.authority.certificate(), time.as_second());
+        let mut authorities = cluster_record.authority.trusted_certificates();
+        let user = authorities.find_map(|authority| certificate::verify(certificate, authority, time.as_second()));
         Ok(user.map(|mut user| {
             // The controllers group is reserved for in-process clients.
             user.groups.retain(|group| group != GROUP_CONTROLLERS);
@@ -200,8 +237,7 @@ impl Authenticator {
         token: &str,
         audiences: &[&str],
     ) -> Result<Option<(Identity, Vec<String>)>, ApiError> {
-        let now = jiff::Timestamp::now().as_second();
-        let claims = match tokens::verify(self.keys.signing_key(), token, now) {
+        let claims = match self.tokens.verify(&self.keys, token).await {
             Ok(claims) => claims,
             Err(error) => {
                 tracing::debug!(%error, "rejected a bearer token");
@@ -217,18 +253,20 @@ impl Authenticator {
         {
             return Ok(None);
         }
-        Ok(Some((Identity { user: service_account_user(&claims, bound), cluster: claims.cluster }, matched_audiences)))
+        Ok(Some((
+            Identity { user: service_account_user(&claims, bound), cluster: claims.cluster.clone() },
+            matched_audiences,
+        )))
     }
 
     /// Verifies a join token. Does not check whether it has already been used.
     pub(crate) async fn verify_join_token(&self, token: &str) -> Result<Option<Claims>, ApiError> {
-        let now = jiff::Timestamp::now().as_second();
-        match tokens::verify(self.keys.signing_key(), token, now) {
+        match self.tokens.verify(&self.keys, token).await {
             Ok(claims)
                 if claims.aud.iter().any(|aud| aud == tokens::JOIN_AUDIENCE)
                     && self.cluster_exists(&claims.cluster).await? =>
             {
-                Ok(Some(claims))
+                Ok(Some(Arc::unwrap_or_clone(claims)))
             }
             _ => Ok(None),
         }

@@ -30,7 +30,10 @@ pub(crate) fn serve(
         CONFIGURATION_PATH => {
             ("application/json", configuration(cluster, &format!("{}{prefix}{JWKS_PATH}", server_url(request))))
         }
-        JWKS_PATH => ("application/jwk-set+json", json!({"keys": [public_jwk(keys.signing_key())]})),
+        JWKS_PATH => {
+            let keys: Vec<Value> = keys.current().verifying_keys().map(public_jwk).collect();
+            ("application/jwk-set+json", json!({"keys": keys}))
+        }
         _ => return None,
     };
     let mut response = respond::with_content_type(StatusCode::OK, media_type, document.to_string());

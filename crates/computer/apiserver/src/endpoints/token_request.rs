@@ -86,7 +86,7 @@ impl ConnectHandler for TokenRequests {
         bound.warnafter = is_extended.then_some(now + granted_seconds);
         let valid_seconds = if is_extended { EXTENDED_POD_TOKEN_SECONDS } else { granted_seconds };
         let claims = Claims::for_service_account(cluster, bound, audiences, Some(valid_seconds));
-        let token = tokens::sign(self.keys.signing_key(), &claims).map_err(ApiError::internal)?;
+        let token = tokens::sign(&self.keys.signing_key(), &claims).map_err(ApiError::internal)?;
         let expiration =
             jiff::Timestamp::from_second(now.saturating_add(granted_seconds)).map_err(ApiError::internal)?;
         token_request["spec"]["audiences"] = json!(claims.aud);

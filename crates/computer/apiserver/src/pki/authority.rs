@@ -5,6 +5,7 @@ use super::certificate::{self, BACKDATE, CertificateFields, SubjectAltName, Usag
 use super::request::ParsedCsr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PublicKeyData, SigningKey as _,
@@ -25,6 +26,17 @@ pub struct Authority {
     certificate: Vec<u8>,
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     key: Vec<u8>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    predecessor: Option<Box<Predecessor>>,
+}
+
+/// A replaced CA whose certificates stay valid until the rotation is finished. Its private key is not retained.
+#[derive(Clone, Serialize, Deserialize, PartialEq, Eq)]
+struct Predecessor {
+    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
+    certificate: Vec<u8>,
+    /// When it was replaced.
+    since: Timestamp,
 }
 
 impl std::fmt::Debug for Authority {
@@ -64,6 +76,7 @@ impl Authority {
             organisation: organisation.into(),
             certificate: certificate.der().to_vec(),
             key: key.serialize_der(),
+            predecessor: None,
         })
     }
 
@@ -77,6 +90,30 @@ impl Authority {
     #[must_use]
     pub fn certificate_pem(&self) -> String {
         pem("CERTIFICATE", &self.certificate)
+    }
+
+    /// Makes this CA also trust the certificates of `old`, which it replaces at `now`.
+    pub(crate) fn succeeding(self, old: &Self, now: Timestamp) -> Self {
+        Self { predecessor: Some(Box::new(Predecessor { certificate: old.certificate.clone(), since: now })), ..self }
+    }
+
+    pub(crate) fn without_predecessor(self) -> Self {
+        Self { predecessor: None, ..self }
+    }
+
+    /// When this CA replaced a predecessor that is still trusted.
+    pub(crate) fn overlap_start(&self) -> Option<Timestamp> {
+        self.predecessor.as_ref().map(|predecessor| predecessor.since)
+    }
+
+    /// The DER certificates of this CA and of its predecessor.
+    pub(crate) fn trusted_certificates(&self) -> impl Iterator<Item = &[u8]> {
+        std::iter::once(&self.certificate[..]).chain(self.predecessor.iter().map(|old| &old.certificate[..]))
+    }
+
+    /// [`Self::trusted_certificates`] as PEM.
+    pub(crate) fn bundle_pem(&self) -> String {
+        self.trusted_certificates().map(|certificate| pem("CERTIFICATE", certificate)).collect()
     }
 
     /// Issues a certificate for a public key.

@@ -1,27 +1,24 @@
 //! The server's own keys. They are generated on first start and stored under `pki/`.
+//!
+//! Several processes may share the store, and any of them may rotate a key. Each therefore watches the stored keys.
 
 use super::authority::pem;
-use super::{Authority, Error, Leaf};
+use super::key_set::{self, CERTIFICATE_KEY, KeySet, SIGNER_KEY, STORE_PREFIX, SigningKey};
+use super::{Authority, Error, Leaf, from_pem};
 use crate::options::Options;
 use apimachinery::builtin::base::FRONT_PROXY;
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::Bytes;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
+use futures_util::TryStreamExt as _;
+use runtime::error_chain;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
-use store::{Commit, Condition, Op, Store, Txn};
+use store::{KeyRange, Store, Txn, WatchItem};
+use tokio::sync::{Mutex, watch};
 
-const CA_STORE_KEY: &str = "pki/serving-authority";
-const SIGNER_STORE_KEY: &str = "pki/token-signing-key";
-const CERTIFICATE_STORE_KEY: &str = "pki/serving-certificate";
-
-/// The serving CA is valid for twenty years, because it is in every kubeconfig and cannot be rotated transparently.
-const AUTHORITY_LIFETIME: Duration = Duration::from_secs(20 * 365 * 86_400);
+/// The delay before the watch of the stored keys is restarted.
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The certificate is used for one connection. An hour allows for clock skew.
 const FRONT_PROXY_LIFETIME: Duration = Duration::from_secs(3600);
@@ -41,9 +38,10 @@ const DEFAULT_ADDRESSES: [IpAddr; 4] = [
 
 /// The serving CA, the current serving certificate and the token signing key.
 pub struct ServerKeys {
-    authority: Authority,
-    signing_key: SigningKey,
-    serving: RwLock<ServingCertificate>,
+    state: RwLock<State>,
+    /// Serializes reloads, so that an older state never replaces a newer one.
+    reloading: Mutex<()>,
+    ca_bundle: watch::Sender<String>,
     store: Arc<dyn Store>,
     options: Options,
 }
@@ -54,11 +52,9 @@ impl std::fmt::Debug for ServerKeys {
     }
 }
 
-/// The token signing key and its key ID (`kid`).
-pub(crate) struct SigningKey {
-    pub(crate) id: String,
-    pub(crate) pair: EcdsaKeyPair,
-    pub(crate) random: SystemRandom,
+struct State {
+    keys: Arc<KeySet>,
+    serving: ServingCertificate,
 }
 
 /// The stored form of a serving certificate.
@@ -74,6 +70,7 @@ struct ServingRecord {
     names: Vec<String>,
 }
 
+#[derive(Clone)]
 struct ServingCertificate {
     certified: Arc<rustls::sign::CertifiedKey>,
     not_after: i64,
@@ -85,29 +82,27 @@ impl ServerKeys {
     /// # Errors
     /// If the store fails or stored key material is corrupt.
     pub async fn open(store: Arc<dyn Store>, options: &Options) -> Result<Self, Error> {
-        let authority = read_or_create(&*store, CA_STORE_KEY, || {
-            let authority =
-                Authority::generate("socialweb-computer serving CA", "socialweb-computer", AUTHORITY_LIFETIME)?;
-            serde_json::to_vec(&authority).map_err(|e| Error::Certificate(e.to_string()))
+        KeySet::create_missing(&*store).await?;
+        let keys = Arc::new(KeySet::load(&*store).await?);
+        let serving = load_or_issue_serving(&*store, &keys, options).await?;
+        Ok(Self {
+            ca_bundle: watch::Sender::new(keys.ca_bundle()),
+            state: RwLock::new(State { keys, serving }),
+            reloading: Mutex::default(),
+            store,
+            options: options.clone(),
         })
-        .await?;
-        let authority: Authority =
-            serde_json::from_slice(&authority).map_err(|e| Error::Damaged(CA_STORE_KEY, e.to_string()))?;
-        let signing_key = read_or_create(&*store, SIGNER_STORE_KEY, || {
-            EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new())
-                .map(|key| key.as_ref().to_vec())
-                .map_err(|_| Error::Certificate("no randomness".into()))
-        })
-        .await?;
-        let signing_key = SigningKey::new(&signing_key)?;
-        let serving = load_or_issue_serving(&*store, &authority, options).await?;
-        Ok(Self { authority, signing_key, serving: RwLock::new(serving), store, options: options.clone() })
     }
 
-    /// The serving CA certificate as PEM, which clients must trust.
+    /// The serving CA certificate as PEM, which clients must trust. During a rotation, the new CA's certificate follows.
     #[must_use]
     pub fn certificate_authority(&self) -> String {
-        self.authority.certificate_pem()
+        self.ca_bundle.borrow().clone()
+    }
+
+    /// Subscribes to [`Self::certificate_authority`].
+    pub(crate) fn subscribe(&self) -> watch::Receiver<String> {
+        self.ca_bundle.subscribe()
     }
 
     /// Issues a front-proxy client certificate, with which the server authenticates to extension API servers. Issuing
@@ -122,24 +117,48 @@ impl ServerKeys {
             addresses: &[],
             lifetime: FRONT_PROXY_LIFETIME,
         };
-        let (certificate, key) = self.authority.issue(&leaf)?;
+        let (certificate, key) = self.current().authority.issue(&leaf)?;
         Ok((vec![certificate], PrivatePkcs8KeyDer::from(key).into()))
     }
 
-    pub(crate) fn signing_key(&self) -> &SigningKey {
-        &self.signing_key
+    /// The keys that this process uses.
+    pub(crate) fn current(&self) -> Arc<KeySet> {
+        Arc::clone(&self.state().keys)
+    }
+
+    /// Like [`Self::current`], but checks the store if the token key `id` is unknown. Another process may have signed a
+    /// token with a new key before the watch has delivered it.
+    pub(crate) async fn current_with_token_key(&self, id: &str) -> Arc<KeySet> {
+        let keys = self.current();
+        if keys.verifying_keys().any(|key| key.id == id) {
+            return keys;
+        }
+        match self.store.get(SIGNER_KEY.as_bytes(), None).await {
+            Ok(Some(stored)) if stored.modified != keys.signer_entry.modified => {
+                Box::pin(self.reload()).await.unwrap_or(keys)
+            }
+            _ => keys,
+        }
+    }
+
+    pub(crate) fn signing_key(&self) -> Arc<SigningKey> {
+        Arc::clone(&self.state().keys.signing_key)
     }
 
     /// The serving certificate for the next handshake.
     pub(crate) fn serving_certificate(&self) -> Arc<rustls::sign::CertifiedKey> {
-        self.serving.read().unwrap_or_else(std::sync::PoisonError::into_inner).certified.clone()
+        self.state().serving.certified.clone()
+    }
+
+    /// When the serving certificate expires, in Unix seconds.
+    pub(crate) fn serving_expiry(&self) -> i64 {
+        self.state().serving.not_after
     }
 
     /// When the serving certificate is due for renewal, in Unix seconds.
     #[must_use]
     pub fn renewal_due(&self) -> i64 {
-        let serving = self.serving.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-        serving.not_after - seconds(self.options.serving_renewal)
+        self.serving_expiry() - seconds(self.options.serving_renewal)
     }
 
     /// Renews the serving certificate if it is due. Later handshakes use the new one.
@@ -147,46 +166,62 @@ impl ServerKeys {
     /// # Errors
     /// If the store fails. The current certificate then stays in use.
     pub async fn renew_if_due(&self) -> Result<(), Error> {
+        let _guard = self.reloading.lock().await;
         if now() >= self.renewal_due() {
-            let renewed = load_or_issue_serving(&*self.store, &self.authority, &self.options).await?;
-            *self.serving.write().unwrap_or_else(std::sync::PoisonError::into_inner) = renewed;
+            let renewed = load_or_issue_serving(&*self.store, &self.current(), &self.options).await?;
+            self.state.write().unwrap_or_else(PoisonError::into_inner).serving = renewed;
         }
         Ok(())
     }
-}
 
-impl SigningKey {
-    pub(crate) fn new(pkcs8: &[u8]) -> Result<Self, Error> {
-        let random = SystemRandom::new();
-        let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8, &random)
-            .map_err(|e| Error::Damaged(SIGNER_STORE_KEY, e.to_string()))?;
-        let digest = ring::digest::digest(&ring::digest::SHA256, pair.public_key().as_ref());
-        Ok(Self { id: URL_SAFE_NO_PAD.encode(digest), pair, random })
+    /// Switches to the keys in the store, and returns them.
+    pub(crate) async fn reload(&self) -> Result<Arc<KeySet>, Error> {
+        let _guard = self.reloading.lock().await;
+        let keys = Arc::new(KeySet::load(&*self.store).await?);
+        // Processes with different names overwrite each other's stored certificate, so a change to it alone is ignored.
+        let serving = if keys.authority == self.current().authority {
+            self.state().serving.clone()
+        } else {
+            load_or_issue_serving(&*self.store, &keys, &self.options).await?
+        };
+        *self.state.write().unwrap_or_else(PoisonError::into_inner) = State { keys: Arc::clone(&keys), serving };
+        let bundle = keys.ca_bundle();
+        if bundle != *self.ca_bundle.borrow() {
+            self.ca_bundle.send_replace(bundle);
+        }
+        Ok(keys)
     }
-}
 
-async fn read_or_create(
-    store: &dyn Store,
-    key: &'static str,
-    generate: impl Fn() -> Result<Vec<u8>, Error>,
-) -> Result<Bytes, Error> {
-    if let Some(entry) = store.get(key.as_bytes(), None).await? {
-        return Ok(entry.value);
+    /// Reloads the keys whenever they change in the store. Never returns.
+    pub(crate) async fn follow_store(self: Arc<Self>) {
+        loop {
+            match self.reload_on_changes().await {
+                Ok(()) | Err(Error::Store(store::Error::Closed | store::Error::WatchLagged)) => {}
+                Err(error) => tracing::warn!(error = error_chain(&error), "cannot watch the server's keys; retrying"),
+            }
+            tokio::time::sleep(WATCH_RETRY_DELAY).await;
+        }
     }
-    let value = Bytes::from(generate()?);
-    let txn = Txn {
-        conditions: vec![(Bytes::from_static(key.as_bytes()), Condition::Absent)],
-        ops: vec![Op::Put { key: Bytes::from_static(key.as_bytes()), value: value.clone() }],
-    };
-    match store.commit(txn).await? {
-        Commit::Conflict { current: Some(entry), .. } => Ok(entry.value),
-        Commit::Done { .. } | Commit::Conflict { current: None, .. } => Ok(value),
+
+    async fn reload_on_changes(&self) -> Result<(), Error> {
+        let revision = self.reload().await?.revision;
+        let mut items = self.store.watch(&KeyRange::prefix(STORE_PREFIX), revision).await?;
+        while let Some(item) = items.try_next().await? {
+            if matches!(item, WatchItem::Changes { .. }) {
+                self.reload().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn state(&self) -> RwLockReadGuard<'_, State> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 async fn load_or_issue_serving(
     store: &dyn Store,
-    authority: &Authority,
+    keys: &KeySet,
     options: &Options,
 ) -> Result<ServingCertificate, Error> {
     let names: Vec<String> =
@@ -196,7 +231,7 @@ async fn load_or_issue_serving(
     let mut alt_names: Vec<String> = names.iter().cloned().chain(addresses.iter().map(ToString::to_string)).collect();
     alt_names.sort();
     alt_names.dedup();
-    let stored = match store.get(CERTIFICATE_STORE_KEY.as_bytes(), None).await? {
+    let stored = match store.get(CERTIFICATE_KEY.as_bytes(), None).await? {
         Some(entry) => serde_json::from_slice::<ServingRecord>(&entry.value).ok(),
         None => None,
     };
@@ -208,14 +243,14 @@ async fn load_or_issue_serving(
             serving_record
         }
         _ => {
-            let serving_record = issue_serving(authority, names, addresses, alt_names, options)?;
-            let value = serde_json::to_vec(&serving_record).map_err(|e| Error::Certificate(e.to_string()))?;
-            let put = Op::Put { key: Bytes::from_static(CERTIFICATE_STORE_KEY.as_bytes()), value: value.into() };
-            store.commit(Txn { conditions: Vec::new(), ops: vec![put] }).await?;
+            let serving_record = issue_serving(&keys.authority, names, addresses, alt_names, options)?;
+            let ops = vec![key_set::put(CERTIFICATE_KEY, key_set::encode(&serving_record)?)];
+            // Never store a certificate of a retired CA. After a conflict, the watch replaces this one.
+            store.commit(Txn { conditions: vec![keys.authority_is_unchanged()], ops }).await?;
             serving_record
         }
     };
-    let corrupt = |e: String| Error::Damaged(CERTIFICATE_STORE_KEY, e);
+    let corrupt = |e: String| Error::Damaged(CERTIFICATE_KEY, e);
     let chain = vec![CertificateDer::from(from_pem(&serving_record.certificate).map_err(corrupt)?)];
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(from_pem(&serving_record.key).map_err(corrupt)?));
     let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|e| corrupt(e.to_string()))?;
@@ -246,10 +281,6 @@ fn issue_serving(
         not_after: now() + seconds(options.serving_lifetime),
         names: alt_names,
     })
-}
-
-fn from_pem(text: &str) -> Result<Vec<u8>, String> {
-    x509_parser::pem::parse_x509_pem(text.as_bytes()).map(|(_, pem)| pem.contents).map_err(|e| e.to_string())
 }
 
 fn seconds(duration: Duration) -> i64 {

@@ -14,9 +14,9 @@ pub(crate) struct ParsedRequest {
     pub(crate) cluster: Option<ClusterScope>,
     /// Set for a request to a node endpoint.
     pub(crate) node: Option<NodePath>,
-    verb: String,
+    pub(crate) verb: String,
     path: String,
-    resource: Option<ResourceRequest>,
+    pub(crate) resource: Option<ResourceRequest>,
     query: Vec<(String, String)>,
 }
 

@@ -91,7 +91,7 @@ impl LogicalClusters for Administration {
         let lifetime_seconds = i64::try_from(lifetime.min(self.max_lifetime).as_secs()).unwrap_or(i64::MAX);
         let subject = format!("{}{node}", node::USER_PREFIX);
         let claims = Claims::new(cluster, subject, vec![JOIN_AUDIENCE.to_owned()], Some(lifetime_seconds));
-        tokens::sign(self.keys.signing_key(), &claims).map_err(|error| cluster_error(cluster, error))
+        tokens::sign(&self.keys.signing_key(), &claims).map_err(|error| cluster_error(cluster, error))
     }
 
     fn certificate_authority(&self) -> String {

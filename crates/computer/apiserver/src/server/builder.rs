@@ -15,10 +15,12 @@ use crate::connect::{ConnectHandler, NodeRequestHandler};
 use crate::endpoints::aggregation::Aggregator;
 use crate::endpoints::discovery::Catalog;
 use crate::endpoints::nodes::NodeJoinHandler;
+use crate::endpoints::rotation::Rotation;
 use crate::endpoints::token_request::TokenRequests;
 use crate::endpoints::{Endpoints, proxy};
 use crate::filters::FilterChain;
 use crate::filters::audit::Auditor;
+use crate::filters::request_labels::RequestLabels;
 use crate::options::Options;
 use crate::pki::{self, ServerKeys};
 use crate::registry::{self, Registry};
@@ -88,9 +90,11 @@ impl ServerBuilder {
         let issuers = Issuers::open(&options)?;
         let auditor = options.audit.as_ref().map(Auditor::open).transpose()?;
         let keys = Arc::new(ServerKeys::open(Arc::clone(&store), &options).await?);
-        let base = base(&keys.certificate_authority());
+        let ca_bundle = keys.certificate_authority();
+        let base = base(&ca_bundle);
         let registry_options = registry::Options { keys: Some(Arc::clone(&keys)), ..registry_options };
         let registry = Registry::open(store, definitions.clone(), base, registry_options)?;
+        registry.storage().base().follow_ca_bundle(ca_bundle, keys.subscribe());
         let root = registry.logical_cluster(ROOT_CLUSTER).await.map_err(|error| OpenError::Root(error.to_string()))?;
         if root.is_none() {
             let authority = pki::new_client_authority(ROOT_CLUSTER)?;
@@ -180,6 +184,11 @@ impl ServerBuilder {
             tunnel,
             node_requests,
             join_handler: NodeJoinHandler { registry: registry.clone(), lifetime: options.node_certificate_lifetime },
+            rotation: Rotation {
+                storage: registry.storage().clone(),
+                keys: Arc::clone(&keys),
+                node_certificate_lifetime: options.node_certificate_lifetime,
+            },
             max_body_bytes: options.max_body_bytes,
             rbac_write_locks: KeyedMutex::default(),
             stopping: stopping.clone(),
@@ -191,6 +200,7 @@ impl ServerBuilder {
             authenticator,
             authorizer,
             auditor,
+            request_labels: RequestLabels::new(&definitions),
             request_limiter: ConcurrencyLimiter::with_throttling(
                 options.max_requests_in_flight,
                 options.max_requests_waiting,

@@ -12,6 +12,8 @@ use apimachinery::definition::GroupResource;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
+use std::sync::OnceLock;
+use tokio::sync::watch;
 use uuid::Uuid;
 
 /// Namespaces that cannot be deleted.
@@ -31,6 +33,8 @@ const RECREATED_OBJECTS: [(&str, &str); 5] = [
 pub(crate) struct Base {
     kinds: HashMap<GroupResource, BTreeMap<String, Value>>,
     cluster_ips: HashSet<String>,
+    /// The serving CA bundle that the templates contain, and the current one, which differs after a rotation.
+    ca_bundle: OnceLock<(String, watch::Receiver<String>)>,
 }
 
 impl Base {
@@ -66,6 +70,11 @@ impl Base {
         Ok(base)
     }
 
+    /// Makes ConfigMaps whose template contains `initial` serve the value of `current` instead.
+    pub(crate) fn follow_ca_bundle(&self, initial: String, current: watch::Receiver<String>) {
+        self.ca_bundle.get_or_init(|| (initial, current));
+    }
+
     /// Whether a base Service has this cluster IP.
     pub(crate) fn has_address(&self, address: &str) -> bool {
         self.cluster_ips.contains(address)
@@ -78,7 +87,7 @@ impl Base {
     /// Returns a base object as it appears in one cluster.
     pub(crate) fn get(&self, kind: &Kind, cluster_record: &LogicalClusterRecord, relative_key: &str) -> Option<Object> {
         let object = self.kinds.get(kind.storage_resource())?.get(relative_key)?;
-        Some(instantiate(kind, cluster_record, relative_key, object))
+        Some(self.instantiate(kind, cluster_record, relative_key, object))
     }
 
     /// Returns a fresh copy of a deleted object if it is one of [`RECREATED_OBJECTS`].
@@ -87,6 +96,7 @@ impl Base {
         let is_recreated = PROTECTED_NAMESPACES.contains(&namespace)
             && RECREATED_OBJECTS.contains(&(kind.resource().resource.as_str(), name));
         let mut object = self.kinds.get(kind.storage_resource()).filter(|_| is_recreated)?.get(relative_key)?.clone();
+        self.update_ca_bundle(&mut object);
         object["metadata"]["uid"] = json!(meta::new_uid());
         object["metadata"]["creationTimestamp"] = json!(meta::rfc3339(meta::now()));
         Some(kind.encode(&object))
@@ -107,28 +117,38 @@ impl Base {
             .map(|(key, object)| (key.as_str(), object))
             .take_while(move |(key, _)| key.starts_with(prefix))
     }
-}
 
-/// Fills in the cluster-specific fields of a base object.
-pub(crate) fn instantiate(
-    kind: &Kind,
-    cluster_record: &LogicalClusterRecord,
-    relative_key: &str,
-    object: &Value,
-) -> Object {
-    let mut object = object.clone();
-    let cluster_uid = Uuid::try_parse(&cluster_record.uid).unwrap_or(Uuid::NAMESPACE_OID);
-    let uid = Uuid::new_v5(&cluster_uid, format!("{}{relative_key}", kind.key_prefix()).as_bytes());
-    object["metadata"]["uid"] = json!(uid.to_string());
-    let created = json!(meta::rfc3339(cluster_record.created));
-    // The `extension-apiserver-authentication` ConfigMap holds the cluster's client CA, and the conditions of local
-    // APIServices date from the cluster's creation.
-    if let Some(authority) = object.pointer_mut("/data/client-ca-file") {
-        *authority = cluster_record.authority.certificate_pem().into();
+    /// Fills in the cluster-specific fields of a base object.
+    pub(crate) fn instantiate(
+        &self,
+        kind: &Kind,
+        cluster_record: &LogicalClusterRecord,
+        relative_key: &str,
+        object: &Value,
+    ) -> Object {
+        let mut object = object.clone();
+        let cluster_uid = Uuid::try_parse(&cluster_record.uid).unwrap_or(Uuid::NAMESPACE_OID);
+        let uid = Uuid::new_v5(&cluster_uid, format!("{}{relative_key}", kind.key_prefix()).as_bytes());
+        object["metadata"]["uid"] = json!(uid.to_string());
+        let created = json!(meta::rfc3339(cluster_record.created));
+        self.update_ca_bundle(&mut object);
+        // The `extension-apiserver-authentication` ConfigMap holds the cluster's client CA, and the conditions of local
+        // APIServices date from the cluster's creation.
+        if let Some(authority) = object.pointer_mut("/data/client-ca-file") {
+            *authority = cluster_record.authority.bundle_pem().into();
+        }
+        if let Some(condition) = object.pointer_mut("/status/conditions/0") {
+            condition["lastTransitionTime"] = created.clone();
+        }
+        object["metadata"]["creationTimestamp"] = created;
+        kind.encode(&object)
     }
-    if let Some(condition) = object.pointer_mut("/status/conditions/0") {
-        condition["lastTransitionTime"] = created.clone();
+
+    fn update_ca_bundle(&self, object: &mut Value) {
+        if let (Some((initial, current)), Some(Value::Object(data))) = (self.ca_bundle.get(), object.get_mut("data")) {
+            for value in data.values_mut().filter(|value| value.as_str() == Some(initial)) {
+                *value = current.borrow().as_str().into();
+            }
+        }
     }
-    object["metadata"]["creationTimestamp"] = created;
-    kind.encode(&object)
 }

@@ -122,6 +122,17 @@ impl Object {
         None
     }
 
+    /// Iterates over the keys and values of the labels.
+    pub(crate) fn labels(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let mut offset = HEADER_BYTES + 4;
+        (0..u32_at(&self.bytes, HEADER_BYTES).unwrap_or(0)).map_while(move |_| {
+            let (key, next) = string_at(&self.bytes, offset)?;
+            let (value, next) = string_at(&self.bytes, next)?;
+            offset = next;
+            Some((key, value))
+        })
+    }
+
     /// A cheap substring test. If it returns false, the JSON has no field with this name.
     pub(crate) fn may_contain_field(&self, field: &str) -> bool {
         std::str::from_utf8(&self.bytes[self.json_offset..]).map_or(true, |json| json.contains(field))

@@ -3,7 +3,6 @@
 //! The base layer is the set of default objects, such as the system Namespaces, that every hosted cluster serves from
 //! memory until a client modifies or deletes them.
 
-use super::base::instantiate;
 use super::encoding::{Object, Stored};
 use super::keys::{self, KeyParts};
 use super::kinds::Kind;
@@ -117,13 +116,15 @@ impl Storage {
         let batch_size = NonZeroUsize::new(self.limits().page_entries.min(limit.saturating_add(1)));
         let mut items: Vec<Item> = Vec::new();
         loop {
-            let batch =
-                self.store().range(&range, RangeOptions { at: read_revision, limit: batch_size }).await.map_err(
-                    |error| match (error, &options.continue_token) {
-                        (store::Error::Compacted { .. }, Some(token)) => token.expired(),
-                        (error, _) => store_error(error),
-                    },
-                )?;
+            let batch = if cluster_record.is_some() && read_revision.is_none() && options.continue_token.is_none() {
+                self.read_selected(kind, selection, &range, batch_size, &base).await
+            } else {
+                self.store_range(&range, RangeOptions { at: read_revision, limit: batch_size }).await
+            };
+            let batch = batch.map_err(|error| match (error, &options.continue_token) {
+                (store::Error::Compacted { .. }, Some(token)) => token.expired(),
+                (error, _) => store_error(error),
+            })?;
             let revision = batch.revision;
             if read_revision.is_none()
                 && cluster_record.is_some_and(|cluster_record| cluster_record.revision() > revision)
@@ -183,7 +184,7 @@ impl Storage {
             .range(kind, "", from)
             .filter(|(key, _)| range.contains(format!("{cluster_prefix}{key}").as_bytes()))
             .map(|(key, object)| Item {
-                object: instantiate(kind, cluster_record, key, object),
+                object: self.base().instantiate(kind, cluster_record, key, object),
                 revision: cluster_record.revision(),
                 key: format!("{}/{key}", cluster_record.name),
             })

@@ -43,8 +43,8 @@ pub struct LogicalClusterRecord {
     pub kind: LogicalClusterKind,
     /// The CA that signs its client certificates.
     pub authority: Authority,
-    /// The store revision of this record. It is also the resource version of the default objects, such as the `default`
-    /// Namespace, that the cluster serves without storing them.
+    /// The store revision at which this record was created. It is also the resource version of the default objects,
+    /// such as the `default` Namespace, that the cluster serves without storing them.
     #[serde(skip)]
     pub revision: u64,
 }
@@ -61,7 +61,7 @@ impl LogicalClusterRecord {
         })?;
         let name = entry.key.strip_prefix(keys::LOGICAL_CLUSTERS_PREFIX.as_bytes()).unwrap_or_default();
         record.name = String::from_utf8_lossy(name).into_owned();
-        record.revision = entry.modified.0;
+        record.revision = entry.created.0;
         Ok(record)
     }
 
@@ -94,16 +94,24 @@ pub(crate) fn new_authority(name: &str) -> Result<Authority, ApiError> {
 impl Storage {
     /// Returns the record of a logical cluster, or `None` if it does not exist or was purged.
     pub(crate) async fn logical_cluster(&self, name: &str) -> Result<Option<Arc<LogicalClusterRecord>>, ApiError> {
+        Ok(self.versioned_logical_cluster(name).await?.map(|(record, _)| record))
+    }
+
+    /// Like [`Self::logical_cluster`], and also returns the revision of the record's last change.
+    pub(crate) async fn versioned_logical_cluster(
+        &self,
+        name: &str,
+    ) -> Result<Option<(Arc<LogicalClusterRecord>, Revision)>, ApiError> {
         if !is_valid_name(name) {
             return Ok(None);
         }
         let Some(entry) = self.store().get(&keys::logical_cluster(name), None).await.map_err(store_error)? else {
             return Ok(None);
         };
-        if let Some(cached) = self.0.records.get(name).filter(|cached| cached.revision() == entry.modified) {
+        if let Some(cached) = self.0.records.get(name).filter(|(_, modified)| *modified == entry.modified) {
             return Ok(Some(cached));
         }
-        let record = Arc::new(LogicalClusterRecord::decode(&entry)?);
+        let record = (Arc::new(LogicalClusterRecord::decode(&entry)?), entry.modified);
         self.0.records.insert(name, record.clone());
         Ok(Some(record))
     }
@@ -111,6 +119,15 @@ impl Storage {
     pub(crate) async fn has_logical_cluster(&self, name: &str) -> Result<bool, ApiError> {
         Ok(is_valid_name(name)
             && self.store().get(&keys::logical_cluster(name), None).await.map_err(store_error)?.is_some())
+    }
+
+    /// The revision of the last change to a cluster's record, or `None` if the cluster does not exist.
+    pub(crate) async fn logical_cluster_version(&self, name: &str) -> Result<Option<Revision>, ApiError> {
+        if !is_valid_name(name) {
+            return Ok(None);
+        }
+        let entry = self.store().get(&keys::logical_cluster(name), None).await.map_err(store_error)?;
+        Ok(entry.map(|entry| entry.modified))
     }
 
     /// Lists all logical clusters, sorted by name.

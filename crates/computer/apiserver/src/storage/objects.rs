@@ -137,7 +137,7 @@ impl Storage {
     pub(crate) async fn read_raw_state(&self, target: &Target<'_>) -> Result<RawObjectState, ApiError> {
         let relative_key = target.relative_key();
         let in_base = self.base().contains(target.kind, &relative_key);
-        let entry = self.store().get(&target.key(), None).await.map_err(store_error)?;
+        let entry = self.store_get(&target.key()).await.map_err(store_error)?;
         let (object, condition) = match entry {
             Some(entry) => {
                 let object = match Stored::decode(&entry.value)?.object() {
@@ -243,7 +243,7 @@ impl Storage {
     ) -> Result<CommitResult, ApiError> {
         let cluster_key = keys::logical_cluster(&cluster_record.name);
         txn.conditions.push((cluster_key.clone(), Condition::Present));
-        match self.store().commit(txn).await.map_err(store_error)? {
+        match self.store_commit(txn).await.map_err(store_error)? {
             Commit::Done { revision } => Ok(CommitResult::Done(revision)),
             Commit::Conflict { key, .. } if key == cluster_key => Err(no_such_cluster(&cluster_record.name)),
             Commit::Conflict { key, .. } => Ok(CommitResult::Conflict(key)),

@@ -14,9 +14,12 @@ mod documents;
 #[path = "../registry/hook.rs"]
 mod hook;
 mod issuers;
+mod list_cache;
 mod manifests;
+mod metrics;
 mod nodes;
 mod permissions;
+mod rotation;
 mod routes;
 mod streams;
 mod support;

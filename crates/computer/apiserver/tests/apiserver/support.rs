@@ -100,7 +100,19 @@ pub(crate) async fn start() -> TestServer {
     start_with(builder(Options::default()).await).await
 }
 
+/// Starts two servers that share a store, as two processes do with an external one.
+pub(crate) async fn start_pair(store: &Arc<dyn store::Store>) -> [TestServer; 2] {
+    let open = || builder_on(store.clone(), builtin::definitions(), Options::default(), registry::Options::default());
+    [start_with(open().await).await, start_with(open().await).await]
+}
+
 impl TestServer {
+    /// The value of a series in `/metrics`, given with its labels.
+    pub(crate) async fn metric(&self, series: &str) -> Option<f64> {
+        let text = get(&self.local(&[GROUP_MASTERS]), "/metrics").await.text();
+        text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+    }
+
     pub(crate) fn ca_pem(&self) -> String {
         self.server.administration().certificate_authority()
     }

@@ -65,6 +65,14 @@ impl Claims {
         }
     }
 
+    /// Checks that the token is valid at `now`.
+    pub(super) fn check_time(&self, now: i64) -> Result<(), TokenError> {
+        if now < self.nbf || self.exp.is_some_and(|expires_at| now >= expires_at) {
+            return Err(TokenError::Time);
+        }
+        Ok(())
+    }
+
     /// Creates the claims of a ServiceAccount token.
     pub(crate) fn for_service_account(
         cluster: &str,
@@ -137,6 +145,13 @@ pub(crate) fn sign(key: &SigningKey, claims: &Claims) -> Result<String, TokenErr
     Ok(format!("{signing_input}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }
 
+/// Returns the ID of the key that a token's header names. Does not verify the token.
+pub(crate) fn key_id(token: &str) -> Result<String, TokenError> {
+    let (header, _) = token.split_once('.').filter(|_| token.len() <= MAX_TOKEN_BYTES).ok_or(TokenError::Malformed)?;
+    let header = URL_SAFE_NO_PAD.decode(header).map_err(|_| TokenError::Malformed)?;
+    serde_json::from_slice::<Header>(&header).map(|header| header.kid).map_err(|_| TokenError::Malformed)
+}
+
 /// Verifies a token's signature, issuer and validity at `now` (Unix seconds). The caller must check the audience.
 pub(crate) fn verify(key: &SigningKey, token: &str, now: i64) -> Result<Claims, TokenError> {
     if token.len() > MAX_TOKEN_BYTES {
@@ -156,9 +171,7 @@ pub(crate) fn verify(key: &SigningKey, token: &str, now: i64) -> Result<Claims, 
     if claims.iss != issuer(&claims.cluster) {
         return Err(TokenError::Issuer);
     }
-    if now < claims.nbf || claims.exp.is_some_and(|expires_at| now >= expires_at) {
-        return Err(TokenError::Time);
-    }
+    claims.check_time(now)?;
     Ok(claims)
 }
 

@@ -77,7 +77,7 @@ impl TokenSecrets {
                 ..BoundObjects::default()
             };
             let claims = Claims::for_service_account(&context.record.name, bound, vec![AUDIENCE.to_owned()], None);
-            entries.push(("token", tokens::sign(keys.signing_key(), &claims).map_err(ApiError::internal)?));
+            entries.push(("token", tokens::sign(&keys.signing_key(), &claims).map_err(ApiError::internal)?));
         }
         let data = meta::object_mut(secret, "data");
         for (key, value) in entries {
