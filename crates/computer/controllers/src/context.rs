@@ -13,6 +13,8 @@ pub struct Options {
     pub definitions: Arc<[ResourceDefinition]>,
     /// The serving certificate authority, PEM, which every namespace gets as `kube-root-ca.crt`.
     pub root_ca_pem: String,
+    /// If set, it takes precedence over `root_ca_pem`, and each change is published to all namespaces.
+    pub root_ca_updates: Option<tokio::sync::watch::Receiver<String>>,
     /// Limits of each controller.
     pub controller: ControllerOptions,
     /// Limits of each event recorder.
@@ -36,6 +38,7 @@ impl Options {
         Self {
             definitions: definitions.into(),
             root_ca_pem: root_ca_pem.into(),
+            root_ca_updates: None,
             controller: ControllerOptions::default(),
             events: EventOptions::default(),
             max_pods_per_step: 500,
