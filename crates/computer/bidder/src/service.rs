@@ -97,6 +97,11 @@ impl Bidder {
         Ok(bidder)
     }
 
+    /// Returns the driver that stores the bids.
+    pub fn bids(&self) -> &Bids {
+        &self.bids
+    }
+
     /// Returns the current status.
     pub async fn status(&self) -> Status {
         self.status.lock().await.clone()

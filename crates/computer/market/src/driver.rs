@@ -52,6 +52,7 @@ impl<R: Role> Clone for Driver<R> {
 
 type Stored<R> = Arc<Object<<R as Role>::State>>;
 type Task = BoxFuture<'static, ()>;
+type ChangeHandler<S> = Box<dyn Fn(Option<&S>, Option<&S>) + Send + Sync>;
 
 struct Shared<R: Role> {
     role: R,
@@ -62,6 +63,7 @@ struct Shared<R: Role> {
     /// A transition holds one of these, chosen by the state's name, from its decision to its write.
     transition_locks: Vec<Arc<tokio::sync::Mutex<()>>>,
     changes: broadcast::Sender<String>,
+    change_handlers: Mutex<Vec<ChangeHandler<R::State>>>,
     has_states: watch::Sender<bool>,
     inbox: inbox::Inbox,
     /// Tasks wait in this channel until `start`. The number of states and the inbox's limits bound it.
@@ -89,6 +91,7 @@ impl<R: Role> Driver<R> {
             states: Mutex::default(),
             transition_locks: (0..R::CONCURRENT_TRANSITIONS).map(|_| Arc::default()).collect(),
             changes: broadcast::Sender::new(CHANGE_BUFFER),
+            change_handlers: Mutex::default(),
             has_states: watch::Sender::new(false),
             inbox: inbox::Inbox::default(),
             task_sender,
@@ -140,6 +143,14 @@ impl<R: Role> Driver<R> {
     /// Subscribes to the names of the states that are written or deleted. A receiver that lags must call [`Self::list`].
     pub fn changes(&self) -> broadcast::Receiver<String> {
         self.0.changes.subscribe()
+    }
+
+    /// Calls `handler` with the old and the new state of every change, where `None` stands for an absent state. The
+    /// existing states are reported as additions. The handler must not block or call the driver.
+    pub fn on_change(&self, handler: impl Fn(Option<&R::State>, Option<&R::State>) + Send + Sync + 'static) {
+        let states = lock(&self.0.states);
+        states.values().for_each(|state| handler(None, Some(&state.borrow().state)));
+        lock(&self.0.change_handlers).push(Box::new(handler));
     }
 
     /// Applies `change` to a state, where `None` stands for an absent one, and stores the result.
@@ -212,6 +223,10 @@ impl<R: Role> Driver<R> {
     /// Updates the in-memory copy of a state. Starts the worker of a new state, and ends that of a deleted one.
     fn update_memory(&self, name: String, object: Option<Object<R::State>>) {
         let mut states = lock(&self.0.states);
+        let before = states.get(&name).map(|state| state.borrow().clone());
+        for handler in lock(&self.0.change_handlers).iter() {
+            handler(before.as_ref().map(|before| &before.state), object.as_ref().map(|after| &after.state));
+        }
         match (object.map(Arc::new), states.get(&name)) {
             (Some(object), Some(state)) => drop(state.send_replace(object)),
             (Some(object), None) => {
