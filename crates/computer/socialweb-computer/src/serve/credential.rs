@@ -7,6 +7,7 @@ use crate::kubeconfig;
 use crate::paths::write_private;
 use anyhow::{Context, Result};
 use apimachinery::status::ApiError;
+use apiserver::KeyUpdates;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::RequestContext;
 use async_trait::async_trait;
@@ -33,6 +34,8 @@ const MAX_BODY_BYTES: usize = 64 * 1024;
 pub(super) struct AdminKubeconfigIssuer {
     pub(super) logical_clusters: Arc<dyn LogicalClusters>,
     pub(super) url: String,
+    /// If set, the kubeconfig is also reissued when a CA is rotated.
+    pub(super) keys: Option<KeyUpdates>,
 }
 
 impl AdminKubeconfigIssuer {
@@ -42,10 +45,19 @@ impl AdminKubeconfigIssuer {
         let is_fresh = age.is_some_and(|age| age < RENEWAL_INTERVAL);
         if is_fresh
             && kubeconfig::matches_server(file, &self.workspace_url(), &self.logical_clusters.certificate_authority())
+            && !self.has_superseded_certificate(file).await
         {
             return Ok(());
         }
         write_private(file, &self.issue().await?)
+    }
+
+    async fn has_superseded_certificate(&self, file: &Path) -> bool {
+        let access = std::fs::read_to_string(file).ok().and_then(|text| kubeconfig::Access::parse(&text));
+        match (&self.keys, access) {
+            (Some(keys), Some(access)) => keys.is_superseded(&access.credential.certificate).await,
+            _ => false,
+        }
     }
 
     fn workspace_url(&self) -> String {
@@ -65,15 +77,22 @@ impl AdminKubeconfigIssuer {
     }
 }
 
-/// Spawns a task that renews the administrator's kubeconfig daily, long before it expires.
+/// Spawns a task that renews the administrator's kubeconfig daily, long before it expires, and after a CA rotation.
 pub(super) fn spawn_renewal(tasks: &mut TaskSet, admin: AdminKubeconfigIssuer, file: PathBuf) {
     let shutdown = tasks.shutdown().clone();
     tasks.spawn("administrator's credential", TaskPolicy::Restart(BackoffOptions::default()), move || {
         let (admin, file, shutdown) = (admin.clone(), file.clone(), shutdown.clone());
         async move {
             loop {
+                let key_change = admin.keys.as_ref().map(KeyUpdates::next_change);
                 admin.refresh(&file).await?;
-                if shutdown.unless_triggered(tokio::time::sleep(RENEWAL_INTERVAL)).await.is_none() {
+                let key_change = async {
+                    match key_change {
+                        Some(key_change) => key_change.await,
+                        None => std::future::pending().await,
+                    }
+                };
+                if shutdown.unless_triggered(tokio::time::timeout(RENEWAL_INTERVAL, key_change)).await.is_none() {
                     return Ok(());
                 }
             }

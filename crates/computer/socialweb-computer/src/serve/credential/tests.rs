@@ -54,7 +54,7 @@ async fn the_kubeconfig_is_renewed_after_a_day_or_a_url_change() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("admin.kubeconfig");
     let issuer = Arc::new(CountingIssuer::default());
-    let admin = |url: &str| AdminKubeconfigIssuer { logical_clusters: issuer.clone(), url: url.into() };
+    let admin = |url: &str| AdminKubeconfigIssuer { logical_clusters: issuer.clone(), url: url.into(), keys: None };
     for (url, issued_count) in [("https://a", 1), ("https://a", 1), ("https://b", 2), ("https://b", 2)] {
         admin(url).refresh(&file).await.unwrap();
         assert_eq!(issuer.0.load(Ordering::SeqCst), issued_count, "{url}");
