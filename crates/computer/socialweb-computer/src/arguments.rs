@@ -14,6 +14,7 @@ pub(crate) mod gateway;
 pub(crate) mod images;
 pub(crate) mod ingress;
 pub(crate) mod link;
+pub(crate) mod pki;
 #[cfg(test)]
 mod reference;
 pub(crate) mod relay;
@@ -88,6 +89,9 @@ pub(crate) enum Command {
     /// Manage the keys that encrypt secrets in the store
     #[command(subcommand)]
     Key(encryption::KeyCommand),
+    /// Rotate the token signing key and the certificate authorities of the running server
+    #[command(subcommand)]
+    Pki(pki::PkiCommand),
     /// Show whether the server is running, and its numbers of clusters and VMs
     Status,
     /// Check that this host can run nodes, and suggest fixes

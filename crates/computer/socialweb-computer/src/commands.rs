@@ -9,6 +9,7 @@ pub(crate) mod image;
 pub(crate) mod ingress;
 pub(crate) mod key;
 pub(crate) mod login;
+pub(crate) mod pki;
 pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod relay;

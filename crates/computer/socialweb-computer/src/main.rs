@@ -61,6 +61,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Image(command) => commands::image::run(&arguments.paths, output, command),
         Command::Ingress(command) => block_on(commands::ingress::run(&arguments.paths, output, command)),
         Command::Key(command) => commands::key::run(&arguments.paths, output, command),
+        Command::Pki(command) => block_on(commands::pki::run(&arguments.paths, output, command)),
         Command::Status => block_on(commands::status::run(&arguments.paths, output)),
         Command::PrepareHost(options) => block_on(commands::prepare_host::run(&arguments.paths, output, options)),
         Command::RefreshKernel(flags) => commands::refresh_kernel::run(&arguments.paths, output, &flags),

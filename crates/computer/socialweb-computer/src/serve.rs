@@ -12,6 +12,7 @@ pub(crate) mod images;
 mod ingress;
 pub(crate) mod link;
 mod listen;
+mod monitoring;
 mod node_services;
 mod renting;
 mod retained_logs;

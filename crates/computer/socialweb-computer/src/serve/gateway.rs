@@ -16,7 +16,6 @@ use anyhow::{Context, Result, ensure};
 use atproto::http::origin;
 use atproto::{HandleResolution, ResolverOptions, Url};
 use control_plane::LocalControlPlane;
-use controller_runtime::LogicalClusters;
 use gateway::{SignInPolicy, TlsFiles};
 use runtime::TaskSet;
 use std::net::SocketAddr;
@@ -68,7 +67,7 @@ impl BoundGateway {
             accounts: server.accounts(),
             usage: UsageReader { registry: server.registry(), state_dir: self.state_dir },
             api_origin: origin(&self.api_url),
-            ca_pem: server.administration().certificate_authority(),
+            ca_pem: server.key_updates().ca_bundle(),
         });
         let url = origin(&self.options.public_url);
         gateway::start(self.listener, control_plane, Arc::new(vault::Embedded::new(store)), self.options, tasks)

@@ -77,11 +77,12 @@ pub(super) struct Dependencies<'a> {
     pub(super) endpoint: &'a links::Endpoint,
     pub(super) disks: &'a RemoteDisks,
     pub(super) agent: PathBuf,
+    pub(super) metrics: Arc<metrics::Metrics>,
 }
 
 /// Starts the requester, and adds it to the options of the gateway.
 pub(super) async fn start(
-    Dependencies { client, informers, vault, endpoint, disks, agent }: Dependencies<'_>,
+    Dependencies { client, informers, vault, endpoint, disks, agent, metrics }: Dependencies<'_>,
     flags: &RentingFlags,
     gateway: &mut gateway::Options,
     tasks: &mut TaskSet,
@@ -108,6 +109,7 @@ pub(super) async fn start(
     let contracts = Contracts::open(role, network, client.cluster(api::account::ROOT), driver_options)
         .await
         .context("cannot load the market contracts")?;
+    super::monitoring::observe_contracts(&contracts, metrics);
 
     let options = requester::Options {
         ticket: endpoint.ticket().to_string(),

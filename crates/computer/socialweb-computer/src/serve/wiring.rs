@@ -133,8 +133,15 @@ pub(super) async fn start(
     let mut market = None;
     if let (true, Some(endpoint), Some(gateway)) = (options.renting.is_enabled(), &endpoint, &mut gateway) {
         let vault = Arc::new(vault::Embedded::new(store.clone()));
-        let dependencies =
-            renting::Dependencies { client: &client, informers: &informers, vault, endpoint, disks: &disks, agent };
+        let dependencies = renting::Dependencies {
+            client: &client,
+            informers: &informers,
+            vault,
+            endpoint,
+            disks: &disks,
+            agent,
+            metrics: server.metrics(),
+        };
         market = Some(renting::start(dependencies, &options.renting, &mut gateway.options, &mut tasks).await?);
     }
     let provider = Arc::new(ProviderRouter {
@@ -147,7 +154,9 @@ pub(super) async fn start(
     if let Err(error) = provider.release_unclaimed().await {
         tracing::warn!(error = runtime::error_chain(&*error), "cannot release unused rented VMs");
     }
-    let controller_options = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
+    let mut controller_options = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
+    controller_options.root_ca_updates = Some(server.key_updates().ca_bundle());
+    super::monitoring::observe_clusters(&informers, &server.metrics());
     controllers::run(&client, &informers, controller_options, &mut tasks);
     let mut services = NodeServices::new();
     services.insert(
@@ -187,7 +196,10 @@ pub(super) async fn start(
     if let Some(gateway) = gateway {
         gateway.start(&server, store, &mut tasks).await?;
     }
-    Ok(ControlPlane { tasks, admin_issuer: AdminKubeconfigIssuer { logical_clusters, url } })
+    Ok(ControlPlane {
+        tasks,
+        admin_issuer: AdminKubeconfigIssuer { logical_clusters, url, keys: Some(server.key_updates()) },
+    })
 }
 
 /// Periodically returns free heap pages, such as those of deleted clusters, to the kernel.

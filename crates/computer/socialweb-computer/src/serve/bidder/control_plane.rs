@@ -103,7 +103,11 @@ impl ControlPlane {
         tasks: &mut TaskSet,
     ) -> Result<()> {
         let url = wiring::local_url(listener.local_addr()?);
-        let issuer = AdminKubeconfigIssuer { logical_clusters: Arc::new(self.server.administration()), url };
+        let issuer = AdminKubeconfigIssuer {
+            logical_clusters: Arc::new(self.server.administration()),
+            url,
+            keys: Some(self.server.key_updates()),
+        };
         issuer.refresh(&file).await?;
         credential::spawn_renewal(tasks, issuer, file);
         Ok(())
@@ -111,6 +115,7 @@ impl ControlPlane {
 
     /// Accepts the operator's connections until the shutdown.
     pub(super) fn serve(self, listener: TcpListener, bidder: Arc<Bidder>, tasks: &mut TaskSet) {
+        crate::serve::monitoring::observe_bids(bidder.bids(), self.server.metrics());
         self.bidder.get_or_init(|| Arc::downgrade(&bidder));
         let mut first_run = Some((self.server, listener, tasks.shutdown().clone()));
         tasks.spawn("api server", TaskPolicy::Fail, move || {

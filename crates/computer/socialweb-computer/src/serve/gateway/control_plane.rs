@@ -19,7 +19,7 @@ pub(super) struct LocalControlPlane {
     pub(super) accounts: apiserver::Accounts,
     pub(super) usage: UsageReader,
     pub(super) api_origin: String,
-    pub(super) ca_pem: String,
+    pub(super) ca_pem: tokio::sync::watch::Receiver<String>,
 }
 
 fn to_account(did: &Did, workspace: &Workspace) -> Account {
@@ -94,7 +94,7 @@ impl ControlPlane for LocalControlPlane {
         let (did, name) = (account.did.as_str(), cluster.metadata.name.as_deref().unwrap_or_default());
         let (credential, record) =
             self.accounts.issue_certificate(logical_cluster(cluster), did, lifetime, issued_by).await?;
-        let text = kubeconfig::render(name, &self.server_url(account, name), &self.ca_pem, did, &credential);
+        let text = kubeconfig::render(name, &self.server_url(account, name), &self.ca_pem.borrow(), did, &credential);
         Ok((Secret::new(text), record))
     }
 
