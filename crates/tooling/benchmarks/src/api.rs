@@ -1,4 +1,5 @@
-//! `api`: compares the latency of API requests with raw etcd at the same durability.
+//! `api`: compares the latency of API requests with raw etcd at the same durability, and their rate with
+//! kube-apiserver (see [`throughput`]).
 //!
 //! The two servers are measured in alternating rounds, so that noise from the disk or the host affects both. Both use
 //! TLS with client certificates, as etcd does in Kubernetes. The API server also authorizes, validates and tracks
@@ -8,7 +9,9 @@ mod api_server;
 mod backend;
 mod etcd;
 mod grpc;
+mod kube_apiserver;
 mod latencies;
+mod throughput;
 mod tls;
 
 use crate::server::{Server, peak_rss_kib};
@@ -57,6 +60,15 @@ pub(crate) struct Options {
     /// The etcd binary to compare with. If omitted, only the API server is measured
     #[arg(long)]
     etcd: Option<PathBuf>,
+    /// The kube-apiserver binary to compare with
+    #[arg(long, value_name = "FILE", requires = "etcd")]
+    kube_apiserver: Option<PathBuf>,
+    /// Skip the comparison with raw etcd
+    #[arg(long, requires = "kube_apiserver")]
+    only_kube_apiserver: bool,
+    /// Seconds per operation and server in the comparison with kube-apiserver
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
+    seconds: u64,
 }
 
 /// The latencies of one operation: first the API server's, then etcd's.
@@ -74,9 +86,25 @@ impl Measurement {
     }
 }
 
-/// Runs the benchmark and prints the results. Fails if creating objects or listing the large namespace is slower than
-/// in etcd.
+/// Runs the benchmark and prints the results. Fails if a target is missed.
 pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
+    let mut missed = Vec::new();
+    if let (Some(kube_program), Some(etcd_program)) = (&options.kube_apiserver, &options.etcd) {
+        let data_dir = tempfile::tempdir_in(program.parent().context("the program has no directory")?)?;
+        let server = Server::start(program, &data_dir.path().join("server")).await?;
+        let kube = kube_apiserver::Process::start(kube_program, etcd_program, &data_dir.path().join("kube")).await?;
+        let servers = [server.admin_options()?, kube.admin.clone()];
+        missed = throughput::run(servers, Duration::from_secs(options.seconds)).await?;
+    }
+    if !options.only_kube_apiserver {
+        compare_with_etcd(program, options).await?;
+    }
+    ensure!(missed.is_empty(), "below the target against kube-apiserver: {}", missed.join("; "));
+    Ok(())
+}
+
+/// Fails if creating objects or listing the large namespace is slower than in etcd.
+async fn compare_with_etcd(program: &Path, options: &Options) -> Result<()> {
     let Options { small_list_len, large_list_len, .. } = *options;
     // The default temporary directory may be a tmpfs, where fsync costs nothing.
     let data_dir = tempfile::tempdir_in(program.parent().context("the program has no directory")?)?;

@@ -24,7 +24,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Benchmark {
-    /// API requests compared with raw etcd: latency, throughput, memory, allocations
+    /// API requests compared with raw etcd and kube-apiserver: latency, throughput, memory, allocations
     Api(api::Options),
     /// Idle clusters: create rate and latency, memory, threads, restart, deletion
     Density {

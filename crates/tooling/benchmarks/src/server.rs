@@ -78,6 +78,11 @@ impl Server {
         client(&std::fs::read_to_string(&self.kubeconfig)?)
     }
 
+    /// The administrator's connection options. Paths without a prefix address the operator's cluster.
+    pub(crate) fn admin_options(&self) -> Result<HttpOptions> {
+        Ok(parse_kubeconfig(&std::fs::read_to_string(&self.kubeconfig)?)?.0)
+    }
+
     pub(crate) fn id(&self) -> u32 {
         self.process.id()
     }
@@ -119,6 +124,12 @@ pub(crate) fn peak_rss_kib(pid: u32) -> Option<u64> {
 
 /// Creates a client from the text of a kubeconfig.
 pub(crate) fn client(kubeconfig: &str) -> Result<Client> {
+    let (options, cluster) = parse_kubeconfig(kubeconfig)?;
+    Ok(Client::new(Arc::new(HttpTransport::new(options)?), cluster))
+}
+
+/// Returns the connection options and the name of the cluster.
+fn parse_kubeconfig(kubeconfig: &str) -> Result<(HttpOptions, String)> {
     let config: Value = serde_yaml_ng::from_str(kubeconfig)?;
     let decode = |value: &Value| -> Result<String> {
         Ok(String::from_utf8(STANDARD.decode(value.as_str().context("invalid kubeconfig")?)?)?)
@@ -130,5 +141,5 @@ pub(crate) fn client(kubeconfig: &str) -> Result<Client> {
     let (server, workspace) = url.split_once("/clusters/").context("invalid kubeconfig")?;
     let mut options = HttpOptions::new(server, decode(&cluster["certificate-authority-data"])?);
     options.client_certificate = Some((decode(&user["client-certificate-data"])?, decode(&user["client-key-data"])?));
-    Ok(Client::new(Arc::new(HttpTransport::new(options)?), workspace))
+    Ok((options, workspace.to_owned()))
 }

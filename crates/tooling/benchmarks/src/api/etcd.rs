@@ -27,8 +27,8 @@ const EVENTS_FIELD: u64 = 11;
 /// An etcd process that is killed on drop.
 pub(super) struct Process {
     child: Child,
-    address: SocketAddr,
-    credentials: Credentials,
+    pub(super) address: SocketAddr,
+    pub(super) credentials: Credentials,
 }
 
 impl Process {
@@ -90,7 +90,7 @@ impl Drop for Process {
     }
 }
 
-fn free_address() -> Result<SocketAddr> {
+pub(super) fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 

@@ -1,4 +1,4 @@
-//! Generates certificates for mutual TLS with etcd.
+//! Generates certificates for mutual TLS with etcd, and for kube-apiserver.
 
 use anyhow::{Context, Result};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};

@@ -1,0 +1,236 @@
+//! Compares the request rates of the API server and kube-apiserver.
+//!
+//! Both get the same requests from the same client: 16 connections with one request in flight each, authenticated by
+//! a ServiceAccount token and authorized by RBAC. Lists use `resourceVersion=0`, which lets kube-apiserver serve them
+//! from its watch cache.
+
+use super::latencies::Latencies;
+use super::{PAYLOAD_BYTES, ROUNDS};
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use controller_runtime::{HttpOptions, HttpTransport, Transport};
+use futures_util::future::try_join_all;
+use http::{Method, Request, header};
+use http_body_util::BodyExt;
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+const CONNECTIONS: usize = 16;
+const LISTED_OBJECTS: usize = 2_000;
+/// The number of values of the label `group`, so that each selects 20 of the listed objects.
+const GROUPS: usize = 100;
+/// The minimum ratio of the API server's rate to kube-apiserver's.
+const TARGET_RATIO: f64 = 5.0;
+/// How long a new RoleBinding or object may take to reach kube-apiserver's caches.
+const CACHE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The namespace that is read. Its content does not change during the measurements.
+const LISTED: &str = "listed";
+const CREATED: &str = "created";
+const APPLIED: &str = "applied";
+
+#[derive(Clone, Copy)]
+enum Operation {
+    Get,
+    List,
+    ListByLabel,
+    Create,
+    Apply,
+}
+
+impl Operation {
+    const ALL: [Self; 5] = [Self::Get, Self::List, Self::ListByLabel, Self::Create, Self::Apply];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Get => "get",
+            Self::List => "list of 2,000",
+            Self::ListByLabel => "list of 20 of 2,000 by label",
+            Self::Create => "create",
+            Self::Apply => "apply",
+        }
+    }
+
+    /// The number of objects in a response.
+    fn objects(self) -> usize {
+        match self {
+            Self::List => LISTED_OBJECTS,
+            Self::ListByLabel => LISTED_OBJECTS / GROUPS,
+            Self::Get | Self::Create | Self::Apply => 1,
+        }
+    }
+
+    /// Builds the request with this sequence number. Every write changes the stored data.
+    fn request(self, number: usize) -> Result<Request<Bytes>> {
+        let (listed, index) = (collection(LISTED), number % LISTED_OBJECTS);
+        match self {
+            Self::Get => request(Method::GET, &format!("{listed}/object-{index}"), &Value::Null),
+            Self::List => request(Method::GET, &format!("{listed}?resourceVersion=0"), &Value::Null),
+            Self::ListByLabel => {
+                let path = format!("{listed}?resourceVersion=0&labelSelector=group%3D{}", number % GROUPS);
+                request(Method::GET, &path, &Value::Null)
+            }
+            Self::Create => request(Method::POST, &collection(CREATED), &config_map(number, number)),
+            Self::Apply => {
+                let path = format!("{}/object-{index}?fieldManager=benchmark&force=true", collection(APPLIED));
+                request(Method::PATCH, &path, &config_map(index, number))
+            }
+        }
+    }
+}
+
+/// Measures each operation for `duration` per server, and prints the table. `servers` holds the administrators of the
+/// API server and of kube-apiserver. Returns the operations that miss the target.
+pub(super) async fn run(servers: [HttpOptions; 2], duration: Duration) -> Result<Vec<&'static str>> {
+    let mut clients = Vec::new();
+    for admin in servers {
+        clients.push(Clients::prepare(admin).await?);
+    }
+    println!("{:<36} {:>26} {:>26}", format!("operation ({CONNECTIONS} connections)"), "API server", "kube-apiserver");
+    println!("{:<36} {1:>8} {2:>8} {3:>8} {1:>8} {2:>8} {3:>8}    ratio", "", "p50 ms", "p99 ms", "ops/s");
+    let mut missed = Vec::new();
+    for operation in Operation::ALL {
+        let mut results = [Latencies::default(), Latencies::default()];
+        for _ in 0..ROUNDS {
+            for (clients, results) in clients.iter().zip(&mut results) {
+                let started = Instant::now();
+                let samples = clients.repeat(operation, started + duration / ROUNDS as u32).await?;
+                results.add(samples, started.elapsed());
+            }
+        }
+        let [ours, theirs] = results;
+        let ratio = ours.requests_per_second() / theirs.requests_per_second();
+        println!("{:<36} {ours} {theirs} {ratio:>8.2}", operation.name());
+        missed.extend((ratio < TARGET_RATIO).then_some(operation.name()));
+    }
+    println!("target: at least {TARGET_RATIO} times the rate of kube-apiserver\n");
+    Ok(missed)
+}
+
+/// The connections of a ServiceAccount to one server.
+struct Clients {
+    connections: Vec<HttpTransport>,
+    sequence: AtomicUsize,
+}
+
+impl Clients {
+    /// Creates the ServiceAccount and the objects, and checks the results of the lists.
+    async fn prepare(admin: HttpOptions) -> Result<Self> {
+        let token = create_account(&HttpTransport::new(admin.clone())?).await?;
+        let options = HttpOptions { token: Some(token), client_certificate: None, ..admin };
+        let connections = (0..CONNECTIONS).map(|_| HttpTransport::new(options.clone())).collect::<Result<_, _>>()?;
+        // Starting above the initial objects makes the first apply to each of them a change.
+        let clients = Self { connections, sequence: AtomicUsize::new(LISTED_OBJECTS) };
+        clients.wait_for_items(Operation::List, 0).await?;
+        try_join_all(clients.connections.iter().enumerate().map(|(first, connection)| async move {
+            for index in (first..LISTED_OBJECTS).step_by(CONNECTIONS) {
+                send(connection, request(Method::POST, &collection(LISTED), &config_map(index, index))?).await?;
+                send(connection, Operation::Apply.request(index)?).await?;
+            }
+            anyhow::Ok(())
+        }))
+        .await?;
+        for list in [Operation::List, Operation::ListByLabel] {
+            clients.wait_for_items(list, list.objects()).await?;
+        }
+        Ok(clients)
+    }
+
+    /// Polls a list until it has `expected` of the benchmark's objects.
+    async fn wait_for_items(&self, list: Operation, expected: usize) -> Result<()> {
+        let started = Instant::now();
+        loop {
+            let count = send_json(&self.connections[0], list.request(0)?).await.map(|list| {
+                let items = list["items"].as_array().into_iter().flatten();
+                items.filter(|item| item["data"]["payload"].is_string()).count()
+            });
+            if count.as_ref().is_ok_and(|count| *count == expected) {
+                return Ok(());
+            }
+            ensure!(started.elapsed() < CACHE_TIMEOUT, "{}: expected {expected} objects, got {count:?}", list.name());
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sends requests on every connection until `deadline`, and returns their latencies.
+    async fn repeat(&self, operation: Operation, deadline: Instant) -> Result<Vec<Duration>> {
+        let samples = try_join_all(self.connections.iter().map(|connection| async move {
+            let mut samples = Vec::new();
+            while Instant::now() < deadline {
+                let request = operation.request(self.sequence.fetch_add(1, Ordering::Relaxed))?;
+                let started = Instant::now();
+                let bytes: usize = send(connection, request).await?.iter().map(Bytes::len).sum();
+                samples.push(started.elapsed());
+                ensure!(bytes >= operation.objects() * PAYLOAD_BYTES, "{}: only {bytes} bytes", operation.name());
+            }
+            Ok(samples)
+        }));
+        Ok(samples.await?.concat())
+    }
+}
+
+/// Creates the namespaces and a ServiceAccount that may use ConfigMaps. Returns its token.
+async fn create_account(admin: &HttpTransport) -> Result<String> {
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+    let metadata = json!({"name": "benchmark"});
+    let accounts = format!("/api/v1/namespaces/{LISTED}/serviceaccounts");
+    let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get", "list", "create", "patch"]});
+    let binding = json!({
+        "metadata": metadata,
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "benchmark"},
+        "subjects": [{"kind": "ServiceAccount", "namespace": LISTED, "name": "benchmark"}],
+    });
+    let namespaces =
+        [LISTED, CREATED, APPLIED].map(|name| ("/api/v1/namespaces".to_owned(), json!({"metadata": {"name": name}})));
+    let others = [
+        (accounts.clone(), json!({"metadata": metadata})),
+        (format!("{RBAC}/clusterroles"), json!({"metadata": metadata, "rules": [rule]})),
+        (format!("{RBAC}/clusterrolebindings"), binding),
+    ];
+    for (path, object) in namespaces.into_iter().chain(others) {
+        send(admin, request(Method::POST, &path, &object)?).await?;
+    }
+    let token_request = request(Method::POST, &format!("{accounts}/benchmark/token"), &json!({"spec": {}}))?;
+    let response = send_json(admin, token_request).await?;
+    Ok(response["status"]["token"].as_str().context("the TokenRequest has no token")?.to_owned())
+}
+
+fn collection(namespace: &str) -> String {
+    format!("/api/v1/namespaces/{namespace}/configmaps")
+}
+
+fn config_map(index: usize, write_number: usize) -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {
+            "name": format!("object-{index}"),
+            "labels": {"app": "benchmark", "group": (index % GROUPS).to_string()},
+        },
+        "data": {"payload": "x".repeat(PAYLOAD_BYTES), "write": write_number.to_string()},
+    })
+}
+
+fn request(method: Method, path: &str, body: &Value) -> Result<Request<Bytes>> {
+    let content_type = if method == Method::PATCH { "application/apply-patch+yaml" } else { "application/json" };
+    let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
+    let request = Request::builder().method(method).uri(path).header(header::ACCEPT, "application/json");
+    Ok(request.header(header::CONTENT_TYPE, content_type).body(body)?)
+}
+
+/// Sends a request, requires success and returns the chunks of the response body.
+async fn send(connection: &HttpTransport, request: Request<Bytes>) -> Result<Vec<Bytes>> {
+    let uri = request.uri().clone();
+    let (head, mut body) = connection.send(request).await.map_err(anyhow::Error::from_boxed)?.into_parts();
+    let mut chunks = Vec::new();
+    while let Some(frame) = body.frame().await {
+        chunks.extend(frame.map_err(anyhow::Error::from_boxed)?.into_data().ok());
+    }
+    ensure!(head.status.is_success(), "{uri}: {}: {}", head.status, String::from_utf8_lossy(&chunks.concat()));
+    Ok(chunks)
+}
+
+async fn send_json(connection: &HttpTransport, request: Request<Bytes>) -> Result<Value> {
+    Ok(serde_json::from_slice(&send(connection, request).await?.concat())?)
+}
