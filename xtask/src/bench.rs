@@ -55,7 +55,17 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     command.arg("--program").arg(release_dir.join("socialweb-computer")).args(&options.arguments);
     if options.arguments.first().is_some_and(|benchmark| benchmark == "api") {
         match find_or_download_etcd(&target_directory().join("etcd")) {
-            Ok(program) => drop(command.arg("--etcd").arg(program)),
+            Ok(program) => {
+                command.arg("--etcd").arg(program);
+                if !options.arguments.iter().any(|argument| argument.starts_with("--kube-apiserver")) {
+                    match find_or_install_kube_apiserver(&target_directory().join("kubernetes-server")) {
+                        Ok(program) => drop(command.arg("--kube-apiserver").arg(program)),
+                        Err(error) => eprintln!(
+                            "==> no comparison with kube-apiserver; install micromamba or pass --kube-apiserver: {error:#}"
+                        ),
+                    }
+                }
+            }
             Err(error) => eprintln!("==> no comparison with etcd: {error:#}"),
         }
     }
@@ -100,6 +110,17 @@ fn find_or_download_etcd(directory: &Path) -> Result<PathBuf> {
         .context("apt-get downloaded no package")?;
     run_quietly(Command::new("dpkg-deb").arg("--extract").arg(package).arg(directory))?;
     Ok(unpacked)
+}
+
+/// Returns kube-apiserver from conda-forge's `kubernetes-server`, which micromamba installs in `directory`.
+fn find_or_install_kube_apiserver(directory: &Path) -> Result<PathBuf> {
+    let program = directory.join("bin/kube-apiserver");
+    if !program.exists() {
+        eprintln!("==> downloading kubernetes-server");
+        let arguments = ["create", "--yes", "--channel", "conda-forge", "kubernetes-server", "--prefix"];
+        run_quietly(Command::new("micromamba").args(arguments).arg(directory))?;
+    }
+    Ok(program)
 }
 
 /// Runs a command, and shows its stderr only if it fails.
