@@ -29,6 +29,7 @@ use audit::{AuditDetails, AuditRecord, AuditRequest, Auditor};
 use controller_runtime::Body;
 use flow_control::is_long_running;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
+use metrics::RequestTimer;
 use request_labels::RequestLabels;
 use runtime::Shutdown;
 use std::pin::pin;
@@ -82,19 +83,14 @@ impl FilterChain {
         let is_head = request.method() == http::Method::HEAD;
         let encoding = respond::accepted_encoding(request.headers());
         let id = if is_network || self.auditor.is_some() { audit::id(request.headers()) } else { String::new() };
-        let parsed = parse(request.method(), request.uri());
-        let (verb, resource) = match &parsed {
-            Ok(parsed) => self.request_labels.get(&parsed.verb, parsed.resource.as_ref()),
-            Err(_) => self.request_labels.get("", None),
+        let mut timer = None;
+        let response = match self.handle(caller, &id, request, &mut timer).await {
+            Ok(response) => response,
+            Err(error) => respond::status_error_in(encoding, &error),
         };
-        let origin = if matches!(caller, Caller::Local(_)) { "internal" } else { "client" };
-        let timer = self.storage().metrics().requests.start(origin, verb, resource);
-        let result = match parsed {
-            Ok(parsed) => self.handle(caller, &id, parsed, request).await,
-            Err(error) => Err(error),
-        };
-        let response = result.unwrap_or_else(|error| respond::status_error_in(encoding, &error));
-        timer.finish(response.status().as_u16());
+        if let Some(timer) = timer {
+            timer.finish(response.status().as_u16());
+        }
         if !is_network {
             return response;
         }
@@ -109,13 +105,31 @@ impl FilterChain {
         if is_head { respond::without_body(response) } else { response }
     }
 
-    async fn handle(
-        &self,
+    /// Parses the request line and starts `timer`. This is not async, so its locals do not enlarge the request's future.
+    fn parse_and_start_timer<'a>(
+        &'a self,
+        caller: Caller<'_>,
+        request: &Request<Body>,
+        timer: &mut Option<RequestTimer<'a>>,
+    ) -> Result<ParsedRequest, ApiError> {
+        let parsed = parse(request.method(), request.uri());
+        let (verb, resource) = match &parsed {
+            Ok(parsed) => self.request_labels.get(&parsed.verb, parsed.resource.as_ref()),
+            Err(_) => self.request_labels.get("", None),
+        };
+        let origin = if matches!(caller, Caller::Local(_)) { "internal" } else { "client" };
+        *timer = Some(self.storage().metrics().requests.start(origin, verb, resource));
+        parsed
+    }
+
+    async fn handle<'a>(
+        &'a self,
         caller: Caller<'_>,
         id: &str,
-        parsed: ParsedRequest,
         request: Request<Body>,
+        timer: &mut Option<RequestTimer<'a>>,
     ) -> Result<Response<Body>, ApiError> {
+        let parsed = self.parse_and_start_timer(caller, &request, timer)?;
         let (user, info) = match caller {
             Caller::Local(user) => {
                 let mut info = parsed.resolve(ROOT_CLUSTER);
@@ -126,7 +140,7 @@ impl FilterChain {
             Caller::Network(peer) => {
                 if let (Some(path), Some(ClusterScope::One(cluster))) = (&parsed.node, &parsed.cluster) {
                     let (path, cluster) = (path.clone(), cluster.clone());
-                    return self.serve_node(peer, &cluster, &path, parsed, request).await;
+                    return Box::pin(self.serve_node(peer, &cluster, &path, parsed, request)).await;
                 }
                 self.authenticate(peer, parsed, request.headers()).await
             }
@@ -152,11 +166,12 @@ impl FilterChain {
         };
         audit_details.annotations = audit_record.annotations();
         let stopping = is_long_running(&info).then_some(&self.stopping);
-        let result = async {
+        // Boxed, so that the futures of requests without an audit event stay small.
+        let result = Box::pin(async {
             let user = user?;
             let request = self.audit_request_body(&mut audit_record, &info, request).await?;
             self.serve_authenticated(caller, user, info, request, &mut audit_details).await
-        };
+        });
         let result = result.await;
         audit_record.complete(audit_details, result, stopping).await
     }
