@@ -10,7 +10,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use lifecycle::{LabelledCounter, Phases, Stopwatches};
+pub use lifecycle::{LabelledCounter, PhaseTracker, Phases, Stopwatches};
 pub use requests::{RequestTimer, Requests};
 pub use snapshot::Snapshot;
 pub use store::StoreOperations;

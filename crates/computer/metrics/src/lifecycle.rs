@@ -13,7 +13,7 @@ use std::time::Instant;
 const BUCKETS_SECONDS: [f64; 11] = [0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 600.0];
 
 /// A counter with one label.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct LabelledCounter {
     label: &'static str,
     family: Family<Label, Counter>,
@@ -40,7 +40,7 @@ impl LabelledCounter {
 }
 
 /// The number of objects in each phase, and the number of transitions into each phase.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Phases {
     current: Family<Label, Gauge>,
     transitions: LabelledCounter,
@@ -58,14 +58,25 @@ impl Phases {
         }
     }
 
-    /// Exports the series of these phases as zero.
-    pub fn declare(&self, phases: &[&'static str]) {
+    /// Returns a tracker for one source of changes, such as an informer. The series of `phases` start at zero.
+    #[must_use]
+    pub fn tracker(&self, phases: &[&'static str]) -> PhaseTracker {
         self.transitions.declare(phases);
-        for phase in phases {
-            drop(self.current.get_or_create(&[("phase", phase)]));
-        }
+        let tracker = PhaseTracker { phases: self.clone(), counts: Mutex::default() };
+        phases.iter().for_each(|phase| tracker.add(phase, 0));
+        tracker
     }
+}
 
+/// Records changes in a [`Phases`]. Dropping it removes its objects from the gauges, so that a restarted informer does
+/// not count them twice.
+#[derive(Debug)]
+pub struct PhaseTracker {
+    phases: Phases,
+    counts: Mutex<BTreeMap<&'static str, i64>>,
+}
+
+impl PhaseTracker {
     /// Records a change to an object, where `None` means that it is absent. An added object is not a transition,
     /// because a restart adds all existing objects again.
     pub fn record(&self, before: Option<&'static str>, after: Option<&'static str>) {
@@ -73,13 +84,26 @@ impl Phases {
             return;
         }
         if let Some(before) = before {
-            self.current.get_or_create(&[("phase", before)]).dec();
+            self.add(before, -1);
         }
         if let Some(after) = after {
-            self.current.get_or_create(&[("phase", after)]).inc();
+            self.add(after, 1);
             if before.is_some() {
-                self.transitions.increment(after);
+                self.phases.transitions.increment(after);
             }
+        }
+    }
+
+    fn add(&self, phase: &'static str, count: i64) {
+        *self.counts.lock().unwrap_or_else(PoisonError::into_inner).entry(phase).or_default() += count;
+        self.phases.current.get_or_create(&[("phase", phase)]).inc_by(count);
+    }
+}
+
+impl Drop for PhaseTracker {
+    fn drop(&mut self) {
+        for (phase, count) in self.counts.get_mut().unwrap_or_else(PoisonError::into_inner).iter() {
+            self.phases.current.get_or_create(&[("phase", phase)]).dec_by(*count);
         }
     }
 }

@@ -33,12 +33,15 @@ fn a_cancelled_request_is_counted_and_leaves_the_requests_in_flight() {
 #[test]
 fn only_a_change_of_phase_is_a_transition() {
     let metrics = Metrics::default();
+    let tracker = metrics.clusters.tracker(&[]);
     let (ready, asleep) = (Some("Ready"), Some("Asleep"));
     for (before, after) in [(None, ready), (None, ready), (ready, ready), (ready, asleep), (asleep, None)] {
-        metrics.clusters.record(before, after);
+        tracker.record(before, after);
     }
     assert_eq!(series(&metrics, "socialweb_clusters"), [r#"{phase="Asleep"} 0"#, r#"{phase="Ready"} 1"#]);
     assert_eq!(series(&metrics, "socialweb_cluster_transitions_total"), [r#"{phase="Asleep"} 1"#]);
+    drop(tracker);
+    assert_eq!(series(&metrics, "socialweb_clusters"), [r#"{phase="Asleep"} 0"#, r#"{phase="Ready"} 0"#]);
 }
 
 #[test]

@@ -9,21 +9,21 @@ use controller_runtime::{Change, Informers};
 use market::{Bids, Contracts};
 use market_protocol::bidder::{Bid, Phase};
 use market_protocol::requester::{Contract, Outcome, Step};
-use metrics::Metrics;
+use metrics::{Metrics, PhaseTracker};
 use std::sync::Arc;
 
 /// Records the metrics of Clusters and NodeClaims.
 pub(super) fn observe_clusters(informers: &Informers, metrics: &Arc<Metrics>) {
-    metrics.clusters.declare(&["Ready", "Asleep", "Waking", "WakeFailed"]);
-    metrics.node_claims.declare(&["Pending", "Provisioning", "Joined", "Declined", "Failed", "Releasing"]);
+    let clusters = metrics.clusters.tracker(&["Ready", "Asleep", "Waking", "WakeFailed"]);
+    let claims = metrics.node_claims.tracker(&["Pending", "Provisioning", "Joined", "Declined", "Failed", "Releasing"]);
     let (for_clusters, for_claims) = (Arc::clone(metrics), Arc::clone(metrics));
-    informers.of::<Cluster>().store().on_change(move |change| record_cluster(&for_clusters, change));
-    informers.of::<NodeClaim>().store().on_change(move |change| record_claim(&for_claims, change));
+    informers.of::<Cluster>().store().on_change(move |change| record_cluster(&for_clusters, &clusters, change));
+    informers.of::<NodeClaim>().store().on_change(move |change| record_claim(&for_claims, &claims, change));
 }
 
-fn record_cluster(metrics: &Metrics, change: &Change<Cluster>) {
+fn record_cluster(metrics: &Metrics, phases: &PhaseTracker, change: &Change<Cluster>) {
     let (before, after) = (change.before.as_deref(), change.after.as_deref());
-    metrics.clusters.record(before.map(Cluster::display_phase), after.map(Cluster::display_phase));
+    phases.record(before.map(Cluster::display_phase), after.map(Cluster::display_phase));
     let uid = change.object().metadata.uid.as_deref().unwrap_or_default();
     match (before.map(Cluster::sleep_phase), after.map(Cluster::sleep_phase)) {
         (Some(Some(SleepPhase::Asleep)), Some(Some(SleepPhase::Waking))) => metrics.wakes.start(uid),
@@ -34,9 +34,9 @@ fn record_cluster(metrics: &Metrics, change: &Change<Cluster>) {
     }
 }
 
-fn record_claim(metrics: &Metrics, change: &Change<NodeClaim>) {
+fn record_claim(metrics: &Metrics, phases: &PhaseTracker, change: &Change<NodeClaim>) {
     let (before, after) = (change.before.as_deref(), change.after.as_deref());
-    metrics.node_claims.record(before.map(claim_phase), after.map(claim_phase));
+    phases.record(before.map(claim_phase), after.map(claim_phase));
     let uid = change.object().metadata.uid.as_deref().unwrap_or_default();
     match after.map(|claim| claim.status.phase) {
         Some(NodeClaimPhase::Pending) => metrics.node_joins.start(uid),
@@ -59,10 +59,10 @@ fn claim_phase(claim: &NodeClaim) -> &'static str {
 
 /// Records the metrics of the VMs that this server rents.
 pub(super) fn observe_contracts(contracts: &Contracts, metrics: Arc<Metrics>) {
-    metrics.contracts.declare(&["held"]);
+    let steps = metrics.contracts.tracker(&["held"]);
     metrics.contract_outcomes.declare(&OUTCOMES.map(|(_, label)| label));
     contracts.on_change(move |before, after| {
-        metrics.contracts.record(before.and_then(contract_step), after.and_then(contract_step));
+        steps.record(before.and_then(contract_step), after.and_then(contract_step));
         if let (Some(Contract { outcome: None, .. }), Some(Contract { outcome: Some(outcome), .. })) = (before, after) {
             let label = OUTCOMES.iter().find(|(known, _)| known == outcome).map_or("other", |(_, label)| label);
             metrics.contract_outcomes.increment(label);
@@ -95,9 +95,9 @@ fn contract_step(contract: &Contract) -> Option<&'static str> {
 }
 
 /// Records the metrics of the VMs that this server rents out.
-pub(super) fn observe_bids(bids: &Bids, metrics: Arc<Metrics>) {
-    metrics.bids.declare(&["Open", "Closed", "Accepted", "Running", "Terminating", "Terminated"]);
-    bids.on_change(move |before, after| metrics.bids.record(before.map(bid_phase), after.map(bid_phase)));
+pub(super) fn observe_bids(bids: &Bids, metrics: &Metrics) {
+    let phases = metrics.bids.tracker(&["Open", "Closed", "Accepted", "Running", "Terminating", "Terminated"]);
+    bids.on_change(move |before, after| phases.record(before.map(bid_phase), after.map(bid_phase)));
 }
 
 fn bid_phase(bid: &Bid) -> &'static str {

@@ -115,7 +115,7 @@ impl ControlPlane {
 
     /// Accepts the operator's connections until the shutdown.
     pub(super) fn serve(self, listener: TcpListener, bidder: Arc<Bidder>, tasks: &mut TaskSet) {
-        crate::serve::monitoring::observe_bids(bidder.bids(), self.server.metrics());
+        crate::serve::monitoring::observe_bids(bidder.bids(), &self.server.metrics());
         self.bidder.get_or_init(|| Arc::downgrade(&bidder));
         let mut first_run = Some((self.server, listener, tasks.shutdown().clone()));
         tasks.spawn("api server", TaskPolicy::Fail, move || {
