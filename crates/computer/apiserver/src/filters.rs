@@ -15,6 +15,7 @@ mod flow_control;
 pub(crate) mod forwarding;
 mod impersonation;
 mod nodes;
+pub(crate) mod request_labels;
 
 use crate::auth::authentication::{Authenticator, Identity, Peer};
 use crate::auth::authorization::Authorizer;
@@ -22,7 +23,7 @@ use crate::concurrency::limiter::ConcurrencyLimiter;
 use crate::endpoints::Endpoints;
 use crate::http_util::{bodies, respond};
 use crate::options::Options;
-use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext, RequestInfo, parse};
+use crate::request::{ClusterScope, ParsedRequest, ROOT_CLUSTER, RequestContext, RequestInfo, parse};
 use crate::storage::{Reader, Storage};
 use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
@@ -30,6 +31,8 @@ use audit::{AuditDetails, AuditRecord, AuditRequest, Auditor};
 use controller_runtime::Body;
 use flow_control::is_long_running;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
+use metrics::RequestTimer;
+use request_labels::RequestLabels;
 use runtime::Shutdown;
 use std::pin::pin;
 use std::sync::Arc;
@@ -60,6 +63,7 @@ pub(crate) struct FilterChain {
     /// Set if the server has replicas.
     pub(crate) forwarder: Option<forwarding::Forwarder>,
     pub(crate) options: Options,
+    pub(crate) request_labels: RequestLabels,
     /// Limits the requests in flight. A watch counts only while it starts.
     pub(crate) request_limiter: ConcurrencyLimiter,
     /// Limits the open watches and streams.
@@ -83,10 +87,14 @@ impl FilterChain {
         let is_head = request.method() == http::Method::HEAD;
         let encoding = respond::accepted_encoding(request.headers());
         let id = if is_network || self.auditor.is_some() { audit::id(request.headers()) } else { String::new() };
-        let response = match self.handle(caller, &id, request).await {
+        let mut timer = None;
+        let response = match self.handle(caller, &id, request, &mut timer).await {
             Ok(response) => response,
             Err(error) => respond::status_error_in(encoding, &error),
         };
+        if let Some(timer) = timer {
+            timer.finish(response.status().as_u16());
+        }
         if !is_network {
             return response;
         }
@@ -101,13 +109,31 @@ impl FilterChain {
         if is_head { respond::without_body(response) } else { response }
     }
 
-    async fn handle(
-        &self,
+    /// Parses the request line and starts `timer`. This is not async, so its locals do not enlarge the request's future.
+    fn parse_and_start_timer<'a>(
+        &'a self,
+        caller: Caller<'_>,
+        request: &Request<Body>,
+        timer: &mut Option<RequestTimer<'a>>,
+    ) -> Result<ParsedRequest, ApiError> {
+        let parsed = parse(request.method(), request.uri());
+        let (verb, resource) = match &parsed {
+            Ok(parsed) => self.request_labels.get(&parsed.verb, parsed.resource.as_ref()),
+            Err(_) => self.request_labels.get("", None),
+        };
+        let origin = if matches!(caller, Caller::Local(_)) { "internal" } else { "client" };
+        *timer = Some(self.storage().metrics().requests.start(origin, verb, resource));
+        parsed
+    }
+
+    async fn handle<'a>(
+        &'a self,
         caller: Caller<'_>,
         id: &str,
         mut request: Request<Body>,
+        timer: &mut Option<RequestTimer<'a>>,
     ) -> Result<Response<Body>, ApiError> {
-        let parsed = parse(request.method(), request.uri())?;
+        let parsed = self.parse_and_start_timer(caller, &request, timer)?;
         if let Some(forwarder) = &self.forwarder {
             forwarder.check_lease(caller, &parsed)?;
         }
@@ -129,7 +155,7 @@ impl FilterChain {
                             return Ok(response);
                         }
                     }
-                    return self.serve_node(peer, &cluster, &path, parsed, request).await;
+                    return Box::pin(self.serve_node(peer, &cluster, &path, parsed, request)).await;
                 }
                 self.authenticate(peer, parsed, request.headers()).await
             }
@@ -160,11 +186,12 @@ impl FilterChain {
         };
         audit_details.annotations = audit_record.annotations();
         let stopping = is_long_running(&info).then_some(&self.stopping);
-        let result = async {
+        // Boxed, so that the futures of requests without an audit event stay small.
+        let result = Box::pin(async {
             let user = user?;
             let request = self.audit_request_body(&mut audit_record, &info, request).await?;
             self.serve_authenticated(caller, user, info, request, &mut audit_details).await
-        };
+        });
         let result = result.await;
         audit_record.complete(audit_details, result, stopping).await
     }

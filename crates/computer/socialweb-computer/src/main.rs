@@ -66,6 +66,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Restore(options) => block_on(commands::backup::restore(&arguments.paths, output, options)),
         Command::Key(command) => block_on(commands::key::run(&arguments.paths, output, command)),
         Command::Store(command) => block_on(commands::store::run(&arguments.paths, output, command)),
+        Command::Pki(command) => block_on(commands::pki::run(&arguments.paths, output, command)),
         Command::Status => block_on(commands::status::run(&arguments.paths, output)),
         Command::PrepareHost(options) => block_on(commands::prepare_host::run(&arguments.paths, output, options)),
         Command::RefreshKernel(flags) => commands::refresh_kernel::run(&arguments.paths, output, &flags),

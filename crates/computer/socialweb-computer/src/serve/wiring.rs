@@ -159,7 +159,11 @@ pub(super) async fn start(
         Some(replication) => replication.share_machines(host, &client, &mut tasks).await?,
         None => Machines::unshared(host),
     };
-    let admin_issuer = AdminKubeconfigIssuer { logical_clusters: logical_clusters.clone(), url: local_url(address) };
+    let admin_issuer = AdminKubeconfigIssuer {
+        logical_clusters: logical_clusters.clone(),
+        url: local_url(address),
+        keys: Some(server.key_updates()),
+    };
     let components = Components {
         options: Arc::new(options.clone()),
         address,
@@ -233,8 +237,15 @@ pub(super) async fn start_controllers(
     let mut market = None;
     if let (true, Some(endpoint), Some(gateway)) = (options.renting.is_enabled(), &endpoint, &mut gateway) {
         let vault = Arc::new(vault::Embedded::new(store.clone()));
-        let dependencies =
-            renting::Dependencies { client: &client, informers: &informers, vault, endpoint, disks: &disks, agent };
+        let dependencies = renting::Dependencies {
+            client: &client,
+            informers: &informers,
+            vault,
+            endpoint,
+            disks: &disks,
+            agent,
+            metrics: server.metrics(),
+        };
         market = Some(renting::start(dependencies, &options.renting, &mut gateway.options, tasks).await?);
     }
     if let Some(gateway) = &mut gateway {
@@ -250,7 +261,9 @@ pub(super) async fn start_controllers(
     if let Err(error) = provider.release_unclaimed().await {
         tracing::warn!(error = runtime::error_chain(&*error), "cannot release unused rented VMs");
     }
-    let controller_options = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
+    let mut controller_options = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
+    controller_options.root_ca_updates = Some(server.key_updates().ca_bundle());
+    super::monitoring::observe_clusters(&informers, &server.metrics());
     controllers::run(&client, &informers, controller_options, tasks);
     let mut services = NodeServices::new();
     services.insert(
