@@ -116,7 +116,7 @@ impl NewCluster {
                 ..BoundObjects::default()
             };
             let claims = Claims::for_service_account(&target.record.name, bound, vec![AUDIENCE.to_owned()], None);
-            let token = tokens::sign(server_keys.signing_key(), &claims).map_err(ApiError::internal)?;
+            let token = tokens::sign(&server_keys.signing_key(), &claims).map_err(ApiError::internal)?;
             for (key, value) in [("token", token), ("ca.crt", server_keys.certificate_authority())] {
                 meta::object_mut(secret, "data").insert(key.to_owned(), STANDARD.encode(value).into());
             }
