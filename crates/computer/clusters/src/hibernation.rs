@@ -16,7 +16,6 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use scheduling::pods::is_finished;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The type of the condition that a `Cluster` has while it is hibernated.
@@ -27,41 +26,10 @@ const CLUSTER_INDEX: &str = "hibernation.cluster";
 const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Counts the active and the hibernated `Cluster`s of one set of informers. Reading a count takes constant time.
-#[derive(Clone, Debug)]
-pub struct ClusterCounts {
-    clusters: Store<Cluster>,
-    hibernated: Arc<AtomicUsize>,
-}
-
-impl ClusterCounts {
-    /// Creates counters that the informers keep up to date.
-    #[must_use]
-    pub fn new(informers: &Informers) -> Self {
-        let (clusters, hibernated) = (informers.of::<Cluster>().store().clone(), Arc::<AtomicUsize>::default());
-        let counter = hibernated.clone();
-        clusters.on_change(move |change| {
-            let has_condition = |cluster: &Option<Arc<Cluster>>| cluster.as_deref().and_then(message_of).is_some();
-            match (has_condition(&change.before), has_condition(&change.after)) {
-                (false, true) => _ = counter.fetch_add(1, Ordering::Relaxed),
-                (true, false) => _ = counter.fetch_sub(1, Ordering::Relaxed),
-                _ => {}
-            }
-        });
-        Self { clusters, hibernated }
-    }
-
-    /// The number of hibernated clusters.
-    #[must_use]
-    pub fn hibernated(&self) -> usize {
-        self.hibernated.load(Ordering::Relaxed)
-    }
-
-    /// The number of other clusters, including empty ones, which never hibernate.
-    #[must_use]
-    pub fn active(&self) -> usize {
-        self.clusters.len().saturating_sub(self.hibernated())
-    }
+/// Whether the `Cluster` has the `Hibernated` condition.
+#[must_use]
+pub fn is_hibernated(cluster: &Cluster) -> bool {
+    message_of(cluster).is_some()
 }
 
 pub(crate) struct Hibernator {

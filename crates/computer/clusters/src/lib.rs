@@ -31,7 +31,7 @@ mod update;
 mod workspaces;
 
 pub use claims::VolumeFlusher;
-pub use hibernation::ClusterCounts;
+pub use hibernation::is_hibernated;
 pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;

@@ -33,6 +33,8 @@ pub struct Metrics {
     pub list_cache: LabelledCounter,
     /// Clusters, by phase.
     pub clusters: Phases,
+    /// Clusters, by whether they are hibernated.
+    pub hibernation: Phases,
     /// The time from the start of a sleeping cluster's wake until its workloads are ready.
     pub wakes: Stopwatches,
     /// NodeClaims, by phase.
@@ -61,6 +63,7 @@ impl Default for Metrics {
                 "Lists with a selector over a large range",
             ),
             clusters: Phases::register(&mut registry, "cluster", "clusters"),
+            hibernation: Phases::register(&mut registry, "hibernation_cluster", "active or hibernated clusters"),
             wakes: Stopwatches::register(&mut registry, "wake", "Time from the start of a wake until it succeeded"),
             node_claims: Phases::register(&mut registry, "node_claim", "NodeClaims"),
             node_joins: Stopwatches::register(&mut registry, "node_join", "Time from a NodeClaim to its Ready node"),

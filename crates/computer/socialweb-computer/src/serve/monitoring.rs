@@ -19,6 +19,15 @@ pub(super) fn observe_clusters(informers: &Informers, metrics: &Arc<Metrics>) {
     let (for_clusters, for_claims) = (Arc::clone(metrics), Arc::clone(metrics));
     informers.of::<Cluster>().store().on_change(move |change| record_cluster(&for_clusters, &clusters, change));
     informers.of::<NodeClaim>().store().on_change(move |change| record_claim(&for_claims, &claims, change));
+    let hibernation = metrics.hibernation.tracker(&["Active", "Hibernated"]);
+    informers.of::<Cluster>().store().on_change(move |change| {
+        let (before, after) = (change.before.as_deref(), change.after.as_deref());
+        hibernation.record(before.map(hibernation_phase), after.map(hibernation_phase));
+    });
+}
+
+fn hibernation_phase(cluster: &Cluster) -> &'static str {
+    if clusters::is_hibernated(cluster) { "Hibernated" } else { "Active" }
 }
 
 fn record_cluster(metrics: &Metrics, phases: &PhaseTracker, change: &Change<Cluster>) {
