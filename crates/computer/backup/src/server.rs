@@ -7,7 +7,7 @@ mod restore;
 #[cfg(test)]
 mod tests;
 
-pub use restore::{Summary, restore, verify};
+pub use restore::{Summary, restore, significant_revision, verify};
 
 use crate::archive::{Kind, Record, Writer};
 use crate::disk::{self, file_names};

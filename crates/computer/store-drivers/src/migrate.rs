@@ -104,31 +104,46 @@ pub(crate) async fn check_not_moved(store: &dyn Store) -> Result<(), Error> {
 ///
 /// `target` must be compacted to a revision above that of `source`, as [`open_target`] arranges.
 ///
+/// Entries for which `significant_revision` returns a revision are written last, one per transaction and in the order
+/// of those revisions. This preserves the result for readers that compare the revisions of two entries.
+///
 /// # Errors
 /// If `target` has data, an entry is too large for it, `source` changes during the copy, or a store fails.
-pub async fn copy(source: &dyn Store, target: &dyn Store) -> Result<Summary, Error> {
+pub async fn copy(
+    source: &dyn Store,
+    target: &dyn Store,
+    significant_revision: fn(&Entry) -> Option<Revision>,
+) -> Result<Summary, Error> {
     if Scan::new(target).next().await?.is_some() {
         return Err(not_empty());
     }
     let target_revision = target.compacted();
     let mut summary = Summary::default();
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
-    let mut scan = Scan::new(source);
+    let (mut scan, mut ordered) = (Scan::new(source), Vec::new());
     while let Some(entry) = scan.next().await? {
         if entry.modified >= target_revision {
             return Err(source_changed(&entry.key));
         }
         let bytes = entry.key.len() + entry.value.len();
+        summary.entries += 1;
+        summary.bytes += bytes as u64;
+        if let Some(revision) = significant_revision(&entry) {
+            ordered.push((revision, entry));
+            continue;
+        }
         if batch.len() == BATCH_ENTRIES || batch_bytes + bytes > BATCH_BYTES {
             write(target, std::mem::take(&mut batch)).await?;
             batch_bytes = 0;
         }
         batch.push(entry);
         batch_bytes += bytes;
-        summary.entries += 1;
-        summary.bytes += bytes as u64;
     }
     write(target, batch).await?;
+    ordered.sort_by_key(|(revision, _)| *revision);
+    for (_, entry) in ordered {
+        write(target, vec![entry]).await?;
+    }
     verify(source, target, target_revision).await?;
     discard_history(target).await?;
     Ok(summary)

@@ -110,9 +110,10 @@ fn describes_a_node(key: &[u8]) -> bool {
 }
 
 /// Returns the revision of an entry whose order relative to other entries has a meaning. A certificate is revoked if
-/// its account's last suspension was written after the certificate was created, so these entries are restored one at a
-/// time in their original order.
-fn significant_revision(entry: &Entry) -> Option<Revision> {
+/// its account's last suspension was written after the certificate was created, so any copy of the store must write
+/// these entries one at a time in their original order.
+#[must_use]
+pub fn significant_revision(entry: &Entry) -> Option<Revision> {
     let key = str::from_utf8(entry.key.strip_prefix(b"tenancy/lc/")?).ok()?;
     match key.split('/').nth(1)? {
         "certificates" => Some(entry.created),

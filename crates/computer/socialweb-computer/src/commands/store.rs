@@ -105,7 +105,7 @@ async fn open_external(url: &str) -> Result<Source> {
 /// Returns the amount of data, and the target's revision.
 async fn copy_to_external(source: &Source, url: &str) -> Result<(Summary, Revision)> {
     let target = migrate::open_target(url, Options::default(), source.store.revision()).await?;
-    let summary = migrate::copy(&*source.store, &*target).await?;
+    let summary = migrate::copy(&*source.store, &*target, backup::server::significant_revision).await?;
     SharedEncryption::import_label(&*target, &source.label).await?;
     migrate::finish(&*target).await?;
     Ok((summary, target.revision()))
@@ -120,7 +120,7 @@ async fn copy_to_embedded(source: &Source, path: &Path) -> Result<(Summary, Revi
         offline.rewrite(&source.label, |_, value| Ok(value))?;
         offline.start_at(Revision(source.store.revision().0 + 1))?;
         let target = offline.open()?;
-        let summary = migrate::copy(&*source.store, &target).await?;
+        let summary = migrate::copy(&*source.store, &target, backup::server::significant_revision).await?;
         let revision = target.revision();
         drop(target);
         swap_in(&staging, path)?;

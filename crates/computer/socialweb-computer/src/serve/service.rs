@@ -31,6 +31,11 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             let server = ServeOptions::from_arg_matches(&config.matches(&[])?)?;
             if options.check {
                 renting::check_flags(&server)?;
+                // The server checks the format of an external store when it starts.
+                if server.store.url.is_some() {
+                    return print_build();
+                }
+                super::stores::require_embedded(&paths.state()?)?;
                 return check(&paths, server.encryption.encryption_key_file.as_deref());
             }
             // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.
@@ -71,6 +76,10 @@ fn check(paths: &Paths, key_file: Option<&Path>) -> Result<ExitCode> {
     let state_dir = paths.state()?;
     let status = encryption::settings(&state_dir, key_file).status().map_err(encryption::with_hint);
     status.with_context(|| format!("this build cannot open the store in {}", state_dir.display()))?;
+    print_build()
+}
+
+fn print_build() -> Result<ExitCode> {
     let build = BuildInfo { version: env!("CARGO_PKG_VERSION").to_owned(), state_format: STATE_FORMAT };
     output::write_line(&serde_json::to_string(&build)?)?;
     Ok(ExitCode::SUCCESS)

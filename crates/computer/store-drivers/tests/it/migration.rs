@@ -22,7 +22,7 @@ async fn check_migration(url: &str) {
     // A write to the source fails the migration, and the partial copy cannot be opened.
     let target = open_target(url, options(), source.revision()).await.unwrap();
     put(&source, "written late", "v").await;
-    let error = copy(&source, &*target).await.unwrap_err().to_string();
+    let error = copy(&source, &*target, |_| None).await.unwrap_err().to_string();
     assert!(error.contains("written late changed during the migration"), "{error}");
     drop(target);
     let error = store_drivers::open(url, options()).await.err().unwrap().to_string();
@@ -30,7 +30,7 @@ async fn check_migration(url: &str) {
 
     let old_revision = source.revision();
     let target = open_target(url, options(), old_revision).await.unwrap();
-    assert_eq!(copy(&source, &*target).await.unwrap().entries, 304);
+    assert_eq!(copy(&source, &*target, |_| None).await.unwrap().entries, 304);
     finish(&*target).await.unwrap();
     let target = open(url).await;
     assert!(content(&*target).await == content(&source).await);
@@ -59,4 +59,20 @@ async fn migrates_to_etcd() {
 async fn migrates_to_postgres() {
     let postgres = Postgres::start().unwrap();
     check_migration(&postgres.url()).await;
+}
+
+#[tokio::test]
+async fn significant_revisions_keep_their_order() {
+    let etcd = Etcd::start(1).unwrap();
+    let (source, keys) = (Memory::default(), ["b", "c", "a"]);
+    for key in keys {
+        put(&source, key, "v").await;
+    }
+    let target = open_target(&etcd.url(), options(), source.revision()).await.unwrap();
+    copy(&source, &*target, |entry| Some(entry.modified)).await.unwrap();
+    let mut revisions = Vec::new();
+    for key in keys {
+        revisions.push(target.get(key.as_bytes(), None).await.unwrap().unwrap().modified);
+    }
+    assert!(revisions.is_sorted_by(|earlier, later| earlier < later), "{revisions:?}");
 }

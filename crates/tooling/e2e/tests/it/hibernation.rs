@@ -50,6 +50,10 @@ fn reads_leave_a_cluster_hibernated_and_writes_wake_it() -> Result<()> {
     wait_until_hibernated(&env, "used")?;
     ensure!(env.run(&["cluster", "get", "used"])?.contains("Hibernated=True"), "`cluster get` omits the condition");
     ensure!(!is_hibernated(&env.root_kubectl().get("cluster/empty")?), "an empty cluster hibernated");
+    until("the metric", WAIT_TIMEOUT, || {
+        let metrics = env.root_kubectl().output(&["get", "--raw", "/metrics"])?;
+        Ok(metrics.contains(r#"socialweb_hibernation_clusters{phase="Hibernated"} 1"#))
+    })?;
 
     env.crash();
     env.start()?;
