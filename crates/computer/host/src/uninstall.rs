@@ -33,12 +33,16 @@ pub struct Outcome {
 /// Uninstalls a role. It succeeds if the role is not installed, so that kept data can be purged later.
 ///
 /// # Errors
-/// If VMs are running, or a file cannot be removed.
+/// If VMs are running, a purge would destroy data that other servers may use, or a file cannot be removed.
 pub fn uninstall(layout: &Layout, options: Options, list_children: ListChildren) -> Result<Outcome> {
     let _lock = installation::lock(layout)?;
     let installation = Installation::open(layout)?;
     let default_paths =
         [layout.config_file(), layout.default_state_dir(), layout.default_cache_dir(), layout.log_dir()];
+    if options.purge {
+        ensure_no_mounts(&default_paths)?;
+        ensure_no_shared_key(&layout.default_state_dir())?;
+    }
     let mut kept = default_paths.to_vec();
     if let Some(installation) = &installation {
         let settings = &installation.record.settings;
@@ -77,6 +81,42 @@ pub fn uninstall(layout: &Layout, options: Options, list_children: ListChildren)
     Ok(Outcome { was_installed: installation.is_some(), kept })
 }
 
+/// Refuses to delete a mounted file system, such as the volumes that all replicas of a server share.
+fn ensure_no_mounts(paths: &[PathBuf]) -> Result<()> {
+    let mountinfo = std::fs::read("/proc/self/mountinfo").context("list the mounts")?;
+    // Deleting a symbolic link leaves its target alone.
+    let directories = paths.iter().filter(|path| !path.is_symlink()).filter_map(|path| path.canonicalize().ok());
+    for directory in directories {
+        if let Some(mount_point) = find_mount_in(&String::from_utf8_lossy(&mountinfo), &directory) {
+            return Err(Error::Refused(format!(
+                "--purge would delete the file system that is mounted at {mount_point}. Unmount it first"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the first mount point in `mountinfo` that is `directory` or lies below it.
+fn find_mount_in(mountinfo: &str, directory: &Path) -> Option<String> {
+    let unescape =
+        |field: &str| field.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\012", "\n").replace(r"\134", r"\");
+    let mut mount_points = mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
+    mount_points.find(|mount_point| Path::new(mount_point).starts_with(directory))
+}
+
+/// Refuses to delete the encryption key of an etcd or PostgreSQL store, whose data outlives the purge. With such a
+/// store, `store` is a file that names it.
+fn ensure_no_shared_key(state_dir: &Path) -> Result<()> {
+    let key_file = state_dir.join("encryption.key");
+    if !state_dir.join("store").is_file() || !key_file.exists() {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "--purge would delete {}, without which the external store cannot be read. Move that file to a safe place first",
+        key_file.display()
+    )))
+}
+
 fn ensure_no_vms(role: Role, state_dir: &Path, list_children: ListChildren) -> Result<()> {
     let children = list_children(state_dir).path_context("list the VMs in", state_dir)?;
     let count = children.iter().filter(|child| child.kind == ProcessType::Vm && child.is_running()).count();
@@ -106,4 +146,19 @@ fn kill_children(state_dir: &Path, uid: Option<u32>, list_children: ListChildren
         kill().context(&format!("kill process {}", child.id.pid))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_mounts_at_and_below_a_directory() {
+        let mountinfo = "21 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
+                         30 21 0:40 / /srv/my\\040state/clusters rw - nfs4 files:/clusters rw\n";
+        for (directory, is_found) in [("/srv/my state", true), ("/srv/my state/clusters", true), ("/srv/my", false)] {
+            let expected = is_found.then_some("/srv/my state/clusters");
+            assert_eq!(find_mount_in(mountinfo, Path::new(directory)).as_deref(), expected, "{directory}");
+        }
+    }
 }

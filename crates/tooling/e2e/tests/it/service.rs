@@ -211,6 +211,14 @@ fn install_is_idempotent_and_uninstall_keeps_the_data() -> Result<()> {
     ensure!(host.json("uninstall gateway")?["wasInstalled"] == false, "the gateway is still installed");
     host.run("install gateway")?.ok()?;
     ensure!(host.operate("cluster list")?.contains("kept"), "the cluster is lost");
+
+    // With an external store, `store` is a file that names it.
+    host.run("uninstall gateway")?.ok()?;
+    let (store, key_file) = (host.state("gateway").join("store"), host.state("gateway").join("encryption.key"));
+    fs::remove_dir_all(&store)?;
+    fs::write(&store, "postgres://database.test/clusters\n")?;
+    host.run("uninstall gateway --purge")?.expect_error("the external store cannot be read")?;
+    fs::remove_file(key_file)?;
     let outcome = host.json("uninstall gateway --purge")?;
     ensure!(outcome["kept"] == serde_json::json!([]) && !host.state("gateway").exists(), "files remain: {outcome}");
     Ok(())
