@@ -34,7 +34,10 @@ pub enum Error {
     #[error("{0}")]
     Limit(String),
     /// No consistent copy of this volume could be made.
-    #[error("volume {0} is moving between nodes, or a node of another server process has it; try again")]
+    #[error(
+        "volume {0} is moving between nodes, or a VM on another replica's host has it. Try again, run the command on \
+         that host, or stop the cluster first"
+    )]
     VolumeBusy(String),
     /// The store discarded the revision that was being read.
     #[error("the store changed too much while it was being read; try again when there are fewer writes")]
