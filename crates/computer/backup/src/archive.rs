@@ -41,7 +41,7 @@ const MAX_BLOCK_BYTES: usize = 8 << 20;
 const MAX_HEADER_BYTES: usize = 64 << 10;
 const ABORT_MARKER: u32 = u32::MAX;
 
-/// What an archive contains.
+/// The type of an archive's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// The objects and volumes of one cluster.
@@ -54,7 +54,7 @@ pub enum Kind {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Header {
-    /// What the archive contains.
+    /// The type of the archive's content.
     pub kind: Kind,
     /// When it was written.
     pub created_at: jiff::Timestamp,

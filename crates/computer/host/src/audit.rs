@@ -16,7 +16,7 @@ use std::path::Path;
 pub struct Finding {
     /// The file or process that was checked.
     pub subject: String,
-    /// What is wrong and how to fix it, or `None` if the check passed.
+    /// The problem and its fix, or `None` if the check passed.
     pub problem: Option<String>,
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct Coordinator {
     last_read_at: Instant,
 }
 
-/// What this replica has seen of another one's heartbeats.
+/// This replica's observation of another replica's heartbeats.
 #[derive(Default)]
 struct Observation {
     revision: Option<Revision>,

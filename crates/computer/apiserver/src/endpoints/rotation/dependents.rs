@@ -42,7 +42,7 @@ struct Dependent {
     cluster: String,
     /// The object, as `<kind> [<namespace>/]<name>`.
     object: String,
-    /// What the operator must do or wait for.
+    /// The action that the operator must take, or the event to wait for.
     action: String,
 }
 
