@@ -1,0 +1,1 @@
+//! Application roots and the components that they render.

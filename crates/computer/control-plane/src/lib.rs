@@ -1,0 +1,1 @@
+//! An embeddable Kubernetes control plane.

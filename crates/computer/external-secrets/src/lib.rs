@@ -1,0 +1,1 @@
+//! The External Secrets API and its controllers.

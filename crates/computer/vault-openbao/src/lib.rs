@@ -1,0 +1,1 @@
+//! The OpenBao drivers of the Vault trait.
