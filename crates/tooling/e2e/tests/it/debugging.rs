@@ -2,7 +2,7 @@
 
 use crate::{FAST_SCALE_DOWN, test_env};
 use anyhow::{Result, ensure};
-use e2e::WAIT_TIMEOUT;
+use e2e::{WAIT_TIMEOUT, until};
 
 const IMAGE_FLAG: &str = "--image=localhost/busybox:1";
 /// Echoes one line of input, then prints the visible processes and the IP address.
@@ -70,11 +70,10 @@ fn debug_containers_shared_namespaces_and_size_limits_work() -> Result<()> {
     kubectl.apply(OVER_LIMIT_POD)?;
     kubectl.apply(SHARED_NAMESPACES_POD)?;
     kubectl.wait(&["pod/sharing"], "--for=condition=Ready")?;
-    let output = kubectl.output(&["exec", "sharing", "-c", "second", "--", "sh", "-c", "cat /dev/shm/word; ps"])?;
-    ensure!(
-        output.contains("written by the first") && output.contains("sleep 4321"),
-        "/dev/shm or the PID namespace is not shared: {output}"
-    );
+    until("the first container's file and process in the second container", WAIT_TIMEOUT, || {
+        let output = kubectl.output(&["exec", "sharing", "-c", "second", "--", "sh", "-c", "cat /dev/shm/word; ps"])?;
+        Ok(output.contains("written by the first") && output.contains("sleep 4321"))
+    })?;
     let ipc_namespace =
         |container| kubectl.output(&["exec", "sharing", "-c", container, "--", "readlink", "/proc/self/ns/ipc"]);
     ensure!(ipc_namespace("first")? == ipc_namespace("second")?, "the IPC namespace is not shared");

@@ -2,6 +2,7 @@
 
 use crate::{FAST_SCALE_DOWN, test_env};
 use anyhow::{Result, ensure};
+use e2e::{WAIT_TIMEOUT, until};
 
 /// Two Pods that do not fit on one node, a Service for the first, and a Service without endpoints.
 const MANIFEST: &str = "
@@ -59,11 +60,14 @@ fn pods_on_two_nodes_reach_each_other() -> Result<()> {
     let run_in_client = |command: &str| kubectl.run(&["exec", "client", "--", "sh", "-c", command]);
 
     for host in [format!("{}:8080", pod_ip(&server)), "server".to_owned()] {
-        let page = run_in_client(&format!("timeout 10 wget -q -O - http://{host}/"))?.ok()?;
-        ensure!(page == "hello from server\n", "wrong response from {host}: {page}");
+        // A node applies a new endpoint shortly after its Pod becomes Ready.
+        until(&format!("the page from {host}"), WAIT_TIMEOUT, || {
+            Ok(run_in_client(&format!("timeout 10 wget -q -O - http://{host}/"))?.output == "hello from server\n")
+        })?;
     }
-    let log = kubectl.output(&["logs", "server"])?;
-    ensure!(log.matches(&pod_ip(&client)).count() >= 2, "the source IP was not preserved: {log}");
+    until("the client's IP address in the log of both requests", WAIT_TIMEOUT, || {
+        Ok(kubectl.output(&["logs", "server"])?.matches(&pod_ip(&client)).count() >= 2)
+    })?;
 
     // Connections to a Service without endpoints and to an unallocated ClusterIP are refused.
     for host in ["no-endpoints", "10.96.255.254"] {

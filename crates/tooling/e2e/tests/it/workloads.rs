@@ -45,6 +45,7 @@ fn jobs_init_containers_and_hooks_run() -> Result<()> {
     kubectl.wait(&["pod/hooks"], "--for=condition=Ready")?;
     ensure!(kubectl.output(&["exec", "hooks", "--", "cat", "/shared/begun"])? == "begun\n", "postStart did not run");
     let logs = kubectl.stream(&["logs", "-f", "hooks"])?;
+    logs.wait_for_output("started", WAIT_TIMEOUT)?;
     let deleted_at = Instant::now();
     kubectl.run_ok(&["delete", "pod", "hooks"])?;
     logs.wait_for_output("preStop ran first, then TERM", WAIT_TIMEOUT)?;

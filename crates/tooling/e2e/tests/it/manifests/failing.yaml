@@ -59,9 +59,11 @@ spec:
       startupProbe:
         exec: {command: ["cat", "/tmp/ready"]}
         periodSeconds: 1
+        failureThreshold: 60
       livenessProbe:
         tcpSocket: {port: 9000}
         periodSeconds: 1
+        failureThreshold: 10
       readinessProbe:
         tcpSocket: {port: 9000}
         periodSeconds: 1

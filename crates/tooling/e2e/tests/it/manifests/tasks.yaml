@@ -47,7 +47,7 @@ spec:
       command:
         - sh
         - -c
-        - trap 'echo "$(cat /shared/ending) ran first, then TERM"; exit 0' TERM; while true; do sleep 0.1; done
+        - trap 'echo "$(cat /shared/ending) ran first, then TERM"; exit 0' TERM; echo started; while true; do sleep 0.1; done
       lifecycle:
         postStart:
           exec: {command: ["sh", "-c", "echo begun > /shared/begun"]}
