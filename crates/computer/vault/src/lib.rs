@@ -6,6 +6,7 @@
 //! [`EncryptedStore`] encrypts selected values of any store. [`Encryption`] opens the embedded store with a key file,
 //! encrypts its existing data and rotates its key. [`SharedEncryption`] does so for a store that several servers share.
 
+pub mod clusters;
 pub mod conformance;
 mod embedded;
 mod encrypted_store;
