@@ -151,6 +151,25 @@ spec:
   await assert.rejects(remove(), { error: "NotFound" });
 }
 
+async function checkSecrets(): Promise<void> {
+  const secret = { cluster: name, path: "apps/web" };
+  const values = { data: { password: "first" }, binaryData: { keystore: "/wAB" } };
+  assert.equal((await call("putSecret", { ...secret, ...values, cas: 0 })).version, 1);
+  await assert.rejects(call("putSecret", { ...secret, ...values, cas: 0 }), { error: "Conflict" });
+  assert.equal((await call("rollbackSecret", { ...secret, version: 1 })).version, 2);
+  await call("deleteSecret", secret);
+  await assert.rejects(call("getSecret", secret), { error: "SecretNotFound" });
+  await call("undeleteSecret", secret);
+  await call("destroySecret", { ...secret, versions: [1] });
+  const { data, binaryData } = await call("getSecret", { ...secret, version: 2 });
+  assert.deepEqual({ data, binaryData }, values);
+  const { versions } = await call<{ versions: Fields[] }>("getSecretHistory", secret);
+  assert.deepEqual([versions[0].state, versions[1].state], ["destroyed", "active"]);
+  const { secrets } = await call<{ secrets: Fields[] }>("listSecrets", { cluster: name, prefix: "apps/" });
+  assert.deepEqual([secrets.length, secrets[0].keyCount], [1, 2]);
+  await call("purgeSecret", secret);
+}
+
 async function checkCopies(): Promise<void> {
   await call("forkCluster", { source: name, name: "fork", stopped: true });
   const archive = await call<Uint8Array>("exportCluster", { name: "fork" });
@@ -194,6 +213,7 @@ await waitForEvent("#info", { name: "SnapshotComplete" });
 await checkLifecycle();
 await checkKubeconfigs();
 await checkApply();
+await checkSecrets();
 await checkCopies();
 await checkJob();
 await checkDeviceLogin();

@@ -68,6 +68,10 @@ pub enum ErrorKind {
     MethodNotImplemented,
     /// The cluster or an identity server is unavailable.
     ClusterUnavailable,
+    /// The cluster's vault has no such secret or version, or the version is deleted or destroyed.
+    SecretNotFound,
+    /// The storage of the clusters' vaults is sealed, unreachable or full.
+    VaultUnavailable,
 }
 
 impl ErrorKind {
@@ -85,9 +89,11 @@ impl ErrorKind {
             Self::InvalidRequest => StatusCode::BAD_REQUEST,
             Self::Unauthorized | Self::TokenExpired => StatusCode::UNAUTHORIZED,
             Self::Forbidden | Self::IdentityRevoked | Self::LoginDeclined => StatusCode::FORBIDDEN,
-            Self::NotFound | Self::ClusterNotFound | Self::KubeconfigNotFound | Self::LoginNotFound => {
-                StatusCode::NOT_FOUND
-            }
+            Self::NotFound
+            | Self::ClusterNotFound
+            | Self::KubeconfigNotFound
+            | Self::LoginNotFound
+            | Self::SecretNotFound => StatusCode::NOT_FOUND,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::Conflict | Self::ClusterDraining | Self::ClusterNotRunning => StatusCode::CONFLICT,
             Self::InvalidHost => StatusCode::MISDIRECTED_REQUEST,
@@ -97,7 +103,7 @@ impl ErrorKind {
             }
             Self::InternalError => StatusCode::INTERNAL_SERVER_ERROR,
             Self::MethodNotImplemented => StatusCode::NOT_IMPLEMENTED,
-            Self::ClusterUnavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Self::ClusterUnavailable | Self::VaultUnavailable => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
 }

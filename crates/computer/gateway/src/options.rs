@@ -4,7 +4,7 @@
 //! identity, which has a permanent ID (DID) and a user name (handle). Programs can instead send a *service token*, a
 //! JWT that the user's atproto server signs. `/k8s` is the console's read-only proxy to a cluster.
 
-use crate::{Renting, SignInPolicy, TlsFiles, Transfers};
+use crate::{Renting, Secrets, SignInPolicy, TlsFiles, Transfers};
 use atproto::{HttpOptions, ResolverOptions, Url};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -37,6 +37,8 @@ pub struct Options {
     pub renting: Option<Arc<dyn Renting>>,
     /// Forks, exports and imports clusters. Without it, those methods fail.
     pub transfers: Option<Arc<dyn Transfers>>,
+    /// Keeps the vaults of clusters. Without it, the methods for secrets fail.
+    pub secrets: Option<Arc<dyn Secrets>>,
 }
 
 impl Options {
@@ -54,6 +56,7 @@ impl Options {
             limits: Limits::default(),
             renting: None,
             transfers: None,
+            secrets: None,
         }
     }
 }

@@ -5,15 +5,16 @@
 //! in good standing, `Cleanup` also accepts a user who has revoked their own access, and `Revoke` accepts every
 //! existing account.
 
-use crate::Result;
 use crate::auth::Access;
 use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust};
+use crate::{Result, secrets};
 use futures_util::future::BoxFuture;
 use http::Method;
 use serde_json::Value;
 
 pub(crate) const MAX_BODY_BYTES: usize = 64 << 10;
 const MAX_MANIFEST_BODY_BYTES: usize = 1 << 20;
+const MAX_SECRET_BODY_BYTES: usize = vault::clusters::methods::MAX_REQUEST_BYTES;
 
 pub(crate) const CALLBACK_PATH: &str = "/oauth/callback";
 pub(crate) const CLIENT_METADATA_PATH: &str = "/oauth/client-metadata.json";
@@ -113,6 +114,15 @@ pub static ROUTES: &[Route] = &[
     xrpc!(GET, "computer.socialweb.gateway.getNodeHistory", Cleanup, clusters::node_history),
     xrpc!(POST, "computer.socialweb.gateway.applyManifests", Full, objects::apply_all, MAX_MANIFEST_BODY_BYTES),
     xrpc!(POST, "computer.socialweb.gateway.deleteObject", Full, objects::delete),
+    xrpc!(GET, "computer.socialweb.gateway.listSecrets", Full, secrets::list),
+    xrpc!(GET, "computer.socialweb.gateway.getSecret", Full, secrets::get),
+    xrpc!(GET, "computer.socialweb.gateway.getSecretHistory", Full, secrets::history),
+    xrpc!(POST, "computer.socialweb.gateway.putSecret", Full, secrets::put, MAX_SECRET_BODY_BYTES),
+    xrpc!(POST, "computer.socialweb.gateway.rollbackSecret", Full, secrets::rollback),
+    xrpc!(POST, "computer.socialweb.gateway.deleteSecret", Full, secrets::delete),
+    xrpc!(POST, "computer.socialweb.gateway.undeleteSecret", Full, secrets::undelete),
+    xrpc!(POST, "computer.socialweb.gateway.destroySecret", Full, secrets::destroy),
+    xrpc!(POST, "computer.socialweb.gateway.purgeSecret", Full, secrets::purge),
     xrpc!(GET, "computer.socialweb.gateway.getTrust", Full, trust::get),
     xrpc!(POST, "computer.socialweb.gateway.updateTrust", Full, trust::update),
     xrpc!(POST, "computer.socialweb.gateway.startDeviceLogin", Anonymous, device_login::start),

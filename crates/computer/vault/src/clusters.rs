@@ -5,6 +5,7 @@
 //!
 //! The caller authorizes each request. `cluster` is always a cluster's `status.logicalCluster`.
 
+pub mod methods;
 mod model;
 mod record;
 
@@ -55,7 +56,7 @@ impl ClusterVaults {
         }))
     }
 
-    /// Subscribes to the changes made through this value and its clones. Changes by other processes are not reported.
+    /// Subscribes to the changes made through this value and its clones. Changes by other processes need [`Self::notify`].
     /// After [`broadcast::error::RecvError::Lagged`], assume that any secret has changed.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<Change> {
@@ -208,7 +209,8 @@ impl ClusterVaults {
         if others >= MAX_SECRETS { Err(Error::TooManySecrets) } else { Ok(guard) }
     }
 
-    fn notify(&self, cluster: &str, path: &str) {
+    /// Reports a change to the subscribers. Call it for a change that another process has made.
+    pub fn notify(&self, cluster: &str, path: &str) {
         // Sending fails only if there is no subscriber.
         let _ = self.0.changes.send(Change { cluster: cluster.to_owned(), path: path.to_owned() });
     }

@@ -56,6 +56,11 @@ impl Cli {
         program::run(self.command(line).envs(variables.iter().copied()), b"", COMMAND_TIMEOUT)
     }
 
+    /// Like [`Self::run`], with `input` on stdin.
+    pub fn run_with_input(&self, line: &str, input: &[u8]) -> Result<CommandOutput> {
+        program::run(&mut self.command(line), input, COMMAND_TIMEOUT)
+    }
+
     /// Runs a command, requires success and returns its stdout.
     pub fn output(&self, line: &str) -> Result<String> {
         self.run(line)?.ok()

@@ -27,7 +27,7 @@ pub enum Record {
         /// Empty for a default object that was deleted.
         json: Bytes,
     },
-    /// An entry of the server's store.
+    /// An entry of the server's store in a backup, or a secret of the cluster's vault in an export.
     Entry(Entry),
     /// The start of a file. The `Data` records that follow hold its content, and all other bytes are zero.
     File {

@@ -28,9 +28,9 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         nodes: NodeFlags,
     },
-    /// Create a cluster as a copy of another, with its objects and volumes but new credentials
+    /// Create a cluster as a copy of another, with its objects, vault and volumes but new credentials
     Fork(ForkOptions),
-    /// Write a cluster's objects and volumes to an archive. Secrets in it are not encrypted
+    /// Write a cluster's objects, vault and volumes to an archive. Secrets in it are not encrypted
     Export(ExportOptions),
     /// Create a cluster from the archive that `cluster export` wrote
     Import(ImportOptions),

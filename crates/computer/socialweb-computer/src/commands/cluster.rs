@@ -11,16 +11,16 @@ mod rentals;
 mod target;
 mod wake;
 
-pub(super) use backend::connect;
+pub(super) use backend::{Backend, connect};
 pub(super) use target::has_local_server;
 
+use crate::arguments::remote::RemoteFlags;
 use crate::arguments::{ClusterCommand, ClusterOptions, NodeFlags, Setting};
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
 use crate::remote::{Session, printable};
 use anyhow::{Result, bail, ensure};
 use api::{Cluster, ClusterSpec, ClusterStorage, NodeScaling};
-use backend::Backend;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::json;
 use std::process::ExitCode;
@@ -80,15 +80,28 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) 
 }
 
 async fn select_backend(paths: &Paths, options: &ClusterOptions) -> Result<Backend> {
+    let changed_cluster = match &options.command {
+        ClusterCommand::Delete { name, .. } | ClusterCommand::Stop { name, .. } => Some(name.as_str()),
+        _ => None,
+    };
+    connect_to_target(paths, options.local, &options.remote, changed_cluster).await
+}
+
+/// Connects to the local server or to a gateway, as the flags select. A destructive command passes `changed_cluster`,
+/// and then fails if the local server is only the default and that name could also mean a cluster on a gateway.
+pub(super) async fn connect_to_target(
+    paths: &Paths,
+    local: bool,
+    remote: &RemoteFlags,
+    changed_cluster: Option<&str>,
+) -> Result<Backend> {
     // Clap misses a conflict between global flags on either side of the subcommand.
-    ensure!(!options.local || options.remote.gateway.is_none(), "--local cannot be used with --gateway");
-    let target = if options.local { Target::Local } else { target::select(paths, &options.remote).await? };
-    match (target, &options.command) {
+    ensure!(!local || remote.gateway.is_none(), "--local cannot be used with --gateway");
+    let target = if local { Target::Local } else { target::select(paths, remote).await? };
+    match (target, changed_cluster) {
         (Target::Gateway(login), _) => return Ok(Backend::Gateway(Box::new(Session::new(*login)?))),
-        (Target::LocalByDefault, ClusterCommand::Delete { name, .. } | ClusterCommand::Stop { name, .. }) => {
-            target::ensure_unambiguous(&options.remote, name).await?;
-        }
-        (Target::LocalByDefault, _) => target::print_default_notice(&options.remote),
+        (Target::LocalByDefault, Some(name)) => target::ensure_unambiguous(remote, name).await?,
+        (Target::LocalByDefault, None) => target::print_default_notice(remote),
         (Target::Local, _) => {}
     }
     connect(paths).await.map(Backend::Local)

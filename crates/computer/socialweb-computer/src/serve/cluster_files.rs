@@ -1,5 +1,5 @@
-//! Deletes a cluster's files together with its objects: its volumes, its retained logs, and the records of which cached
-//! images it may use.
+//! Deletes a cluster's vault and files together with its objects. The files are its volumes, its retained logs, and the
+//! records of which cached images it may use.
 //!
 //! The objects are stored in an isolated partition of the API server, called a *logical cluster*. During a deletion,
 //! the controller calls `purge` to erase that partition.
@@ -10,12 +10,14 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use vault::clusters::ClusterVaults;
 
-/// A [`LogicalClusters`] wrapper whose `purge` also deletes `clusters/<logical cluster>` in the state directory. The
-/// `Cluster` keeps its finalizer until the purge succeeds, so a crash leaves no files behind.
+/// A [`LogicalClusters`] wrapper whose `purge` also deletes `clusters/<logical cluster>` in the state directory, and
+/// the cluster's vault. The `Cluster` keeps its finalizer until the purge succeeds, so a crash leaves nothing behind.
 pub(super) struct ClusterFileCleanup {
     pub inner: Arc<dyn LogicalClusters>,
     pub state_dir: PathBuf,
+    pub vaults: ClusterVaults,
 }
 
 #[async_trait]
@@ -33,7 +35,10 @@ impl LogicalClusters for ClusterFileCleanup {
                 let reason = format!("cannot delete its files: {error}");
                 Err(LogicalClusterError::Failed { cluster: cluster.to_owned(), reason })
             }
-            _ => Ok(()),
+            _ => self.vaults.delete_all(cluster).await.map_err(|error| LogicalClusterError::Failed {
+                cluster: cluster.to_owned(),
+                reason: format!("cannot delete its secrets: {error}"),
+            }),
         }
     }
 

@@ -1,8 +1,8 @@
 //! Forks, exports and imports clusters, and backs up the server, for the operator and for the gateway's accounts.
 //!
-//! The API server copies a cluster's objects, and the `backup` crate copies its volumes. A new cluster is *staged*
-//! (stored, but invisible) until both are complete, and is then *published* in one transaction. A staged cluster is
-//! discarded after a failure, or at the next start after a crash.
+//! The API server copies a cluster's objects, the `vault` crate its secrets, and the `backup` crate its volumes. A new
+//! cluster is *staged* (stored, but invisible) until all are complete, and is then *published* in one transaction. A
+//! staged cluster is discarded after a failure, or at the next start after a crash.
 //!
 //! A *workspace* holds Cluster objects: `root` for the operator, or an account's ID. `logical_cluster` is a cluster's
 //! unique name in the store and in the state directory.
@@ -10,6 +10,7 @@
 mod accounts;
 mod attachments;
 mod operator;
+mod secrets;
 
 pub(super) use attachments::NodeDisks;
 
@@ -31,6 +32,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::runtime::Handle;
+use vault::clusters::ClusterVaults;
 
 /// The number of accounts that may copy a cluster at the same time. Each copy holds its objects in memory.
 const MAX_BUSY_ACCOUNTS: usize = 8;
@@ -59,6 +61,7 @@ struct Destination {
 pub(super) struct Transfers {
     registry: Registry,
     accounts: apiserver::Accounts,
+    vaults: ClusterVaults,
     volumes: Arc<Volumes>,
     volume_options: Arc<volumes::Options>,
     /// The primary key at startup, which encrypts backups, or the reason why there is none.
@@ -69,6 +72,7 @@ pub(super) struct Transfers {
 /// Discards the copies that a crash has interrupted, and starts to serve the operator's requests.
 pub(super) async fn start(
     server: &apiserver::Server,
+    vaults: ClusterVaults,
     node_disks: NodeDisks,
     volume_options: volumes::Options,
     options: &ServeOptions,
@@ -80,6 +84,7 @@ pub(super) async fn start(
     let transfers = Transfers {
         registry: server.registry(),
         accounts: server.accounts(),
+        vaults,
         volumes: Arc::new(Volumes::new(disk, Arc::new(node_disks))),
         volume_options: Arc::new(volume_options),
         backup_key,
@@ -117,9 +122,10 @@ impl Transfers {
             let target = cluster.logical_cluster().to_owned();
             let copy = async {
                 let cluster = cluster.stage().await?;
+                this.vaults.copy_all(&source, &target).await.map_err(secrets::vault_error)?;
                 let limits = this.volume_limits(&destination.workspace).await?;
                 this.volumes.fork(&source, &target, limits).await.map_err(api_error)?;
-                // A deletion removes the record before the volumes, so none was missing if it still exists.
+                // A deletion removes the record before the volumes and secrets, so none was missing if it still exists.
                 this.require_exists(&source).await?;
                 this.publish(cluster).await
             };
@@ -134,6 +140,7 @@ impl Transfers {
         // A separate task holds the permit for as long as the volumes are being copied.
         let task = runtime::spawn(async move {
             let content = this.registry.read_cluster(&source).await?;
+            let vault = secrets::export(&this.vaults, &source).await?;
             let snapshots = this.volumes.snapshot(&source).await.map_err(api_error)?;
             this.require_exists(&source).await?;
             Ok(stream::produce(move |output| {
@@ -146,6 +153,7 @@ impl Transfers {
                     writer.write(&Record::Object { path: path.to_owned(), json })?;
                 }
                 drop(content);
+                vault.into_iter().try_for_each(|record| writer.write(&record))?;
                 snapshots.into_iter().try_for_each(|snapshot| snapshot.write(&mut writer, ""))?;
                 writer.finish().map(drop)
             }))
@@ -180,7 +188,7 @@ impl Transfers {
         thread.await.map_err(ApiError::internal)?
     }
 
-    /// Reads the objects and then the volumes, and publishes the cluster after the checksum. This function blocks.
+    /// Reads the objects, secrets and volumes, and publishes the cluster after the checksum. This function blocks.
     fn import_records(
         &self,
         mut reader: Reader<StreamReader>,
@@ -193,6 +201,7 @@ impl Transfers {
             record = reader.next_record().map_err(api_error)?;
         }
         let cluster = runtime.block_on(cluster.stage())?;
+        record = secrets::import(&self.vaults, cluster.logical_cluster(), record, &mut reader, runtime)?;
         let limits = runtime.block_on(self.volume_limits(workspace_of(cluster.logical_cluster())))?;
         let mut importer = self.volumes.importer(cluster.logical_cluster(), limits);
         while let Some(current) = record {
@@ -262,10 +271,20 @@ impl Transfers {
     }
 
     async fn discard(&self, cluster: &str) {
-        let delete_files = async { self.volumes.delete(cluster).await.map_err(api_error) };
-        if let Err(error) = self.registry.discard_staged(cluster, delete_files).await {
+        if let Err(error) = self.try_discard(cluster).await {
             tracing::warn!(cluster, %error, "cannot discard an unfinished copy; the next start tries again");
         }
+    }
+
+    async fn try_discard(&self, cluster: &str) -> Result<(), ApiError> {
+        let delete_secrets = || async { self.vaults.delete_all(cluster).await.map_err(secrets::vault_error) };
+        let delete_data = async {
+            self.volumes.delete(cluster).await.map_err(api_error)?;
+            delete_secrets().await
+        };
+        self.registry.discard_staged(cluster, delete_data).await?;
+        // If another replica has discarded the copy, this one may have written secrets afterwards.
+        if self.registry.has_logical_cluster(cluster).await? { Ok(()) } else { delete_secrets().await }
     }
 
     /// Limits each account to one copy at a time, which also makes the check of its volume limit reliable.

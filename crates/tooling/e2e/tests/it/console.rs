@@ -58,6 +58,13 @@ fn a_user_forks_exports_and_imports_a_cluster() -> Result<()> {
 }
 
 #[test]
+fn a_user_manages_the_versions_of_a_secret() -> Result<()> {
+    let network = local_network()?;
+    User::create(&network, HANDLE)?;
+    run_scenario("secrets", GatewayEnv::new(&network, &["--allow-anyone", "--no-prepare"])?, "local", PASSWORD)
+}
+
+#[test]
 fn a_user_sees_the_address_of_an_ingress_and_wakes_the_cluster() -> Result<()> {
     run_on_local_network("sleep")
 }

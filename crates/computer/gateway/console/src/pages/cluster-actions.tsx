@@ -61,7 +61,8 @@ export function openDeleteDialog(account: Account, name: string): void {
   const form = { name: "" };
   openDialog({
     title: `Delete ${name}?`,
-    description: "Its objects, volumes and logs are deleted, and its kubeconfigs stop working. This cannot be undone.",
+    description:
+      "Its objects, vault, volumes and logs are deleted, and its kubeconfigs stop working. This cannot be undone.",
     fields: () => <Field id="name" label={`Type “${name}” to confirm`} {...bind(form, "name")} />,
     submitLabel: "Delete cluster",
     destructive: true,

@@ -19,8 +19,8 @@ export function openForkDialog(account: Account, source: string): void {
   openDialog({
     title: `Fork ${source}`,
     description:
-      "The new cluster gets a copy of the objects, Secrets and volumes, and starts their workloads on its own nodes. " +
-      `Kubeconfigs of ${source} do not work in it.`,
+      "The new cluster gets a copy of the objects, Secrets, vault and volumes, and starts their workloads on its own " +
+      `nodes. Kubeconfigs of ${source} do not work in it.`,
     fields: () => <NameField form={form} />,
     submitLabel: "Fork cluster",
     submit: async () => {
@@ -35,7 +35,7 @@ export function openExportDialog(name: string): void {
   openDialog({
     title: `Export ${name}`,
     description:
-      "The archive contains the cluster's objects, Secrets and volumes, and is not encrypted. " +
+      "The archive contains the cluster's objects, Secrets, vault and volumes, and is not encrypted. " +
       "The download starts when the volumes have been copied.",
     submitLabel: "Download archive",
     submit: () => Promise.resolve(saveUrl(`${name}.cluster`, gateway.exportClusterUrl(name))),

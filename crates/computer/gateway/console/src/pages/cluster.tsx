@@ -13,6 +13,7 @@ import { eventsTab } from "../tabs/events";
 import { logsTab } from "../tabs/logs";
 import { marketTab } from "../tabs/market";
 import { overviewTab } from "../tabs/overview";
+import { secretsTab } from "../tabs/secrets";
 import { settingsTab } from "../tabs/settings";
 import type { Tab } from "../tabs/tab";
 import { workloadsTab } from "../tabs/workloads";
@@ -20,7 +21,17 @@ import { Button } from "../ui/controls";
 import { Empty } from "../ui/display";
 import { ClusterBadge, StartStopButton } from "./cluster-actions";
 
-const TABS: Tab[] = [overviewTab, workloadsTab, logsTab, eventsTab, marketTab, applyTab, accessTab, settingsTab];
+const TABS: Tab[] = [
+  overviewTab,
+  workloadsTab,
+  logsTab,
+  eventsTab,
+  marketTab,
+  applyTab,
+  secretsTab,
+  accessTab,
+  settingsTab,
+];
 
 export function createClusterPage(pageLifetime: AbortSignal, account: Account, initial: Cluster): View {
   const { name, uid } = initial.metadata;

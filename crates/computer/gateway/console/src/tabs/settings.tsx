@@ -103,7 +103,7 @@ function create({ account, name, cluster }: TabContext): View {
       </Form>
       <Card
         title="Copy this cluster"
-        description="A fork is a new cluster with the same objects and volumes. An export saves them as a file."
+        description="A fork is a new cluster with the same objects, vault and volumes. An export saves them as a file."
         actions={[
           <Button icon="copy" onclick={() => openForkDialog(account, name)}>
             Fork
@@ -115,7 +115,7 @@ function create({ account, name, cluster }: TabContext): View {
       />
       <Card
         title="Delete this cluster"
-        description="Permanently deletes its objects, volumes and logs."
+        description="Permanently deletes its objects, vault, volumes and logs."
         actions={
           <Button variant="danger" onclick={() => openDeleteDialog(account, name)}>
             Delete cluster

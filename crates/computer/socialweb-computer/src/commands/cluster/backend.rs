@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 const GATEWAY_LIFETIME_SECS: RangeInclusive<u32> = 60..=86_400;
 
-pub(super) enum Backend {
+pub(crate) enum Backend {
     /// The operator's client for the root workspace.
     Local(Client),
     Gateway(Box<Session>),
@@ -72,7 +72,7 @@ impl Backend {
     }
 
     /// Like [`Self::find`], but a missing cluster is an error.
-    pub(super) async fn get(&self, name: &str) -> Result<Cluster> {
+    pub(crate) async fn get(&self, name: &str) -> Result<Cluster> {
         let missing = || format!("there is no cluster {name:?}; `socialweb-computer cluster list` shows all clusters");
         self.find(name).await?.with_context(missing)
     }

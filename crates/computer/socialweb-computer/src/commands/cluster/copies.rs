@@ -33,7 +33,7 @@ pub(super) async fn export(backend: &Backend, paths: &Paths, output: Format, opt
     output.print(&json!({"cluster": name, "file": file, "bytes": saved.bytes}), || {
         format!(
             "wrote {} ({} KiB) and verified its checksum\n\
-             It is not encrypted, and contains the cluster's Secrets and volumes.",
+             It is not encrypted, and contains the cluster's Secrets, vault and volumes.",
             file.display(),
             saved.bytes.div_ceil(1 << 10)
         )

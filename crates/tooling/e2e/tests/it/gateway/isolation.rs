@@ -40,9 +40,13 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
         }})
         .to_string(),
     )?;
+    for cluster in ["ci", "private"] {
+        let secret = json!({"cluster": cluster, "path": "database", "data": {"private-key": "private value"}});
+        gateway.call(&other_session, "putSecret", &secret)?;
+    }
     let other_login = gateway.call(&Credential::Anonymous, "startDeviceLogin", &json!({"handle": "other.test"}))?;
     let other_clusters = gateway.call(&other_session, "listClusters", &json!({}))?;
-    let mut private_values = vec![other.did.to_string(), other_serial.clone()];
+    let mut private_values = vec![other.did.to_string(), other_serial.clone(), "private-key".to_owned()];
     for index in 0..2 {
         private_values.push(string(&other_clusters["clusters"][index]["instance"])?);
         private_values.push(string(&other_clusters["clusters"][index]["server"])?);
@@ -62,6 +66,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
         json!({
             "name": cluster, "cluster": cluster, "source": cluster, "namespace": "default", "apiVersion": "batch/v1", "kind": "Job",
             "serial": other_serial, "userCode": other_login["userCode"], "spec": {"nodes": {"max": 1}},
+            "path": "database", "data": {"key": "value"}, "version": 1, "versions": [1],
             "manifest": {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": cluster}},
         })
     };
@@ -94,6 +99,8 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     // The input is not an archive.
                     "importCluster" => "400 InvalidRequest",
                     "getJob" | "deleteObject" => "404 NotFound",
+                    // These are called before the caller has put its own secret.
+                    "getSecret" | "getSecretHistory" => "404 SecretNotFound",
                     "getDeviceLogin" | "approveDeviceLogin" => "404 LoginNotFound",
                     // This gateway does not use the compute market.
                     "updateTrust" => "403 Forbidden",
@@ -123,6 +130,10 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
     assert_eq!(
         gateway.call(&other_session, "getCluster", &input("ci"))?["cluster"]["spec"]["nodes"]["max"],
         Value::Null
+    );
+    assert_eq!(
+        gateway.call(&other_session, "getSecret", &input("ci"))?["data"],
+        json!({"private-key": "private value"})
     );
     other_kubectl.run_ok(&["get", "job", "ci"])?;
     other_kubectl.run(&["get", "configmap", "ci"])?.expect_error("NotFound")?;

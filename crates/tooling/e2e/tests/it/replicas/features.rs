@@ -36,6 +36,9 @@ fn a_forwarded_request_keeps_its_identity_and_a_stop_reaches_the_owner() -> Resu
     let row = status.lines().find(|line| line.contains(&home.address.to_string())).unwrap_or_default();
     ensure!(row.split_whitespace().skip(2).take(3).eq(["Ready", "32", "1"]), "{status}");
 
+    other.env.run(&["secret", "put", "forwarded", "db", "--from-literal=password=shared"])?;
+    assert_eq!(home.env.run(&["secret", "get", "forwarded", "db", "--key=password"])?, "shared");
+
     // In a Pod, the token selects the cluster.
     let token = format!("--token={}", kubectl.output(&["create", "token", "default"])?.trim());
     let (server, pod_kubectl) =
