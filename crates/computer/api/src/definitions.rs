@@ -19,6 +19,8 @@ use std::sync::{Arc, OnceLock};
 
 /// The Cluster subresource that returns a kubeconfig on `create`.
 pub const KUBECONFIG: &str = "kubeconfig";
+/// The Cluster subresource that reads and changes the cluster's vault on `create`.
+pub const VAULT: &str = "vault";
 /// The Workspace subresource that returns an [`AccountUsage`](crate::account::AccountUsage) on `get`.
 pub const USAGE: &str = "usage";
 
@@ -45,6 +47,11 @@ fn build() -> Vec<ResourceDefinition> {
         kind: GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: "Kubeconfig".into() },
         verbs: vec!["create".into()],
     }];
+    cluster.subresources.connect.push(ConnectSubresource {
+        name: VAULT.into(),
+        kind: GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: "VaultRequest".into() },
+        verbs: vec!["create".into()],
+    });
     cluster.columns = vec![
         computed_column("Phase", "Lifecycle phase of the cluster.", |object, _| {
             Cluster::deserialize(object).ok().map(|cluster| cluster.display_phase()).into()

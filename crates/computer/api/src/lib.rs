@@ -15,7 +15,7 @@ mod rules;
 pub mod sleep;
 mod workspace;
 
-pub use definitions::{KUBECONFIG, USAGE, definitions};
+pub use definitions::{KUBECONFIG, USAGE, VAULT, definitions};
 pub use workspace::{TENANCY_GROUP, WORKSPACE_FINALIZER, Workspace, WorkspaceSpec, WorkspaceStatus};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};

@@ -23,6 +23,7 @@ pub(crate) mod remote;
 pub(crate) mod renting;
 mod replicas;
 pub(crate) mod run;
+pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod store;
 pub(crate) mod trust;
@@ -66,6 +67,8 @@ pub(crate) enum Command {
     Run(run::RunCommand),
     /// Manage clusters and their kubeconfigs, on this host or on a gateway
     Cluster(Box<ClusterOptions>),
+    /// Manage the versioned secrets in a cluster's vault, on this host or on a gateway
+    Secret(Box<secret::SecretOptions>),
     /// Log in to a gateway with an atproto account
     Login(remote::LoginOptions),
     /// End the session on a gateway, and revoke the kubeconfigs that it issued

@@ -4,6 +4,7 @@ mod accounts;
 mod agent;
 pub(crate) mod bidder;
 mod cluster_files;
+mod cluster_secrets;
 mod credential;
 pub(crate) mod encryption;
 pub(crate) mod file_limit;

@@ -11,6 +11,7 @@
 
 use super::accounts::UsageReader;
 use super::cluster_files::ClusterFileCleanup;
+use super::cluster_secrets::{Announcements, ClusterSecrets};
 use super::credential::{AdminKubeconfigIssuer, KubeconfigHandler};
 use super::gateway::BoundGateway;
 use super::node_services::{NodeServiceRouter, NodeServices};
@@ -40,6 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
 use tokio::net::TcpListener;
+use vault::clusters::ClusterVaults;
 
 /// The host's address on QEMU's user network.
 const HOST_IP_FROM_GUEST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
@@ -75,6 +77,7 @@ pub(super) struct Components {
     machines: Machines<HostProvider>,
     agent: PathBuf,
     transfers: Transfers,
+    secrets: ClusterSecrets,
 }
 
 /// Starts the API server, the controllers, the VM provider and the gateway.
@@ -96,15 +99,24 @@ pub(super) async fn start(
     let router = Arc::new(NodeServiceRouter::default());
     let logs = LogArchive::new(&vm_options.state_dir);
     let tunnel_hub = TunnelHub::new(StreamOptions::default());
-    let server =
+    let builder =
         build_server(store.clone(), &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone())
-            .await?
-            .router(replication.map(|replication| Arc::new(replication.clone()) as _))
-            .build();
-    let logical_clusters: Arc<dyn LogicalClusters> =
-        Arc::new(ClusterFileCleanup { inner: Arc::new(server.administration()), state_dir: state_dir.clone() });
-
+            .await?;
     let mut tasks = TaskSet::new(shutdown.clone());
+    let cluster_vaults = ClusterVaults::new(Arc::new(vault::Embedded::new(store.clone())));
+    let announcements = replication.map(|_| Announcements::start(store.clone(), cluster_vaults.clone(), &mut tasks));
+    let secrets = ClusterSecrets { vaults: cluster_vaults.clone(), registry: builder.registry(), announcements };
+    let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
+    let server = builder
+        .connect(clusters, api::VAULT, Arc::new(secrets.clone()))
+        .router(replication.map(|replication| Arc::new(replication.clone()) as _))
+        .build();
+    let logical_clusters: Arc<dyn LogicalClusters> = Arc::new(ClusterFileCleanup {
+        inner: Arc::new(server.administration()),
+        state_dir: state_dir.clone(),
+        vaults: cluster_vaults.clone(),
+    });
+
     let (task_server, task_shutdown) = (server.clone(), shutdown.clone());
     let mut listener = Some(listener);
     tasks.spawn("api server", TaskPolicy::Fail, move || {
@@ -152,9 +164,15 @@ pub(super) async fn start(
         rented: disks.clone(),
         tunnels: tunnel_hub.clone(),
     };
-    let transfers =
-        super::transfers::start(&server, node_disks, volume_options(&state_dir, options), options, shutdown.clone())
-            .await;
+    let transfers = super::transfers::start(
+        &server,
+        cluster_vaults,
+        node_disks,
+        volume_options(&state_dir, options),
+        options,
+        shutdown.clone(),
+    )
+    .await;
     let machines = match replication {
         Some(replication) => replication.share_machines(host, &client, &mut tasks).await?,
         None => Machines::unshared(host),
@@ -180,6 +198,7 @@ pub(super) async fn start(
         machines,
         agent,
         transfers,
+        secrets,
     };
     match replication {
         Some(replication) => replication.supervise(components, gateway, &mut tasks).await?,
@@ -212,6 +231,7 @@ pub(super) async fn start_controllers(
         machines,
         agent,
         transfers,
+        secrets,
     } = components.clone();
     let options = &*components.options;
     let advertised = advertised_address(address, options);
@@ -250,6 +270,7 @@ pub(super) async fn start_controllers(
     }
     if let Some(gateway) = &mut gateway {
         gateway.options.transfers = Some(Arc::new(transfers));
+        gateway.options.secrets = Some(Arc::new(secrets.clone()));
     }
     let provider = Arc::new(ProviderRouter {
         client: client.clone(),

@@ -47,6 +47,7 @@ mod renting;
 mod replicas;
 mod rotation;
 mod scaling;
+mod secrets;
 mod service;
 mod sleep;
 mod stateful;

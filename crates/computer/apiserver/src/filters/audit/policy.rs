@@ -121,7 +121,7 @@ fn contains_credentials(attributes: &Attributes) -> bool {
     matches!(
         (attributes.group.as_str(), attributes.resource.as_str()),
         ("", "secrets") | ("authentication.k8s.io", "tokenreviews")
-    ) || matches!(attributes.subresource.as_str(), "token" | "kubeconfig")
+    ) || matches!(attributes.subresource.as_str(), "token" | "kubeconfig" | "vault")
 }
 
 impl Rule {
