@@ -134,12 +134,12 @@ fn only_the_owner_and_the_operator_reach_a_vault() -> Result<()> {
     // The subresource is served in the account's workspace, where a cluster's own credentials are not valid.
     let listed = gateway.call(&owner, "listClusters", &json!({}))?;
     let server = e2e::gateway::string(&listed["clusters"][0]["server"])?;
-    let workspace = server.rsplit_once("/clusters/").map_or("", |(_, path)| path.trim_end_matches(":ci:clusters"));
-    let url = format!("/clusters/{workspace}/apis/{}/clusters/ci/vault?method=getSecret", api::API_VERSION);
-    let (request, body) = (["create", "--raw", &url, "-f", "-"], r#"{"path": "db"}"#);
+    let workspace = format!("--server={}", server.trim_end_matches(":ci:clusters"));
+    let url = format!("/apis/{}/clusters/ci/vault?method=getSecret", api::API_VERSION);
+    let (request, body) = ([&workspace, "create", "--raw", &url, "-f", "-"], r#"{"path": "db"}"#);
     ensure!(env.root_kubectl().run_with(&request, body)?.ok()?.contains(PASSWORD));
     kubectl.run_with(&request, body)?.expect_error("You must be logged in")?;
-    env.root_kubectl().run(&["get", "--raw", &url])?.expect_error("MethodNotAllowed")?;
+    env.root_kubectl().run(&[&workspace, "get", "--raw", &url])?.expect_error("MethodNotAllowed")?;
 
     env.run(&["account", "suspend", first.did.as_str()])?;
     assert_eq!(read(&owner, "ci", "db")?, "403 IdentityRevoked");
