@@ -17,6 +17,7 @@ pub mod interop;
 mod kubectl;
 mod machines;
 pub mod market;
+pub mod openbao;
 mod package;
 mod port_forward;
 mod program;
