@@ -20,6 +20,7 @@ mod retained_logs;
 pub(crate) mod service;
 pub(crate) mod stores;
 mod transfers;
+pub(crate) mod vaults;
 mod volume_flush;
 mod wiring;
 
@@ -45,15 +46,17 @@ pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<Exit
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
 
+    let vaults = vaults::Vaults::default();
     let store = stores::open(&state_dir, &options).await?;
     let listener = listen::bind(&paths.address()?, options.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
     let gateway = gateway::BoundGateway::bind(paths, &options, address).await?;
     options.names.extend(gateway.as_ref().map(gateway::BoundGateway::api_host));
     let vm_options = host_options(paths, &options.machines)?;
-    let replication = replication::Replication::join(paths, &store, address, &options).await?;
+    let replication = replication::Replication::join(paths, &store, &vaults, address, &options).await?;
+    let storage = (store, vaults.clone());
     let control_plane =
-        wiring::start(store, replication.as_ref(), listener, gateway, vm_options, &options, shutdown.clone()).await?;
+        wiring::start(storage, replication.as_ref(), listener, gateway, vm_options, &options, shutdown.clone()).await?;
 
     let (kubeconfig, address_file) = (paths.admin_kubeconfig()?, paths.address()?);
     let write_result = control_plane

@@ -76,8 +76,9 @@ async fn start(paths: &Paths, options: &BidderOptions, tasks: &mut TaskSet) -> R
     private_directory(&state_dir)?;
     let mut ports = Ports::load_or_create(&state_dir)?;
     let key_file = options.encryption.encryption_key_file.as_deref();
+    let vaults = super::vaults::Vaults::default();
     let store = encryption::open_store_with(&state_dir, key_file, store_options()).await?;
-    let vault: Arc<dyn Vault> = Arc::new(vault::Embedded::new(store.clone()));
+    let vault: Arc<dyn Vault> = vaults.vault(&store);
     let control_plane = ControlPlane::open(store.clone()).await?;
     let client = control_plane.client();
 

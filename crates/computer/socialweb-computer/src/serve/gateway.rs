@@ -60,7 +60,7 @@ impl BoundGateway {
     pub(super) async fn start(
         self,
         server: &apiserver::Server,
-        store: Arc<dyn store::Store>,
+        vault: Arc<dyn vault::Vault>,
         tasks: &mut TaskSet,
     ) -> Result<()> {
         let control_plane = Arc::new(LocalControlPlane {
@@ -70,7 +70,7 @@ impl BoundGateway {
             ca_pem: server.key_updates().ca_bundle(),
         });
         let url = origin(&self.options.public_url);
-        gateway::start(self.listener, control_plane, Arc::new(vault::Embedded::new(store)), self.options, tasks)
+        gateway::start(self.listener, control_plane, vault, self.options, tasks)
             .await
             .context("cannot start the gateway")?;
         match write_private(&self.url_file, &format!("{url}\n")) {

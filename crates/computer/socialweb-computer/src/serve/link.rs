@@ -11,8 +11,6 @@ use links::{Endpoint, SecretKey, dumbpipe};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
-use store::Store;
 use vault::{Expected, Vault};
 
 const KEY_PATH: &str = "links/endpoint-key";
@@ -39,7 +37,7 @@ pub(crate) async fn bind(vault: &dyn Vault, options: links::Options) -> Result<E
 /// Forwards the endpoint to the API server until shutdown. Returns `None` if no relay is configured.
 pub(super) async fn start(
     options: &ServeOptions,
-    store: Arc<dyn Store>,
+    vault: &dyn Vault,
     mut api_address: SocketAddr,
     client: &Client,
     tasks: &mut TaskSet,
@@ -53,7 +51,7 @@ pub(super) async fn start(
     let mut link_options = options.link.options(&options.gateway.atproto_networks)?;
     // Each forwarded stream uses two file descriptors.
     link_options.limits.streams = link_options.limits.streams.min(super::file_limit::soft_limit() / 8);
-    let endpoint = bind(&vault::Embedded::new(store), link_options).await?;
+    let endpoint = bind(vault, link_options).await?;
     if api_address.ip().is_unspecified() {
         api_address.set_ip(Ipv4Addr::LOCALHOST.into());
     }

@@ -47,6 +47,7 @@ impl Replication {
     pub(super) async fn join(
         paths: &Paths,
         store: &Arc<dyn Store>,
+        vaults: &super::vaults::Vaults,
         address: SocketAddr,
         serve_options: &ServeOptions,
     ) -> Result<Option<Self>> {
@@ -72,7 +73,7 @@ impl Replication {
         }
         options.exclusive = serve_options.renting.is_enabled().then(|| RENTING_IS_EXCLUSIVE.to_owned());
 
-        let secret = identity::shared_secret(&vault::Embedded::new(store.clone())).await?.into();
+        let secret = identity::shared_secret(&*vaults.vault(store)).await?.into();
         let replica = Replica::join(store.clone(), options).await.context("cannot join the replicas")?;
         Ok(Some(Self { replica, paths: paths.clone(), secret }))
     }

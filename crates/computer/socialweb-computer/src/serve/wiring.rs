@@ -18,6 +18,7 @@ use super::renting::{self, RentedDisks};
 use super::replication::Replication;
 use super::retained_logs::ArchiveReader;
 use super::transfers::Transfers;
+use super::vaults::Vaults;
 use super::volume_flush::TunnelFlusher;
 use crate::arguments::{AuditOptions, ServeOptions};
 use anyhow::{Context, Result};
@@ -64,6 +65,7 @@ pub(super) struct Components {
     pub(super) address: SocketAddr,
     state_dir: PathBuf,
     store: Arc<dyn Store>,
+    vaults: Vaults,
     server: apiserver::Server,
     client: Client,
     logical_clusters: Arc<dyn LogicalClusters>,
@@ -79,7 +81,7 @@ pub(super) struct Components {
 
 /// Starts the API server, the controllers, the VM provider and the gateway.
 pub(super) async fn start(
-    store: Arc<dyn Store>,
+    (store, vaults): (Arc<dyn Store>, Vaults),
     replication: Option<&Replication>,
     listener: TcpListener,
     gateway: Option<BoundGateway>,
@@ -169,6 +171,7 @@ pub(super) async fn start(
         address,
         state_dir,
         store,
+        vaults,
         server,
         client,
         logical_clusters,
@@ -201,6 +204,7 @@ pub(super) async fn start_controllers(
         address,
         state_dir,
         store,
+        vaults,
         server,
         client,
         logical_clusters,
@@ -214,6 +218,7 @@ pub(super) async fn start_controllers(
         transfers,
     } = components.clone();
     let options = &*components.options;
+    let vault = vaults.vault(&store);
     let advertised = advertised_address(address, options);
     let (url, node_url) = (local_url(advertised), format!("https://{}", address_from_guest(advertised)));
     let mut endpoint = None;
@@ -226,7 +231,7 @@ pub(super) async fn start_controllers(
                 Ok(())
             }
         });
-        endpoint = super::link::start(options, store.clone(), address, &client, tasks).await?;
+        endpoint = super::link::start(options, &*vault, address, &client, tasks).await?;
     }
     let mut informers =
         Informers::new(&client, InformerOptions::default()).with_hibernation(server.hibernation_store());
@@ -236,11 +241,10 @@ pub(super) async fn start_controllers(
     let informers = Arc::new(informers);
     let mut market = None;
     if let (true, Some(endpoint), Some(gateway)) = (options.renting.is_enabled(), &endpoint, &mut gateway) {
-        let vault = Arc::new(vault::Embedded::new(store.clone()));
         let dependencies = renting::Dependencies {
             client: &client,
             informers: &informers,
-            vault,
+            vault: vault.clone(),
             endpoint,
             disks: &disks,
             agent,
@@ -301,7 +305,7 @@ pub(super) async fn start_controllers(
     .spawn(tasks);
     informers.start(tasks);
     if let Some(gateway) = gateway {
-        gateway.start(&server, store, tasks).await?;
+        gateway.start(&server, vault, tasks).await?;
     }
     Ok(())
 }
