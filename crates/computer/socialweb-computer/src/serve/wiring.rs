@@ -105,7 +105,7 @@ pub(super) async fn start(
         build_server(store.clone(), &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone())
             .await?;
     let mut tasks = TaskSet::new(shutdown.clone());
-    let cluster_vaults = ClusterVaults::new(Arc::new(vault::Embedded::new(store.clone())));
+    let cluster_vaults = ClusterVaults::new(vaults.vault(&store));
     let announcements = replication.map(|_| Announcements::start(store.clone(), cluster_vaults.clone(), &mut tasks));
     let secrets = ClusterSecrets { vaults: cluster_vaults.clone(), registry: builder.registry(), announcements };
     let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
