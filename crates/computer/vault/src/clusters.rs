@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use record::Record;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use tokio::sync::{Mutex, MutexGuard, broadcast};
+use tokio::sync::{Mutex, MutexGuard, Semaphore, broadcast};
 
 /// The prefix of all clusters' entries in the driver. No other component may use it.
 pub const PATH_PREFIX: &str = "clusters/";
@@ -28,6 +28,8 @@ const CHANGE_BUFFER: usize = 1024;
 /// How often a write is attempted while other writers change the same secret.
 const MAX_ATTEMPTS: usize = 32;
 const CREATION_LOCKS: usize = 64;
+/// To list a cluster's paths, a driver may load all its values, which can have 64 MiB.
+const MAX_CONCURRENT_LISTS: usize = 4;
 
 /// The vaults of all clusters. Clones share the same state.
 ///
@@ -42,6 +44,7 @@ struct Shared {
     /// Serializes the creation of secrets in a cluster, so that concurrent requests cannot exceed [`MAX_SECRETS`].
     creation_locks: [Mutex<()>; CREATION_LOCKS],
     hasher: RandomState,
+    list_permits: Semaphore,
 }
 
 impl ClusterVaults {
@@ -53,6 +56,7 @@ impl ClusterVaults {
             changes: broadcast::Sender::new(CHANGE_BUFFER),
             creation_locks: std::array::from_fn(|_| Mutex::new(())),
             hasher: RandomState::new(),
+            list_permits: Semaphore::new(MAX_CONCURRENT_LISTS),
         }))
     }
 
@@ -83,6 +87,8 @@ impl ClusterVaults {
     pub async fn list(&self, cluster: &str, prefix: &str) -> Result<Vec<String>, Error> {
         // `prefix` is not validated, so it must not reach the driver.
         let root = cluster_prefix(cluster)?;
+        // The semaphore is never closed.
+        let _permit = self.0.list_permits.acquire().await;
         let entries = self.0.vault.list(&root).await?;
         let paths = entries.iter().filter_map(|entry| entry.strip_prefix(&root));
         Ok(paths.filter(|path| path.starts_with(prefix)).map(str::to_owned).collect())
