@@ -17,12 +17,13 @@ pub use error::EncryptionError;
 pub use shared::SharedEncryption;
 
 use crate::encrypted_store::Cipher;
+use crate::key_file::KeyFile;
 use crate::keyring::Keyring;
-use crate::{EncryptedStore, Key, key_file};
+use crate::{EncryptedStore, Key, KeyWrapper, key_file};
 use EncryptionError as Error;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use store::Store;
 use store::embedded::{Offline, Options, read_label};
@@ -66,6 +67,8 @@ pub struct Encryption {
     pub prefixes: Vec<String>,
     /// Whether to create a missing key file if the store is not encrypted yet. Default: `false`.
     pub generate_key: bool,
+    /// Decrypts the key file if it is wrapped. Default: `None`, which rejects a wrapped file.
+    pub key_wrapper: Option<Arc<dyn KeyWrapper>>,
     /// The options of the store.
     pub store_options: Options,
 }
@@ -85,7 +88,14 @@ impl Encryption {
     #[must_use]
     pub fn new(directory: PathBuf, key_file: PathBuf, prefixes: &[&str]) -> Self {
         let prefixes = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
-        Self { directory, key_file, prefixes, generate_key: false, store_options: Options::default() }
+        Self {
+            directory,
+            key_file,
+            prefixes,
+            generate_key: false,
+            key_wrapper: None,
+            store_options: Options::default(),
+        }
     }
 
     /// Opens or creates the store. First rewrites it, unless all prefixes are encrypted with the primary key.
@@ -110,7 +120,7 @@ impl Encryption {
             }
             result => result?,
         }
-        let cipher = self.label()?.map(|label| cipher(&self.key_file, label)).transpose()?;
+        let cipher = self.label()?.map(|label| cipher(self.file(), label)).transpose()?;
         let store = Arc::new(offline.open()?);
         Ok(match cipher {
             Some(Cipher { key, prefixes }) => Arc::new(EncryptedStore::new(store, key, prefixes)),
@@ -125,8 +135,8 @@ impl Encryption {
     pub fn status(&self) -> Result<KeyStatus, Error> {
         let label = self.label()?;
         let keyring = match &label {
-            Some(label) => Some(read_keys(&self.key_file, label)?.0),
-            None => key_file::read(&self.key_file)?,
+            Some(label) => Some(read_keys(self.file(), label)?.0),
+            None => key_file::read(self.file())?,
         };
         if keyring.is_none() && !self.generate_key {
             return Err(self.no_key_file());
@@ -142,11 +152,11 @@ impl Encryption {
     /// If the store is open or not encrypted, the key file is unusable, or the disk is full. The store stays readable.
     pub fn rotate(&self) -> Result<(), Error> {
         // Check before locking, which creates the store.
-        read_keys(&self.key_file, &self.required_label()?)?;
+        read_keys(self.file(), &self.required_label()?)?;
         let mut offline = Offline::lock(&self.directory, self.store_options)?;
         {
-            let writer = key_file::Writer::lock(&self.key_file)?;
-            let (keyring, store_key) = read_keys(&self.key_file, &self.required_label()?)?;
+            let writer = key_file::Writer::lock(self.file())?;
+            let (keyring, store_key) = read_keys(self.file(), &self.required_label()?)?;
             if keyring.primary().id() == store_key.id() {
                 writer.write(&keyring.with_new_key().map_err(key_file::invalid(&self.key_file))?)?;
             }
@@ -159,8 +169,8 @@ impl Encryption {
     /// # Errors
     /// If the key is unknown or in use, or a rotation has not finished.
     pub fn retire(&self, id: &str) -> Result<(), Error> {
-        let writer = key_file::Writer::lock(&self.key_file)?;
-        remove_key(writer, &self.key_file, &self.required_label()?, id)
+        let writer = key_file::Writer::lock(self.file())?;
+        remove_key(writer, self.file(), &self.required_label()?, id)
     }
 
     /// Rewrites the store, unless all prefixes are already encrypted with the primary key.
@@ -170,7 +180,7 @@ impl Encryption {
             let id = key_file::generate_key_file(&self.key_file)?;
             tracing::info!(id, file = %self.key_file.display(), "generated an encryption key; back up this file");
         }
-        let keyring = key_file::read(&self.key_file)?.ok_or_else(|| self.no_key_file())?;
+        let keyring = key_file::read(self.file())?.ok_or_else(|| self.no_key_file())?;
         let prefixes = old_label.iter().flat_map(|label| &label.prefixes).chain(&self.prefixes).cloned().collect();
         let label = Label { version: LABEL_VERSION, key_id: keyring.primary().id(), prefixes, previous: None };
         if old_label.as_ref() == Some(&label) {
@@ -179,8 +189,8 @@ impl Encryption {
         key_file::sync(&self.key_file)?;
         tracing::info!(key = label.key_id, store = %self.directory.display(), "encrypting the store");
         let encoded_label = label.encode();
-        let old = old_label.map(|label| cipher(&self.key_file, label)).transpose()?;
-        let new = cipher(&self.key_file, label)?;
+        let old = old_label.map(|label| cipher(self.file(), label)).transpose()?;
+        let new = cipher(self.file(), label)?;
         // Here `store_key` is the name under which `value` is stored, not an encryption key.
         Ok(offline.rewrite(&encoded_label, |store_key, mut value| {
             if let Some(old) = &old {
@@ -189,6 +199,10 @@ impl Encryption {
             new.encrypt(store_key, &mut value)?;
             Ok(value)
         })?)
+    }
+
+    fn file(&self) -> KeyFile<'_> {
+        KeyFile { path: &self.key_file, wrapper: self.key_wrapper.as_deref() }
     }
 
     fn label(&self) -> Result<Option<Label>, Error> {
@@ -204,24 +218,24 @@ impl Encryption {
     }
 }
 
-/// Returns the content of the key file at `path`, and the key that `label` names.
-fn read_keys(path: &Path, label: &Label) -> Result<(Keyring, Key), Error> {
-    let (path, id) = (path.to_owned(), label.key_id.clone());
-    let Some(keyring) = key_file::read(&path)? else { return Err(Error::MissingKey { path, id }) };
+/// Returns the content of the key file, and the key that `label` names.
+fn read_keys(file: KeyFile<'_>, label: &Label) -> Result<(Keyring, Key), Error> {
+    let (path, id) = (file.path.to_owned(), label.key_id.clone());
+    let Some(keyring) = key_file::read(file)? else { return Err(Error::MissingKey { path, id }) };
     match keyring.get(&id).cloned() {
         Some(key) => Ok((keyring, key)),
         None => Err(Error::WrongKey { path, id, found: keyring.ids() }),
     }
 }
 
-fn cipher(path: &Path, label: Label) -> Result<Cipher, Error> {
-    let (_, key) = read_keys(path, &label)?;
+fn cipher(file: KeyFile<'_>, label: Label) -> Result<Cipher, Error> {
+    let (_, key) = read_keys(file, &label)?;
     Ok(Cipher { key, prefixes: label.prefixes.into_iter().collect() })
 }
 
-/// Removes the key `id` from the key file at `path`, unless the store with `label` may need it.
-fn remove_key(writer: key_file::Writer, path: &Path, label: &Label, id: &str) -> Result<(), Error> {
-    let (keyring, store_key) = read_keys(path, label)?;
+/// Removes the key `id` from the key file, unless the store with `label` may need it.
+fn remove_key(writer: key_file::Writer<'_>, file: KeyFile<'_>, label: &Label, id: &str) -> Result<(), Error> {
+    let (keyring, store_key) = read_keys(file, label)?;
     if keyring.get(id).is_none() {
         Err(Error::UnknownKey(id.to_owned()))
     } else if keyring.primary().id() != store_key.id() {
@@ -229,6 +243,6 @@ fn remove_key(writer: key_file::Writer, path: &Path, label: &Label, id: &str) ->
     } else if id == store_key.id() {
         Err(Error::KeyInUse(id.to_owned()))
     } else {
-        writer.write(&keyring.without(id).map_err(key_file::invalid(path))?)
+        writer.write(&keyring.without(id).map_err(key_file::invalid(file.path))?)
     }
 }

@@ -4,6 +4,8 @@
 
 use crate::EncryptionError as Error;
 use crate::keyring::Keyring;
+use crate::wrapping::{KeyWrapper, WrappedKeys, wrapper_error};
+use serde_json::Value;
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
@@ -13,22 +15,53 @@ use zeroize::Zeroizing;
 /// Group write access and all access by other users. Group read access is allowed because secret managers use it.
 const FORBIDDEN_MODE_BITS: u32 = 0o027;
 
+/// The location of a key file, and the means to read it if it is wrapped.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyFile<'a> {
+    pub(crate) path: &'a Path,
+    pub(crate) wrapper: Option<&'a dyn KeyWrapper>,
+}
+
+impl<'a> KeyFile<'a> {
+    pub(crate) fn wrapper(self) -> Result<&'a dyn KeyWrapper, Error> {
+        self.wrapper.ok_or_else(|| wrapper_error(self.path)("this program reads only plain key files".to_owned()))
+    }
+}
+
 /// Creates a key file with one random key and mode 0600, and returns the key's ID.
 ///
 /// # Errors
 /// [`Error::KeyFileExists`] if `path` exists, or [`Error::Io`] if it cannot be written.
 pub fn generate_key_file(path: &Path) -> Result<String, Error> {
-    let writer = Writer::lock(path)?;
-    if path.symlink_metadata().is_ok() {
-        return Err(Error::KeyFileExists { path: path.to_owned() });
-    }
     let keyring = Keyring::generate().map_err(invalid(path))?;
-    writer.write(&keyring)?;
+    create_new(path, &keyring)?;
     Ok(keyring.primary().id())
 }
 
+/// Writes a plain key file, which must not exist.
+pub(crate) fn create_new(path: &Path, keyring: &Keyring) -> Result<(), Error> {
+    let writer = Writer::lock(KeyFile { path, wrapper: None })?;
+    if path.symlink_metadata().is_ok() {
+        return Err(Error::KeyFileExists { path: path.to_owned() });
+    }
+    writer.write_as(keyring, None)
+}
+
 /// Reads a key file. Returns `None` if it does not exist.
-pub(crate) fn read(path: &Path) -> Result<Option<Keyring>, Error> {
+pub(crate) fn read(file: KeyFile<'_>) -> Result<Option<Keyring>, Error> {
+    let Some(bytes) = read_bytes(file.path)? else { return Ok(None) };
+    let keyring = match WrappedKeys::parse(file.path, &bytes)? {
+        Some(wrapped) => Keyring::parse(wrapped.decrypt(file)?.expose()),
+        None => Keyring::parse(&bytes),
+    };
+    keyring.map(Some).map_err(invalid(file.path))
+}
+
+pub(crate) fn read_existing(file: KeyFile<'_>) -> Result<Keyring, Error> {
+    read(file)?.ok_or_else(|| Error::NoKeyFile { path: file.path.to_owned() })
+}
+
+pub(crate) fn read_bytes(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, Error> {
     let metadata = match fs::metadata(path) {
         Err(cause) if cause.kind() == ErrorKind::NotFound => return Ok(None),
         result => result.map_err(io_error("read", path))?,
@@ -43,7 +76,7 @@ pub(crate) fn read(path: &Path) -> Result<Option<Keyring>, Error> {
     File::open(path)
         .and_then(|file| file.take(Keyring::READ_LIMIT as u64).read_to_end(&mut bytes))
         .map_err(io_error("read", path))?;
-    Keyring::parse(&bytes).map(Some).map_err(invalid(path))
+    Ok(Some(bytes))
 }
 
 /// Fsyncs a key file that another program may just have written, before the store starts to depend on it.
@@ -64,30 +97,48 @@ pub(crate) fn sync(path: &Path) -> Result<(), Error> {
 }
 
 /// Exclusive write access to a key file. Take it before reading the file, so that concurrent edits cannot lose a key.
-pub(crate) struct Writer {
+pub(crate) struct Writer<'a> {
     path: PathBuf,
+    wrapper: Option<&'a dyn KeyWrapper>,
     /// Holds the lock. The file itself cannot, because each write replaces it.
     directory: File,
 }
 
-impl Writer {
-    pub(crate) fn lock(path: &Path) -> Result<Self, Error> {
+impl<'a> Writer<'a> {
+    pub(crate) fn lock(KeyFile { path, wrapper }: KeyFile<'a>) -> Result<Self, Error> {
         let lock = || {
             // Replace the target of a symbolic link, not the link.
             let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
             let directory = File::open(path.parent().unwrap_or(&path))?;
             directory.lock()?;
-            Ok(Self { path, directory })
+            Ok(Self { path, wrapper, directory })
         };
         lock().map_err(io_error("open the directory of", path))
     }
 
-    /// Replaces the file durably, keeping its owner and mode.
+    /// Replaces the file durably, keeping its owner, its mode and its wrapping.
     pub(crate) fn write(self, keyring: &Keyring) -> Result<(), Error> {
+        let settings = WrappedKeys::read(&self.path)?.map(|wrapped| wrapped.wrapper);
+        self.write_as(keyring, settings.as_ref())
+    }
+
+    /// Like [`Self::write`], but wraps the keys according to `settings`, or not at all.
+    pub(crate) fn write_as(self, keyring: &Keyring, settings: Option<&Value>) -> Result<(), Error> {
+        let Some(settings) = settings else { return self.replace(keyring.text()) };
+        let file = KeyFile { path: &self.path, wrapper: self.wrapper };
+        let wrapped = WrappedKeys::encrypt(file, settings, keyring.text())?;
+        let text = serde_json::to_string_pretty(&wrapped).expect("the fields are JSON values") + "\n";
+        if text.len() >= Keyring::READ_LIMIT {
+            return Err(wrapper_error(&self.path)("it would be too large; retire unused keys".to_owned()));
+        }
+        self.replace(&text)
+    }
+
+    fn replace(self, text: &str) -> Result<(), Error> {
         let temporary = self.path.with_added_extension("socialweb-tmp");
         // A crash may have left this file. If it cannot be removed, creating it reports the error.
         let _ = fs::remove_file(&temporary);
-        let result = create(&temporary, keyring.text(), fs::metadata(&self.path).ok())
+        let result = create(&temporary, text, fs::metadata(&self.path).ok())
             .and_then(|()| fs::rename(&temporary, &self.path))
             .and_then(|()| self.directory.sync_all());
         if result.is_err() {

@@ -15,6 +15,7 @@ mod key_file;
 mod keyring;
 mod model;
 mod sealing;
+mod wrapping;
 
 pub use embedded::Embedded;
 pub use encrypted_store::EncryptedStore;
@@ -22,7 +23,8 @@ pub use encryption::{Encryption, EncryptionError, KeyStatus, SharedEncryption};
 pub use key::{KEY_BYTES, Key};
 pub use key_file::generate_key_file;
 pub use model::{Error, Expected, MAX_PATH_BYTES, MAX_VALUE_BYTES, Secret, Versioned, validate_path, validate_value};
-pub use sealing::read_key_file;
+pub use sealing::{read_key_file, read_key_file_with};
+pub use wrapping::{KeyWrapper, WrappedKeys, export_key_file, rewrap_key_file};
 
 use async_trait::async_trait;
 

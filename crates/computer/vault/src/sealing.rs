@@ -1,14 +1,27 @@
 //! Encrypts data outside the store, such as backups, with the keys of a key file.
 
-use crate::{EncryptionError, Key, key_file};
+use crate::key_file::{self, KeyFile};
+use crate::{EncryptionError, Key, KeyWrapper};
 use std::path::Path;
 
 /// Reads the keys of a key file. The last one is the primary key.
 ///
 /// # Errors
-/// If the file is missing or unusable.
+/// If the file is missing, unusable or wrapped.
 pub fn read_key_file(path: &Path) -> Result<Vec<Key>, EncryptionError> {
-    let keyring = key_file::read(path)?.ok_or_else(|| EncryptionError::NoKeyFile { path: path.to_owned() })?;
+    read_keys(KeyFile { path, wrapper: None })
+}
+
+/// Like [`read_key_file`], but also reads a wrapped file.
+///
+/// # Errors
+/// If the file is missing or unusable, or `wrapper` fails.
+pub fn read_key_file_with(path: &Path, wrapper: &dyn KeyWrapper) -> Result<Vec<Key>, EncryptionError> {
+    read_keys(KeyFile { path, wrapper: Some(wrapper) })
+}
+
+fn read_keys(file: KeyFile<'_>) -> Result<Vec<Key>, EncryptionError> {
+    let keyring = key_file::read_existing(file)?;
     Ok(keyring.ids().iter().filter_map(|id| keyring.get(id).cloned()).collect())
 }
 

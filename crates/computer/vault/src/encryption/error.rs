@@ -40,6 +40,14 @@ pub enum EncryptionError {
         /// A description of the problem.
         reason: String,
     },
+    /// The key file is wrapped or was to be wrapped, and the key management service failed.
+    #[error("cannot use the wrapped key file {path}: {reason}")]
+    Wrapping {
+        /// The key file.
+        path: PathBuf,
+        /// A description of the problem.
+        reason: String,
+    },
     /// The key file is accessible to other users, or writable by its group.
     #[error("other users can access the key file {path} (mode {mode:04o}); restrict it with `chmod 600`")]
     InsecureKeyFile {

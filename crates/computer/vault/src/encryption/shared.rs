@@ -12,8 +12,9 @@
 use super::guard::{LABEL_KEY, LabelGuard};
 use super::{EncryptionError as Error, KeyStatus, LABEL_VERSION, Label, cipher, read_keys, remove_key};
 use crate::encrypted_store::Cipher;
+use crate::key_file::KeyFile;
 use crate::keyring::Keyring;
-use crate::{EncryptedStore, key_file};
+use crate::{EncryptedStore, KeyWrapper, key_file};
 use bytes::Bytes;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -35,13 +36,20 @@ pub struct SharedEncryption {
     pub prefixes: Vec<String>,
     /// Whether to create a missing key file if the store is empty. Default: `false`.
     pub generate_key: bool,
+    /// Decrypts the key file if it is wrapped. Default: `None`, which rejects a wrapped file.
+    pub key_wrapper: Option<Arc<dyn KeyWrapper>>,
 }
 
 impl SharedEncryption {
     /// Returns the default settings.
     #[must_use]
     pub fn new(key_file: PathBuf, prefixes: &[&str]) -> Self {
-        Self { key_file, prefixes: prefixes.iter().map(|prefix| (*prefix).to_owned()).collect(), generate_key: false }
+        Self {
+            key_file,
+            prefixes: prefixes.iter().map(|prefix| (*prefix).to_owned()).collect(),
+            generate_key: false,
+            key_wrapper: None,
+        }
     }
 
     /// Wraps `store`. An empty store is assigned the primary key; any other keeps its key.
@@ -64,7 +72,7 @@ impl SharedEncryption {
                 "this release encrypts more kinds of values than the store does; rotate the key to include them"
             );
         }
-        let Cipher { key, prefixes } = cipher(&self.key_file, label)?;
+        let Cipher { key, prefixes } = cipher(self.file(), label)?;
         let guard = LabelGuard::new(store, revision, prefixes.clone());
         Ok(Arc::new(EncryptedStore::new(Arc::new(guard), key, prefixes)))
     }
@@ -75,11 +83,11 @@ impl SharedEncryption {
     /// If the key file is unusable or lacks a key that the store needs.
     pub async fn status(&self, store: &dyn Store) -> Result<KeyStatus, Error> {
         let Some((label, _)) = read_label(store).await? else {
-            let keys = key_file::read(&self.key_file)?.as_ref().map(Keyring::ids).unwrap_or_default();
+            let keys = key_file::read(self.file())?.as_ref().map(Keyring::ids).unwrap_or_default();
             return Ok(KeyStatus { store_key: None, keys });
         };
-        read_keys(&self.key_file, &label)?;
-        let (keyring, key) = read_keys(&self.key_file, label.previous.as_deref().unwrap_or(&label))?;
+        read_keys(self.file(), &label)?;
+        let (keyring, key) = read_keys(self.file(), label.previous.as_deref().unwrap_or(&label))?;
         Ok(KeyStatus { store_key: Some(key.id()), keys: keyring.ids() })
     }
 
@@ -97,8 +105,8 @@ impl SharedEncryption {
             revision =
                 write_label(store, &label, Condition::ModifiedAt(revision)).await?.ok_or_else(concurrent_write)?;
         }
-        let old = cipher(&self.key_file, *label.previous.take().expect("a rotation is in progress"))?;
-        let new = cipher(&self.key_file, label.clone())?;
+        let old = cipher(self.file(), *label.previous.take().expect("a rotation is in progress"))?;
+        let new = cipher(self.file(), label.clone())?;
         for prefix in &new.prefixes {
             reencrypt(store, KeyRange::prefix(prefix.clone()), &old, &new, revision).await?;
         }
@@ -116,7 +124,7 @@ impl SharedEncryption {
         if label.previous.is_some() {
             return Err(Error::RotationPending);
         }
-        remove_key(key_file::Writer::lock(&self.key_file)?, &self.key_file, &label, id)
+        remove_key(key_file::Writer::lock(self.file())?, self.file(), &label, id)
     }
 
     /// Returns the label of `store`, for a migration that copies its encrypted values. The format is the same as in the
@@ -139,6 +147,10 @@ impl SharedEncryption {
         write_label(store, &Label::decode(label)?, Condition::Absent).await?.map(drop).ok_or_else(concurrent_write)
     }
 
+    fn file(&self) -> KeyFile<'_> {
+        KeyFile { path: &self.key_file, wrapper: self.key_wrapper.as_deref() }
+    }
+
     /// Labels an empty store. If several servers do so at once, all return the first one's label.
     async fn initialize(&self, store: &dyn Store) -> Result<(Label, Revision), Error> {
         let first = store.range(&KeyRange::prefix(""), RangeOptions { at: None, limit: NonZeroUsize::new(1) }).await?;
@@ -148,7 +160,7 @@ impl SharedEncryption {
                 tracing::info!(id, file = %self.key_file.display(), "generated an encryption key; back up this file");
             }
             let keyring =
-                key_file::read(&self.key_file)?.ok_or_else(|| Error::NoKeyFile { path: self.key_file.clone() })?;
+                key_file::read(self.file())?.ok_or_else(|| Error::NoKeyFile { path: self.key_file.clone() })?;
             key_file::sync(&self.key_file)?;
             let prefixes = self.prefixes.iter().cloned().collect();
             let label = Label { version: LABEL_VERSION, key_id: keyring.primary().id(), prefixes, previous: None };
@@ -159,8 +171,8 @@ impl SharedEncryption {
 
     /// Returns the ID of a durable primary key that differs from the key of `label`.
     fn next_key(&self, label: &Label) -> Result<String, Error> {
-        let writer = key_file::Writer::lock(&self.key_file)?;
-        let (mut keyring, store_key) = read_keys(&self.key_file, label)?;
+        let writer = key_file::Writer::lock(self.file())?;
+        let (mut keyring, store_key) = read_keys(self.file(), label)?;
         if keyring.primary().id() == store_key.id() {
             keyring = keyring.with_new_key().map_err(key_file::invalid(&self.key_file))?;
             writer.write(&keyring)?;
