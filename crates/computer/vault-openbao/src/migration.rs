@@ -74,7 +74,9 @@ pub async fn attach(store: &Arc<dyn Store>, target: &KvVault, location: &str) ->
             Some(placement) if placement.location == location => {
                 claim(target, &placement.id).await?;
                 let count = copy(&embedded, target).await?;
-                tracing::info!(count, "moved the secrets to OpenBao");
+                if count > 0 {
+                    tracing::info!(count, "moved the secrets to OpenBao");
+                }
                 Placement { complete: true, ..placement }
             }
             _ => {

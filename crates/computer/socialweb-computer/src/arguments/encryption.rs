@@ -1,8 +1,10 @@
 //! Flags and subcommands for encryption at rest.
 
 use super::store::StoreFlags;
+use super::vault::OpenBaoFlags;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
+use vault_openbao::EnginePath;
 
 /// Flags that locate the key file.
 #[derive(Args, Clone)]
@@ -22,6 +24,20 @@ pub(crate) struct KeyFlags {
     pub(crate) store: StoreFlags,
 }
 
+#[derive(Args)]
+pub(crate) struct WrapOptions {
+    /// The OpenBao server: `openbao` for the one in the state directory, or a URL
+    #[arg(long, value_name = "VAULT")]
+    pub(crate) vault: String,
+    /// The transit engine and the name of an existing key in it. Required for a URL
+    #[arg(long, value_name = "MOUNT/NAME")]
+    pub(crate) transit_key: Option<EnginePath>,
+    #[command(flatten)]
+    pub(crate) openbao: OpenBaoFlags,
+    #[command(flatten)]
+    pub(crate) encryption: EncryptionFlags,
+}
+
 #[derive(Subcommand)]
 pub(crate) enum KeyCommand {
     /// Create a key file for --encryption-key-file
@@ -39,5 +55,15 @@ pub(crate) enum KeyCommand {
         id: String,
         #[command(flatten)]
         flags: KeyFlags,
+    },
+    /// Encrypt the key file with a key in OpenBao. The server then needs OpenBao to start
+    Wrap(Box<WrapOptions>),
+    /// Decrypt a wrapped key file
+    Unwrap {
+        /// Write the plain keys to this new file, and leave the key file wrapped
+        #[arg(long, value_name = "FILE")]
+        to: Option<PathBuf>,
+        #[command(flatten)]
+        encryption: EncryptionFlags,
     },
 }

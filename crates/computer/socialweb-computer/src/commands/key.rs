@@ -1,4 +1,6 @@
-//! `key`: generates, shows, rotates and retires the keys that encrypt the store.
+//! `key`: generates, shows, rotates, retires and wraps the keys that encrypt the store.
+
+mod wrap;
 
 use crate::arguments::encryption::{KeyCommand, KeyFlags};
 use crate::output::{Format, table};
@@ -45,6 +47,8 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: KeyCommand) -> R
             target.retire(&id.trim().to_ascii_lowercase()).await.context("cannot retire the key")?;
             print_status(&target, output, "").await?;
         }
+        KeyCommand::Wrap(options) => wrap::wrap(paths, output, *options)?,
+        KeyCommand::Unwrap { to, encryption } => wrap::unwrap(paths, output, &encryption, to.as_deref())?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -105,9 +109,16 @@ async fn print_status(target: &Target, output: Format, footer: &str) -> Result<(
             (encryption.status(&**store).await.map_err(with_shared_hint)?, &encryption.key_file)
         }
     };
+    let wrapping = wrap::wrapping_of(key_file)?;
     let key_file = key_file.to_string_lossy();
     let keys: Vec<_> = status.keys.iter().map(|id| json!({"id": id, "state": key_state(&status, id)})).collect();
-    output.print(&json!({"encrypted": status.store_key.is_some(), "keyFile": key_file, "keys": keys}), || {
+    let mut json = json!({"encrypted": status.store_key.is_some(), "keyFile": key_file, "keys": keys});
+    let mut wrapped = String::new();
+    if let Some(key) = wrapping {
+        wrapped = format!("wrapped:   by {}\n", wrap::describe(&key));
+        json["wrappedBy"] = json!(key);
+    }
+    output.print(&json, || {
         let summary = match &status.store_key {
             None => "not encrypted; the next start of the server encrypts it",
             Some(id) if status.keys.last() == Some(id) => "encrypted",
@@ -116,7 +127,7 @@ async fn print_status(target: &Target, output: Format, footer: &str) -> Result<(
         };
         let rows: Vec<_> = status.keys.iter().map(|id| vec![id.clone(), key_state(&status, id).to_owned()]).collect();
         let keys = if rows.is_empty() { String::new() } else { table(&["ID", "STATE"], &rows) };
-        format!("store:     {summary}\nkey file:  {key_file}\n\n{keys}\n{footer}")
+        format!("store:     {summary}\nkey file:  {key_file}\n{wrapped}\n{keys}\n{footer}")
     })
 }
 

@@ -2,10 +2,11 @@
 
 use anyhow::{Context, Result, anyhow};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use store::Store;
-use vault::{Encryption, EncryptionError, SharedEncryption};
+use vault::{Encryption, EncryptionError, SharedEncryption, WrappedKeys};
+use vault_openbao::transit::TransitWrapper;
 
 /// Values are encrypted if their store key has one of these prefixes. If a prefix is added, the next start encrypts its
 /// existing values.
@@ -20,6 +21,23 @@ const ENCRYPTED_PREFIXES: &[&str] = &[
 const DEFAULT_KEY_FILE: &str = "encryption.key";
 /// How long to retry while the store is locked.
 pub(super) const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reads and writes key files that OpenBao has wrapped.
+pub(crate) static KEY_WRAPPER: LazyLock<Arc<TransitWrapper>> = LazyLock::new(Arc::default);
+
+/// Reads the keys of a plain or wrapped key file. The last one is the primary key.
+pub(crate) fn read_keys(key_file: &Path) -> Result<Vec<vault::Key>, EncryptionError> {
+    vault::read_key_file_with(key_file, &**KEY_WRAPPER)
+}
+
+/// If the key file is wrapped, waits up to `timeout` for OpenBao to decrypt it. Later reads then need no request.
+pub(super) async fn prefetch_key(state_dir: &Path, key_file: Option<&Path>, timeout: Duration) -> Result<()> {
+    let path = settings(state_dir, key_file).key_file;
+    // Opening the store reports an unusable file.
+    let Ok(Some(wrapped)) = WrappedKeys::read(&path) else { return Ok(()) };
+    let result = KEY_WRAPPER.prefetch(&wrapped, timeout).await;
+    result.with_context(|| format!("cannot use the wrapped key file {}", path.display()))
+}
 
 /// Opens or creates the store in `state_dir`. Without `key_file`, the key is kept in `state_dir` too.
 pub(crate) async fn open_store(state_dir: &Path, key_file: Option<&Path>) -> Result<Arc<dyn Store>> {
@@ -53,6 +71,7 @@ pub(crate) fn settings(state_dir: &Path, key_file: Option<&Path>) -> Encryption 
     // Generate a key only at the default path. A missing explicit path may be a typo or an unmounted volume, where a
     // new key could get lost.
     encryption.generate_key = key_file.is_none();
+    encryption.key_wrapper = Some(KEY_WRAPPER.clone());
     encryption
 }
 
@@ -61,6 +80,7 @@ pub(crate) fn shared_settings(state_dir: &Path, key_file: Option<&Path>) -> Shar
     let embedded = settings(state_dir, key_file);
     let mut encryption = SharedEncryption::new(embedded.key_file, ENCRYPTED_PREFIXES);
     encryption.generate_key = embedded.generate_key;
+    encryption.key_wrapper = embedded.key_wrapper;
     encryption
 }
 

@@ -1,16 +1,228 @@
-//! Selects the vault in which a server or a bidder keeps its secrets.
+//! Selects the vault in which a server or a bidder keeps its secrets: the embedded one, which is part of the store, or
+//! OpenBao.
+//!
+//! At startup, the key file is unwrapped first, then the store is opened, and then the vault. OpenBao therefore must not
+//! depend on the store: its settings are flags, and the OpenBaoServer or RemoteOpenBao object is written afterwards.
 
+use super::stores;
+use crate::arguments::ServeOptions;
+use crate::arguments::vault::{OPENBAO_DIRECTORY, VaultFlags};
+use anyhow::{Context, Result, bail, ensure};
+use apimachinery::definition::ResourceDefinition;
+use backup::server::ExternalVault;
+use controller_runtime::Client;
+use host::Role;
+use runtime::{BackoffOptions, TaskPolicy, TaskSet};
+use std::path::Path;
 use std::sync::Arc;
 use store::Store;
+use tokio::task::JoinHandle;
 use vault::Vault;
+use vault_openbao::{EnginePath, KvVault, OpenBao, Source, controller, migration};
 
 /// The vault driver of this process. Clones share the same state.
-#[derive(Clone, Default)]
-pub(crate) struct Vaults {}
+#[derive(Clone)]
+pub(crate) struct Vaults {
+    openbao: Option<(OpenBao, KvVault)>,
+    /// Whether the state directory has the files of an OpenBao server.
+    has_server_directory: bool,
+}
+
+/// Keeps OpenBao usable. Dropping it stops an OpenBao server that this process runs.
+pub(crate) struct VaultGuard(Option<(OpenBao, JoinHandle<()>)>);
+
+impl Drop for VaultGuard {
+    fn drop(&mut self) {
+        if let Some((backend, monitor)) = &self.0 {
+            monitor.abort();
+            backend.stop();
+        }
+    }
+}
 
 impl Vaults {
     /// Returns the process's vault. Only the embedded driver uses `store`; a replica passes its fenced store.
     pub(crate) fn vault(&self, store: &Arc<dyn Store>) -> Arc<dyn Vault> {
-        Arc::new(vault::Embedded::new(store.clone()))
+        match &self.openbao {
+            Some((_, vault)) => Arc::new(vault.clone()),
+            None => Arc::new(vault::Embedded::new(store.clone())),
+        }
+    }
+
+    /// Returns the kind that describes the vault. The embedded vault has none.
+    pub(crate) fn definition(&self) -> Option<ResourceDefinition> {
+        self.openbao.as_ref().map(|(backend, _)| controller::definition(backend.source()))
+    }
+
+    /// Returns the vault whose secrets a backup must add to the store's entries.
+    pub(crate) fn for_backup(&self) -> Option<ExternalVault> {
+        self.openbao.as_ref().map(|(_, vault)| ExternalVault::new(Arc::new(vault.clone()), migration::PLACEMENT_KEY))
+    }
+
+    /// Maintains the vault's object in the root workspace. Only one process per store may do so.
+    pub(crate) fn spawn_controller(&self, client: &Client, role: Role, tasks: &mut TaskSet) {
+        if self.openbao.is_none() && !self.has_server_directory {
+            return;
+        }
+        let role = if role == Role::Bidder { "bidder" } else { "gateway" };
+        let (openbao, root, shutdown) =
+            (self.openbao.clone(), client.cluster(api::account::ROOT), tasks.shutdown().clone());
+        tasks.spawn("vault", TaskPolicy::Restart(BackoffOptions::default()), move || {
+            let (openbao, root, shutdown) = (openbao.clone(), root.clone(), shutdown.clone());
+            async move {
+                if !openbao.as_ref().is_some_and(|(backend, _)| matches!(backend.source(), Source::Server(_))) {
+                    controller::delete_host_process(&root).await?;
+                }
+                if let Some((backend, vault)) = openbao {
+                    shutdown.unless_triggered(Box::pin(controller::run(backend, vault, root, role))).await;
+                }
+                Ok(())
+            }
+        });
+    }
+}
+
+/// The validated flags.
+pub(crate) struct Selection<'a> {
+    flags: &'a VaultFlags,
+    state_dir: &'a Path,
+    /// Whether the store is etcd or PostgreSQL, which other replicas may use.
+    is_store_shared: bool,
+    target: Option<Source>,
+    previous: Previous,
+}
+
+/// The value of `--previous-vault`.
+enum Previous {
+    Unset,
+    Lost,
+    OpenBao(Source),
+}
+
+/// Opens the store and the vault of `serve`.
+pub(super) async fn open_for_server(
+    state_dir: &Path,
+    options: &ServeOptions,
+) -> Result<(Arc<dyn Store>, Vaults, VaultGuard)> {
+    let selection = Selection::new(&options.vault, state_dir, options.store.url.is_some())?;
+    selection.wait_for_key(options.encryption.encryption_key_file.as_deref()).await?;
+    let store = stores::open(state_dir, options).await?;
+    let (vaults, guard) = selection.open(&store).await?;
+    Ok((store, vaults, guard))
+}
+
+impl<'a> Selection<'a> {
+    /// Validates the flags. Reads no file and sends no request.
+    pub(crate) fn new(flags: &'a VaultFlags, state_dir: &'a Path, is_store_shared: bool) -> Result<Self> {
+        let target = flags.openbao.source(&flags.vault, state_dir).context("invalid --vault")?;
+        let previous = match flags.previous_vault.as_deref() {
+            None => Previous::Unset,
+            Some("lost") => Previous::Lost,
+            Some(vault) => {
+                let source = flags.openbao.source(vault, state_dir).context("invalid --previous-vault")?;
+                source.map_or(Previous::Unset, Previous::OpenBao)
+            }
+        };
+        let previous_source = if let Previous::OpenBao(source) = &previous { Some(source) } else { None };
+        flags.openbao.reject_unused(target.iter().chain(previous_source))?;
+        ensure!(target.is_none() || target.as_ref() != previous_source, "--previous-vault must differ from --vault");
+        ensure!(
+            !(is_store_shared && matches!(target, Some(Source::Server(_)))),
+            "--vault=openbao keeps the secrets on this host, where other replicas cannot read them. With --store, pass \
+             the URL of an OpenBao server"
+        );
+        Ok(Self { flags, state_dir, is_store_shared, target, previous })
+    }
+
+    /// Waits until a wrapped key file can be read.
+    pub(crate) async fn wait_for_key(&self, key_file: Option<&Path>) -> Result<()> {
+        Box::pin(super::encryption::prefetch_key(self.state_dir, key_file, self.flags.startup_timeout())).await
+    }
+
+    /// Opens the selected vault, and moves the secrets of `store` to it if they are elsewhere.
+    pub(crate) async fn open(&self, store: &Arc<dyn Store>) -> Result<(Vaults, VaultGuard)> {
+        let openbao = match &self.target {
+            Some(source) => Some(Box::pin(self.open_openbao(source, store)).await?),
+            None => {
+                if let Some(location) = migration::location(&**store).await?
+                    && !Box::pin(self.leave_previous(store)).await?
+                {
+                    bail!(
+                        "this server's secrets are in OpenBao. Pass `{location}` as before, or move them to the \
+                         embedded vault with `{}`",
+                        location.replacen("--vault", "--previous-vault", 1)
+                    );
+                }
+                None
+            }
+        };
+        let guard =
+            VaultGuard(openbao.clone().map(|(backend, vault)| {
+                (backend.clone(), runtime::spawn(async move { backend.monitor(vault).await }))
+            }));
+        Ok((Vaults { openbao, has_server_directory: self.state_dir.join(OPENBAO_DIRECTORY).exists() }, guard))
+    }
+
+    async fn open_openbao(&self, source: &Source, store: &Arc<dyn Store>) -> Result<(OpenBao, KvVault)> {
+        let backend = self.connect(source).await?;
+        let (target, context) = (backend.vault(self.kv_path(source)), || format!("cannot use {source}"));
+        if migration::location(&**store).await?.is_some()
+            && !migration::holds_secrets(&**store, &target).await.with_context(context)?
+        {
+            self.leave_previous(store).await?;
+        }
+        // A running replica always has a secret in its vault.
+        if migration::location(&**store).await?.is_none()
+            && !vault::Embedded::new(store.clone()).list("").await?.is_empty()
+        {
+            self.require_exclusive(store).await?;
+        }
+        let location = match source {
+            Source::Remote(options) => {
+                format!("--vault={} --openbao-kv-path={}", options.address, self.kv_path(source))
+            }
+            _ => "--vault=openbao".to_owned(),
+        };
+        let vault = migration::attach(store, &target, &location).await.with_context(context)?;
+        Ok((backend, vault))
+    }
+
+    /// Moves the secrets from `--previous-vault` to the embedded vault. Returns `false` if that flag is not set.
+    async fn leave_previous(&self, store: &Arc<dyn Store>) -> Result<bool> {
+        match &self.previous {
+            Previous::Unset => return Ok(false),
+            Previous::Lost => {
+                self.require_exclusive(store).await?;
+                tracing::warn!("starting without the previous secrets; remove --previous-vault=lost now");
+                migration::abandon(&**store).await?;
+            }
+            Previous::OpenBao(source) => {
+                self.require_exclusive(store).await?;
+                let backend = self.connect(source).await?;
+                let moved = migration::detach(store, &backend.vault(self.kv_path(source))).await;
+                backend.stop();
+                moved.with_context(|| format!("cannot move the secrets out of {source}"))?;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn connect(&self, source: &Source) -> Result<OpenBao> {
+        let backend = OpenBao::connect_exclusively(source, self.flags.startup_timeout()).await;
+        backend.with_context(|| format!("cannot use {source}"))
+    }
+
+    async fn require_exclusive(&self, store: &Arc<dyn Store>) -> Result<()> {
+        if self.is_store_shared {
+            stores::require_unused(&**store).await.context("cannot move the secrets to another vault")?;
+        }
+        Ok(())
+    }
+
+    fn kv_path(&self, source: &Source) -> EnginePath {
+        match source {
+            Source::Server(_) => migration::server_kv_path(),
+            _ => self.flags.openbao_kv_path.clone(),
+        }
     }
 }

@@ -112,7 +112,9 @@ impl Client {
         let is_due = |remaining_seconds: u64| remaining_seconds <= token.creation_ttl / 2;
         let mut remaining_seconds = token.ttl;
         if is_due(remaining_seconds) && token.renewable == Some(true) {
-            let renewed = self.call(|api| async move { token::renew_self(&*api, None).await }).await?;
+            let increment = format!("{}s", token.creation_ttl);
+            let increment = Some(increment.as_str());
+            let renewed = self.call(|api| async move { token::renew_self(&*api, increment).await }).await?;
             remaining_seconds = renewed.lease_duration;
         }
         // Renewal cannot extend a token beyond its maximum lifetime.
