@@ -92,14 +92,15 @@ pub fn list(state_dir: &Path) -> Result<Vec<Machine>> {
 }
 
 /// Kills all VMs and network processes of a state directory. The server must be stopped first.
+/// This includes an OpenBao server that runs in the directory.
 pub(crate) fn kill_all(state_dir: &Path) -> Result<()> {
     for entry in fs::read_dir("/proc")?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         // Match processes by their open files, because a VM that is starting has no PID in its `record.json` yet.
-        let is_vm_process =
-            fs::read(entry.path().join("comm")).is_ok_and(|name| name.starts_with(b"sw-") || name.starts_with(b"qemu"));
+        let is_child = fs::read(entry.path().join("comm"))
+            .is_ok_and(|name| name.starts_with(b"sw-") || name.starts_with(b"qemu") || name == b"bao\n");
         let mut open_files = fs::read_dir(entry.path().join("fd")).into_iter().flatten().flatten();
-        if is_vm_process
+        if is_child
             && open_files.any(|file| fs::read_link(file.path()).is_ok_and(|path| path.starts_with(state_dir)))
             && let Some(start_ticks) = start_ticks(pid)?
             && let Some(process) = Process::open(ProcessId { pid, start_ticks })?

@@ -7,6 +7,7 @@ mod explanations;
 mod provider;
 mod sessions;
 mod store_outage;
+mod vault_outage;
 mod volumes;
 
 use crate::{FAST_SCALE_DOWN, WEB};
@@ -85,12 +86,17 @@ fn public_records(account: &Account) -> Result<String> {
     collections.iter().map(|collection| Ok(json!(account.records(&string(collection)?)?).to_string())).collect()
 }
 
+/// The gateway keeps its secrets in a remote OpenBao, and the bidder runs its own. The other tests use embedded vaults.
 #[test]
 fn a_pod_runs_on_a_rented_vm_and_the_cluster_returns_to_zero() -> Result<()> {
     // The gateway cannot run VMs itself: it has neither local capacity nor QEMU.
     let launcher = ["env", "PATH=/nonexistent"].map(String::from).into();
     let gateway = Launch { launcher, ..Launch::with_flags(&["--max-local-nodes=0"]) };
-    let market = Market::with_options(MarketOptions { gateway, ..MarketOptions::new(1) })?;
+    let mut bao = e2e::openbao::OpenBao::start_with_tls()?;
+    let gateway = gateway.with_defaults(&crate::openbao::approle_flags(&bao)?);
+    let bidders = vec![Launch::default().with_defaults(&crate::openbao::server_flags()?)];
+    let market = Market::with_options(MarketOptions { gateway, bidders, ..MarketOptions::new(1) })?;
+    crate::openbao::wait_for_condition(&market.bidders[0].kubectl(), "openbaoservers", "Ready", "Ready")?;
     let bidder = &market.bidders[0].account;
     let kubectl = market.cluster(CLUSTER, FAST_SCALE_DOWN)?;
     create_pod(&kubectl)?;
@@ -127,6 +133,7 @@ fn a_pod_runs_on_a_rented_vm_and_the_cluster_returns_to_zero() -> Result<()> {
     let other_agent = boot.agent_url.replace(&boot.agent_sha256, &"0".repeat(64));
     assert_eq!(market.gateway.get(&Credential::Anonymous, &other_agent)?.status, 404);
 
+    vault_outage::check_outages(&market, &kubectl, &mut bao)?;
     kubectl.run_ok(&["delete", "pod", "sleeper"])?;
     let rental = wait_for_rental(&market, |rental| step_names(rental).contains(&"Released"))?;
     assert_eq!(rental["outcome"], "Complete");
