@@ -3,10 +3,12 @@
 //! A backup is an encrypted archive with the store's entries at one revision, followed by the files that cannot be
 //! recreated: each cluster's volumes and retained logs, and the imported images.
 
+mod external_vault;
 mod restore;
 #[cfg(test)]
 mod tests;
 
+pub use external_vault::ExternalVault;
 pub use restore::{Summary, restore, significant_revision, verify};
 
 use crate::archive::{Kind, Record, Writer};
@@ -38,12 +40,28 @@ const CLUSTER_PREFIX: &[u8] = b"lc/";
 /// # Errors
 /// If the store fails or the disk is full. A later failure is reported within the archive.
 pub async fn backup(store: Arc<dyn Store>, volumes: Arc<Volumes>, key: Key) -> Result<ByteStream> {
+    backup_with_vault(store, None, volumes, key).await
+}
+
+/// Like [`backup`], and also includes the secrets of a vault outside the store.
+///
+/// # Errors
+/// As for [`backup`], or if the vault fails.
+pub async fn backup_with_vault(
+    store: Arc<dyn Store>,
+    vault: Option<ExternalVault>,
+    volumes: Arc<Volumes>,
+    key: Key,
+) -> Result<ByteStream> {
     let (runtime, disk) = (Handle::current(), volumes.disk().clone());
     let (writer, clusters) = blocking(move || {
         let first_entry = RangeOptions { at: None, limit: Some(NonZeroUsize::MIN) };
         let revision = Handle::current().block_on(store.range(&all_keys(), first_entry))?.revision;
         let mut writer = Writer::with_revision(disk.scratch_file()?, Kind::Server, Some(key), Some(revision))?;
-        let clusters = write_store(&mut writer, &*store, revision, &disk)?;
+        let clusters = write_store(&mut writer, &*store, revision, vault.as_ref(), &disk)?;
+        if let Some(vault) = vault {
+            vault.write(&mut writer, revision, &disk)?;
+        }
         Ok((writer, clusters))
     })
     .await?;
@@ -70,6 +88,7 @@ fn write_store(
     writer: &mut Writer<File>,
     store: &dyn Store,
     revision: Revision,
+    vault: Option<&ExternalVault>,
     disk: &Disk,
 ) -> Result<BTreeSet<String>> {
     let mut range = all_keys();
@@ -79,7 +98,8 @@ fn write_store(
         let page = Handle::current().block_on(store.range(&range, options))?;
         disk.reserve(page.entries.iter().map(|entry| entry.value.len()).sum())?;
         let next_start = page.entries.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
-        for entry in page.entries.into_iter().filter(|entry| !entry.key.starts_with(LEASE_PREFIX)) {
+        let is_omitted = |key: &[u8]| key.starts_with(LEASE_PREFIX) || vault.is_some_and(|vault| vault.replaces(key));
+        for entry in page.entries.into_iter().filter(|entry| !is_omitted(&entry.key)) {
             clusters.extend(entry.key.strip_prefix(CLUSTER_PREFIX).map(|name| String::from_utf8_lossy(name).into()));
             writer.write(&Record::Entry(entry))?;
         }

@@ -35,7 +35,7 @@ pub fn definition() -> ResourceDefinition {
     let spec = [
         ("host", "string", "The name of the host."),
         ("role", "string", "The installation: gateway or bidder."),
-        ("manager", "string", "The service manager: systemd or supervisor."),
+        ("manager", "string", "The service manager: systemd, supervisor, or server for OpenBao."),
         ("type", "string", "Supervisor, Server, VM or Network."),
     ];
     let status = [

@@ -22,7 +22,7 @@ pub(crate) const KIND: &str = "HostProcess";
 pub enum ProcessType {
     /// The service manager, on hosts without systemd.
     Supervisor,
-    /// The gateway or the bidder.
+    /// The gateway or the bidder, or the OpenBao server that it runs.
     Server,
     /// The QEMU process of one node.
     #[serde(rename = "VM")]
@@ -115,9 +115,13 @@ impl Processes<'_> {
         let supervisor =
             self.supervisor_pid.map(|pid| describe(ProcessType::Supervisor, "supervisor", (Phase::Running, Some(pid))));
         let children = self.children.iter().map(|child| {
-            let prefix = if child.kind == ProcessType::Vm { "vm" } else { "network" };
+            let prefix = match child.kind {
+                ProcessType::Vm => "vm-",
+                ProcessType::Network => "network-",
+                ProcessType::Supervisor | ProcessType::Server => "",
+            };
             let state = if child.is_running() { (Phase::Running, Some(child.id.pid)) } else { (Phase::Failed, None) };
-            describe(child.kind, &format!("{prefix}-{}", child.name), state)
+            describe(child.kind, &format!("{prefix}{}", child.name), state)
         });
         supervisor.into_iter().chain([describe(ProcessType::Server, "server", self.server)]).chain(children).collect()
     }

@@ -27,6 +27,7 @@ pub(crate) mod service;
 pub(crate) mod store;
 pub(crate) mod trust;
 mod units;
+pub(crate) mod vault;
 
 pub(crate) use cluster::{
     ClusterCommand, ClusterOptions, CredentialOptions, ExportOptions, ForkOptions, ImportOptions, KubeconfigOptions,
@@ -198,6 +199,8 @@ pub(crate) struct ServeOptions {
     pub(crate) store: store::StoreFlags,
     #[command(flatten)]
     pub(crate) encryption: encryption::EncryptionFlags,
+    #[command(flatten)]
+    pub(crate) vault: vault::VaultFlags,
     #[command(flatten)]
     pub(crate) link: link::LinkArguments,
     #[command(flatten)]

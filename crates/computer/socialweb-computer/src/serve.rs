@@ -46,8 +46,10 @@ pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<Exit
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
 
-    let vaults = vaults::Vaults::default();
-    let store = stores::open(&state_dir, &options).await?;
+    let Some(opened) = shutdown.unless_triggered(Box::pin(vaults::open_for_server(&state_dir, &options))).await else {
+        return Ok(ExitCode::SUCCESS);
+    };
+    let (store, vaults, _vault_guard) = opened?;
     let listener = listen::bind(&paths.address()?, options.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
     let gateway = gateway::BoundGateway::bind(paths, &options, address).await?;

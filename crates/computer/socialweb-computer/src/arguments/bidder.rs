@@ -70,6 +70,8 @@ pub(crate) struct BidderOptions {
     pub(crate) no_prepare: bool,
     #[command(flatten)]
     pub(crate) encryption: EncryptionFlags,
+    #[command(flatten)]
+    pub(crate) vault: super::vault::VaultFlags,
     /// Log format: human or json
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     pub(crate) log_format: String,

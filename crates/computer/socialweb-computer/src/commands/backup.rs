@@ -48,7 +48,7 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     let Some(key_file) = &options.encryption_key_file else {
         return Err(backup::Error::MissingKey(crate::remote::printable(&header.key_id.unwrap_or_default())).into());
     };
-    reader.decrypt_with(&vault::read_key_file(key_file)?).with_context(error_context)?;
+    reader.decrypt_with(&encryption::read_keys(key_file)?).with_context(error_context)?;
     let state_dir = if options.verify_only { None } else { Some(paths.state()?) };
     let summary = match &state_dir {
         None => backup::server::verify(reader).map_err(anyhow::Error::from),

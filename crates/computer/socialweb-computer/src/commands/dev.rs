@@ -139,6 +139,8 @@ async fn down(environment: &Environment, output: Format) -> Result<ExitCode> {
         // Without `dev.json`, the directory may not be a development environment.
         if environment.record_file().exists() {
             nodes::destroy_machines(environment).await?;
+            let openbao = environment.directory.join(crate::arguments::vault::OPENBAO_DIRECTORY);
+            vault_openbao::stop_server(&openbao).context("cannot stop OpenBao")?;
         }
     }
     output.print(&json!({"running": false, "state": environment.directory.to_string_lossy()}), || {

@@ -44,7 +44,7 @@ pub(crate) async fn serve(paths: &Paths, options: &BidderOptions) -> Result<()> 
     let Some(started) = shutdown.unless_triggered(Box::pin(start(paths, options, &mut tasks))).await else {
         return Ok(());
     };
-    let Connections { endpoint, local_repository } = started?;
+    let Connections { endpoint, local_repository, vault_guard: _vault_guard } = started?;
     socket_handover::notify_ready();
     tasks.spawn("memory", TaskPolicy::Restart(BackoffOptions::default()), move || {
         wiring::trim_heap_periodically(shutdown.clone())
@@ -60,6 +60,7 @@ pub(crate) async fn serve(paths: &Paths, options: &BidderOptions) -> Result<()> 
 struct Connections {
     endpoint: links::Endpoint,
     local_repository: Option<atproto_server::LocalNetwork>,
+    vault_guard: super::vaults::VaultGuard,
 }
 
 /// The store's default buffers are sized for thousands of clusters and their watches, and a bidder has neither.
@@ -76,11 +77,14 @@ async fn start(paths: &Paths, options: &BidderOptions, tasks: &mut TaskSet) -> R
     private_directory(&state_dir)?;
     let mut ports = Ports::load_or_create(&state_dir)?;
     let key_file = options.encryption.encryption_key_file.as_deref();
-    let vaults = super::vaults::Vaults::default();
+    let selection = super::vaults::Selection::new(&options.vault, &state_dir, false)?;
+    selection.wait_for_key(key_file).await?;
     let store = encryption::open_store_with(&state_dir, key_file, store_options()).await?;
+    let (vaults, vault_guard) = selection.open(&store).await?;
     let vault: Arc<dyn Vault> = vaults.vault(&store);
-    let control_plane = ControlPlane::open(store.clone()).await?;
+    let control_plane = ControlPlane::open(store.clone(), vaults.definition()).await?;
     let client = control_plane.client();
+    vaults.spawn_controller(&client, ::host::Role::Bidder, tasks);
 
     let Identity { resolver, repository, handle, sign_in, local_repository } =
         Identity::open(&options.identity, &client, store, &vault, &mut ports.repository).await?;
@@ -90,7 +94,7 @@ async fn start(paths: &Paths, options: &BidderOptions, tasks: &mut TaskSet) -> R
     ports.save(&state_dir)?;
 
     let endpoint = link::bind(&*vault, link_options).await?;
-    let connections = Connections { endpoint: endpoint.clone(), local_repository };
+    let connections = Connections { endpoint: endpoint.clone(), local_repository, vault_guard };
     let guest_url = format!("http://{}", wiring::address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = bidder::Options::new(options.capacity(), guest_url);
     bidder_options.policy = policy;

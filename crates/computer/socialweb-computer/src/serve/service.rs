@@ -1,9 +1,11 @@
 //! `run service`: runs the gateway or the bidder from a configuration file. An installed service runs this command.
 
+use super::vaults::Selection;
 use super::{bidder, encryption, renting};
 use crate::arguments::ServeOptions;
 use crate::arguments::bidder::BidderOptions;
 use crate::arguments::service::RunServiceOptions;
+use crate::arguments::vault::OPENBAO_DIRECTORY;
 use crate::paths::Paths;
 use crate::{kubeconfig, output};
 use anyhow::{Context, Result};
@@ -31,6 +33,7 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             let server = ServeOptions::from_arg_matches(&config.matches(&[])?)?;
             if options.check {
                 renting::check_flags(&server)?;
+                Selection::new(&server.vault, &paths.state()?, server.store.url.is_some())?;
                 // The server checks the format of an external store when it starts.
                 if server.store.url.is_some() {
                     return print_build();
@@ -47,6 +50,7 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             let server = BidderOptions::from_arg_matches(&config.matches(&[state_flag])?)?;
             if options.check {
                 market::policy::load(&server.policy).context("invalid policy")?;
+                Selection::new(&server.vault, &paths.state()?, false)?;
                 return check(&paths, server.encryption.encryption_key_file.as_deref());
             }
             crate::block_on(with_mirror(&paths, role, bidder::run(&paths, server)))
@@ -62,8 +66,16 @@ pub(crate) fn flags(role: Role) -> clap::Command {
     }
 }
 
-/// Lists the QEMU processes of a server.
+/// Lists the QEMU and OpenBao processes of a server.
 pub(crate) fn list_children(state_dir: &Path) -> std::io::Result<Vec<Child>> {
+    let mut children = list_qemu_processes(state_dir)?;
+    if let Some((id, expected_executable)) = vault_openbao::find_server(&state_dir.join(OPENBAO_DIRECTORY))? {
+        children.push(Child { kind: ProcessType::Server, name: "openbao".to_owned(), id, expected_executable });
+    }
+    Ok(children)
+}
+
+fn list_qemu_processes(state_dir: &Path) -> std::io::Result<Vec<Child>> {
     let microvm::Inventory { machines, networks, qemu, .. } = microvm::Inventory::read(state_dir)?;
     let machines = machines.into_iter().map(|process| (ProcessType::Vm, process));
     let networks = networks.into_iter().map(|process| (ProcessType::Network, process));
@@ -89,7 +101,8 @@ fn print_build() -> Result<ExitCode> {
 async fn with_mirror(paths: &Paths, role: Role, server: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
     let admin_kubeconfig = paths.admin_kubeconfig()?;
     let connect = move || Ok(kubeconfig::client(&admin_kubeconfig)?);
-    let mirror = runtime::spawn(host::mirror::run(role, paths.state()?, list_children, connect));
+    // The vault's controller publishes the OpenBao process, also for a server that is not installed.
+    let mirror = runtime::spawn(host::mirror::run(role, paths.state()?, list_qemu_processes, connect));
     let result = Box::pin(server).await;
     mirror.abort();
     result

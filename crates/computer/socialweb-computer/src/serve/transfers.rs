@@ -63,6 +63,7 @@ pub(super) struct Transfers {
     volume_options: Arc<volumes::Options>,
     /// The primary key at startup, which encrypts backups, or the reason why there is none.
     backup_key: Result<vault::Key, String>,
+    external_vault: Option<backup::server::ExternalVault>,
     busy_accounts: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -72,6 +73,7 @@ pub(super) async fn start(
     node_disks: NodeDisks,
     volume_options: volumes::Options,
     options: &ServeOptions,
+    external_vault: Option<backup::server::ExternalVault>,
     shutdown: Shutdown,
 ) -> Transfers {
     let state_dir = volume_options.state_dir.clone();
@@ -83,6 +85,7 @@ pub(super) async fn start(
         volumes: Arc::new(Volumes::new(disk, Arc::new(node_disks))),
         volume_options: Arc::new(volume_options),
         backup_key,
+        external_vault,
         busy_accounts: Arc::default(),
     };
     match transfers.registry.staged_clusters().await {
@@ -99,7 +102,7 @@ pub(super) async fn start(
 }
 
 fn primary_key(state_dir: &Path, key_file: Option<&Path>) -> Result<vault::Key, String> {
-    let keys = vault::read_key_file(&super::encryption::settings(state_dir, key_file).key_file);
+    let keys = super::encryption::read_keys(&super::encryption::settings(state_dir, key_file).key_file);
     keys.map_err(|error| error.to_string())?.pop().ok_or_else(|| "the key file is empty".to_owned())
 }
 
@@ -211,7 +214,8 @@ impl Transfers {
         let key = self.backup_key.clone().map_err(|reason| {
             ApiError::unavailable(format!("the server could not read its key at startup ({reason}); restart it"))
         })?;
-        backup::server::backup(self.registry.store().clone(), self.volumes.clone(), key).await.map_err(api_error)
+        let (store, vault) = (self.registry.store().clone(), self.external_vault.clone());
+        backup::server::backup_with_vault(store, vault, self.volumes.clone(), key).await.map_err(api_error)
     }
 
     async fn new_cluster(

@@ -98,11 +98,11 @@ pub(super) async fn start(
     let router = Arc::new(NodeServiceRouter::default());
     let logs = LogArchive::new(&vm_options.state_dir);
     let tunnel_hub = TunnelHub::new(StreamOptions::default());
-    let server =
-        build_server(store.clone(), &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone())
-            .await?
-            .router(replication.map(|replication| Arc::new(replication.clone()) as _))
-            .build();
+    let storage = (store.clone(), &vaults);
+    let server = build_server(storage, &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone())
+        .await?
+        .router(replication.map(|replication| Arc::new(replication.clone()) as _))
+        .build();
     let logical_clusters: Arc<dyn LogicalClusters> =
         Arc::new(ClusterFileCleanup { inner: Arc::new(server.administration()), state_dir: state_dir.clone() });
 
@@ -154,9 +154,15 @@ pub(super) async fn start(
         rented: disks.clone(),
         tunnels: tunnel_hub.clone(),
     };
-    let transfers =
-        super::transfers::start(&server, node_disks, volume_options(&state_dir, options), options, shutdown.clone())
-            .await;
+    let transfers = super::transfers::start(
+        &server,
+        node_disks,
+        volume_options(&state_dir, options),
+        options,
+        vaults.for_backup(),
+        shutdown.clone(),
+    )
+    .await;
     let machines = match replication {
         Some(replication) => replication.share_machines(host, &client, &mut tasks).await?,
         None => Machines::unshared(host),
@@ -231,6 +237,7 @@ pub(super) async fn start_controllers(
                 Ok(())
             }
         });
+        vaults.spawn_controller(&client, host::Role::Gateway, tasks);
         endpoint = super::link::start(options, &*vault, address, &client, tasks).await?;
     }
     let mut informers =
@@ -326,7 +333,7 @@ pub(super) async fn trim_heap_periodically(shutdown: Shutdown) -> Result<(), run
 }
 
 async fn build_server(
-    store: Arc<dyn Store>,
+    (store, vaults): (Arc<dyn Store>, &Vaults),
     state_dir: &Path,
     address: SocketAddr,
     options: &ServeOptions,
@@ -379,7 +386,8 @@ async fn build_server(
         objects.extend((!options.ingress.ingress_listen.is_empty()).then(ingress::default_class));
         objects
     };
-    let builder = ServerBuilder::open(store, definitions(), base_objects, server_options, registry_options)
+    let served = definitions().into_iter().chain(vaults.definition()).collect();
+    let builder = ServerBuilder::open(store, served, base_objects, server_options, registry_options)
         .await
         .context("cannot open the API server")?;
     let administration = Arc::new(builder.administration());

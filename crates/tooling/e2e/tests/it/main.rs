@@ -39,6 +39,7 @@ mod metrics;
 mod network;
 mod network_rules;
 mod oidc_proxy;
+mod openbao;
 mod pod_features;
 mod preemption;
 mod proxies;

@@ -6,7 +6,7 @@
 use crate::serve::credential::{self, AdminKubeconfigIssuer};
 use crate::serve::wiring;
 use anyhow::{Context, Result};
-use apimachinery::definition::{ConnectSubresource, GroupResource};
+use apimachinery::definition::{ConnectSubresource, GroupResource, ResourceDefinition};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::{ROOT_CLUSTER, RequestContext};
@@ -67,7 +67,7 @@ pub(super) struct ControlPlane {
 }
 
 impl ControlPlane {
-    pub(super) async fn open(store: Arc<dyn Store>) -> Result<Self> {
+    pub(super) async fn open(store: Arc<dyn Store>, vault_kind: Option<ResourceDefinition>) -> Result<Self> {
         let mut definitions = market::definitions();
         for (resource, subresource) in OperatorAction::ALL.map(OperatorAction::resource_and_subresource) {
             let definition = definitions.iter_mut().find(|definition| definition.names.plural == resource);
@@ -76,6 +76,7 @@ impl ControlPlane {
             definition.subresources.connect.push(ConnectSubresource { name, kind, verbs });
         }
         definitions.push(host::mirror::definition());
+        definitions.extend(vault_kind);
         definitions.extend(apimachinery::builtin::definitions());
         let options = apiserver::Options { shutdown_grace: SHUTDOWN_GRACE, ..apiserver::Options::default() };
         let mut builder = ServerBuilder::open(store, definitions, |_| Vec::new(), options, Default::default())
