@@ -101,9 +101,9 @@ pub(super) async fn start(
     let router = Arc::new(NodeServiceRouter::default());
     let logs = LogArchive::new(&vm_options.state_dir);
     let tunnel_hub = TunnelHub::new(StreamOptions::default());
+    let storage = (store.clone(), &vaults);
     let builder =
-        build_server(store.clone(), &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone())
-            .await?;
+        build_server(storage, &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone()).await?;
     let mut tasks = TaskSet::new(shutdown.clone());
     let cluster_vaults = ClusterVaults::new(vaults.vault(&store));
     let announcements = replication.map(|_| Announcements::start(store.clone(), cluster_vaults.clone(), &mut tasks));
@@ -172,6 +172,7 @@ pub(super) async fn start(
         node_disks,
         volume_options(&state_dir, options),
         options,
+        vaults.for_backup(),
         shutdown.clone(),
     )
     .await;
@@ -251,6 +252,7 @@ pub(super) async fn start_controllers(
                 Ok(())
             }
         });
+        vaults.spawn_controller(&client, host::Role::Gateway, tasks);
         endpoint = super::link::start(options, &*vault, address, &client, tasks).await?;
     }
     let mut informers =
@@ -347,7 +349,7 @@ pub(super) async fn trim_heap_periodically(shutdown: Shutdown) -> Result<(), run
 }
 
 async fn build_server(
-    store: Arc<dyn Store>,
+    (store, vaults): (Arc<dyn Store>, &Vaults),
     state_dir: &Path,
     address: SocketAddr,
     options: &ServeOptions,
@@ -400,7 +402,8 @@ async fn build_server(
         objects.extend((!options.ingress.ingress_listen.is_empty()).then(ingress::default_class));
         objects
     };
-    let builder = ServerBuilder::open(store, definitions(), base_objects, server_options, registry_options)
+    let served = definitions().into_iter().chain(vaults.definition()).collect();
+    let builder = ServerBuilder::open(store, served, base_objects, server_options, registry_options)
         .await
         .context("cannot open the API server")?;
     let administration = Arc::new(builder.administration());
