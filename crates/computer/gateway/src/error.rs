@@ -70,7 +70,7 @@ pub enum ErrorKind {
     ClusterUnavailable,
     /// The cluster's vault has no such secret or version, or the version is deleted or destroyed.
     SecretNotFound,
-    /// The storage of the clusters' vaults is sealed, unreachable or full.
+    /// The vault, which holds the sessions and the clusters' secrets, is sealed, unreachable or full.
     VaultUnavailable,
 }
 
@@ -157,7 +157,13 @@ impl From<ApiError> for Error {
 
 impl From<vault::Error> for Error {
     fn from(error: vault::Error) -> Self {
-        Self::internal(error)
+        if !matches!(error, vault::Error::Failed(_) | vault::Error::OutOfSpace) {
+            return Self::internal(error);
+        }
+        // The cause can name the operator's servers, so only the log has it.
+        tracing::error!(%error, "cannot use the vault");
+        ErrorKind::VaultUnavailable
+            .with("the vault is sealed, unreachable or full; try again later, or contact the operator")
     }
 }
 

@@ -68,13 +68,7 @@ impl From<vault::clusters::Error> for Error {
             NotFound(_) => ErrorKind::SecretNotFound.with(error),
             Conflict(_) => ErrorKind::Conflict.with(error),
             TooManySecrets => ErrorKind::Forbidden.with(error),
-            // The cause can name the operator's servers, so only the log has it.
-            Vault(_) => {
-                tracing::warn!(%error, "cannot use a cluster's vault");
-                ErrorKind::VaultUnavailable.with(
-                    "the vault is sealed, unreachable or full; try again later, or contact the gateway's operator",
-                )
-            }
+            Vault(error) => error.into(),
             _ => Self::internal(error),
         }
     }

@@ -1,6 +1,7 @@
 //! The vault of each cluster: the `secret` commands, and access by the operator and by the accounts of a gateway.
 
 mod lifecycle;
+mod openbao;
 
 use crate::remote_cli::Fixture;
 use anyhow::{Result, ensure};
