@@ -23,10 +23,12 @@ pub(crate) mod remote;
 pub(crate) mod renting;
 mod replicas;
 pub(crate) mod run;
+pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod store;
 pub(crate) mod trust;
 mod units;
+pub(crate) mod vault;
 
 pub(crate) use cluster::{
     ClusterCommand, ClusterOptions, CredentialOptions, ExportOptions, ForkOptions, ImportOptions, KubeconfigOptions,
@@ -66,6 +68,8 @@ pub(crate) enum Command {
     Run(run::RunCommand),
     /// Manage clusters and their kubeconfigs, on this host or on a gateway
     Cluster(Box<ClusterOptions>),
+    /// Manage the versioned secrets in a cluster's vault, on this host or on a gateway
+    Secret(Box<secret::SecretOptions>),
     /// Log in to a gateway with an atproto account
     Login(remote::LoginOptions),
     /// End the session on a gateway, and revoke the kubeconfigs that it issued
@@ -198,6 +202,8 @@ pub(crate) struct ServeOptions {
     pub(crate) store: store::StoreFlags,
     #[command(flatten)]
     pub(crate) encryption: encryption::EncryptionFlags,
+    #[command(flatten)]
+    pub(crate) vault: vault::VaultFlags,
     #[command(flatten)]
     pub(crate) link: link::LinkArguments,
     #[command(flatten)]
