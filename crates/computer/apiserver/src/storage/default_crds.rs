@@ -1,0 +1,92 @@
+//! Default CRDs: custom kinds that every tenant cluster serves without storing a CustomResourceDefinition.
+//!
+//! They are compiled once and shared. They do not appear in the list of CRDs, so a tenant can create a CRD of the same
+//! name. That CRD then defines the kind in its cluster. It keeps the existing objects, because both use the same keys.
+
+use super::encoding::Stored;
+use super::kinds::Kind;
+use super::logical_clusters::{LogicalClusterKind, LogicalClusterRecord};
+use super::{Storage, keys, meta};
+use apimachinery::builtin::apiextensions::{self, accept_names};
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use bytes::Bytes;
+use serde_json::Value;
+use std::sync::Arc;
+use store::KeyRange;
+
+/// A default CRD, which has one version.
+#[derive(Debug)]
+pub(crate) struct DefaultCrd {
+    pub(crate) kind: Arc<Kind>,
+    /// The CRD in the storage encoding.
+    pub(crate) encoded: Bytes,
+}
+
+impl DefaultCrd {
+    /// The `<group>/<resource>` that the CRD defines.
+    pub(crate) fn path(&self) -> String {
+        format!("{}/{}", self.kind.gvk.group, self.kind.names.plural)
+    }
+}
+
+impl Storage {
+    /// Compiles the default CRDs. The compilation counts toward the executor's limit for `cluster_record`.
+    pub(crate) async fn set_default_crds(
+        &self,
+        cluster_record: &LogicalClusterRecord,
+        crds: Vec<Value>,
+    ) -> Result<(), ApiError> {
+        let resource = GroupResource { group: apiextensions::GROUP.into(), resource: apiextensions::PLURAL.into() };
+        let crd_kind = self.definitions().resource(&resource);
+        let crd_kind = crd_kind.ok_or_else(|| ApiError::bad_request("the server does not serve CRDs"))?;
+        let mut compiled = Vec::with_capacity(crds.len());
+        for mut crd in crds {
+            crd_kind.apply_defaults(&mut crd);
+            accept_names(&mut crd, &[], &meta::rfc3339(meta::now()));
+            let encoded = crd_kind.encode(&crd).bytes();
+            match &self.kinds_of_crd(cluster_record, Stored::decode(&encoded)?).await?[..] {
+                [kind] if self.definitions().resource(kind.resource()).is_none() => {
+                    compiled.push(DefaultCrd { kind: Arc::clone(kind), encoded });
+                }
+                _ => {
+                    return Err(ApiError::bad_request(format!(
+                        "the default CRD {:?} must serve exactly one version of a kind that is not registered",
+                        meta::field(&crd, "name")
+                    )));
+                }
+            }
+        }
+        self.0.default_crds.set(compiled).map_err(|_| ApiError::bad_request("the default CRDs are already set"))
+    }
+
+    pub(crate) fn default_crds(&self) -> &[DefaultCrd] {
+        self.0.default_crds.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Finds the kind of a default CRD. A list across all clusters also uses it for the objects of the tenants' own
+    /// CRDs of that name.
+    pub(crate) fn default_kind(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
+        let mut kinds = self.default_crds().iter().map(|crd| &crd.kind);
+        kinds.find(|kind| kind.gvk.group == group && kind.gvk.version == version && kind.names.plural == resource)
+    }
+
+    /// Appends the default kinds that a cluster's custom `kinds` do not replace. They come last, so that kubectl
+    /// resolves an ambiguous short name such as `es` to the tenant's own kind.
+    pub(crate) fn append_default_kinds(&self, cluster_record: &LogicalClusterRecord, kinds: &mut Vec<Arc<Kind>>) {
+        if cluster_record.kind != LogicalClusterKind::Cluster {
+            return;
+        }
+        for DefaultCrd { kind, .. } in self.default_crds() {
+            if !kinds.iter().any(|existing| existing.resource() == kind.resource()) {
+                kinds.push(Arc::clone(kind));
+            }
+        }
+    }
+
+    /// The key ranges of a cluster's objects of the default kinds.
+    pub(crate) fn default_ranges(&self, cluster: &str) -> impl Iterator<Item = KeyRange> {
+        let resources = self.default_crds().iter().map(|crd| crd.kind.storage_resource());
+        resources.map(move |resource| KeyRange::prefix(keys::cluster_prefix(resource, cluster, None)))
+    }
+}
