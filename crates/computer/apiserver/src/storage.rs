@@ -12,6 +12,7 @@
 pub(crate) mod base;
 pub(crate) mod conversion;
 pub(crate) mod custom_kinds;
+pub(crate) mod default_crds;
 pub(crate) mod defaulting;
 pub(crate) mod encoding;
 pub(crate) mod expire;
@@ -86,6 +87,7 @@ struct Inner {
     store: Arc<dyn Store>,
     definitions: Definitions,
     base: Base,
+    default_crds: std::sync::OnceLock<Vec<default_crds::DefaultCrd>>,
     /// Compiled CRDs, by digest.
     compiled_crds: IdleCache<Arc<CustomKinds>>,
     /// Each record is cached with the revision of its last change.
@@ -119,6 +121,7 @@ impl Storage {
             store,
             definitions,
             base,
+            default_crds: std::sync::OnceLock::new(),
             compiled_crds,
             records,
             list_cache: ListCache::default(),

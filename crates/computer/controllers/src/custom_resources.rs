@@ -58,6 +58,11 @@ impl CustomKinds {
         self.0.in_cluster(cluster).iter().filter_map(|crd| served_kind(crd)).collect()
     }
 
+    /// Whether a cluster has a CRD for the resource of `kind`.
+    pub(crate) fn has_crd(&self, cluster: &str, kind: &ApiKind) -> bool {
+        self.0.get(&ObjectKey::new(cluster, "", kind.qualified())).is_some()
+    }
+
     /// Whether a kind has a scale subresource.
     pub(crate) fn has_scale(&self, cluster: &str, kind: &ApiKind) -> bool {
         let crd = self.0.get(&ObjectKey::new(cluster, "", kind.qualified()));

@@ -155,6 +155,8 @@ impl GarbageCollector {
     ) -> Result<OwnerState, ClientError> {
         let (group, _) = reference.api_version.rsplit_once('/').unwrap_or(("", &reference.api_version));
         let built_in = self.built_in_kinds.get(&(group.to_owned(), reference.kind.clone()));
+        // A cluster's own CRD replaces a default CRD, and may serve other versions.
+        let built_in = built_in.filter(|kind| !self.custom_kinds.has_crd(&node.key.cluster, kind));
         if built_in.is_none()
             && let Some(existing) = self.graph.find_custom(&node.key.cluster, &reference.uid)
         {

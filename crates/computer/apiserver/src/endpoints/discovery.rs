@@ -109,7 +109,8 @@ impl Catalog {
         cluster_record: &LogicalClusterRecord,
     ) -> Result<Arc<ApiDocuments>, ApiError> {
         let is_workspace = cluster_record.kind == LogicalClusterKind::Workspace;
-        let (kinds, digest) = registry.storage().custom_kinds(cluster_record).await?;
+        let (mut kinds, digest) = registry.storage().custom_kinds(cluster_record).await?;
+        registry.storage().append_default_kinds(cluster_record, &mut kinds);
         if kinds.is_empty() {
             return Ok(Arc::clone(self.built_in(is_workspace)));
         }

@@ -62,7 +62,10 @@ impl Registry {
         let kind = match &cluster_record {
             Some(cluster_record) => self.storage().kind(cluster_record, group, version, resource).await?,
             // Requests across all clusters can also read the management ("workspace") kinds.
-            None => self.definitions().find_including_workspace_kinds(group, version, resource).cloned(),
+            None => {
+                let registered = self.definitions().find_including_workspace_kinds(group, version, resource);
+                registered.or_else(|| self.storage().default_kind(group, version, resource)).cloned()
+            }
         };
         let is_served = |kind: &Arc<Kind>| kind.is_stored() || subresource::is_binding(kind);
         let kind = kind.filter(is_served).ok_or_else(ApiError::no_such_path)?;

@@ -116,7 +116,8 @@ impl Registry {
         let mut content = ClusterContent { base_uid: record.uid.clone(), objects: BTreeMap::new() };
         let reader = Reader { registry: self, cluster, revision: snapshot.revision, bytes: AtomicU64::new(0) };
         reader.read_kinds(kinds, &mut content).await?;
-        let custom_kinds: BTreeSet<String> = content.objects.keys().filter_map(|path| defined_kind(path)).collect();
+        let mut custom_kinds: BTreeSet<String> = content.objects.keys().filter_map(|path| defined_kind(path)).collect();
+        custom_kinds.extend(self.storage().default_crds().iter().map(|crd| crd.path()));
         reader.read_kinds(custom_kinds, &mut content).await?;
         Ok(content)
     }

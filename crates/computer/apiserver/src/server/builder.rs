@@ -127,6 +127,18 @@ impl ServerBuilder {
         Ok(builder.connect(service_accounts, "token", Arc::new(token_handler)))
     }
 
+    /// Serves the kinds of these CustomResourceDefinitions in every tenant cluster that has no CRD of the same name.
+    /// The CRDs are not stored or listed. Call this at most once.
+    ///
+    /// # Errors
+    /// If a CRD does not serve exactly one version, or defines a registered kind.
+    pub async fn default_crds(self, crds: Vec<Value>) -> Result<Self, apimachinery::status::ApiError> {
+        let root = self.registry.logical_cluster(ROOT_CLUSTER).await?;
+        let root = root.ok_or_else(|| crate::storage::no_such_cluster(ROOT_CLUSTER))?;
+        self.registry.storage().set_default_crds(&root, crds).await?;
+        Ok(self)
+    }
+
     /// The registry, for use by in-process handlers.
     #[must_use]
     pub fn registry(&self) -> Registry {

@@ -67,6 +67,9 @@ impl Storage {
             return Ok(kind.is_served_in(cluster_record.kind).then(|| kind.clone()));
         }
         let versions = self.custom_versions(cluster_record, group, resource).await?;
+        if versions.is_none() && cluster_record.kind == LogicalClusterKind::Cluster {
+            return Ok(self.default_kind(group, version, resource).cloned());
+        }
         Ok(versions.and_then(|crd| crd.kinds.iter().find(|kind| kind.gvk.version == version).cloned()))
     }
 

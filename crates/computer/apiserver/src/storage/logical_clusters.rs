@@ -195,6 +195,7 @@ impl Storage {
         for entry in self.tenancy_entries(custom_kinds).await? {
             ranges.push(KeyRange::prefix(decode::<String>(&entry)?));
         }
+        ranges.extend(self.default_ranges(name));
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
         ranges.dedup();
         ranges.push(KeyRange::prefix(custom_kinds.bytes()));

@@ -164,7 +164,9 @@ impl Reader {
         {
             return Ok(Some(Arc::clone(candidate)));
         }
-        Ok(self.0.custom_kinds(cluster_record).await?.0.iter().find(has_gvk).cloned())
+        let (mut kinds, _) = self.0.custom_kinds(cluster_record).await?;
+        self.0.append_default_kinds(cluster_record, &mut kinds);
+        Ok(kinds.iter().find(has_gvk).cloned())
     }
 
     /// Reads an object of a registered or custom kind.

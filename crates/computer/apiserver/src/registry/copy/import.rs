@@ -121,7 +121,14 @@ impl NewCluster {
     async fn encode_custom(&self, path: ObjectPath<'_>, mut object: Value) -> Result<Bytes, ApiError> {
         let missing =
             || ApiError::bad_request("its kind is not built in, and no earlier CRD in the archive defines it");
-        let crd = self.imported_crds.get(path.kind).ok_or_else(missing)?;
+        let default = self.registry.storage().default_crds().iter().find(|crd| crd.path() == path.kind);
+        let default = default.map(|crd| ImportedCrd {
+            group: crd.kind.gvk.group.clone(),
+            kind: crd.kind.gvk.kind.clone(),
+            is_namespaced: crd.kind.is_namespaced(),
+            value: crd.encoded.clone(),
+        });
+        let crd = self.imported_crds.get(path.kind).or(default.as_ref()).ok_or_else(missing)?;
         let api_version = meta::string_field(&object, "apiVersion").to_owned();
         let version = api_version.strip_prefix(&crd.group).and_then(|rest| rest.strip_prefix('/'));
         let version = version.filter(|version| apimachinery::validation::dns1123_label(version).is_empty());
