@@ -11,6 +11,7 @@
 
 use super::accounts::UsageReader;
 use super::cluster_files::ClusterFileCleanup;
+use super::cluster_secrets::{Announcements, ClusterSecrets};
 use super::credential::{AdminKubeconfigIssuer, KubeconfigHandler};
 use super::gateway::BoundGateway;
 use super::node_services::{NodeServiceRouter, NodeServices};
@@ -18,6 +19,7 @@ use super::renting::{self, RentedDisks};
 use super::replication::Replication;
 use super::retained_logs::ArchiveReader;
 use super::transfers::Transfers;
+use super::vaults::Vaults;
 use super::volume_flush::TunnelFlusher;
 use crate::arguments::{AuditOptions, ServeOptions};
 use anyhow::{Context, Result};
@@ -40,6 +42,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
 use tokio::net::TcpListener;
+use vault::clusters::ClusterVaults;
 
 /// The host's address on QEMU's user network.
 const HOST_IP_FROM_GUEST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
@@ -64,6 +67,7 @@ pub(super) struct Components {
     pub(super) address: SocketAddr,
     state_dir: PathBuf,
     store: Arc<dyn Store>,
+    vaults: Vaults,
     server: apiserver::Server,
     client: Client,
     logical_clusters: Arc<dyn LogicalClusters>,
@@ -75,11 +79,12 @@ pub(super) struct Components {
     machines: Machines<HostProvider>,
     agent: PathBuf,
     transfers: Transfers,
+    secrets: ClusterSecrets,
 }
 
 /// Starts the API server, the controllers, the VM provider and the gateway.
 pub(super) async fn start(
-    store: Arc<dyn Store>,
+    (store, vaults): (Arc<dyn Store>, Vaults),
     replication: Option<&Replication>,
     listener: TcpListener,
     gateway: Option<BoundGateway>,
@@ -96,15 +101,24 @@ pub(super) async fn start(
     let router = Arc::new(NodeServiceRouter::default());
     let logs = LogArchive::new(&vm_options.state_dir);
     let tunnel_hub = TunnelHub::new(StreamOptions::default());
-    let server =
+    let builder =
         build_server(store.clone(), &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone())
-            .await?
-            .router(replication.map(|replication| Arc::new(replication.clone()) as _))
-            .build();
-    let logical_clusters: Arc<dyn LogicalClusters> =
-        Arc::new(ClusterFileCleanup { inner: Arc::new(server.administration()), state_dir: state_dir.clone() });
-
+            .await?;
     let mut tasks = TaskSet::new(shutdown.clone());
+    let cluster_vaults = ClusterVaults::new(Arc::new(vault::Embedded::new(store.clone())));
+    let announcements = replication.map(|_| Announcements::start(store.clone(), cluster_vaults.clone(), &mut tasks));
+    let secrets = ClusterSecrets { vaults: cluster_vaults.clone(), registry: builder.registry(), announcements };
+    let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
+    let server = builder
+        .connect(clusters, api::VAULT, Arc::new(secrets.clone()))
+        .router(replication.map(|replication| Arc::new(replication.clone()) as _))
+        .build();
+    let logical_clusters: Arc<dyn LogicalClusters> = Arc::new(ClusterFileCleanup {
+        inner: Arc::new(server.administration()),
+        state_dir: state_dir.clone(),
+        vaults: cluster_vaults.clone(),
+    });
+
     let (task_server, task_shutdown) = (server.clone(), shutdown.clone());
     let mut listener = Some(listener);
     tasks.spawn("api server", TaskPolicy::Fail, move || {
@@ -152,9 +166,15 @@ pub(super) async fn start(
         rented: disks.clone(),
         tunnels: tunnel_hub.clone(),
     };
-    let transfers =
-        super::transfers::start(&server, node_disks, volume_options(&state_dir, options), options, shutdown.clone())
-            .await;
+    let transfers = super::transfers::start(
+        &server,
+        cluster_vaults,
+        node_disks,
+        volume_options(&state_dir, options),
+        options,
+        shutdown.clone(),
+    )
+    .await;
     let machines = match replication {
         Some(replication) => replication.share_machines(host, &client, &mut tasks).await?,
         None => Machines::unshared(host),
@@ -169,6 +189,7 @@ pub(super) async fn start(
         address,
         state_dir,
         store,
+        vaults,
         server,
         client,
         logical_clusters,
@@ -180,6 +201,7 @@ pub(super) async fn start(
         machines,
         agent,
         transfers,
+        secrets,
     };
     match replication {
         Some(replication) => replication.supervise(components, gateway, &mut tasks).await?,
@@ -201,6 +223,7 @@ pub(super) async fn start_controllers(
         address,
         state_dir,
         store,
+        vaults,
         server,
         client,
         logical_clusters,
@@ -212,8 +235,10 @@ pub(super) async fn start_controllers(
         machines,
         agent,
         transfers,
+        secrets,
     } = components.clone();
     let options = &*components.options;
+    let vault = vaults.vault(&store);
     let advertised = advertised_address(address, options);
     let (url, node_url) = (local_url(advertised), format!("https://{}", address_from_guest(advertised)));
     let mut endpoint = None;
@@ -226,7 +251,7 @@ pub(super) async fn start_controllers(
                 Ok(())
             }
         });
-        endpoint = super::link::start(options, store.clone(), address, &client, tasks).await?;
+        endpoint = super::link::start(options, &*vault, address, &client, tasks).await?;
     }
     let mut informers =
         Informers::new(&client, InformerOptions::default()).with_hibernation(server.hibernation_store());
@@ -236,11 +261,10 @@ pub(super) async fn start_controllers(
     let informers = Arc::new(informers);
     let mut market = None;
     if let (true, Some(endpoint), Some(gateway)) = (options.renting.is_enabled(), &endpoint, &mut gateway) {
-        let vault = Arc::new(vault::Embedded::new(store.clone()));
         let dependencies = renting::Dependencies {
             client: &client,
             informers: &informers,
-            vault,
+            vault: vault.clone(),
             endpoint,
             disks: &disks,
             agent,
@@ -250,6 +274,7 @@ pub(super) async fn start_controllers(
     }
     if let Some(gateway) = &mut gateway {
         gateway.options.transfers = Some(Arc::new(transfers));
+        gateway.options.secrets = Some(Arc::new(secrets.clone()));
     }
     let provider = Arc::new(ProviderRouter {
         client: client.clone(),
@@ -301,7 +326,7 @@ pub(super) async fn start_controllers(
     .spawn(tasks);
     informers.start(tasks);
     if let Some(gateway) = gateway {
-        gateway.start(&server, store, tasks).await?;
+        gateway.start(&server, vault, tasks).await?;
     }
     Ok(())
 }
