@@ -195,6 +195,10 @@ pub(crate) struct ServeOptions {
     /// requests into it
     #[arg(long = "webhook-allow-network", value_name = "CIDR")]
     pub(crate) webhook_networks: Vec<apiserver::Network>,
+    /// Private network that the servers of SecretStores may be in, such as 10.0.0.0/8. Any tenant can then send requests
+    /// into it
+    #[arg(long = "secret-store-allow-network", value_name = "CIDR")]
+    pub(crate) secret_store_networks: Vec<apiserver::Network>,
     #[command(flatten)]
     pub(crate) audit: AuditOptions,
     #[command(flatten)]

@@ -286,10 +286,14 @@ pub(super) async fn start_controllers(
     if let Err(error) = provider.release_unclaimed().await {
         tracing::warn!(error = runtime::error_chain(&*error), "cannot release unused rented VMs");
     }
-    let mut controller_options = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
+    let all_definitions = [definitions(), external_secrets::definitions()].concat();
+    let mut controller_options = controllers::Options::new(all_definitions, logical_clusters.certificate_authority());
     controller_options.root_ca_updates = Some(server.key_updates().ca_bundle());
     super::monitoring::observe_clusters(&informers, &server.metrics());
     controllers::run(&client, &informers, controller_options, tasks);
+    let mut external_secrets_options = external_secrets::Options::default();
+    external_secrets_options.allowed_networks.clone_from(&options.secret_store_networks);
+    external_secrets::start(&client, &informers, secrets.vaults.clone(), external_secrets_options, tasks);
     let mut services = NodeServices::new();
     services.insert(
         node_api::volume::SERVICE,
@@ -398,11 +402,13 @@ async fn build_server(
             service_network,
         });
         objects.extend((!options.ingress.ingress_listen.is_empty()).then(ingress::default_class));
+        external_secrets::add_roles(&mut objects);
         objects
     };
     let builder = ServerBuilder::open(store, definitions(), base_objects, server_options, registry_options)
         .await
         .context("cannot open the API server")?;
+    let builder = builder.default_crds(external_secrets::crds()).await?;
     let administration = Arc::new(builder.administration());
     let pods = || GroupResource { group: String::new(), resource: "pods".to_owned() };
     let workspaces = GroupResource { group: api::TENANCY_GROUP.to_owned(), resource: "workspaces".to_owned() };

@@ -20,6 +20,7 @@ mod debugging;
 mod dev;
 mod draining;
 mod encryption;
+mod external_secrets;
 mod finished_pods;
 mod gateway;
 mod getting_started;
