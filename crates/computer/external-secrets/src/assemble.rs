@@ -12,6 +12,7 @@ use data_encoding::{BASE64, BASE64URL, Encoding};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 /// Maximum size of all keys and values that are selected, including those that a later entry overrides.
 const MAX_SELECTED_BYTES: usize = 4 << 20;
@@ -19,6 +20,8 @@ const MAX_SELECTED_BYTES: usize = 4 << 20;
 const MAX_SELECTED_KEYS: usize = 2000;
 /// Maximum length of a key before and during a rewrite, and of a replacement.
 const MAX_REWRITTEN_BYTES: usize = 512;
+/// Limits the time of all rewrites. The work of a regular expression cannot be counted in advance.
+const REWRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Kubernetes' limits for a Secret.
 const MAX_KEY_BYTES: usize = 253;
 const MAX_SECRET_BYTES: usize = 1 << 20;
@@ -46,6 +49,8 @@ struct Selection {
     missing: Vec<String>,
     key_count: usize,
     byte_count: usize,
+    /// Set by the first rewrite.
+    rewrite_deadline: Option<Instant>,
 }
 
 pub(crate) fn assemble(
@@ -161,7 +166,8 @@ impl Selection {
             return Err(too_many_values());
         }
         for step in &entry.rewrite {
-            rewrite(step, &mut pairs, renderer)?;
+            let deadline = *self.rewrite_deadline.get_or_insert_with(|| Instant::now() + REWRITE_TIMEOUT);
+            rewrite(step, &mut pairs, renderer, deadline)?;
         }
         let mut renamed = Values::new();
         for (key, value) in pairs {
@@ -255,10 +261,18 @@ fn extract(secret: &RemoteSecret, reference: &RemoteRef) -> Result<Vec<(String, 
     Ok(object.iter().map(|(name, value)| (name.clone(), json_bytes(value))).collect())
 }
 
-fn rewrite(step: &Rewrite, pairs: &mut [(String, Vec<u8>)], renderer: &Renderer) -> Result<(), Failure> {
+fn rewrite(
+    step: &Rewrite,
+    pairs: &mut [(String, Vec<u8>)],
+    renderer: &Renderer,
+    deadline: Instant,
+) -> Result<(), Failure> {
     let too_long = || Failure::transient(format!("a rewrite handles keys of at most {MAX_REWRITTEN_BYTES} bytes"));
     let mut rename = |new_key: &dyn Fn(&str) -> Result<String, Failure>| {
         for (key, _) in pairs.iter_mut() {
+            if Instant::now() > deadline {
+                return Err(Failure::transient(format!("the rewrites took more than {REWRITE_TIMEOUT:?}")));
+            }
             let renamed = (key.len() <= MAX_REWRITTEN_BYTES).then(|| new_key(key)).transpose()?;
             *key = renamed.filter(|renamed| renamed.len() <= MAX_REWRITTEN_BYTES).ok_or_else(too_long)?;
         }

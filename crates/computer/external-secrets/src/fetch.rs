@@ -75,7 +75,7 @@ impl Fetched {
         let mut found = Vec::new();
         for key in provider.list(&find.path).await? {
             // Matching thousands of keys must not block the thread.
-            tokio::task::consume_budget().await;
+            tokio::task::yield_now().await;
             // A listing includes secrets whose newest version is deleted.
             if pattern.is_match(&key)
                 && let Some(secret) = self.read(provider, &key, "").await?

@@ -3,7 +3,7 @@
 //! The controllers run in the server and serve all tenant clusters, so a cluster needs no node for them. They ignore a
 //! cluster that has its own CRDs for these kinds.
 //!
-//! To serve the API, pass [`crds`] to the API server as default CRDs, call [`add_roles`] on its base objects, and give
+//! To serve the API, pass [`crds()`] to the API server as default CRDs, call [`add_roles`] on its base objects, and give
 //! [`definitions`] to the garbage collector and the namespace controller. Then call [`start`].
 
 mod assemble;

@@ -14,7 +14,7 @@ const MAX_DATA_FROM_ENTRIES: usize = 32;
 const MAX_REWRITES: usize = 8;
 const MAX_STORES: usize = 8;
 const MAX_PATTERN_BYTES: usize = 1024;
-const MAX_COMPILED_PATTERN_BYTES: usize = 256 << 10;
+const MAX_COMPILED_PATTERN_BYTES: usize = 128 << 10;
 const DEFAULT_REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 /// A shorter interval is raised to this one.
 pub(crate) const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use data_encoding::BASE64;
 use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
+use store::{KeyRange, Store as _};
 
 const EXAMPLE: &str = include_str!("../../../../../examples/external-secret.yaml");
 
@@ -236,10 +237,18 @@ fn a_rotation_reaches_a_hibernated_cluster_and_its_copies_keep_syncing() -> Resu
     wait_for_password(&kubectl, "second")?;
 
     env.run(&["cluster", "delete", "forked"])?;
-    until("the deletion of the fork's objects", WAIT_TIMEOUT, || {
-        let all =
-            env.root_kubectl().output(&["get", "--raw", "/clusters/*/apis/external-secrets.io/v1/externalsecrets"])?;
-        Ok(serde_json::from_str::<Value>(&all)?["items"].as_array().map(Vec::len) == Some(2))
-    })?;
+    until("the deletion", WAIT_TIMEOUT, || Ok(env.root_kubectl().names(&["clusters"])?.len() == 2))?;
+    env.crash();
+    let stored = count_stored_objects(&env)?;
+    ensure!(stored == 4, "two clusters have two objects each, but {stored} are stored");
+    env.start()?;
     env.teardown()
+}
+
+/// Counts the API's objects in the store of a stopped server.
+fn count_stored_objects(env: &TestEnv) -> Result<usize> {
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let store = store::Embedded::open(env.directory().join("state/store"), Default::default())?;
+        Ok(store.count(&KeyRange::prefix("r/external-secrets.io/"), None).await?)
+    })
 }
