@@ -129,6 +129,13 @@ impl Informers {
         }
     }
 
+    /// Creates an empty factory whose informers watch only the logical cluster of `client`. Unlike those of
+    /// [`new`](Self::new), they can watch custom resources. They do not support hibernation.
+    #[must_use]
+    pub fn for_cluster(client: &Client, options: InformerOptions) -> Self {
+        Self { client: client.clone(), ..Self::new(client, options) }
+    }
+
     /// Makes the informers omit the clusters that `store` marks as hibernated. Call this before [`of`](Self::of).
     #[must_use]
     pub fn with_hibernation(mut self, store: Arc<dyn HibernationStore>) -> Self {

@@ -210,7 +210,8 @@ impl Reflector {
         if metadata.annotations.as_ref().is_some_and(std::collections::BTreeMap::is_empty) {
             metadata.annotations = None;
         }
-        match cluster {
+        let watched = &**self.client.cluster_name();
+        match if watched == "*" { cluster } else { Some(watched.to_owned()) } {
             Some(cluster) if self.filter.as_ref().is_some_and(|filter| !filter(&cluster, &*object)) => None,
             Some(cluster) => Some((cluster.into(), object)),
             None => {
