@@ -17,6 +17,8 @@ mod node_services;
 mod renting;
 mod replication;
 mod retained_logs;
+#[cfg(test)]
+mod schemas;
 pub(crate) mod service;
 pub(crate) mod stores;
 mod transfers;

@@ -23,7 +23,9 @@ pub struct Kubectl {
 }
 
 impl Kubectl {
-    pub(crate) fn new(program: &Path, home: &Path, kubeconfig: PathBuf) -> Self {
+    /// Creates a kubectl that keeps its caches in `home`.
+    #[must_use]
+    pub fn new(program: &Path, home: &Path, kubeconfig: PathBuf) -> Self {
         Self { program: program.to_owned(), home: home.to_owned(), kubeconfig }
     }
 

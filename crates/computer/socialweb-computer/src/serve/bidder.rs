@@ -6,7 +6,7 @@
 //! A *bidder* answers renters' requests for VMs. It publishes its bids in a *repository*, the public records of its AT
 //! Protocol account. With the `--local-repository` flag, this process also hosts that repository.
 
-mod control_plane;
+pub(super) mod control_plane;
 mod host;
 mod identity;
 mod local_repository;

@@ -407,7 +407,7 @@ fn audit_options(options: &AuditOptions) -> Option<audit::Options> {
 }
 
 /// Returns the definitions of all resources that the server serves.
-fn definitions() -> Vec<ResourceDefinition> {
+pub(super) fn definitions() -> Vec<ResourceDefinition> {
     let mut definitions = apimachinery::builtin::definitions();
     definitions.extend(api::definitions());
     definitions.extend(market::definitions());

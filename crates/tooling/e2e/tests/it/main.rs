@@ -19,6 +19,7 @@ mod database;
 mod debugging;
 mod dev;
 mod draining;
+mod embedding;
 mod encryption;
 mod finished_pods;
 mod gateway;

@@ -6,7 +6,7 @@
 use crate::serve::credential::{self, AdminKubeconfigIssuer};
 use crate::serve::wiring;
 use anyhow::{Context, Result};
-use apimachinery::definition::{ConnectSubresource, GroupResource};
+use apimachinery::definition::{ConnectSubresource, GroupResource, ResourceDefinition};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::{ROOT_CLUSTER, RequestContext};
@@ -68,17 +68,8 @@ pub(super) struct ControlPlane {
 
 impl ControlPlane {
     pub(super) async fn open(store: Arc<dyn Store>) -> Result<Self> {
-        let mut definitions = market::definitions();
-        for (resource, subresource) in OperatorAction::ALL.map(OperatorAction::resource_and_subresource) {
-            let definition = definitions.iter_mut().find(|definition| definition.names.plural == resource);
-            let definition = definition.expect("the market defines this resource");
-            let (name, kind, verbs) = (subresource.into(), definition.gvk.clone(), vec!["create".into()]);
-            definition.subresources.connect.push(ConnectSubresource { name, kind, verbs });
-        }
-        definitions.push(host::mirror::definition());
-        definitions.extend(apimachinery::builtin::definitions());
         let options = apiserver::Options { shutdown_grace: SHUTDOWN_GRACE, ..apiserver::Options::default() };
-        let mut builder = ServerBuilder::open(store, definitions, |_| Vec::new(), options, Default::default())
+        let mut builder = ServerBuilder::open(store, definitions(), |_| Vec::new(), options, Default::default())
             .await
             .context("cannot open the API server")?;
         let bidder = BidderSlot::default();
@@ -124,6 +115,20 @@ impl ControlPlane {
             async move { Ok(server.serve(listener, shutdown).await?) }
         });
     }
+}
+
+/// Returns the definitions of all resources that the bidder serves.
+pub(in crate::serve) fn definitions() -> Vec<ResourceDefinition> {
+    let mut definitions = market::definitions();
+    for (resource, subresource) in OperatorAction::ALL.map(OperatorAction::resource_and_subresource) {
+        let definition = definitions.iter_mut().find(|definition| definition.names.plural == resource);
+        let definition = definition.expect("the market defines this resource");
+        let (name, kind, verbs) = (subresource.into(), definition.gvk.clone(), vec!["create".into()]);
+        definition.subresources.connect.push(ConnectSubresource { name, kind, verbs });
+    }
+    definitions.push(host::mirror::definition());
+    definitions.extend(apimachinery::builtin::definitions());
+    definitions
 }
 
 struct ActionHandler {
