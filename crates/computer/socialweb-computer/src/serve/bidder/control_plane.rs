@@ -68,16 +68,8 @@ pub(super) struct ControlPlane {
 
 impl ControlPlane {
     pub(super) async fn open(store: Arc<dyn Store>, vault_kind: Option<ResourceDefinition>) -> Result<Self> {
-        let mut definitions = market::definitions();
-        for (resource, subresource) in OperatorAction::ALL.map(OperatorAction::resource_and_subresource) {
-            let definition = definitions.iter_mut().find(|definition| definition.names.plural == resource);
-            let definition = definition.expect("the market defines this resource");
-            let (name, kind, verbs) = (subresource.into(), definition.gvk.clone(), vec!["create".into()]);
-            definition.subresources.connect.push(ConnectSubresource { name, kind, verbs });
-        }
-        definitions.push(host::mirror::definition());
+        let mut definitions = definitions();
         definitions.extend(vault_kind);
-        definitions.extend(apimachinery::builtin::definitions());
         let options = apiserver::Options { shutdown_grace: SHUTDOWN_GRACE, ..apiserver::Options::default() };
         let mut builder = ServerBuilder::open(store, definitions, |_| Vec::new(), options, Default::default())
             .await
@@ -125,6 +117,20 @@ impl ControlPlane {
             async move { Ok(server.serve(listener, shutdown).await?) }
         });
     }
+}
+
+/// Returns the definitions of all resources that the bidder serves.
+pub(in crate::serve) fn definitions() -> Vec<ResourceDefinition> {
+    let mut definitions = market::definitions();
+    for (resource, subresource) in OperatorAction::ALL.map(OperatorAction::resource_and_subresource) {
+        let definition = definitions.iter_mut().find(|definition| definition.names.plural == resource);
+        let definition = definition.expect("the market defines this resource");
+        let (name, kind, verbs) = (subresource.into(), definition.gvk.clone(), vec!["create".into()]);
+        definition.subresources.connect.push(ConnectSubresource { name, kind, verbs });
+    }
+    definitions.push(host::mirror::definition());
+    definitions.extend(apimachinery::builtin::definitions());
+    definitions
 }
 
 struct ActionHandler {
