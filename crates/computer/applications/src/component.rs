@@ -1,0 +1,102 @@
+//! The interface between a running part of the process and its Component object.
+
+use crate::children::{ComponentSpec, LinkSpec};
+use crate::links::{Link, LinkedVault};
+use crate::process::Applied;
+use crate::{Runtime, names};
+use runtime::{BackoffOptions, BoxError, TaskPolicy, TaskSet, error_chain};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use vault::Vault;
+
+/// The state of a component, as it reports it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// It is not ready yet.
+    Starting,
+    /// It works.
+    Running,
+    /// It cannot do its work, for the given reason.
+    Degraded(String),
+}
+
+/// Gives a component its settings and links, and takes its reports.
+#[derive(Clone)]
+pub struct ComponentHandle {
+    pub(crate) runtime: Runtime,
+    pub(crate) name: Arc<str>,
+}
+
+impl ComponentHandle {
+    /// Returns the current spec.
+    #[must_use]
+    pub fn spec(&self) -> ComponentSpec {
+        self.runtime.0.state.borrow().component(&self.name).cloned().expect("the profile is fixed while a process runs")
+    }
+
+    /// Returns the name and requested address of each of the component's Exposures that has one.
+    #[must_use]
+    pub fn listeners(&self) -> Vec<(String, SocketAddr)> {
+        let state = self.runtime.0.state.borrow();
+        let exposures = state.applications.iter().flat_map(|application| application.exposures_of(&self.name));
+        let listeners = exposures.filter_map(|(name, spec)| Some((name.clone(), spec.listen.as_ref()?.parse().ok()?)));
+        let mut listeners: Vec<(String, SocketAddr)> = listeners.collect();
+        // `ingress-10` follows `ingress-9`.
+        listeners.sort_by_key(|(name, _)| name.len());
+        listeners
+    }
+
+    /// Publishes the address that the listener of an Exposure has bound.
+    pub fn report_address(&self, exposure: &str, address: impl ToString) {
+        self.runtime.report_address(exposure, address);
+    }
+
+    /// Publishes the component's health. A component that never calls this is running once startup has finished.
+    pub fn report_health(&self, health: Health) {
+        self.runtime.report(|state| state.health.insert(self.name.to_string(), health.clone()) != Some(health));
+    }
+
+    /// Returns the check for calls from this component to `callee`.
+    #[must_use]
+    pub fn link_to(&self, callee: &str) -> Link {
+        Link { runtime: self.runtime.clone(), spec: LinkSpec::new(&self.name, callee) }
+    }
+
+    /// Wraps the process's vault, so that each of this component's calls needs a ComponentLink.
+    ///
+    /// Calls before [`Runtime::finish_startup`] are exempt. Otherwise a disabled link would keep the process from
+    /// starting, and the operator could not enable it again.
+    #[must_use]
+    pub fn vault(&self, inner: Arc<dyn Vault>) -> Arc<dyn Vault> {
+        Arc::new(LinkedVault { link: self.link_to(names::VAULT), inner })
+    }
+
+    /// Calls `apply` with the spec now, and again after each change to the process's Components or ComponentLinks. A
+    /// failure appears in the Component's status, and is retried.
+    pub fn follow<F>(&self, tasks: &mut TaskSet, apply: impl Fn(ComponentSpec) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = Result<(), BoxError>> + Send + 'static,
+    {
+        self.report_applied(Applied::default());
+        let (component, apply, shutdown) = (self.clone(), Arc::new(apply), tasks.shutdown().clone());
+        tasks.spawn(format!("component {}", self.name), TaskPolicy::Restart(BackoffOptions::default()), move || {
+            let (component, apply, shutdown) = (component.clone(), apply.clone(), shutdown.clone());
+            let apply_changes = async move {
+                let mut state = component.runtime.0.state.subscribe();
+                loop {
+                    let revision = state.borrow().revision;
+                    let result = apply(component.spec()).await;
+                    let error = result.as_ref().err().map(|error| error_chain(&**error));
+                    component.report_applied(Applied { revision, error });
+                    result?;
+                    state.wait_for(|state| state.revision != revision).await?;
+                }
+            };
+            async move { shutdown.unless_triggered(apply_changes).await.unwrap_or(Ok(())) }
+        });
+    }
+
+    fn report_applied(&self, applied: Applied) {
+        self.runtime.report(|state| state.applied.insert(self.name.to_string(), applied.clone()) != Some(applied));
+    }
+}

@@ -1,0 +1,150 @@
+//! The state that the components of one process share with the controller of its root objects.
+
+use crate::children::{ComponentSpec, LinkSpec};
+use crate::component::{ComponentHandle, Health};
+use crate::controller::Controller;
+use crate::render::{Application, render_all};
+use crate::{Kind, Root};
+use controller_runtime::{Client, Patch};
+use runtime::{BoxError, TaskSet};
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// How long [`Runtime::set_suspended`] waits for the components.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Connects the components of a process to its root objects. Clones share the same state.
+///
+/// A command creates the runtime, calls [`attach`](Self::attach) once it has an API server, starts the components that
+/// [`component`](Self::component) returns, and then calls [`finish_startup`](Self::finish_startup).
+#[derive(Clone)]
+pub struct Runtime(pub(crate) Arc<Shared>);
+
+pub(crate) struct Shared {
+    /// The roots as the flags define them, sorted by kind.
+    pub(crate) declared: Vec<Root>,
+    /// The Component that represents this runtime's root in a MarketNetwork.
+    pub(crate) parent: Option<ComponentHandle>,
+    pub(crate) state: watch::Sender<State>,
+    /// Wakes the controller.
+    pub(crate) changed: Notify,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct State {
+    // The controller writes these fields.
+    pub(crate) applications: Vec<Application>,
+    /// The calls that a ComponentLink allows.
+    pub(crate) links: BTreeSet<LinkSpec>,
+    /// Increases when `applications` or `links` change. It is 0 until the stored roots have been read.
+    pub(crate) revision: u64,
+    /// The `metadata.generation` of each root in `applications`.
+    pub(crate) generations: BTreeMap<Kind, i64>,
+
+    // The components write these fields.
+    pub(crate) is_started: bool,
+    /// The health of the components that report it.
+    pub(crate) health: BTreeMap<String, Health>,
+    /// The bound address of each Exposure.
+    pub(crate) addresses: BTreeMap<String, String>,
+    /// The progress of the components that apply changes while they run.
+    pub(crate) applied: BTreeMap<String, Applied>,
+    /// The missing links for which a call has been denied.
+    pub(crate) denied: BTreeSet<LinkSpec>,
+}
+
+/// A component's last attempt to apply its spec.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Applied {
+    pub(crate) revision: u64,
+    pub(crate) error: Option<String>,
+}
+
+impl State {
+    pub(crate) fn component(&self, name: &str) -> Option<&ComponentSpec> {
+        self.applications.iter().find_map(|application| application.components.get(name))
+    }
+
+    /// Whether every component has attempted to apply the current revision.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.applied.values().all(|applied| applied.revision == self.revision)
+    }
+}
+
+impl Runtime {
+    /// Creates a runtime for the roots that the flags define. It performs no I/O.
+    ///
+    /// With a `parent`, the roots inherit that Component's suspension, and report their health to it.
+    #[must_use]
+    pub fn new(mut declared: Vec<Root>, parent: Option<ComponentHandle>) -> Self {
+        declared.sort_by_key(Root::kind);
+        // A stored root may be suspended, so the components take no work until it has been read.
+        let applications = render_all(&declared, true);
+        let links = applications.iter().flat_map(|application| application.links.clone()).collect();
+        let state = watch::Sender::new(State { applications, links, ..State::default() });
+        Self(Arc::new(Shared { declared, parent, state, changed: Notify::new() }))
+    }
+
+    /// Applies the roots and their children through `client`, and keeps them reconciled until `tasks` shuts down. Only
+    /// one process may do so for a store at a time.
+    ///
+    /// A failed write, as on a full disk, is retried in the background and does not keep the components from starting.
+    pub async fn attach(&self, client: Client, tasks: &mut TaskSet) {
+        self.report(|state| {
+            state.is_started = false;
+            state.applied.clear();
+            true
+        });
+        if let Some(parent) = &self.0.parent {
+            let _ = parent.runtime.0.state.subscribe().wait_for(|state| state.revision > 0).await;
+        }
+        Controller::start(self.clone(), client, tasks).await;
+    }
+
+    /// Returns the Component with this name, or `None` if the profile omits it.
+    #[must_use]
+    pub fn component(&self, name: &str) -> Option<ComponentHandle> {
+        let exists = self.0.state.borrow().component(name).is_some();
+        exists.then(|| ComponentHandle { runtime: self.clone(), name: name.into() })
+    }
+
+    /// Publishes the address that the listener of an Exposure has bound.
+    pub fn report_address(&self, exposure: &str, address: impl ToString) {
+        let address = address.to_string();
+        self.report(|state| state.addresses.insert(exposure.to_owned(), address.clone()) != Some(address));
+    }
+
+    /// Marks the components as running, and begins to check the links to the vault.
+    pub fn finish_startup(&self) {
+        self.report(|state| !std::mem::replace(&mut state.is_started, true));
+    }
+
+    /// Sets `spec.suspend` of a root, and waits until its components have applied the change.
+    ///
+    /// # Errors
+    /// If the root cannot be written, or a component fails to apply the change in time.
+    pub async fn set_suspended(&self, client: &Client, kind: Kind, suspend: bool) -> Result<(), BoxError> {
+        let name = kind.root_name().ok_or_else(|| format!("a {kind} cannot be suspended"))?;
+        let patch = Patch::Merge(json!({"spec": {"suspend": suspend}}));
+        let root = client.dynamic(kind.api_kind()).patch("", name, &patch).await?;
+        let generation = root["metadata"]["generation"].as_i64().unwrap_or_default();
+        let is_applied = |state: &State| {
+            state.generations.get(&kind).is_some_and(|observed| *observed >= generation) && state.is_settled()
+        };
+        let mut state = self.0.state.subscribe();
+        let state = tokio::time::timeout(APPLY_TIMEOUT, state.wait_for(is_applied)).await;
+        let state =
+            state.map_err(|_| format!("the change is stored but not in effect yet; see the {kind}'s status"))??;
+        state.applied.values().find_map(|applied| applied.error.clone()).map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// Changes the state on behalf of a component. `change` returns whether it has changed anything.
+    pub(crate) fn report(&self, change: impl FnOnce(&mut State) -> bool) {
+        if self.0.state.send_if_modified(change) {
+            self.0.changed.notify_one();
+        }
+    }
+}
