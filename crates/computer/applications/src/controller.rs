@@ -203,7 +203,7 @@ impl Controller {
         self.known_specs.retain(|key, _| key.0.is_root() || is_desired(key));
         let deletions: Vec<_> = obsolete.iter().map(|(key, _)| objects::delete(&self.client, key)).collect();
         for result in join_all(deletions).await {
-            self.failure = self.failure.take().or(result.err());
+            self.check(result);
         }
     }
 
@@ -215,10 +215,12 @@ impl Controller {
             (key, result)
         };
         let results = join_all(writes.into_iter().map(write).collect::<Vec<_>>()).await;
-        let keep_failure = |(key, result): (Key, Result<Value, ClientError>)| {
-            (key, result.map_err(|error| drop(self.failure.get_or_insert(error))).ok())
-        };
-        results.into_iter().map(keep_failure).collect()
+        results.into_iter().map(|(key, result)| (key, self.check(result))).collect()
+    }
+
+    /// Returns the result of a write, or remembers its failure.
+    fn check<T>(&mut self, result: Result<T, ClientError>) -> Option<T> {
+        result.map_err(|error| self.failure = self.failure.take().or(Some(error))).ok()
     }
 
     /// Writes the status of every object, and an Event for each new denial.
@@ -249,7 +251,7 @@ impl Controller {
             }
         }
         for result in join_all(writes).await {
-            self.failure = self.failure.take().or(result.err());
+            self.check(result);
         }
     }
 

@@ -5,9 +5,9 @@
 //!
 //! Requesters find these records through AT Protocol relays, which are servers that index (crawl) accounts.
 
-use crate::{Bidder, Phase};
+use crate::{Bidder, Phase, Status};
 use jiff::Timestamp;
-use market_protocol::records::{Endpoint, Heartbeat, Offering};
+use market_protocol::records::{Endpoint, Heartbeat, Offering, Resources};
 use market_protocol::{ErrorKind, Record, RecordType, RecordUri, Result, association, rkey};
 use runtime::{BoxError, Shutdown};
 use std::sync::Arc;
@@ -41,8 +41,8 @@ async fn publish_periodically(bidder: &Bidder) -> Result<()> {
 /// The writes that this process has completed and does not need to repeat.
 #[derive(Default)]
 struct Published {
-    /// The setting in the published offering. `None` if the offering must be written.
-    suspended: Option<bool>,
+    /// The suspension and the capacity in the published offering. `None` if the offering must be written.
+    settings: Option<(bool, Resources)>,
     is_crawl_requested: bool,
 }
 
@@ -57,11 +57,11 @@ impl Published {
         }
         // The heartbeat comes first, so that a new offering never appears stale.
         put(bidder, &Heartbeat { offering: RecordUri::new::<Offering>(did, rkey::singleton()) }).await?;
-        let suspended = bidder.status().await.suspended;
-        if self.suspended.take() != Some(suspended) {
+        let Status { suspended, capacity, .. } = bidder.status().await;
+        if self.settings.take() != Some((suspended, capacity)) {
             publish_offering(bidder, suspended).await?;
         }
-        self.suspended = Some(suspended);
+        self.settings = Some((suspended, capacity));
         if !self.is_crawl_requested {
             self.is_crawl_requested = true;
             for relay in &bidder.options.relays {

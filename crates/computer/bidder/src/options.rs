@@ -29,13 +29,15 @@ pub struct Options {
     pub relays: Vec<Url>,
     /// Jetstream servers to stream requests from instead. They filter a relay's stream down to the VM market's records.
     pub jetstreams: Vec<Url>,
+    /// Whether the bidder starts suspended. By default, it keeps the setting of its last run.
+    pub suspended: Option<bool>,
 }
 
 impl Options {
     /// Returns options with the default policy and no event streams.
     pub fn new(capacity: Resources, guest_url: String) -> Self {
         let policy = Policy::default_for(Perspective::Bidder);
-        Self { capacity, guest_url, policy, handle: None, relays: Vec::new(), jetstreams: Vec::new() }
+        Self { capacity, guest_url, policy, handle: None, relays: Vec::new(), jetstreams: Vec::new(), suspended: None }
     }
 
     pub(crate) fn event_sources(&self) -> Vec<Source> {

@@ -9,11 +9,11 @@ use crate::monitor::Monitor;
 use crate::vms::Vms;
 use crate::{Dependencies, IDENTITY_NAME, Options, Phase, Status, http_server, offering};
 use market::{Bids, DriverOptions, Kind, Network, Object, Repository, Table, TokenIssuer};
-use market_protocol::records::{TerminationReason, WorkloadIdentity};
+use market_protocol::records::{Policy, Resources, TerminationReason, WorkloadIdentity};
 use market_protocol::{Result, bidder};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::sync::Arc;
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, Notify, watch};
 
 /// A running bidder.
 pub struct Bidder {
@@ -23,8 +23,10 @@ pub struct Bidder {
     pub(crate) options: Options,
     /// Makes the offering's task publish immediately.
     pub(crate) republish: Notify,
-    /// A copy of the stored status. The lock is held while it is written.
-    status: Mutex<Status>,
+    /// A copy of the stored status.
+    status: watch::Sender<Status>,
+    /// Held while the status or the bidding options change.
+    update_lock: Mutex<()>,
     identities: Table<Status>,
 }
 
@@ -43,13 +45,14 @@ impl Bidder {
             check_host,
         } = dependencies;
         let identities = Table::<Status>::new(client.clone(), Kind::MarketIdentity);
+        let was_suspended = identities.get(IDENTITY_NAME).await?.is_some_and(|stored| stored.state.suspended);
         let status = Status {
             did: repository.did().clone(),
             handle: options.handle.clone(),
             role: "bidder".into(),
             phase: Phase::Starting,
             message: String::new(),
-            suspended: identities.get(IDENTITY_NAME).await?.is_some_and(|stored| stored.state.suspended),
+            suspended: options.suspended.unwrap_or(was_suspended),
             capacity: options.capacity,
             policy: options.policy.name.clone(),
             operators: Default::default(),
@@ -85,8 +88,8 @@ impl Bidder {
         Monitor { bids: bids.clone(), vms, objects: Table::new(client, Kind::ComputeVm) }.spawn(tasks);
         bids.start(tasks);
 
-        let (status, republish) = (Mutex::new(status), Notify::new());
-        let bidder = Arc::new(Self { bids, repository, endpoint, options, republish, status, identities });
+        let (status, update_lock, republish) = (watch::Sender::new(status), Mutex::new(()), Notify::new());
+        let bidder = Arc::new(Self { bids, repository, endpoint, options, republish, status, update_lock, identities });
         if let Some(sign_in) = sign_in {
             sign_in.spawn(bidder.clone(), tasks);
         }
@@ -104,7 +107,29 @@ impl Bidder {
 
     /// Returns the current status.
     pub async fn status(&self) -> Status {
-        self.status.lock().await.clone()
+        self.status.borrow().clone()
+    }
+
+    /// Returns a receiver that observes each change of the status.
+    pub fn watch_status(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
+    }
+
+    /// Replaces the settings for new bids, and publishes the offering again. It does not affect running VMs.
+    ///
+    /// The settings take effect even if the status cannot be stored.
+    pub async fn configure(&self, capacity: Resources, policy: Policy, suspended: bool) -> Result<()> {
+        {
+            let _guard = self.update_lock.lock().await;
+            self.status.send_modify(|status| {
+                (status.capacity, status.policy, status.suspended) = (capacity, policy.name.clone(), suspended);
+            });
+            let mut bid_options = Arc::unwrap_or_clone(self.bids.role().options());
+            (bid_options.capacity, bid_options.policy, bid_options.suspended) = (capacity, policy, suspended);
+            self.bids.role().set_options(bid_options);
+        }
+        self.republish.notify_one();
+        self.update_status(|_| {}).await
     }
 
     /// Stops or resumes bidding. The setting persists across restarts, and does not affect running VMs.
@@ -122,8 +147,8 @@ impl Bidder {
 
     /// Stores a change to the status, and then applies its `suspended` setting.
     pub(crate) async fn update_status(&self, change: impl FnOnce(&mut Status)) -> Result<()> {
-        let mut stored = self.status.lock().await;
-        let mut status = stored.clone();
+        let _guard = self.update_lock.lock().await;
+        let mut status = self.status.borrow().clone();
         change(&mut status);
         if matches!(status.phase, Phase::Ready | Phase::Suspended) {
             status.phase = if status.suspended { Phase::Suspended } else { Phase::Ready };
@@ -132,7 +157,7 @@ impl Bidder {
         let mut bid_options = Arc::unwrap_or_clone(self.bids.role().options());
         bid_options.suspended = status.suspended;
         self.bids.role().set_options(bid_options);
-        *stored = status;
+        self.status.send_replace(status);
         Ok(())
     }
 }

@@ -48,6 +48,11 @@ impl SignIn {
         Ok(Self { url, listener, client: oauth::Client::new(config, resolver, Arc::new(VaultSessions(vault))) })
     }
 
+    /// Returns the address of the page's listener.
+    pub fn local_addr(&self) -> std::io::Result<std::net::SocketAddr> {
+        self.listener.local_addr()
+    }
+
     /// Returns a client that writes the account's public records. Writes fail until the operator has signed in.
     pub fn repository(&self, account: Did) -> Repository {
         Repository::oauth(self.client.clone(), account)

@@ -18,6 +18,17 @@ use tokio::sync::Mutex;
 pub struct Repository {
     did: Did,
     credential: Credential,
+    guard: Option<Guard>,
+}
+
+/// Decides whether a call may be made now.
+#[derive(Clone)]
+struct Guard(Arc<dyn Fn() -> Result<(), String> + Send + Sync>);
+
+impl std::fmt::Debug for Guard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Guard")
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -29,13 +40,23 @@ enum Credential {
 impl Repository {
     /// Uses the OAuth session that `client` holds for the account.
     pub fn oauth(client: oauth::Client, did: Did) -> Self {
-        Self { did, credential: Credential::OAuth(client) }
+        Self { did, credential: Credential::OAuth(client), guard: None }
     }
 
     /// Signs in with a password on first use, and again whenever the access token expires.
     pub fn password(resolver: Resolver, did: Did, password: Secret) -> Self {
         let session = PasswordSession { resolver, password, access_token: Mutex::default() };
-        Self { did, credential: Credential::Password(Arc::new(session)) }
+        Self { did, credential: Credential::Password(Arc::new(session)), guard: None }
+    }
+
+    /// Runs `guard` before each call. If it returns an error, the call fails with that message and can be retried.
+    #[must_use]
+    pub fn with_guard(self, guard: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Self {
+        Self { guard: Some(Guard(Arc::new(guard))), ..self }
+    }
+
+    fn check_guard(&self) -> Result<()> {
+        self.guard.as_ref().map_or(Ok(()), |guard| guard.0().map_err(|reason| ErrorKind::Unavailable.error(reason)))
     }
 
     /// Returns the account.
@@ -45,6 +66,7 @@ impl Repository {
 
     /// Checks that the account is signed in, and has granted the space-separated `required_scopes`.
     pub async fn check_access(&self, required_scopes: &str) -> Result<()> {
+        self.check_guard()?;
         let did = &self.did;
         let granted = match &self.credential {
             Credential::Password(session) => return session.client(did).await.map(drop),
@@ -108,6 +130,7 @@ impl Repository {
 
     /// Calls a method of the account's PDS.
     pub(crate) async fn call(&self, call: &Call) -> Result<Value> {
+        self.check_guard()?;
         match &self.credential {
             Credential::OAuth(client) => Box::pin(client.call(&self.did, call)).await.map_err(oauth_error),
             Credential::Password(session) => Box::pin(session.call(&self.did, call)).await,

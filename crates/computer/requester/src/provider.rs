@@ -11,7 +11,7 @@ use crate::machine::{
     CLUSTER, JOINED_AT, LOGICAL_CLUSTER, LOSS, Machine, NODE, OWNER, RELEASED_AT, SECRETS_PREFIX, secrets_path,
     workspace_of,
 };
-use crate::{Options, guest_api, rental, report, spec};
+use crate::{Options, Timeouts, guest_api, rental, report, spec};
 use api::account::ROOT;
 use api::{Cluster, NodeClaim, Workspace};
 use async_trait::async_trait;
@@ -24,7 +24,8 @@ use jiff::{SignedDuration, Timestamp};
 use market::Contracts;
 use market_protocol::ErrorKind;
 use runtime::{TaskSet, error_chain};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use vault::{Expected, Vault};
 
@@ -37,6 +38,8 @@ const ACCEPTED: Accepted = Accepted { expiry: Some(NodeExpiry::Unlimited) };
 const NO_OWNER: &str = "this cluster has no owner, and nodes are rented under the owner's atproto account. Create the \
                         cluster through the gateway after `socialweb-computer login`, or use `--node-provider local`";
 
+const SUSPENDED: &str = "the operator has suspended the renting of nodes (spec.suspend of the MarketRequester)";
+
 /// Rents machines from the compute market.
 pub struct Requester {
     contracts: Contracts,
@@ -46,6 +49,9 @@ pub struct Requester {
     status: report::StatusWriter,
     vault: Arc<dyn Vault>,
     options: Options,
+    /// Replaces `options.timeouts`.
+    timeouts: Mutex<Timeouts>,
+    is_suspended: AtomicBool,
 }
 
 impl Requester {
@@ -72,7 +78,23 @@ impl Requester {
         }
         contracts.start(tasks);
         let status = report::spawn(contracts.clone(), client.clone(), tasks);
-        Ok(Self { contracts, client, workspaces, heartbeats: Heartbeats::new(informers), status, vault, options })
+        let heartbeats = Heartbeats::new(informers);
+        let (timeouts, is_suspended) = (Mutex::new(options.timeouts), AtomicBool::new(false));
+        Ok(Self { contracts, client, workspaces, heartbeats, status, vault, options, timeouts, is_suspended })
+    }
+
+    /// Stops or resumes the renting of further machines. Existing contracts continue, and can be released.
+    pub fn set_suspended(&self, suspended: bool) {
+        self.is_suspended.store(suspended, Ordering::SeqCst);
+    }
+
+    /// Replaces the timeouts, also for the machines that are already rented.
+    pub fn set_timeouts(&self, timeouts: Timeouts) {
+        *self.timeouts.lock().unwrap_or_else(PoisonError::into_inner) = timeouts;
+    }
+
+    fn timeouts(&self) -> Timeouts {
+        *self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the HTTP routes that rented VMs call.
@@ -134,12 +156,12 @@ impl Requester {
         let logical_cluster = cluster.status.logical_cluster.as_deref();
         let machines = self.machines().filter(|machine| Some(machine.annotation(LOGICAL_CLUSTER)) == logical_cluster);
         rentals.extend(machines.map(|machine| rental::summarize(&machine)));
-        rental::bidders_lost_since(&rentals, Timestamp::now() - self.options.timeouts.bidder_cooldown)
+        rental::bidders_lost_since(&rentals, Timestamp::now() - self.timeouts().bidder_cooldown)
     }
 
     /// Returns an explanation if the node has missed the deadline for joining or for its next heartbeat.
     fn check_deadlines(&self, machine: &Machine) -> Option<String> {
-        let (bidder, timeouts) = (machine.winner()?, self.options.timeouts);
+        let (bidder, timeouts) = (machine.winner()?, self.timeouts());
         let (is_overdue, problem, timeout) = if machine.time(JOINED_AT).is_some() {
             let (cluster, node) = (machine.annotation(LOGICAL_CLUSTER), machine.annotation(NODE));
             let is_overdue = self.heartbeats.is_overdue(cluster, node, timeouts.grace_period);
@@ -158,11 +180,13 @@ impl Requester {
     /// Deletes the machine's join credential, and stores the current time in `annotation` unless it has a value.
     async fn close_joining(&self, id: &MachineId, annotation: &str) -> Result<(), BoxError> {
         let Some(machine) = self.machine(id) else { return Ok(()) };
-        self.vault.delete(&secrets_path(&id.0), Expected::Any).await?;
-        if machine.time(annotation).is_none() {
+        let deleted = self.vault.delete(&secrets_path(&id.0), Expected::Any).await;
+        // A join is reported only once, and a node without the annotation is replaced after the join timeout. It is
+        // therefore recorded even if the vault is unavailable. The release deletes the credential in that case.
+        if (deleted.is_ok() || annotation == JOINED_AT) && machine.time(annotation).is_none() {
             self.contracts.annotate(&id.0, annotation, Timestamp::now().to_string()).await?;
         }
-        Ok(())
+        Ok(deleted.map(drop)?)
     }
 
     /// Starts to end the machine's contract, without waiting for the bidder.
@@ -198,6 +222,9 @@ impl NodeProvider for Requester {
     ) -> Result<Accepted, ProvisionError> {
         if self.is_rented(&request.id) {
             return Ok(ACCEPTED);
+        }
+        if self.is_suspended.load(Ordering::SeqCst) {
+            return Err(ProvisionError::Declined(SUSPENDED.to_owned()));
         }
         let owner = self.find_owner(workspace_of(&request.cluster)).await;
         let owner = owner.ok_or_else(|| ProvisionError::Declined(NO_OWNER.to_owned()))?;
