@@ -2,6 +2,7 @@
 
 mod accounts;
 mod agent;
+pub(crate) mod application;
 pub(crate) mod bidder;
 mod cluster_files;
 mod credential;
@@ -36,7 +37,17 @@ use std::time::{Duration, Instant};
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until SIGINT or SIGTERM. VMs keep running, and the next start adopts them.
-pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<ExitCode> {
+pub(crate) async fn run(paths: &Paths, options: ServeOptions) -> Result<ExitCode> {
+    let application = applications::Runtime::new(application::roots(&options), None);
+    run_application(paths, options, application).await
+}
+
+/// Like [`run`], with a runtime that has at least the [roots](application::roots) of `options`.
+pub(crate) async fn run_application(
+    paths: &Paths,
+    mut options: ServeOptions,
+    application: applications::Runtime,
+) -> Result<ExitCode> {
     let started = Instant::now();
     runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
     renting::check_flags(&options)?;
@@ -54,7 +65,7 @@ pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<Exit
     options.names.extend(gateway.as_ref().map(gateway::BoundGateway::api_host));
     let vm_options = host_options(paths, &options.machines)?;
     let replication = replication::Replication::join(paths, &store, &vaults, address, &options).await?;
-    let storage = (store, vaults.clone());
+    let storage = (store, vaults.clone(), application);
     let control_plane =
         wiring::start(storage, replication.as_ref(), listener, gateway, vm_options, &options, shutdown.clone()).await?;
 

@@ -52,6 +52,10 @@ impl BoundGateway {
         Ok(Some(Self { listener, options, api_url, url_file, state_dir: paths.state()? }))
     }
 
+    pub(super) fn local_addr(&self) -> std::io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+
     /// The name or IP address that the API server's certificate must include.
     pub(super) fn api_host(&self) -> String {
         self.api_url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned()
