@@ -6,6 +6,7 @@
 //! A *bidder* answers renters' requests for VMs. It publishes its bids in a *repository*, the public records of its AT
 //! Protocol account. With the `--local-repository` flag, this process also hosts that repository.
 
+mod component;
 mod control_plane;
 mod host;
 mod identity;
@@ -14,16 +15,18 @@ mod ports;
 
 pub(crate) use control_plane::OperatorAction;
 
-use super::{SHUTDOWN_TIMEOUT, encryption, file_limit, link, wiring};
+use super::{SHUTDOWN_TIMEOUT, application, encryption, file_limit, link, wiring};
 use crate::arguments::bidder::BidderOptions;
 use crate::paths::{Paths, private_directory};
 use anyhow::{Context, Result};
+use applications::{ComponentHandle, Runtime, names};
 use bidder::{Bidder, Dependencies};
 use control_plane::ControlPlane;
 use host::Host;
 use identity::Identity;
 use ports::Ports;
 use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet};
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::Arc;
 use vault::Vault;
@@ -32,16 +35,18 @@ use vault::Vault;
 pub(crate) async fn run(paths: &Paths, options: BidderOptions) -> Result<ExitCode> {
     runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
     file_limit::raise();
-    serve(&options.state_dir.apply(paths)?, &options).await?;
+    serve(&options.state_dir.apply(paths)?, &options, None).await?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Runs a bidder in the state directory of `paths` until SIGINT or SIGTERM. Its VMs keep running.
-pub(crate) async fn serve(paths: &Paths, options: &BidderOptions) -> Result<()> {
+///
+/// `parent` is the Component that represents the bidder in a MarketNetwork.
+pub(crate) async fn serve(paths: &Paths, options: &BidderOptions, parent: Option<ComponentHandle>) -> Result<()> {
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let mut tasks = TaskSet::new(shutdown.clone());
-    let Some(started) = shutdown.unless_triggered(Box::pin(start(paths, options, &mut tasks))).await else {
+    let Some(started) = shutdown.unless_triggered(Box::pin(start(paths, options, parent, &mut tasks))).await else {
         return Ok(());
     };
     let Connections { endpoint, local_repository } = started?;
@@ -68,7 +73,12 @@ fn store_options() -> store::embedded::Options {
     store::embedded::Options { watch, cache_bytes: 1 << 20, history_bytes: 4 << 20, ..Default::default() }
 }
 
-async fn start(paths: &Paths, options: &BidderOptions, tasks: &mut TaskSet) -> Result<Connections> {
+async fn start(
+    paths: &Paths,
+    options: &BidderOptions,
+    parent: Option<ComponentHandle>,
+    tasks: &mut TaskSet,
+) -> Result<Connections> {
     let policy = market::policy::load(&options.policy).context("invalid --policy")?;
     let link_options = options.link.options(&options.identity.atproto_networks)?;
     let vm_options = host::vm_options(paths, options)?;
@@ -81,6 +91,10 @@ async fn start(paths: &Paths, options: &BidderOptions, tasks: &mut TaskSet) -> R
     let vault: Arc<dyn Vault> = vaults.vault(&store);
     let control_plane = ControlPlane::open(store.clone()).await?;
     let client = control_plane.client();
+    let application = Runtime::new(vec![component::root(options, &policy, &client).await?], parent);
+    application.attach(client.clone(), tasks).await;
+    let component = application.component(names::BIDDER).context("the MarketBidder has no bidder Component")?;
+    let vault = component.vault(vault);
 
     let Identity { resolver, repository, handle, sign_in, local_repository } =
         Identity::open(&options.identity, &client, store, &vault, &mut ports.repository).await?;
@@ -92,15 +106,27 @@ async fn start(paths: &Paths, options: &BidderOptions, tasks: &mut TaskSet) -> R
     let endpoint = link::bind(&*vault, link_options).await?;
     let connections = Connections { endpoint: endpoint.clone(), local_repository };
     let guest_url = format!("http://{}", wiring::address_from_guest(guest_listener.local_addr()?));
-    let mut bidder_options = bidder::Options::new(options.capacity(), guest_url);
-    bidder_options.policy = policy;
+    let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;
     bidder_options.relays.clone_from(&options.relays);
     bidder_options.jetstreams.clone_from(&options.jetstreams);
     control_plane.write_kubeconfig(&api_listener, paths.admin_kubeconfig()?, tasks).await?;
+    application.report_address(names::API, api_listener.local_addr()?);
+    application.report_address(names::GUEST, guest_listener.local_addr()?);
+    application.report_address(names::BIDDER, endpoint.ticket());
+    if let Some(sign_in) = &sign_in {
+        application.report_address(names::SIGN_IN, sign_in.local_addr()?);
+    }
+    if let Some(address) = options.identity.local_repository {
+        let port = if address.port() == 0 { ports.repository } else { address.port() };
+        application.report_address(names::REPOSITORY, SocketAddr::new(address.ip(), port));
+    }
+    let repository = application::linked_repository(repository, component.link_to(names::REPOSITORY));
     let dependencies =
         Dependencies { repository, sign_in, resolver, endpoint, guest_listener, client, vault, provider, check_host };
     let bidder = Bidder::start(dependencies, bidder_options, tasks).await.context("cannot start the bidder")?;
-    control_plane.serve(api_listener, bidder, tasks);
+    component::connect(&component, &bidder, tasks);
+    application.finish_startup();
+    control_plane.serve(api_listener, bidder, application, tasks);
     Ok(connections)
 }

@@ -7,6 +7,7 @@ use crate::paths::write_private;
 use anyhow::{Context, Result, ensure};
 use api::Cluster;
 use apiserver::streams::TunnelHub;
+use applications::{ComponentHandle, Link, names};
 use async_trait::async_trait;
 use clusters::Traffic;
 use controller_runtime::{Client, Informers};
@@ -20,9 +21,10 @@ use tokio::net::TcpListener;
 /// The file in the state directory that remembers the port that was chosen for port 0.
 const PORT_FILE: &str = "ingress-port";
 
-/// Starts the proxy if it is enabled. Returns the default options of the cluster controllers, with the fields for
+/// Starts the proxy if it has a Component. Returns the default options of the cluster controllers, with the fields for
 /// ingress and sleep filled in.
 pub(super) async fn start(
+    component: Option<ComponentHandle>,
     serve_options: &ServeOptions,
     state_dir: &Path,
     tunnels: Arc<TunnelHub>,
@@ -35,20 +37,24 @@ pub(super) async fn start(
     let mut cluster_options = clusters::Options { wake_timeout, ..clusters::Options::default() };
     let traffic = cluster_options.traffic.clone();
     tunnels.observe_streams(move |cluster| Box::new(traffic.begin(cluster)));
-    let Some(first_address) = flags.ingress_listen.first() else { return Ok(cluster_options) };
+    let Some(component) = component else { return Ok(cluster_options) };
+    let exposures = component.listeners();
+    let (_, first_address) = exposures.first().context("the ingress Component has no Exposure")?;
 
     let options =
         ingress::Options { load_balancer_address: first_address.ip(), wake_timeout, ..proxy_options(serve_options)? };
     let (mut listeners, mut ports) = (Vec::new(), Vec::new());
-    for address in &flags.ingress_listen {
+    for (exposure, address) in &exposures {
         let listener = bind(*address, &state_dir.join(PORT_FILE))?;
+        component.report_address(exposure, listener.local_addr()?);
         ports.push(listener.local_addr()?.port());
         listeners.push(listener);
     }
     let url = url_pattern(&options, &ports);
     tracing::info!(url, "serving Ingresses");
     cluster_options.ingress_url = Some(url);
-    let clusters = Arc::new(HostedClusters { tunnels, traffic: cluster_options.traffic.clone() });
+    let link = component.link_to(names::NODES);
+    let clusters = Arc::new(HostedClusters { link, tunnels, traffic: cluster_options.traffic.clone() });
     ingress::start(listeners, clusters, client, informers, options, tasks);
     Ok(cluster_options)
 }
@@ -106,6 +112,7 @@ fn url_pattern(options: &ingress::Options, ports: &[u16]) -> String {
 }
 
 struct HostedClusters {
+    link: Link,
     tunnels: Arc<TunnelHub>,
     traffic: Traffic,
 }
@@ -126,6 +133,7 @@ impl ingress::Clusters for HostedClusters {
         node: &str,
         address: SocketAddr,
     ) -> Result<Box<dyn ingress::Stream>, BoxError> {
+        self.link.check()?;
         Ok(Box::new(TunnelHub::connect(&self.tunnels, cluster, node, address).await?))
     }
 }

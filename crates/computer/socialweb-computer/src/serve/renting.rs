@@ -13,6 +13,7 @@ use crate::arguments::renting::RentingFlags;
 use agent_download::AgentDownload;
 use anyhow::{Context, Result, anyhow, ensure};
 use api::market::NodeSource;
+use applications::{ComponentHandle, ComponentSpec, Link, names};
 use async_trait::async_trait;
 use atproto::http::origin;
 use atproto::{Did, HttpClient, Resolver, Url, oauth};
@@ -71,6 +72,9 @@ fn auction_options(flags: &RentingFlags, callback: Option<&Url>) -> market_proto
 
 /// The parts of the server that the requester uses.
 pub(super) struct Dependencies<'a> {
+    pub(super) component: ComponentHandle,
+    /// The gateway's handle to the vault, which holds the users' OAuth sessions.
+    pub(super) session_vault: Arc<dyn Vault>,
     pub(super) client: &'a Client,
     pub(super) informers: &'a Informers,
     pub(super) vault: Arc<dyn Vault>,
@@ -82,16 +86,19 @@ pub(super) struct Dependencies<'a> {
 
 /// Starts the requester, and adds it to the options of the gateway.
 pub(super) async fn start(
-    Dependencies { client, informers, vault, endpoint, disks, agent, metrics }: Dependencies<'_>,
+    Dependencies { component, session_vault, client, informers, vault, endpoint, disks, agent, metrics }: Dependencies<
+        '_,
+    >,
     flags: &RentingFlags,
     gateway: &mut gateway::Options,
     tasks: &mut TaskSet,
 ) -> Result<Arc<Requester>> {
+    let vault = component.vault(vault);
     let agent = runtime::spawn_blocking(move || AgentDownload::open(&agent)).await??;
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
-    let oauth = gateway::oauth_client(gateway, resolver.clone(), vault.clone(), &market::scopes::requester()).await?;
+    let oauth = gateway::oauth_client(gateway, resolver.clone(), session_vault, &market::scopes::requester()).await?;
     let role = market::Requester {
-        accounts: Arc::new(oauth.clone()),
+        accounts: Arc::new(LinkedAccounts { oauth: oauth.clone(), link: component.link_to(names::REPOSITORY) }),
         vault: vault.clone(),
         options: auction_options(flags, Some(&gateway.public_url)),
         relays: flags.market_relays.clone(),
@@ -111,19 +118,26 @@ pub(super) async fn start(
         .context("cannot load the market contracts")?;
     super::monitoring::observe_contracts(&contracts, metrics);
 
+    let join_timeout = Duration::from_secs(flags.market_join_timeout.into());
     let options = requester::Options {
         ticket: endpoint.ticket().to_string(),
         relay_ca_pem: endpoint.options().relay_ca_pem.clone(),
         agent_url: origin(flags.market_agent_url.as_ref().unwrap_or(&gateway.public_url)) + &agent.url_path(),
         agent_sha256: agent.sha256.clone(),
-        timeouts: Timeouts {
-            join: Duration::from_secs(flags.market_join_timeout.into()),
-            grace_period: Duration::from_secs(flags.market_grace_period.into()),
-            bidder_cooldown: Duration::from_secs(flags.market_bidder_cooldown.into()),
-        },
+        timeouts: timeouts(&component.spec(), join_timeout),
     };
     let requester = Requester::start(contracts.clone(), client.clone(), informers, vault, options, tasks).await;
     let requester = Arc::new(requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?);
+    requester.set_suspended(component.spec().suspend);
+    component.follow(tasks, {
+        let requester = requester.clone();
+        move |spec| {
+            requester.set_suspended(spec.suspend);
+            requester.set_timeouts(timeouts(&spec, join_timeout));
+            std::future::ready(Ok(()))
+        }
+    });
+    component.report_address(names::REQUESTER, endpoint.ticket());
     endpoint.serve(links::http::ALPN, links::http::server(requester.guest_api()));
     endpoint.serve(remote_disks::ALPN, disks.handler());
     gateway.renting = Some(Arc::new(GatewayRenting {
@@ -134,6 +148,28 @@ pub(super) async fn start(
         oauth,
     }));
     Ok(requester)
+}
+
+fn timeouts(spec: &ComponentSpec, join: Duration) -> Timeouts {
+    let settings = spec.requester.expect("a Requester is rendered with its settings");
+    Timeouts {
+        join,
+        grace_period: Duration::from_secs(settings.grace_period_seconds.into()),
+        bidder_cooldown: Duration::from_secs(settings.bidder_cooldown_seconds.into()),
+    }
+}
+
+/// The users' repositories. Each call to one needs a ComponentLink.
+struct LinkedAccounts {
+    oauth: oauth::Client,
+    link: Link,
+}
+
+#[async_trait]
+impl market::Accounts for LinkedAccounts {
+    async fn repository(&self, did: &Did) -> market::Result<Repository> {
+        Ok(super::application::linked_repository(Repository::oauth(self.oauth.clone(), did.clone()), self.link.clone()))
+    }
 }
 
 struct GatewayRenting {

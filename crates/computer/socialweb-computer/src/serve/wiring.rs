@@ -10,6 +10,7 @@
 //! [`start_controllers`] runs again whenever the replica's shards change.
 
 use super::accounts::UsageReader;
+use super::application::{self, SuspendableNodes};
 use super::cluster_files::ClusterFileCleanup;
 use super::credential::{AdminKubeconfigIssuer, KubeconfigHandler};
 use super::gateway::BoundGateway;
@@ -27,6 +28,7 @@ use apimachinery::builtin::base::{self, BaseParams};
 use apimachinery::definition::{GroupResource, ResourceDefinition};
 use apiserver::streams::{self, StreamOptions, TunnelHub};
 use apiserver::{ServerBuilder, audit};
+use applications::{Runtime, names};
 use clusters::{Clusters, LogArchive, MachineIndex};
 use compute_api::NodeProvider;
 use controller_runtime::{Client, InformerOptions, Informers, LogicalClusters};
@@ -66,6 +68,7 @@ pub(super) struct Components {
     state_dir: PathBuf,
     store: Arc<dyn Store>,
     vaults: Vaults,
+    application: Runtime,
     server: apiserver::Server,
     client: Client,
     logical_clusters: Arc<dyn LogicalClusters>,
@@ -81,7 +84,7 @@ pub(super) struct Components {
 
 /// Starts the API server, the controllers, the VM provider and the gateway.
 pub(super) async fn start(
-    (store, vaults): (Arc<dyn Store>, Vaults),
+    (store, vaults, application): (Arc<dyn Store>, Vaults, Runtime),
     replication: Option<&Replication>,
     listener: TcpListener,
     gateway: Option<BoundGateway>,
@@ -172,6 +175,7 @@ pub(super) async fn start(
         state_dir,
         store,
         vaults,
+        application,
         server,
         client,
         logical_clusters,
@@ -205,6 +209,7 @@ pub(super) async fn start_controllers(
         state_dir,
         store,
         vaults,
+        application,
         server,
         client,
         logical_clusters,
@@ -231,7 +236,12 @@ pub(super) async fn start_controllers(
                 Ok(())
             }
         });
+        application.attach(client.cluster(api::account::ROOT), tasks).await;
+        application.report_address(names::API, address);
         endpoint = super::link::start(options, &*vault, address, &client, tasks).await?;
+        if let Some(endpoint) = &endpoint {
+            application.report_address(names::API_LINK, endpoint.ticket());
+        }
     }
     let mut informers =
         Informers::new(&client, InformerOptions::default()).with_hibernation(server.hibernation_store());
@@ -240,8 +250,13 @@ pub(super) async fn start_controllers(
     }
     let informers = Arc::new(informers);
     let mut market = None;
-    if let (true, Some(endpoint), Some(gateway)) = (options.renting.is_enabled(), &endpoint, &mut gateway) {
+    let gateway_component = application.component(names::GATEWAY);
+    if let (Some(component), Some(endpoint), Some(gateway), Some(gateway_component)) =
+        (application.component(names::REQUESTER), &endpoint, &mut gateway, &gateway_component)
+    {
         let dependencies = renting::Dependencies {
+            session_vault: gateway_component.vault(vault.clone()),
+            component,
             client: &client,
             informers: &informers,
             vault: vault.clone(),
@@ -279,7 +294,10 @@ pub(super) async fn start_controllers(
         super::images::create_service(image_store, &state_dir, provider.clone(), options),
     );
     router.set(MachineIndex::new(&informers.of()), services);
-    let defaults = super::ingress::start(options, &state_dir, tunnel_hub.clone(), &client, &informers, tasks).await?;
+    let proxy = application.component(names::INGRESS);
+    let defaults =
+        super::ingress::start(proxy, options, &state_dir, tunnel_hub.clone(), &client, &informers, tasks).await?;
+    let provider = Arc::new(SuspendableNodes { inner: provider, root: client.cluster(api::account::ROOT) });
     Clusters {
         client,
         informers: informers.clone(),
@@ -304,9 +322,11 @@ pub(super) async fn start_controllers(
     }
     .spawn(tasks);
     informers.start(tasks);
-    if let Some(gateway) = gateway {
-        gateway.start(&server, vault, tasks).await?;
+    if let Some((gateway, component)) = gateway.zip(gateway_component) {
+        component.report_address(names::GATEWAY, gateway.local_addr()?);
+        gateway.start(&server, component.vault(vault), tasks).await?;
     }
+    application.finish_startup();
     Ok(())
 }
 
@@ -364,6 +384,7 @@ async fn build_server(
         resource_metrics: true,
         webhook_networks: options.webhook_networks.clone(),
         account_limits: options.account_limits.limits(),
+        strategies: vec![Arc::new(application::OperatorRules)],
         ..apiserver::registry::Options::default()
     };
     let service_network = registry_options.service_network;
@@ -415,6 +436,7 @@ fn definitions() -> Vec<ResourceDefinition> {
     let mut definitions = apimachinery::builtin::definitions();
     definitions.extend(api::definitions());
     definitions.extend(market::definitions());
+    definitions.extend(applications::definitions());
     definitions.push(host::mirror::definition());
     definitions
 }

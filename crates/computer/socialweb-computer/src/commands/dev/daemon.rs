@@ -10,6 +10,7 @@ use crate::arguments::ServeOptions;
 use crate::paths::private_directory;
 use crate::serve;
 use anyhow::{Context, Result};
+use applications::{MarketNetworkSpec, NetworkProfile, Root, Runtime, names};
 use atproto::Url;
 use atproto_server::{Listener, Listeners, LocalNetwork};
 use clap::Parser;
@@ -54,13 +55,35 @@ pub(super) async fn run(environment: &Environment, serve_flags: Vec<String>) -> 
     if !gateway.allow_anyone && gateway.allowed_accounts.is_empty() && gateway.vouchers.is_empty() {
         gateway.allowed_accounts = record.accounts.iter().map(|account| account.did.clone().into()).collect();
     }
-    let [first_bidder, second_bidder] = market::BIDDER_HANDLES
-        .map(|handle| Box::pin(market::run_bidder(environment, &record, handle, options.machines.clone())));
-    let server = Box::pin(serve::run(&environment.server_paths, options));
+    let application = declare_network(&options, &record);
+    let [first_bidder, second_bidder] = market::BIDDER_HANDLES.map(|handle| {
+        Box::pin(market::run_bidder(environment, &record, handle, options.machines.clone(), &application))
+    });
+    let server = Box::pin(serve::run_application(&environment.server_paths, options, application.clone()));
     let result = tokio::try_join!(server, first_bidder, second_bidder);
     link_relay.shutdown().await;
     network.shutdown().await;
     result.map(|(exit_code, (), ())| exit_code)
+}
+
+/// Returns the runtime of the server's roots and of the MarketNetwork that contains them.
+fn declare_network(options: &ServeOptions, record: &Record) -> Runtime {
+    let profile = NetworkProfile { bidders: market::BIDDER_HANDLES.map(String::from).into() };
+    let mut roots = serve::application::roots(options);
+    roots.push(Root::Network(MarketNetworkSpec { suspend: false, profile }));
+    let application = Runtime::new(roots, None);
+    for (exposure, url) in [
+        (names::PLC, &record.network.plc),
+        (names::PDS, &record.network.pds),
+        (names::RELAY, &record.network.relay),
+        (names::LINK_RELAY, &record.link_relay),
+    ] {
+        application.report_address(exposure, url.trim_start_matches("http://").trim_end_matches('/'));
+    }
+    for bidder in market::BIDDER_HANDLES.into_iter().filter_map(|handle| application.component(handle)) {
+        bidder.report_health(applications::Health::Starting);
+    }
+    application
 }
 
 /// Exits with a usage error if the daemon would reject these server flags.

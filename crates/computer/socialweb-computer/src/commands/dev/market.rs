@@ -71,6 +71,7 @@ pub(super) async fn run_bidder(
     record: &Record,
     handle: &str,
     machines: MachineOptions,
+    network: &applications::Runtime,
 ) -> Result<()> {
     let paths = bidder_paths(environment, handle);
     let password_file = paths.state()?.join("password");
@@ -83,7 +84,8 @@ pub(super) async fn run_bidder(
     words.extend(["--account".into(), handle.into(), "--password-file".into(), password_file.into()]);
     let mut options = BidderArguments::try_parse_from(words)?.options;
     options.set_machines(machines);
-    serve::bidder::serve(&paths, &options).await.with_context(|| format!("the bidder {handle} failed"))
+    let member = network.component(handle).with_context(|| format!("the MarketNetwork has no Component {handle}"))?;
+    serve::bidder::serve(&paths, &options, Some(member)).await.with_context(|| format!("the bidder {handle} failed"))
 }
 
 /// Fails while a bidder is starting. A daemon of an older version has no bidders.

@@ -1,8 +1,9 @@
-//! The Kubernetes API server inside the bidder process. It stores the bidder's objects and runs no controllers.
+//! The Kubernetes API server inside the bidder process. It stores the bidder's objects and runs no workloads.
 //!
-//! A *bidder* rents out this host's VMs. It has one MarketIdentity for its account, and one Bid per offered VM. The
-//! operator reads those objects with kubectl, and controls the bidder through subresources.
+//! A *bidder* rents out this host's VMs. It has one MarketBidder for its settings, one MarketIdentity for its account,
+//! and one Bid per offered VM. The operator uses kubectl, or the `bidder` commands, which call subresources.
 
+use crate::serve::application::OperatorRules;
 use crate::serve::credential::{self, AdminKubeconfigIssuer};
 use crate::serve::wiring;
 use anyhow::{Context, Result};
@@ -11,12 +12,13 @@ use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::{ROOT_CLUSTER, RequestContext};
 use apiserver::{Server, ServerBuilder};
+use applications::{Kind, Runtime};
 use async_trait::async_trait;
 use bidder::Bidder;
 use bytes::Bytes;
 use controller_runtime::{Body, Client};
 use http_body_util::{BodyExt, Full};
-use runtime::{TaskPolicy, TaskSet};
+use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
@@ -59,7 +61,20 @@ impl OperatorAction {
 }
 
 /// Filled in after the server is built, because the bidder is itself a client of the server.
-type BidderSlot = Arc<OnceLock<Weak<Bidder>>>;
+type BidderSlot = Arc<OnceLock<(Weak<Bidder>, Weak<RootWriter>)>>;
+
+/// Changes the MarketBidder object.
+struct RootWriter {
+    application: Runtime,
+    client: Client,
+}
+
+impl RootWriter {
+    async fn set_suspended(&self, suspend: bool) -> Result<(), String> {
+        let result = self.application.set_suspended(&self.client, Kind::MarketBidder, suspend).await;
+        result.map_err(|error| runtime::error_chain(&*error))
+    }
+}
 
 pub(super) struct ControlPlane {
     server: Server,
@@ -75,10 +90,17 @@ impl ControlPlane {
             let (name, kind, verbs) = (subresource.into(), definition.gvk.clone(), vec!["create".into()]);
             definition.subresources.connect.push(ConnectSubresource { name, kind, verbs });
         }
+        definitions.extend(applications::definitions());
         definitions.push(host::mirror::definition());
         definitions.extend(apimachinery::builtin::definitions());
         let options = apiserver::Options { shutdown_grace: SHUTDOWN_GRACE, ..apiserver::Options::default() };
-        let mut builder = ServerBuilder::open(store, definitions, |_| Vec::new(), options, Default::default())
+        let registry_options =
+            apiserver::registry::Options { strategies: vec![Arc::new(OperatorRules)], ..Default::default() };
+        // Events about cluster-scoped objects are stored in this namespace.
+        let namespace = json!({
+            "apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}, "status": {"phase": "Active"},
+        });
+        let mut builder = ServerBuilder::open(store, definitions, |_| vec![namespace], options, registry_options)
             .await
             .context("cannot open the API server")?;
         let bidder = BidderSlot::default();
@@ -115,13 +137,26 @@ impl ControlPlane {
     }
 
     /// Accepts the operator's connections until the shutdown.
-    pub(super) fn serve(self, listener: TcpListener, bidder: Arc<Bidder>, tasks: &mut TaskSet) {
+    pub(super) fn serve(self, listener: TcpListener, bidder: Arc<Bidder>, application: Runtime, tasks: &mut TaskSet) {
         crate::serve::monitoring::observe_bids(bidder.bids(), &self.server.metrics());
-        self.bidder.get_or_init(|| Arc::downgrade(&bidder));
-        let mut first_run = Some((self.server, listener, tasks.shutdown().clone()));
+        let root = Arc::new(RootWriter { application, client: self.client() });
+        self.bidder.get_or_init(|| (Arc::downgrade(&bidder), Arc::downgrade(&root)));
+        let (server, shutdown) = (self.server.clone(), tasks.shutdown().clone());
+        tasks.spawn("event expiry", TaskPolicy::Restart(BackoffOptions::default()), move || {
+            let (server, shutdown) = (server.clone(), shutdown.clone());
+            async move {
+                server.expire_events(&shutdown).await;
+                Ok(())
+            }
+        });
+        let mut first_run = Some((self.server, root, listener, tasks.shutdown().clone()));
         tasks.spawn("api server", TaskPolicy::Fail, move || {
-            let (server, listener, shutdown) = first_run.take().expect("this task is never restarted");
-            async move { Ok(server.serve(listener, shutdown).await?) }
+            let (server, root, listener, shutdown) = first_run.take().expect("this task is never restarted");
+            async move {
+                // The handlers have only a weak reference, because the writer refers to their server.
+                let _root = root;
+                Ok(server.serve(listener, shutdown).await?)
+            }
         });
     }
 }
@@ -142,16 +177,17 @@ impl ConnectHandler for ActionHandler {
         if request.method() != http::Method::POST {
             return Err(ApiError::bad_request("this subresource accepts only POST"));
         }
-        let bidder = self.bidder.get().and_then(Weak::upgrade);
-        let bidder = bidder.ok_or_else(|| ApiError::unavailable("the bidder is stopping"))?;
+        let running = self.bidder.get().and_then(|(bidder, root)| bidder.upgrade().zip(root.upgrade()));
+        let (bidder, root) = running.ok_or_else(|| ApiError::unavailable("the bidder is stopping"))?;
         let result = match self.action {
-            OperatorAction::Suspend => bidder.set_suspended(true).await,
-            OperatorAction::Resume => bidder.set_suspended(false).await,
-            OperatorAction::Terminate => {
-                bidder.terminate(object["metadata"]["name"].as_str().unwrap_or_default()).await
-            }
+            OperatorAction::Suspend => root.set_suspended(true).await,
+            OperatorAction::Resume => root.set_suspended(false).await,
+            OperatorAction::Terminate => bidder
+                .terminate(object["metadata"]["name"].as_str().unwrap_or_default())
+                .await
+                .map_err(|error| error.to_string()),
         };
-        result.map_err(|error| ApiError::internal(error.to_string()))?;
+        result.map_err(ApiError::internal)?;
         let status = json!({"apiVersion": "v1", "kind": "Status", "status": "Success"});
         let body = Full::new(Bytes::from(status.to_string())).map_err(|never| match never {}).boxed_unsync();
         let response = http::Response::builder().header(http::header::CONTENT_TYPE, "application/json").body(body);

@@ -19,8 +19,8 @@ pub(super) fn vm_options(paths: &Paths, options: &BidderOptions) -> Result<HostO
     let (machines, capacity) = (options.machines(), options.capacity());
     let mut vm_options = host_options(paths, &machines)?;
     vm_options.egress = machines.egress.options();
-    // Every VM has at least one CPU.
-    vm_options.max_machines = capacity.cpus.try_into()?;
+    // The capacity limits the VMs, and the operator can raise it while the bidder runs. Every VM has at least one CPU.
+    vm_options.max_machines = applications::MAX_BIDDER_CPUS.try_into()?;
     for (flag, mib, minimum) in
         [("--memory", capacity.memory_mib, vm_options.min_memory_mib), ("--disk", capacity.disk_mib, MIN_NODE_DISK_MIB)]
     {
