@@ -282,3 +282,6 @@ async fn watch_parent(runtime: &Runtime) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

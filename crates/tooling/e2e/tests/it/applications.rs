@@ -18,7 +18,7 @@ fn try_patch(kubectl: &Kubectl, object: &str, spec: Value) -> Result<e2e::Comman
     kubectl.run(&["patch", object, "--type=merge", "-p", &json!({"spec": spec}).to_string()])
 }
 
-fn patch(kubectl: &Kubectl, object: &str, spec: Value) -> Result<()> {
+pub(crate) fn patch(kubectl: &Kubectl, object: &str, spec: Value) -> Result<()> {
     try_patch(kubectl, object, spec)?.ok().map(drop)
 }
 
@@ -40,7 +40,7 @@ fn wait_for_phase(kubectl: &Kubectl, root: &str, phase: &str) -> Result<Value> {
     })
 }
 
-fn wait_for_event(kubectl: &Kubectl, reason: &str, text: &str) -> Result<()> {
+pub(crate) fn wait_for_event(kubectl: &Kubectl, reason: &str, text: &str) -> Result<()> {
     let mut events = String::new();
     until(&format!("an Event {reason} with {text:?}"), WAIT_TIMEOUT, || {
         events = kubectl.output(&["get", "events"])?;
@@ -49,7 +49,7 @@ fn wait_for_event(kubectl: &Kubectl, reason: &str, text: &str) -> Result<()> {
     .context(events)
 }
 
-fn create_pod(kubectl: &Kubectl) -> Result<()> {
+pub(crate) fn create_pod(kubectl: &Kubectl) -> Result<()> {
     let overrides = r#"--overrides={"spec":{"terminationGracePeriodSeconds":1}}"#;
     kubectl.run_ok(&["run", "sleeper", "--image", IMAGE, overrides, "--command", "--", "sleep", "3600"])
 }

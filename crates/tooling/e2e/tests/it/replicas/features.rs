@@ -111,3 +111,23 @@ fn with_ingress_a_standby_takes_over_all_clusters() -> Result<()> {
     standby.env.kubectl("served")?.run_ok(&["create", "namespace", "after-failover"])?;
     standby.env.teardown()
 }
+
+#[test]
+fn a_follower_obeys_the_suspension_of_the_gateway_object() -> Result<()> {
+    let etcd = Etcd::start(1)?;
+    let fleet = start_pair(&etcd, &[])?;
+    let mut names = (0..40).map(|number| format!("cluster{number}"));
+    let (tenant, follower) = loop {
+        let tenant = fleet.create_cluster(&names.next().context("the leader owns all clusters")?, &[])?;
+        let owner = &fleet.replicas[fleet.owner(&tenant)?];
+        if !owner.shards().contains(Shard::ROOT) {
+            break (tenant, owner);
+        }
+    };
+    let root = follower.env.root_kubectl();
+    crate::applications::patch(&root, "gateway/gateway", json!({"suspend": true}))?;
+    root.wait(&["gateway/gateway"], "--for=condition=Suspended")?;
+    crate::applications::create_pod(&tenant.kubectl)?;
+    crate::applications::wait_for_event(&tenant.kubectl, "NotTriggerScaleUp", "spec.suspend of the Gateway")?;
+    fleet.teardown()
+}
