@@ -7,7 +7,7 @@ use crate::serve::application::OperatorRules;
 use crate::serve::credential::{self, AdminKubeconfigIssuer};
 use crate::serve::wiring;
 use anyhow::{Context, Result};
-use apimachinery::definition::{ConnectSubresource, GroupResource};
+use apimachinery::definition::{ConnectSubresource, GroupResource, ResourceDefinition};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::{ROOT_CLUSTER, RequestContext};
@@ -82,7 +82,7 @@ pub(super) struct ControlPlane {
 }
 
 impl ControlPlane {
-    pub(super) async fn open(store: Arc<dyn Store>) -> Result<Self> {
+    pub(super) async fn open(store: Arc<dyn Store>, vault_kind: Option<ResourceDefinition>) -> Result<Self> {
         let mut definitions = market::definitions();
         for (resource, subresource) in OperatorAction::ALL.map(OperatorAction::resource_and_subresource) {
             let definition = definitions.iter_mut().find(|definition| definition.names.plural == resource);
@@ -92,6 +92,7 @@ impl ControlPlane {
         }
         definitions.extend(applications::definitions());
         definitions.push(host::mirror::definition());
+        definitions.extend(vault_kind);
         definitions.extend(apimachinery::builtin::definitions());
         let options = apiserver::Options { shutdown_grace: SHUTDOWN_GRACE, ..apiserver::Options::default() };
         let registry_options =
