@@ -16,6 +16,7 @@ pub(super) fn check_outages(market: &Market, kubectl: &Kubectl, bao: &mut OpenBa
 
     bao.seal()?;
     wait_for("Unsealed", "Sealed")?;
+    root.until("gateway/gateway", |gateway| gateway["status"]["phase"] == "Degraded")?;
     // A 401 would make clients discard their sessions.
     assert!(list_clusters()?.starts_with('5'));
     bao.stop();
@@ -25,6 +26,7 @@ pub(super) fn check_outages(market: &Market, kubectl: &Kubectl, bao: &mut OpenBa
     assert_eq!(kubectl.output(&["exec", "sleeper", "--", "echo", "hello"])?.trim(), "hello");
 
     bao.restart()?;
+    root.until("gateway/gateway", |gateway| gateway["status"]["phase"] == "Running")?;
     wait_for("Ready", "Ready")?;
     assert_eq!(list_clusters()?, "200");
     assert_eq!((kubectl.get("secret/db")?, machine_ids()?), (secret, machines));
