@@ -137,6 +137,17 @@ impl OpenBao {
         }
     }
 
+    /// Calls `report` now and after each change, with the error of the last probe if it failed. Never returns.
+    pub async fn observe_health(&self, report: impl Fn(Option<Error>)) {
+        let mut health = self.health();
+        loop {
+            let failure = health.borrow_and_update().failure.clone();
+            report(failure.map(|failure| failure.error));
+            // `self` holds the sender.
+            let _ = health.changed().await;
+        }
+    }
+
     /// Stops a server that this process controls, and blocks until it has exited.
     pub fn stop(&self) {
         if let Some(server) = &self.0.server {

@@ -98,6 +98,7 @@ async fn start(
     application.attach(client.clone(), tasks).await;
     let component = application.component(names::BIDDER).context("the MarketBidder has no bidder Component")?;
     let vault = component.vault(vault);
+    vaults.report_health(&application, tasks);
     vaults.spawn_controller(&client, ::host::Role::Bidder, tasks);
 
     let Identity { resolver, repository, handle, sign_in, local_repository } =

@@ -9,6 +9,7 @@ use crate::arguments::ServeOptions;
 use crate::arguments::vault::{OPENBAO_DIRECTORY, VaultFlags};
 use anyhow::{Context, Result, bail, ensure};
 use apimachinery::definition::ResourceDefinition;
+use applications::{Health, Runtime, names};
 use backup::server::ExternalVault;
 use controller_runtime::Client;
 use host::Role;
@@ -57,6 +58,24 @@ impl Vaults {
     /// Returns the vault whose secrets a backup must add to the store's entries.
     pub(crate) fn for_backup(&self) -> Option<ExternalVault> {
         self.openbao.as_ref().map(|(_, vault)| ExternalVault::new(Arc::new(vault.clone()), migration::PLACEMENT_KEY))
+    }
+
+    /// Keeps the health of the `vault` Component up to date. The embedded vault is always available.
+    pub(crate) fn report_health(&self, application: &Runtime, tasks: &mut TaskSet) {
+        let Some(((backend, _), component)) = self.openbao.clone().zip(application.component(names::VAULT)) else {
+            return;
+        };
+        let shutdown = tasks.shutdown().clone();
+        tasks.spawn("vault health", TaskPolicy::Restart(BackoffOptions::default()), move || {
+            let (backend, component, shutdown) = (backend.clone(), component.clone(), shutdown.clone());
+            async move {
+                let observe = backend.observe_health(|error| {
+                    component.report_health(error.map_or(Health::Running, |error| Health::Degraded(error.to_string())));
+                });
+                shutdown.unless_triggered(observe).await;
+                Ok(())
+            }
+        });
     }
 
     /// Maintains the vault's object in the root workspace. Only one process per store may do so.

@@ -244,6 +244,7 @@ pub(super) async fn start_controllers(
         });
         application.attach(client.cluster(api::account::ROOT), tasks).await;
         application.report_address(names::API, address);
+        vaults.report_health(&application, tasks);
         vaults.spawn_controller(&client, host::Role::Gateway, tasks);
         endpoint = super::link::start(options, &*vault, address, &client, tasks).await?;
         if let Some(endpoint) = &endpoint {
