@@ -23,6 +23,7 @@ pub(crate) mod remote;
 pub(crate) mod renting;
 mod replicas;
 pub(crate) mod run;
+pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod store;
 pub(crate) mod trust;
@@ -67,6 +68,8 @@ pub(crate) enum Command {
     Run(run::RunCommand),
     /// Manage clusters and their kubeconfigs, on this host or on a gateway
     Cluster(Box<ClusterOptions>),
+    /// Manage the versioned secrets in a cluster's vault, on this host or on a gateway
+    Secret(Box<secret::SecretOptions>),
     /// Log in to a gateway with an atproto account
     Login(remote::LoginOptions),
     /// End the session on a gateway, and revoke the kubeconfigs that it issued
@@ -193,6 +196,10 @@ pub(crate) struct ServeOptions {
     /// requests into it
     #[arg(long = "webhook-allow-network", value_name = "CIDR")]
     pub(crate) webhook_networks: Vec<apiserver::Network>,
+    /// Private network that the servers of SecretStores may be in, such as 10.0.0.0/8. Any tenant can then send requests
+    /// into it
+    #[arg(long = "secret-store-allow-network", value_name = "CIDR")]
+    pub(crate) secret_store_networks: Vec<apiserver::Network>,
     #[command(flatten)]
     pub(crate) audit: AuditOptions,
     #[command(flatten)]

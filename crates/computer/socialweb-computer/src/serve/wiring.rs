@@ -11,6 +11,7 @@
 
 use super::accounts::UsageReader;
 use super::cluster_files::ClusterFileCleanup;
+use super::cluster_secrets::{Announcements, ClusterSecrets};
 use super::credential::{AdminKubeconfigIssuer, KubeconfigHandler};
 use super::gateway::BoundGateway;
 use super::node_services::{NodeServiceRouter, NodeServices};
@@ -41,6 +42,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
 use tokio::net::TcpListener;
+use vault::clusters::ClusterVaults;
 
 /// The host's address on QEMU's user network.
 const HOST_IP_FROM_GUEST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
@@ -77,6 +79,7 @@ pub(super) struct Components {
     machines: Machines<HostProvider>,
     agent: PathBuf,
     transfers: Transfers,
+    secrets: ClusterSecrets,
 }
 
 /// Starts the API server, the controllers, the VM provider and the gateway.
@@ -99,14 +102,23 @@ pub(super) async fn start(
     let logs = LogArchive::new(&vm_options.state_dir);
     let tunnel_hub = TunnelHub::new(StreamOptions::default());
     let storage = (store.clone(), &vaults);
-    let server = build_server(storage, &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone())
-        .await?
+    let builder =
+        build_server(storage, &state_dir, address, options, router.clone(), logs.clone(), tunnel_hub.clone()).await?;
+    let mut tasks = TaskSet::new(shutdown.clone());
+    let cluster_vaults = ClusterVaults::new(Arc::new(vault::Embedded::new(store.clone())));
+    let announcements = replication.map(|_| Announcements::start(store.clone(), cluster_vaults.clone(), &mut tasks));
+    let secrets = ClusterSecrets { vaults: cluster_vaults.clone(), registry: builder.registry(), announcements };
+    let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
+    let server = builder
+        .connect(clusters, api::VAULT, Arc::new(secrets.clone()))
         .router(replication.map(|replication| Arc::new(replication.clone()) as _))
         .build();
-    let logical_clusters: Arc<dyn LogicalClusters> =
-        Arc::new(ClusterFileCleanup { inner: Arc::new(server.administration()), state_dir: state_dir.clone() });
+    let logical_clusters: Arc<dyn LogicalClusters> = Arc::new(ClusterFileCleanup {
+        inner: Arc::new(server.administration()),
+        state_dir: state_dir.clone(),
+        vaults: cluster_vaults.clone(),
+    });
 
-    let mut tasks = TaskSet::new(shutdown.clone());
     let (task_server, task_shutdown) = (server.clone(), shutdown.clone());
     let mut listener = Some(listener);
     tasks.spawn("api server", TaskPolicy::Fail, move || {
@@ -156,6 +168,7 @@ pub(super) async fn start(
     };
     let transfers = super::transfers::start(
         &server,
+        cluster_vaults,
         node_disks,
         volume_options(&state_dir, options),
         options,
@@ -189,6 +202,7 @@ pub(super) async fn start(
         machines,
         agent,
         transfers,
+        secrets,
     };
     match replication {
         Some(replication) => replication.supervise(components, gateway, &mut tasks).await?,
@@ -222,6 +236,7 @@ pub(super) async fn start_controllers(
         machines,
         agent,
         transfers,
+        secrets,
     } = components.clone();
     let options = &*components.options;
     let vault = vaults.vault(&store);
@@ -261,6 +276,7 @@ pub(super) async fn start_controllers(
     }
     if let Some(gateway) = &mut gateway {
         gateway.options.transfers = Some(Arc::new(transfers));
+        gateway.options.secrets = Some(Arc::new(secrets.clone()));
     }
     let provider = Arc::new(ProviderRouter {
         client: client.clone(),
@@ -272,10 +288,14 @@ pub(super) async fn start_controllers(
     if let Err(error) = provider.release_unclaimed().await {
         tracing::warn!(error = runtime::error_chain(&*error), "cannot release unused rented VMs");
     }
-    let mut controller_options = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
+    let all_definitions = [definitions(), external_secrets::definitions()].concat();
+    let mut controller_options = controllers::Options::new(all_definitions, logical_clusters.certificate_authority());
     controller_options.root_ca_updates = Some(server.key_updates().ca_bundle());
     super::monitoring::observe_clusters(&informers, &server.metrics());
     controllers::run(&client, &informers, controller_options, tasks);
+    let mut external_secrets_options = external_secrets::Options::default();
+    external_secrets_options.allowed_networks.clone_from(&options.secret_store_networks);
+    external_secrets::start(&client, &informers, secrets.vaults.clone(), external_secrets_options, tasks);
     let mut services = NodeServices::new();
     services.insert(
         node_api::volume::SERVICE,
@@ -384,12 +404,14 @@ async fn build_server(
             service_network,
         });
         objects.extend((!options.ingress.ingress_listen.is_empty()).then(ingress::default_class));
+        external_secrets::add_roles(&mut objects);
         objects
     };
     let served = definitions().into_iter().chain(vaults.definition()).collect();
     let builder = ServerBuilder::open(store, served, base_objects, server_options, registry_options)
         .await
         .context("cannot open the API server")?;
+    let builder = builder.default_crds(external_secrets::crds()).await?;
     let administration = Arc::new(builder.administration());
     let pods = || GroupResource { group: String::new(), resource: "pods".to_owned() };
     let workspaces = GroupResource { group: api::TENANCY_GROUP.to_owned(), resource: "workspaces".to_owned() };
