@@ -2,6 +2,7 @@
 
 mod openbao;
 mod operator;
+mod vault_outage;
 
 use anyhow::{Context, Result, ensure};
 use data_encoding::BASE64;

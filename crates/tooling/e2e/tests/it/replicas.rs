@@ -4,6 +4,7 @@ mod features;
 mod fleet;
 mod load;
 mod nodes;
+mod openbao;
 mod proxy;
 
 use anyhow::{Result, ensure};
