@@ -4,7 +4,7 @@ use crate::error::{IoContext, Result};
 use crate::installation::Installation;
 use crate::layout::PROGRAM;
 use crate::manager::Phase;
-use crate::process::{Child, ListChildren, executable_link};
+use crate::process::{Child, ListChildren, ProcessType, executable_link};
 use crate::releases::{self, Sha256};
 use serde::Serialize;
 use std::fs;
@@ -80,8 +80,8 @@ fn audit_processes(installation: &Installation, children: &[Child]) -> Result<Ve
     for child in children.iter().filter(|child| child.is_running()) {
         let (pid, expected) = (child.id.pid, &child.expected_executable);
         let matches = digest(&executable_link(pid)).is_some_and(|actual| Some(actual) == digest(expected));
-        let problem =
-            format!("it runs {}, which differs from {}; replace the node", executable(pid), expected.display());
+        let fix = if child.kind == ProcessType::Server { restart.as_str() } else { "replace the node" };
+        let problem = format!("it runs {}, which differs from {}; {fix}", executable(pid), expected.display());
         findings.push(finding(format!("{}, process {pid}", child.name), matches, problem));
     }
     let known: Vec<u32> =
