@@ -66,7 +66,7 @@ pub(crate) fn wait_for_condition(root: &Kubectl, kind: &str, type_: &str, reason
 /// Runs a command of the program that must fail with `expected`.
 fn expect_failure(env: &TestEnv, command: &str, flags: &[String], expected: &str) {
     let arguments: Vec<&str> = command.split(' ').chain(as_strs(flags)).collect();
-    let error = format!("{:#}", env.run(&arguments).unwrap_err());
+    let error = format!("{:#}", env.run(&arguments).expect_err("the command must fail"));
     // The message starts with the command line.
     assert!(error.split_once("` failed").is_some_and(|(_, output)| output.contains(expected)), "{error}");
 }

@@ -22,7 +22,7 @@ fn connect(options: RemoteOptions) -> Result<vault_openbao::OpenBao, Error> {
 }
 
 fn vault_at(backend: &vault_openbao::OpenBao, path: &str) -> KvVault {
-    backend.vault(path.parse().unwrap())
+    backend.vault(path.parse().expect("the path is valid"))
 }
 
 fn create_token(bao: &OpenBao) -> Result<String> {
