@@ -1,0 +1,3 @@
+//! The kinds of the kcp project's API groups.
+
+pub mod apis;
