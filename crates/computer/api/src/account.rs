@@ -5,18 +5,21 @@
 //! nodes are released, but its data is kept.
 
 mod history;
+mod index;
 mod limits;
 mod names;
 
 pub use history::{NodeHistory, NodeSample};
+pub use index::WorkspaceIndex;
 pub use limits::{
-    AccountUsage, MAX_CLUSTERS_ANNOTATION, MAX_NODES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION,
-    MAX_VOLUME_BYTES_ANNOTATION, Resources,
+    AccountUsage, DEFAULT_MAX_WORKSPACES, MAX_CLUSTERS_ANNOTATION, MAX_NODES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION,
+    MAX_VOLUME_BYTES_ANNOTATION, MAX_WORKSPACES_ANNOTATION, Resources, max_workspaces,
 };
 pub(crate) use limits::{LIMIT_ANNOTATIONS, parse_limit};
+pub(crate) use names::hash;
 pub use names::{
-    ROOT, account_of, cluster_path, is_account_id, logical_cluster_name, new_account_id, parse_path, workspace_name,
-    workspace_path,
+    ROOT, account_of, cluster_path, is_account_id, is_workspace, logical_cluster_name, nested_workspace_name,
+    new_account_id, owning_account, parse_path, workspace_name, workspace_of, workspace_path,
 };
 
 use jiff::Timestamp;

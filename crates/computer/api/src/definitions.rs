@@ -4,9 +4,8 @@
 //! machine for one of its nodes, and a Workspace is a user's account. They are served only in the management APIs
 //! (`Audience::Workspaces`), not inside tenants' clusters.
 
-use crate::account::{DID_ANNOTATION, HANDLE_ANNOTATION};
 use crate::cluster_link::ClusterLink;
-use crate::{Cluster, GROUP, NodeClaim, TENANCY_GROUP, VERSION, Workspace, rules};
+use crate::{Cluster, GROUP, NodeClaim, VERSION, rules};
 use apimachinery::definition::{
     Audience, Cell, ConnectSubresource, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scope,
     Subresources,
@@ -17,7 +16,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 use std::sync::{Arc, OnceLock};
 
-/// The Cluster subresource that returns a kubeconfig on `create`.
+/// The subresource of a Cluster or Workspace that returns a kubeconfig on `create`.
 pub const KUBECONFIG: &str = "kubeconfig";
 /// The Workspace subresource that returns an [`AccountUsage`](crate::account::AccountUsage) on `get`.
 pub const USAGE: &str = "usage";
@@ -35,7 +34,6 @@ fn build() -> Vec<ResourceDefinition> {
     let mut converter = Converter::default();
     converter.add::<Cluster>();
     converter.add::<NodeClaim>();
-    converter.add::<Workspace>();
     converter.add::<ClusterLink>();
     let components = converter.finish();
     let mut cluster = definition(&components, "Cluster", "clusters", rules::CLUSTER);
@@ -60,7 +58,9 @@ fn build() -> Vec<ResourceDefinition> {
         column("Phase", "string", ".status.phase", 0, "Lifecycle phase of the claim."),
         age(),
     ];
-    vec![cluster, claim, workspace(&components), cluster_link(&components)]
+    let mut definitions = vec![cluster, claim, cluster_link(&components)];
+    definitions.extend(crate::kcp::tenancy::definitions::build());
+    definitions
 }
 
 /// Defines ClusterLink, which publishes the peer-to-peer address at which other hosts reach this server.
@@ -75,30 +75,7 @@ fn cluster_link(components: &Components) -> ResourceDefinition {
     link
 }
 
-fn workspace(components: &Components) -> ResourceDefinition {
-    let mut workspace = definition(components, "Workspace", "workspaces", rules::WORKSPACE);
-    workspace.gvk.group = TENANCY_GROUP.into();
-    workspace.names.short_names = vec!["ws".into()];
-    workspace.subresources.connect = vec![ConnectSubresource {
-        name: USAGE.into(),
-        kind: GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: "AccountUsage".into() },
-        verbs: vec!["get".into()],
-    }];
-    workspace.columns = vec![
-        computed_column("Handle", "The owner's handle.", |object, _| {
-            object["metadata"]["annotations"][HANDLE_ANNOTATION].clone()
-        }),
-        computed_column("DID", "The owner's DID.", |object, _| {
-            object["metadata"]["annotations"][DID_ANNOTATION].clone()
-        }),
-        column("Phase", "string", ".status.phase", 0, "Lifecycle phase of the workspace."),
-        column("Logical cluster", "string", ".spec.cluster", 1, "Name of the workspace on the server."),
-        age(),
-    ];
-    workspace
-}
-
-fn definition(components: &Components, kind: &str, plural: &str, rules: Rules) -> ResourceDefinition {
+pub(crate) fn definition(components: &Components, kind: &str, plural: &str, rules: Rules) -> ResourceDefinition {
     let mut schema = components.get(kind).map(|schema| (**schema).clone()).unwrap_or_default();
     key_conditions_by_type(&mut schema);
     ResourceDefinition {
@@ -134,7 +111,7 @@ fn key_conditions_by_type(schema: &mut Schema) {
     }
 }
 
-fn column(name: &str, type_: &str, path: &str, priority: i32, description: &str) -> PrinterColumn {
+pub(crate) fn column(name: &str, type_: &str, path: &str, priority: i32, description: &str) -> PrinterColumn {
     PrinterColumn {
         name: name.into(),
         type_: type_.into(),
@@ -145,11 +122,15 @@ fn column(name: &str, type_: &str, path: &str, priority: i32, description: &str)
     }
 }
 
-fn computed_column(name: &str, description: &str, cell: fn(&Value, jiff::Timestamp) -> Value) -> PrinterColumn {
+pub(crate) fn computed_column(
+    name: &str,
+    description: &str,
+    cell: fn(&Value, jiff::Timestamp) -> Value,
+) -> PrinterColumn {
     PrinterColumn { cell: Cell::Function(cell), ..column(name, "string", "", 0, description) }
 }
 
-fn age() -> PrinterColumn {
+pub(crate) fn age() -> PrinterColumn {
     column("Age", "date", ".metadata.creationTimestamp", 0, "Time since the object was created.")
 }
 

@@ -9,6 +9,7 @@ pub mod account;
 pub mod cluster_link;
 mod definitions;
 pub mod ingress;
+pub mod kcp;
 pub mod market;
 mod resource;
 mod rules;

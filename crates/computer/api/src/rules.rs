@@ -16,7 +16,6 @@ pub(crate) const CLUSTER: Rules =
     Rules { default: None, prepare: Some(prepare_cluster), validate: Some(validate_cluster) };
 pub(crate) const NODE_CLAIM: Rules =
     Rules { default: None, prepare: Some(prepare_node_claim), validate: Some(validate_node_claim) };
-pub(crate) const WORKSPACE: Rules = Rules { default: None, prepare: None, validate: Some(validate_workspace) };
 
 const MIN_MEMORY_MIB: i64 = crate::MIN_NODE_MEMORY_MIB as i64;
 const MIN_DISK_MIB: i64 = crate::MIN_NODE_DISK_MIB as i64;
@@ -119,7 +118,7 @@ fn validate_node_claim(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 /// Checks the name, and the annotations for the owner's DID (AT Protocol user ID), the reason why the account is
 /// blocked, and its limits.
-fn validate_workspace(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
+pub(crate) fn validate_workspace(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = validate_name(new);
     for (key, value) in new["metadata"]["annotations"].as_object().into_iter().flatten() {
         let text = value.as_str().unwrap_or_default();
@@ -139,7 +138,7 @@ fn validate_workspace(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
 }
 
 /// Requires a DNS label, because the name becomes part of a path and of a logical cluster's name.
-fn validate_name(object: &Value) -> Vec<FieldError> {
+pub(crate) fn validate_name(object: &Value) -> Vec<FieldError> {
     let name = &object["metadata"]["name"];
     let reasons = dns1123_label(name.as_str().unwrap_or_default());
     reasons.into_iter().map(|reason| invalid("metadata.name", name, reason)).collect()
@@ -164,7 +163,7 @@ fn is_ipv4_cidr(text: &str) -> bool {
     length <= 32 && u64::from(u32::from(address)) % (1_u64 << (32 - length)) == 0
 }
 
-fn invalid(field: &str, value: &Value, detail: String) -> FieldError {
+pub(crate) fn invalid(field: &str, value: &Value, detail: String) -> FieldError {
     FieldError { kind: FieldErrorKind::Invalid, field: field.to_owned(), value: Some(value.clone()), detail }
 }
 

@@ -3,6 +3,9 @@
 //! Each user account is one Workspace. Its *logical cluster* is the isolated set of API objects that holds the
 //! account's Clusters. The owner is an AT Protocol user with a permanent ID (DID) and a user name (handle). An account
 //! is *denied*, or blocked, when the operator suspends it, the owner revokes their access, or the DID is deleted.
+//!
+//! These types have only the fields that accounts need. [`crate::kcp::tenancy::Workspace`] has all of them. The API
+//! server keeps the other fields when an update omits them.
 
 use crate::account::{DENIED_ANNOTATION, DID_ANNOTATION, Denial, HANDLE_ANNOTATION, Resources, workspace_name};
 use k8s_openapi::Resource as _;

@@ -15,9 +15,18 @@ pub const MAX_NODES_ANNOTATION: &str = "socialweb.computer/max-nodes";
 pub const MAX_VOLUME_BYTES_ANNOTATION: &str = "socialweb.computer/max-volume-bytes";
 /// Overrides the limit on [`Resources::stored_bytes`], as a quantity such as `64Mi`.
 pub const MAX_STORED_BYTES_ANNOTATION: &str = "socialweb.computer/max-stored-bytes";
+/// Overrides [`DEFAULT_MAX_WORKSPACES`].
+pub const MAX_WORKSPACES_ANNOTATION: &str = "socialweb.computer/max-workspaces";
+/// The number of Workspaces that an account may have below its own, at all depths together.
+pub const DEFAULT_MAX_WORKSPACES: u64 = 100;
 
-pub(crate) const LIMIT_ANNOTATIONS: [&str; 4] =
-    [MAX_CLUSTERS_ANNOTATION, MAX_NODES_ANNOTATION, MAX_VOLUME_BYTES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION];
+pub(crate) const LIMIT_ANNOTATIONS: [&str; 5] = [
+    MAX_WORKSPACES_ANNOTATION,
+    MAX_CLUSTERS_ANNOTATION,
+    MAX_NODES_ANNOTATION,
+    MAX_VOLUME_BYTES_ANNOTATION,
+    MAX_STORED_BYTES_ANNOTATION,
+];
 
 /// Amounts summed over all clusters of an account: either its limits or its usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +66,12 @@ pub struct AccountUsage {
     pub limits: Resources,
     /// The current usage.
     pub usage: Resources,
+}
+
+/// The limit on nested workspaces of an account whose Workspace has these annotations.
+#[must_use]
+pub fn max_workspaces(annotations: &BTreeMap<String, String>) -> u64 {
+    annotations.get(MAX_WORKSPACES_ANNOTATION).and_then(|text| parse_limit(text)).unwrap_or(DEFAULT_MAX_WORKSPACES)
 }
 
 /// Parses a non-negative quantity. The suffix `m` (milli) is rejected, because it is a common typo for `Mi`.

@@ -7,6 +7,15 @@
 //!
 //! An *account ID* is the name of a Workspace's logical cluster. The name of each of its Clusters' logical clusters
 //! ends with that ID, so components can find a cluster's account without a lookup.
+//!
+//! An account can also contain *nested* workspaces. Their names end with the account ID too, and the name of a Cluster
+//! in one of them ends with that workspace's name:
+//!
+//! | Logical cluster | Name |
+//! | --- | --- |
+//! | Account | `<16 digits>` |
+//! | Nested workspace | `<12 digits>-<account>` |
+//! | Cluster | `<name>-<8 digits>`, followed by `-<workspace>` unless the workspace is `root` |
 
 use std::fmt::Write as _;
 
@@ -17,6 +26,8 @@ const ACCOUNT_ID_DIGITS: usize = 16;
 /// The length of the UID hash that distinguishes a recreated Cluster from its predecessor. It differs from
 /// [`ACCOUNT_ID_DIGITS`], so that this hash is never mistaken for an account ID.
 const INSTANCE_DIGITS: usize = 8;
+/// The length of the UID hash in the name of a nested workspace. It differs from the two lengths above.
+const NESTED_DIGITS: usize = 12;
 const WORKSPACE_NAME_DIGITS: usize = 32;
 const MAX_LOGICAL_NAME: usize = 49;
 
@@ -38,7 +49,40 @@ pub fn is_account_id(name: &str) -> bool {
     name.len() == ACCOUNT_ID_DIGITS && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Derives the logical cluster's name for a new Cluster. `account` is `None` in `root`.
+/// Derives the logical cluster's name for a new Workspace below an account.
+#[must_use]
+pub fn nested_workspace_name(account: &str, uid: &str) -> String {
+    format!("{}-{account}", hash(uid, NESTED_DIGITS))
+}
+
+/// Whether the name of a logical cluster has the form of a workspace's: `root`, an account or a nested workspace.
+#[must_use]
+pub fn is_workspace(name: &str) -> bool {
+    name == ROOT || is_account_id(name) || is_nested_workspace(name)
+}
+
+fn is_nested_workspace(name: &str) -> bool {
+    name.split_once('-').is_some_and(|(own, account)| {
+        own.len() == NESTED_DIGITS && own.bytes().all(|byte| byte.is_ascii_hexdigit()) && is_account_id(account)
+    })
+}
+
+/// The ID of the account that a workspace or a cluster belongs to. `None` for `root` and its clusters.
+#[must_use]
+pub fn owning_account(logical_cluster: &str) -> Option<&str> {
+    if is_account_id(logical_cluster) { Some(logical_cluster) } else { account_of(logical_cluster) }
+}
+
+/// The workspace that holds the Cluster object and the NodeClaims of a Cluster's logical cluster.
+#[must_use]
+pub fn workspace_of(logical_cluster: &str) -> &str {
+    let Some(account) = account_of(logical_cluster) else { return ROOT };
+    let before_nested = logical_cluster.rmatch_indices('-').nth(1).map(|(offset, _)| &logical_cluster[offset + 1..]);
+    before_nested.filter(|name| is_nested_workspace(name)).unwrap_or(account)
+}
+
+/// Derives the logical cluster's name for a new Cluster. `account` is the logical cluster of the workspace that holds
+/// the Cluster, or `None` in `root`.
 #[must_use]
 pub fn logical_cluster_name(account: Option<&str>, name: &str, uid: &str) -> String {
     let instance = hash(uid, INSTANCE_DIGITS);
@@ -46,7 +90,8 @@ pub fn logical_cluster_name(account: Option<&str>, name: &str, uid: &str) -> Str
     name.chars().take(MAX_LOGICAL_NAME.saturating_sub(suffix.len())).chain(suffix.chars()).collect()
 }
 
-/// The ID of the account that owns a Cluster's logical cluster. `None` for workspaces and for clusters in `root`.
+/// The ID of the account that owns a cluster or a nested workspace. `None` for the account's own workspace, and for
+/// `root` and its clusters.
 #[must_use]
 pub fn account_of(logical_cluster: &str) -> Option<&str> {
     logical_cluster.rsplit_once('-').map(|(_, last)| last).filter(|last| is_account_id(last))
@@ -75,7 +120,7 @@ pub fn parse_path(path: &str) -> Option<(&str, Option<&str>)> {
 }
 
 /// The first hexadecimal digits of a SHA-256 hash.
-fn hash(text: &str, digits: usize) -> String {
+pub(crate) fn hash(text: &str, digits: usize) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
     digest.as_ref().iter().take(digits / 2).fold(String::new(), |mut hex, byte| {
         // Writing to a String cannot fail.
@@ -101,6 +146,20 @@ mod tests {
                 let logical = logical_cluster_name(account, &name, "uid");
                 assert_eq!(account_of(&logical), account);
                 assert!(logical.len() <= MAX_LOGICAL_NAME && !is_account_id(&logical), "{logical}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_cluster_name_cannot_imitate_a_workspace() {
+        let account = new_account_id("a");
+        let (nested, other) = (nested_workspace_name(&account, "b"), nested_workspace_name(&account, "c"));
+        assert!(is_workspace(&nested) && owning_account(&nested) == Some(&account));
+        for name in ["ci", &other, &other[..NESTED_DIGITS], &"x".repeat(63)] {
+            for workspace in [ROOT, &account, &nested] {
+                let logical = logical_cluster_name(Some(workspace).filter(|name| *name != ROOT), name, "uid");
+                assert_eq!((workspace_of(&logical), account_of(&logical)), (workspace, owning_account(workspace)));
+                assert!(logical.len() <= MAX_LOGICAL_NAME && !is_workspace(&logical), "{logical}");
             }
         }
     }

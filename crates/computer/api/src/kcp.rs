@@ -1,0 +1,3 @@
+//! The kinds that this server shares with the kcp project, by API group.
+
+pub mod tenancy;
