@@ -4,3 +4,4 @@
 
 pub(crate) mod authentication;
 pub(crate) mod authorization;
+pub(crate) mod workspaces;

@@ -21,6 +21,7 @@ mod reviews;
 pub(crate) mod rotation;
 pub mod streams;
 pub(crate) mod token_request;
+mod workspaces;
 
 use crate::auth::authentication::Authenticator;
 use crate::auth::authorization::{Attributes, Authorizer, escalation, forbidden, node, signers};

@@ -16,6 +16,7 @@ pub(crate) mod forwarding;
 mod impersonation;
 mod nodes;
 pub(crate) mod request_labels;
+mod workspaces;
 
 use crate::auth::authentication::{Authenticator, Identity, Peer};
 use crate::auth::authorization::Authorizer;
@@ -36,6 +37,7 @@ use request_labels::RequestLabels;
 use runtime::Shutdown;
 use std::pin::pin;
 use std::sync::Arc;
+use workspaces::WorkspaceRoute;
 
 /// The origin of a request.
 #[derive(Clone, Copy)]
@@ -133,17 +135,17 @@ impl FilterChain {
         mut request: Request<Body>,
         timer: &mut Option<RequestTimer<'a>>,
     ) -> Result<Response<Body>, ApiError> {
-        let parsed = self.parse_and_start_timer(caller, &request, timer)?;
+        let mut parsed = self.parse_and_start_timer(caller, &request, timer)?;
+        let mut route = parsed.initializer.take().map(|path| WorkspaceRoute::Initializer(*path));
         if let Some(forwarder) = &self.forwarder {
             forwarder.check_lease(caller, &parsed)?;
         }
         let (user, info) = match caller {
             Caller::Local(user) => {
-                let mut info = parsed.resolve(ROOT_CLUSTER);
-                self.resolve_path(&mut info).await?;
-                (Ok(user.clone()), info)
+                let (user, info) = self.resolve_local(user, parsed).await?;
+                (Ok(user), info)
             }
-            Caller::Owner(identity) => self.resolve_cluster(Some(identity.clone()), parsed).await,
+            Caller::Owner(identity) => self.resolve_cluster(Some(identity.clone()), parsed, &mut route).await,
             Caller::Network(peer) => {
                 if let (Some(path), Some(ClusterScope::One(cluster))) = (&parsed.node, &parsed.cluster) {
                     let (path, cluster) = (path.clone(), cluster.clone());
@@ -157,13 +159,18 @@ impl FilterChain {
                     }
                     return Box::pin(self.serve_node(peer, &cluster, &path, parsed, request)).await;
                 }
-                self.authenticate(peer, parsed, request.headers()).await
+                self.authenticate(peer, parsed, request.headers(), &mut route).await
             }
         };
-        if let (Some(forwarder), Ok(_)) = (&self.forwarder, &user)
-            && let Some(response) = Box::pin(forwarder.forward(caller, id, &info, &mut request)).await?
-        {
-            return Ok(response);
+        if let (Some(forwarder), Ok(_)) = (&self.forwarder, &user) {
+            let destination = route.as_ref().and_then(|route| route.destination(&info)).map(Box::new);
+            let destination = destination.as_deref().unwrap_or(&info);
+            if let Some(response) = Box::pin(forwarder.forward(caller, id, destination, &mut request)).await? {
+                return Ok(response);
+            }
+        }
+        if let Some(route) = route {
+            request.extensions_mut().insert(route);
         }
         let audit_record = match &self.auditor {
             Some(auditor) => {
@@ -236,6 +243,11 @@ impl FilterChain {
             if let Some(other) = self.impersonated_user(&context, request.headers()).await? {
                 audit_details.impersonated_user = Some(other.clone());
                 context.user = other;
+                if let ClusterScope::One(cluster) = &context.info.cluster
+                    && api::account::is_workspace(cluster)
+                {
+                    Box::pin(self.check_entry(&context.user, cluster, request.extensions().get())).await?;
+                }
             }
             let work = pin!(self.with_flow_control(context, request, audit_details));
             let response = session.ended.unless_triggered(work).await.ok_or_else(access::interrupted)??;

@@ -269,6 +269,9 @@ impl Registry {
         operation: Operation,
         name: &str,
     ) -> Result<Option<Reviewer<'a>>, ApiError> {
+        if strategies::workspaces::skips_admission(scope.user, scope.cluster_record, scope.kind) {
+            return Ok(None);
+        }
         self.admission().reviewer(*scope, operation, name).await
     }
 }

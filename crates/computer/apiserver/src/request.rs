@@ -4,11 +4,12 @@
 //! *root workspace* is the one through which the operator manages the others.
 
 mod annotations;
+pub(crate) mod origin;
 mod parse;
 pub(crate) mod query;
 
 pub use annotations::AuditAnnotations;
-pub(crate) use parse::{NodePath, ParsedRequest, is_truthy, parse, percent_decode, split_proxy_path};
+pub(crate) use parse::{InitializerPath, NodePath, ParsedRequest, is_truthy, parse, percent_decode, split_proxy_path};
 
 use apimachinery::auth::UserInfo;
 use apimachinery::definition::GroupResource;

@@ -45,6 +45,7 @@ use tokio_rustls::TlsAcceptor;
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after a failed accept, for example when file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A server that hosts many isolated Kubernetes APIs, called logical clusters. Clones share the same state.
 #[derive(Clone)]
@@ -176,7 +177,7 @@ impl Server {
     }
 
     /// Deletes expired Events and CertificateSigningRequests in all clusters, and compacts old history, until
-    /// `shutdown`. Run one per store.
+    /// `shutdown`. Also updates the stored Workspaces after an upgrade or a change of the server's URL. Run one per store.
     pub async fn expire_events(&self, shutdown: &Shutdown) {
         let registry = &self.filters.endpoints.registry;
         let lifetime = self.filters.options.event_lifetime;
@@ -187,7 +188,18 @@ impl Server {
         };
         let requests =
             expiry::run(registry, ExpiringKind::CertificateRequests, signers::RETENTION, &SystemClock, shutdown);
-        tokio::join!(events, requests, shutdown.unless_triggered(compaction::run(&**registry.store())));
+        let workspaces = async {
+            while let Err(error) = registry.upgrade_workspaces().await {
+                tracing::warn!(%error, "cannot update the stored Workspaces; retrying");
+                tokio::time::sleep(UPGRADE_RETRY_DELAY).await;
+            }
+        };
+        tokio::join!(
+            events,
+            requests,
+            shutdown.unless_triggered(Box::pin(workspaces)),
+            shutdown.unless_triggered(compaction::run(&**registry.store()))
+        );
     }
 
     async fn housekeeping(&self) {

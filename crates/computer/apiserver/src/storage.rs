@@ -30,6 +30,7 @@ pub(crate) mod tenancy;
 #[cfg(test)]
 mod tests;
 pub(crate) mod usage;
+pub(crate) mod workspaces;
 
 pub use encoding::CLUSTER_ANNOTATION;
 pub use kinds::{Definitions, Kind, Part};
@@ -48,7 +49,7 @@ use custom_kinds::CustomKinds;
 use list_cache::ListCache;
 use metrics::Metrics;
 use serde_json::Value;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use store::{Revision, Store};
 
@@ -99,6 +100,8 @@ struct Inner {
     executor: FairExecutor,
     conversion_webhooks: ConversionWebhookFactory,
     limits: Limits,
+    /// The URL under which clients reach the server.
+    url: OnceLock<String>,
 }
 
 impl Storage {
@@ -128,6 +131,7 @@ impl Storage {
             executor,
             conversion_webhooks,
             limits,
+            url: OnceLock::new(),
         })))
     }
 
@@ -154,6 +158,19 @@ impl Storage {
 
     pub(crate) fn metrics(&self) -> &Arc<Metrics> {
         &self.0.metrics
+    }
+
+    pub(crate) fn set_server_url(&self, url: &str) {
+        self.0.url.get_or_init(|| url.trim_end_matches('/').to_owned());
+    }
+
+    pub(crate) fn server_url(&self) -> Option<&str> {
+        self.0.url.get().map(String::as_str)
+    }
+
+    /// The URL of the workspace at `path`, if the server's URL is known.
+    pub(crate) fn workspace_url(&self, path: &str) -> Option<String> {
+        self.server_url().map(|url| format!("{url}/clusters/{path}"))
     }
 
     fn limits(&self) -> &Limits {

@@ -217,7 +217,7 @@ impl Authenticator {
             // The controllers group is reserved for in-process clients.
             user.groups.retain(|group| group != GROUP_CONTROLLERS);
             // If a user account owns the cluster, a certificate issued to that user grants `system:masters`.
-            if api::account::account_of(&cluster).is_some() {
+            if api::account::owning_account(&cluster).is_some() {
                 certificate::promote_owner(&mut user, certificate);
             }
             Identity { user, cluster }
@@ -280,6 +280,15 @@ impl Authenticator {
             Identity { user: service_account_user(&claims, bound), cluster: claims.cluster.clone() },
             matched_audiences,
         )))
+    }
+
+    /// Whether a token has the form of one that this server accepts in any cluster. It need not be valid.
+    pub(crate) fn is_own_token(&self, token: &str) -> bool {
+        let payload = token.split('.').nth(1).and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
+        let claims: Value = payload.and_then(|payload| serde_json::from_slice(&payload).ok()).unwrap_or_default();
+        bootstrap::secret_name(token).is_some()
+            || claims.get("socialweb.computer/cluster").is_some()
+            || claims["iss"].as_str().is_some_and(|issuer| self.issuers.contains(issuer))
     }
 
     /// Verifies a join token. Does not check whether it has already been used.

@@ -33,6 +33,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 const USER_AGENT: &str = "kube-apiserver-admission";
 const HTTPS_PORT: u16 = 443;
@@ -135,6 +136,17 @@ impl Client {
             Ok(response) => response,
             Err(_) => Err(post_error("context deadline exceeded".into())),
         }
+    }
+
+    /// Opens a TLS connection to the host of a URL on behalf of `cluster`, for a protocol other than a webhook's.
+    pub(crate) async fn connect(&self, dialer: &Dialer, cluster: &str) -> Result<TlsStream<TcpStream>, String> {
+        let Location::Address { host, port } = &self.location else { return Err("not a URL".to_owned()) };
+        let (config, name) = (self.tls_config.clone()?, self.server_name.clone()?);
+        let addresses = dialer.resolver.resolve(cluster, host, *port).await;
+        let addresses = addresses.map_err(|error| response::unreachable(&self.authority, &error))?;
+        let stream = self.dial(addresses, &dialer.webhook_networks).await?;
+        let stream = TlsConnector::from(config).connect(name, stream).await;
+        stream.map_err(|error| response::handshake_failed(&self.authority, &error))
     }
 
     /// Connects to the first reachable address that is public or in `allowed_networks`. Users choose webhook URLs, and

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 /// Selects the sessions to end.
 #[derive(Clone, Debug)]
 pub(crate) enum Revocation {
-    /// All sessions in the clusters of this account ID.
+    /// All sessions in the clusters and workspaces of this account ID.
     Account(String),
     /// All sessions in this logical cluster.
     Cluster(String),
@@ -65,7 +65,7 @@ impl Sessions {
 impl Session {
     fn matches(&self, revocation: &Revocation) -> bool {
         match revocation {
-            Revocation::Account(account) => api::account::account_of(&self.cluster) == Some(account),
+            Revocation::Account(account) => api::account::owning_account(&self.cluster) == Some(account),
             Revocation::Cluster(cluster) => self.cluster == *cluster,
             Revocation::Certificate(serial) => self.serial.as_ref() == Some(serial),
             Revocation::All => true,

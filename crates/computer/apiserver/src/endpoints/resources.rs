@@ -16,6 +16,7 @@ mod write;
 
 use crate::admission::RequestScope;
 use crate::http_util::respond::with_warnings;
+use crate::registry::strategies::workspaces::check_tenant_write;
 use crate::registry::{Registry, custom_objects};
 use crate::request::{ClusterScope, RequestContext};
 use crate::storage::{Kind, LogicalClusterRecord, Part, no_such_cluster};
@@ -97,6 +98,7 @@ async fn dispatch(
         };
     };
     if !matches!(info.verb.as_str(), "get" | "list" | "watch") {
+        check_tenant_write(&context.user, &cluster_record, kind, &info.verb, request.subresource.as_deref())?;
         // Check `Accept` first, so that a write does not succeed and then fail to encode its response.
         accept::Accept::negotiate(headers, kind)?;
         registry.storage().compile_rules(&cluster_record, kind).await?;

@@ -8,7 +8,7 @@ use crate::auth::authentication::certificate;
 use crate::auth::authorization::node::node_name;
 use crate::concurrency::sessions::{ConnectionSessions, Session};
 use crate::http_util::respond::GuardedBody;
-use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext};
+use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext, origin};
 use apimachinery::status::ApiError;
 use controller_runtime::Body;
 use http::Response;
@@ -24,6 +24,8 @@ impl FilterChain {
         context: &RequestContext,
     ) -> Result<Arc<Session>, ApiError> {
         let ClusterScope::One(cluster) = &context.info.cluster else { return Err(ApiError::unauthorized()) };
+        // A suspension does not keep the operator out of the account's workspaces.
+        let cluster = if origin::is_operator(&context.user, cluster) { ROOT_CLUSTER } else { cluster };
         let serial = certificate::owner_serial(&context.user);
         if let Some(session) = connection.and_then(|connection| connection.get(cluster, serial)) {
             return Ok(session);

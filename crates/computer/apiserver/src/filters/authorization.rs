@@ -2,6 +2,7 @@
 
 use super::FilterChain;
 use super::audit::AuditDetails;
+use super::workspaces::WorkspaceRoute;
 use crate::auth::authorization::attributes::field_selector;
 use crate::auth::authorization::{Attributes, forbidden};
 use crate::endpoints::paths;
@@ -22,7 +23,7 @@ impl FilterChain {
     pub(super) fn authorize_and_serve<'a>(
         &'a self,
         context: RequestContext,
-        request: Request<Body>,
+        mut request: Request<Body>,
         audit_details: &'a mut AuditDetails,
     ) -> BoxFuture<'a, Result<Response<Body>, ApiError>> {
         Box::pin(async move {
@@ -31,6 +32,9 @@ impl FilterChain {
                 authorize_all_clusters(&context.user, &attributes)?;
                 return self.endpoints.serve_all_clusters(&context, &request.into_parts().0.headers).await;
             };
+            if let Some(route) = request.extensions_mut().remove::<WorkspaceRoute>() {
+                return Box::pin(self.serve_route(route, &cluster, context, request)).await;
+            }
             let decision = self.authorize(&cluster, &context, &attributes).await;
             audit_details.authorization = match &decision {
                 Ok(reason) => Some((true, reason.clone())),

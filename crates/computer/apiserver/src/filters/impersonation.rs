@@ -2,8 +2,8 @@
 
 use super::FilterChain;
 use crate::auth::authorization::Attributes;
-use crate::request::{ClusterScope, GROUP_CONTROLLERS, RequestContext, percent_decode};
-use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_UNAUTHENTICATED, USER_ANONYMOUS, UserInfo};
+use crate::request::{ClusterScope, GROUP_CONTROLLERS, RequestContext, origin, percent_decode};
+use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_MASTERS, GROUP_UNAUTHENTICATED, USER_ANONYMOUS, UserInfo};
 use apimachinery::status::ApiError;
 use http::HeaderMap;
 
@@ -83,11 +83,19 @@ impl FilterChain {
         context: &RequestContext,
         headers: &HeaderMap,
     ) -> Result<Option<UserInfo>, ApiError> {
-        let (Some(impersonation), ClusterScope::One(cluster)) = (parse_headers(headers)?, &context.info.cluster) else {
+        let (Some(mut impersonation), ClusterScope::One(cluster)) = (parse_headers(headers)?, &context.info.cluster)
+        else {
             return Ok(None);
         };
         for permission in &impersonation.required_permissions {
             self.authorizer.check(cluster, &context.user, permission, None).await?;
+        }
+        // Only an administrator of a workspace above this one can act as another user of that workspace.
+        origin::clear(&mut impersonation.user);
+        let issuer = origin::of(&context.user, cluster);
+        if issuer != cluster && context.user.in_group(GROUP_MASTERS) && !origin::is_service_account(&impersonation.user)
+        {
+            origin::set(&mut impersonation.user, issuer);
         }
         tracing::debug!(
             user = context.user.name,

@@ -1,18 +1,23 @@
 //! Reads the usage of accounts and applies their limits to writes.
 //!
 //! An account is a user who owns clusters. Its Cluster objects and NodeClaims (one per requested node) are stored in
-//! its *workspace*, an isolated API (logical cluster) whose name is the account ID. The limits cover the number of
-//! those objects and the bytes stored in all of the account's clusters. A *denied* account is suspended.
+//! its *workspace*, an isolated API (logical cluster) whose name is the account ID, or in a workspace below that. The
+//! limits cover the number of those objects and the bytes stored in all of the account's clusters and workspaces.
+//! A *denied* account is suspended.
 
 use super::{Registry, Transaction};
 use crate::storage::kinds::is_core;
 use crate::storage::tenancy::{Account, Key, account_denied, decode};
 use crate::storage::usage::Allowance;
+use crate::storage::workspaces::stored_object;
 use crate::storage::{Target, keys, meta, no_such_cluster, store_error};
-use api::account::{AccountUsage, Resources};
+use api::account::{AccountUsage, Resources, is_account_id, owning_account, workspace_of};
+use api::kcp::tenancy::{PHASE_LABEL, phase};
 use apimachinery::definition::GroupResource;
+use apimachinery::selector::Labels as _;
 use apimachinery::status::ApiError;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use store::KeyRange;
 
 /// The origin of an object's new content.
@@ -32,10 +37,9 @@ impl Registry {
     /// If the account does not exist or the store fails.
     pub async fn account_usage(&self, account: &str) -> Result<AccountUsage, ApiError> {
         let limits = self.storage().account_limits(account).await?.ok_or_else(|| no_such_cluster(account))?;
-        let claims = GroupResource { group: api::GROUP.into(), resource: "nodeclaims".into() };
         let usage = Resources {
-            clusters: self.account_clusters(account).await?.len() as u64,
-            nodes: self.count(&claims, account).await?,
+            clusters: self.count(Counted::Clusters, account).await?,
+            nodes: self.count(Counted::Nodes, account).await?,
             volume_bytes: 0,
             stored_bytes: self.storage().stored_bytes(account).await?,
         };
@@ -50,36 +54,62 @@ impl Registry {
         self.storage().account_clusters(account).await
     }
 
-    async fn count(&self, resource: &GroupResource, cluster: &str) -> Result<u64, ApiError> {
-        let range = KeyRange::prefix(keys::cluster_prefix(resource, cluster, None));
-        Ok(self.store().count(&range, None).await.map_err(store_error)? as u64)
+    /// Counts the objects in all workspaces of an account.
+    async fn count(&self, counted: Counted, account: &str) -> Result<u64, ApiError> {
+        let clusters = self.account_clusters(account).await?;
+        if counted == Counted::Clusters {
+            return Ok(clusters.len() as u64);
+        }
+        let claims = GroupResource { group: api::GROUP.into(), resource: "nodeclaims".into() };
+        let workspaces: BTreeSet<&str> = clusters.iter().map(|name| workspace_of(name)).chain([account]).collect();
+        let mut count = 0;
+        for workspace in workspaces {
+            let range = KeyRange::prefix(keys::cluster_prefix(&claims, workspace, None));
+            count += self.store().count(&range, None).await.map_err(store_error)? as u64;
+        }
+        Ok(count)
     }
 }
 
-/// Fails with 403 unless the account may create one more object of the transaction's kind. `select_limit` picks the
-/// limit for that kind, and `noun` names the kind in the error.
-///
-/// Returns whether the object belongs to an account. If it does not, no limit applies.
-pub(super) async fn admit_one_more(
-    transaction: &mut Transaction<'_>,
-    noun: &str,
-    select_limit: fn(Resources) -> u64,
-) -> Result<bool, ApiError> {
-    let (registry, Target { record, kind, name, .. }) = (transaction.registry, transaction.target);
-    let account = record.name.as_str();
-    if !api::account::is_account_id(account) {
-        return Ok(false);
-    }
-    let Some(entry) = transaction.read_key(Key::Account { account }.bytes()).await? else { return Ok(false) };
-    let Account { annotations, denied, terminating } = decode(&entry)?;
-    let forbidden =
-        |message: &str| ApiError::forbidden(&kind.resource().group, &kind.resource().resource, name, message);
-    if denied {
+/// A kind of object whose number is limited per account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Counted {
+    Clusters,
+    Nodes,
+}
+
+/// Fails with 403 if the transaction's workspace or its account is being deleted, or the account is denied. The
+/// transaction conflicts if that changes before the commit. Returns the account, or `None` if there is none.
+pub(super) async fn check_open(transaction: &mut Transaction<'_>) -> Result<Option<Account>, ApiError> {
+    let workspace = transaction.target.record.name.as_str();
+    let Some(account) = owning_account(workspace) else { return Ok(None) };
+    let Some(entry) = transaction.read_key(Key::Account { account }.bytes()).await? else { return Ok(None) };
+    let account: Account = decode(&entry)?;
+    if account.denied {
         return Err(account_denied());
     }
-    if terminating {
-        return Err(forbidden("the account is being deleted"));
+    if account.terminating {
+        return Err(forbidden(&transaction.target, "the account is being deleted"));
     }
+    if !is_account_id(workspace) {
+        let key = transaction.registry.storage().logical_cluster_key(workspace)?;
+        let object = stored_object(transaction.read_key(key).await?)?;
+        if object.is_none_or(|object| object.label(PHASE_LABEL) == Some(phase::TERMINATING)) {
+            return Err(forbidden(&transaction.target, "the workspace is being deleted"));
+        }
+    }
+    Ok(Some(account))
+}
+
+/// Fails with 403 unless the account may create one more object of the transaction's kind.
+///
+/// Returns whether the object belongs to an account. If it does not, no limit applies.
+pub(super) async fn admit_one_more(transaction: &mut Transaction<'_>, counted: Counted) -> Result<bool, ApiError> {
+    let (registry, Target { record, kind, name, .. }) = (transaction.registry, transaction.target);
+    let Some((account, Account { annotations, .. })) = owning_account(&record.name).zip(check_open(transaction).await?)
+    else {
+        return Ok(false);
+    };
     // Every such create locks and rewrites this key, so no other object is added between the count and the commit.
     let ledger = Key::Ledger { account };
     transaction.lock_key(ledger.bytes()).await?;
@@ -88,14 +118,23 @@ pub(super) async fn admit_one_more(
     if registry.storage().read_raw_state(&transaction.target).await?.object.is_some() {
         return Err(ApiError::already_exists(&kind.resource().group, &kind.resource().resource, name));
     }
-    let limit = select_limit(registry.options().account_limits.with_overrides(&annotations));
-    if registry.count(kind.storage_resource(), account).await? >= limit {
+    let limits = registry.options().account_limits.with_overrides(&annotations);
+    let (limit, noun) = match counted {
+        Counted::Clusters => (limits.clusters, "cluster"),
+        Counted::Nodes => (limits.nodes, "node"),
+    };
+    if registry.count(counted, account).await? >= limit {
         let message = format!(
             "the account has its maximum of {limit} {noun}(s); delete one, or ask the operator to raise the limit"
         );
-        return Err(forbidden(&message));
+        return Err(forbidden(&transaction.target, &message));
     }
     Ok(true)
+}
+
+fn forbidden(target: &Target<'_>, message: &str) -> ApiError {
+    let GroupResource { group, resource } = target.kind.resource();
+    ApiError::forbidden(group, resource, target.name, message)
 }
 
 /// Decides how far a write may exceed the limit on stored bytes. An account at its limit must still be able to run its

@@ -77,10 +77,11 @@ impl Registry {
             self.mutate_new(&mut context, reviewer.as_ref(), &mut object).await?;
             let name = meta::field(&object, "name").to_owned();
             self.validate_new(&mut context, reviewer.as_ref(), &mut object).await?;
-            let warnings = context.warnings;
+            let WriteContext { warnings, extensions, .. } = context;
             let target = Target { record: cluster_record, kind, namespace, name: &name };
-            if let Some(created) =
-                self.try_create(&target, object, active_namespace, dry_run, name_prefix.is_some()).await?
+            let mut transaction = Transaction::new(self, target, dry_run);
+            transaction.extensions = extensions;
+            if let Some(created) = self.try_create(transaction, object, active_namespace, name_prefix.is_some()).await?
             {
                 return Ok(WriteResult { warnings, ..created });
             }
@@ -138,20 +139,19 @@ impl Registry {
     /// Stores a new object. Returns `None` after a conflict that the caller should retry.
     async fn try_create(
         &self,
-        target: &Target<'_>,
+        mut transaction: Transaction<'_>,
         mut object: Value,
         namespace: Option<ActiveNamespace>,
-        dry_run: bool,
         name_is_generated: bool,
     ) -> Result<Option<WriteResult>, ApiError> {
+        let target = transaction.target;
         let GroupResource { group, resource } = target.kind.resource();
         let name_conflict =
             || if name_is_generated { Ok(None) } else { Err(ApiError::already_exists(group, resource, target.name)) };
-        let current = self.storage().read_state(target).await?;
+        let current = self.storage().read_state(&target).await?;
         if current.value.is_some() {
             return name_conflict();
         }
-        let mut transaction = Transaction::new(self, *target, dry_run);
         transaction.txn.conditions.extend(namespace.map(|namespace| namespace.condition));
         let (object, stored) = match transaction.commit(&current, Some(&mut object)).await? {
             Outcome::DryRun => (object, None),

@@ -142,7 +142,7 @@ pub struct WriteContext<'a> {
     pub dry_run: bool,
     /// Warnings to send to the client.
     pub warnings: Vec<String>,
-    /// State that a strategy passes from one hook to the next.
+    /// State that a strategy passes from one hook to the next. In a create, it moves on to the [`Transaction`].
     pub extensions: Extensions,
     pub(super) registry: &'a Registry,
     pub(super) scope: &'a RequestScope<'a>,

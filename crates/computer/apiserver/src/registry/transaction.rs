@@ -10,6 +10,7 @@ use crate::concurrency::sessions::Revocation;
 use crate::storage::encoding::{Object, Stored};
 use crate::storage::logical_clusters::{check_cluster_name, new_authority};
 use crate::storage::objects::{CommitResult, ObjectState};
+use crate::storage::usage::metered_account;
 use crate::storage::{LogicalClusterKind, LogicalClusterRecord, Reader, Target, meta, store_error};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -138,7 +139,7 @@ impl<'a> Transaction<'a> {
         // If a user account owns the cluster, the write counts toward its storage limit, and `allowance` says how far
         // it may exceed the limit. Counting and revocation run in a detached task, so that a cancelled request cannot
         // skip them.
-        let account = api::account::account_of(&target.record.name);
+        let account = metered_account(&target.record.name, target.kind.key_prefix().as_bytes());
         let result = match (account.map(|_| allowance(&target, self.writer, old, new.as_deref())), self.revocation) {
             (None, None) => registry.storage().commit(target.record, self.txn).await?,
             (allowance, revocation) => {

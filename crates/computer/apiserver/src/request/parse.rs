@@ -4,6 +4,7 @@
 //! `/clusters/*` selects all.
 
 use super::{ClusterScope, RequestInfo, ResourceRequest};
+use api::kcp::tenancy::is_path;
 use apimachinery::status::ApiError;
 use http::{Method, Uri};
 
@@ -14,6 +15,8 @@ pub(crate) struct ParsedRequest {
     pub(crate) cluster: Option<ClusterScope>,
     /// Set for a request to a node endpoint.
     pub(crate) node: Option<NodePath>,
+    /// Set for a request to the API for initializers. `cluster` is then the path of the initializer's WorkspaceType.
+    pub(crate) initializer: Option<Box<InitializerPath>>,
     pub(crate) verb: String,
     path: String,
     pub(crate) resource: Option<ResourceRequest>,
@@ -25,6 +28,14 @@ pub(crate) struct ParsedRequest {
 pub(crate) struct NodePath {
     pub(crate) node: String,
     pub(crate) endpoint: String,
+}
+
+/// `/services/initializingworkspaces/<initializer>/clusters/<target>`, which an API path follows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct InitializerPath {
+    /// `<path>:<name>` of a WorkspaceType.
+    pub(crate) initializer: String,
+    pub(crate) target: ClusterScope,
 }
 
 impl ParsedRequest {
@@ -45,7 +56,13 @@ pub(crate) fn parse(method: &Method, uri: &Uri) -> Result<ParsedRequest, ApiErro
     let path = split_proxy_path(uri.path()).map_or(uri.path(), |(api_path, _)| api_path);
     let segments: Vec<String> = decode_segments(path)?;
     let query = parse_query(uri.query().unwrap_or_default());
+    let mut initializer = None;
     let (cluster, rest) = match segments.split_first() {
+        Some((first, [second, rest @ ..])) if first == "services" && second == "initializingworkspaces" => {
+            let (path, workspace, rest) = parse_initializer_path(rest).ok_or_else(ApiError::no_such_path)?;
+            initializer = Some(Box::new(path));
+            (Some(ClusterScope::One(workspace.to_owned())), rest)
+        }
         Some((first, rest)) if first == "clusters" => match rest.split_first() {
             Some((name, rest)) if name == "*" => (Some(ClusterScope::Every), rest),
             Some((name, rest)) => (Some(ClusterScope::One(name.clone())), rest),
@@ -54,7 +71,7 @@ pub(crate) fn parse(method: &Method, uri: &Uri) -> Result<ParsedRequest, ApiErro
         _ => (None, &segments[..]),
     };
     let node = match (&cluster, rest) {
-        (Some(ClusterScope::One(_)), [nodes, node, endpoint]) if nodes == "nodes" => {
+        (Some(ClusterScope::One(_)), [nodes, node, endpoint]) if nodes == "nodes" && initializer.is_none() => {
             Some(NodePath { node: node.clone(), endpoint: endpoint.clone() })
         }
         _ => None,
@@ -64,7 +81,15 @@ pub(crate) fn parse(method: &Method, uri: &Uri) -> Result<ParsedRequest, ApiErro
         Some((verb, resource)) => (verb, Some(resource)),
         None => (method.as_str().to_lowercase(), None),
     };
-    Ok(ParsedRequest { cluster, node, verb, path, resource, query })
+    Ok(ParsedRequest { cluster, node, initializer, verb, path, resource, query })
+}
+
+/// Parses `<initializer>/clusters/<target>`. Also returns the path of the type's workspace and the remaining segments.
+fn parse_initializer_path(segments: &[String]) -> Option<(InitializerPath, &str, &[String])> {
+    let [initializer, clusters, target, rest @ ..] = segments else { return None };
+    let (workspace, _) = initializer.rsplit_once(':').filter(|_| clusters == "clusters" && is_path(initializer))?;
+    let target = if target == "*" { ClusterScope::Every } else { ClusterScope::One(target.clone()) };
+    Some((InitializerPath { initializer: initializer.clone(), target }, workspace, rest))
 }
 
 /// Splits the path of a `proxy` subresource after that segment. The remainder is passed to the backend unchanged.

@@ -53,7 +53,7 @@ impl Accounts {
         self.root.get("", &workspace_name(did)).await.map_err(api_error)
     }
 
-    /// Lists all Workspaces.
+    /// Lists all Workspaces in `root`.
     pub async fn list(&self) -> Result<Vec<Workspace>, ApiError> {
         self.root.list("", &ListOptions::default()).await.map_err(api_error)
     }

@@ -161,6 +161,13 @@ impl ServerBuilder {
         self
     }
 
+    /// Sets the URL under which clients reach the server, for `spec.URL` of Workspaces. Only the first call has an effect.
+    #[must_use]
+    pub fn url(self, url: &str) -> Self {
+        self.registry.storage().set_server_url(url);
+        self
+    }
+
     /// Makes the server one of several replicas on its store. With `None`, it serves every cluster itself.
     #[must_use]
     pub fn router(mut self, router: Option<Arc<dyn Router>>) -> Self {

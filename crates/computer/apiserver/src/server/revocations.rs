@@ -71,6 +71,6 @@ mod tests {
         assert_eq!(found(Key::LastDenied { account: "a" }, false), r#"Some(Account("a"))"#);
         assert_eq!(found(certificate, true), r#"Some(Certificate("01"))"#);
         assert_eq!(found(certificate, false), "None");
-        assert_eq!(found(Key::Cluster { account: "a", name: "closed" }, true), "None");
+        assert_eq!(found(Key::Cluster { workspace: "a", name: "closed" }, true), "None");
     }
 }

@@ -49,6 +49,11 @@ impl Reader {
         self.0.has_logical_cluster(name).await
     }
 
+    /// Whether the logical cluster `workspace` is a workspace below `ancestor`.
+    pub(crate) async fn is_ancestor(&self, ancestor: &str, workspace: &str) -> Result<bool, ApiError> {
+        self.0.is_ancestor(ancestor, workspace).await
+    }
+
     /// The revision of the last change to a cluster's record, or `None` if the cluster does not exist.
     pub(crate) async fn logical_cluster_version(&self, name: &str) -> Result<Option<Revision>, ApiError> {
         self.0.logical_cluster_version(name).await

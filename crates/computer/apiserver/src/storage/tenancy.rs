@@ -8,7 +8,9 @@
 //! node), in the transaction that writes the object.
 
 use super::{Storage, store_error};
-use api::account::{CertificateRecord, Denial, NodeHistory, Resources, account_of, parse_path};
+use api::account::{
+    CertificateRecord, Denial, NodeHistory, ROOT, Resources, is_account_id, is_workspace, owning_account,
+};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -17,19 +19,26 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Entry, KeyRange, Op, RangeOptions};
 
-/// The key of a record. Each variant documents the value stored under it. `workspace` is the name of a Workspace,
-/// `account` is an account ID, and `cluster` is the name of a logical cluster.
+/// The key of a record. Each variant documents the value stored under it. `account` is an account ID, and `cluster` is
+/// the name of a logical cluster. `workspace` is the name of a Workspace in `root` for the first two variants, and a
+/// logical cluster otherwise.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Key<'a> {
-    /// The account ID of a Workspace.
+    /// The account ID of a Workspace, or an empty string for a mount.
     AccountId { workspace: &'a str },
     /// The reason for a suspension, as a [`Denial`]. It is kept when the Workspace is deleted, so that recreating the
     /// account does not lift the suspension.
     Denial { workspace: &'a str },
     /// An [`Account`].
     Account { account: &'a str },
-    /// The name of the logical cluster that belongs to the account's Cluster object `name`.
-    Cluster { account: &'a str, name: &'a str },
+    /// The logical cluster of the Workspace `name` in a workspace below `root`, or an empty string for a mount.
+    Child { workspace: &'a str, name: &'a str },
+    /// No data. An account has one such key for each Workspace below its own.
+    Member { account: &'a str, workspace: &'a str },
+    /// The name of the Workspace that mounts the object `target`, which is `<group>/<kind>/<namespace>/<name>`.
+    Mount { workspace: &'a str, target: &'a str },
+    /// The logical cluster of the Cluster object `name`. These keys are grouped by account.
+    Cluster { workspace: &'a str, name: &'a str },
     /// The time of the last suspension. Certificates that were stored before this key was written count as revoked.
     LastDenied { account: &'a str },
     /// No data. Each creation of a Cluster or NodeClaim rewrites this key, so that concurrent creations cannot together
@@ -50,13 +59,26 @@ const STOPPED_MESSAGE: &str = "the cluster is stopped; start it with `cluster st
 /// Keys below `<prefix>/<logical cluster>/` are purged with that logical cluster.
 pub(crate) const PURGED_PREFIX: &str = "tenancy/lc";
 
-impl Key<'_> {
+impl<'a> Key<'a> {
+    /// The key that resolves the Workspace `name` in the logical cluster `parent`.
+    pub(crate) fn child(parent: &'a str, name: &'a str) -> Self {
+        if parent == ROOT { Self::AccountId { workspace: name } } else { Self::Child { workspace: parent, name } }
+    }
+
     pub(crate) fn bytes(self) -> Bytes {
         Bytes::from(match self {
             Self::AccountId { workspace } => format!("tenancy/workspaces/{workspace}"),
             Self::Denial { workspace } => format!("tenancy/denials/{workspace}"),
             Self::Account { account } => format!("tenancy/accounts/{account}"),
-            Self::Cluster { account, name } => format!("{PURGED_PREFIX}/{account}/clusters/{name}"),
+            Self::Child { workspace, name } => format!("{PURGED_PREFIX}/{workspace}/children/{name}"),
+            Self::Member { account, workspace } => format!("{PURGED_PREFIX}/{account}/members/{workspace}"),
+            Self::Mount { workspace, target } => format!("{PURGED_PREFIX}/{workspace}/mounts/{target}"),
+            Self::Cluster { workspace, name } => {
+                match owning_account(workspace).filter(|_| !is_account_id(workspace)) {
+                    Some(account) => format!("{PURGED_PREFIX}/{account}/clusters/{workspace}:{name}"),
+                    None => format!("{PURGED_PREFIX}/{workspace}/clusters/{name}"),
+                }
+            }
             Self::LastDenied { account } => format!("{PURGED_PREFIX}/{account}/denied"),
             Self::Ledger { account } => format!("{PURGED_PREFIX}/{account}/ledger"),
             Self::Closed { cluster } => format!("{PURGED_PREFIX}/{cluster}/closed"),
@@ -123,16 +145,6 @@ impl Storage {
         Ok(self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?.entries)
     }
 
-    /// Returns the name of the logical cluster that a URL addresses by path: `root:<workspace>` for a Workspace, or
-    /// `root:<workspace>:<name>:clusters` for one of its Clusters.
-    pub(crate) async fn resolve_path(&self, path: &str) -> Result<Option<String>, ApiError> {
-        let Some((workspace, name)) = parse_path(path) else { return Ok(None) };
-        match (self.tenancy_record::<String>(Key::AccountId { workspace }).await?, name) {
-            (Some(account), Some(name)) => self.tenancy_record(Key::Cluster { account: &account, name }).await,
-            (account, _) => Ok(account),
-        }
-    }
-
     pub(crate) async fn denial(&self, workspace: &str) -> Result<Option<Denial>, ApiError> {
         self.tenancy_record(Key::Denial { workspace }).await
     }
@@ -143,9 +155,9 @@ impl Storage {
         Ok(record.map(|record| self.limits().account_limits.with_overrides(&record.annotations)))
     }
 
-    /// The logical clusters of an account's Clusters.
+    /// The logical clusters of an account's Clusters, including those in nested workspaces.
     pub(crate) async fn account_clusters(&self, account: &str) -> Result<Vec<String>, ApiError> {
-        self.tenancy_entries(Key::Cluster { account, name: "" }).await?.iter().map(decode).collect()
+        self.tenancy_entries(Key::Cluster { workspace: account, name: "" }).await?.iter().map(decode).collect()
     }
 
     pub(crate) async fn joined_nodes(&self, cluster: &str) -> Result<JoinedNodes, ApiError> {
@@ -166,7 +178,7 @@ impl Storage {
     }
 
     async fn last_denied(&self, cluster: &str) -> Result<Option<Entry>, ApiError> {
-        let Some(account) = account_of(cluster) else { return Ok(None) };
+        let Some(account) = owning_account(cluster) else { return Ok(None) };
         self.tenancy_entry(Key::LastDenied { account }).await
     }
 
@@ -186,12 +198,14 @@ impl Storage {
     /// Fails if the owner certificate `serial` is revoked or has no record, the account is denied, or the cluster is
     /// closed.
     pub(crate) async fn check_access(&self, cluster: &str, serial: Option<&str>) -> Result<(), ApiError> {
+        // The owner's certificates for all workspaces of an account are recorded in the topmost one.
+        let issuer = owning_account(cluster).filter(|_| is_workspace(cluster)).unwrap_or(cluster);
         if let Some(serial) = serial
-            && self.certificate(cluster, serial).await?.is_none_or(|record| record.revoked_at.is_some())
+            && self.certificate(issuer, serial).await?.is_none_or(|record| record.revoked_at.is_some())
         {
             return Err(ApiError::unauthorized());
         }
-        if let Some(account) = account_of(cluster)
+        if let Some(account) = owning_account(cluster)
             && self.tenancy_record::<Account>(Key::Account { account }).await?.is_some_and(|record| record.denied)
         {
             return Err(account_denied());

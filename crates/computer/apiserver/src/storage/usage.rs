@@ -1,4 +1,4 @@
-//! Counts the bytes that each account stores, and enforces the limit.
+//! Counts the bytes that each account stores and its nested workspaces, and enforces the limits on both.
 //!
 //! The count is not persisted, because a shared counter key would serialize all writes of an account. An account's
 //! first write scans its objects, later writes update the result, and an idle account's count is evicted.
@@ -8,10 +8,10 @@
 
 use super::custom_kinds::is_custom;
 use super::objects::CommitResult;
-use super::tenancy::Key;
+use super::tenancy::{Account, Key};
 use super::{LogicalClusterRecord, Storage, keys, store_error};
 use crate::routing::Router;
-use api::account::account_of;
+use api::account::{account_of, is_workspace, max_workspaces, owning_account};
 use apimachinery::quantity::{Format, Quantity};
 use apimachinery::status::ApiError;
 use std::collections::BTreeMap;
@@ -30,6 +30,15 @@ const REMOTE_METER_TTL: Duration = Duration::from_secs(10);
 const SCAN_PAGE_ENTRIES: usize = 64;
 /// The reserve is a quarter of the limit, but at least this size.
 const MIN_RESERVE_BYTES: u64 = 1 << 20;
+
+/// The objects in a workspace that do not count. Other limits bound their number, and the server writes most of them.
+const UNMETERED_PREFIXES: [&str; 2] = ["r/socialweb.computer/", "r/core.kcp.io.internal.socialweb.computer/"];
+
+/// The account that pays for the object or the resource with this key in a logical cluster.
+pub(crate) fn metered_account<'a>(cluster: &'a str, key: &[u8]) -> Option<&'a str> {
+    let is_unmetered = || UNMETERED_PREFIXES.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+    owning_account(cluster).filter(|_| !is_workspace(cluster) || !is_unmetered())
+}
 
 /// How far a write may raise an account's usage. A write that does not raise it is always accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,27 +114,64 @@ impl Meters {
 struct Meter {
     /// The store revision at which the initial scan counted the objects.
     scanned_at: Revision,
-    /// Bytes per logical cluster, including the growth of writes in flight.
-    clusters: Mutex<BTreeMap<String, u64>>,
+    usage: Mutex<Usage>,
+}
+
+/// The counts of an account, including the growth of writes in flight.
+#[derive(Default)]
+struct Usage {
+    /// Bytes per logical cluster. No entry is zero.
+    clusters: BTreeMap<String, u64>,
+    total_bytes: u64,
+    workspaces: u64,
+}
+
+impl Usage {
+    fn add(&mut self, cluster: &str, bytes: u64) {
+        if bytes > 0 {
+            *self.clusters.entry(cluster.to_owned()).or_default() += bytes;
+            self.total_bytes += bytes;
+        }
+    }
+
+    fn subtract(&mut self, cluster: &str, bytes: u64) {
+        let Some(used) = self.clusters.get_mut(cluster) else { return };
+        let bytes = bytes.min(*used);
+        (*used, self.total_bytes) = (*used - bytes, self.total_bytes - bytes);
+        if *used == 0 {
+            self.clusters.remove(cluster);
+        }
+    }
 }
 
 impl Meter {
     /// Adds `bytes`, or returns the current usage if the result would exceed `ceiling`.
     fn charge(&self, cluster: &str, bytes: u64, ceiling: u64) -> Result<(), u64> {
-        let mut clusters = lock(&self.clusters);
-        let used: u64 = clusters.values().sum();
-        if bytes > 0 && used + bytes > ceiling {
-            return Err(used);
+        let mut usage = lock(&self.usage);
+        if bytes > 0 && usage.total_bytes + bytes > ceiling {
+            return Err(usage.total_bytes);
         }
-        *clusters.entry(cluster.to_owned()).or_default() += bytes;
+        usage.add(cluster, bytes);
         Ok(())
     }
 
-    fn refund(&self, cluster: &str, bytes: u64) {
-        if let Some(used) = lock(&self.clusters).get_mut(cluster) {
-            *used = used.saturating_sub(bytes);
-        }
+    /// Counts one more workspace. Returns false if the account already has `limit`.
+    fn add_workspace(&self, limit: u64) -> bool {
+        let mut usage = lock(&self.usage);
+        let has_room = usage.workspaces < limit;
+        usage.workspaces += u64::from(has_room);
+        has_room
     }
+}
+
+/// The sizes of a transaction's objects before and after it.
+#[derive(Default)]
+struct Sizes {
+    before: u64,
+    after: u64,
+    /// The logical cluster and both sizes of each object that is outside the transaction's own cluster, as are the
+    /// initial objects of a new workspace. They are included in the sums.
+    elsewhere: Vec<(String, u64, u64)>,
 }
 
 impl Storage {
@@ -134,11 +180,11 @@ impl Storage {
         self.0.meters.1.get_or_init(|| router);
     }
 
-    /// The size of the objects in an account's clusters.
+    /// The size of the objects in an account's clusters and workspaces.
     pub(crate) async fn stored_bytes(&self, account: &str) -> Result<u64, ApiError> {
         let shared = self.0.meters.acquire(account);
         let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
-        Ok(lock(&meter.clusters).values().sum())
+        Ok(lock(&meter.usage).total_bytes)
     }
 
     /// Like [`Self::commit`], and charges the change in size to the cluster's account, if it has one. Not cancel safe.
@@ -148,18 +194,36 @@ impl Storage {
         mut txn: Txn,
         allowance: Allowance,
     ) -> Result<CommitResult, ApiError> {
-        let Some(account) = account_of(&record.name) else { return self.commit(record, txn).await };
-        let limit = self.account_limits(account).await?.map_or(u64::MAX, |limits| limits.stored_bytes);
+        let Some(account) = owning_account(&record.name) else { return self.commit(record, txn).await };
+        let annotations = self.tenancy_record(Key::Account { account }).await?.map(|found: Account| found.annotations);
+        let limits = annotations.as_ref().map(|annotations| self.limits().account_limits.with_overrides(annotations));
+        let limit = limits.map_or(u64::MAX, |limits| limits.stored_bytes);
         let shared = self.0.meters.acquire(account);
         let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
-        let (before, mut after) = self.sizes(&txn).await?;
+        let Sizes { before, mut after, elsewhere } = self.sizes(&record.name, &txn).await?;
         after += self.record_custom_kind(&record.name, &mut txn).await?;
         let growth = after.saturating_sub(before);
         meter.charge(&record.name, growth, allowance.ceiling(limit)).map_err(|used| exceeded(growth, used, limit))?;
+        let (adds_workspace, removes_workspace) =
+            if is_workspace(&record.name) { member_changes(account, &txn) } else { (false, false) };
+        let max_workspaces = annotations.as_ref().map_or(0, max_workspaces);
+        if adds_workspace && !meter.add_workspace(max_workspaces) {
+            lock(&meter.usage).subtract(&record.name, growth);
+            return Err(too_many_workspaces(max_workspaces));
+        }
         let result = self.commit(record, txn).await;
         let committed = matches!(result, Ok(CommitResult::Done(_)));
-        // After a commit, subtract the bytes that the write freed. After a failure, undo the charge above.
-        meter.refund(&record.name, if committed { before.saturating_sub(after) } else { growth });
+        // After a commit, subtract what the write freed. After a failure, undo the charges above.
+        let mut usage = lock(&meter.usage);
+        usage.subtract(&record.name, if committed { before.saturating_sub(after) } else { growth });
+        usage.workspaces =
+            usage.workspaces.saturating_sub((if committed { removes_workspace } else { adds_workspace }).into());
+        for (cluster, before, after) in elsewhere.into_iter().filter(|_| committed) {
+            usage.add(&record.name, before);
+            usage.subtract(&record.name, after);
+            usage.add(&cluster, after);
+            usage.subtract(&cluster, before);
+        }
         result
     }
 
@@ -176,32 +240,40 @@ impl Storage {
 
     /// Subtracts bytes that were deleted at `revision` without [`Self::commit_metered`].
     pub(super) async fn refund(&self, cluster: &str, bytes: u64, revision: Revision) {
-        let Some(account) = account_of(cluster).filter(|id| lock(&self.0.meters.0).contains_key(*id)) else { return };
+        let Some(account) = owning_account(cluster).filter(|id| lock(&self.0.meters.0).contains_key(*id)) else {
+            return;
+        };
         let shared = self.0.meters.acquire(account);
         // If this scan fails, the next one sees the deletion.
         if let Ok(meter) = shared.get_or_try_init(|| self.scan_account(account)).await
             && meter.scanned_at < revision
         {
-            meter.refund(cluster, bytes);
-            lock(&meter.clusters).retain(|_, used| *used > 0);
+            lock(&meter.usage).subtract(cluster, bytes);
         }
     }
 
     /// The size of a transaction's objects before and after it. If one changes after this read, the commit conflicts.
-    async fn sizes(&self, txn: &Txn) -> Result<(u64, u64), ApiError> {
-        let (mut before, mut after) = (0, 0);
+    async fn sizes(&self, cluster: &str, txn: &Txn) -> Result<Sizes, ApiError> {
+        let mut sizes = Sizes::default();
         for op in &txn.ops {
             let (key, new_size) = match op {
                 Op::Put { key, value } => (key, key.len() + value.len()),
                 Op::Delete { key } => (key, 0),
                 Op::DeleteRange { .. } => continue,
             };
-            if key.starts_with(keys::OBJECTS_PREFIX.as_bytes()) {
-                before += self.store().get(key, None).await.map_err(store_error)?.as_ref().map_or(0, size);
-                after += new_size as u64;
+            let relative = key.strip_prefix(keys::OBJECTS_PREFIX.as_bytes()).unwrap_or_default();
+            let owner = relative.split(|byte| *byte == b'/').nth(2).and_then(|name| std::str::from_utf8(name).ok());
+            let Some(owner) = owner.filter(|owner| metered_account(owner, key) == owning_account(cluster)) else {
+                continue;
+            };
+            let (before, after) =
+                (self.store().get(key, None).await.map_err(store_error)?.as_ref().map_or(0, size), new_size as u64);
+            (sizes.before, sizes.after) = (sizes.before + before, sizes.after + after);
+            if owner != cluster {
+                sizes.elsewhere.push((owner.to_owned(), before, after));
             }
         }
-        Ok((before, after))
+        Ok(sizes)
     }
 
     /// If `txn` writes the cluster's first object of a custom kind, adds a [`Key::CustomKind`] entry with the kind's
@@ -224,17 +296,22 @@ impl Storage {
 
     async fn scan_account(&self, account: &str) -> Result<Meter, ApiError> {
         let scanned_at = self.store().revision();
-        let mut clusters = BTreeMap::new();
-        for cluster in self.account_clusters(account).await? {
+        let members = Key::Member { account, workspace: "" };
+        let (entries, prefix_length) = (self.tenancy_entries(members).await?, members.bytes().len());
+        let mut usage = Usage { workspaces: entries.len() as u64, ..Usage::default() };
+        let mut clusters = self.account_clusters(account).await?;
+        clusters.extend(entries.iter().map(|entry| String::from_utf8_lossy(&entry.key[prefix_length..]).into_owned()));
+        clusters.push(account.to_owned());
+        for cluster in clusters {
             if self.has_logical_cluster(&cluster).await? {
-                let mut bytes = 0;
                 for range in self.object_ranges(&cluster).await? {
-                    bytes += self.scan_range(range, scanned_at).await?;
+                    if metered_account(&cluster, &range.start).is_some() {
+                        usage.add(&cluster, self.scan_range(range, scanned_at).await?);
+                    }
                 }
-                clusters.insert(cluster, bytes);
             }
         }
-        Ok(Meter { scanned_at, clusters: Mutex::new(clusters) })
+        Ok(Meter { scanned_at, usage: Mutex::new(usage) })
     }
 
     async fn scan_range(&self, mut range: KeyRange, at: Revision) -> Result<u64, ApiError> {
@@ -252,6 +329,22 @@ impl Storage {
 
 pub(super) fn size(entry: &Entry) -> u64 {
     (entry.key.len() + entry.value.len()) as u64
+}
+
+/// Whether a transaction adds a Workspace to an account, and whether it removes one.
+fn member_changes(account: &str, txn: &Txn) -> (bool, bool) {
+    let prefix = Key::Member { account, workspace: "" }.bytes();
+    (
+        txn.ops.iter().any(|op| matches!(op, Op::Put { key, .. } if key.starts_with(&prefix))),
+        txn.ops.iter().any(|op| matches!(op, Op::Delete { key } if key.starts_with(&prefix))),
+    )
+}
+
+fn too_many_workspaces(limit: u64) -> ApiError {
+    let message = format!(
+        "the account has its maximum of {limit} workspace(s); delete one, or ask the operator to raise the limit"
+    );
+    ApiError::new(403, "Forbidden", message)
 }
 
 fn exceeded(growth: u64, used: u64, limit: u64) -> ApiError {

@@ -81,6 +81,10 @@ impl Issuers {
         issuers.collect::<Result<_, String>>().map(Self)
     }
 
+    pub(crate) fn contains(&self, url: &str) -> bool {
+        self.0.iter().any(|issuer| issuer.url == url)
+    }
+
     /// Authenticates a token that is presented to `cluster`. `now` is in Unix seconds.
     pub(crate) async fn authenticate(&self, cluster: &str, token: &str, now: i64) -> Option<UserInfo> {
         if self.0.is_empty() {

@@ -1,12 +1,13 @@
 //! Write hooks for `Cluster` objects, which create, stop and start a cluster in the transaction that writes the object.
 //!
 //! Each Cluster is backed by a *logical cluster*: an isolated Kubernetes API on this server. The Cluster object itself
-//! is stored in a *workspace*, either that of a user's account or the operator's workspace `root`. Stopping a cluster
+//! is stored in a *workspace*, either one of a user's account or the operator's workspace `root`. Stopping a cluster
 //! writes its `Closed` key, which makes the server refuse new requests, and ends the open ones.
 
 use crate::concurrency::sessions::Revocation;
-use crate::registry::accounts::admit_one_more;
-use crate::registry::{Strategy, Transaction};
+use crate::registry::accounts::{Counted, admit_one_more};
+use crate::registry::strategies::workspaces::protect_cluster_metadata;
+use crate::registry::{Strategy, Transaction, WriteContext};
 use crate::storage::tenancy::{Closed, Key};
 use crate::storage::{LogicalClusterKind, Part, Target, hibernation, meta};
 use api::account::{account_of, logical_cluster_name};
@@ -31,6 +32,14 @@ impl Strategy for Clusters {
         meta::set(meta::object_mut(new, "status"), "logicalCluster", old["status"].get("logicalCluster").cloned());
     }
 
+    async fn admit_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
+        protect_cluster_metadata(context, &Value::Null, object)
+    }
+
+    async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
+        protect_cluster_metadata(context, old, new)
+    }
+
     async fn before_encode(
         &self,
         transaction: &mut Transaction<'_>,
@@ -42,13 +51,13 @@ impl Strategy for Clusters {
         }
         let Target { record: cluster_record, name, .. } = transaction.target;
         // Enforce the account's cluster limit. The result is false in `root`, which belongs to no account.
-        let in_account = admit_one_more(transaction, "cluster", |limits| limits.clusters).await?;
-        let account = in_account.then_some(cluster_record.name.as_str());
+        let in_account = admit_one_more(transaction, Counted::Clusters).await?;
+        let workspace = in_account.then_some(cluster_record.name.as_str());
         // If the name was ever used, the transaction conflicts and the registry retries with a new UID.
-        let logical_name = logical_cluster_name(account, name, meta::field(new, "uid"));
+        let logical_name = logical_cluster_name(workspace, name, meta::field(new, "uid"));
         transaction.create_logical_cluster(&logical_name, LogicalClusterKind::Cluster)?;
-        if let Some(account) = account {
-            transaction.txn.ops.push(Key::Cluster { account, name }.put(&logical_name)?);
+        if let Some(workspace) = workspace {
+            transaction.txn.ops.push(Key::Cluster { workspace, name }.put(&logical_name)?);
         }
         meta::add_finalizer(new, api::CLUSTER_FINALIZER);
         meta::object_mut(new, "status").insert("logicalCluster".into(), logical_name.into());
@@ -62,8 +71,9 @@ impl Strategy for Clusters {
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
         let cluster = new.or(old).map_or("", logical_cluster);
-        if let (Some(account), None) = (account_of(cluster), new) {
-            transaction.txn.ops.push(Key::Cluster { account, name: transaction.target.name }.delete());
+        if account_of(cluster).is_some() && new.is_none() {
+            let Target { record, name, .. } = transaction.target;
+            transaction.txn.ops.push(Key::Cluster { workspace: &record.name, name }.delete());
         }
         if let (Some(old), Some(new)) = (old, new)
             && controller_inputs(old) != controller_inputs(new)

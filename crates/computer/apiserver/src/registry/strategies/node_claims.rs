@@ -4,7 +4,7 @@
 //! user account that owns it. When a claim enters or leaves the phase `Joined`, the same transaction updates the
 //! cluster's set of node names and appends the new node count to its history.
 
-use crate::registry::accounts::admit_one_more;
+use crate::registry::accounts::{Counted, admit_one_more};
 use crate::registry::{Strategy, Transaction};
 use crate::storage::meta;
 use crate::storage::tenancy::{JoinedNodes, Key, decode};
@@ -28,7 +28,7 @@ impl Strategy for NodeClaims {
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
-        let Some(old) = old else { return admit_one_more(transaction, "node", |limits| limits.nodes).await.map(drop) };
+        let Some(old) = old else { return admit_one_more(transaction, Counted::Nodes).await.map(drop) };
         let (cluster, node) =
             (meta::string_field(&old["spec"], "logicalCluster"), meta::string_field(&old["spec"], "nodeName"));
         let joined = new.is_some_and(is_joined);

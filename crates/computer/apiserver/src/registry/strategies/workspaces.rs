@@ -1,21 +1,41 @@
-//! Write hooks for Workspace objects, each of which represents a user account.
+//! Write hooks for Workspace objects.
 //!
-//! Creating a Workspace creates a logical cluster (an isolated API) that holds the account's Cluster objects. Its name
-//! is the account ID, and is stored in `spec.cluster`. Every write also copies the account's limits and its *denial* to
-//! separate store keys, which access and limit checks read. A denial is a suspension, set through an annotation.
+//! Creating a Workspace creates its logical cluster (an isolated API) in the same transaction, together with the key
+//! that resolves its path, its LogicalCluster object, the creator's role binding and the default APIBindings. A
+//! Workspace in `root` is also a user account. A Workspace with `spec.mount` has no logical cluster.
 
-use crate::concurrency::sessions::Revocation;
+mod accounts;
+mod creation;
+mod logical_clusters;
+mod mounts;
+mod status;
+mod tenants;
+mod types;
+mod upgrade;
+
+pub(super) use logical_clusters::LogicalClusters;
+pub(super) use mounts::MountTargets;
+pub(crate) use tenants::{check_tenant_write, protect_cluster_metadata, skips_admission};
+pub(super) use types::WorkspaceTypes;
+
 use crate::registry::{Strategy, Transaction, WriteContext};
 use crate::request::ROOT_CLUSTER;
 use crate::storage::kinds::INTERNAL_GROUP_SUFFIX;
-use crate::storage::tenancy::{Account, Key, PURGED_PREFIX, decode};
-use crate::storage::{LogicalClusterKind, Part, keys, meta};
-use api::account::{DENIED_ANNOTATION, Denial, new_account_id};
+use crate::storage::tenancy::{Key, PURGED_PREFIX};
+use crate::storage::workspaces::WorkspaceInfo;
+use crate::storage::{Part, Storage, keys, meta};
+use api::account::{nested_workspace_name, owning_account};
+use api::kcp::tenancy::{TypeReference, UNIVERSAL_TYPE};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
-use serde_json::Value;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
 use store::KeyRange;
+
+/// The group and the resource of Workspaces, and of WorkspaceTypes.
+const WORKSPACES: (&str, &str) = (api::TENANCY_GROUP, "workspaces");
+const WORKSPACE_TYPES: (&str, &str) = (api::TENANCY_GROUP, "workspacetypes");
 
 #[derive(Debug)]
 pub(super) struct Workspaces;
@@ -23,23 +43,37 @@ pub(super) struct Workspaces;
 #[async_trait]
 impl Strategy for Workspaces {
     fn applies_to(&self, resource: &GroupResource) -> bool {
-        resource.resource == "workspaces"
-            && resource.group.strip_suffix(INTERNAL_GROUP_SUFFIX) == Some(api::TENANCY_GROUP)
+        is_resource(resource, WORKSPACES)
     }
 
-    fn validate_create(&self, context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
-        if context.record.name != ROOT_CLUSTER {
-            return Err(context.forbidden(object, "Workspaces cannot be nested; create it in root"));
-        }
-        Ok(())
+    async fn admit_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
+        accounts::check_annotations(context, None, object)?;
+        creation::admit(context, object).await
     }
 
     fn preserve_fields(&self, _part: Part, old: &Value, new: &mut Value) {
-        meta::set(meta::object_mut(new, "spec"), "cluster", old["spec"].get("cluster").cloned());
-        // `kubectl replace` omits the finalizer. Without it, a deletion would orphan the Clusters.
-        if !meta::is_deleting(old) {
+        // The server has completed the type's path. Validation rejects any other change of the type or the mount.
+        let (requested, stored) = (type_of(new), type_of(old));
+        let same_path = requested.path.is_empty() || requested.path == stored.path;
+        let keeps_type = requested == TypeReference::default() || requested.name == stored.name && same_path;
+        let spec = meta::object_mut(new, "spec");
+        let keeps_mount = !spec.contains_key("mount");
+        for (field, is_kept) in [("cluster", true), ("URL", true), ("type", keeps_type), ("mount", keeps_mount)] {
+            if is_kept {
+                meta::set(spec, field, old["spec"].get(field).cloned());
+            }
+        }
+        new["status"] = old["status"].clone();
+        // `kubectl replace` omits the finalizer. Without it, a deletion would orphan the workspace's contents.
+        if !meta::is_deleting(old) && logical_cluster(old).is_some() {
             meta::add_finalizer(new, api::WORKSPACE_FINALIZER);
         }
+    }
+
+    async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
+        accounts::check_annotations(context, Some(old), new)?;
+        tenants::keep_finalizer(context, old, new, api::WORKSPACE_FINALIZER);
+        Ok(())
     }
 
     async fn before_encode(
@@ -48,16 +82,20 @@ impl Strategy for Workspaces {
         old: Option<&Value>,
         new: &mut Value,
     ) -> Result<(), ApiError> {
+        let storage = transaction.registry.storage();
+        let parent = workspace_info(storage, &transaction.target.record.name).await?;
+        let path = format!("{}:{}", parent.path, transaction.target.name);
         if old.is_none() {
-            initialize(transaction, new).await?;
+            creation::commit(transaction, new).await?;
         }
-        let phase = match denial(new) {
-            _ if meta::is_deleting(new) => "Terminating",
-            Some(_) => "Unavailable",
-            None => "Ready",
-        };
-        meta::object_mut(new, "status").insert("phase".into(), phase.into());
-        Ok(())
+        meta::set(meta::object_mut(new, "spec"), "URL", storage.workspace_url(&path).map(Value::from));
+        if logical_cluster(new).is_none() {
+            return mounts::set_status(transaction, old.is_none(), new).await;
+        }
+        // An account from an earlier release has no type.
+        meta::object_mut(new, "spec").entry("type").or_insert(json!({"name": UNIVERSAL_TYPE, "path": ROOT_CLUSTER}));
+        status::update(new);
+        logical_clusters::follow_workspace(transaction, &path, new).await
     }
 
     async fn before_commit(
@@ -66,28 +104,19 @@ impl Strategy for Workspaces {
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
-        let workspace = transaction.target.name;
-        let account = new.or(old).map_or("", |object| meta::string_field(&object["spec"], "cluster"));
-        let ops = &mut transaction.txn.ops;
-        let Some(new) = new else {
-            // `Key::Denial` is kept, so that deleting and recreating the Workspace does not lift a suspension.
-            ops.extend(
-                [Key::AccountId { workspace }, Key::Account { account }, Key::LastDenied { account }].map(Key::delete),
-            );
-            return Ok(());
-        };
-        ops.push(Key::Account { account }.put(&account_record(new))?);
-        let Some(reason) = denial(new) else {
-            ops.push(Key::Denial { workspace }.delete());
-            return Ok(());
-        };
-        ops.push(Key::Denial { workspace }.put(&reason)?);
-        if old.and_then(denial).is_none() {
-            // The account has just been suspended. Revoke its existing certificates and end its open requests.
-            ops.push(Key::LastDenied { account }.put(&meta::now())?);
-            transaction.revocation = Some(Revocation::Account(account.to_owned()));
+        let (parent, name) = (transaction.target.record.name.as_str(), transaction.target.name);
+        if let (Some(old), None) = (old, new) {
+            transaction.txn.ops.push(Key::child(parent, name).delete());
+            if let Some(account) = owning_account(parent) {
+                let workspace = &nested_workspace_name(account, meta::field(old, "uid"));
+                transaction.txn.ops.push(Key::Member { account, workspace }.delete());
+            }
+            mounts::release(transaction, old);
         }
-        Ok(())
+        match new.or(old).and_then(logical_cluster) {
+            Some(account) if parent == ROOT_CLUSTER => accounts::write_records(transaction, account, old, new),
+            _ => Ok(()),
+        }
     }
 
     fn cluster_keys(&self, cluster: &str) -> Vec<KeyRange> {
@@ -95,32 +124,21 @@ impl Strategy for Workspaces {
     }
 }
 
-/// Creates the logical cluster of a new Workspace. If an earlier Workspace with the same name was deleted while
-/// suspended, the new one is suspended too.
-async fn initialize(transaction: &mut Transaction<'_>, object: &mut Value) -> Result<(), ApiError> {
-    let (workspace, account) = (transaction.target.name, new_account_id(meta::field(object, "uid")));
-    transaction.create_logical_cluster(&account, LogicalClusterKind::Workspace)?;
-    transaction.txn.ops.push(Key::AccountId { workspace }.put(&account)?);
-    meta::object_mut(object, "spec").insert("cluster".into(), account.into());
-    meta::add_finalizer(object, api::WORKSPACE_FINALIZER);
-    if let Some(entry) = transaction.read_key(Key::Denial { workspace }.bytes()).await? {
-        meta::object_mut(&mut object["metadata"], "annotations").entry(DENIED_ANNOTATION).or_insert(decode(&entry)?);
-    }
-    Ok(())
+/// Whether `resource` is one of the server's kcp kinds, and not a CRD with the same name.
+fn is_resource(resource: &GroupResource, (group, plural): (&str, &str)) -> bool {
+    resource.resource == plural && resource.group.strip_suffix(INTERNAL_GROUP_SUFFIX) == Some(group)
 }
 
-fn denial(workspace: &Value) -> Option<Denial> {
-    Denial::parse(meta::string_field(&workspace["metadata"]["annotations"], DENIED_ANNOTATION))
+/// The logical cluster of a Workspace. A mount has none.
+fn logical_cluster(workspace: &Value) -> Option<&str> {
+    workspace["spec"]["cluster"].as_str()
 }
 
-fn account_record(workspace: &Value) -> Account {
-    let annotations = workspace["metadata"]["annotations"].as_object().into_iter().flatten();
-    Account {
-        annotations: annotations
-            .filter(|(key, _)| key.starts_with(api::GROUP))
-            .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
-            .collect(),
-        denied: denial(workspace).is_some(),
-        terminating: meta::is_deleting(workspace),
-    }
+fn type_of(workspace: &Value) -> TypeReference {
+    TypeReference::deserialize(&workspace["spec"]["type"]).unwrap_or_default()
+}
+
+async fn workspace_info(storage: &Storage, workspace: &str) -> Result<WorkspaceInfo, ApiError> {
+    let upgrading = || ApiError::unavailable("the workspace is being upgraded or deleted; try again");
+    storage.workspace_info(workspace).await?.ok_or_else(upgrading)
 }

@@ -11,7 +11,7 @@ use crate::pki::{self, Leaf};
 use crate::storage::objects::CommitResult;
 use crate::storage::tenancy::{Account, Key, account_denied, decode};
 use crate::storage::{meta, no_such_cluster};
-use api::account::{CertificateRecord, OWNERS_GROUP, account_of};
+use api::account::{CertificateRecord, OWNERS_GROUP, owning_account};
 use apimachinery::status::ApiError;
 use controller_runtime::ClientCredential;
 use jiff::Timestamp;
@@ -22,8 +22,9 @@ use store::{Condition, Txn};
 const MAX_RECORDS: usize = 500;
 
 impl Accounts {
-    /// Issues and records a certificate that makes `did` an administrator of an account's cluster. Without a
-    /// `lifetime`, it expires with the cluster's CA. `issued_by` is a label for the record.
+    /// Issues and records a certificate that makes `did` an administrator of an account's cluster. If `cluster` is
+    /// an account ID, the certificate is valid in all workspaces of that account. Without a `lifetime`,
+    /// it expires with the cluster's CA. `issued_by` is a label for the record.
     ///
     /// # Errors
     /// 403 if the account is denied, 404 if no account has this cluster, and 429 if it has too many valid certificates.
@@ -35,7 +36,7 @@ impl Accounts {
         issued_by: &str,
     ) -> Result<(ClientCredential, CertificateRecord), ApiError> {
         let (storage, not_found) = (self.filters.storage(), || no_such_cluster(cluster));
-        let account = account_of(cluster).ok_or_else(not_found)?;
+        let account = owning_account(cluster).ok_or_else(not_found)?;
         let cluster_record = storage.logical_cluster(cluster).await?.ok_or_else(not_found)?;
         let now = meta::now();
         let (_, ca_expiry) = describe(&cluster_record.authority.certificate())?;

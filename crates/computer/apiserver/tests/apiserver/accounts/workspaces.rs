@@ -66,7 +66,7 @@ async fn invalid_workspaces_are_rejected() {
         annotate(&env, ALICE, key, value).await.expect_error(422, message);
     }
     let client = controller(&env);
-    post(&client, &format!("/clusters/{account}{WORKSPACES}"), named("a")).await.expect_error(403, "nested");
+    post(&client, &format!("/clusters/{account}{WORKSPACES}"), named("clusters")).await.expect_error(403, "reserved");
     let patched = send(&client, "PATCH", &workspace_url(ALICE), json!({"spec": {"cluster": "root"}})).await;
     assert_eq!(patched.expect(200)["spec"]["cluster"], account);
 }
