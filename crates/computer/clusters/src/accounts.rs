@@ -3,11 +3,12 @@
 //! The API server enforces both when a NodeClaim is created, so a stale cache only causes a retry.
 //!
 //! A Workspace object represents an account, and a NodeClaim represents one node. Each account has its own partition of
-//! the API server for its Clusters and NodeClaims.
+//! the API server for its Clusters and NodeClaims, and can have nested ones.
 //!
-//! Despite their names, `key.cluster` and `workspace.spec.cluster` hold the account ID here.
+//! Despite their names, `key.cluster` and `workspace.spec.cluster` hold the name of such a partition here. That of the
+//! topmost one is the account ID.
 
-use api::account::{ROOT, Resources, is_account_id};
+use api::account::{ROOT, Resources, WorkspaceIndex, owning_account};
 use api::{Cluster, NodeClaim, Workspace};
 use controller_runtime::{Change, Informers, ObjectKey, Store};
 use std::sync::Arc;
@@ -33,6 +34,8 @@ pub(crate) struct Accounts {
     workspaces: Store<Workspace>,
     clusters: Store<Cluster>,
     claims: Store<NodeClaim>,
+    /// The workspaces in which each account has Clusters.
+    index: WorkspaceIndex,
     default_limits: Resources,
 }
 
@@ -40,34 +43,41 @@ impl Accounts {
     pub(crate) fn new(informers: &Informers, default_limits: Resources) -> Self {
         let workspaces = informers.of::<Workspace>().store().clone();
         workspaces.add_index(ACCOUNT_INDEX, |workspace| workspace.spec.cluster.iter().cloned().collect());
-        let (clusters, claims) = (informers.of().store().clone(), informers.of().store().clone());
-        Self { workspaces, clusters, claims, default_limits }
+        let (clusters, claims) = (informers.of::<Cluster>().store().clone(), informers.of().store().clone());
+        let index = WorkspaceIndex::default();
+        let handler_index = index.clone();
+        clusters.on_change(move |change| {
+            handler_index.record(&change.key.cluster, change.before.is_some(), change.after.is_some());
+        });
+        Self { workspaces, clusters, claims, index, default_limits }
     }
 
-    pub(crate) fn workspace_key(&self, account: &str) -> Option<ObjectKey> {
-        self.workspace(account).map(|(key, _)| key)
-    }
-
-    pub(crate) fn is_denied(&self, account: &str) -> bool {
-        self.workspace(account).is_some_and(|(_, workspace)| workspace.denial().is_some())
+    /// Whether the account that a workspace belongs to is denied.
+    pub(crate) fn is_denied(&self, workspace: &str) -> bool {
+        owning_account(workspace).and_then(|id| self.account(id)).is_some_and(|account| account.denial().is_some())
     }
 
     /// Returns the node budget of a Cluster, or `None` if the Cluster belongs to the operator and not to an account.
     pub(crate) fn node_budget(&self, cluster: &ObjectKey) -> Option<NodeBudget> {
-        let (account, defaults) = (&cluster.cluster, self.default_limits);
-        is_account_id(account).then(|| {
-            let limits = self.workspace(account).map_or(defaults, |(_, workspace)| workspace.limits(defaults));
-            let claims = self.claims.in_cluster(account);
-            let used_elsewhere = claims.iter().filter(|claim| claim.spec.cluster_name != *cluster.name).count();
-            NodeBudget { limit: limits.nodes, used_elsewhere }
+        let (account, defaults) = (owning_account(&cluster.cluster)?, self.default_limits);
+        let limits = self.account(account).map_or(defaults, |account| account.limits(defaults));
+        let count_others = |workspace: &String| {
+            let is_own =
+                |claim: &NodeClaim| **workspace == *cluster.cluster && claim.spec.cluster_name == *cluster.name;
+            self.claims.in_cluster(workspace).iter().filter(|claim| !is_own(claim)).count()
+        };
+        Some(NodeBudget {
+            limit: limits.nodes,
+            used_elsewhere: self.index.workspaces(account).iter().map(count_others).sum(),
         })
     }
 
-    /// Maps an update of a Workspace to its Clusters.
+    /// Maps an update of an account's Workspace to all Clusters of the account.
     pub(crate) fn on_workspace_change(&self) -> impl Fn(&Change<Workspace>) -> Vec<ObjectKey> + Send + Sync + use<> {
         let accounts = self.clone();
         move |change| {
-            let account = change.before.as_ref().and_then(|workspace| workspace.spec.cluster.as_deref());
+            let before = change.before.as_ref().filter(|_| &*change.key.cluster == ROOT);
+            let account = before.and_then(|workspace| workspace.spec.cluster.as_deref());
             account.map(|account| accounts.cluster_keys(account)).unwrap_or_default()
         }
     }
@@ -76,16 +86,21 @@ impl Accounts {
     pub(crate) fn on_claim_removal(&self) -> impl Fn(&Change<NodeClaim>) -> Vec<ObjectKey> + Send + Sync + use<> {
         let accounts = self.clone();
         move |change| {
-            let account = &change.key.cluster;
-            if change.after.is_none() && is_account_id(account) { accounts.cluster_keys(account) } else { Vec::new() }
+            let account = owning_account(&change.key.cluster).filter(|_| change.after.is_none());
+            account.map(|account| accounts.cluster_keys(account)).unwrap_or_default()
         }
     }
 
     fn cluster_keys(&self, account: &str) -> Vec<ObjectKey> {
-        self.clusters.in_cluster(account).iter().map(|cluster| ObjectKey::of(account, &cluster.metadata)).collect()
+        let mut keys = Vec::new();
+        for workspace in self.index.workspaces(account) {
+            let clusters = self.clusters.in_cluster(&workspace);
+            keys.extend(clusters.iter().map(|cluster| ObjectKey::of(workspace.as_str(), &cluster.metadata)));
+        }
+        keys
     }
 
-    fn workspace(&self, account: &str) -> Option<(ObjectKey, Arc<Workspace>)> {
-        is_account_id(account).then(|| self.workspaces.indexed(ACCOUNT_INDEX, &ROOT.into(), account).pop())?
+    fn account(&self, id: &str) -> Option<Arc<Workspace>> {
+        self.workspaces.indexed(ACCOUNT_INDEX, &ROOT.into(), id).pop().map(|(_, workspace)| workspace)
     }
 }

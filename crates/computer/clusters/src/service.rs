@@ -14,7 +14,7 @@ use crate::lifecycle::LifecycleReconciler;
 use crate::options::Options;
 use crate::scaler::Scaler;
 use crate::sleep::SleepReconciler;
-use crate::workspaces::WorkspaceReconciler;
+use crate::workspaces::{Terminating, WorkspaceReconciler};
 use api::{Cluster, NodeClaim, Workspace};
 use compute_api::NodeProvider;
 use controller_runtime::{
@@ -57,15 +57,17 @@ impl Clusters {
         let queue = QueueOptions { per_cluster: usize::MAX, ..QueueOptions::default() };
         let controller_options = ControllerOptions { workers: options.workers, queue, ..ControllerOptions::default() };
 
-        let watched_accounts = accounts.clone();
+        let terminating = Terminating::new(&workspaces);
         Controller::new("workspaces", controller_options)
             .primary(&workspaces)
-            .watch(&clusters, move |change| watched_accounts.workspace_key(&change.key.cluster).into_iter().collect())
+            .watch(&workspaces, terminating.parent_of())
+            .watch(&clusters, terminating.parent_of())
             .spawn(
                 tasks,
                 Arc::new(WorkspaceReconciler {
                     client: self.client.clone(),
                     workspaces: workspaces.clone(),
+                    clusters: clusters.clone(),
                     logical_clusters: self.logical_clusters.clone(),
                 }),
             );

@@ -125,8 +125,8 @@ impl LoadBalancerReconciler {
         if cluster.status.load_balancers == records {
             return Ok(cluster);
         }
-        // The Cluster object is stored in its owner's account.
-        let account = self.context.client.cluster(api::account::account_of(cluster_name).unwrap_or(api::account::ROOT));
+        // The Cluster object is stored in one of its owner's workspaces.
+        let account = self.context.client.cluster(api::account::workspace_of(cluster_name));
         let patch = json!({"metadata": {"uid": cluster.metadata.uid}, "status": {"loadBalancers": records}});
         let name = cluster.metadata.name.as_deref().unwrap_or_default();
         let updated: Cluster = account.patch_status("", name, &Patch::Merge(patch)).await?;

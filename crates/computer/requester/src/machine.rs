@@ -80,7 +80,7 @@ impl Machine {
 
 /// Returns the partition of the API server that holds a cluster's `Cluster` object and NodeClaims.
 pub(crate) fn workspace_of(logical_cluster: &str) -> &str {
-    api::account::account_of(logical_cluster).unwrap_or(api::account::ROOT)
+    api::account::workspace_of(logical_cluster)
 }
 
 pub(crate) fn secrets_path(id: &str) -> String {

@@ -199,7 +199,7 @@ impl NodeProvider for Requester {
         if self.is_rented(&request.id) {
             return Ok(ACCEPTED);
         }
-        let owner = self.find_owner(workspace_of(&request.cluster)).await;
+        let owner = self.find_owner(api::account::account_of(&request.cluster).unwrap_or(ROOT)).await;
         let owner = owner.ok_or_else(|| ProvisionError::Declined(NO_OWNER.to_owned()))?;
         let cluster = self.find_cluster(&request.cluster).await?;
         let mut settings = cluster.spec.market.clone();

@@ -3,11 +3,11 @@
 //! An account is a tenant. A `Workspace` object holds its limits.
 //!
 //! The API server stores objects in isolated partitions, which the code calls *logical clusters*. The `ROOT` partition
-//! holds all Workspaces. Each account has a partition for its `Cluster` objects.
+//! holds the Workspaces of all accounts. Each account has one or more partitions for its `Cluster` objects.
 
 use crate::Options;
 use crate::files::ImageFiles;
-use api::account::{ROOT, Resources, account_of};
+use api::account::{ROOT, Resources, WorkspaceIndex, account_of};
 use api::{Cluster, Workspace};
 use controller_runtime::{Informers, ObjectKey, Store};
 use std::io;
@@ -27,6 +27,8 @@ pub(crate) struct Budget {
 pub(crate) struct Accounts {
     workspaces: Store<Workspace>,
     clusters: Store<Cluster>,
+    /// The partitions in which each account has Clusters.
+    index: WorkspaceIndex,
     default_limits: Resources,
 }
 
@@ -35,7 +37,12 @@ impl Accounts {
         let workspaces = informers.of::<Workspace>().store().clone();
         // Despite its name, `spec.cluster` is the account ID.
         workspaces.add_index(ACCOUNT_INDEX, |workspace| workspace.spec.cluster.iter().cloned().collect());
-        Self { workspaces, clusters: informers.of().store().clone(), default_limits }
+        let (clusters, index) = (informers.of::<Cluster>().store().clone(), WorkspaceIndex::default());
+        let handler_index = index.clone();
+        clusters.on_change(move |change| {
+            handler_index.record(&change.key.cluster, change.before.is_some(), change.after.is_some());
+        });
+        Self { workspaces, clusters, index, default_limits }
     }
 
     /// Returns the account's limit in bytes, or `None` if its Workspace is not cached yet.
@@ -46,7 +53,9 @@ impl Accounts {
 
     /// Returns the IDs of the account's clusters.
     pub(crate) fn logical_clusters(&self, account: &str) -> Vec<String> {
-        self.clusters.in_cluster(account).iter().filter_map(|cluster| cluster.status.logical_cluster.clone()).collect()
+        let clusters =
+            self.index.workspaces(account).into_iter().flat_map(|workspace| self.clusters.in_cluster(&workspace));
+        clusters.filter_map(|cluster| cluster.status.logical_cluster.clone()).collect()
     }
 }
 

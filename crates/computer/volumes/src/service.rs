@@ -95,7 +95,7 @@ pub fn start(
         .watch(&volumes, cluster_key)
         .watch(&informers.of::<Cluster>(), move |change| limits.apply(change).into_iter().collect())
         .watch(&informers.of::<Workspace>(), |change| {
-            change.object().spec.cluster.as_deref().map(queue_key).into_iter().collect()
+            change.object().spec.cluster.as_deref().filter(|id| is_account_id(id)).map(queue_key).into_iter().collect()
         })
         .spawn(tasks, Arc::new(provisioner));
     let (claims, volumes) = (claims.store().clone(), volumes.store().clone());
