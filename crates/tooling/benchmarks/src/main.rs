@@ -7,6 +7,7 @@ mod fairness;
 mod gateway;
 mod server;
 mod stalls;
+mod workspaces;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -45,6 +46,8 @@ enum Benchmark {
     Fairness(fairness::Options),
     /// Through the gateway: time to a usable cluster, revocation latency, memory per idle account
     Gateway(gateway::Options),
+    /// Workspaces with one default APIBinding: create rate and latency, memory, deletion
+    Workspaces(workspaces::Options),
     #[command(hide = true)]
     Flood(fairness::FloodOptions),
 }
@@ -68,6 +71,7 @@ fn main() -> Result<()> {
         }
         Benchmark::Fairness(options) => runtime.block_on(fairness::run(&arguments.program, &options)),
         Benchmark::Gateway(options) => runtime.block_on(gateway::run(&arguments.program, &options)),
+        Benchmark::Workspaces(options) => runtime.block_on(workspaces::run(&arguments.program, &options)),
         Benchmark::Flood(options) => runtime.block_on(fairness::flood(&options)),
     }
 }
