@@ -176,6 +176,7 @@ async function checkJob(): Promise<void> {
   assert.deepEqual([log.length, log.slice(-4)], [64 * 1024, "end\n"]);
   await waitForEvent("#nodeClaim", { cluster: name, phase: "Joined" });
   assert.equal((await call<{ samples: Fields[] }>("getNodeHistory", { name })).samples.at(-1)?.nodes, 1);
+  assert.match((await call<{ kubeconfig: string }>("getWorkspaceKubeconfig", {})).kubeconfig, /clusters\/root:/);
 }
 
 async function checkDeviceLogin(): Promise<void> {

@@ -4,7 +4,7 @@
 //! and a user name (handle). To *deny* an account is to block it. The `Denial` records the cause: the user revoked
 //! their own access, the operator suspended the account, or the DID was deleted.
 
-use crate::Result;
+use crate::{ErrorKind, Result};
 use api::Cluster;
 use api::account::{AccountUsage, CertificateRecord, Denial, NodeHistory};
 use async_trait::async_trait;
@@ -53,6 +53,21 @@ pub trait ControlPlane: Send + Sync + 'static {
         lifetime: Option<Duration>,
         issued_by: &str,
     ) -> Result<(Secret, CertificateRecord)>;
+
+    /// Issues a recorded certificate for the account's workspace and those below it, and returns its kubeconfig.
+    async fn issue_workspace_kubeconfig(
+        &self,
+        _account: &Account,
+        _lifetime: Duration,
+        _issued_by: &str,
+    ) -> Result<(Secret, CertificateRecord)> {
+        Err(ErrorKind::MethodNotImplemented.with("this gateway does not issue kubeconfigs for workspaces"))
+    }
+
+    /// Revokes the valid workspace certificates that `issued_by` requested, and returns their number.
+    async fn revoke_workspace_kubeconfigs(&self, _account: &Account, _issued_by: &str) -> Result<usize> {
+        Ok(0)
+    }
 
     /// Lists a cluster's unexpired certificates, including revoked ones.
     async fn certificates(&self, cluster: &Cluster) -> Result<Vec<CertificateRecord>>;

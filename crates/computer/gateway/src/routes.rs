@@ -110,6 +110,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.forkCluster", Full, crate::transfers::fork),
     Route::new(Method::GET, "/xrpc/computer.socialweb.gateway.exportCluster", Handler::Export),
     Route::new(Method::POST, "/xrpc/computer.socialweb.gateway.importCluster", Handler::Import),
+    xrpc!(POST, "computer.socialweb.gateway.getWorkspaceKubeconfig", Full, kubeconfigs::issue_for_workspace),
     xrpc!(GET, "computer.socialweb.gateway.getNodeHistory", Cleanup, clusters::node_history),
     xrpc!(POST, "computer.socialweb.gateway.applyManifests", Full, objects::apply_all, MAX_MANIFEST_BODY_BYTES),
     xrpc!(POST, "computer.socialweb.gateway.deleteObject", Full, objects::delete),

@@ -54,6 +54,7 @@ async fn end_sessions(caller: &Caller, sessions: &[Session]) -> Result<Value> {
         for cluster in caller.clusters().await? {
             revoked += kubeconfigs::revoke_all(caller, &cluster, Some(session)).await?;
         }
+        revoked += gateway.control_plane.revoke_workspace_kubeconfigs(&caller.account, session.id()).await?;
         gateway.sessions.delete(session).await?;
         gateway.finish_sign_out(did).await?;
     }

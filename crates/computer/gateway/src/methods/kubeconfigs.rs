@@ -65,6 +65,29 @@ pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     )
 }
 
+/// `getWorkspaceKubeconfig`: issues a kubeconfig for the caller's workspace and those below it. It always expires,
+/// because only signing out revokes it.
+pub(crate) async fn issue_for_workspace(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Request {
+        ttl_seconds: Option<i64>,
+    }
+    let lifetime = match input.parse::<Request>()?.ttl_seconds {
+        None => DEFAULT_TTL,
+        Some(ttl @ MIN_TTL_SECS..=MAX_TTL_SECS) => Duration::from_secs(ttl.unsigned_abs()),
+        Some(_) => return Err(Error::invalid(format!("ttlSeconds must be from {MIN_TTL_SECS} to {MAX_TTL_SECS}"))),
+    };
+    let _lock = caller.gateway.lock_account(&caller.account.did).await;
+    // A sign-out may have finished while this call waited.
+    caller.revalidate().await?;
+    let issued_by = caller.session.as_ref().map_or("", Session::id);
+    let (kubeconfig, CertificateRecord { serial, not_after, .. }) =
+        caller.gateway.control_plane.issue_workspace_kubeconfig(&caller.account, lifetime, issued_by).await?;
+    tracing::info!(did = %caller.account.did, %serial, "issued a workspace kubeconfig");
+    Ok(json!({"kubeconfig": kubeconfig, "serial": serial, "notAfter": datetime(not_after)}))
+}
+
 /// Revokes a cluster's valid certificates, or only those that `issuer` requested. Returns their number.
 pub(super) async fn revoke_all(caller: &Caller, cluster: &Cluster, issuer: Option<&Session>) -> Result<usize> {
     let mut records = caller.gateway.control_plane.certificates(cluster).await?;

@@ -164,6 +164,8 @@ fn summary_json(workspace: &Workspace) -> Value {
 
 async fn print_accounts(client: &Client, output: Format) -> Result<()> {
     let mut workspaces: Vec<Workspace> = client.list("", &ListOptions::default()).await?;
+    // A mount is not an account.
+    workspaces.retain(|workspace| workspace.spec.cluster.is_some());
     workspaces.sort_by(|a, b| a.handle().cmp(&b.handle()));
     let accounts: Vec<Value> = workspaces.iter().map(summary_json).collect();
     let to_row = |account: &Value| {
@@ -206,13 +208,23 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
     })
 }
 
-/// Returns a client for each API that holds Cluster objects: one per account, and the operator's own (`root`).
+/// Returns a client for each API that can hold Cluster objects: every workspace, and lastly the operator's (`root`).
 pub(super) async fn workspace_clients(root: &Client) -> Result<Vec<Client>> {
-    let accounts: Vec<Workspace> = match root.list("", &ListOptions::default()).await {
-        // A server of release 0.1.0 has no accounts.
-        Err(error) if error.is_not_found() => Vec::new(),
-        accounts => accounts?,
-    };
-    let names = accounts.into_iter().filter_map(|account| account.metadata.name);
-    Ok(names.map(|name| root.cluster(workspace_path(&name))).chain([root.clone()]).collect())
+    let (mut clients, mut visited) = (vec![root.clone()], 0);
+    while let Some(parent) = clients.get(visited) {
+        let children: Vec<Workspace> = match parent.list("", &ListOptions::default()).await {
+            // A server of release 0.1.0 has no accounts, and a workspace can be deleted at any time.
+            Err(error) if error.is_not_found() || visited > 0 && error.api().is_some_and(|error| error.code == 403) => {
+                Vec::new()
+            }
+            children => children?,
+        };
+        // A mount has no logical cluster.
+        let names = children.into_iter().filter_map(|child| child.spec.cluster.and(child.metadata.name));
+        let paths: Vec<String> = names.map(|name| format!("{}:{name}", parent.cluster_name())).collect();
+        clients.extend(paths.into_iter().map(|path| root.cluster(path)));
+        visited += 1;
+    }
+    clients.rotate_left(1);
+    Ok(clients)
 }

@@ -10,6 +10,7 @@ mod kubeconfigs;
 mod rentals;
 mod target;
 mod wake;
+pub(crate) mod workspace;
 
 pub(super) use backend::connect;
 pub(super) use target::has_local_server;

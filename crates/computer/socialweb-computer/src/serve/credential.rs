@@ -100,7 +100,7 @@ pub(super) fn spawn_renewal(tasks: &mut TaskSet, admin: AdminKubeconfigIssuer, f
     });
 }
 
-/// Handles the `kubeconfig` subresource of a `Cluster`, which issues an administrator's client certificate.
+/// Handles the `kubeconfig` subresource of a `Cluster` or a `Workspace`, which issues an administrator's client certificate.
 pub(super) struct KubeconfigHandler {
     pub(super) logical_clusters: Arc<dyn LogicalClusters>,
     /// The server's current URL. A Cluster's `status.url` can be stale just after a restart.
@@ -112,14 +112,12 @@ impl ConnectHandler for KubeconfigHandler {
     async fn connect(
         &self,
         _context: &RequestContext,
-        cluster: Value,
+        object: Value,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, ApiError> {
-        let name = cluster["metadata"]["name"].as_str().unwrap_or_default();
-        let Some(logical_cluster) = cluster["status"]["logicalCluster"].as_str() else {
-            return Err(ApiError::unavailable(format!("cluster {name:?} is not Ready yet; try again")));
-        };
-        let url = format!("{}/clusters/{logical_cluster}", self.url);
+        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+        let (logical_cluster, address) = locate(name, &object)?;
+        let url = format!("{}/clusters/{address}", self.url);
         let body = read_body(request.into_body()).await?;
         let lifetime_secs = parse_lifetime_secs(&body)?;
         let groups = [apimachinery::auth::GROUP_MASTERS.to_owned()];
@@ -147,6 +145,19 @@ impl ConnectHandler for KubeconfigHandler {
             .body(body)
             .map_err(|error| ApiError::internal(error.to_string()))
     }
+}
+
+/// Returns the logical cluster of a Cluster or Workspace, and the name or path that its URL ends with.
+fn locate<'a>(name: &str, object: &'a Value) -> Result<(&'a str, &'a str), ApiError> {
+    if object["kind"] != "Workspace" {
+        let not_ready = || ApiError::unavailable(format!("cluster {name:?} is not Ready yet; try again"));
+        return object["status"]["logicalCluster"].as_str().map(|name| (name, name)).ok_or_else(not_ready);
+    }
+    let Some(logical_cluster) = object["spec"]["cluster"].as_str() else {
+        return Err(ApiError::bad_request(format!("workspace {name:?} is a mount; get a credential from its target")));
+    };
+    let path = object["spec"]["URL"].as_str().and_then(|url| url.rsplit('/').next());
+    Ok((logical_cluster, path.unwrap_or(logical_cluster)))
 }
 
 /// Reads a request body of at most [`MAX_BODY_BYTES`].

@@ -6,7 +6,9 @@
 use crate::commands::account::SUSPENDED_AT_ANNOTATION;
 use crate::kubeconfig;
 use crate::serve::accounts::UsageReader;
-use api::account::{AccountUsage, CertificateRecord, Denial, NodeHistory, cluster_path, workspace_name};
+use api::account::{
+    AccountUsage, CertificateRecord, Denial, NodeHistory, cluster_path, workspace_name, workspace_path,
+};
 use api::{Cluster, Workspace};
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
@@ -20,6 +22,14 @@ pub(super) struct LocalControlPlane {
     pub(super) usage: UsageReader,
     pub(super) api_origin: String,
     pub(super) ca_pem: tokio::sync::watch::Receiver<String>,
+}
+
+impl LocalControlPlane {
+    /// The name of the logical cluster of the account's workspace.
+    async fn account_id(&self, account: &Account) -> Result<String> {
+        let id = self.accounts.get(account.did.as_str()).await?.and_then(|workspace| workspace.spec.cluster);
+        id.ok_or_else(|| ErrorKind::Forbidden.with("this account was deleted"))
+    }
 }
 
 fn to_account(did: &Did, workspace: &Workspace) -> Account {
@@ -96,6 +106,28 @@ impl ControlPlane for LocalControlPlane {
             self.accounts.issue_certificate(logical_cluster(cluster), did, lifetime, issued_by).await?;
         let text = kubeconfig::render(name, &self.server_url(account, name), &self.ca_pem.borrow(), did, &credential);
         Ok((Secret::new(text), record))
+    }
+
+    async fn issue_workspace_kubeconfig(
+        &self,
+        account: &Account,
+        lifetime: Duration,
+        issued_by: &str,
+    ) -> Result<(Secret, CertificateRecord)> {
+        let (did, id) = (account.did.as_str(), self.account_id(account).await?);
+        let (credential, record) = self.accounts.issue_certificate(&id, did, Some(lifetime), issued_by).await?;
+        let url = format!("{}/clusters/{}", self.api_origin, workspace_path(&workspace_name(did)));
+        Ok((Secret::new(kubeconfig::render("workspace", &url, &self.ca_pem.borrow(), did, &credential)), record))
+    }
+
+    async fn revoke_workspace_kubeconfigs(&self, account: &Account, issued_by: &str) -> Result<usize> {
+        let id = self.account_id(account).await?;
+        let mut records = self.accounts.certificates(&id).await?;
+        records.retain(|record| record.revoked_at.is_none() && record.issued_by == issued_by);
+        for record in &records {
+            self.accounts.revoke_certificate(&id, &record.serial).await?;
+        }
+        Ok(records.len())
     }
 
     async fn certificates(&self, cluster: &Cluster) -> Result<Vec<CertificateRecord>> {

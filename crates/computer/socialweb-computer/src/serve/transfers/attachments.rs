@@ -1,7 +1,7 @@
 //! Finds the nodes that have a cluster's volumes attached, on this host or on rented ones, for a snapshot.
 
-use super::workspace_of;
 use api::NodeClaim;
+use api::account::workspace_of;
 use apimachinery::definition::GroupResource;
 use apiserver::registry::Registry;
 use apiserver::streams::TunnelHub;
