@@ -12,7 +12,8 @@ use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The benchmark (`api`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `market` or `wake`) and its options
+    /// The benchmark (`api`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `market`, `wake` or `workspaces`)
+    /// and its options
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }

@@ -27,6 +27,7 @@ pub(crate) mod service;
 pub(crate) mod store;
 pub(crate) mod trust;
 mod units;
+pub(crate) mod workspace;
 
 pub(crate) use cluster::{
     ClusterCommand, ClusterOptions, CredentialOptions, ExportOptions, ForkOptions, ImportOptions, KubeconfigOptions,
@@ -66,6 +67,9 @@ pub(crate) enum Command {
     Run(run::RunCommand),
     /// Manage clusters and their kubeconfigs, on this host or on a gateway
     Cluster(Box<ClusterOptions>),
+    /// Get a kubeconfig for a workspace, on this host or on a gateway
+    #[command(subcommand)]
+    Workspace(workspace::WorkspaceCommand),
     /// Log in to a gateway with an atproto account
     Login(remote::LoginOptions),
     /// End the session on a gateway, and revoke the kubeconfigs that it issued

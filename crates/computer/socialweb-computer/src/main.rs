@@ -52,6 +52,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Run(RunCommand::Service(options)) => serve::service::run(&arguments.paths, &options),
         Command::Service(command) => commands::service::run(&arguments.paths, output, command),
         Command::Cluster(options) => block_on(commands::cluster::run(&arguments.paths, output, *options)),
+        Command::Workspace(command) => block_on(commands::cluster::workspace::run(&arguments.paths, output, command)),
         Command::Login(options) => block_on(commands::login::login(&arguments.paths, output, options)),
         Command::Logout(options) => block_on(commands::login::logout(output, options)),
         Command::Whoami(flags) => block_on(commands::login::whoami(output, flags)),

@@ -19,7 +19,7 @@ pub(super) mod services;
 mod status_conditions;
 mod token_secrets;
 mod volume_claims;
-mod workspaces;
+pub(crate) mod workspaces;
 
 use super::{Options, Strategy};
 use crate::concurrency::keyed_mutex::KeyedMutex;
@@ -45,7 +45,10 @@ pub(super) fn all(options: &Options) -> Vec<Arc<dyn Strategy>> {
         Arc::new(token_secrets::TokenSecrets { keys: options.keys.clone() }),
         Arc::new(volume_claims::VolumeClaims),
         Arc::new(workspaces::Workspaces),
+        Arc::new(workspaces::WorkspaceTypes),
+        Arc::new(workspaces::LogicalClusters),
         // The following strategies apply to many kinds, and must see the results of those above.
+        Arc::new(workspaces::MountTargets),
         Arc::new(pod_security::PodSecurity),
         Arc::new(quotas::Quotas { locks: KeyedMutex::default() }),
     ];

@@ -382,13 +382,12 @@ async fn build_server(
     let pods = || GroupResource { group: String::new(), resource: "pods".to_owned() };
     let workspaces = GroupResource { group: api::TENANCY_GROUP.to_owned(), resource: "workspaces".to_owned() };
     let usage = UsageReader { registry: builder.registry(), state_dir: state_dir.to_owned() };
+    let kubeconfigs = Arc::new(KubeconfigHandler { logical_clusters: administration, url: local_url(advertised) });
     Ok(builder
-        .connect(workspaces, api::USAGE, Arc::new(usage))
-        .connect(
-            clusters,
-            api::KUBECONFIG,
-            Arc::new(KubeconfigHandler { logical_clusters: administration, url: local_url(advertised) }),
-        )
+        .url(&local_url(advertised))
+        .connect(workspaces.clone(), api::USAGE, Arc::new(usage))
+        .connect(workspaces, api::KUBECONFIG, kubeconfigs.clone())
+        .connect(clusters, api::KUBECONFIG, kubeconfigs)
         .connect(pods(), "log", streams::log_with_retained(&tunnel_hub, Arc::new(ArchiveReader(logs))))
         .connect(pods(), "exec", streams::exec(&tunnel_hub))
         .connect(pods(), "attach", streams::attach(&tunnel_hub))
