@@ -1,3 +1,4 @@
-//! The kinds of the kcp project's API groups.
+//! The kinds that this server shares with the kcp project, by API group.
 
 pub mod apis;
+pub mod tenancy;
