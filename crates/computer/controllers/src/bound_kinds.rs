@@ -2,11 +2,13 @@
 //!
 //! The kinds are read from the API on each use, because an informer would cost memory for every bound cluster.
 
-use api::kcp::apis::GROUP;
 use apimachinery::definition::ResourceDefinition;
 use controller_runtime::{ApiKind, Client, ClientError};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The API group of APIBinding.
+pub(crate) const GROUP: &str = "apis.kcp.io";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BoundKinds {

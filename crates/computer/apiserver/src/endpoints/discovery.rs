@@ -52,7 +52,14 @@ impl ApiDocuments {
 
     /// Builds the documents for these kinds plus `custom`.
     fn with_custom_kinds(&self, custom: &[Arc<ResourceDefinition>]) -> Self {
-        let definitions: Vec<_> = self.definitions.iter().chain(custom).cloned().collect();
+        // A cluster's own CRD replaces a kcp kind of the same name.
+        let is_kept = |built_in: &&Arc<ResourceDefinition>| {
+            !custom.iter().any(|kind| kind.gvk.group == built_in.gvk.group && kind.names.plural == built_in.names.plural)
+        };
+        let definitions: Vec<_> = self.definitions.iter().filter(is_kept).chain(custom).cloned().collect();
+        if definitions.len() < self.definitions.len() + custom.len() {
+            return Self::new(definitions);
+        }
         Self {
             documents: Documents::new(&definitions),
             openapi: Arc::new(OpenApi::over(&self.openapi, custom.to_vec())),
@@ -127,6 +134,25 @@ impl Catalog {
             .run(&cluster_record.name, input_bytes, move || Arc::new(built_in.with_custom_kinds(&custom)))
             .await?;
         self.custom.insert(&key, Arc::clone(&documents));
+        Ok(documents)
+    }
+
+    /// The documents of exactly these kinds, cached under `key`. Building them counts toward the executor's limit for
+    /// `cluster`.
+    pub(crate) async fn documents_of(
+        &self,
+        registry: &Registry,
+        cluster: &str,
+        key: &str,
+        input_bytes: usize,
+        definitions: Vec<Arc<ResourceDefinition>>,
+    ) -> Result<Arc<ApiDocuments>, ApiError> {
+        if let Some(cached) = self.custom.get(key) {
+            return Ok(cached);
+        }
+        let build = move || Arc::new(ApiDocuments::new(definitions));
+        let documents = registry.storage().executor().run(cluster, input_bytes, build).await?;
+        self.custom.insert(key, Arc::clone(&documents));
         Ok(documents)
     }
 

@@ -3,6 +3,8 @@
 //! A watch covers one of the server's clusters or all of them. *Base objects* are defaults, such as the system
 //! Namespaces, that a cluster serves without storing them. The store has no previous value for the first change to one.
 
+mod consumers;
+
 use super::Registry;
 use super::events::{self, EventFormat};
 use crate::codec::{Encoding, Representation};
@@ -17,7 +19,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use serde_json::json;
 use std::sync::Arc;
-use store::{Change, Entry, Revision, WatchItem, WatchStream};
+use store::{Change, Entry, KeyRange, Revision, WatchItem, WatchStream};
 use tokio::time::Instant;
 
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
@@ -38,6 +40,8 @@ struct Watcher {
     next_bookmark: Instant,
     /// The latest revision that has been processed.
     last_revision: Revision,
+    /// Set for a watch across the clusters that bind an APIExport.
+    consumers: Option<Box<consumers::Consumers>>,
 }
 
 /// The phase of a watch.
@@ -85,29 +89,14 @@ impl Registry {
         cluster_record: Option<&LogicalClusterRecord>,
         options: WatchOptions,
     ) -> Result<EventStream, WatchError> {
-        let WatchOptions {
-            selection,
-            resource_version: requested,
-            send_initial_events: send_initial,
-            representation,
-            encoding,
-            include,
-            bookmarks,
-        } = options;
-        let range = range(kind, cluster_record, &selection);
-        let mut watcher = Watcher {
-            registry: self.clone(),
-            kind: kind.clone(),
-            cluster_record: cluster_record.cloned(),
-            selection,
-            representation,
-            encoding,
-            include,
-            columns_sent: false,
-            bookmarks,
-            next_bookmark: Instant::now() + self.options().bookmark_interval,
-            last_revision: Revision(0),
-        };
+        let (requested, send_initial) = (options.resource_version, options.send_initial_events);
+        let range = range(kind, cluster_record, &options.selection);
+        if let (Some(grant), Some(requested)) = (kind.grant(), requested.filter(|revision| revision.0 > 0))
+            && send_initial != Some(true)
+        {
+            grant.check_revision(requested).map_err(WatchError::Expired)?;
+        }
+        let watcher = Watcher::new(self, kind, cluster_record, options);
         let from_now = requested.is_none_or(|revision| revision.0 == 0);
         let send_existing = send_initial.unwrap_or(from_now);
         // A watch that starts before the cluster's creation gets ADDED events for the base objects.
@@ -135,14 +124,7 @@ impl Registry {
         } else {
             (requested.unwrap_or_default(), Phase::Following)
         };
-        watcher.last_revision = start_revision;
-        let changes = self.store().watch(&range, start_revision).await?;
-        let events =
-            futures_util::stream::unfold((watcher, changes, phase), |(mut watcher, mut changes, mut phase)| async {
-                let frame = watcher.next_events(&mut changes, &mut phase).await?;
-                Some((frame, (watcher, changes, phase)))
-            });
-        Ok(events.boxed())
+        watcher.start(&range, start_revision, phase).await
     }
 }
 
@@ -157,6 +139,39 @@ pub(crate) fn error_event(error: &ApiError, encoding: Encoding) -> Vec<u8> {
 }
 
 impl Watcher {
+    fn new(
+        registry: &Registry,
+        kind: &Arc<Kind>,
+        cluster_record: Option<&LogicalClusterRecord>,
+        options: WatchOptions,
+    ) -> Self {
+        Self {
+            registry: registry.clone(),
+            kind: kind.clone(),
+            cluster_record: cluster_record.cloned(),
+            selection: options.selection,
+            representation: options.representation,
+            encoding: options.encoding,
+            include: options.include,
+            columns_sent: false,
+            bookmarks: options.bookmarks,
+            next_bookmark: Instant::now() + registry.options().bookmark_interval,
+            last_revision: Revision(0),
+            consumers: None,
+        }
+    }
+
+    /// Streams the events of `phase`, and then the changes to `range` after `revision`.
+    async fn start(mut self, range: &KeyRange, revision: Revision, phase: Phase) -> Result<EventStream, WatchError> {
+        self.last_revision = revision;
+        let changes = self.registry.store().watch(range, revision).await?;
+        let events = futures_util::stream::unfold((self, changes, phase), |(mut watcher, mut changes, mut phase)| async {
+            let frame = watcher.next_events(&mut changes, &mut phase).await?;
+            Some((frame, (watcher, changes, phase)))
+        });
+        Ok(events.boxed())
+    }
+
     /// The next events; `None` when the watch has ended.
     async fn next_events(&mut self, changes: &mut WatchStream, phase: &mut Phase) -> Option<Bytes> {
         loop {
@@ -213,6 +228,18 @@ impl Watcher {
         revision: Revision,
         changes: &[Change],
     ) -> Result<(), ApiError> {
+        if let Some(consumers) = &mut self.consumers {
+            let events = Box::pin(consumers.events(revision, changes)).await?;
+            for (event, item) in &events {
+                let format = self.format();
+                out.push(events::encode_event(event, &self.kind, item, format)?.into());
+            }
+            // Without the bookmark, the client would resume from the older version of an object that became visible.
+            if self.bookmarks && events.iter().any(|(_, item)| item.revision != revision) {
+                out.push(self.bookmark(false));
+            }
+            return Ok(());
+        }
         for change in changes {
             if let Some((event, item)) = self.classify(change, revision).await? {
                 let format = self.format();

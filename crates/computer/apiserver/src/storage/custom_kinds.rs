@@ -22,7 +22,7 @@ pub(crate) const DIGEST_FIELD: &str = "digest";
 /// A compiled CRD, with one kind per served version.
 #[derive(Debug)]
 pub(crate) struct CustomKinds {
-    kinds: Vec<Arc<Kind>>,
+    pub(crate) kinds: Vec<Arc<Kind>>,
     digest: String,
 }
 
@@ -43,12 +43,12 @@ pub(crate) fn digest(definition: &Value) -> String {
 }
 
 impl Storage {
-    fn crd_kind(&self) -> Option<&Arc<Kind>> {
+    pub(crate) fn crd_kind(&self) -> Option<&Arc<Kind>> {
         let resource = GroupResource { group: apiextensions::GROUP.into(), resource: apiextensions::PLURAL.into() };
         self.definitions().resource(&resource)
     }
 
-    /// Finds a kind that a cluster serves: one that was registered at startup, or else one from a CRD.
+    /// Finds a kind that a cluster serves: one that was registered at startup, or else one from a CRD or a binding.
     pub(crate) async fn kind(
         &self,
         cluster_record: &LogicalClusterRecord,
@@ -56,24 +56,24 @@ impl Storage {
         version: &str,
         resource: &str,
     ) -> Result<Option<Arc<Kind>>, ApiError> {
-        let registered = match cluster_record.kind {
-            // A workspace is an API for managing clusters, and serves additional kinds for that purpose.
-            LogicalClusterKind::Workspace => {
-                self.definitions().find_including_workspace_kinds(group, version, resource)
-            }
-            LogicalClusterKind::Cluster => self.definitions().find(group, version, resource),
-        };
-        if let Some(kind) = registered.filter(|kind| kind.gvk.group == group) {
-            return Ok(kind.is_served_in(cluster_record.kind).then(|| kind.clone()));
+        let registered = self.definitions().find_including_workspace_kinds(group, version, resource);
+        let registered = registered.filter(|kind| kind.gvk.group == group);
+        let served = registered.filter(|kind| kind.is_served_in(cluster_record.kind));
+        if registered.is_some_and(|kind| !kind.has_internal_group()) {
+            return Ok(served.cloned());
         }
         let versions = self.custom_versions(cluster_record, group, resource).await?;
+        // A cluster's own CRD replaces a kcp kind of the same name.
+        if versions.is_none() && served.is_some() {
+            return Ok(served.cloned());
+        }
         if versions.is_none() && cluster_record.kind == LogicalClusterKind::Cluster {
             return Ok(self.default_kind(group, version, resource).cloned());
         }
         Ok(versions.and_then(|crd| crd.kinds.iter().find(|kind| kind.gvk.version == version).cloned()))
     }
 
-    /// Loads and compiles the CRD `<resource>.<group>`.
+    /// Loads and compiles the CRD or the bound resource `<resource>.<group>`.
     async fn custom_versions(
         &self,
         cluster_record: &LogicalClusterRecord,
@@ -81,9 +81,13 @@ impl Storage {
         resource: &str,
     ) -> Result<Option<Arc<CustomKinds>>, ApiError> {
         let Some(crd_kind) = self.crd_kind().filter(|_| !group.is_empty()) else { return Ok(None) };
-        let key = keys::object(crd_kind.storage_resource(), &cluster_record.name, None, &format!("{resource}.{group}"));
-        let Some(entry) = self.store().get(&key, None).await.map_err(store_error)? else { return Ok(None) };
-        self.compile_crd(cluster_record, Stored::decode(&entry.value)?).await
+        let name = format!("{resource}.{group}");
+        let key = keys::object(crd_kind.storage_resource(), &cluster_record.name, None, &name);
+        match self.store().get(&key, None).await.map_err(store_error)? {
+            Some(entry) => self.compile_crd(cluster_record, Stored::decode(&entry.value)?).await,
+            // Boxed, so that the futures of all other requests stay small.
+            None => Box::pin(self.bound_versions(cluster_record, &name)).await,
+        }
     }
 
     /// Returns the other groups and versions in which a cluster serves the objects of `kind`.
@@ -101,7 +105,7 @@ impl Storage {
         Ok(versions.map(|crd| crd.kinds.iter().filter(is_other).cloned().collect()).unwrap_or_default())
     }
 
-    /// Returns all custom kinds of a cluster, and the concatenated digests of their CRDs.
+    /// Returns all custom kinds of a cluster, including the bound ones, and the concatenated digests of their CRDs.
     pub(crate) async fn custom_kinds(
         &self,
         cluster_record: &LogicalClusterRecord,
@@ -116,6 +120,10 @@ impl Storage {
                 digest.push_str(&crd.digest);
             }
         }
+        for bound in Box::pin(self.bound_kinds(cluster_record)).await? {
+            kinds.extend(bound.kinds.iter().cloned());
+            digest.push_str(&bound.digest);
+        }
         Ok((kinds, digest))
     }
 
@@ -128,7 +136,7 @@ impl Storage {
         Ok(self.compile_crd(cluster_record, crd).await?.map(|crd| crd.kinds.clone()).unwrap_or_default())
     }
 
-    async fn compile_crd(
+    pub(super) async fn compile_crd(
         &self,
         cluster_record: &LogicalClusterRecord,
         stored: Stored,
@@ -168,7 +176,7 @@ impl Storage {
         self.executor().run(&cluster_record.name, crd_size_bytes, compile).await
     }
 
-    /// The key ranges of a cluster's custom resources.
+    /// The key ranges of a cluster's custom resources, and of the grants of its bindings.
     pub(crate) async fn custom_ranges(&self, cluster: &str) -> Result<Vec<KeyRange>, ApiError> {
         let Some(crd_kind) = self.crd_kind() else { return Ok(Vec::new()) };
         let prefix = keys::cluster_prefix(crd_kind.storage_resource(), cluster, None);
@@ -180,7 +188,9 @@ impl Storage {
             let resource = GroupResource { group: group.to_owned(), resource: resource.to_owned() };
             Some(KeyRange::prefix(keys::cluster_prefix(&resource, cluster, None)))
         };
-        Ok(found.entries.iter().filter_map(|entry| range_of(&entry.key)).collect())
+        let mut ranges = self.bound_ranges(cluster).await?;
+        ranges.extend(found.entries.iter().filter_map(|entry| range_of(&entry.key)));
+        Ok(ranges)
     }
 }
 
@@ -191,6 +201,9 @@ pub(crate) fn is_custom(definitions: &Definitions, key: &[u8]) -> bool {
         return false;
     };
     let (Some(group), Some(resource)) = (parts.next(), parts.next()) else { return false };
+    if resource.ends_with(super::sharing::grants::RESOURCE_SUFFIX) {
+        return false;
+    }
     let group = if group == "core" { "" } else { group };
     definitions.resource(&GroupResource { group: group.to_owned(), resource: resource.to_owned() }).is_none()
 }

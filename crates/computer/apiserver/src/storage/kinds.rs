@@ -10,6 +10,7 @@ use super::custom_kinds::{self, DIGEST_FIELD};
 use super::encoding::Object;
 use super::expire::ExpiringKind;
 use super::logical_clusters::LogicalClusterKind;
+use super::sharing::grants::StoredGrant;
 use crate::expressions::SchemaRules;
 use apimachinery::definition::{
     Audience, GroupResource, GroupVersionKind, ResourceDefinition, Scope, StorageConversion,
@@ -27,7 +28,7 @@ use std::sync::{Arc, OnceLock};
 pub(crate) const INTERNAL_GROUP_SUFFIX: &str = ".internal.socialweb.computer";
 
 /// One served version of a resource. Dereferences to its definition.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Kind {
     definition: Arc<ResourceDefinition>,
     resource: GroupResource,
@@ -44,12 +45,14 @@ pub struct Kind {
     /// The fields that field management ignores in writes to the main resource, to `status` and to other subresources.
     ignored_fields: [FieldSet; 3],
     /// The CEL rules of a custom kind, compiled on the first write.
-    schema_rules: OnceLock<SchemaRules>,
+    schema_rules: Arc<OnceLock<SchemaRules>>,
     fields: Vec<SelectableField>,
+    /// Limits the objects that a request from the provider of an APIExport can read and write.
+    grant: Option<Box<StoredGrant>>,
 }
 
 /// A field that field selectors can use.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct SelectableField {
     name: String,
     /// The paths to read. The first non-empty value is used.
@@ -73,7 +76,7 @@ impl SelectableField {
 }
 
 /// The version in which a kind's objects are stored.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum StorageVersion {
     /// The kind is its own storage version.
     Same,
@@ -116,7 +119,9 @@ impl Kind {
         let fields = fields.map(|name| SelectableField::new(&definition, &resource, name)).collect();
         let name_rule = apimachinery::builtin::name_rule(&resource);
         let mut internal_resource = resource.clone();
-        if definition.audience == Audience::Workspaces && resource.group.ends_with(".kcp.io") {
+        let is_sharing_kind =
+            resource.group == api::kcp::apis::GROUP && !matches!(storage_version, StorageVersion::Custom { .. });
+        if is_sharing_kind || definition.audience == Audience::Workspaces && resource.group.ends_with(".kcp.io") {
             internal_resource.group.push_str(INTERNAL_GROUP_SUFFIX);
         }
         let storage_resource = match &storage_version {
@@ -135,9 +140,29 @@ impl Kind {
             resource,
             internal_resource,
             name_rule,
-            schema_rules: OnceLock::new(),
+            schema_rules: Arc::default(),
             fields,
+            grant: None,
         }
+    }
+
+    /// Returns this kind, restricted to the objects that `grant` covers.
+    pub(crate) fn with_grant(&self, grant: StoredGrant) -> Self {
+        Self { grant: Some(Box::new(grant)), ..self.clone() }
+    }
+
+    pub(crate) fn grant(&self) -> Option<&StoredGrant> {
+        self.grant.as_deref()
+    }
+
+    /// Identifies the schema of a custom kind. Empty for a registered kind.
+    pub(crate) fn schema_id(&self) -> &str {
+        if let StorageVersion::Custom { schema_id, .. } = &self.storage_version { schema_id } else { "" }
+    }
+
+    /// Whether this is a registered kcp kind. See [`INTERNAL_GROUP_SUFFIX`].
+    pub(crate) fn has_internal_group(&self) -> bool {
+        self.internal_resource.group.len() != self.resource.group.len()
     }
 
     /// The group and the plural name.

@@ -108,6 +108,9 @@ impl Storage {
             }
             range.start = start.into();
         }
+        if let (Some(grant), Some(revision)) = (kind.grant(), read_revision) {
+            grant.check_revision(revision)?;
+        }
         let mut base = match cluster_record {
             Some(cluster_record) => self.base_items(kind, cluster_record, &range),
             None => VecDeque::new(),

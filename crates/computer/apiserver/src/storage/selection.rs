@@ -2,6 +2,7 @@
 
 use super::encoding::Object;
 use super::keys::KeyParts;
+use super::sharing::grants::Grant;
 use apimachinery::selector::{FieldSelector, LabelSelector};
 use apimachinery::status::ApiError;
 use base64::Engine as _;
@@ -48,6 +49,18 @@ impl Selection {
     /// Restricts the selection to one name.
     pub(crate) fn named(self, name: &str) -> Result<Self, ApiError> {
         self.with_field("metadata.name", name)
+    }
+
+    /// Restricts the selection to the objects that a grant covers.
+    pub(crate) fn within(mut self, grant: &Grant) -> Result<Self, ApiError> {
+        if !grant.labels.is_empty() {
+            let comma = if self.labels.is_everything() { "" } else { "," };
+            self.labels = LabelSelector::parse(&format!("{}{comma}{}", grant.labels, self.labels))?;
+        }
+        match &grant.name {
+            Some(name) => self.named(name),
+            None => Ok(self),
+        }
     }
 
     fn with_field(mut self, field: &str, value: &str) -> Result<Self, ApiError> {

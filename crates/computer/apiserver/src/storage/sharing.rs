@@ -19,7 +19,7 @@ pub(crate) mod view;
 
 use super::custom_kinds::CustomKinds;
 use super::encoding::Stored;
-use super::kinds::{Kind, StorageVersion};
+use super::kinds::Kind;
 use super::{LogicalClusterRecord, Storage, keys, store_error};
 use api::kcp::apis::PermissionClaim;
 use apimachinery::definition::GroupResource;
@@ -211,8 +211,7 @@ impl Bindings {
 impl Kind {
     /// The identity of the export that defines the kind, if one does.
     pub(crate) fn export_identity(&self) -> Option<&str> {
-        let StorageVersion::Custom { schema_id, .. } = self.storage_version() else { return None };
-        schema_id.split_once(IDENTITY_SEPARATOR)?.1.split('/').next()
+        self.schema_id().split_once(IDENTITY_SEPARATOR)?.1.split('/').next()
     }
 }
 

@@ -180,26 +180,24 @@ impl Registry {
     /// They belong in the transaction that creates the cluster. Each binding has the name of its export, and accepts
     /// the export's current claims.
     ///
-    /// `origin` is the logical cluster that requests the bindings, such as that of a WorkspaceType. It must own each
-    /// export or be allowed to bind it, and an empty path refers to it.
+    /// Each reference must have a path. The caller authorizes the bindings.
     pub(crate) async fn default_bindings(
         &self,
         cluster: &str,
-        origin: &str,
         exports: &[ExportReference],
     ) -> Result<Txn, ApiError> {
         let (storage, mut consumer, mut txn) = (self.storage(), Consumer::default(), Txn::default());
         for reference in exports {
             let kind = storage.sharing_kind(BINDINGS).ok_or_else(|| ApiError::bad_request("the server has no APIBindings"))?;
-            let export = self.bindable_export(origin, None, reference).await?;
+            let provider = storage.resolve_path(&reference.path).await?.unwrap_or_else(|| reference.path.clone());
+            let export = self.existing_export(&provider, &reference.path, &reference.name).await?;
             if consumer.bindings.0.values().any(|binding| binding.identity == export.identity) {
                 continue;
             }
             let is_taken = consumer.bindings.0.contains_key(&reference.name);
             let name = if is_taken { export.identity.clone() } else { reference.name.clone() };
-            let path = if reference.path.is_empty() { origin } else { &reference.path };
             let spec = APIBindingSpec {
-                reference: BindingReference { export: ExportReference { path: path.into(), name: reference.name.clone() } },
+                reference: BindingReference { export: reference.clone() },
                 permission_claims: export.record.claims.iter().map(accept_by_default).collect(),
             };
             let metadata = json!({"name": name, "uid": meta::new_uid(), "generation": 1, "creationTimestamp": meta::rfc3339(meta::now())});

@@ -102,7 +102,7 @@ pub(super) fn record_ops(identity: &str, record: &ExportRecord) -> Result<Vec<Op
 }
 
 fn endpoints(storage: &Storage, cluster: &str, export: &str) -> Value {
-    json!([{"url": format!("{}/services/apiexport/{cluster}/{export}", storage.server_url())}])
+    json!([{"url": format!("{}/services/apiexport/{cluster}/{export}", storage.server_url().unwrap_or_default())}])
 }
 
 /// Replaces the status of an APIExport.

@@ -64,7 +64,12 @@ impl Registry {
             );
             return Err(ApiError::forbidden(GROUP, EXPORTS, name, &message));
         }
-        let export = self.storage().export(&sharing::identity(&provider, name)).await?;
+        self.existing_export(&provider, path, name).await
+    }
+
+    /// Reads an export of the logical cluster `provider`. `path` names that cluster in the error.
+    pub(super) async fn existing_export(&self, provider: &str, path: &str, name: &str) -> Result<StoredExport, ApiError> {
+        let export = self.storage().export(&sharing::identity(provider, name)).await?;
         export.filter(|export| !export.record.deleted).ok_or_else(|| {
             ApiError::bad_request(format!("the APIExport {name:?} does not exist in {path:?}; create it before the binding"))
         })

@@ -85,6 +85,14 @@ impl StoredGrant {
         self.grant.name.as_ref().is_none_or(|granted| granted == name) && self.labels.matches(labels)
     }
 
+    /// Fails with 410 for a revision before the grant, whose objects the provider may not have been allowed to see.
+    pub(crate) fn check_revision(&self, requested: Revision) -> Result<(), ApiError> {
+        if requested >= self.revision {
+            return Ok(());
+        }
+        Err(ApiError::expired(format!("too old resource version: {requested} ({})", self.revision)))
+    }
+
     /// Fails with 403 if the grant does not cover a stored object.
     pub(crate) fn check(&self, resource: &GroupResource, name: &str, object: &Object) -> Result<(), ApiError> {
         if self.selects(name, object) {
