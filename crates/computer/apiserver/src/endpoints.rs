@@ -21,6 +21,7 @@ mod reviews;
 pub(crate) mod rotation;
 pub mod streams;
 pub(crate) mod token_request;
+pub(crate) mod virtual_workspace;
 mod workspaces;
 
 use crate::auth::authentication::Authenticator;
@@ -210,7 +211,9 @@ impl Endpoints {
             request = self.convert_body_to_json(request).await?;
         }
         let documents = self.catalog.built_in(cluster_record.kind == LogicalClusterKind::Workspace);
-        let Some(definition) = documents.definition(&resource.group, &resource.version, &resource.resource) else {
+        // The cluster may have its own CRD for a kind of `apis.kcp.io`, with other subresources.
+        let definition = documents.definition(&resource.group, &resource.version, &resource.resource);
+        let Some(definition) = definition.filter(|_| resource.group != api::kcp::apis::GROUP) else {
             // A custom resource or an unknown path.
             return self.serve_stored(context, cluster, attributes, request).await;
         };

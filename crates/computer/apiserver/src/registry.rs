@@ -18,6 +18,7 @@ pub(crate) mod field_manager;
 pub(crate) mod input;
 mod options;
 pub(crate) mod scale;
+pub(crate) mod sharing;
 pub(crate) mod strategies;
 mod strategy;
 mod transaction;
@@ -34,6 +35,7 @@ pub use strategy::{ExpressionCheck, Extensions, Strategy, WriteContext};
 pub use transaction::Transaction;
 
 use crate::admission::{AdmissionController, Operation, RequestScope, Reviewer};
+use crate::auth::authorization::Authorizer;
 use crate::backends::Dialer;
 use crate::backends::webhook::{Resolver, conversion};
 use crate::concurrency::executor::FairExecutor;
@@ -60,6 +62,8 @@ struct Inner {
     events: events::EventCache,
     /// See [`Transaction::lock_key`].
     key_locks: KeyedMutex,
+    /// The server's cache of RBAC rules. A registry without a server reads the rules on each use.
+    authorizer: std::sync::OnceLock<Arc<Authorizer>>,
     options: Options,
 }
 
@@ -131,6 +135,7 @@ impl Registry {
             strategies,
             events,
             key_locks: KeyedMutex::default(),
+            authorizer: std::sync::OnceLock::new(),
             options,
         })))
     }
@@ -228,7 +233,13 @@ impl Registry {
         other_keys.extend(self.0.strategies.iter().flat_map(|strategy| strategy.cluster_keys(name)));
         // This key is last, because its deletion makes the informers load whatever remains of a hibernated cluster.
         other_keys.push(KeyRange::key(hibernation::marker_key(name)));
-        self.storage().purge_logical_cluster(name, other_keys).await
+        let bound_exports = self.withdraw_exports(name).await?;
+        self.storage().purge_logical_cluster(name, other_keys).await?;
+        self.release_exports(&bound_exports).await
+    }
+
+    pub(crate) fn set_authorizer(&self, authorizer: Arc<Authorizer>) {
+        self.0.authorizer.get_or_init(|| authorizer);
     }
 
     /// Evicts idle entries from all caches.

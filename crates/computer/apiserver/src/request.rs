@@ -9,6 +9,7 @@ mod parse;
 pub(crate) mod query;
 
 pub use annotations::AuditAnnotations;
+pub(crate) use parse::export::ExportPath;
 pub(crate) use parse::{InitializerPath, NodePath, ParsedRequest, is_truthy, parse, percent_decode, split_proxy_path};
 
 use apimachinery::auth::UserInfo;

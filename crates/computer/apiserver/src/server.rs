@@ -130,6 +130,8 @@ impl Server {
         // Dropping the set stops the task.
         let mut key_watch = JoinSet::new();
         key_watch.spawn(Arc::clone(&self.keys).follow_store());
+        let mut binding_updates = JoinSet::new();
+        binding_updates.spawn(crate::registry::sharing::refresh::run(self.registry()));
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL.min(options.rbac_cache_idle));
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {

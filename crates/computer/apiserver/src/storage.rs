@@ -27,6 +27,7 @@ pub(crate) mod meta;
 pub(crate) mod objects;
 mod reader;
 pub(crate) mod selection;
+pub(crate) mod sharing;
 pub(crate) mod tenancy;
 #[cfg(test)]
 mod tests;

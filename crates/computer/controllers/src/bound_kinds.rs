@@ -39,12 +39,14 @@ impl BoundKinds {
             for version in items(&versions["versions"]).iter().map(|version| text(&version["version"])) {
                 let resources = get(client, &format!("/apis/{group}/{version}")).await?;
                 let resources = items(&resources["resources"]).iter();
-                kinds.extend(resources.filter(|resource| plurals.remove(text(&resource["name"]))).map(|resource| ApiKind {
-                    group: group.to_owned().into(),
-                    version: version.to_owned().into(),
-                    kind: text(&resource["kind"]).to_owned().into(),
-                    plural: text(&resource["name"]).to_owned().into(),
-                    namespaced: resource["namespaced"] == true,
+                kinds.extend(resources.filter(|resource| plurals.remove(text(&resource["name"]))).map(|resource| {
+                    ApiKind {
+                        group: group.to_owned().into(),
+                        version: version.to_owned().into(),
+                        kind: text(&resource["kind"]).to_owned().into(),
+                        plural: text(&resource["name"]).to_owned().into(),
+                        namespaced: resource["namespaced"] == true,
+                    }
                 }));
             }
         }

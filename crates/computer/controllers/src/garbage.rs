@@ -5,6 +5,7 @@ mod decide;
 mod graph;
 mod partial;
 
+use crate::bound_kinds::{self, BoundKinds};
 use crate::context::Context;
 use crate::custom_resources::CustomKinds;
 use crate::meta::uid;
@@ -35,7 +36,9 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let graph = Graph::new(&context.informers, controller.queue().clone(), &is_served);
     let controller = graph.watch(&context.informers, controller);
     let custom_kinds = CustomKinds::new(&context.informers);
-    let reconciler = GarbageCollector { client: context.client.clone(), graph, built_in_kinds, custom_kinds };
+    let bound_kinds = BoundKinds::new(&context.options.definitions);
+    let reconciler =
+        GarbageCollector { client: context.client.clone(), graph, built_in_kinds, custom_kinds, bound_kinds };
     let definitions = context.informers.of::<CustomResourceDefinition>();
     controller.require(&definitions).spawn(tasks, Arc::new(reconciler));
 }
@@ -45,6 +48,10 @@ fn owner_kinds(definitions: &[ResourceDefinition]) -> BTreeMap<(String, String),
     let mut kinds = BTreeMap::new();
     // `Audience::Every` marks the kinds that all clusters serve, as opposed to management kinds such as Cluster.
     for definition in definitions.iter().filter(|definition| definition.audience == Audience::Every) {
+        // The collector does not watch these kinds, and a cluster may have its own CRDs of the same names.
+        if definition.gvk.group == bound_kinds::GROUP {
+            continue;
+        }
         let kind = ApiKind {
             group: definition.gvk.group.clone().into(),
             version: definition.gvk.version.clone().into(),
@@ -62,6 +69,7 @@ struct GarbageCollector {
     graph: Arc<Graph>,
     built_in_kinds: BTreeMap<(String, String), ApiKind>,
     custom_kinds: CustomKinds,
+    bound_kinds: BoundKinds,
 }
 
 #[async_trait]
@@ -163,7 +171,12 @@ impl GarbageCollector {
             return Ok(OwnerState::of(&existing));
         }
         let find_custom_kind = || self.custom_kinds.find(&node.key.cluster, group, &reference.kind);
-        let Some(kind) = built_in.cloned().or_else(find_custom_kind) else {
+        let mut kind = built_in.cloned().or_else(find_custom_kind);
+        if kind.is_none() {
+            let mut bound_kinds = self.bound_kinds.list(client).await?.into_iter();
+            kind = bound_kinds.find(|kind| kind.group == group && kind.kind == reference.kind);
+        }
+        let Some(kind) = kind else {
             // The kind is unknown, so assume that the owner exists.
             return Ok(OwnerState::Exists);
         };

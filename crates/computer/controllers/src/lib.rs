@@ -4,6 +4,7 @@
 //! A logical cluster is one of the many isolated Kubernetes clusters that a single API server hosts.
 
 mod autoscaler;
+mod bound_kinds;
 mod cluster_roles;
 mod context;
 mod cronjob;

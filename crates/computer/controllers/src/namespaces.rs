@@ -1,5 +1,6 @@
 //! The namespace controller: deletes the contents of a terminating namespace, then removes its finalizer.
 
+use crate::bound_kinds::BoundKinds;
 use crate::context::Context;
 use crate::custom_resources::CustomKinds;
 use crate::garbage::{FOREGROUND, ORPHAN};
@@ -30,6 +31,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         namespaces: namespaces.store().clone(),
         kinds: deletable_kinds(&context.options.definitions),
         custom_kinds: CustomKinds::new(&context.informers),
+        bound_kinds: BoundKinds::new(&context.options.definitions),
     };
     Controller::new("namespaces", context.options.controller)
         .watch(&namespaces, |change| {
@@ -81,6 +83,7 @@ struct NamespaceReconciler {
     namespaces: Store<Namespace>,
     kinds: Vec<DeletableKind>,
     custom_kinds: CustomKinds,
+    bound_kinds: BoundKinds,
 }
 
 #[async_trait]
@@ -96,7 +99,8 @@ impl Reconciler for NamespaceReconciler {
         }
         let client = self.client.cluster(key.cluster.clone());
         let mut remaining = RemainingContent::default();
-        let custom_kinds = self.custom_kinds.in_cluster(&key.cluster).into_iter().filter(|kind| kind.namespaced);
+        let custom_kinds = self.custom_kinds.in_cluster(&key.cluster).into_iter();
+        let custom_kinds = custom_kinds.chain(self.bound_kinds.list(&client).await?).filter(|kind| kind.namespaced);
         let custom_kinds: Vec<DeletableKind> =
             custom_kinds.map(|kind| DeletableKind { kind, supports_delete_collection: true }).collect();
         // Pods must be gone first, so that none runs without its NetworkPolicies or configuration.

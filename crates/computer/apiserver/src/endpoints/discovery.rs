@@ -54,7 +54,9 @@ impl ApiDocuments {
     fn with_custom_kinds(&self, custom: &[Arc<ResourceDefinition>]) -> Self {
         // A cluster's own CRD replaces a kcp kind of the same name.
         let is_kept = |built_in: &&Arc<ResourceDefinition>| {
-            !custom.iter().any(|kind| kind.gvk.group == built_in.gvk.group && kind.names.plural == built_in.names.plural)
+            !custom
+                .iter()
+                .any(|kind| kind.gvk.group == built_in.gvk.group && kind.names.plural == built_in.names.plural)
         };
         let definitions: Vec<_> = self.definitions.iter().filter(is_kept).chain(custom).cloned().collect();
         if definitions.len() < self.definitions.len() + custom.len() {

@@ -4,6 +4,7 @@
 
 mod accept;
 mod call;
+mod consumers;
 mod get;
 mod list;
 mod options;
@@ -13,6 +14,8 @@ mod scale;
 mod subresource;
 mod watch;
 mod write;
+
+pub(super) use consumers::serve_consumers;
 
 use crate::admission::RequestScope;
 use crate::http_util::respond::with_warnings;
@@ -73,6 +76,19 @@ impl Registry {
         let response = dispatch(self, context, headers, &body, cluster_record, &kind).await?;
         Ok(with_warnings(response, kind.deprecation.as_slice()))
     }
+}
+
+/// Serves an authorized request for a kind that the caller has resolved.
+pub(super) async fn serve_kind(
+    registry: &Registry,
+    context: &RequestContext,
+    headers: &HeaderMap,
+    body: &Bytes,
+    cluster_record: Arc<LogicalClusterRecord>,
+    kind: &Arc<Kind>,
+) -> Result<Response<Body>, ApiError> {
+    let response = dispatch(registry, context, headers, body, Some(cluster_record), kind).await?;
+    Ok(with_warnings(response, kind.deprecation.as_slice()))
 }
 
 /// Calls the handler for the request's verb. `cluster_record` is `None` for a request across all clusters.

@@ -65,7 +65,11 @@ impl Offer {
             verbs: claim.verbs.clone(),
         });
         let resource = GroupResource { group: GROUP.into(), resource: BINDINGS.into() };
-        exported.chain(claimed).chain([Self { resource, identity: None, verbs: grants::READ_VERBS.map(String::from).into() }])
+        exported.chain(claimed).chain([Self {
+            resource,
+            identity: None,
+            verbs: grants::READ_VERBS.map(String::from).into(),
+        }])
     }
 
     fn allows(&self, verb: &str) -> bool {
@@ -75,7 +79,12 @@ impl Offer {
     /// The served versions.
     async fn kinds(&self, storage: &Storage, provider: &LogicalClusterRecord) -> Result<Vec<Arc<Kind>>, ApiError> {
         let Some(identity) = &self.identity else {
-            return Ok(storage.definitions().iter().filter(|kind| *kind.resource() == self.resource).cloned().collect());
+            return Ok(storage
+                .definitions()
+                .iter()
+                .filter(|kind| *kind.resource() == self.resource)
+                .cloned()
+                .collect());
         };
         let versions = storage.exported_versions(provider, identity, &self.resource.to_string()).await?;
         Ok(versions.map(|versions| versions.kinds.clone()).unwrap_or_default())
@@ -160,7 +169,8 @@ impl Endpoints {
                 definitions.push(offer.definition(&kind));
             }
         }
-        let documents = self.catalog.documents_of(&self.registry, &provider.name, &key, input_bytes, definitions).await?;
+        let documents =
+            self.catalog.documents_of(&self.registry, &provider.name, &key, input_bytes, definitions).await?;
         let info = RequestInfo { path: path.api_path.to_owned(), ..info.clone() };
         paths::serve(&documents, path.prefix, &info, &headers).await
     }
@@ -191,7 +201,8 @@ impl Endpoints {
         let info = RequestInfo { cluster, path: path.api_path.to_owned(), ..context.info.clone() };
         let context = RequestContext { info, user, create_refusal, signer: None, notes: context.notes.clone() };
         let body = if grants::READ_VERBS.contains(&verb) { Bytes::new() } else { self.read_body(request).await? };
-        resources::serve_kind(&self.registry, &context, &headers, &body, record, &Arc::new(kind.with_grant(grant))).await
+        resources::serve_kind(&self.registry, &context, &headers, &body, record, &Arc::new(kind.with_grant(grant)))
+            .await
     }
 }
 
@@ -211,7 +222,12 @@ async fn find_kind(
     }
     if !offer.allows(verb) {
         let message = format!("the APIExport {:?} does not claim the verb {verb}", export.record.name);
-        return Err(ApiError::forbidden(&request.group, &request.resource, request.name.as_deref().unwrap_or_default(), &message));
+        return Err(ApiError::forbidden(
+            &request.group,
+            &request.resource,
+            request.name.as_deref().unwrap_or_default(),
+            &message,
+        ));
     }
     Ok((offer, kind))
 }
@@ -225,7 +241,8 @@ async fn find_grant(
     verb: &str,
 ) -> Result<StoredGrant, ApiError> {
     let key = grants::key(kind.storage_resource(), consumer, &export.identity);
-    let grant = storage.store().get(&key, None).await.map_err(store_error)?.as_ref().map(StoredGrant::decode).transpose()?;
+    let grant =
+        storage.store().get(&key, None).await.map_err(store_error)?.as_ref().map(StoredGrant::decode).transpose()?;
     let name = request.name.as_deref().unwrap_or_default();
     grant.filter(|grant| grant.allows(verb)).ok_or_else(|| not_granted(kind.resource(), name, verb, consumer))
 }
@@ -244,7 +261,10 @@ async fn check_open(storage: &Storage, cluster: &str) -> Result<(), ApiError> {
         return Err(account_denied());
     }
     // A 401 would make the client discard its own credential.
-    storage.check_access(cluster, None).await.map_err(|error| if error.code == 401 { no_such_cluster(cluster) } else { error })
+    storage
+        .check_access(cluster, None)
+        .await
+        .map_err(|error| if error.code == 401 { no_such_cluster(cluster) } else { error })
 }
 
 /// The facts on which a watch was allowed.
@@ -284,7 +304,8 @@ impl Watched {
         if let Some(consumer) = &self.consumer {
             check_open(&self.storage, consumer).await?;
         }
-        Ok(self.is_token_valid().await? && self.authorizer.allows(&self.provider, &self.user, &self.content, None).await?)
+        Ok(self.is_token_valid().await?
+            && self.authorizer.allows(&self.provider, &self.user, &self.content, None).await?)
     }
 
     async fn is_token_valid(&self) -> Result<bool, ApiError> {

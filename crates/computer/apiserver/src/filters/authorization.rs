@@ -5,7 +5,7 @@ use super::audit::AuditDetails;
 use super::workspaces::WorkspaceRoute;
 use crate::auth::authorization::attributes::field_selector;
 use crate::auth::authorization::{Attributes, forbidden};
-use crate::endpoints::paths;
+use crate::endpoints::{paths, virtual_workspace};
 use crate::request::{ClusterScope, GROUP_CONTROLLERS, RequestContext};
 use apimachinery::auth::{USER_ANONYMOUS, UserInfo};
 use apimachinery::status::ApiError;
@@ -35,12 +35,16 @@ impl FilterChain {
             if let Some(route) = request.extensions_mut().remove::<WorkspaceRoute>() {
                 return Box::pin(self.serve_route(route, &cluster, context, request)).await;
             }
-            let decision = self.authorize(&cluster, &context, &attributes).await;
+            let content = virtual_workspace::content_attributes(&context.info);
+            let decision = self.authorize(&cluster, &context, content.as_ref().unwrap_or(&attributes)).await;
             audit_details.authorization = match &decision {
                 Ok(reason) => Some((true, reason.clone())),
                 Err(error) => (error.code == 403).then(|| (false, String::new())),
             };
             decision?;
+            if let Some(content) = content {
+                return Box::pin(self.endpoints.serve_virtual_workspace(&cluster, context, content, request)).await;
+            }
             self.endpoints.serve(&cluster, context, &attributes, request).await
         })
     }

@@ -14,7 +14,7 @@ use crate::endpoints::paths::is_health;
 use crate::http_util::headers;
 use crate::http_util::respond::GuardedBody;
 use crate::pki::ServerKeys;
-use crate::request::{ClusterScope, ParsedRequest, ROOT_CLUSTER, RequestInfo};
+use crate::request::{ClusterScope, ExportPath, ParsedRequest, ROOT_CLUSTER, RequestInfo};
 use crate::routing::{ClusterOwner, Hello, Route, Router};
 use apimachinery::status::ApiError;
 use controller_runtime::{Body, BoxError};
@@ -73,6 +73,8 @@ impl Forwarder {
         request: &mut Request<Body>,
     ) -> Result<Option<Response<Body>>, ApiError> {
         let ClusterScope::One(cluster) = &info.cluster else { return Ok(None) };
+        // A provider's request for one of its consumers needs that cluster's webhooks and limits.
+        let cluster = ExportPath::of(info).and_then(|path| path.consumer).unwrap_or(cluster);
         if matches!(caller, Caller::Local(_)) || is_health(&info.path) {
             return Ok(None);
         }

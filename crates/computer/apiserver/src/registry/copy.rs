@@ -15,6 +15,7 @@
 mod derive;
 mod import;
 mod sanitize;
+mod sharing;
 mod staging;
 
 pub(super) use staging::BaseUid;
@@ -84,10 +85,11 @@ impl ClusterContent {
         &self.base_uid
     }
 
-    /// Iterates over the objects as the arguments of [`NewCluster::import`], with the CRDs first.
+    /// Iterates over the objects as the arguments of [`NewCluster::import`], with the CRDs and APIBindings first.
     pub fn export(&self) -> impl Iterator<Item = Result<(&str, Bytes), ApiError>> {
-        let others = self.objects.iter().filter(|(path, _)| !is_crd(path));
-        self.objects.iter().filter(|(path, _)| is_crd(path)).chain(others).map(|(path, value)| {
+        let defines_kinds = |path: &str| is_crd(path) || sharing::is_binding(path);
+        let others = self.objects.iter().filter(move |(path, _)| !defines_kinds(path));
+        self.objects.iter().filter(move |(path, _)| defines_kinds(path)).chain(others).map(|(path, value)| {
             Ok((path.as_str(), Stored::decode(value)?.object().map(|object| object.json()).unwrap_or_default()))
         })
     }
@@ -118,6 +120,7 @@ impl Registry {
         reader.read_kinds(kinds, &mut content).await?;
         let mut custom_kinds: BTreeSet<String> = content.objects.keys().filter_map(|path| defined_kind(path)).collect();
         custom_kinds.extend(self.storage().default_crds().iter().map(|crd| crd.path()));
+        custom_kinds.extend(content.bound_kinds()?);
         reader.read_kinds(custom_kinds, &mut content).await?;
         Ok(content)
     }

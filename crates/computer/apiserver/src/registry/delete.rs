@@ -259,7 +259,8 @@ impl Registry {
 fn mark_terminating(registry: &Registry, kind: &Kind, old: &Value, options: &DeleteOptions, now: Timestamp) -> Value {
     let mut new = old.clone();
     // Kinds that the garbage collector ignores get no propagation finalizer, because nothing would remove it.
-    let (is_garbage_collected, mut finalizers) = (kind.is_collected(), meta::finalizers(old));
+    let is_garbage_collected = kind.is_collected() && !kind.has_internal_group();
+    let mut finalizers = meta::finalizers(old);
     let is_policy_finalizer =
         |finalizer: &String| matches!(finalizer.as_str(), FOREGROUND_FINALIZER | ORPHAN_FINALIZER);
     // The policy of an earlier delete request takes precedence over the default.

@@ -49,9 +49,14 @@ pub(super) fn spec<T: DeserializeOwned>(kind: &Kind, object: &Value) -> Result<T
 /// Makes a write depend on the binding that defines its kind, and on the grant under which a provider makes it.
 ///
 /// This applies to all kinds. It is not a [`Strategy`], whose hooks would allocate in every write.
-pub(super) fn guard_write(transaction: &mut Transaction<'_>, is_create: bool, new: Option<&Value>) -> Result<(), ApiError> {
+pub(super) fn guard_write(
+    transaction: &mut Transaction<'_>,
+    is_create: bool,
+    new: Option<&Value>,
+) -> Result<(), ApiError> {
     let Target { record, kind, name, .. } = transaction.target;
-    let forbidden = |message: &str| ApiError::forbidden(&kind.resource().group, &kind.resource().resource, name, message);
+    let forbidden =
+        |message: &str| ApiError::forbidden(&kind.resource().group, &kind.resource().resource, name, message);
     if let Some(grant) = kind.grant() {
         if new.is_some_and(|new| !grant.selects(name, &new["metadata"]["labels"])) {
             return Err(forbidden(&format!("the labels must match the accepted permission claim: {}", grant.labels)));

@@ -52,6 +52,7 @@ pub(super) fn all(options: &Options) -> Vec<Arc<dyn Strategy>> {
         Arc::new(pod_security::PodSecurity),
         Arc::new(quotas::Quotas { locks: KeyedMutex::default() }),
     ];
+    strategies.extend(super::sharing::strategies());
     strategies.extend(options.strategies.iter().cloned());
     strategies
 }

@@ -117,6 +117,7 @@ impl<'a> Transaction<'a> {
         let (registry, target, old) = (self.registry, self.target, current.value.as_ref());
         let key = target.key();
         self.txn.conditions.push((key.clone(), current.condition));
+        super::sharing::guard_write(&mut self, old.is_none(), new.as_deref())?;
         let mut stored = None;
         if let Some(new) = new.as_deref_mut() {
             for strategy in registry.strategies(target.kind) {

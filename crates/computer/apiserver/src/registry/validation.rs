@@ -24,7 +24,11 @@ pub(super) async fn validate(
     let checks: Vec<_> = registry.strategies(kind).filter_map(Strategy::expression_check).collect();
     // Compiling expressions is CPU-heavy, so it runs on the executor.
     if !checks.is_empty()
-        && let Some(shared_kind) = registry.definitions().find(&kind.gvk.group, &kind.gvk.version, &kind.names.plural)
+        && let Some(shared_kind) = registry.definitions().find_including_workspace_kinds(
+            &kind.gvk.group,
+            &kind.gvk.version,
+            &kind.names.plural,
+        )
     {
         let (shared_kind, object, old) = (Arc::clone(shared_kind), new.clone(), old.cloned());
         let input_bytes = object.to_string().len();

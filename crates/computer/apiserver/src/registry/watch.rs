@@ -165,10 +165,11 @@ impl Watcher {
     async fn start(mut self, range: &KeyRange, revision: Revision, phase: Phase) -> Result<EventStream, WatchError> {
         self.last_revision = revision;
         let changes = self.registry.store().watch(range, revision).await?;
-        let events = futures_util::stream::unfold((self, changes, phase), |(mut watcher, mut changes, mut phase)| async {
-            let frame = watcher.next_events(&mut changes, &mut phase).await?;
-            Some((frame, (watcher, changes, phase)))
-        });
+        let events =
+            futures_util::stream::unfold((self, changes, phase), |(mut watcher, mut changes, mut phase)| async {
+                let frame = watcher.next_events(&mut changes, &mut phase).await?;
+                Some((frame, (watcher, changes, phase)))
+            });
         Ok(events.boxed())
     }
 

@@ -3,6 +3,8 @@
 //! The server hosts many *logical clusters* (isolated Kubernetes APIs). The prefix `/clusters/<name>` selects one, and
 //! `/clusters/*` selects all.
 
+pub(super) mod export;
+
 use super::{ClusterScope, RequestInfo, ResourceRequest};
 use api::kcp::tenancy::is_path;
 use apimachinery::status::ApiError;
@@ -53,6 +55,9 @@ impl ParsedRequest {
 
 /// Parses a request line.
 pub(crate) fn parse(method: &Method, uri: &Uri) -> Result<ParsedRequest, ApiError> {
+    if let Some(parsed) = export::parse(method, uri)? {
+        return Ok(parsed);
+    }
     let path = split_proxy_path(uri.path()).map_or(uri.path(), |(api_path, _)| api_path);
     let segments: Vec<String> = decode_segments(path)?;
     let query = parse_query(uri.query().unwrap_or_default());

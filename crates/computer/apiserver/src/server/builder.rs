@@ -204,6 +204,7 @@ impl ServerBuilder {
         let reader = registry.reader().clone();
         let authenticator = Arc::new(Authenticator::new(reader.clone(), Arc::clone(&keys), issuers, &options));
         let authorizer = Arc::new(Authorizer::new(reader.clone(), &options));
+        registry.set_authorizer(Arc::clone(&authorizer));
         let stopping = Shutdown::new();
         if let Some(router) = &router {
             registry.storage().set_router(Arc::clone(router));

@@ -154,6 +154,9 @@ impl Storage {
                 (object.map(|object| (object, target.record.revision())), Condition::Absent)
             }
         };
+        if let (Some(grant), Some((object, _))) = (target.kind.grant(), &object) {
+            grant.check(target.kind.resource(), target.name, object)?;
+        }
         Ok(RawObjectState { object, condition, in_base })
     }
 

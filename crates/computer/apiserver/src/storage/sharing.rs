@@ -57,7 +57,12 @@ pub(crate) fn parse_resource(name: &str) -> GroupResource {
 /// The identity of an export. Names of logical clusters are never reused, so no other provider can obtain it.
 pub(crate) fn identity(cluster: &str, export: &str) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, format!("{cluster}/{export}").as_bytes());
-    digest.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|n| char::from_digit(n.into(), 16)).collect()
+    digest
+        .as_ref()
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|n| char::from_digit(n.into(), 16))
+        .collect()
 }
 
 pub(crate) fn export_prefix(identity: &str) -> String {
@@ -276,8 +281,10 @@ impl Storage {
     pub(super) async fn bound_ranges(&self, cluster: &str) -> Result<Vec<KeyRange>, ApiError> {
         let bindings = self.bindings(cluster).await?;
         let resources = bindings.0.values().flat_map(|binding| &binding.resources);
-        let objects = resources.map(|name| KeyRange::prefix(keys::cluster_prefix(&parse_resource(name), cluster, None)));
-        let grants = bindings.grants().into_keys().map(|(resource, id)| KeyRange::key(grants::key(&resource, cluster, id)));
+        let objects =
+            resources.map(|name| KeyRange::prefix(keys::cluster_prefix(&parse_resource(name), cluster, None)));
+        let grants =
+            bindings.grants().into_keys().map(|(resource, id)| KeyRange::key(grants::key(&resource, cluster, id)));
         Ok(objects.chain(grants).collect())
     }
 
@@ -298,7 +305,8 @@ mod tests {
             resources: ["hats.shop.example".to_owned()].into(),
             claims: Vec::new(),
         };
-        let claim = AcceptedClaim { resource: "hats.shop.example".into(), identity: "a".into(), grant: Grant::everything() };
+        let claim =
+            AcceptedClaim { resource: "hats.shop.example".into(), identity: "a".into(), grant: Grant::everything() };
         let claimant = Binding { identity: "c".into(), resources: BTreeSet::new(), claims: vec![claim] };
         for (identity, is_granted) in [("a", true), ("b", false)] {
             let bindings = Bindings([("hats".into(), binding(identity)), ("audit".into(), claimant.clone())].into());

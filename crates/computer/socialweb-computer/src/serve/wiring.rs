@@ -409,6 +409,7 @@ fn audit_options(options: &AuditOptions) -> Option<audit::Options> {
 fn definitions() -> Vec<ResourceDefinition> {
     let mut definitions = apimachinery::builtin::definitions();
     definitions.extend(api::definitions());
+    definitions.extend(api::kcp::apis::definitions());
     definitions.extend(market::definitions());
     definitions.push(host::mirror::definition());
     definitions

@@ -23,7 +23,8 @@ pub(in crate::endpoints) async fn serve_consumers(
 ) -> Result<Response<Body>, ApiError> {
     let request = info.resource.as_ref().ok_or_else(ApiError::no_such_path)?;
     if !matches!(info.verb.as_str(), "list" | "watch") || request.subresource.is_some() {
-        let message = "/clusters/* supports only list and watch; use the cluster in the object's kcp.io/cluster annotation";
+        let message =
+            "/clusters/* supports only list and watch; use the cluster in the object's kcp.io/cluster annotation";
         return Err(ApiError::new(405, "MethodNotAllowed", message));
     }
     if request.namespace.is_some() && !kind.is_namespaced() {

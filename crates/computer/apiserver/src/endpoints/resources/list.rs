@@ -74,10 +74,22 @@ pub(super) async fn serve(
         });
         return Ok(json_list(registry, kind, &metadata, &page.items, all_clusters, remaining));
     }
+    converted_list(kind, accept, info, metadata, page.items, all_clusters).await
+}
+
+/// Responds with a list in any format other than plain JSON.
+pub(super) async fn converted_list(
+    kind: &Kind,
+    accept: Accept,
+    info: &RequestInfo,
+    metadata: Value,
+    items: Vec<Item>,
+    all_clusters: bool,
+) -> Result<Response<Body>, ApiError> {
     if accept.encoding == Encoding::Protobuf {
-        return protobuf_list(kind, accept.representation, metadata, page.items, all_clusters).await;
+        return protobuf_list(kind, accept.representation, metadata, items, all_clusters).await;
     }
-    let items: Vec<Value> = page.items.iter().map(|item| item.value(all_clusters)).collect::<Result<_, _>>()?;
+    let items: Vec<Value> = items.iter().map(|item| item.value(all_clusters)).collect::<Result<_, _>>()?;
     let list = match accept.representation {
         Representation::Object => json!({
             "kind": format!("{}List", kind.gvk.kind), "apiVersion": kind.gvk.api_version(),
@@ -109,7 +121,7 @@ fn page_size(registry: &Registry) -> usize {
 }
 
 /// Responds with `items`, followed by `remaining` as it is read.
-fn json_list(
+pub(super) fn json_list(
     registry: &Registry,
     kind: &Kind,
     metadata: &Value,

@@ -13,7 +13,11 @@ pub(super) fn selection(kind: &Kind, request: &ResourceRequest, info: &RequestIn
     let labels = LabelSelector::parse(info.query("labelSelector").unwrap_or_default())?;
     let fields = FieldSelector::parse(info.query("fieldSelector").unwrap_or_default())?;
     fields.check(&kind.selectable_fields)?;
-    Ok(Selection { namespace: request.namespace.clone(), labels, fields })
+    let selection = Selection { namespace: request.namespace.clone(), labels, fields };
+    match kind.grant() {
+        Some(grant) => selection.within(&grant.grant),
+        None => Ok(selection),
+    }
 }
 
 pub(super) fn list_options(info: &RequestInfo) -> Result<ListOptions, ApiError> {

@@ -33,6 +33,17 @@ pub(super) async fn serve(
     info: &RequestInfo,
     headers: &HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
+    let options = watch_options(kind, request, info, headers)?;
+    let encoding = options.encoding;
+    respond_with_events(registry, info, encoding, registry.watch(kind, cluster_record, options).await)
+}
+
+pub(super) fn watch_options(
+    kind: &Kind,
+    request: &ResourceRequest,
+    info: &RequestInfo,
+    headers: &HeaderMap,
+) -> Result<WatchOptions, ApiError> {
     let accept = Accept::negotiate(headers, kind)?;
     let encoding = accept.encoding;
     if encoding == Encoding::Yaml {
@@ -44,7 +55,7 @@ pub(super) async fn serve(
     }
     let requested = query::non_empty(info, "resourceVersion").map(query::parse_resource_version).transpose()?;
     let send_initial = parse_send_initial_events(info)?;
-    let options = WatchOptions {
+    Ok(WatchOptions {
         selection,
         resource_version: requested,
         send_initial_events: send_initial,
@@ -52,8 +63,7 @@ pub(super) async fn serve(
         encoding,
         include: query::include_object(info)?,
         bookmarks: query::flag(info, "allowWatchBookmarks"),
-    };
-    respond_with_events(registry, info, encoding, registry.watch(kind, cluster_record, options).await)
+    })
 }
 
 /// Watches the custom resources of all clusters.
@@ -62,7 +72,7 @@ pub(super) async fn serve_custom_objects(registry: &Registry, info: &RequestInfo
     respond_with_events(registry, info, Encoding::Json, custom_objects::watch(registry, start_revision).await)
 }
 
-fn respond_with_events(
+pub(super) fn respond_with_events(
     registry: &Registry,
     info: &RequestInfo,
     encoding: Encoding,

@@ -67,13 +67,28 @@ impl NewCluster {
                 tombstone()
             }
             Some(kind) => self.encode_built_in(&kind, path, parse(path, json)?).await?,
-            None => self.encode_custom(path, parse(path, json)?).await?,
+            None => {
+                self.declare_bound_kind(path)?;
+                self.encode_custom(path, parse(path, json)?).await?
+            }
         };
         let Some(value) = sanitize::stored(self.registry.definitions(), path, &value)? else { return Ok(()) };
         match self.content.objects.insert(full_path.to_owned(), value) {
             Some(_) => Err(ApiError::bad_request("the archive contains it twice")),
             None => Ok(()),
         }
+    }
+
+    /// Accepts a kind that an earlier APIBinding lists. Its schema is not known yet, so its objects are stored as they
+    /// are and pruned when they are read. [`Self::stage`] fails unless the binding really serves them.
+    fn declare_bound_kind(&mut self, path: ObjectPath<'_>) -> Result<(), ApiError> {
+        if !self.imported_crds.contains_key(path.kind) && self.content.bound_kinds()?.contains(path.kind) {
+            let (group, is_namespaced) =
+                (path.group_and_resource().0.to_owned(), path.namespace_and_name().0.is_some());
+            let crd = ImportedCrd { group, kind: String::new(), is_namespaced, value: tombstone() };
+            self.imported_crds.insert(path.kind.to_owned(), crd);
+        }
+        Ok(())
     }
 
     fn is_deletable_default(&self, kind: &Kind, path: ObjectPath<'_>) -> bool {

@@ -27,7 +27,9 @@ pub(super) fn is_binding(path: &str) -> bool {
 /// The resources in the status of an APIBinding, as `<plural>.<group>`.
 fn bound_resources(binding: &Value) -> BTreeSet<String> {
     let resources = binding["status"]["boundResources"].as_array().into_iter().flatten();
-    resources.map(|bound| format!("{}.{}", meta::string_field(bound, "resource"), meta::string_field(bound, "group"))).collect()
+    resources
+        .map(|bound| format!("{}.{}", meta::string_field(bound, "resource"), meta::string_field(bound, "group")))
+        .collect()
 }
 
 /// Converts `<plural>.<group>` to `<group>/<plural>`.
@@ -96,7 +98,11 @@ impl NewCluster {
             object["status"] = Value::Null;
             let conflicts = consumer.bind(registry.storage(), export, &spec, &mut object)?;
             for resource in &consumer.inherited {
-                let exported = export.record.resources.get(resource).filter(|_| consumer.bindings.0[&name].resources.contains(resource));
+                let exported = export
+                    .record
+                    .resources
+                    .get(resource)
+                    .filter(|_| consumer.bindings.0[&name].resources.contains(resource));
                 let has_scope = |path: &str, namespaced| {
                     ObjectPath::parse(path).is_some_and(|path| path.namespace_and_name().0.is_some() == namespaced)
                 };

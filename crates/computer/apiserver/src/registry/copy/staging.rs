@@ -58,6 +58,8 @@ pub struct NewCluster {
     uid: String,
     /// Counts the objects toward the account's limit until the cluster is published.
     reservation: Option<Reservation>,
+    /// The part of the publishing transaction that completes the cluster's APIBindings.
+    binding_txn: Txn,
 }
 
 impl std::fmt::Debug for NewCluster {
@@ -105,6 +107,7 @@ impl Registry {
             object: json!({"metadata": {"name": name}, "spec": spec}),
             uid,
             reservation: None,
+            binding_txn: Txn::default(),
         };
         cluster.create(true).await?;
         Ok(cluster)
@@ -163,11 +166,13 @@ impl NewCluster {
     /// # Errors
     /// If the objects conflict with each other or exceed the account's limit, or the store fails.
     pub async fn stage(mut self) -> Result<Self, ApiError> {
+        let (sharing_keys, binding_txn) = self.derive_sharing().await?;
+        self.binding_txn = binding_txn;
         let derive = move || self.derive().map(|other_keys| (self, other_keys));
         let (mut this, other_keys) = runtime::spawn_blocking(derive).await.map_err(ApiError::internal)??;
         let cluster = this.record.name.clone();
         // A purge finds custom resources through their CRDs, so those are written first.
-        let (mut first, mut rest) = (Vec::from_iter(other_keys), Vec::new());
+        let (mut first, mut rest) = (Vec::from_iter(other_keys.into_iter().chain(sharing_keys)), Vec::new());
         for (path, value) in std::mem::take(&mut this.content.objects) {
             let Some(key) = ObjectPath::parse(&path).map(|path| path.key(&cluster)) else { continue };
             if is_crd(&path) { &mut first } else { &mut rest }.push((key, value));
@@ -247,6 +252,7 @@ impl NewCluster {
                 return Err(ApiError::already_exists(&kind.resource().group, &kind.resource().resource, name));
             }
             let mut transaction = Transaction::new(registry, target, dry_run);
+            transaction.txn = self.binding_txn.clone();
             transaction.extensions.insert(BaseUid(self.record.uid.clone()));
             // The purge marker is a condition of creating any logical cluster.
             transaction.txn.conditions.push((staging_key(&self.record.name), Condition::Present));

@@ -55,10 +55,14 @@ pub(super) fn crd_names(crd: &Value) -> Vec<String> {
 }
 
 /// The names of the resources that `bindings` serve.
-pub(in crate::registry) async fn bound_names(storage: &Storage, bindings: &Bindings) -> Result<Vec<TakenNames>, ApiError> {
+pub(in crate::registry) async fn bound_names(
+    storage: &Storage,
+    bindings: &Bindings,
+) -> Result<Vec<TakenNames>, ApiError> {
     let mut taken = Vec::new();
     for (name, binding) in &bindings.0 {
-        let resources = storage.export(&binding.identity).await?.map(|export| export.record.resources).unwrap_or_default();
+        let resources =
+            storage.export(&binding.identity).await?.map(|export| export.record.resources).unwrap_or_default();
         let bound = resources.iter().filter(|(resource, _)| binding.resources.contains(*resource));
         taken.extend(bound.map(|(key, resource)| TakenNames::of_resource(name, key, resource)));
     }
@@ -96,7 +100,9 @@ impl Consumer {
         object: &mut Value,
     ) -> Result<Vec<String>, ApiError> {
         let name = meta::field(object, "name").to_owned();
-        if let Some((other, _)) = self.bindings.0.iter().find(|(other, binding)| **other != name && binding.identity == export.identity) {
+        if let Some((other, _)) =
+            self.bindings.0.iter().find(|(other, binding)| **other != name && binding.identity == export.identity)
+        {
             return Err(refusal(&name, &format!("the APIBinding {other:?} already binds this export")));
         }
         let old = self.bindings.0.remove(&name).unwrap_or_default();
@@ -114,7 +120,8 @@ impl Consumer {
             if !is_bound {
                 let names = TakenNames::of_resource(&name, key, resource);
                 let leftovers = "objects of a deleted CRD remain; create that CRD again and delete it";
-                let conflict = names.conflict(&self.taken).or_else(|| (has_objects && !owns_objects).then(|| leftovers.into()));
+                let conflict =
+                    names.conflict(&self.taken).or_else(|| (has_objects && !owns_objects).then(|| leftovers.into()));
                 if let Some(conflict) = conflict.or_else(|| (grants >= MAX_GRANTS).then(over_limit)) {
                     conflicts.push(format!("{key} cannot be bound: {conflict}"));
                     continue;
@@ -176,7 +183,12 @@ fn set_status(
         let GroupResource { group, resource: plural } = sharing::parse_resource(key);
         let (name, uid) = (resource.schema_name.clone(), resource.schema_uid.clone());
         let schema = BoundAPIResourceSchema { name, uid, identity_hash: export.identity.clone() };
-        BoundAPIResource { group, resource: plural, schema, storage_versions: resource.storage_versions.iter().cloned().collect() }
+        BoundAPIResource {
+            group,
+            resource: plural,
+            schema,
+            storage_versions: resource.storage_versions.iter().cloned().collect(),
+        }
     });
     let conditions = object["status"]["conditions"].clone();
     object["status"] = json!(APIBindingStatus {
@@ -189,13 +201,20 @@ fn set_status(
     });
     object["status"]["conditions"] = conditions;
 
-    let problem = |reason: &'static str, prefix: &str, items: Vec<&str>| (!items.is_empty()).then(|| (reason, format!("{prefix}{}", items.join("; "))));
-    let deleted = record.deleted.then(|| ("APIExportNotFound", "the APIExport was deleted; its resources are still served".to_owned()));
+    let problem = |reason: &'static str, prefix: &str, items: Vec<&str>| {
+        (!items.is_empty()).then(|| (reason, format!("{prefix}{}", items.join("; "))))
+    };
+    let deleted = record
+        .deleted
+        .then(|| ("APIExportNotFound", "the APIExport was deleted; its resources are still served".to_owned()));
     let conflict = problem("NamingConflicts", "", conflicts.iter().map(String::as_str).collect());
     let withdrawn = bound.filter(|(_, resource)| resource.withdrawn).map(|(key, _)| key.as_str()).collect();
     let withdrawn = problem("ResourcesWithdrawn", "no longer exported, but served because objects remain: ", withdrawn);
-    let is_decided = |claim: &PermissionClaim| spec.permission_claims.iter().any(|decision| decision.scoped.claim.has_same_resource(claim));
-    let undecided = record.claims.iter().filter(|claim| !is_decided(claim)).map(|claim| claim.resource.as_str()).collect();
+    let is_decided = |claim: &PermissionClaim| {
+        spec.permission_claims.iter().any(|decision| decision.scoped.claim.has_same_resource(claim))
+    };
+    let undecided =
+        record.claims.iter().filter(|claim| !is_decided(claim)).map(|claim| claim.resource.as_str()).collect();
     let undecided = problem("UndecidedClaims", "accept or reject these claims in spec.permissionClaims: ", undecided);
     let now = meta::rfc3339(meta::now());
     for (type_, problem) in [

@@ -30,14 +30,17 @@ impl Strategy for ApiBindings {
         let (registry, cluster) = (context.registry, &context.record.name);
         let spec: APIBindingSpec = super::spec(context.kind, object)?;
         let export = registry.bindable_export(cluster, Some(context.user), &spec.reference.export).await?;
-        registry.check_acceptance(cluster, context.user, meta::field(object, "name"), &[], &spec.permission_claims).await?;
+        registry
+            .check_acceptance(cluster, context.user, meta::field(object, "name"), &[], &spec.permission_claims)
+            .await?;
         // `before_encode` binds this cluster, even if the path has come to name another one.
         object["status"] = json!({"apiExportClusterName": export.record.cluster});
         Ok(())
     }
 
     async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
-        let claims = |object: &Value| super::spec::<APIBindingSpec>(context.kind, object).map(|spec| spec.permission_claims);
+        let claims =
+            |object: &Value| super::spec::<APIBindingSpec>(context.kind, object).map(|spec| spec.permission_claims);
         let (name, before, after) = (meta::field(old, "name"), claims(old)?, claims(new)?);
         context.registry.check_acceptance(&context.record.name, context.user, name, &before, &after).await
     }
@@ -53,7 +56,8 @@ impl Strategy for ApiBindings {
             new["status"] = old["status"].clone();
         }
         let spec: APIBindingSpec = super::spec(kind, new)?;
-        let identity = sharing::identity(meta::string_field(&new["status"], "apiExportClusterName"), &spec.reference.export.name);
+        let identity =
+            sharing::identity(meta::string_field(&new["status"], "apiExportClusterName"), &spec.reference.export.name);
         let export = storage.export(&identity).await?.filter(|export| old.is_some() || !export.record.deleted);
         let export = export.ok_or_else(|| refusal(name, "the APIExport was deleted"))?;
         transaction.txn.conditions.push(export.condition());
@@ -89,7 +93,8 @@ impl Strategy for ApiBindings {
         for resource in &binding.resources {
             let count = storage.count_objects(&sharing::parse_resource(resource), &record.name).await?;
             if count > 0 {
-                let message = format!("{count} object(s) of {resource} remain; run `kubectl delete {resource} --all -A` first");
+                let message =
+                    format!("{count} object(s) of {resource} remain; run `kubectl delete {resource} --all -A` first");
                 return Err(refusal(name, &message));
             }
         }
@@ -134,7 +139,8 @@ async fn read_consumer(transaction: &mut Transaction<'_>, export: &StoredExport)
         // Creating or renaming a CRD writes this key.
         transaction.read_key(keys::crd_names(&record.name)).await?;
         consumer.taken = bound_names(storage, &consumer.bindings).await?;
-        let crds = storage.list_page(crd_kind, Some(record), &Selection::everything(None), &ListOptions::default()).await?;
+        let crds =
+            storage.list_page(crd_kind, Some(record), &Selection::everything(None), &ListOptions::default()).await?;
         for crd in crds.items.iter().filter(|crd| new_groups.iter().any(|suffix| crd.key.ends_with(suffix))) {
             consumer.taken.push(TakenNames::of_crd(&crd.object.parse()?));
         }
@@ -168,7 +174,10 @@ impl Strategy for CrdNames {
             return Err(forbidden(&conflict));
         }
         let resource = sharing::parse_resource(name);
-        if resource.group == GROUP && old.is_none() && storage.count_objects(&sharing::internal(&resource.resource), &record.name).await? > 0 {
+        if resource.group == GROUP
+            && old.is_none()
+            && storage.count_objects(&sharing::internal(&resource.resource), &record.name).await? > 0
+        {
             return Err(forbidden("it would hide the cluster's objects of the built-in kind; delete those first"));
         }
         Ok(())
@@ -181,14 +190,11 @@ impl Registry {
     /// the export's current claims.
     ///
     /// Each reference must have a path. The caller authorizes the bindings.
-    pub(crate) async fn default_bindings(
-        &self,
-        cluster: &str,
-        exports: &[ExportReference],
-    ) -> Result<Txn, ApiError> {
+    pub(crate) async fn default_bindings(&self, cluster: &str, exports: &[ExportReference]) -> Result<Txn, ApiError> {
         let (storage, mut consumer, mut txn) = (self.storage(), Consumer::default(), Txn::default());
         for reference in exports {
-            let kind = storage.sharing_kind(BINDINGS).ok_or_else(|| ApiError::bad_request("the server has no APIBindings"))?;
+            let kind =
+                storage.sharing_kind(BINDINGS).ok_or_else(|| ApiError::bad_request("the server has no APIBindings"))?;
             let provider = storage.resolve_path(&reference.path).await?.unwrap_or_else(|| reference.path.clone());
             let export = self.existing_export(&provider, &reference.path, &reference.name).await?;
             if consumer.bindings.0.values().any(|binding| binding.identity == export.identity) {
@@ -201,7 +207,8 @@ impl Registry {
                 permission_claims: export.record.claims.iter().map(accept_by_default).collect(),
             };
             let metadata = json!({"name": name, "uid": meta::new_uid(), "generation": 1, "creationTimestamp": meta::rfc3339(meta::now())});
-            let mut object = json!({"apiVersion": API_VERSION, "kind": "APIBinding", "metadata": metadata, "spec": spec});
+            let mut object =
+                json!({"apiVersion": API_VERSION, "kind": "APIBinding", "metadata": metadata, "spec": spec});
             if let Some(conflict) = consumer.bind(storage, &export, &spec, &mut object)?.first() {
                 return Err(refusal(&name, conflict));
             }

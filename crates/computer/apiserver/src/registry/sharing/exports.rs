@@ -5,7 +5,9 @@ use crate::registry::{Strategy, Transaction};
 use crate::storage::custom_kinds::{self, DIGEST_FIELD};
 use crate::storage::encoding::Object;
 use crate::storage::sharing::grants::READ_VERBS;
-use crate::storage::sharing::{self, EXPORTS, ExportRecord, ExportedResource, IDENTITY_SEPARATOR, INTERNAL_GROUP, SCHEMAS};
+use crate::storage::sharing::{
+    self, EXPORTS, ExportRecord, ExportedResource, IDENTITY_SEPARATOR, INTERNAL_GROUP, SCHEMAS,
+};
 use crate::storage::{LogicalClusterKind, Storage, Target, meta};
 use api::kcp::apis::{APIExportEndpointSliceSpec, APIExportSpec, GROUP, PermissionClaim, VERBS, to_crd};
 use apimachinery::builtin::apiextensions::accept_names;
@@ -49,7 +51,8 @@ impl Strategy for ApiExports {
         old: Option<&Value>,
         new: &mut Value,
     ) -> Result<(), ApiError> {
-        let (storage, Target { record: provider, kind, name, .. }) = (transaction.registry.storage(), transaction.target);
+        let (storage, Target { record: provider, kind, name, .. }) =
+            (transaction.registry.storage(), transaction.target);
         set_status(storage, &provider.name, old, new);
         let spec: APIExportSpec = super::spec(kind, new)?;
         if old.map(|old| super::spec::<APIExportSpec>(kind, old)).transpose()?.as_ref() == Some(&spec) {
@@ -63,7 +66,8 @@ impl Strategy for ApiExports {
         }
         let mut schemas = BTreeMap::new();
         for resource in &spec.resources {
-            let schema = transaction.reader().get(&provider.name, &sharing::internal(SCHEMAS), None, &resource.schema).await?;
+            let schema =
+                transaction.reader().get(&provider.name, &sharing::internal(SCHEMAS), None, &resource.schema).await?;
             schemas.extend(schema.map(|schema| (resource.schema.clone(), schema)));
         }
         let identity = sharing::identity(&provider.name, name);
@@ -85,7 +89,10 @@ impl Strategy for ApiExports {
         if new.is_none()
             && let Some(entry) = transaction.read_key(sharing::export_key(&identity)).await?
         {
-            transaction.txn.ops.extend(record_ops(&identity, &ExportRecord { deleted: true, ..sharing::decode(&entry)? })?);
+            transaction
+                .txn
+                .ops
+                .extend(record_ops(&identity, &ExportRecord { deleted: true, ..sharing::decode(&entry)? })?);
         }
         Ok(())
     }
@@ -98,7 +105,10 @@ pub(in crate::registry) fn too_many_exports(name: &str) -> ApiError {
 
 /// The operations that store a record and schedule the update of its bindings.
 pub(super) fn record_ops(identity: &str, record: &ExportRecord) -> Result<Vec<Op>, ApiError> {
-    Ok(vec![Op::Put { key: sharing::export_key(identity), value: sharing::encode(record)? }, sharing::pending_op(identity)])
+    Ok(vec![
+        Op::Put { key: sharing::export_key(identity), value: sharing::encode(record)? },
+        sharing::pending_op(identity),
+    ])
 }
 
 fn endpoints(storage: &Storage, cluster: &str, export: &str) -> Value {
@@ -113,7 +123,14 @@ pub(in crate::registry) fn set_status(storage: &Storage, cluster: &str, old: Opt
         "virtualWorkspaces": endpoints(storage, cluster, name),
         "conditions": old.map(|old| &old["status"]["conditions"]),
     });
-    set_condition(new, "IdentityValid", "True", "Derived", "the identity is derived from the cluster and the name", &now);
+    set_condition(
+        new,
+        "IdentityValid",
+        "True",
+        "Derived",
+        "the identity is derived from the cluster and the name",
+        &now,
+    );
     set_condition(new, "VirtualWorkspaceURLsReady", "True", "Served", "the virtual workspace is served", &now);
 }
 
@@ -141,22 +158,31 @@ pub(in crate::registry) fn build_record(
     resources.values_mut().for_each(|resource| resource.withdrawn = true);
     for (index, listed) in spec.resources.iter().enumerate() {
         let invalid = |detail| invalid(format!("spec.resources[{index}].schema"), &listed.schema, detail);
-        let schema = schemas.get(&listed.schema).ok_or_else(|| invalid("does not exist; create the APIResourceSchema first".into()))?;
+        let schema = schemas
+            .get(&listed.schema)
+            .ok_or_else(|| invalid("does not exist; create the APIResourceSchema first".into()))?;
         let key = format!("{}.{}", listed.name, listed.group);
         let (mut resource, crd) = compile(storage, &identity, schema);
         if let Some(old) = resources.get(&key) {
             if (&old.kind, old.namespaced) != (&resource.kind, resource.namespaced) {
                 let old = &old.schema_name;
-                return Err(invalid(format!("must have the kind and scope of {old}, because consumers may have objects of it")));
+                return Err(invalid(format!(
+                    "must have the kind and scope of {old}, because consumers may have objects of it"
+                )));
             }
             resource.storage_versions.extend(old.storage_versions.iter().cloned());
         }
-        if resources.get(&key).is_none_or(|old| (&old.schema_name, &old.schema_uid) != (&resource.schema_name, &resource.schema_uid)) {
+        if resources
+            .get(&key)
+            .is_none_or(|old| (&old.schema_name, &old.schema_uid) != (&resource.schema_name, &resource.schema_uid))
+        {
             changed.push((sharing::schema_key(&identity, &key), crd));
         }
         resources.insert(key, resource);
     }
-    if resources.len() > MAX_RECORDED_RESOURCES || resources.values().map(|resource| resource.schema_bytes).sum::<usize>() > MAX_SCHEMA_BYTES {
+    if resources.len() > MAX_RECORDED_RESOURCES
+        || resources.values().map(|resource| resource.schema_bytes).sum::<usize>() > MAX_SCHEMA_BYTES
+    {
         let message = format!(
             "its current and former resources exceed the limit of {MAX_RECORDED_RESOURCES} schemas or {} MiB; move some to \
              another APIExport",
@@ -164,7 +190,13 @@ pub(in crate::registry) fn build_record(
         );
         return Err(ApiError::forbidden(GROUP, EXPORTS, name, &message));
     }
-    let record = ExportRecord { cluster: cluster.into(), name: name.into(), deleted: false, resources, claims: spec.permission_claims };
+    let record = ExportRecord {
+        cluster: cluster.into(),
+        name: name.into(),
+        deleted: false,
+        resources,
+        claims: spec.permission_claims,
+    };
     Ok((record, changed))
 }
 
@@ -198,7 +230,9 @@ fn claim_error(storage: &Storage, claim: &PermissionClaim) -> Option<&'static st
         }
         None => None,
         Some(_) if !claim.identity_hash.is_empty() => Some("is built in, so it must have no identityHash"),
-        Some(kind) if !kind.is_stored() || !kind.is_served_in(LogicalClusterKind::Cluster) || kind.resource() != &resource => {
+        Some(kind)
+            if !kind.is_stored() || !kind.is_served_in(LogicalClusterKind::Cluster) || kind.resource() != &resource =>
+        {
             Some("cannot be claimed")
         }
         Some(_) if is_write && READ_ONLY_GROUPS.contains(&claim.group.as_str()) => {
@@ -229,8 +263,15 @@ impl Strategy for EndpointSlices {
         let export = super::spec::<APIExportEndpointSliceSpec>(kind, new)?.export;
         if old.is_none_or(|old| old["spec"] != new["spec"]) {
             let cluster = storage.resolve_path(&export.path).await?.unwrap_or(export.path);
-            if !cluster.is_empty() && cluster != record.name || !apimachinery::validation::dns1123_subdomain(&export.name).is_empty() {
-                return Err(ApiError::forbidden(GROUP, ENDPOINT_SLICES, name, "spec.export must name an APIExport in this cluster"));
+            if !cluster.is_empty() && cluster != record.name
+                || !apimachinery::validation::dns1123_subdomain(&export.name).is_empty()
+            {
+                return Err(ApiError::forbidden(
+                    GROUP,
+                    ENDPOINT_SLICES,
+                    name,
+                    "spec.export must name an APIExport in this cluster",
+                ));
             }
         }
         set_slice_status(storage, &record.name, new);
@@ -240,5 +281,6 @@ impl Strategy for EndpointSlices {
 
 /// Replaces the status of an APIExportEndpointSlice.
 pub(in crate::registry) fn set_slice_status(storage: &Storage, cluster: &str, slice: &mut Value) {
-    slice["status"] = json!({"endpoints": endpoints(storage, cluster, meta::string_field(&slice["spec"]["export"], "name"))});
+    slice["status"] =
+        json!({"endpoints": endpoints(storage, cluster, meta::string_field(&slice["spec"]["export"], "name"))});
 }

@@ -54,7 +54,8 @@ impl Registry {
         let subject = if provider == consumer { user } else { Some(&cluster_user) };
         // The error is the same whether or not the provider and the export exist.
         if let Some(subject) = subject.filter(|subject| !subject.in_group(GROUP_MASTERS))
-            && !(self.has_logical_cluster(&provider).await? && self.rbac_rules(&provider).await?.allows(subject, &attributes))
+            && !(self.has_logical_cluster(&provider).await?
+                && self.rbac_rules(&provider).await?.allows(subject, &attributes))
         {
             let message = format!(
                 "{:?} cannot bind it in {path:?}; the provider must grant the verb bind on apiexports to that user or \
@@ -68,10 +69,17 @@ impl Registry {
     }
 
     /// Reads an export of the logical cluster `provider`. `path` names that cluster in the error.
-    pub(super) async fn existing_export(&self, provider: &str, path: &str, name: &str) -> Result<StoredExport, ApiError> {
+    pub(super) async fn existing_export(
+        &self,
+        provider: &str,
+        path: &str,
+        name: &str,
+    ) -> Result<StoredExport, ApiError> {
         let export = self.storage().export(&sharing::identity(provider, name)).await?;
         export.filter(|export| !export.record.deleted).ok_or_else(|| {
-            ApiError::bad_request(format!("the APIExport {name:?} does not exist in {path:?}; create it before the binding"))
+            ApiError::bad_request(format!(
+                "the APIExport {name:?} does not exist in {path:?}; create it before the binding"
+            ))
         })
     }
 
@@ -97,7 +105,8 @@ impl Registry {
                     ..Attributes::default()
                 };
                 if !rules.allows(user, &attributes) {
-                    let message = format!("{}, and so cannot accept a claim on it", attributes.denial_message(&user.name));
+                    let message =
+                        format!("{}, and so cannot accept a claim on it", attributes.denial_message(&user.name));
                     return Err(ApiError::forbidden(GROUP, BINDINGS, binding, &message));
                 }
             }

@@ -40,7 +40,8 @@ async fn process_and_wait(registry: &Registry, kind: &Kind) -> Result<(), ApiErr
     }
     result?;
     let mut changes = registry.store().watch(&range, pending.revision).await.map_err(store_error)?;
-    while let WatchItem::Progress(_) = changes.next().await.unwrap_or(Err(store::Error::Closed)).map_err(store_error)? {}
+    while let WatchItem::Progress(_) = changes.next().await.unwrap_or(Err(store::Error::Closed)).map_err(store_error)? {
+    }
     Ok(())
 }
 

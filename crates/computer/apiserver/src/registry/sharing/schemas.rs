@@ -26,7 +26,8 @@ impl Strategy for Schemas {
             return Ok(());
         }
         let detail = "belongs to the server's own kinds; use a domain that you control".into();
-        let error = FieldError { kind: FieldErrorKind::Invalid, field: "spec.group".into(), value: Some(group.into()), detail };
+        let error =
+            FieldError { kind: FieldErrorKind::Invalid, field: "spec.group".into(), value: Some(group.into()), detail };
         reject_if_invalid(context.kind, object, &[error])
     }
 

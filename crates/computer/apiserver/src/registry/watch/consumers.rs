@@ -32,7 +32,8 @@ impl Registry {
         view: ExportView,
         options: WatchOptions,
     ) -> Result<EventStream, WatchError> {
-        let failed = |error: ApiError| if error.code == 410 { WatchError::Expired(error) } else { WatchError::Failed(error) };
+        let failed =
+            |error: ApiError| if error.code == 410 { WatchError::Expired(error) } else { WatchError::Failed(error) };
         let requested = options.resource_version.filter(|revision| revision.0 > 0);
         let (start, phase) = if options.send_initial_events.unwrap_or(requested.is_none()) {
             let list_options = ListOptions { min_revision: requested, ..ListOptions::default() };
@@ -47,7 +48,8 @@ impl Registry {
         while let Some(entries) = scan.next_page(self.storage()).await.map_err(failed)? {
             grants.extend(view.grants(&entries).map_err(failed)?);
         }
-        let range = KeyRange { start: grant_prefix.clone().into(), ..KeyRange::prefix(view.kind.key_prefix().to_owned()) };
+        let range =
+            KeyRange { start: grant_prefix.clone().into(), ..KeyRange::prefix(view.kind.key_prefix().to_owned()) };
         let mut watcher = Watcher::new(self, &view.kind, None, options);
         watcher.consumers = Some(Box::new(Consumers { view, grant_prefix, grants }));
         watcher.start(&range, scan.revision.unwrap_or_default(), phase).await

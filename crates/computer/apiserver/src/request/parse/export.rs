@@ -31,7 +31,12 @@ impl<'a> ExportPath<'a> {
         let mut segments = path.strip_prefix(PREFIX)?.splitn(5, '/').skip(1);
         let (export, clusters, consumer) = (segments.next()?, segments.next()?, segments.next()?);
         let (prefix, api_path) = path.split_at(path.len() - segments.next().map_or(0, |rest| rest.len() + 1));
-        (clusters == "clusters").then_some(Self { export, consumer: Some(consumer).filter(|name| *name != "*"), prefix, api_path })
+        (clusters == "clusters").then_some(Self {
+            export,
+            consumer: Some(consumer).filter(|name| *name != "*"),
+            prefix,
+            api_path,
+        })
     }
 }
 

@@ -74,7 +74,12 @@ impl StoredGrant {
     pub(crate) fn decode(entry: &Entry) -> Result<Self, ApiError> {
         let value = entry.value.slice(tombstone().len().min(entry.value.len())..);
         let grant: Grant = super::decode(&Entry { value, ..entry.clone() })?;
-        Ok(Self { labels: LabelSelector::parse(&grant.labels)?, grant, key: entry.key.clone(), revision: entry.modified })
+        Ok(Self {
+            labels: LabelSelector::parse(&grant.labels)?,
+            grant,
+            key: entry.key.clone(),
+            revision: entry.modified,
+        })
     }
 
     pub(crate) fn allows(&self, verb: &str) -> bool {

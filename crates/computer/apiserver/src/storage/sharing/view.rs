@@ -67,7 +67,11 @@ impl ExportView {
     }
 
     fn cluster_range(&self, cluster: &str) -> KeyRange {
-        KeyRange::prefix(keys::cluster_prefix(self.kind.storage_resource(), cluster, self.selection.namespace.as_deref()))
+        KeyRange::prefix(keys::cluster_prefix(
+            self.kind.storage_resource(),
+            cluster,
+            self.selection.namespace.as_deref(),
+        ))
     }
 
     /// All visible objects of one cluster, in key order.
@@ -105,7 +109,11 @@ impl ExportView {
                 while let Some(entries) = objects.next_page(&self.storage).await? {
                     for item in self.select(&grant, &entries).await? {
                         if Some(items.len()) == options.limit {
-                            return Ok(Page { items, revision, next_page: Some(ContinueToken::new(revision, item.key)) });
+                            return Ok(Page {
+                                items,
+                                revision,
+                                next_page: Some(ContinueToken::new(revision, item.key)),
+                            });
                         }
                         items.push(item);
                     }

@@ -121,7 +121,18 @@ pub(super) async fn commit(transaction: &mut Transaction<'_>, object: &mut Value
     Ok(())
 }
 
-async fn bind_exports(_: &mut Transaction<'_>, _: &str, _: &[ExportReference]) -> Result<(), ApiError> {
+async fn bind_exports(
+    transaction: &mut Transaction<'_>,
+    cluster: &str,
+    exports: &[ExportReference],
+) -> Result<(), ApiError> {
+    let exports = exports.iter().map(|ExportReference { path, export }| api::kcp::apis::ExportReference {
+        path: path.clone(),
+        name: export.clone(),
+    });
+    let bindings = transaction.registry.default_bindings(cluster, &exports.collect::<Vec<_>>()).await?;
+    transaction.txn.conditions.extend(bindings.conditions);
+    transaction.txn.ops.extend(bindings.ops);
     Ok(())
 }
 
