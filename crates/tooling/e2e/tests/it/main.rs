@@ -1,6 +1,7 @@
 //! The end-to-end tests, one module per scenario. Run them with `cargo xtask e2e [filter]`.
 
 mod accounts;
+mod api_sharing;
 mod applying;
 mod atproto_interop;
 mod autoscaling;
