@@ -282,12 +282,16 @@ impl Authenticator {
         )))
     }
 
-    /// Whether a token has the form of one that this server accepts in any cluster. It need not be valid.
-    pub(crate) fn is_own_token(&self, token: &str) -> bool {
+    /// Whether this server may accept a token in any of its clusters. The token is not verified.
+    pub(crate) async fn is_own_token(&self, token: &str) -> bool {
+        if let Ok(key_id) = tokens::key_id(token)
+            && self.keys.current_with_token_key(&key_id).await.verifying_keys().any(|key| key.id == key_id)
+        {
+            return true;
+        }
         let payload = token.split('.').nth(1).and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
         let claims: Value = payload.and_then(|payload| serde_json::from_slice(&payload).ok()).unwrap_or_default();
         bootstrap::secret_name(token).is_some()
-            || claims.get("socialweb.computer/cluster").is_some()
             || claims["iss"].as_str().is_some_and(|issuer| self.issuers.contains(issuer))
     }
 

@@ -98,7 +98,10 @@ impl Endpoints {
         let path = uri.path().strip_prefix(&paths::cluster_prefix(&uri)).unwrap_or_default();
         proxy::set_path_and_query(&mut request, &[target.path().trim_end_matches('/'), path].concat(), uri.query())?;
         // A client that has a certificate for this server can also send a token for the mounted one.
-        let is_foreign = bearer_token(request.headers()).is_some_and(|token| !self.authenticator.is_own_token(&token));
+        let is_foreign = match bearer_token(request.headers()).map(String::from) {
+            Some(token) => !self.authenticator.is_own_token(&token).await,
+            None => false,
+        };
         let authorization = request.headers().get(header::AUTHORIZATION).filter(|_| is_foreign).cloned();
         let authority = target.authority().map_or("", |authority| authority.as_str());
         let request_headers = request.headers_mut();
