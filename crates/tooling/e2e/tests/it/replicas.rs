@@ -5,6 +5,7 @@ mod fleet;
 mod load;
 mod nodes;
 mod proxy;
+mod workspaces;
 
 use anyhow::{Result, ensure};
 use e2e::stores::{Etcd, Postgres};

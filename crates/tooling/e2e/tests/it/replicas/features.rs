@@ -11,7 +11,7 @@ use std::fs;
 use std::net::TcpStream;
 
 /// The lease is long, so that no shard moves if the test host is overloaded.
-fn start_pair(etcd: &Etcd, flags: &[&str]) -> Result<Fleet> {
+pub(super) fn start_pair(etcd: &Etcd, flags: &[&str]) -> Result<Fleet> {
     Fleet::start(
         2,
         &etcd.addresses(),
