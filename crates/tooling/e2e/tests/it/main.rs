@@ -56,6 +56,7 @@ mod systemd;
 mod upgrade;
 mod volumes;
 mod workloads;
+mod workspaces;
 
 use anyhow::Result;
 use e2e::{Artifacts, TestEnv};
