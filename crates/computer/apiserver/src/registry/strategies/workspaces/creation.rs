@@ -1,6 +1,6 @@
 //! Admits a new Workspace, and adds its logical cluster and initial objects to the creating transaction.
 
-use super::types::{self, TypeSet};
+use super::types::{self, DefaultBinding, TypeSet};
 use super::{accounts, mounts, type_of, workspace_info};
 use crate::auth::authorization::RBAC_GROUP;
 use crate::registry::accounts::check_open;
@@ -10,12 +10,12 @@ use crate::storage::tenancy::Key;
 use crate::storage::workspaces::{CLUSTERS_SEGMENT, mount_reference};
 use crate::storage::{LogicalClusterKind, keys, meta};
 use api::account::{nested_workspace_name, new_account_id, owning_account};
-use api::kcp::tenancy::{ExportReference, MAX_DEPTH, TypeReference};
+use api::kcp::tenancy::{MAX_DEPTH, TypeReference};
 use apimachinery::auth::{GROUP_MASTERS, USER_ANONYMOUS};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use serde_json::{Value, json};
-use store::Op;
+use store::{Op, Txn};
 
 /// The ClusterRoleBinding that makes the creator an administrator of the new workspace.
 const ADMIN_BINDING: &str = "workspace-admin";
@@ -26,7 +26,7 @@ struct Contents {
     /// The user to bind to `cluster-admin`.
     administrator: Option<String>,
     initializers: Vec<String>,
-    bindings: Vec<ExportReference>,
+    bindings: Vec<DefaultBinding>,
 }
 
 /// Checks the workspace's place in the tree and the user's right to its type, and applies that type.
@@ -121,7 +121,22 @@ pub(super) async fn commit(transaction: &mut Transaction<'_>, object: &mut Value
     Ok(())
 }
 
-async fn bind_exports(_: &mut Transaction<'_>, _: &str, _: &[ExportReference]) -> Result<(), ApiError> {
+async fn bind_exports(
+    transaction: &mut Transaction<'_>,
+    cluster: &str,
+    bindings: &[DefaultBinding],
+) -> Result<(), ApiError> {
+    if bindings.is_empty() {
+        return Ok(());
+    }
+    let registry = transaction.registry;
+    for binding in bindings.iter().filter(|binding| !binding.is_authorized) {
+        registry.bindable_export(cluster, None, &binding.export).await?;
+    }
+    let exports: Vec<_> = bindings.iter().map(|binding| binding.export.clone()).collect();
+    let Txn { conditions, ops } = registry.default_bindings(cluster, &exports).await?;
+    transaction.txn.conditions.extend(conditions);
+    transaction.txn.ops.extend(ops);
     Ok(())
 }
 

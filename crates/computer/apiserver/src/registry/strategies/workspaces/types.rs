@@ -5,6 +5,7 @@ use crate::auth::workspaces::{is_allowed_in, object_attributes};
 use crate::registry::{Strategy, Transaction, WriteContext};
 use crate::request::ROOT_CLUSTER;
 use crate::storage::{Storage, meta};
+use api::kcp::apis;
 use api::kcp::tenancy::{
     BUILT_IN_TYPES, ExportReference, INITIALIZING_PREFIX, MAX_TYPE_ITEMS, TypeReference, TypeSelector, UNIVERSAL_TYPE,
     WorkspaceTypeSpec,
@@ -16,7 +17,15 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 
-const API_EXPORTS: (&str, &str) = ("apis.kcp.io", "apiexports");
+/// An export that a new workspace binds.
+#[derive(Clone, Debug)]
+pub(super) struct DefaultBinding {
+    /// Has a path.
+    pub(super) export: apis::ExportReference,
+    /// Whether the export is in the workspace of the type that names it, whose author had the verb `bind`. Otherwise,
+    /// the provider must allow the new workspace to bind it.
+    pub(super) is_authorized: bool,
+}
 
 /// A type, followed by all types that it extends, nearest first. Every reference has a path. Never empty.
 #[derive(Debug)]
@@ -77,13 +86,15 @@ impl TypeSet {
         self.0.iter().filter(|(_, spec)| spec.initializer).map(|(reference, _)| reference.to_string()).collect()
     }
 
-    /// The exports to bind, each once and with a path.
-    pub(super) fn bindings(&self) -> Result<Vec<ExportReference>, String> {
-        let mut bindings = Vec::new();
+    /// The exports to bind, each once.
+    pub(super) fn bindings(&self) -> Result<Vec<DefaultBinding>, String> {
+        let mut bindings: Vec<DefaultBinding> = Vec::new();
         for (reference, spec) in &self.0 {
-            for binding in spec.default_api_bindings.iter().map(|binding| with_path(binding, &reference.path)) {
-                if !bindings.contains(&binding) {
-                    bindings.push(binding);
+            for export in spec.default_api_bindings.iter().map(|binding| with_path(binding, &reference.path)) {
+                let is_authorized = export.path == reference.path;
+                match bindings.iter_mut().find(|binding| binding.export == export) {
+                    Some(binding) => binding.is_authorized |= is_authorized,
+                    None => bindings.push(DefaultBinding { export, is_authorized }),
                 }
             }
         }
@@ -150,9 +161,9 @@ fn spec_of(workspace_type: &Value) -> WorkspaceTypeSpec {
     WorkspaceTypeSpec::deserialize(&workspace_type["spec"]).unwrap_or_default()
 }
 
-fn with_path(binding: &ExportReference, default_path: &str) -> ExportReference {
+fn with_path(binding: &ExportReference, default_path: &str) -> apis::ExportReference {
     let path = if binding.path.is_empty() { default_path } else { &binding.path };
-    ExportReference { path: path.to_owned(), export: binding.export.clone() }
+    apis::ExportReference { path: path.to_owned(), name: binding.export.clone() }
 }
 
 /// Write hooks for WorkspaceType objects.
@@ -189,21 +200,16 @@ impl Strategy for WorkspaceTypes {
     }
 }
 
-/// The server creates default bindings itself, so the user who adds one to a type needs the verb `bind` on its export.
+/// A type gives its workspaces the exports of the type's own workspace. The user who adds one needs the verb `bind`.
 async fn check_new_bindings(context: &WriteContext<'_>, old: &Value, new: &Value) -> Result<(), ApiError> {
-    let (storage, cluster) = (context.registry.storage(), &context.record.name);
+    let (registry, cluster) = (context.registry, &context.record.name);
+    let own_path = workspace_info(registry.storage(), cluster).await?.path;
     let existing = spec_of(old).default_api_bindings;
     for binding in spec_of(new).default_api_bindings.iter().filter(|binding| !existing.contains(binding)) {
-        let ExportReference { path, export } = with_path(binding, &workspace_info(storage, cluster).await?.path);
-        let attributes = object_attributes("bind", API_EXPORTS, &export);
-        let is_allowed = match storage.find_workspace(&path).await? {
-            Some(other) => is_allowed_in(context.reader(), context.user, cluster, &other.name, &attributes).await?,
-            None => false,
-        };
-        if !is_allowed {
-            let reason =
-                format!("{path} does not exist, or the user lacks the verb \"bind\" on its APIExport {export}");
-            return Err(context.forbidden(new, &reason));
+        let apis::ExportReference { path, name } = with_path(binding, &own_path);
+        let attributes = object_attributes("bind", (apis::GROUP, "apiexports"), &name);
+        if path == own_path && !is_allowed_in(context.reader(), context.user, cluster, cluster, &attributes).await? {
+            return Err(context.forbidden(new, &attributes.denial_message(&context.user.name)));
         }
     }
     Ok(())
