@@ -21,6 +21,7 @@ mod nodes;
 mod permissions;
 mod rotation;
 mod routes;
+mod sharing;
 mod streams;
 mod support;
 mod upstream_behavior;

@@ -5,6 +5,7 @@ mod fleet;
 mod load;
 mod nodes;
 mod proxy;
+mod sharing;
 mod workspaces;
 
 use anyhow::{Result, ensure};
