@@ -101,13 +101,13 @@ async fn remove_finalizers(client: &impl Transport, path: &str) {
 
 impl TestResponse {
     #[track_caller]
-    fn expect(&self, status: u16) -> Value {
+    pub(crate) fn expect(&self, status: u16) -> Value {
         assert_eq!(self.status, status, "{}", self.text());
         self.json()
     }
 
     #[track_caller]
-    fn expect_error(&self, status: u16, message: &str) {
+    pub(crate) fn expect_error(&self, status: u16, message: &str) {
         assert!(self.expect(status)["message"].as_str().unwrap().contains(message), "{}", self.text());
     }
 }

@@ -7,11 +7,11 @@ use anyhow::{Context, Result, ensure};
 use e2e::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::json;
 
-const EXPORT: &str = include_str!("../../../../../examples/clients/rust/provider/export.yaml");
-const BINDING: &str = include_str!("../../../../../examples/clients/rust/provider/binding.yaml");
-const REVISION_2: &str = include_str!("../../../../../examples/clients/rust/provider/revision-2.yaml");
+pub(crate) const EXPORT: &str = include_str!("../../../../../examples/clients/rust/provider/export.yaml");
+pub(crate) const BINDING: &str = include_str!("../../../../../examples/clients/rust/provider/binding.yaml");
+pub(crate) const REVISION_2: &str = include_str!("../../../../../examples/clients/rust/provider/revision-2.yaml");
 
-fn shirt(name: &str) -> String {
+pub(crate) fn shirt(name: &str) -> String {
     format!("{{apiVersion: shop.example/v1, kind: Shirt, metadata: {{name: {name}}}, spec: {{colour: red}}}}")
 }
 
@@ -50,6 +50,12 @@ fn bound_kinds_behave_like_custom_resources() -> Result<()> {
     kubectl.run_with(&["apply", "-n", "temporary", "-f", "-"], shirt("extra"))?.expect_error("exceeded quota")?;
     kubectl.run_ok(&["delete", "namespace", "temporary", "--timeout=90s"])?;
     ensure!(kubectl.names(&["shirts", "-A"])? == ["shirt.shop.example/one"], "a Shirt outlived its namespace");
+
+    // The server restarts on another port.
+    env.crash();
+    env.start()?;
+    let kubectl = env.kubectl("shop")?;
+    until("the new URL", WAIT_TIMEOUT, || Ok(visible_shirts(&env).is_ok_and(|count| count == 1)))?;
 
     kubectl.run(&["delete", "apibinding", "shirts"])?.expect_error("1 object(s) of shirts.shop.example remain")?;
     kubectl.run_ok(&["delete", "shirts.shop.example", "--all", "-A"])?;

@@ -68,7 +68,7 @@ impl NewCluster {
             }
             Some(kind) => self.encode_built_in(&kind, path, parse(path, json)?).await?,
             None => {
-                self.declare_bound_kind(path)?;
+                self.declare_bound_kind(path);
                 self.encode_custom(path, parse(path, json)?).await?
             }
         };
@@ -81,14 +81,13 @@ impl NewCluster {
 
     /// Accepts a kind that an earlier APIBinding lists. Its schema is not known yet, so its objects are stored as they
     /// are and pruned when they are read. [`Self::stage`] fails unless the binding really serves them.
-    fn declare_bound_kind(&mut self, path: ObjectPath<'_>) -> Result<(), ApiError> {
-        if !self.imported_crds.contains_key(path.kind) && self.content.bound_kinds()?.contains(path.kind) {
+    fn declare_bound_kind(&mut self, path: ObjectPath<'_>) {
+        if !self.imported_crds.contains_key(path.kind) && self.imported_bound_kinds.contains(path.kind) {
             let (group, is_namespaced) =
                 (path.group_and_resource().0.to_owned(), path.namespace_and_name().0.is_some());
             let crd = ImportedCrd { group, kind: String::new(), is_namespaced, value: tombstone() };
             self.imported_crds.insert(path.kind.to_owned(), crd);
         }
-        Ok(())
     }
 
     fn is_deletable_default(&self, kind: &Kind, path: ObjectPath<'_>) -> bool {
@@ -118,6 +117,7 @@ impl NewCluster {
             }
             result => result?,
         }
+        self.imported_bound_kinds.extend(super::sharing::listed_kinds(path, &object));
         let value = kind.encode(&object).bytes();
         if let Some(defined) = defined_kind(&format!("{}/{}", path.kind, path.relative)) {
             let spec = &object["spec"];

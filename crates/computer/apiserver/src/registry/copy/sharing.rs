@@ -32,6 +32,14 @@ fn bound_resources(binding: &Value) -> BTreeSet<String> {
         .collect()
 }
 
+/// If the object at `path` is an APIBinding, returns the kinds in its status as `<group>/<plural>`.
+pub(super) fn listed_kinds(path: ObjectPath<'_>, object: &Value) -> Vec<String> {
+    if path.group_and_resource() != (INTERNAL_GROUP, BINDINGS) {
+        return Vec::new();
+    }
+    bound_resources(object).iter().map(|resource| kind_path(resource)).collect()
+}
+
 /// Converts `<plural>.<group>` to `<group>/<plural>`.
 fn kind_path(resource: &str) -> String {
     let resource = sharing::parse_resource(resource);

@@ -25,7 +25,7 @@ use apimachinery::status::ApiError;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::{Commit, Condition, KeyRange, Op, RangeOptions, Txn};
 
@@ -49,6 +49,8 @@ pub struct NewCluster {
     pub(super) content: ClusterContent,
     /// By `<group>/<resource>`.
     pub(super) imported_crds: BTreeMap<String, ImportedCrd>,
+    /// The `<group>/<resource>` of each kind that an imported APIBinding lists.
+    pub(super) imported_bound_kinds: BTreeSet<String>,
     pub(super) imported_bytes: u64,
     /// The limit of `imported_bytes`.
     pub(super) max_bytes: u64,
@@ -101,6 +103,7 @@ impl Registry {
             record,
             content: ClusterContent::default(),
             imported_crds: BTreeMap::new(),
+            imported_bound_kinds: BTreeSet::new(),
             imported_bytes: 0,
             max_bytes: limits.map_or(u64::MAX, |limits| limits.stored_bytes).min(MAX_CONTENT_BYTES),
             workspace: workspace_record,

@@ -4,12 +4,14 @@
 //! bindings' status, binds added resources and applies added claims. The key `apis/pending/<identity>` makes the work
 //! survive a restart. All steps are idempotent, so every replica may run them.
 
+use super::exports::ENDPOINT_SLICES;
 use crate::registry::accounts::Writer;
 use crate::registry::transaction::Outcome;
 use crate::registry::{Registry, Transaction};
 use crate::storage::hibernation::Scan;
+use crate::storage::keys::KeyParts;
 use crate::storage::sharing::grants::{self, StoredGrant};
-use crate::storage::sharing::{self, BINDINGS, PENDING_PREFIX};
+use crate::storage::sharing::{self, BINDINGS, EXPORTS, PENDING_PREFIX};
 use crate::storage::{Kind, Target, store_error};
 use apimachinery::status::ApiError;
 use futures_util::{StreamExt as _, stream};
@@ -20,15 +22,38 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Concurrent transactions share an fsync.
 const CONCURRENT_UPDATES: usize = 16;
 
-/// Processes the pending exports as they appear. Returns only if the server has no APIBindings.
+/// Updates the published URLs, and then processes the pending exports as they appear. Returns only if the server has no
+/// APIBindings.
 pub(crate) async fn run(registry: Registry) {
     let Some(kind) = registry.storage().sharing_kind(BINDINGS) else { return };
+    if let Err(error) = refresh_urls(&registry).await {
+        tracing::warn!(%error, "cannot update the URLs of APIExports");
+    }
     loop {
         if let Err(error) = process_and_wait(&registry, kind).await {
-            tracing::debug!(%error, "failed to process the pending APIExports");
+            // The store reports its own unavailability.
+            if error.code != 503 {
+                tracing::warn!(%error, "cannot update the bindings of an APIExport; retrying");
+            }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
+}
+
+/// Rewrites the objects whose status has the URL of a server that listened on another address.
+async fn refresh_urls(registry: &Registry) -> Result<(), ApiError> {
+    let storage = registry.storage();
+    for kind in [EXPORTS, ENDPOINT_SLICES].into_iter().filter_map(|plural| storage.sharing_kind(plural)) {
+        let mut scan = Scan::new(KeyRange::prefix(kind.key_prefix().to_owned()), &[], None);
+        while let Some(entries) = scan.next_page(storage).await? {
+            for entry in &entries {
+                if let Some(parts) = KeyParts::parse(&entry.key, kind.key_prefix()) {
+                    refresh_object(registry, kind, parts.cluster.to_owned(), parts.name.to_owned()).await?;
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn process_and_wait(registry: &Registry, kind: &Kind) -> Result<(), ApiError> {
@@ -59,7 +84,7 @@ async fn refresh_export(registry: &Registry, kind: &Kind, marker: &Entry) -> Res
             }
         }
         has_bindings |= !bindings.is_empty();
-        let updates = stream::iter(bindings).map(|(cluster, name)| refresh_binding(registry, kind, cluster, name));
+        let updates = stream::iter(bindings).map(|(cluster, name)| refresh_object(registry, kind, cluster, name));
         let mut updates = updates.buffer_unordered(CONCURRENT_UPDATES);
         while let Some(update) = updates.next().await {
             result = result.and(update);
@@ -76,8 +101,8 @@ async fn refresh_export(registry: &Registry, kind: &Kind, marker: &Entry) -> Res
     registry.store().commit(Txn { conditions, ops }).await.map(drop).map_err(store_error)
 }
 
-/// Writes a binding again if its strategy would change it.
-async fn refresh_binding(registry: &Registry, kind: &Kind, cluster: String, name: String) -> Result<(), ApiError> {
+/// Writes an object again if its strategy would change it.
+async fn refresh_object(registry: &Registry, kind: &Kind, cluster: String, name: String) -> Result<(), ApiError> {
     let Some(record) = registry.logical_cluster(&cluster).await? else { return Ok(()) };
     let target = Target { record: &record, kind, namespace: None, name: &name };
     let transaction = |dry_run| {
