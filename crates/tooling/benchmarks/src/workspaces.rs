@@ -82,17 +82,28 @@ async fn set_up(root: &Client) -> Result<()> {
         "versions": [{"name": "v1", "served": true, "storage": true,
             "schema": {"type": "object", "properties": {"size": {"type": "integer"}}}}],
     }});
-    create(root, ApiKind::of::<api::kcp::apis::APIResourceSchema>(), schema).await?;
+    create(root, sharing_kind("v1alpha1", "APIResourceSchema"), schema).await?;
     let resource =
         json!({"name": "widgets", "group": "example.com", "schema": "v1.widgets.example.com", "storage": {"crd": {}}});
     let export = json!({"metadata": {"name": "widgets"}, "spec": {"resources": [resource]}});
-    create(root, ApiKind::of::<api::kcp::apis::APIExport>(), export).await?;
+    create(root, sharing_kind("v1alpha2", "APIExport"), export).await?;
     let workspace_type =
         json!({"metadata": {"name": "bound"}, "spec": {"defaultAPIBindings": [{"export": "widgets"}]}});
     create(root, ApiKind::of::<api::kcp::tenancy::WorkspaceType>(), workspace_type).await?;
     let limits = json!({MAX_WORKSPACES_ANNOTATION: "10000000", MAX_STORED_BYTES_ANNOTATION: "100Gi"});
     let account = json!({"metadata": {"name": ACCOUNT, "annotations": limits}});
     create(root, ApiKind::of::<api::Workspace>(), account).await.map(drop)
+}
+
+fn sharing_kind(version: &'static str, kind: &'static str) -> ApiKind {
+    let plural = format!("{}s", kind.to_lowercase()).into();
+    ApiKind {
+        group: api::kcp::apis::GROUP.into(),
+        version: version.into(),
+        kind: kind.into(),
+        plural,
+        namespaced: false,
+    }
 }
 
 async fn create(client: &Client, kind: ApiKind, object: Value) -> Result<Value> {

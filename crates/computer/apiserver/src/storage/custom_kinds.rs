@@ -59,7 +59,9 @@ impl Storage {
         let registered = self.definitions().find_including_workspace_kinds(group, version, resource);
         let registered = registered.filter(|kind| kind.gvk.group == group);
         let served = registered.filter(|kind| kind.is_served_in(cluster_record.kind));
-        if registered.is_some_and(|kind| !kind.has_internal_group()) {
+        // The deletion of a workspace relies on listing its Workspaces, so nothing can replace that kind.
+        if registered.is_some_and(|kind| !kind.has_internal_group()) || served.is_some() && group == api::TENANCY_GROUP
+        {
             return Ok(served.cloned());
         }
         let versions = self.custom_versions(cluster_record, group, resource).await?;

@@ -20,18 +20,25 @@ fn start(flags: &[&str]) -> Result<TestEnv> {
     TestEnv::new(Artifacts::from_environment()?, &[&["--no-prepare"], flags].concat())
 }
 
-/// Returns a kubectl with an edited copy of the kubeconfig.
-fn edited(kubectl: &Kubectl, edit: impl FnOnce(&mut Value)) -> Result<Kubectl> {
-    static COPIES: AtomicUsize = AtomicUsize::new(0);
-    let mut config = read_kubeconfig(kubectl)?;
-    edit(&mut config);
-    let file = kubectl.kubeconfig().with_file_name(format!("copy-{}", COPIES.fetch_add(1, Ordering::Relaxed)));
-    fs::write(&file, config.to_string())?;
+fn with_new_kubeconfig(kubectl: &Kubectl, text: &str) -> Result<Kubectl> {
+    static FILES: AtomicUsize = AtomicUsize::new(0);
+    let file = kubectl.kubeconfig().with_file_name(format!("kubeconfig-{}", FILES.fetch_add(1, Ordering::Relaxed)));
+    fs::write(&file, text)?;
     Ok(kubectl.with_kubeconfig(file))
 }
 
+/// Returns a kubectl with an edited copy of the kubeconfig.
+fn edited(kubectl: &Kubectl, edit: impl FnOnce(&mut Value)) -> Result<Kubectl> {
+    let mut config = read_kubeconfig(kubectl)?;
+    edit(&mut config);
+    with_new_kubeconfig(kubectl, &config.to_string())
+}
+
 fn read_kubeconfig(kubectl: &Kubectl) -> Result<Value> {
-    Ok(serde_yaml_ng::from_str(&fs::read_to_string(kubectl.kubeconfig())?)?)
+    match serde_json::from_slice(&fs::read(kubectl.kubeconfig())?) {
+        Ok(config) => Ok(config),
+        Err(_) => Ok(serde_json::from_str(&kubectl.output(&["config", "view", "--raw", "-o=json"])?)?),
+    }
 }
 
 /// The URL of the server, without a path.
@@ -42,7 +49,7 @@ fn origin(kubectl: &Kubectl) -> Result<String> {
 }
 
 /// Uses the same credential for another workspace, as `kubectl ws` does.
-pub(crate) fn at(kubectl: &Kubectl, path: &str) -> Result<Kubectl> {
+fn at(kubectl: &Kubectl, path: &str) -> Result<Kubectl> {
     at_url(kubectl, &format!("{}/clusters/{path}", origin(kubectl)?))
 }
 
@@ -89,7 +96,7 @@ fn refused(kubectl: &Kubectl, object: &Value, message: &str) -> Result<()> {
 }
 
 /// Creates a Workspace in the last but one workspace of `path`, and returns a kubectl for it.
-pub(crate) fn create_at(kubectl: &Kubectl, path: &str) -> Result<Kubectl> {
+fn create_at(kubectl: &Kubectl, path: &str) -> Result<Kubectl> {
     let (parent, name) = path.rsplit_once(':').context("the path has no parent")?;
     let url = format!("/clusters/{parent}{WORKSPACES}");
     kubectl.run_with(&["create", "--raw", &url, "-f-"], workspace(name, json!({})).to_string())?.ok()?;
@@ -102,8 +109,7 @@ fn create_cluster(kubectl: &Kubectl, path: &str, name: &str) -> Result<Kubectl> 
     kubectl.run_with(&["create", "--raw", &url, "-f-"], cluster(name).to_string())?.ok()?;
     let response = kubectl.run_with(&["create", "--raw", &format!("{url}/{name}/kubeconfig"), "-f-"], "{}")?.ok()?;
     let response: Value = serde_json::from_str(&response)?;
-    let issued = serde_yaml_ng::from_str(response["status"]["kubeconfig"].as_str().context("no kubeconfig")?)?;
-    edited(kubectl, |config| *config = issued)
+    with_new_kubeconfig(kubectl, response["status"]["kubeconfig"].as_str().context("there is no kubeconfig")?)
 }
 
 /// Runs `workspace kubeconfig`.

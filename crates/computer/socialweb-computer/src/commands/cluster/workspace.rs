@@ -52,7 +52,8 @@ async fn issue_locally(paths: &Paths, path: &str, lifetime_secs: u32) -> Result<
         "give the path of a workspace below root, such as root:team; for root itself, use admin.kubeconfig in the \
          state directory",
     )?;
-    let workspaces = connect(paths).await?.cluster(parent).dynamic(ApiKind::of::<Workspace>());
+    let client = connect(paths).await?.cluster(parent);
+    let workspaces = client.dynamic(ApiKind::of::<Workspace>());
     let body =
         json!({"apiVersion": api::API_VERSION, "kind": "Kubeconfig", "spec": {"expirationSeconds": lifetime_secs}});
     let response = workspaces.create_subresource("", name, api::KUBECONFIG, &body).await;
