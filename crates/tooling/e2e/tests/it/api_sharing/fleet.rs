@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use test_support::ProcessGuard;
 
-/// Overrides the number of clusters.
+/// Overrides the number of clusters. A run with 1,000 takes more than a minute.
 const CLUSTERS_VARIABLE: &str = "E2E_BOUND_CLUSTERS";
-const DEFAULT_CLUSTERS: usize = 1000;
+const DEFAULT_CLUSTERS: usize = 100;
 const CONCURRENT_CLIENTS: usize = 8;
 /// The timeout of a step that involves every cluster.
 const FLEET_TIMEOUT: Duration = Duration::from_secs(600);
@@ -129,8 +129,9 @@ async fn create_consumer(root: &Client, index: usize) -> Result<(String, String)
 /// Lists a resource across all clusters with the controller's credential.
 fn list(env: &TestEnv, resource: &str, group_version: &str) -> Result<Vec<Value>> {
     let kubectl = env.root_kubectl().with_kubeconfig(env.directory().join("provider.kubeconfig"));
-    let path = format!("/services/apiexport/root/shirts/clusters/*{group_version}/{resource}");
-    let mut list: Value = serde_json::from_str(&kubectl.output(&["get", "--raw", &path])?)?;
+    let url = kubectl.get("apiexport/shirts")?["status"]["virtualWorkspaces"][0]["url"].take();
+    let (server, path) = (format!("--server={}/clusters/*", text(&url)?), format!("{group_version}/{resource}"));
+    let mut list: Value = serde_json::from_str(&kubectl.output(&[&server, "get", "--raw", &path])?)?;
     Ok(serde_json::from_value(list["items"].take())?)
 }
 
