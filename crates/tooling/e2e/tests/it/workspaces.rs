@@ -64,13 +64,13 @@ fn service_account(admin: &Kubectl, name: &str) -> Result<Kubectl> {
     edited(admin, |config| config["users"][0]["user"] = json!({"token": token.trim()}))
 }
 
-/// Binds a new ClusterRole with these rules to a user.
+/// Binds a new ClusterRole with these rules to a user, or to the group of a workspace.
 fn grant(admin: &Kubectl, name: &str, user: &str, rules: Value) -> Result<()> {
     let (api_version, metadata) = ("rbac.authorization.k8s.io/v1", json!({"name": name}));
     let role = json!({"apiVersion": api_version, "kind": "ClusterRole", "metadata": metadata, "rules": rules});
     let binding = json!({"apiVersion": api_version, "kind": "ClusterRoleBinding", "metadata": metadata,
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name},
-        "subjects": [{"kind": "User", "name": user}]});
+        "subjects": [{"kind": if user.starts_with("system:cluster:") { "Group" } else { "User" }, "name": user}]});
     admin.apply(&format!("{role}\n{binding}"))
 }
 
@@ -98,15 +98,16 @@ fn refused(kubectl: &Kubectl, object: &Value, message: &str) -> Result<()> {
 /// Creates a Workspace in the last but one workspace of `path`, and returns a kubectl for it.
 fn create_at(kubectl: &Kubectl, path: &str) -> Result<Kubectl> {
     let (parent, name) = path.rsplit_once(':').context("the path has no parent")?;
-    let url = format!("/clusters/{parent}{WORKSPACES}");
-    kubectl.run_with(&["create", "--raw", &url, "-f-"], workspace(name, json!({})).to_string())?.ok()?;
+    at(kubectl, parent)?
+        .run_with(&["create", "--raw", WORKSPACES, "-f-"], workspace(name, json!({})).to_string())?
+        .ok()?;
     at(kubectl, path)
 }
 
 /// Creates a Cluster in the workspace at `path`, and returns a kubectl with the cluster's own credential.
 fn create_cluster(kubectl: &Kubectl, path: &str, name: &str) -> Result<Kubectl> {
-    let url = format!("/clusters/{path}/apis/socialweb.computer/v1alpha1/clusters");
-    kubectl.run_with(&["create", "--raw", &url, "-f-"], cluster(name).to_string())?.ok()?;
+    let (kubectl, url) = (&at(kubectl, path)?, "/apis/socialweb.computer/v1alpha1/clusters");
+    kubectl.run_with(&["create", "--raw", url, "-f-"], cluster(name).to_string())?.ok()?;
     let response = kubectl.run_with(&["create", "--raw", &format!("{url}/{name}/kubeconfig"), "-f-"], "{}")?.ok()?;
     let response: Value = serde_json::from_str(&response)?;
     with_new_kubeconfig(kubectl, response["status"]["kubeconfig"].as_str().context("there is no kubeconfig")?)
@@ -185,7 +186,7 @@ fn a_credential_is_valid_below_its_workspace_and_reveals_no_other_path() -> Resu
     }
     let admin = administrator(&env, "root:a:b")?;
     at(&admin, "root:a:b:c")?.run_ok(&["create", "configmap", "below"])?;
-    let home = get_raw(&admin, &format!("/clusters/root{WORKSPACES}/~"))?;
+    let home = get_raw(&at(&admin, "root")?, &format!("{WORKSPACES}/~"))?;
     ensure!(home["spec"]["URL"] == *format!("{}/clusters/root:a:b", origin(&root)?), "{home}");
     let robot = service_account(&admin, "robot")?;
     let below = at(&admin, "root:a:b:c")?;
@@ -195,7 +196,7 @@ fn a_credential_is_valid_below_its_workspace_and_reveals_no_other_path() -> Resu
     }
     robot.run_ok(&["get", "secrets"])?;
     let denial = |kubectl: &Kubectl, path: &str| {
-        kubectl.run(&["get", "--raw", &format!("/clusters/{path}/api/v1/secrets")])?.expect_error(NO_ACCESS)
+        at(kubectl, path)?.run(&["get", "--raw", "/api/v1/secrets"])?.expect_error(NO_ACCESS)
     };
     for path in ["root", "root:a", "root:a:bb", "root:other"] {
         ensure!(denial(&admin, path)? == denial(&admin, "root:missing")?, "{path}");

@@ -55,12 +55,12 @@ fn an_owner_nests_workspaces_within_the_limits_of_the_account() -> Result<()> {
 
     // Signing out revokes the certificate, and a suspension blocks every other credential.
     let robot = service_account(&dev, "robot")?;
-    let watch_url = format!("/clusters/{deep_path}/api/v1/namespaces?watch=true");
-    let watch = owner.stream(&["get", "--raw", &watch_url])?;
+    let watch_url = "/api/v1/namespaces?watch=true";
+    let watch = deep.stream(&["get", "--raw", watch_url])?;
     watch.wait_for_output("kube-system", WAIT_TIMEOUT)?;
     assert_eq!(gateway.call(&session, "deleteSession", &json!({}))?, json!({"revokedKubeconfigs": 1}));
     watch.wait(WAIT_TIMEOUT)?;
-    owner.run(&["get", "--raw", &watch_url])?.expect_error("You must be logged in")?;
+    deep.run(&["get", "--raw", "/api"])?.expect_error("You must be logged in")?;
     let (owner, _) = sign_in()?;
     annotate("denied=Operator")?;
     for kubectl in [&robot, &second] {

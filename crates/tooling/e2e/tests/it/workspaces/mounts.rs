@@ -18,9 +18,9 @@ fn a_mounted_cluster_accepts_only_its_own_credentials() -> Result<()> {
     org.wait(&["workspace/prod"], "--for=condition=Ready")?;
     at(&inner, "root:org:prod")?.run_ok(&["create", "configmap", "through-mount"])?;
     inner.get("configmap/through-mount")?;
-    root.run(&["get", "--raw", "/clusters/root:org:prod/api"])?.expect_error(NO_ACCESS)?;
+    at(&root, "root:org:prod")?.run(&["get", "--raw", "/api"])?.expect_error(NO_ACCESS)?;
     org.run_ok(&["delete", "workspace/prod"])?;
-    inner.run(&["get", "--raw", "/clusters/root:org:prod/api"])?.expect_error("You must be logged in")?;
+    at(&inner, "root:org:prod")?.run(&["get", "--raw", "/api"])?.expect_error("You must be logged in")?;
     inner.get("configmap/through-mount")?;
     env.teardown()
 }
@@ -48,7 +48,7 @@ fn a_mounted_url_is_proxied_through_the_guard_without_our_credentials() -> Resul
             json!({"apiVersion": "example.com/v1", "kind": "Remote", "metadata": {"name": "far"}, "status": status});
         org.apply(&remote.to_string())
     };
-    let get_api = |kubectl: &Kubectl| kubectl.run(&["get", "--raw", "/clusters/root:org:far/api"]);
+    let get_api = |kubectl: &Kubectl| at(kubectl, "root:org:far")?.run(&["get", "--raw", "/api"]);
     set_phase("Connecting")?;
     get_api(&root)?.expect_error("status.phase is not Ready")?;
     set_phase("Ready")?;

@@ -46,10 +46,9 @@ fn types_set_defaults_and_limit_where_and_by_whom_they_are_used() -> Result<()> 
     let unusable = "does not exist, or the user lacks the verb \"use\"";
     refused(&admin, &child, unusable)?;
     refused(&admin, &typed("web", "missing"), unusable)?;
-    root.run_ok(&["create", "clusterrole", "use", "--verb=use", "--resource=workspacetypes"])?;
-    // In root, the administrator of another workspace is known only by the groups of its workspace.
-    let group = format!("--group=system:cluster:{}", string(&root.get("workspace/acme")?["spec"]["cluster"])?);
-    root.run_ok(&["create", "clusterrolebinding", "use", "--clusterrole=use", &group])?;
+    // In root, the administrator of another workspace is known only by the group of that workspace.
+    let group = format!("system:cluster:{}", string(&root.get("workspace/acme")?["spec"]["cluster"])?);
+    grant(&root, "use", &group, json!([tenancy_rule("use", "workspacetypes")]))?;
     let created = create(&admin, &child)?;
     ensure!(created["spec"]["type"] == in_root("squad"), "{created}");
     ensure!(created["metadata"]["labels"] == json!({"tier": "squad", "billed": "true"}), "{created}");
@@ -68,9 +67,7 @@ fn a_workspace_is_ready_when_each_initializer_has_removed_itself() -> Result<()>
     let url = string(&create(&org, &seeded)?["status"]["virtualWorkspaces"][0]["url"])?;
     let controller = service_account(&org, "controller")?;
     let everywhere = at_url(&controller, &format!("{url}/clusters/*"))?;
-    everywhere
-        .run(&["get", "--raw", "/services/initializingworkspaces/root:org:seeded/clusters/*/apis"])?
-        .expect_error("cannot initialize")?;
+    everywhere.run(&["get", "--raw", "/apis"])?.expect_error("cannot initialize")?;
     let user = "system:serviceaccount:default:controller";
     grant(&org, "initialize", user, json!([tenancy_rule("initialize", "workspacetypes")]))?;
 
@@ -79,16 +76,16 @@ fn a_workspace_is_ready_when_each_initializer_has_removed_itself() -> Result<()>
     ensure!(created["status"]["phase"] == "Initializing", "{created}");
     ensure!(created["status"]["initializers"] == json!(["root:org:seeded", "root:base"]), "{created}");
     let (name, admin) = (string(&created["spec"]["cluster"])?, at(&administrator(&env, "root:org")?, "root:org:new")?);
-    admin.run(&["get", "--raw", "/clusters/root:org:new/api"])?.expect_error("waiting for its initializers")?;
+    admin.run(&["get", "--raw", "/api"])?.expect_error("waiting for its initializers")?;
     let waiting = everywhere.list(&["logicalclusters"])?;
     ensure!(waiting.len() == 1 && waiting[0]["metadata"]["annotations"]["kcp.io/cluster"] == *name, "{waiting:?}");
     everywhere.run(&["get", "secrets"])?.expect_error("only list and watch logicalclusters")?;
     let watch = everywhere.stream(&["get", "logicalclusters", "--watch", "--output-watch-events"])?;
     watch.wait_for_output("ADDED", WAIT_TIMEOUT)?;
 
-    let secrets =
-        |name: &str| format!("/services/initializingworkspaces/root:org:seeded/clusters/{name}/api/v1/secrets");
-    controller.run(&["get", "--raw", &secrets(&ready)])?.expect_error("waits for root:org:seeded")?;
+    let get_secrets =
+        |name: &str| at_url(&controller, &format!("{url}/clusters/{name}"))?.run(&["get", "--raw", "/api/v1/secrets"]);
+    get_secrets(&ready)?.expect_error("waits for root:org:seeded")?;
     let inside = at_url(&controller, &format!("{url}/clusters/{name}"))?;
     inside.run_ok(&["create", "configmap", "seed"])?;
     let leave = |kubectl: &Kubectl, initializers: Value| {
@@ -98,7 +95,7 @@ fn a_workspace_is_ready_when_each_initializer_has_removed_itself() -> Result<()>
     leave(&inside, json!([]))?.expect_error("only the initializer root:base itself")?;
     leave(&inside, json!(["root:base"]))?.ok()?;
     watch.wait_for_output("DELETED", WAIT_TIMEOUT)?;
-    controller.run(&["get", "--raw", &secrets(&name)])?.expect_error("waits for root:org:seeded")?;
+    get_secrets(&name)?.expect_error("waits for root:org:seeded")?;
     ensure!(org.get("workspace/new")?["status"]["phase"] == "Initializing");
     leave(&at(&root, "root:org:new")?, json!([]))?.ok()?;
     ensure!(org.get("workspace/new")?["status"]["phase"] == "Ready");
