@@ -55,7 +55,9 @@ fn clusters_share_their_accounts_limits_and_keep_data_while_stopped() -> Result<
     let root = env.root_kubectl();
     let annotate_account = |annotation: &str| root.run_ok(&["annotate", "workspace/first", annotation]);
     let (account, long_name) = (create_account(&env, "first")?, "x".repeat(63));
-    let (cluster, sibling_cluster) = (create_cluster(&account, "ci")?, create_cluster(&account, &long_name)?);
+    // The second cluster is in a nested workspace, which shares the account's limits and suspension.
+    let nested = crate::workspaces::create_at(&root, "root:first:nested")?;
+    let (cluster, sibling_cluster) = (create_cluster(&account, "ci")?, create_cluster(&nested, &long_name)?);
     let other_accounts_cluster = create_cluster(&create_account(&env, "second")?, "ci")?;
     account.run_with(&["apply", "-f", "-"], cluster_manifest("third", true))?.expect_error("maximum of 2 cluster")?;
 
@@ -94,7 +96,7 @@ fn clusters_share_their_accounts_limits_and_keep_data_while_stopped() -> Result<
     env.start()?;
     sibling_cluster.run(&["get", "pods"])?.expect_error("access is revoked")?;
     env.wait_for_no_machines()?;
-    wait_for_output(&account, &["get", "cluster", &long_name], "Suspended")?;
+    wait_for_output(&nested, &["get", "cluster", &long_name], "Suspended")?;
     annotate_account("socialweb.computer/denied-")?;
     account.apply(&cluster_manifest("ci", true))?;
     start(&cluster, &pod("reader", "data"))?;

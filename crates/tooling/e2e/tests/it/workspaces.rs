@@ -96,7 +96,7 @@ fn refused(kubectl: &Kubectl, object: &Value, message: &str) -> Result<()> {
 }
 
 /// Creates a Workspace in the last but one workspace of `path`, and returns a kubectl for it.
-fn create_at(kubectl: &Kubectl, path: &str) -> Result<Kubectl> {
+pub(crate) fn create_at(kubectl: &Kubectl, path: &str) -> Result<Kubectl> {
     let (parent, name) = path.rsplit_once(':').context("the path has no parent")?;
     at(kubectl, parent)?
         .run_with(&["create", "--raw", WORKSPACES, "-f-"], workspace(name, json!({})).to_string())?
