@@ -1,7 +1,7 @@
 //! Watches one kind in all consumer clusters of an APIExport.
 //!
 //! A *grant* is the access that a consumer gives to the export's provider. When a grant changes, the watch compares the
-//! objects that were visible before and after, and sends ADDED and DELETED events although those objects did not change.
+//! objects that were visible before and after, and sends ADDED and DELETED events for the difference.
 
 use super::{EventStream, Phase, WatchError, WatchOptions, Watcher};
 use crate::registry::Registry;
