@@ -29,6 +29,7 @@ pub(crate) mod store;
 pub(crate) mod trust;
 mod units;
 pub(crate) mod vault;
+pub(crate) mod workspace;
 
 pub(crate) use cluster::{
     ClusterCommand, ClusterOptions, CredentialOptions, ExportOptions, ForkOptions, ImportOptions, KubeconfigOptions,
@@ -70,6 +71,9 @@ pub(crate) enum Command {
     Cluster(Box<ClusterOptions>),
     /// Manage the versioned secrets in a cluster's vault, on this host or on a gateway
     Secret(Box<secret::SecretOptions>),
+    /// Get a kubeconfig for a workspace, on this host or on a gateway
+    #[command(subcommand)]
+    Workspace(workspace::WorkspaceCommand),
     /// Log in to a gateway with an atproto account
     Login(remote::LoginOptions),
     /// End the session on a gateway, and revoke the kubeconfigs that it issued

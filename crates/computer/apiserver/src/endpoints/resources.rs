@@ -4,6 +4,7 @@
 
 mod accept;
 mod call;
+mod consumers;
 mod get;
 mod list;
 mod options;
@@ -14,8 +15,11 @@ mod subresource;
 mod watch;
 mod write;
 
+pub(super) use consumers::serve_consumers;
+
 use crate::admission::RequestScope;
 use crate::http_util::respond::with_warnings;
+use crate::registry::strategies::workspaces::check_tenant_write;
 use crate::registry::{Registry, custom_objects};
 use crate::request::{ClusterScope, RequestContext};
 use crate::storage::{Kind, LogicalClusterRecord, Part, no_such_cluster};
@@ -74,6 +78,19 @@ impl Registry {
     }
 }
 
+/// Serves an authorized request for a kind that the caller has resolved.
+pub(super) async fn serve_kind(
+    registry: &Registry,
+    context: &RequestContext,
+    headers: &HeaderMap,
+    body: &Bytes,
+    cluster_record: Arc<LogicalClusterRecord>,
+    kind: &Arc<Kind>,
+) -> Result<Response<Body>, ApiError> {
+    let response = dispatch(registry, context, headers, body, Some(cluster_record), kind).await?;
+    Ok(with_warnings(response, kind.deprecation.as_slice()))
+}
+
 /// Calls the handler for the request's verb. `cluster_record` is `None` for a request across all clusters.
 async fn dispatch(
     registry: &Registry,
@@ -100,6 +117,7 @@ async fn dispatch(
         };
     };
     if !matches!(info.verb.as_str(), "get" | "list" | "watch") {
+        check_tenant_write(&context.user, &cluster_record, kind, &info.verb, request.subresource.as_deref())?;
         // Check `Accept` first, so that a write does not succeed and then fail to encode its response.
         accept::Accept::negotiate(headers, kind)?;
         registry.storage().compile_rules(&cluster_record, kind).await?;

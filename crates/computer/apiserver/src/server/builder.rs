@@ -173,6 +173,13 @@ impl ServerBuilder {
         self
     }
 
+    /// Sets the URL under which clients reach the server, for `spec.URL` of Workspaces. Only the first call has an effect.
+    #[must_use]
+    pub fn url(self, url: &str) -> Self {
+        self.registry.storage().set_server_url(url);
+        self
+    }
+
     /// Makes the server one of several replicas on its store. With `None`, it serves every cluster itself.
     #[must_use]
     pub fn router(mut self, router: Option<Arc<dyn Router>>) -> Self {
@@ -197,6 +204,7 @@ impl ServerBuilder {
         let reader = registry.reader().clone();
         let authenticator = Arc::new(Authenticator::new(reader.clone(), Arc::clone(&keys), issuers, &options));
         let authorizer = Arc::new(Authorizer::new(reader.clone(), &options));
+        registry.set_authorizer(Arc::clone(&authorizer));
         let stopping = Shutdown::new();
         if let Some(router) = &router {
             registry.storage().set_router(Arc::clone(router));

@@ -1,6 +1,7 @@
 //! The end-to-end tests, one module per scenario. Run them with `cargo xtask e2e [filter]`.
 
 mod accounts;
+mod api_sharing;
 mod applications;
 mod applying;
 mod atproto_interop;
@@ -61,6 +62,7 @@ mod systemd;
 mod upgrade;
 mod volumes;
 mod workloads;
+mod workspaces;
 
 use anyhow::Result;
 use e2e::{Artifacts, TestEnv};

@@ -6,6 +6,8 @@ mod load;
 mod nodes;
 mod openbao;
 mod proxy;
+mod sharing;
+mod workspaces;
 
 use anyhow::{Result, ensure};
 use e2e::stores::{Etcd, Postgres};

@@ -67,12 +67,26 @@ impl NewCluster {
                 tombstone()
             }
             Some(kind) => self.encode_built_in(&kind, path, parse(path, json)?).await?,
-            None => self.encode_custom(path, parse(path, json)?).await?,
+            None => {
+                self.declare_bound_kind(path);
+                self.encode_custom(path, parse(path, json)?).await?
+            }
         };
         let Some(value) = sanitize::stored(self.registry.definitions(), path, &value)? else { return Ok(()) };
         match self.content.objects.insert(full_path.to_owned(), value) {
             Some(_) => Err(ApiError::bad_request("the archive contains it twice")),
             None => Ok(()),
+        }
+    }
+
+    /// Accepts a kind that an earlier APIBinding lists. Its schema is not known yet, so its objects are stored as they
+    /// are and pruned when they are read. [`Self::stage`] fails unless the binding really serves them.
+    fn declare_bound_kind(&mut self, path: ObjectPath<'_>) {
+        if !self.imported_crds.contains_key(path.kind) && self.imported_bound_kinds.contains(path.kind) {
+            let (group, is_namespaced) =
+                (path.group_and_resource().0.to_owned(), path.namespace_and_name().0.is_some());
+            let crd = ImportedCrd { group, kind: String::new(), is_namespaced, value: tombstone() };
+            self.imported_crds.insert(path.kind.to_owned(), crd);
         }
     }
 
@@ -103,6 +117,7 @@ impl NewCluster {
             }
             result => result?,
         }
+        self.imported_bound_kinds.extend(super::sharing::listed_kinds(path, &object));
         let value = kind.encode(&object).bytes();
         if let Some(defined) = defined_kind(&format!("{}/{}", path.kind, path.relative)) {
             let spec = &object["spec"];

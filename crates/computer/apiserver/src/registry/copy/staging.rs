@@ -25,7 +25,7 @@ use apimachinery::status::ApiError;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::{Commit, Condition, KeyRange, Op, RangeOptions, Txn};
 
@@ -49,6 +49,8 @@ pub struct NewCluster {
     pub(super) content: ClusterContent,
     /// By `<group>/<resource>`.
     pub(super) imported_crds: BTreeMap<String, ImportedCrd>,
+    /// The `<group>/<resource>` of each kind that an imported APIBinding lists.
+    pub(super) imported_bound_kinds: BTreeSet<String>,
     pub(super) imported_bytes: u64,
     /// The limit of `imported_bytes`.
     pub(super) max_bytes: u64,
@@ -58,6 +60,8 @@ pub struct NewCluster {
     uid: String,
     /// Counts the objects toward the account's limit until the cluster is published.
     reservation: Option<Reservation>,
+    /// The part of the publishing transaction that completes the cluster's APIBindings.
+    binding_txn: Txn,
 }
 
 impl std::fmt::Debug for NewCluster {
@@ -99,12 +103,14 @@ impl Registry {
             record,
             content: ClusterContent::default(),
             imported_crds: BTreeMap::new(),
+            imported_bound_kinds: BTreeSet::new(),
             imported_bytes: 0,
             max_bytes: limits.map_or(u64::MAX, |limits| limits.stored_bytes).min(MAX_CONTENT_BYTES),
             workspace: workspace_record,
             object: json!({"metadata": {"name": name}, "spec": spec}),
             uid,
             reservation: None,
+            binding_txn: Txn::default(),
         };
         cluster.create(true).await?;
         Ok(cluster)
@@ -163,11 +169,13 @@ impl NewCluster {
     /// # Errors
     /// If the objects conflict with each other or exceed the account's limit, or the store fails.
     pub async fn stage(mut self) -> Result<Self, ApiError> {
+        let (sharing_keys, binding_txn) = self.derive_sharing().await?;
+        self.binding_txn = binding_txn;
         let derive = move || self.derive().map(|other_keys| (self, other_keys));
         let (mut this, other_keys) = runtime::spawn_blocking(derive).await.map_err(ApiError::internal)??;
         let cluster = this.record.name.clone();
         // A purge finds custom resources through their CRDs, so those are written first.
-        let (mut first, mut rest) = (Vec::from_iter(other_keys), Vec::new());
+        let (mut first, mut rest) = (Vec::from_iter(other_keys.into_iter().chain(sharing_keys)), Vec::new());
         for (path, value) in std::mem::take(&mut this.content.objects) {
             let Some(key) = ObjectPath::parse(&path).map(|path| path.key(&cluster)) else { continue };
             if is_crd(&path) { &mut first } else { &mut rest }.push((key, value));
@@ -247,6 +255,7 @@ impl NewCluster {
                 return Err(ApiError::already_exists(&kind.resource().group, &kind.resource().resource, name));
             }
             let mut transaction = Transaction::new(registry, target, dry_run);
+            transaction.txn = self.binding_txn.clone();
             transaction.extensions.insert(BaseUid(self.record.uid.clone()));
             // The purge marker is a condition of creating any logical cluster.
             transaction.txn.conditions.push((staging_key(&self.record.name), Condition::Present));
