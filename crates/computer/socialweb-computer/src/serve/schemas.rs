@@ -42,7 +42,10 @@ async fn api_schemas_are_up_to_date() {
 /// Returns this project's kinds among those that the server and the bidder serve.
 fn own_definitions() -> Vec<ResourceDefinition> {
     let mut by_name = BTreeMap::new();
-    for definition in super::wiring::definitions().into_iter().chain(super::bidder::control_plane::definitions()) {
+    // A program serves a vault's kind only while it uses that vault.
+    let vault_kinds = vec![vault_openbao::kinds::server_definition(), vault_openbao::kinds::remote_definition()];
+    for definition in [super::wiring::definitions(), super::bidder::control_plane::definitions(), vault_kinds].concat()
+    {
         let group = format!(".{}", definition.gvk.group);
         let is_foreign = FOREIGN_DOMAINS.iter().any(|domain| group.ends_with(&format!(".{domain}")));
         // Built-in groups such as `apps` are not domain names.
