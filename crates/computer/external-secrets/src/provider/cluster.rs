@@ -35,6 +35,11 @@ fn directory_prefix(directory: &str) -> String {
 fn to_failure(error: Error) -> Failure {
     match error {
         Error::Invalid(message) => Failure::invalid(message),
+        // The cause can name the operator's files and servers, and tenants read this message.
+        Error::Vault(error) => {
+            tracing::debug!(%error, "cannot read a cluster's vault");
+            Failure::provider("the vault is sealed or unreachable; if this persists, contact the operator")
+        }
         error => Failure::provider(error.to_string()),
     }
 }

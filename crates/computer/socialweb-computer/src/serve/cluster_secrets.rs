@@ -1,6 +1,6 @@
-//! Serves the vaults of clusters: to accounts through the gateway, and to the operator as a subresource of Cluster.
+//! Serves the vaults of clusters: through the gateway, and as a subresource of Cluster.
 //!
-//! The operator posts a method's input to `clusters/NAME/vault?method=METHOD`. Reads are posts too, so that permission
+//! A client posts a method's input to `clusters/NAME/vault?method=METHOD`. Reads are posts too, so that permission
 //! to `get` everything in a workspace reveals no secret.
 
 mod announcements;
@@ -8,6 +8,7 @@ mod announcements;
 pub(super) use announcements::Announcements;
 
 use api::Cluster;
+use api::account::{ROOT, workspace_of};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::registry::Registry;
@@ -86,11 +87,13 @@ impl ConnectHandler for ClusterSecrets {
         let method = context.info.query("method");
         let method = method.ok_or_else(|| ApiError::bad_request("the parameter `method` is missing"))?;
         let request = read_request(method, request.into_body()).await?;
+        let is_in_root = cluster.status.logical_cluster.as_deref().is_some_and(|name| workspace_of(name) == ROOT);
         let (this, user) = (self.clone(), context.user.name.clone());
         // A separate task completes a write even if the client disconnects.
         let task = runtime::spawn(async move { this.run(&user, &cluster, request).await });
         let output = task.await.map_err(ApiError::internal)?.map_err(|failure| match failure {
-            Failure::Vault(error) => api_error(error),
+            Failure::Vault(error) if is_in_root => api_error(error),
+            Failure::Vault(error) => redacted_api_error(error),
             Failure::Api(error) => error,
         })?;
         let body = Full::from(output.to_string()).map_err(|never| match never {}).boxed_unsync();
@@ -115,8 +118,18 @@ async fn read_request(method: &str, mut body: Body) -> Result<Request, ApiError>
     serde_json::from_value(input.into()).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
+/// Like [`api_error`], for responses that an account can see. Only the log has the cause of an outage, which can name
+/// the operator's files and servers.
+pub(super) fn redacted_api_error(error: Error) -> ApiError {
+    if !matches!(error, Error::Vault(_)) {
+        return api_error(error);
+    }
+    tracing::warn!(%error, "cannot use a cluster's vault");
+    ApiError::unavailable("the vault is sealed, unreachable or full; the server's log has the cause")
+}
+
 /// Converts an error of a cluster's vault to a Kubernetes Status.
-pub(super) fn api_error(error: Error) -> ApiError {
+fn api_error(error: Error) -> ApiError {
     let message = error.to_string();
     match error {
         Error::Invalid(_) => ApiError::bad_request(message),

@@ -14,6 +14,7 @@ mod secrets;
 
 pub(super) use attachments::NodeDisks;
 
+use super::cluster_secrets::redacted_api_error;
 use crate::arguments::ServeOptions;
 use api::Cluster;
 use api::account::{ROOT, account_of};
@@ -123,9 +124,10 @@ impl Transfers {
             let mut cluster = this.new_cluster(&destination, spec, content.base_uid()).await?;
             cluster.set_content(content);
             let target = cluster.logical_cluster().to_owned();
+            secrets::require_available(&this.vaults, &target).await?;
             let copy = async {
                 let cluster = cluster.stage().await?;
-                this.vaults.copy_all(&source, &target).await.map_err(secrets::vault_error)?;
+                this.vaults.copy_all(&source, &target).await.map_err(redacted_api_error)?;
                 let limits = this.volume_limits(&destination.workspace).await?;
                 this.volumes.fork(&source, &target, limits).await.map_err(api_error)?;
                 // A deletion removes the record before the volumes and secrets, so none was missing if it still exists.
@@ -202,6 +204,9 @@ impl Transfers {
         while let Some(Record::Object { path, json }) = &record {
             runtime.block_on(cluster.import(path, json))?;
             record = reader.next_record().map_err(api_error)?;
+        }
+        if matches!(record, Some(Record::Entry(_))) {
+            runtime.block_on(secrets::require_available(&self.vaults, cluster.logical_cluster()))?;
         }
         let cluster = runtime.block_on(cluster.stage())?;
         record = secrets::import(&self.vaults, cluster.logical_cluster(), record, &mut reader, runtime)?;
@@ -281,7 +286,7 @@ impl Transfers {
     }
 
     async fn try_discard(&self, cluster: &str) -> Result<(), ApiError> {
-        let delete_secrets = || async { self.vaults.delete_all(cluster).await.map_err(secrets::vault_error) };
+        let delete_secrets = || async { self.vaults.delete_all(cluster).await.map_err(redacted_api_error) };
         let delete_data = async {
             self.volumes.delete(cluster).await.map_err(api_error)?;
             delete_secrets().await

@@ -4,7 +4,7 @@
 //! secret's history, and its revisions are zero.
 
 use super::api_error;
-use crate::serve::cluster_secrets;
+use crate::serve::cluster_secrets::redacted_api_error;
 use apimachinery::status::ApiError;
 use backup::Error;
 use backup::archive::{Reader, Record};
@@ -16,13 +16,19 @@ use vault::clusters::{self, ClusterVaults, MAX_SECRETS};
 
 const KEY_PREFIX: &str = "vault/";
 
+/// Fails during an outage of the vault. Call it before staging a copy that uses the vault, because a staged cluster
+/// cannot be discarded during the outage, and would remain until the next start.
+pub(super) async fn require_available(vaults: &ClusterVaults, new_cluster: &str) -> Result<(), ApiError> {
+    vaults.list(new_cluster, "").await.map(drop).map_err(redacted_api_error)
+}
+
 /// Reads the vault of a logical cluster as records.
 pub(super) async fn export(vaults: &ClusterVaults, cluster: &str) -> Result<Vec<Record>, ApiError> {
     let to_record = |(path, history): (String, vault::Secret)| {
         let (key, value) = (format!("{KEY_PREFIX}{path}").into(), Bytes::copy_from_slice(history.expose()));
         Record::Entry(Entry { key, value, created: Revision(0), modified: Revision(0) })
     };
-    Ok(vaults.export(cluster).await.map_err(vault_error)?.into_iter().map(to_record).collect())
+    Ok(vaults.export(cluster).await.map_err(redacted_api_error)?.into_iter().map(to_record).collect())
 }
 
 /// Stores the secrets that start at `record`, and returns the record that follows them. This function blocks.
@@ -39,22 +45,13 @@ pub(super) fn import(
         let path = path.ok_or(Error::Damaged("a record is out of place")).map_err(api_error)?;
         count += 1;
         if count > MAX_SECRETS {
-            return Err(vault_error(clusters::Error::TooManySecrets));
+            return Err(redacted_api_error(clusters::Error::TooManySecrets));
         }
         runtime.block_on(vaults.import(cluster, path, &entry.value)).map_err(|error| match error {
-            clusters::Error::Vault(_) => vault_error(error),
+            clusters::Error::Vault(_) => redacted_api_error(error),
             _ => ApiError::bad_request(format!("the archive's vault is invalid: {error}")),
         })?;
         record = reader.next_record().map_err(api_error)?;
     }
     Ok(record)
-}
-
-/// Accounts see these errors too, so only the log has a cause that can name the operator's servers.
-pub(super) fn vault_error(error: clusters::Error) -> ApiError {
-    if !matches!(error, clusters::Error::Vault(_)) {
-        return cluster_secrets::api_error(error);
-    }
-    tracing::warn!(%error, "cannot copy or delete a cluster's vault");
-    ApiError::unavailable("the vault is sealed, unreachable or full; the server's log has the cause")
 }

@@ -24,7 +24,9 @@ fn a_sealed_or_stopped_server_vault_deletes_no_secret() -> Result<()> {
 
     bao.seal()?;
     kubectl.run_ok(&["annotate", "es/db", "force-sync=1"])?;
-    wait_for_error(&kubectl, "db", "")?;
+    wait_for_error(&kubectl, "db", "the vault is sealed or unreachable")?;
+    let status = kubectl.get("es/db")?["status"].to_string();
+    ensure!(!status.contains("OpenBao"), "the status has the driver's error: {status}");
     ensure!(put_password(&env, "shop", "lost").is_err(), "a write to a sealed vault succeeded");
     bao.stop();
     crate::openbao::wait_for_condition(&env.root_kubectl(), "remoteopenbaos", "Ready", "Unreachable")?;

@@ -2,7 +2,7 @@
 
 use super::PASSWORD;
 use anyhow::{Result, ensure};
-use e2e::gateway::{GatewayEnv, User, local_network};
+use e2e::gateway::{GatewayEnv, User, local_network, string};
 use e2e::openbao::OpenBao;
 use e2e::{WAIT_TIMEOUT, until};
 use serde_json::json;
@@ -26,12 +26,25 @@ fn a_sealed_openbao_fails_requests_and_delays_a_deletion() -> Result<()> {
     run("secret put source apps/db --from-literal password=first")?;
     run("secret put source apps/db --from-literal password=second --cas 1")?;
     run("cluster fork source fork")?;
+    let archive = gateway.env.directory().join("source.cluster");
+    run(&format!("cluster export source {}", archive.display()))?;
+    let import = format!("cluster import {} imported", archive.display());
+    let (root, workspace_file) = (gateway.env.root_kubectl(), gateway.env.directory().join("workspace.kubeconfig"));
+    fs::write(&workspace_file, string(&gateway.call(&owner, "getWorkspaceKubeconfig", &json!({}))?["kubeconfig"])?)?;
+    let workspace = root.with_kubeconfig(workspace_file);
+    let read_subresource = || {
+        let path = "--raw=/apis/socialweb.computer/v1alpha1/clusters/ci/vault?method=getSecret";
+        workspace.run_with(&["create", "-f", "-", path], r#"{"path": "apps/db"}"#)
+    };
+    ensure!(read_subresource()?.ok()?.contains(PASSWORD), "the owner's workspace kubeconfig cannot read the secret");
 
     bao.seal()?;
-    for line in ["secret get fork apps/db", "secret list fork", "cluster fork fork second-fork"] {
+    for line in ["secret get fork apps/db", "secret list fork", "cluster fork fork second-fork", &import] {
         let result = run(line);
         ensure!(result.as_ref().is_err_and(|error| error.to_string().contains("sealed")), "{line}: {result:?}");
     }
+    let errors = read_subresource()?.expect_error("ServiceUnavailable")?;
+    ensure!(!errors.contains("OpenBao"), "the account sees the driver's error: {errors}");
     for credential in [&owner, &session] {
         assert_eq!(gateway.outcome(credential, "getSecret", &secret)?, "503 VaultUnavailable");
     }
@@ -44,5 +57,11 @@ fn a_sealed_openbao_fails_requests_and_delays_a_deletion() -> Result<()> {
     assert_eq!(run("secret get fork apps/db --version 1 --key password")?, "first");
     assert_eq!(gateway.call(&session, "getSecret", &secret)?["data"]["password"], PASSWORD);
     assert_eq!(super::lifecycle::stored_secrets(&gateway.env)?, 2);
-    gateway.env.teardown()
+
+    let env = gateway.env;
+    env.crash();
+    env.start()?;
+    let log = fs::read_to_string(env.directory().join("serve.log"))?;
+    ensure!(!log.contains("discarding an unfinished fork or import"), "a failed copy has left objects in the store");
+    env.teardown()
 }
