@@ -29,7 +29,8 @@ fn use_every_command(cli: &Cli, target: &str) -> Result<()> {
     assert_eq!(run("get", "--key password")?.ok()?, PASSWORD);
     run("get", "--key missing")?.expect_error("its keys are: keystore, password, user")?;
 
-    cli.run_with_input(&line("put", "--merge --from-json -"), br#"{"password": "a\u001b[2J\n"}"#)?.ok()?;
+    cli.run_with_input(&line("put", "--merge --from-json -"), b"\xef\xbb\xbf{\"password\": \"a\\u001b[2J\\n\"}")?
+        .ok()?;
     let second = json("get", "")?;
     assert_eq!(second["data"], json!({"password": "a\u{1b}[2J\n", "user": "app"}));
     assert_eq!((&second["version"], &second["binaryData"]), (&json!(2), &json!({"keystore": "/wAB"})));
@@ -88,6 +89,10 @@ fn the_commands_work_on_the_local_server_and_on_a_gateway() -> Result<()> {
         ("a --from-file k=- --from-literal k=v", "", "more than once"),
         ("a --from-file a/b=-", PASSWORD, "invalid key"),
         ("a --from-env-file -", PASSWORD, "line 1 is not KEY=VALUE"),
+        ("a --from-env-file -", &format!("a=b\nexport c={PASSWORD}"), "line 2 has a space"),
+        ("a --from-env-file -", &format!("a=b\n{PASSWORD}/=c"), "line 2: invalid key"),
+        ("a --from-json -", &format!("{{\n\"a\": {PASSWORD:?},}}"), "invalid JSON at line 2"),
+        ("a --from-json -", r#"{"port": 5432}"#, r#"the value of "port" is not a string"#),
         ("a --from-json -", &format!("[{PASSWORD:?}]"), "a JSON object of strings"),
     ] {
         let errors =

@@ -1,7 +1,7 @@
 //! Reads the values of `secret put` from files, standard input and arguments. No error message contains a value.
 
 use crate::arguments::secret::ValueSources;
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
@@ -26,8 +26,7 @@ pub(super) fn read(sources: &ValueSources) -> Result<Data> {
         entries.extend(parse_env_file(&read_file(path)?).with_context(|| format!("cannot use {}", describe(path)))?);
     }
     for path in &sources.from_json {
-        let json = serde_json::from_slice::<Value>(&read_file(path)?).ok().filter(Value::is_object);
-        let data = json.and_then(|json| decode_data(&json, &Value::Null).ok());
+        let data = parse_json(&read_file(path)?);
         entries.extend(data.with_context(|| format!("{} must be a JSON object of strings", describe(path)))?);
     }
     for literal in &sources.from_literal {
@@ -59,12 +58,30 @@ fn split_pair(pair: &str) -> Option<(String, vault::Secret)> {
 
 /// Parses `KEY=VALUE` lines. As in kubectl, quotes are part of the value, and blank lines and comments are skipped.
 fn parse_env_file(bytes: &[u8]) -> Result<Vec<(String, vault::Secret)>> {
-    let text = str::from_utf8(bytes).ok().context("it is not UTF-8 text")?.trim_start_matches('\u{feff}');
-    let lines = (1_usize..).zip(text.lines().map(str::trim_start));
-    lines
-        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
-        .map(|(number, line)| split_pair(line).with_context(|| format!("line {number} is not KEY=VALUE")))
-        .collect()
+    let parse_line = |(number, line): (usize, &str)| {
+        let (key, value) = split_pair(line).with_context(|| format!("line {number} is not KEY=VALUE"))?;
+        ensure!(!key.contains(' '), "line {number} has a space before `=`; write KEY=VALUE, without `export`");
+        validate_data(&Data::from([(key.clone(), value.clone())])).with_context(|| format!("line {number}"))?;
+        Ok((key, value))
+    };
+    let lines = (1..).zip(decode_text(bytes)?.lines().map(str::trim_start));
+    lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).map(parse_line).collect()
+}
+
+fn parse_json(bytes: &[u8]) -> Result<Data> {
+    // Serde's message could quote a value.
+    let json: Value = serde_json::from_str(decode_text(bytes)?)
+        .map_err(|error| anyhow!("invalid JSON at line {}, column {}", error.line(), error.column()))?;
+    let fields = json.as_object().context("it is not an object")?;
+    if let Some((key, _)) = fields.iter().find(|(_, value)| !value.is_string()) {
+        bail!("the value of {key:?} is not a string; put it in quotes");
+    }
+    Ok(decode_data(&json, &Value::Null)?)
+}
+
+/// Decodes UTF-8, and removes the byte order mark that some Windows programs write.
+fn decode_text(bytes: &[u8]) -> Result<&str> {
+    Ok(str::from_utf8(bytes).ok().context("it is not UTF-8 text")?.trim_start_matches('\u{feff}'))
 }
 
 fn is_stdin(path: &Path) -> bool {
