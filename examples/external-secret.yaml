@@ -25,7 +25,8 @@ spec:
     template:
       mergePolicy: Merge
       data:
-        url: postgres://{{ .user }}:{{ .password | urlquery }}@db:5432/app
+        # urlquery encodes a space as "+", which is a literal plus sign in this part of a URL.
+        url: postgres://{{ .user }}:{{ .password | urlquery | replace "+" "%20" }}@db:5432/app
   data:
     - secretKey: user
       remoteRef: {key: apps/db, property: user}

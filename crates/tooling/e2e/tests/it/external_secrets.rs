@@ -49,7 +49,7 @@ fn wait_for_data(kubectl: &Kubectl, name: &str, expected: &Value) -> Result<()> 
 }
 
 fn wait_for_password(kubectl: &Kubectl, password: &str) -> Result<()> {
-    let url = format!("postgres://app:{password}@db:5432/app");
+    let url = format!("postgres://app:{}@db:5432/app", password.replace(' ', "%20"));
     wait_for_data(kubectl, "db", &json!({"user": "app", "password": password, "url": url}))
 }
 
@@ -105,8 +105,8 @@ fn a_secret_follows_the_clusters_vault_and_no_other() -> Result<()> {
     apply(&other, "ExternalSecret", "escape", extract("vault", &escape))?;
     wait_for_error(&other, "escape", "invalid secret path")?;
     ensure!(other.names(&["secrets"])?.is_empty(), "another cluster's vault was read");
-    put_password(&env, "other", "own")?;
-    wait_for_password(&other, "own")?;
+    put_password(&env, "other", "its own")?;
+    wait_for_password(&other, "its own")?;
 
     shop.run_ok(&["delete", "es/db"])?;
     wait_for_data(&shop, "db", &Value::Null)?;
