@@ -140,11 +140,14 @@ async fn claim(target: &KvVault, id: &str) -> Result<(), Error> {
     if target.owner().await?.as_deref() == Some(id) {
         return Ok(());
     }
-    Err(Error::Invalid(format!(
-        "{} holds the secrets of another server. Choose another --openbao-kv-path, or delete everything below that path \
-         if that server no longer exists",
-        target.root()
-    )))
+    // `--openbao-kv-path` does not apply to a server that this program runs.
+    let fix = if *target.root() == server_kv_path() {
+        "If this store was restored or started with --previous-vault=lost, and these secrets are no longer needed, erase \
+         them with `bao secrets disable socialweb`. The section Backups of docs/openbao.md has the steps"
+    } else {
+        "Choose another --openbao-kv-path, or delete everything below that path if that server no longer exists"
+    };
+    Err(Error::Invalid(format!("{} holds the secrets of another server. {fix}", target.root())))
 }
 
 fn not_in(vault: &KvVault, placement: &Placement) -> Error {

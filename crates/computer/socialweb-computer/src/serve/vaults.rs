@@ -6,7 +6,7 @@
 
 use super::stores;
 use crate::arguments::ServeOptions;
-use crate::arguments::vault::{OPENBAO_DIRECTORY, VaultFlags};
+use crate::arguments::vault::VaultFlags;
 use anyhow::{Context, Result, bail, ensure};
 use apimachinery::definition::ResourceDefinition;
 use applications::{Health, Runtime, names};
@@ -25,8 +25,6 @@ use vault_openbao::{EnginePath, KvVault, OpenBao, Source, controller, migration}
 #[derive(Clone)]
 pub(crate) struct Vaults {
     openbao: Option<(OpenBao, KvVault)>,
-    /// Whether the state directory has the files of an OpenBao server.
-    has_server_directory: bool,
 }
 
 /// Keeps OpenBao usable. Dropping it stops an OpenBao server that this process runs.
@@ -80,15 +78,13 @@ impl Vaults {
 
     /// Maintains the vault's object in the root workspace. Only one process per store may do so.
     pub(crate) fn spawn_controller(&self, client: &Client, role: Role, tasks: &mut TaskSet) {
-        if self.openbao.is_none() && !self.has_server_directory {
-            return;
-        }
         let role = if role == Role::Bidder { "bidder" } else { "gateway" };
         let (openbao, root, shutdown) =
             (self.openbao.clone(), client.cluster(api::account::ROOT), tasks.shutdown().clone());
         tasks.spawn("vault", TaskPolicy::Restart(BackoffOptions::default()), move || {
             let (openbao, root, shutdown) = (openbao.clone(), root.clone(), shutdown.clone());
             async move {
+                // The HostProcess of an earlier OpenBao server remains after a change of `--vault` or a restore.
                 if !openbao.as_ref().is_some_and(|(backend, _)| matches!(backend.source(), Source::Server(_))) {
                     controller::delete_host_process(&root).await?;
                 }
@@ -179,7 +175,7 @@ impl<'a> Selection<'a> {
             VaultGuard(openbao.clone().map(|(backend, vault)| {
                 (backend.clone(), runtime::spawn(async move { backend.monitor(vault).await }))
             }));
-        Ok((Vaults { openbao, has_server_directory: self.state_dir.join(OPENBAO_DIRECTORY).exists() }, guard))
+        Ok((Vaults { openbao }, guard))
     }
 
     async fn open_openbao(&self, source: &Source, store: &Arc<dyn Store>) -> Result<(OpenBao, KvVault)> {

@@ -48,7 +48,7 @@ fn secrets_follow_the_vault_flag_and_are_part_of_backups() -> Result<()> {
     let restored = new_env()?;
     restored.run(&["restore", &backup, &key_flag])?;
     expect_failure(&restored, "serve", &with(&remote, &key_flag), "holds the secrets of another server");
-    let restored = restart(restored, &[key_flag])?;
+    let restored = restart(restored, std::slice::from_ref(&key_flag))?;
     assert!(is_signed_in(&restored, &session)?);
     restored.env.teardown()?;
 
@@ -58,6 +58,17 @@ fn secrets_follow_the_vault_flag_and_are_part_of_backups() -> Result<()> {
     let gateway = restart(gateway.env, &[server_flags()?, previous_remote].concat())?;
     assert!(is_signed_in(&gateway, &session)?);
     assert!(bao.cli.run("read secret/data/socialweb/owner").unwrap_err().to_string().contains("No value found"));
+
+    // A restored server does not report the original's OpenBao process as its own.
+    let root = gateway.env.root_kubectl();
+    until("the HostProcess", WAIT_TIMEOUT, || Ok(!root.names(&["hostprocesses"])?.is_empty()))?;
+    let (backup, restored) = (format!("{backup}-2"), new_env()?);
+    gateway.env.run(&["backup", &backup])?;
+    restored.run(&["restore", &backup, &key_flag])?;
+    let restored = restart(restored, &[key_flag])?;
+    let root = restored.env.root_kubectl();
+    until("the removal of the restored HostProcess", WAIT_TIMEOUT, || Ok(root.names(&["hostprocesses"])?.is_empty()))?;
+    restored.env.teardown()?;
 
     let gateway = restart(gateway.env, &with(&server_flags()?[1..], "--previous-vault=openbao"))?;
     assert!(is_signed_in(&gateway, &session)?);
@@ -72,7 +83,7 @@ fn secrets_follow_the_vault_flag_and_are_part_of_backups() -> Result<()> {
         let message = wait_for_condition(&gateway.env.root_kubectl(), "remoteopenbaos", "Ready", "AccessFailed")?;
         Ok(message.contains("no longer holds this server's secrets"))
     })?;
-    assert!(gateway.outcome(&session, "listClusters", &json!({}))?.starts_with('5'));
+    assert_eq!(gateway.outcome(&session, "listClusters", &json!({}))?, "503 VaultUnavailable");
     gateway.env.crash();
     expect_failure(&gateway.env, "serve", &remote, "--previous-vault=lost");
     let gateway = restart(gateway.env, &with(&remote, "--previous-vault=lost"))?;
