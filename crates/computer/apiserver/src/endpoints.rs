@@ -184,7 +184,9 @@ impl Endpoints {
     ) -> Result<Option<ExtensionServer>, ApiError> {
         let is_workspace = cluster_record.kind == LogicalClusterKind::Workspace;
         let path = &context.info.path;
-        if !path.contains("/apis/") || self.catalog.built_in(is_workspace).serves(path) {
+        if !path.contains("/apis/")
+            || self.catalog.built_in(is_workspace).serves(path) && !aggregation::is_replaceable(path)
+        {
             return Ok(None);
         }
         self.aggregator.backend_for(cluster_record, path).await

@@ -1,8 +1,8 @@
 //! API aggregation: proxies a group version to the extension API server that an APIService names.
 //!
 //! An authorized request is forwarded with the front-proxy client certificate, and with its user in headers. Built-in
-//! kinds and CRDs take precedence over APIServices. Discovery documents and availability are fetched on demand, so an
-//! idle cluster causes no background work.
+//! kinds and CRDs take precedence over APIServices, except for the built-in kinds of `apis.kcp.io`. Discovery documents
+//! and availability are fetched on demand, so an idle cluster causes no background work.
 
 mod availability;
 mod discovery;
@@ -26,6 +26,14 @@ use rustls::pki_types::ServerName;
 use serde_json::Value;
 use std::sync::Arc;
 
+/// The group whose built-in kinds yield to an APIService, because a cluster may have had one before they were added.
+const REPLACEABLE_GROUP: &str = api::kcp::apis::GROUP;
+
+/// Whether an APIService takes precedence over the built-in kinds at this path.
+pub(super) fn is_replaceable(path: &str) -> bool {
+    remote::group_version(path).is_some_and(|(group, _)| group == REPLACEABLE_GROUP)
+}
+
 /// Proxies requests to extension API servers.
 #[derive(Clone)]
 pub(crate) struct Aggregator {
@@ -34,7 +42,7 @@ pub(crate) struct Aggregator {
 }
 
 impl Aggregator {
-    /// Finds the extension API server for a path. The caller has checked that no built-in kind serves it.
+    /// Finds the extension API server for a path. The caller has checked that no built-in kind takes precedence.
     pub(crate) async fn backend_for(
         &self,
         cluster_record: &LogicalClusterRecord,

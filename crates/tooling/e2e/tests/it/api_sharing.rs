@@ -5,7 +5,7 @@ mod fleet;
 use crate::test_env;
 use anyhow::{Context, Result, ensure};
 use e2e::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub(crate) const EXPORT: &str = include_str!("../../../../../examples/clients/rust/provider/export.yaml");
 pub(crate) const BINDING: &str = include_str!("../../../../../examples/clients/rust/provider/binding.yaml");
@@ -116,5 +116,35 @@ fn a_copy_binds_again_and_needs_the_permission() -> Result<()> {
     }
     env.run(&["cluster", "delete", "fork"])?;
     until("the fork's Shirt to disappear", WAIT_TIMEOUT, || Ok(visible_shirts(&env)? == 2))?;
+    env.teardown()
+}
+
+#[test]
+fn an_api_service_replaces_the_built_in_kinds() -> Result<()> {
+    let env = test_env()?;
+    let kubectl = env.cluster("own", &[])?;
+    let list = ["get", "--raw", "/apis/apis.kcp.io/v1alpha1/apiexports"];
+    let discover = |path| anyhow::Ok(serde_json::from_str::<Value>(&kubectl.output(&["get", "--raw", path])?)?);
+    kubectl.run_ok(&list)?;
+    let service = json!({
+        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": "v1alpha1.apis.kcp.io"},
+        "spec": {"group": "apis.kcp.io", "version": "v1alpha1", "groupPriorityMinimum": 1, "versionPriority": 1,
+            "insecureSkipTLSVerify": true, "service": {"namespace": "default", "name": "missing"}},
+    });
+    kubectl.apply(&service.to_string())?;
+
+    // The request goes to the Service, which does not exist.
+    kubectl.run(&list)?.expect_error("ServiceUnavailable")?;
+    let version = json!({"groupVersion": "apis.kcp.io/v1alpha1", "version": "v1alpha1"});
+    let group = discover("/apis/apis.kcp.io")?;
+    ensure!(group["versions"] == json!([version]) && group["preferredVersion"] == version, "{group}");
+    for path in ["/apis", "/openapi/v3"] {
+        ensure!(!discover(path)?.to_string().contains("apis.kcp.io/v1alpha2"), "{path} lists the built-in version");
+    }
+    let resources = kubectl.output(&["api-resources", "-o=name"])?;
+    ensure!(resources.contains("configmaps") && !resources.contains("apis.kcp.io"), "{resources}");
+
+    kubectl.run_ok(&["delete", "apiservice", "v1alpha1.apis.kcp.io"])?;
+    kubectl.run_ok(&list)?;
     env.teardown()
 }

@@ -1,6 +1,6 @@
 //! Merges the APIs of extension API servers into discovery and the OpenAPI index.
 
-use super::{Aggregator, ExtensionServer};
+use super::{Aggregator, ExtensionServer, REPLACEABLE_GROUP};
 use crate::concurrency::limiter::release_seat_during;
 use crate::endpoints::discovery::{ApiDocuments, Document};
 use crate::endpoints::{paths, resource_metrics};
@@ -61,6 +61,12 @@ impl Aggregator {
             Err(_) => (json!({"kind": "APIGroup", "apiVersion": "v1", "name": group, "versions": []}), None),
             other => return other,
         };
+        if backends.iter().any(|backend| backend.group == REPLACEABLE_GROUP) {
+            let (custom, _) = self.registry.storage().custom_kinds(cluster_record).await?;
+            let custom = custom.iter().filter(|kind| kind.gvk.group == REPLACEABLE_GROUP);
+            let versions: Vec<&str> = custom.map(|kind| kind.gvk.version.as_str()).collect();
+            retain_versions(&mut document, REPLACEABLE_GROUP, &versions);
+        }
         match (path, document["kind"].as_str()) {
             (OPENAPI_V3_PATH, _) => {
                 for (backend, fetched) in self.fetch_all(cluster_record, backends, |_| OPENAPI_V3_PATH.to_owned()).await
@@ -156,6 +162,26 @@ impl Aggregator {
 
 fn array_mut<'a>(document: &'a mut Value, field: &str) -> Option<&'a mut Vec<Value>> {
     document.get_mut(field)?.as_array_mut()
+}
+
+/// Removes all versions of a group but `kept` from a discovery document or the OpenAPI v3 index.
+fn retain_versions(document: &mut Value, group: &str, kept: &[&str]) {
+    if let Some(paths) = document.get_mut("paths").and_then(Value::as_object_mut) {
+        let prefix = format!("apis/{group}/");
+        paths.retain(|path, _| path.strip_prefix(&prefix).is_none_or(|version| kept.contains(&version)));
+    }
+    for list in ["groups", "items"] {
+        array_mut(document, list).into_iter().flatten().for_each(|entry| retain_versions(entry, group, kept));
+    }
+    if (document["name"] == group || document["metadata"]["name"] == group)
+        && let Some(versions) = array_mut(document, "versions")
+    {
+        versions.retain(|entry| kept.iter().any(|version| entry["version"] == *version));
+        let first = versions.first().cloned().unwrap_or_default();
+        if let Some(preferred) = document.get_mut("preferredVersion") {
+            *preferred = first;
+        }
+    }
 }
 
 /// Appends a version to an `APIGroup`.
