@@ -6,6 +6,7 @@
 
 pub(super) mod binder;
 mod bindings;
+pub(super) mod budget;
 pub(super) mod exports;
 mod permissions;
 pub(crate) mod refresh;

@@ -39,10 +39,12 @@ pub(crate) enum Key<'a> {
     Mount { workspace: &'a str, target: &'a str },
     /// The logical cluster of the Cluster object `name`. These keys are grouped by account.
     Cluster { workspace: &'a str, name: &'a str },
+    /// The size in bytes of the record of an APIExport that a cluster or workspace of the account has created.
+    Export { account: &'a str, identity: &'a str },
     /// The time of the last suspension. Certificates that were stored before this key was written count as revoked.
     LastDenied { account: &'a str },
-    /// No data. Each creation of a Cluster or NodeClaim rewrites this key, so that concurrent creations cannot together
-    /// exceed the account's limit.
+    /// No data. Each creation of a Cluster or NodeClaim, and each change of an APIExport, rewrites this key, so that
+    /// concurrent writes cannot together exceed the account's limit.
     Ledger { account: &'a str },
     /// A [`Closed`] value, present only while the cluster is stopped or being deleted.
     Closed { cluster: &'a str },
@@ -79,6 +81,7 @@ impl<'a> Key<'a> {
                     None => format!("{PURGED_PREFIX}/{workspace}/clusters/{name}"),
                 }
             }
+            Self::Export { account, identity } => format!("{PURGED_PREFIX}/{account}/exports/{identity}"),
             Self::LastDenied { account } => format!("{PURGED_PREFIX}/{account}/denied"),
             Self::Ledger { account } => format!("{PURGED_PREFIX}/{account}/ledger"),
             Self::Closed { cluster } => format!("{PURGED_PREFIX}/{cluster}/closed"),
@@ -140,7 +143,7 @@ impl Storage {
         self.tenancy_entry(key).await?.as_ref().map(decode).transpose()
     }
 
-    pub(super) async fn tenancy_entries(&self, prefix: Key<'_>) -> Result<Vec<Entry>, ApiError> {
+    pub(crate) async fn tenancy_entries(&self, prefix: Key<'_>) -> Result<Vec<Entry>, ApiError> {
         let range = KeyRange::prefix(prefix.bytes());
         Ok(self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?.entries)
     }

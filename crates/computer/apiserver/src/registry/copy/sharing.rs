@@ -7,7 +7,7 @@ use super::staging::NewCluster;
 use super::{ClusterContent, ObjectPath};
 use crate::registry::sharing::binder::{Consumer, TakenNames, over_limit, refusal};
 use crate::registry::sharing::exports::{self, ENDPOINT_SLICES, MAX_EXPORTS_IN_ACCOUNT_CLUSTER};
-use crate::registry::sharing::spec;
+use crate::registry::sharing::{budget, spec};
 use crate::storage::encoding::{Object, Stored};
 use crate::storage::sharing::{self, BINDINGS, Bindings, EXPORTS, INTERNAL_GROUP, SCHEMAS, StoredExport};
 use crate::storage::{Storage, meta};
@@ -73,11 +73,13 @@ impl ClusterContent {
 
 impl NewCluster {
     /// Updates the objects of `apis.kcp.io` for the new cluster. Returns the keys to stage, and the part of the
-    /// publishing transaction that reveals the objects to their providers.
+    /// publishing transaction that reveals the objects to their providers and charges the exports to the account.
     pub(super) async fn derive_sharing(&mut self) -> Result<(Vec<(Bytes, Bytes)>, Txn), ApiError> {
         let (registry, cluster) = (self.registry.clone(), self.record.name.clone());
         let (mut staged, mut publishing, mut consumer) = (Vec::new(), Txn::default(), Consumer::default());
         let own_exports = self.derive_exports(&mut staged)?;
+        let records: Vec<_> = own_exports.values().map(|export| &export.record).collect();
+        publishing.ops.extend(budget::charge(registry.storage(), &cluster, &records).await?);
         let bindings = self.content.sharing_objects(BINDINGS)?;
         let Some(kind) = registry.storage().sharing_kind(BINDINGS).filter(|_| !bindings.is_empty()) else {
             return Ok((staged, publishing));

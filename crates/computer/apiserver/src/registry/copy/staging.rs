@@ -60,7 +60,7 @@ pub struct NewCluster {
     uid: String,
     /// Counts the objects toward the account's limit until the cluster is published.
     reservation: Option<Reservation>,
-    /// The part of the publishing transaction that completes the cluster's APIBindings.
+    /// The part of the publishing transaction that completes the cluster's APIBindings and charges its APIExports.
     binding_txn: Txn,
 }
 

@@ -1,6 +1,7 @@
 //! APIExports: checks their schemas and claims, and copies both to the records that consumers read.
 
 use super::binder::crd_names;
+use super::budget;
 use crate::registry::{Strategy, Transaction};
 use crate::storage::custom_kinds::{self, DIGEST_FIELD};
 use crate::storage::encoding::Object;
@@ -8,6 +9,7 @@ use crate::storage::sharing::grants::READ_VERBS;
 use crate::storage::sharing::{
     self, EXPORTS, ExportRecord, ExportedResource, IDENTITY_SEPARATOR, INTERNAL_GROUP, SCHEMAS,
 };
+use crate::storage::tenancy::Key;
 use crate::storage::{LogicalClusterKind, Storage, Target, meta};
 use api::kcp::apis::{APIExportEndpointSliceSpec, APIExportSpec, GROUP, PermissionClaim, VERBS, to_crd};
 use apimachinery::builtin::apiextensions::accept_names;
@@ -20,7 +22,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use store::Op;
 
-/// The records of exports do not count toward an account's stored bytes, so these limits bound them.
+/// The number of exports in one cluster or workspace. [`budget`] limits their size for the whole account.
 pub(in crate::registry) const MAX_EXPORTS_IN_ACCOUNT_CLUSTER: usize = 16;
 /// The limits of one export, including the resources that it has withdrawn.
 const MAX_SCHEMA_BYTES: usize = 4 << 20;
@@ -64,6 +66,12 @@ impl Strategy for ApiExports {
         {
             return Err(too_many_exports(name));
         }
+        if let Some(account) = api::account::owning_account(&provider.name) {
+            // No other export of the account changes between the check of the budget and the commit.
+            let ledger = Key::Ledger { account };
+            transaction.lock_key(ledger.bytes()).await?;
+            transaction.txn.ops.push(ledger.put(&())?);
+        }
         let mut schemas = BTreeMap::new();
         for resource in &spec.resources {
             let schema =
@@ -74,6 +82,7 @@ impl Strategy for ApiExports {
         let entry = transaction.read_key(sharing::export_key(&identity)).await?;
         let previous = entry.as_ref().map(sharing::decode).transpose()?;
         let (record, changed_schemas) = build_record(storage, &provider.name, name, spec, &schemas, previous)?;
+        transaction.txn.ops.extend(budget::charge(storage, &provider.name, &[&record]).await?);
         transaction.txn.ops.extend(changed_schemas.into_iter().map(|(key, value)| Op::Put { key, value }));
         transaction.txn.ops.extend(record_ops(&identity, &record)?);
         Ok(())

@@ -4,6 +4,7 @@
 //! bindings' status, binds added resources and applies added claims. The key `apis/pending/<identity>` makes the work
 //! survive a restart. All steps are idempotent, so every replica may run them.
 
+use super::budget;
 use super::exports::ENDPOINT_SLICES;
 use crate::registry::accounts::Writer;
 use crate::registry::transaction::Outcome;
@@ -95,7 +96,10 @@ async fn refresh_export(registry: &Registry, kind: &Kind, marker: &Entry) -> Res
     // Every change of the export's record rewrites the marker, which makes this transaction conflict.
     let conditions = vec![(marker.key.clone(), Condition::ModifiedAt(marker.modified))];
     let mut ops = vec![Op::Delete { key: marker.key.clone() }];
-    if !has_bindings && registry.storage().export(&identity).await?.is_some_and(|export| export.record.deleted) {
+    if !has_bindings
+        && let Some(export) = registry.storage().export(&identity).await?.filter(|export| export.record.deleted)
+    {
+        ops.extend(budget::refund(&identity, &export.record));
         ops.push(Op::DeleteRange { range: KeyRange::prefix(sharing::export_prefix(&identity)) });
     }
     registry.store().commit(Txn { conditions, ops }).await.map(drop).map_err(store_error)

@@ -88,3 +88,46 @@ fn an_owner_nests_workspaces_within_the_limits_of_the_account() -> Result<()> {
     create(&owner, &cluster("third"))?;
     gateway.env.teardown()
 }
+
+#[test]
+fn the_schemas_of_exports_are_limited_for_the_whole_account() -> Result<()> {
+    const EXCEEDED: &str = "the schemas of the account's APIExports";
+    let network = local_network()?;
+    let gateway = GatewayEnv::new(&network, &["--allow-anyone", "--no-prepare", "--account-max-stored-size=1Mi"])?;
+    User::create(&network, "owner.test")?;
+    let session = gateway.sign_in("owner.test")?;
+    let issued = gateway.call(&session, "getWorkspaceKubeconfig", &json!({}))?;
+    let owner = gateway.kubectl(&string(&issued["kubeconfig"])?)?;
+    let top = string(&owner.get("logicalcluster/cluster")?["metadata"]["annotations"]["kcp.io/path"])?;
+    let in_cluster = create_cluster(&owner, &top, "ci")?;
+    let nested = create_at(&owner, &format!("{top}:dev"))?;
+
+    // The limit has room for four copies of this schema.
+    let version = json!({"name": "v1", "served": true, "storage": true,
+        "schema": {"type": "object", "description": "x".repeat(230_000)}});
+    let schema = json!({"apiVersion": "apis.kcp.io/v1alpha1", "kind": "APIResourceSchema",
+        "metadata": {"name": "r1.hats.shop.example"},
+        "spec": {"group": "shop.example", "names": {"plural": "hats", "kind": "Hat"}, "scope": "Cluster",
+            "versions": [version]}});
+    let object = |kind: &str, name: &str, spec: Value| json!({"apiVersion": "apis.kcp.io/v1alpha2", "kind": kind, "metadata": {"name": name}, "spec": spec});
+    let resources = json!({"resources": [{"group": "shop.example", "name": "hats", "schema": "r1.hats.shop.example"}]});
+    let export = |name| object("APIExport", name, resources.clone());
+    for kubectl in [&nested, &in_cluster] {
+        create(kubectl, &schema)?;
+        create(kubectl, &export("first"))?;
+    }
+    let fork = |name| gateway.call(&session, "forkCluster", &json!({"source": "ci", "name": name}));
+    fork("copy")?;
+    create(&nested, &export("second"))?;
+    refused(&nested, &export("third"), EXCEEDED)?;
+    let error = fork("refused").err().context("the fork has exceeded the limit")?;
+    ensure!(format!("{error:#}").contains(EXCEEDED), "{error:#}");
+
+    // A deleted export counts until its last binding is gone.
+    create(&nested, &object("APIBinding", "hats", json!({"reference": {"export": {"name": "second"}}})))?;
+    nested.run_ok(&["delete", "apiexport/second"])?;
+    refused(&nested, &export("third"), EXCEEDED)?;
+    nested.run_ok(&["delete", "apibinding/hats"])?;
+    until("the record to be removed", WAIT_TIMEOUT, || Ok(create(&nested, &export("third")).is_ok()))?;
+    gateway.env.teardown()
+}
