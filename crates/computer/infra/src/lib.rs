@@ -1,0 +1,1 @@
+//! Rents the VMs that Infra objects and records declare.

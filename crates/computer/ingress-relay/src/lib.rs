@@ -1,0 +1,1 @@
+//! Gives an HTTPS URL to a server that has no public port.

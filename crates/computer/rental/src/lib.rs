@@ -1,0 +1,1 @@
+//! Rents general-purpose VMs from the compute market.

@@ -1,0 +1,1 @@
+//! An SSH server that rents a VM for each session.
