@@ -1,0 +1,107 @@
+//! The description of a VM to rent.
+
+use atproto::Did;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A request for one VM. Its size, user data, keys, tunnels and policy are published in the owner's repository.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Request {
+    /// A DNS label that is unique among the owner's rentals that have not ended. It is not published.
+    pub name: String,
+    /// The public name of the VM, which is part of the subject of its workload tokens. Defaults to a random name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vm_name: Option<String>,
+    /// The number of CPUs. Defaults to 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpus: Option<u32>,
+    /// The memory size, such as `512M` or `4G`. Defaults to `1G`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<String>,
+    /// The disk size. Defaults to `10G`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<String>,
+    /// An image to boot instead of the bidder's own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<Image>,
+    /// A cloud-config, to which the requester adds SSH access. It is public and must not contain secrets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user_data: Option<String>,
+    /// OpenSSH public keys that may log in as root, in addition to the key that is generated for the rental.
+    pub authorized_keys: Vec<String>,
+    /// The name of a built-in policy, or a policy workflow in YAML. Defaults to the requester's default policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
+    /// The arguments of the policy.
+    pub policy_args: BTreeMap<String, String>,
+    /// If not empty, only these bidders can win.
+    pub bidders: Vec<Did>,
+    /// Bidders that cannot win.
+    pub denied_bidders: Vec<Did>,
+    /// The time at which the requester releases the VM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Timestamp>,
+    /// How long the VM may take to become ready after the bidder has confirmed the rental. Defaults to 4 minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ready_timeout_seconds: Option<u32>,
+    /// Ports of the VM to publish.
+    pub tunnels: Vec<Tunnel>,
+    /// Whether the VM serves a terminal to the owner's browser.
+    pub terminal: bool,
+    /// Whether the VM may rent further VMs as an agent of the owner. It requires `expires_at`.
+    pub allow_renting: bool,
+    /// Private data of the caller, stored with the rental.
+    pub labels: BTreeMap<String, String>,
+}
+
+impl Request {
+    /// Returns a request with default settings.
+    pub fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), ..Self::default() }
+    }
+}
+
+/// A custom image.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Image {
+    /// The HTTPS URL of the image's manifest.
+    pub url: String,
+    /// The SHA-256 digest of the manifest, in lower-case hexadecimal.
+    pub sha256: String,
+}
+
+/// An HTTP port of the VM that gets a public URL from an ingress relay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Tunnel {
+    /// A DNS label of up to 32 characters, under which the VM reports the URL.
+    pub tag: String,
+    /// The port on the VM's loopback interface.
+    pub port: u16,
+    /// The URL of the ingress relay. Defaults to the requester's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server: Option<String>,
+}
+
+/// A file that the VM fetches from the requester after it has booted. It is never published in clear.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SecretFile {
+    /// An absolute path.
+    pub path: String,
+    /// The content.
+    pub value: String,
+    /// The permissions in octal, at most `0600`, which is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mode: Option<String>,
+}
+
+impl std::fmt::Debug for SecretFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SecretFile").field("path", &self.path).finish_non_exhaustive()
+    }
+}
