@@ -10,6 +10,7 @@
 pub mod association;
 pub mod attestation;
 pub mod bidder;
+pub mod cloud_config;
 mod error;
 pub mod facts;
 mod message;
