@@ -10,6 +10,7 @@ pub(crate) mod jobs;
 pub(crate) mod kubeconfigs;
 pub(crate) mod objects;
 pub(crate) mod trust;
+pub(crate) mod vms;
 
 use crate::auth::Caller;
 use crate::cluster::ClusterName;

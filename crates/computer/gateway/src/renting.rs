@@ -47,6 +47,11 @@ pub trait Renting: Send + Sync + 'static {
     /// Deletes the account's market signing key. A later rental creates a new one.
     async fn forget_account(&self, account: &Did) -> Result<(), String>;
 
+    /// The service that rents general-purpose VMs, if there is one.
+    fn rentals(&self) -> Option<rental::Rentals> {
+        None
+    }
+
     /// Serves a bidder's call or a download of the agent. The gateway has not authenticated the request.
     async fn serve(&self, request: Request) -> Response;
 }

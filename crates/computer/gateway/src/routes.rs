@@ -6,7 +6,7 @@
 //! existing account.
 
 use crate::auth::Access;
-use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust};
+use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust, vms};
 use crate::{Result, secrets};
 use futures_util::future::BoxFuture;
 use http::Method;
@@ -130,6 +130,12 @@ pub static ROUTES: &[Route] = &[
     xrpc!(GET, "computer.socialweb.gateway.getDeviceLogin", Full, device_login::get),
     xrpc!(POST, "computer.socialweb.gateway.approveDeviceLogin", Full, device_login::approve),
     xrpc!(POST, "computer.socialweb.gateway.pollDeviceLogin", Anonymous, device_login::poll),
+    xrpc!(POST, "computer.socialweb.vm.requestVm", Full, vms::request, vms::MAX_REQUEST_BYTES),
+    xrpc!(GET, "computer.socialweb.vm.getVm", Cleanup, vms::get),
+    xrpc!(GET, "computer.socialweb.vm.listVms", Cleanup, vms::list),
+    xrpc!(POST, "computer.socialweb.vm.releaseVm", Cleanup, vms::release),
+    xrpc!(POST, "computer.socialweb.vm.renewVm", Full, vms::renew),
+    xrpc!(POST, "computer.socialweb.vm.getSshKey", Full, vms::ssh_key),
     Route::new(Method::GET, "/k8s/", Handler::KubernetesProxy),
     Route::new(Method::POST, "/oauth/login", Handler::StartSignIn),
     Route::new(Method::GET, CALLBACK_PATH, Handler::SignInCallback),

@@ -16,7 +16,7 @@ pub use state::{Candidate, Contract, Outcome, Step, Transition, Winner};
 use crate::error::{ensure, invalid};
 use crate::outbox::{Action, Outbox};
 use crate::{ErrorKind, Message, MessageKind, Record, RecordUri, Result};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
 impl Contract {
@@ -78,6 +78,9 @@ impl Contract {
         self.poll_bids(context);
         self.poll_winner(context);
         let elapsed = now.duration_since(self.history.last().map_or(now, |transition| transition.time));
+        let network_timeout =
+            self.spec.network_timeout_seconds.map(|seconds| SignedDuration::from_secs(seconds.into()));
+        let network_timeout = network_timeout.unwrap_or(options.network_timeout);
         match (self.step(), self.outbox.pending_write()) {
             (Step::Requested, None) => self.enter(Step::RfpSubmitted, now),
             (Step::WinnerSelected, None) => self.enter(Step::Accepted, now),
@@ -92,9 +95,8 @@ impl Contract {
                 self.replace_winner(context, error);
             }
             (Step::Receipt, _) if self.is_guest_ready() => self.enter(Step::Held, now),
-            (Step::Receipt, _) if elapsed >= options.network_timeout => {
-                let message =
-                    format!("the guest did not report its address and host keys within {:#}", options.network_timeout);
+            (Step::Receipt, _) if elapsed >= network_timeout => {
+                let message = format!("the guest did not report its address and host keys within {network_timeout:#}");
                 self.end(context, Outcome::NetworkTimeout, message);
             }
             (Step::Releasing, _) if elapsed >= options.release_timeout => self.clean_up(now),

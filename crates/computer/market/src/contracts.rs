@@ -95,6 +95,21 @@ impl Contracts {
         .await
     }
 
+    /// Like [`release`](Self::release), but the contract remains readable. Stores `annotation` in the same write.
+    ///
+    /// Has no effect on a contract that is already ending.
+    pub async fn end(&self, name: &str, annotation: Option<(&str, &str)>) -> Result<()> {
+        let Some(account) = self.get(name).and_then(|object| account_of(&object.state).cloned()) else { return Ok(()) };
+        self.modify(name, &self.role().signer(&account).await?, |inputs, object| {
+            if object.state.outcome.is_none() {
+                object.annotations.extend(annotation.map(|(key, value)| (key.into(), value.into())));
+                object.state.release(&context(inputs, &[]));
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// Sets an annotation of a contract. Ignores an unknown name.
     pub async fn annotate(&self, name: &str, key: &str, value: String) -> Result<()> {
         let annotate = |_: &dyn Facts, object: &mut Option<Object<Contract>>| {
@@ -241,6 +256,10 @@ impl Role for Requester {
     fn complete(inputs: Inputs<'_, Self>, contract: &mut Contract, id: u64, result: &Result<()>) -> Result<()> {
         contract.complete(&context(inputs, &contract.invited.clone()), id, result);
         Ok(())
+    }
+
+    fn expects_messages(contract: &Contract) -> bool {
+        !contract.is_finished()
     }
 
     fn is_finished(object: &Object<Contract>) -> bool {

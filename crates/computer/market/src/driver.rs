@@ -236,7 +236,7 @@ impl<R: Role> Driver<R> {
             }
             (None, _) => drop(states.remove(&name)),
         }
-        self.0.has_states.send_replace(!states.is_empty());
+        self.0.has_states.send_replace(states.values().any(|state| R::expects_messages(&state.borrow().state)));
         // Sending fails if there are no subscribers.
         let _ = self.0.changes.send(name);
     }

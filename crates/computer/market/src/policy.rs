@@ -28,6 +28,16 @@ pub fn load(name_or_file: &str) -> Result<Policy> {
     result.map_err(|error| error.kind.error(format!("policy {name_or_file}: {error}")))
 }
 
+/// Parses either the name of a built-in policy or the text of a workflow.
+pub fn parse(text: &str) -> Result<Policy> {
+    // Every workflow has a colon, and no name does.
+    if text.contains(':') {
+        from_workflow("custom", text)
+    } else {
+        Policy::named(text.trim()).and_then(|policy| policy.lint().map(|()| policy))
+    }
+}
+
 /// Validates the text of a workflow. `name` appears in denials.
 pub fn from_workflow(name: &str, yaml: &str) -> Result<Policy> {
     if yaml.len() > MAX_WORKFLOW_BYTES {

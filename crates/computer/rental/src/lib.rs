@@ -1,1 +1,33 @@
 //! Rents general-purpose VMs from the compute market.
+//!
+//! [`Rentals`] publishes a [`Request`] in the AT Protocol repository of the VM's owner. Hosts (*bidders*) bid on it, and
+//! the winner boots an ordinary cloud image. The `market` crate runs this exchange, which is called a *contract*. This
+//! crate adds what makes the VM usable: a name, SSH access, secrets and an expiry time.
+//!
+//! See `docs/rental.md`.
+
+mod explain;
+mod options;
+mod request;
+mod secrets;
+mod service;
+mod spec;
+mod status;
+mod stored;
+mod supervisor;
+mod user_data;
+
+pub use market::{Error, ErrorKind, Result};
+pub use options::{Admission, Options};
+pub use request::{Image, Request, SecretFile, Tunnel};
+pub use service::{ID_PREFIX, Rentals};
+pub use status::{End, Phase, Rental};
+
+fn invalid(message: impl ToString) -> Error {
+    ErrorKind::InvalidRequest.error(message)
+}
+
+/// Converts an I/O failure to a retryable error.
+fn unavailable(error: impl std::error::Error + 'static) -> Error {
+    ErrorKind::Unavailable.error(runtime::error_chain(&error))
+}

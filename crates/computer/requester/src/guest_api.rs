@@ -29,7 +29,7 @@ struct GuestApi {
 
 impl GuestApi {
     fn active_machine(&self, contract: &str) -> Option<Machine> {
-        self.contracts.get(contract).map(Machine).filter(Machine::is_active)
+        self.contracts.get(contract).and_then(Machine::new).filter(Machine::is_active)
     }
 }
 

@@ -31,6 +31,11 @@ pub(crate) const SECRETS_PREFIX: &str = "requester/join/";
 pub(crate) struct Machine(pub(crate) Arc<Object<Contract>>);
 
 impl Machine {
+    /// Returns `None` for the contract of a VM that is not a node.
+    pub(crate) fn new(object: Arc<Object<Contract>>) -> Option<Self> {
+        object.annotations.contains_key(NODE).then_some(Self(object))
+    }
+
     /// The machine's ID, which is also the contract's name.
     pub(crate) fn id(&self) -> &str {
         &self.0.name

@@ -108,11 +108,11 @@ impl Requester {
     }
 
     fn machine(&self, id: &MachineId) -> Option<Machine> {
-        self.contracts.get(&id.0).map(Machine)
+        self.contracts.get(&id.0).and_then(Machine::new)
     }
 
     fn machines(&self) -> impl Iterator<Item = Machine> + use<> {
-        self.contracts.list().into_iter().map(Machine)
+        self.contracts.list().into_iter().filter_map(Machine::new)
     }
 
     pub(crate) fn is_active(&self, id: &MachineId) -> bool {

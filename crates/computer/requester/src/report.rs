@@ -80,11 +80,15 @@ impl Reporter {
     /// Queues one contract, or all of them if notifications were missed.
     fn enqueue(&mut self, name: Option<String>) {
         let Some(name) = name else {
-            self.machines
-                .extend(self.contracts.list().into_iter().map(|object| (object.name.clone(), Machine(object))));
+            self.machines.extend(
+                self.contracts
+                    .list()
+                    .into_iter()
+                    .filter_map(|object| Some((object.name.clone(), Machine::new(object)?))),
+            );
             return self.pending.extend(self.machines.keys().cloned());
         };
-        self.machines.extend(self.contracts.get(&name).map(|object| (name.clone(), Machine(object))));
+        self.machines.extend(self.contracts.get(&name).and_then(Machine::new).map(|machine| (name.clone(), machine)));
         self.pending.insert(name);
     }
 

@@ -17,13 +17,7 @@ use node_api::rented::LinkBoot;
 /// # Errors
 /// A message for the user if the name is unknown, or the workflow is invalid or too large.
 pub fn parse_policy(text: &str) -> Result<Policy, String> {
-    // Every workflow has a colon, and no name does.
-    let policy = if text.contains(':') {
-        market::policy::from_workflow("custom", text)
-    } else {
-        Policy::named(text.trim()).and_then(|policy| policy.lint().map(|()| policy))
-    };
-    policy.map_err(|error| error.message)
+    market::policy::parse(text).map_err(|error| error.message)
 }
 
 /// Returns the audience of the token with which a VM requests its join credential.

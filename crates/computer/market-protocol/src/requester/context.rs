@@ -71,6 +71,9 @@ pub struct Spec {
     pub token_audiences: Vec<String>,
     /// Whether the guest must report an address and host keys. A guest that only dials out needs neither.
     pub wait_for_network: bool,
+    /// Replaces [`Options::network_timeout`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_timeout_seconds: Option<u32>,
 }
 
 impl Spec {
@@ -84,6 +87,7 @@ impl Spec {
             deny_bidder_dids: Vec::new(),
             token_audiences: Vec::new(),
             wait_for_network: true,
+            network_timeout_seconds: None,
         }
     }
 }

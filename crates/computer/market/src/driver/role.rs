@@ -72,6 +72,11 @@ pub trait Role: Sized + Send + Sync + 'static {
     /// Records the result of the outbox entry `id`. The state is discarded after an error.
     fn complete(inputs: Inputs<'_, Self>, state: &mut Self::State, id: u64, result: &Result<()>) -> Result<()>;
 
+    /// Returns whether a state needs the event streams.
+    fn expects_messages(_state: &Self::State) -> bool {
+        true
+    }
+
     /// Returns whether the object can be deleted.
     fn is_finished(object: &Object<Self::State>) -> bool;
 }

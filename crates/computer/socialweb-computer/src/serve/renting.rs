@@ -82,17 +82,18 @@ pub(super) struct Dependencies<'a> {
     pub(super) disks: &'a RemoteDisks,
     pub(super) agent: PathBuf,
     pub(super) metrics: Arc<metrics::Metrics>,
+    pub(super) accounts: apiserver::Accounts,
 }
 
 /// Starts the requester, and adds it to the options of the gateway.
 pub(super) async fn start(
-    Dependencies { component, session_vault, client, informers, vault, endpoint, disks, agent, metrics }: Dependencies<
-        '_,
-    >,
+    dependencies: Dependencies<'_>,
     flags: &RentingFlags,
     gateway: &mut gateway::Options,
     tasks: &mut TaskSet,
 ) -> Result<Arc<Requester>> {
+    let Dependencies { component, session_vault, client, informers, vault, endpoint, disks, agent, metrics, accounts } =
+        dependencies;
     let vault = component.vault(vault);
     let agent = runtime::spawn_blocking(move || AgentDownload::open(&agent)).await??;
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
@@ -126,24 +127,28 @@ pub(super) async fn start(
         agent_sha256: agent.sha256.clone(),
         timeouts: timeouts(&component.spec(), join_timeout),
     };
+    let rentals = super::rentals::start(contracts.clone(), vault.clone(), accounts, endpoint, flags, tasks).await?;
     let requester = Requester::start(contracts.clone(), client.clone(), informers, vault, options, tasks).await;
     let requester = Arc::new(requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?);
     requester.set_suspended(component.spec().suspend);
+    rentals.set_suspended(component.spec().suspend);
     component.follow(tasks, {
-        let requester = requester.clone();
+        let (requester, rentals) = (requester.clone(), rentals.clone());
         move |spec| {
             requester.set_suspended(spec.suspend);
+            rentals.set_suspended(spec.suspend);
             requester.set_timeouts(timeouts(&spec, join_timeout));
             std::future::ready(Ok(()))
         }
     });
     component.report_address(names::REQUESTER, endpoint.ticket());
-    endpoint.serve(links::http::ALPN, links::http::server(requester.guest_api()));
+    endpoint.serve(links::http::ALPN, links::http::server(super::rentals::guest_api(&rentals, requester.guest_api())));
     endpoint.serve(remote_disks::ALPN, disks.handler());
     gateway.renting = Some(Arc::new(GatewayRenting {
         routes: contracts.router().merge(agent.router()),
         default_source: flags.default_node_provider,
         requester: requester.clone(),
+        rentals,
         contracts,
         oauth,
     }));
@@ -176,6 +181,7 @@ struct GatewayRenting {
     routes: axum::Router,
     default_source: NodeSource,
     requester: Arc<Requester>,
+    rentals: rental::Rentals,
     contracts: Contracts,
     oauth: oauth::Client,
 }
@@ -202,11 +208,16 @@ impl gateway::Renting for GatewayRenting {
     }
 
     fn has_contracts(&self, account: &Did) -> bool {
-        self.requester.has_contracts(account)
+        self.requester.has_contracts(account) || self.rentals.needs_repository(account)
     }
 
     async fn forget_account(&self, account: &Did) -> Result<(), String> {
+        self.rentals.forget_ended(account).await.map_err(|error| error.message)?;
         self.contracts.forget_account(account).await.map_err(|error| error.message)
+    }
+
+    fn rentals(&self) -> Option<rental::Rentals> {
+        Some(self.rentals.clone())
     }
 
     async fn serve(&self, request: Request) -> Response {

@@ -287,6 +287,7 @@ pub(super) async fn start_controllers(
             disks: &disks,
             agent,
             metrics: server.metrics(),
+            accounts: server.accounts(),
         };
         market = Some(renting::start(dependencies, &options.renting, &mut gateway.options, tasks).await?);
     }

@@ -104,6 +104,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     "getDeviceLogin" | "approveDeviceLogin" => "404 LoginNotFound",
                     // This gateway does not use the compute market.
                     "updateTrust" => "403 Forbidden",
+                    _ if route.path.starts_with("/xrpc/computer.socialweb.vm.") => "403 Forbidden",
                     _ => "200",
                 };
                 let response = match method {

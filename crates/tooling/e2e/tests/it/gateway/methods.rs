@@ -20,6 +20,8 @@ fn the_reference_client_calls_every_method_with_tokens_from_the_reference_pds() 
     });
     let called: Vec<String> = serde_json::from_str(&run_script("gateway-methods.ts", &input)?)?;
     let mut methods: Vec<_> = ::gateway::ROUTES.iter().filter_map(::gateway::Route::nsid).collect();
+    // These need a market and a browser sign-in. The `rental` tests call them.
+    methods.retain(|nsid| !nsid.starts_with("computer.socialweb.vm."));
     methods.sort_unstable();
     assert_eq!(called, methods);
 

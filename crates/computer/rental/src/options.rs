@@ -1,0 +1,35 @@
+//! The configuration of the rental service.
+
+use crate::Result;
+use async_trait::async_trait;
+use atproto::Did;
+use std::sync::Arc;
+
+/// The configuration of [`Rentals`](crate::Rentals).
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Options {
+    /// The iroh address at which VMs reach [`Rentals::guest_api`](crate::Rentals::guest_api), if it is served.
+    pub ticket: Option<String>,
+    /// The CA certificates of the relays that `ticket` names, if they are not publicly trusted.
+    pub relay_ca_pem: Option<String>,
+    /// The number of VMs that one account may rent at a time.
+    pub max_per_account: usize,
+    /// Decides which accounts may rent. Without it, all may.
+    pub admission: Option<Arc<dyn Admission>>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { ticket: None, relay_ca_pem: None, max_per_account: 10, admission: None }
+    }
+}
+
+/// Decides which accounts may have VMs.
+#[async_trait]
+pub trait Admission: Send + Sync + 'static {
+    /// Runs before each request, and every few seconds while the account has VMs.
+    ///
+    /// An error refuses the request. `Forbidden` also releases the account's VMs.
+    async fn check(&self, owner: &Did) -> Result<()>;
+}

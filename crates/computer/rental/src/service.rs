@@ -1,0 +1,281 @@
+//! Creates, finds and releases rentals.
+
+use crate::stored::{self, EXPIRES_AT, RELEASE_REASON, Stored, vault_path};
+use crate::{
+    ErrorKind, Options, Rental, Request, Result, SecretFile, explain, invalid, secrets, supervisor, unavailable,
+    user_data,
+};
+use atproto::{Did, Secret, random_bytes};
+use data_encoding::HEXLOWER;
+use jiff::Timestamp;
+use market::Contracts;
+use runtime::TaskSet;
+use russh::keys::PrivateKey;
+use russh::keys::ssh_key::LineEnding;
+use russh::keys::ssh_key::private::Ed25519Keypair;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::broadcast;
+use vault::{Expected, Vault};
+
+/// The prefix of every [`Rental::id`].
+pub const ID_PREFIX: &str = "vm-";
+const SSH_KEY_ENTRY: &str = "ssh-key";
+
+/// Rents VMs on behalf of any number of accounts. Clones share the state.
+///
+/// Rentals are durable. Stopping the service releases none, and the next start enforces their expiry times.
+#[derive(Clone)]
+pub struct Rentals(Arc<Shared>);
+
+struct Shared {
+    contracts: Contracts,
+    vault: Arc<dyn Vault>,
+    options: Options,
+    is_suspended: AtomicBool,
+    /// The owners and names of the requests that are not stored yet.
+    reserved: Mutex<BTreeSet<(Did, String)>>,
+}
+
+/// Holds a name, and a place in its owner's limit, until it is dropped.
+struct Reservation {
+    rentals: Rentals,
+    key: (Did, String),
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.rentals.0.reserved.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+    }
+}
+
+impl Rentals {
+    /// Adopts the stored rentals, and supervises them until `tasks` shuts down.
+    ///
+    /// The caller must also call `contracts.start`. Other components may keep their own contracts in the same driver.
+    pub async fn start(
+        contracts: Contracts,
+        vault: Arc<dyn Vault>,
+        options: Options,
+        tasks: &mut TaskSet,
+    ) -> Result<Self> {
+        let (is_suspended, reserved) = Default::default();
+        let rentals = Self(Arc::new(Shared { contracts, vault, options, is_suspended, reserved }));
+        // A crash can come between storing a rental's key and storing its contract.
+        for path in rentals.vault().list(stored::VAULT_PREFIX).await.map_err(unavailable)? {
+            let id = path.trim_start_matches(stored::VAULT_PREFIX).split('/').next().unwrap_or_default();
+            if rentals.stored(id).is_none() {
+                rentals.vault().delete(&path, Expected::Any).await.map_err(unavailable)?;
+            }
+        }
+        supervisor::spawn(rentals.clone(), tasks);
+        Ok(rentals)
+    }
+
+    /// Stores a new rental, and starts its auction in the background. An invalid request publishes nothing.
+    ///
+    /// Fails with `InvalidRequest` if the owner has an active rental of this name, with `CapacityExceeded` at the
+    /// owner's limit, and with `Forbidden` if the owner may not rent or must sign in again.
+    pub async fn request(&self, owner: &Did, request: Request, secrets: Vec<SecretFile>) -> Result<Rental> {
+        request.validate()?;
+        SecretFile::validate_all(&secrets)?;
+        if self.0.is_suspended.load(Ordering::SeqCst) {
+            return Err(ErrorKind::Suspended.error("the operator has suspended renting"));
+        }
+        self.check_admission(owner).await?;
+        let reservation = self.reserve(owner, &request.name)?;
+        // A separate task holds the reservation until the writes have ended, even if the caller is cancelled.
+        let task = runtime::spawn(async move {
+            let Reservation { rentals, key: (owner, _) } = &reservation;
+            let id = format!("{ID_PREFIX}{}", HEXLOWER.encode(&random_bytes::<10>()));
+            let result = rentals.create(&id, owner, &request, &secrets).await;
+            if result.is_err() && rentals.stored(&id).is_none() {
+                // The next start deletes the entries if this fails.
+                let _ = rentals.delete_vault_entries(&id).await;
+            }
+            result
+        });
+        task.await.map_err(unavailable)?
+    }
+
+    fn reserve(&self, owner: &Did, name: &str) -> Result<Reservation> {
+        let mut reserved = self.0.reserved.lock().unwrap_or_else(PoisonError::into_inner);
+        let active = self.stored_of(owner).into_iter().filter(Stored::is_active);
+        let mut names: BTreeSet<String> = active.map(|stored| stored.name().to_owned()).collect();
+        names.extend(reserved.iter().filter(|(did, _)| did == owner).map(|(_, name)| name.clone()));
+        if names.contains(name) {
+            return Err(invalid(format!("a VM named {name} already exists; release it or choose another name")));
+        }
+        let limit = self.options().max_per_account;
+        if names.len() >= limit {
+            let message = format!("this account has reached its limit of {limit} VMs; release one first");
+            return Err(ErrorKind::CapacityExceeded.error(message));
+        }
+        let key = (owner.clone(), name.to_owned());
+        reserved.insert(key.clone());
+        Ok(Reservation { rentals: self.clone(), key })
+    }
+
+    async fn create(&self, id: &str, owner: &Did, request: &Request, secrets: &[SecretFile]) -> Result<Rental> {
+        let key = PrivateKey::from(Ed25519Keypair::from_seed(&random_bytes()));
+        let config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
+        let spec = request.spec(id, config.render())?;
+        self.put_vault_entry(id, SSH_KEY_ENTRY, &key.to_openssh(LineEnding::LF).map_err(unavailable)?).await?;
+        if !secrets.is_empty() {
+            self.put_vault_entry(id, secrets::VAULT_ENTRY, &json!(secrets).to_string()).await?;
+        }
+        match self.contracts().request(owner, spec, stored::annotations(request)).await {
+            Err(error) if error.kind == ErrorKind::Forbidden => {
+                Err(error.kind.error(format!("{} ({error})", explain::SIGN_IN_REQUIRED)))
+            }
+            result => result.and_then(|()| self.by_id(id).ok_or_else(|| has_ended(id))),
+        }
+    }
+
+    /// Returns the owner's newest rental of this name. One that has ended remains for a day.
+    pub fn get(&self, owner: &Did, name: &str) -> Option<Rental> {
+        let named = self.stored_of(owner).into_iter().filter(|stored| stored.name() == name);
+        named.max_by_key(|stored| (stored.is_active(), stored.created_at())).map(|stored| stored.status())
+    }
+
+    /// Returns the rental with this ID.
+    pub fn by_id(&self, id: &str) -> Option<Rental> {
+        self.stored(id).map(|stored| stored.status())
+    }
+
+    /// Returns the owner's rentals, oldest first, including those that have recently ended.
+    pub fn list(&self, owner: &Did) -> Vec<Rental> {
+        self.stored_of(owner).iter().map(Stored::status).collect()
+    }
+
+    /// Returns the rentals of all accounts, oldest first.
+    pub fn list_all(&self) -> Vec<Rental> {
+        self.all_stored().iter().map(Stored::status).collect()
+    }
+
+    /// Subscribes to the IDs of the contracts that change, which include those of other components. A receiver that
+    /// lags must list the rentals again.
+    pub fn changes(&self) -> broadcast::Receiver<String> {
+        self.contracts().changes()
+    }
+
+    /// Waits until the rental satisfies `condition`. Returns `None` if it does not exist, or ceases to.
+    pub async fn wait_for(&self, id: &str, mut condition: impl FnMut(&Rental) -> bool) -> Option<Rental> {
+        let mut changes = self.changes();
+        loop {
+            let rental = self.by_id(id)?;
+            if condition(&rental) {
+                return Some(rental);
+            }
+            while changes.recv().await.is_ok_and(|changed| changed != id) {}
+        }
+    }
+
+    /// Stores the release of a VM, which then continues in the background. Ignores an unknown or ended rental.
+    pub async fn release(&self, id: &str) -> Result<()> {
+        self.end(id, None).await
+    }
+
+    /// Like [`release`](Self::release), with a reason that replaces the usual message.
+    pub(crate) async fn end(&self, id: &str, reason: Option<&str>) -> Result<()> {
+        if !self.stored(id).is_some_and(|stored| stored.is_active()) {
+            return Ok(());
+        }
+        self.contracts().end(id, reason.map(|reason| (RELEASE_REASON, reason))).await
+    }
+
+    /// Sets or removes the time at which the VM is released. Fails if the rental has ended.
+    pub async fn set_expiry(&self, id: &str, expires_at: Option<Timestamp>) -> Result<()> {
+        let stored = self.stored(id).filter(Stored::is_active).ok_or_else(|| has_ended(id))?;
+        if expires_at.is_none() && stored.request().allow_renting {
+            return Err(invalid("a VM that may rent further VMs needs an expiry time"));
+        }
+        self.contracts().annotate(id, EXPIRES_AT, stored::time(expires_at)).await
+    }
+
+    /// Returns the OpenSSH private key that logs in to the VM as root. Fails if the rental has ended.
+    pub async fn ssh_key(&self, id: &str) -> Result<Secret> {
+        self.stored(id).filter(Stored::is_active).ok_or_else(|| has_ended(id))?;
+        let entry = self.vault().get(&vault_path(id, SSH_KEY_ENTRY)).await.map_err(unavailable)?;
+        Ok(Secret::new(String::from_utf8_lossy(entry.ok_or_else(|| has_ended(id))?.value.expose())))
+    }
+
+    /// Stops or resumes the renting of further VMs. Existing rentals continue.
+    pub fn set_suspended(&self, suspended: bool) {
+        self.0.is_suspended.store(suspended, Ordering::SeqCst);
+    }
+
+    /// Returns whether a rental still needs to write to the owner's repository.
+    pub fn needs_repository(&self, owner: &Did) -> bool {
+        self.stored_of(owner).iter().any(|stored| !stored.contract().is_finished())
+    }
+
+    /// Deletes the owner's rentals that have ended and whose records are deleted.
+    pub async fn forget_ended(&self, owner: &Did) -> Result<()> {
+        for stored in self.stored_of(owner).iter().filter(|stored| stored.contract().is_finished()) {
+            self.forget(stored.id()).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the driver of the contracts.
+    pub fn contracts(&self) -> &Contracts {
+        &self.0.contracts
+    }
+
+    /// Returns the configuration.
+    pub fn options(&self) -> &Options {
+        &self.0.options
+    }
+
+    /// Returns the HTTP routes that rented VMs call.
+    pub fn guest_api(&self) -> axum::Router {
+        axum::Router::new()
+    }
+
+    pub(crate) fn vault(&self) -> &dyn Vault {
+        &*self.0.vault
+    }
+
+    pub(crate) fn stored(&self, id: &str) -> Option<Stored> {
+        self.contracts().get(id).and_then(Stored::new)
+    }
+
+    /// Returns all rentals, oldest first.
+    pub(crate) fn all_stored(&self) -> Vec<Stored> {
+        let mut all: Vec<_> = self.contracts().list().into_iter().filter_map(Stored::new).collect();
+        all.sort_by_key(Stored::created_at);
+        all
+    }
+
+    fn stored_of(&self, owner: &Did) -> Vec<Stored> {
+        self.all_stored().into_iter().filter(|stored| stored.owner() == owner).collect()
+    }
+
+    pub(crate) async fn check_admission(&self, owner: &Did) -> Result<()> {
+        let Some(admission) = &self.options().admission else { return Ok(()) };
+        admission.check(owner).await
+    }
+
+    pub(crate) async fn forget(&self, id: &str) -> Result<()> {
+        self.delete_vault_entries(id).await?;
+        self.contracts().discard(id).await
+    }
+
+    async fn put_vault_entry(&self, id: &str, entry: &str, value: &str) -> Result<()> {
+        self.vault().put(&vault_path(id, entry), value.as_bytes(), Expected::Any).await.map(drop).map_err(unavailable)
+    }
+
+    pub(crate) async fn delete_vault_entries(&self, id: &str) -> Result<()> {
+        for path in self.vault().list(&vault_path(id, "")).await.map_err(unavailable)? {
+            self.vault().delete(&path, Expected::Any).await.map_err(unavailable)?;
+        }
+        Ok(())
+    }
+}
+
+fn has_ended(id: &str) -> crate::Error {
+    invalid(format!("the rental {id} has ended"))
+}

@@ -1,0 +1,139 @@
+//! The stored form of a rental: a market contract, and annotations with the settings that are not published.
+//!
+//! One write therefore creates or changes a whole rental. Its SSH key and secrets are in the vault.
+
+use crate::{End, Phase, Rental, Request, explain};
+use atproto::Did;
+use jiff::Timestamp;
+use market::Object;
+use market_protocol::requester::{Contract, Step};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The annotation with the owner's name for the rental. It distinguishes rentals from the contracts of nodes.
+const NAME: &str = "rental.socialweb.computer/name";
+/// The annotation with the [`Request`] as JSON, without the large fields that the contract already holds.
+const REQUEST: &str = "rental.socialweb.computer/request";
+/// The annotation with the expiry time. It is empty if the rental does not expire.
+pub(crate) const EXPIRES_AT: &str = "rental.socialweb.computer/expires-at";
+/// The annotation that explains why the service released the VM without being asked to.
+pub(crate) const RELEASE_REASON: &str = "rental.socialweb.computer/release-reason";
+/// The release reason of an expired rental.
+pub(crate) const EXPIRED: &str = "the rental expired";
+
+pub(crate) const VAULT_PREFIX: &str = "requester/rentals/";
+
+/// Returns the vault path of one of a rental's entries. All of them are deleted when the rental ends.
+pub(crate) fn vault_path(id: &str, entry: &str) -> String {
+    format!("{VAULT_PREFIX}{id}/{entry}")
+}
+
+/// Returns the annotations of a new rental.
+pub(crate) fn annotations(request: &Request) -> BTreeMap<String, String> {
+    let settings =
+        Request { user_data: None, authorized_keys: Vec::new(), policy: None, expires_at: None, ..request.clone() };
+    let annotations =
+        [(NAME, request.name.clone()), (REQUEST, json!(settings).to_string()), (EXPIRES_AT, time(request.expires_at))];
+    annotations.map(|(key, value)| (key.to_owned(), value)).into()
+}
+
+/// Formats the value of an annotation that holds a time.
+pub(crate) fn time(time: Option<Timestamp>) -> String {
+    time.map(|time| time.to_string()).unwrap_or_default()
+}
+
+#[derive(Clone)]
+pub(crate) struct Stored {
+    object: Arc<Object<Contract>>,
+    owner: Did,
+}
+
+impl Stored {
+    /// Returns `None` if the contract is not a rental of this crate.
+    pub(crate) fn new(object: Arc<Object<Contract>>) -> Option<Self> {
+        let owner = object.annotations.get(NAME).and(object.state.rfp.as_ref())?.uri.repo.clone();
+        Some(Self { object, owner })
+    }
+
+    pub(crate) fn id(&self) -> &str {
+        &self.object.name
+    }
+
+    pub(crate) fn owner(&self) -> &Did {
+        &self.owner
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.annotation(NAME).unwrap_or_default()
+    }
+
+    pub(crate) fn contract(&self) -> &Contract {
+        &self.object.state
+    }
+
+    pub(crate) fn annotation(&self, key: &str) -> Option<&str> {
+        self.object.annotations.get(key).map(String::as_str)
+    }
+
+    /// Returns the request, without its user data, keys, policy and expiry time.
+    pub(crate) fn request(&self) -> Request {
+        self.annotation(REQUEST).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    pub(crate) fn expires_at(&self) -> Option<Timestamp> {
+        self.annotation(EXPIRES_AT)?.parse().ok()
+    }
+
+    pub(crate) fn created_at(&self) -> Timestamp {
+        self.contract().history.first().map(|transition| transition.time).unwrap_or_default()
+    }
+
+    /// Returns the time at which the current step began.
+    pub(crate) fn changed_at(&self) -> Timestamp {
+        self.contract().history.last().map(|transition| transition.time).unwrap_or_default()
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.phase() <= Phase::Ready
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        match self.contract().step() {
+            Step::Requested | Step::RfpSubmitted | Step::WinnerSelected | Step::Accepted => Phase::Requesting,
+            Step::Receipt => Phase::Starting,
+            Step::Held => Phase::Ready,
+            Step::Releasing => Phase::Releasing,
+            Step::Released => Phase::Ended,
+        }
+    }
+
+    pub(crate) fn status(&self) -> Rental {
+        let contract = self.contract();
+        let (winner, size) = (contract.winner.as_ref(), contract.spec.vm.resources().unwrap_or_default());
+        let reason = self.annotation(RELEASE_REASON);
+        Rental {
+            id: self.id().to_owned(),
+            owner: self.owner.clone(),
+            name: self.name().to_owned(),
+            phase: self.phase(),
+            cpus: size.cpus,
+            memory_mib: size.memory_mib,
+            disk_mib: size.disk_mib,
+            created_at: self.created_at(),
+            expires_at: self.expires_at(),
+            steps: contract.history.clone(),
+            bidder: winner.map(|winner| winner.bid.bidder().clone()),
+            receipt: winner.and_then(|winner| Some(winner.receipt.as_ref()?.uri.to_string())),
+            addresses: winner.map(|winner| winner.addresses.clone()).unwrap_or_default(),
+            host_keys: winner.map(|winner| winner.host_keys.clone()).unwrap_or_default(),
+            end: contract.outcome.map(|outcome| End {
+                outcome,
+                expired: reason == Some(EXPIRED),
+                termination: winner.and_then(|winner| Some(winner.termination.as_ref()?.reason)),
+                message: reason.map_or_else(|| explain::outcome(contract, outcome), str::to_owned),
+            }),
+            labels: self.request().labels,
+        }
+    }
+}
