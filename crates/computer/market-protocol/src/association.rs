@@ -11,12 +11,15 @@ use crate::error::ensure;
 use crate::records::{Accept, Association, Endorsement, Event, Receipt};
 use crate::{Facts, RecordUri, Result, StrongRef, rkey};
 use atproto::Did;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// The prefix of the principal's DID in an agent's `alsoKnownAs`.
 pub const AGENT_OF_PREFIX: &str = "https://ident.link/agent-of/";
 const MAX_LINKS: usize = 100;
+/// How long an agent's VMs outlive the expiry of its association. The principal may renew it during this time.
+const EXPIRY_GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(10);
 
 /// The accounts on whose behalf an account acts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,11 +28,45 @@ pub struct Chain {
     pub members: BTreeSet<Did>,
     /// The members that have no principal.
     pub operators: BTreeSet<Did>,
+    /// The links that last only as long as a contract.
+    pub contract_links: Vec<ContractLink>,
+}
+
+/// An association that lets a rented VM rent further VMs until its own contract ends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ContractLink {
+    /// The [`Association`] record.
+    association: RecordUri,
+    /// The accept of the contract.
+    contract: StrongRef,
+    /// The last known expiry time.
+    expires_at: Timestamp,
+}
+
+impl ContractLink {
+    /// Reads the current expiry time, and returns whether the VMs that were rented through this link must end.
+    ///
+    /// The agent's own repository is not read, because it disappears with the agent's VM. During an outage of the
+    /// principal's server, the last known expiry time applies.
+    pub(crate) fn poll_has_ended(&mut self, facts: &dyn Facts, now: Timestamp) -> bool {
+        match facts.find::<Association>(&self.association.repo, self.association.rkey.clone()) {
+            Ok(None) => return true,
+            Ok(Some(Association { contract: None, .. })) => return false,
+            Ok(Some(Association { contract: Some(contract), expires_at, .. })) => {
+                (self.contract, self.expires_at) = (contract, expires_at.unwrap_or(self.expires_at));
+            }
+            Err(_) => {}
+        }
+        now.duration_since(self.expires_at) >= EXPIRY_GRACE_PERIOD
+            || is_contract_active(facts, &self.contract) == Ok(false)
+    }
 }
 
 /// Follows the confirmed links from `account`. Fails if a link cannot be read or the chain claims more than 100 links.
 pub fn resolve(facts: &dyn Facts, account: &Did, now: Timestamp) -> Result<Chain> {
-    let mut chain = Chain { members: BTreeSet::from([account.clone()]), operators: BTreeSet::new() };
+    let mut chain =
+        Chain { members: BTreeSet::from([account.clone()]), operators: BTreeSet::new(), contract_links: Vec::new() };
     let mut pending = vec![account.clone()];
     let mut links = 0;
     while let Some(agent) = pending.pop() {
@@ -42,8 +79,12 @@ pub fn resolve(facts: &dyn Facts, account: &Did, now: Timestamp) -> Result<Chain
                 Forbidden,
                 "the association chain of {account} has more than {MAX_LINKS} links"
             );
-            if is_confirmed(facts, &agent, &principal, now)? {
+            if let Some((uri, Association { contract, expires_at, .. })) = confirmation(facts, &agent, &principal, now)?
+            {
                 has_principal = true;
+                if let (Some(contract), Some(expires_at)) = (contract, expires_at) {
+                    chain.contract_links.push(ContractLink { association: uri, contract, expires_at });
+                }
                 if chain.members.insert(principal.clone()) {
                     pending.push(principal);
                 }
@@ -56,21 +97,28 @@ pub fn resolve(facts: &dyn Facts, account: &Did, now: Timestamp) -> Result<Chain
     Ok(chain)
 }
 
-fn is_confirmed(facts: &dyn Facts, agent: &Did, principal: &Did, now: Timestamp) -> Result<bool> {
-    let Some(key) = rkey::subject(agent) else { return Ok(false) };
+/// Returns the principal's association with the agent, if it is valid and endorsed.
+fn confirmation(
+    facts: &dyn Facts,
+    agent: &Did,
+    principal: &Did,
+    now: Timestamp,
+) -> Result<Option<(RecordUri, Association)>> {
+    let Some(key) = rkey::subject(agent) else { return Ok(None) };
     let endorsement = facts.find::<Endorsement>(principal, key.clone());
-    let association = facts.find::<Association>(principal, key);
-    let (Some(endorsement), Some(association)) = (endorsement?, association?) else { return Ok(false) };
+    let association = facts.find::<Association>(principal, key.clone());
+    let (Some(endorsement), Some(association)) = (endorsement?, association?) else { return Ok(None) };
     if endorsement.agent != *agent
         || association.agent != *agent
         || association.expires_at.is_some_and(|time| time <= now)
     {
-        return Ok(false);
+        return Ok(None);
     }
-    match &association.contract {
-        Some(accept) => Ok(association.expires_at.is_some() && is_contract_active(facts, accept)?),
-        None => Ok(true),
-    }
+    let is_valid = match &association.contract {
+        Some(accept) => association.expires_at.is_some() && is_contract_active(facts, accept)?,
+        None => true,
+    };
+    Ok(is_valid.then(|| (RecordUri::new::<Association>(principal, key), association)))
 }
 
 /// Whether a rental is still running: the renter's `accept` record exists, and the host has published no termination.

@@ -10,6 +10,7 @@ mod lifecycle;
 
 pub use context::{Context, Options, Usage};
 
+use crate::association::{self, ContractLink};
 use crate::attestation::{read_payload, verify};
 use crate::error::{ensure, invalid};
 use crate::outbox::{Action, Outbox};
@@ -87,6 +88,9 @@ pub struct Contract {
     published_events: BTreeSet<RecordKey>,
     /// When polling first found that the requester had deleted its accept.
     accept_missing_since: Option<Timestamp>,
+    /// The associations with which the VM ends, if the requester is itself a rented VM.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    requester_links: Vec<ContractLink>,
 }
 
 /// Handles a message. `bid` is the stored state for [`Message::rfp`], if any.
@@ -229,6 +233,8 @@ impl Bid {
             payload: Some(self.vm_reference.clone()),
             submit_event: accept.submit_event,
         };
+        // A policy that depends on the chain has already failed if it cannot be read.
+        let chain = association::resolve(context.facts, &reference.uri.repo, context.now);
         let receipt = context.signer.sign_receipt(&fields, &record, context.now)?;
         self.contract = Some(Contract {
             accept: fields.accept,
@@ -237,6 +243,7 @@ impl Bid {
             callback: fields.submit_event,
             published_events: BTreeSet::new(),
             accept_missing_since: None,
+            requester_links: chain.map(|chain| chain.contract_links).unwrap_or_default(),
         });
         self.phase = Phase::Accepted;
         self.attached_policies.clear();

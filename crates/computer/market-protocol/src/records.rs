@@ -9,4 +9,4 @@ mod trust;
 pub use compute::{Resources, Vm, WorkloadIdentity};
 pub use events::{Delete, HostKey, HostKeys, OnNetwork, Terminated, TerminationReason};
 pub use market::{Accept, Bid, Endpoint, Event, FreeBid, Heartbeat, Offering, PaidBid, Receipt, Relays, Rfp};
-pub use trust::{Association, Endorsement, Grant, KeyBinding, Policy, PolicyArguments, Vouch};
+pub use trust::{Association, AssociationRequest, Endorsement, Grant, KeyBinding, Policy, PolicyArguments, Vouch};

@@ -36,6 +36,7 @@ impl Bid {
             }
             Phase::Accepted | Phase::Running => {
                 self.poll_requester(context);
+                self.poll_requester_links(context);
                 return Some(context.now + context.options.poll_interval);
             }
             _ => {}
@@ -135,6 +136,14 @@ impl Bid {
         if let Ok(Some(event)) = context.facts.record(&delete) {
             // The next poll retries after an error.
             let _ = self.receive_event(context, &event);
+        }
+    }
+
+    /// Ends a VM that another rented VM has rented, once that VM's association has ended.
+    fn poll_requester_links(&mut self, context: &Context<'_>) {
+        let mut links = self.contract.iter_mut().flat_map(|contract| &mut contract.requester_links);
+        if links.any(|link| link.poll_has_ended(context.facts, context.now)) {
+            self.terminate(TerminationReason::Expired, None, context.now);
         }
     }
 

@@ -62,6 +62,21 @@ impl RecordType for Association {
     const NSID: &'static str = "com.publicdomainrelay.temp.market.association";
 }
 
+/// A rented VM's request for an [`Association`], in the VM's own repository. The record key is the principal's DID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AssociationRequest {
+    /// The account that rents the VM.
+    pub principal: Did,
+    /// The accept of the VM's contract.
+    pub contract: StrongRef,
+    /// A random value that makes the request unique.
+    pub nonce: String,
+}
+
+impl RecordType for AssociationRequest {
+    const NSID: &'static str = "com.publicdomainrelay.temp.market.associationRequest";
+}
+
 /// A statement of trust in an account. The record key is that account's DID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vouch {
