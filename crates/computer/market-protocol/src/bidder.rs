@@ -6,6 +6,7 @@
 //! it reads records through `facts`, and queues writes and calls in the outbox for its caller to perform.
 
 mod context;
+pub mod guest;
 mod lifecycle;
 
 pub use context::{Context, Options, Usage};
