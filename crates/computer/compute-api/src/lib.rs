@@ -8,9 +8,11 @@ pub mod conformance;
 mod disk;
 pub mod disk_conformance;
 mod node_service;
+pub mod vm;
 
 pub use disk::{DiskAccess, DiskAttacher, DiskError};
 pub use node_service::{CallingNode, NodeService};
+pub use vm::{VmEndReason, VmProvider, VmRequest, VmState};
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
