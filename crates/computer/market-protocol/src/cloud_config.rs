@@ -111,6 +111,18 @@ impl CloudConfig {
         self.list("write_files").iter().filter_map(|file| field(file, "path"))
     }
 
+    /// Removes the packages with these names from `packages`, unless they ask for a version.
+    pub fn remove_packages(&mut self, names: &[&str]) {
+        let Node::Map(fields) = &mut self.0 else { return };
+        fields.retain_mut(|(key, value)| match value {
+            Node::List(packages) if key.text() == Some("packages") => {
+                packages.retain(|package| !package.text().is_some_and(|name| names.contains(&name)));
+                !packages.is_empty()
+            }
+            _ => true,
+        });
+    }
+
     /// Adds a command to the start of `runcmd`. No shell interprets its arguments.
     pub fn prepend_command(&mut self, arguments: &[&str]) {
         let later = std::mem::replace(self, Self::with_command(arguments));
