@@ -27,7 +27,7 @@ use tokio::sync::MappedMutexGuard;
 
 const MAX_BODY_BYTES: usize = 32 << 10;
 /// The token audience of `/v1/events` is this prefix plus the guest's login name (`role`).
-const EVENTS_AUDIENCE_PREFIX: &str = "api://guest-kcp?actx=";
+pub(crate) const EVENTS_AUDIENCE_PREFIX: &str = "api://guest-kcp?actx=";
 
 type ApiState = State<Arc<GuestApi>>;
 type JsonResult = Result<Json<Value>, ApiError>;

@@ -4,13 +4,12 @@
 //! A *bid* is this host's offer to run a VM for a renter (requester). Once accepted, it holds the *contract*, the state
 //! of that rental.
 
+use crate::VmStatus;
 use crate::service::terminate;
 use crate::vms::Vms;
-use crate::{VmStatus, unavailable};
-use compute_api::{MachineId, MachineState};
+use compute_api::MachineId;
 use market::{Bids, Object, Table, VmHost};
 use market_protocol::Result;
-use market_protocol::records::TerminationReason;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,10 +56,9 @@ impl Monitor {
     }
 
     async fn report_if_exited(&self, vm: &VmStatus) -> Result<()> {
-        // A VM whose state is `Unknown` may still be running.
-        if let MachineState::Lost { reason } = self.vms.provider.observe(&MachineId(vm.name.clone())).await {
-            tracing::info!(vm = vm.name, reason, "a VM has exited");
-            terminate(&self.bids, &vm.bid, TerminationReason::VmmExited).await?;
+        if let Some((reason, message)) = self.vms.find_exit(&vm.name).await {
+            tracing::info!(vm = vm.name, ?reason, cause = message, "a VM has exited");
+            terminate(&self.bids, &vm.bid, reason).await?;
         }
         Ok(())
     }
@@ -82,7 +80,7 @@ impl Monitor {
     /// Destroys VMs whose Bid object was deleted, because their requesters can no longer release them.
     async fn destroy_orphans(&self) -> Result<()> {
         // A bid is stored before its VM starts, so reading the bids last cannot mistake a new VM for an orphan.
-        let machines = self.vms.provider.list().await.map_err(unavailable)?;
+        let machines = self.vms.list().await?;
         let expected = self.expected_vms();
         for MachineId(id) in machines.iter().filter(|id| !expected.contains_key(&id.0)) {
             self.vms.destroy(id).await?;

@@ -1,7 +1,7 @@
 //! The configuration of a bidder, which rents out this host's VMs, and the components that it uses.
 
 use atproto::{Handle, Resolver, Url};
-use compute_api::NodeProvider;
+use compute_api::{NodeProvider, VmProvider};
 use controller_runtime::Client;
 use market::{Repository, Source};
 use market_protocol::policy::Perspective;
@@ -66,8 +66,18 @@ pub struct Dependencies {
     pub client: Client,
     /// Stores the bidder's keys and the secrets of its VMs.
     pub vault: Arc<dyn Vault>,
-    /// Runs the VMs. It must not be shared, because the bidder destroys VMs that belong to no rental.
+    /// Runs the nodes. It must not be shared, because the bidder destroys VMs that belong to no rental.
     pub provider: Arc<dyn NodeProvider>,
-    /// Runs before each bid.
+    /// Runs before each bid on a node.
+    pub check_host: HostCheck,
+    /// Runs the VMs that are not nodes. Without it, the bidder declines them.
+    pub general_vms: Option<GeneralVms>,
+}
+
+/// The host's support for general-purpose VMs, which cloud-init configures from the requester's user data.
+pub struct GeneralVms {
+    /// Runs the VMs. It must not be shared, because the bidder destroys VMs that belong to no rental.
+    pub provider: Arc<dyn VmProvider>,
+    /// Runs before each bid on such a VM.
     pub check_host: HostCheck,
 }

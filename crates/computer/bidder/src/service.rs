@@ -43,6 +43,7 @@ impl Bidder {
             vault,
             provider,
             check_host,
+            general_vms,
         } = dependencies;
         let identities = Table::<Status>::new(client.clone(), Kind::MarketIdentity);
         let was_suspended = identities.get(IDENTITY_NAME).await?.is_some_and(|stored| stored.state.suspended);
@@ -64,9 +65,11 @@ impl Bidder {
         let vms = Arc::new(Vms {
             provider,
             check_host,
+            general_vms,
             guests: Guests::load(vault.clone()).await?,
             guest_url: options.guest_url.clone(),
             relays: endpoint.options().relays.clone(),
+            relay_ca_pem: endpoint.options().relay_ca_pem.clone(),
         });
         // The issuer of the VMs' tokens needs a URL, but the bidder has no public HTTP address. Build the URL from the
         // public key of its peer-to-peer (iroh) endpoint.

@@ -5,7 +5,8 @@
 use atproto::{Did, Handle, Url};
 use market_protocol::bidder::{self, Bid};
 use market_protocol::outbox::Action;
-use market_protocol::records::Resources;
+use market_protocol::records::{Resources, Vm};
+use node_api::cloud_config;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -55,6 +56,22 @@ pub struct Status {
     pub sign_in_url: Option<Url>,
 }
 
+/// The way in which a bidder runs a VM.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VmKind {
+    /// A node of a cluster, which boots the bidder's node image.
+    #[default]
+    Node,
+    /// A general-purpose VM, which boots the guest image with the requester's cloud-config.
+    General,
+}
+
+impl VmKind {
+    pub(crate) fn of(vm: &Vm) -> Self {
+        if cloud_config::recognise(&vm.user_data).is_some() { Self::Node } else { Self::General }
+    }
+}
+
 /// The status of a ComputeVM object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -63,6 +80,9 @@ pub struct VmStatus {
     pub name: String,
     /// The name of the VM's Bid object.
     pub bid: String,
+    /// Whether the VM is a node.
+    #[serde(default)]
+    pub kind: VmKind,
     /// `Starting`, `Running` or `Terminating`.
     pub phase: String,
     /// The account that rents the VM.
@@ -86,6 +106,7 @@ impl VmStatus {
             // A VM is named after the key (`rkey`) of the record with which the host confirmed the rental.
             name: bid.contract.as_ref()?.receipt.uri.rkey.to_string(),
             bid: bid.reference.uri.rkey.to_string(),
+            kind: VmKind::of(&bid.vm),
             phase: phase.into(),
             requester: bid.rfp.uri.repo.clone(),
             resources: bid.resources,

@@ -1,65 +1,152 @@
 //! Decides which requested VMs this host can run, and starts and destroys them.
 //!
-//! A renter (requester) wants each VM as a node of its cluster. The request's `user_data` is a cloud-config that sets
-//! up such a node. This host (the *bidder*) never executes it. The host extracts the node's settings, and boots its own
-//! image with them.
+//! A renter (requester) describes its VM with a cloud-config, the request's `user_data`. This host (the *bidder*) runs
+//! two kinds of VM:
 //!
-//! The settings include a *ticket*, the peer-to-peer (iroh) address of the renter's server (the *gateway*). A ticket
-//! consists of a public key and a list of relay servers.
+//! - If the cloud-config is exactly the one that sets up a node of a cluster, the host does not execute it. It extracts
+//!   the node's settings, and starts its own node image with them, which is much faster than a boot.
+//! - Any other cloud-config is passed to cloud-init in a *general-purpose* VM, together with the host's additions.
+//!
+//! A node's settings include a *ticket*, the peer-to-peer (iroh) address of the renter's server (the *gateway*). A
+//! ticket consists of a public key and a list of relay servers.
 
-use crate::guests::Guests;
-use crate::{HostCheck, unavailable};
+use crate::guest_api::EVENTS_AUDIENCE_PREFIX;
+use crate::guests::{Guest, Guests};
+use crate::user_data::{self, Additions, UserData};
+use crate::{GeneralVms, HostCheck, VmKind, unavailable};
 use async_trait::async_trait;
-use compute_api::{MachineId, NodeProvider, NodeRequest, ProvisionOptions, Secret};
+use compute_api::{
+    MachineId, MachineState, NodeProvider, NodeRequest, ProvisionOptions, Secret, VmEndReason, VmRequest, VmState,
+};
 use links::{RelayUrl, Ticket};
 use market::VmHost;
 use market_protocol::bidder::Bid;
-use market_protocol::records::Vm;
+use market_protocol::bidder::guest::BidderConfig;
+use market_protocol::records::{TerminationReason, Vm};
 use market_protocol::{ErrorKind, Result};
 use node_api::{GuestBoot, JoinSecret, LinkBoot, cloud_config};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a released general-purpose VM may take to shut down. The protocol fixes it.
+const STOP_GRACE_PERIOD: Duration = Duration::from_secs(100);
 
 /// The VMs of this host.
 pub(crate) struct Vms {
     pub(crate) provider: Arc<dyn NodeProvider>,
     pub(crate) check_host: HostCheck,
+    pub(crate) general_vms: Option<GeneralVms>,
     pub(crate) guests: Guests,
     /// The URL at which VMs call the bidder.
     pub(crate) guest_url: String,
     /// The operator's iroh relays. VMs may connect to them even at private addresses.
     pub(crate) relays: Vec<RelayUrl>,
+    pub(crate) relay_ca_pem: Option<String>,
+}
+
+/// The software that a request asks for.
+#[derive(Debug)]
+enum Workload {
+    Node(LinkBoot),
+    General(UserData),
 }
 
 #[async_trait]
 impl VmHost for Vms {
     fn check(&self, vm: &Vm) -> Result<(), String> {
-        parse_request(vm, &self.relays)?;
-        (self.check_host)(vm.resources().map_err(|error| error.to_string())?)
+        let check_host = match parse_request(vm, &self.relays)? {
+            Workload::Node(_) => &self.check_host,
+            Workload::General(_) => &self.general_vms()?.check_host,
+        };
+        check_host(vm.resources().map_err(|error| error.to_string())?)
     }
 
     async fn start(&self, id: &str, bid: &Bid) -> Result<()> {
+        // A failure is not retried, so that the requester can rent from another host without delay.
         let start_failed = |error: String| {
             tracing::warn!(vm = id, error, "cannot start a VM");
             ErrorKind::Unservable.error(error)
         };
-        let link = parse_request(&bid.vm, &self.relays).map_err(start_failed)?;
+        let workload = parse_request(&bid.vm, &self.relays).map_err(start_failed)?;
         let contract = bid.contract.as_ref().ok_or_else(|| start_failed("the bid has not been accepted".into()))?;
         let guest = self.guests.register(id, bid.reference.uri.rkey.as_str(), &contract.accept).await?;
+        let started = match workload {
+            Workload::Node(link) => self.start_node(bid, guest, link).await,
+            Workload::General(user_data) => self.start_general(bid, guest, user_data).await,
+        };
+        started.map_err(start_failed)?;
+        let (requester, size) = (&bid.rfp.uri.repo, bid.resources);
+        tracing::info!(vm = id, %requester, size.cpus, size.memory_mib, "started a VM");
+        Ok(())
+    }
+
+    async fn destroy(&self, id: &str) -> Result<()> {
+        self.stop(id, Duration::ZERO).await
+    }
+
+    async fn release(&self, id: &str, bid: &Bid) -> Result<()> {
+        // A guest that has not registered its key is still booting, so it has no work to finish.
+        let has_booted = self.guests.find(|guest| guest.vm_id == id && guest.host_key.is_some()).await.is_some();
+        let is_graceful = has_booted && VmKind::of(&bid.vm) == VmKind::General;
+        self.stop(id, if is_graceful { STOP_GRACE_PERIOD } else { Duration::ZERO }).await
+    }
+}
+
+impl Vms {
+    /// Returns why a VM has ended, as the protocol's reason and as a message. Returns `None` if it may be running.
+    pub(crate) async fn find_exit(&self, id: &str) -> Option<(TerminationReason, String)> {
+        let id = MachineId(id.into());
+        if let Some(general_vms) = &self.general_vms {
+            match general_vms.provider.observe_vm(&id).await {
+                VmState::Ended { reason, message } => return Some((termination_reason(reason), message)),
+                VmState::Running | VmState::Unknown { .. } => return None,
+                VmState::NotFound => {}
+            }
+        }
+        let MachineState::Lost { reason } = self.provider.observe(&id).await else { return None };
+        Some((TerminationReason::VmmExited, reason))
+    }
+
+    /// Lists the VMs of both kinds, including those that have exited. The list may be incomplete.
+    pub(crate) async fn list(&self) -> Result<BTreeSet<MachineId>> {
+        let mut ids = self.provider.list().await.map_err(unavailable)?;
+        if let Some(general_vms) = &self.general_vms {
+            match general_vms.provider.list_vms().await {
+                Ok(general_ids) => ids.extend(general_ids),
+                Err(error) => tracing::warn!(error, "cannot list the general-purpose VMs"),
+            }
+        }
+        Ok(ids.into_iter().collect())
+    }
+
+    fn general_vms(&self) -> Result<&GeneralVms, String> {
+        self.general_vms.as_ref().ok_or_else(|| {
+            let version = LinkBoot::VERSION;
+            format!("this bidder runs only socialweb-computer nodes with version {version} of the user data")
+        })
+    }
+
+    fn relay_urls(&self) -> Vec<String> {
+        self.relays.iter().map(ToString::to_string).collect()
+    }
+
+    async fn start_node(&self, bid: &Bid, guest: Guest, link: LinkBoot) -> Result<(), String> {
         let boot = GuestBoot {
             link,
             control_plane: self.guest_url.clone(),
             role: guest.role,
-            accept_uri: contract.accept.uri.to_string(),
-            accept_cid: contract.accept.cid.clone(),
-            relays: self.relays.iter().map(ToString::to_string).collect(),
+            accept_uri: guest.accept.uri.to_string(),
+            accept_cid: guest.accept.cid,
+            relays: self.relay_urls(),
         };
         let request = NodeRequest {
-            id: MachineId(id.into()),
+            id: MachineId(guest.vm_id.clone()),
             // A provider connects the VMs of one cluster to each other, so each rented VM gets its own cluster ID.
-            cluster: id.into(),
-            node_name: id.into(),
+            cluster: guest.vm_id.clone(),
+            node_name: guest.vm_id,
             cpus: bid.resources.cpus,
             memory_mib: bid.resources.memory_mib,
             boot_config: json!(boot).to_string(),
@@ -67,38 +154,72 @@ impl VmHost for Vms {
         };
         let mut options = ProvisionOptions::default();
         options.disk_mib = Some(bid.resources.disk_mib);
-        // A failure is not retried, so that the requester can rent from another host without delay.
-        self.provider.provision_with(&request, &options).await.map_err(|error| start_failed(error.to_string()))?;
-        tracing::info!(vm = id, requester = %bid.rfp.uri.repo, request.cpus, request.memory_mib, "started a VM");
-        Ok(())
+        self.provider.provision_with(&request, &options).await.map(drop).map_err(|error| error.to_string())
     }
 
-    async fn destroy(&self, id: &str) -> Result<()> {
-        self.provider.release(&MachineId(id.into())).await.map_err(unavailable)?;
+    async fn start_general(&self, bid: &Bid, guest: Guest, user_data: UserData) -> Result<(), String> {
+        let mut config = BidderConfig::default();
+        config.base.clone_from(&self.guest_url);
+        config.audience = format!("{EVENTS_AUDIENCE_PREFIX}{}", guest.role);
+        config.role = guest.role;
+        config.link_relays = self.relay_urls();
+        config.link_relay_ca_pem.clone_from(&self.relay_ca_pem);
+        let additions = Additions {
+            config,
+            bind_secret: &guest.bind_secret,
+            rfp: &bid.rfp,
+            bid: &bid.reference,
+            accept: &guest.accept,
+            identity: &bid.config,
+            vm: bid.vm_record(),
+        };
+        let user_data = Secret::new(user_data.render(&additions).map_err(|error| error.to_string())?);
+        let mut request = VmRequest::new(MachineId(guest.vm_id), user_data::hostname(&bid.vm.role), user_data);
+        let size = bid.resources;
+        (request.cpus, request.memory_mib, request.disk_mib) = (size.cpus, size.memory_mib, size.disk_mib);
+        request.allowed_urls = self.relay_urls();
+        request.allowed_urls.push(self.guest_url.clone());
+        self.general_vms()?.provider.start_vm(&request).await.map_err(|error| error.to_string())
+    }
+
+    /// Gives a VM `grace_period` to shut down, and destroys it.
+    async fn stop(&self, id: &str, grace_period: Duration) -> Result<()> {
+        let machine = MachineId(id.into());
+        if let Some(GeneralVms { provider, .. }) = &self.general_vms {
+            provider.stop_vm(&machine, grace_period).await.map_err(unavailable)?;
+        }
+        self.provider.release(&machine).await.map_err(unavailable)?;
         self.guests.remove(id).await?;
         tracing::info!(vm = id, "destroyed a VM");
         Ok(())
     }
 }
 
-/// Extracts the node's settings from a request, or explains why this bidder cannot serve it.
-fn parse_request(vm: &Vm, allowed_relays: &[RelayUrl]) -> Result<LinkBoot, String> {
+fn termination_reason(reason: VmEndReason) -> TerminationReason {
+    match reason {
+        VmEndReason::GuestPowerOff => TerminationReason::GuestPoweroff,
+        VmEndReason::VmmExited => TerminationReason::VmmExited,
+        VmEndReason::OutOfMemory => TerminationReason::Oom,
+        VmEndReason::HostReboot => TerminationReason::HostReboot,
+    }
+}
+
+/// Determines the workload of a request, or explains why this bidder cannot serve it.
+fn parse_request(vm: &Vm, allowed_relays: &[RelayUrl]) -> Result<Workload, String> {
     if vm.image.is_some() {
         return Err("this bidder does not run custom images".into());
     }
     if vm.location.as_ref().is_some_and(|location| *location != json!({})) {
         return Err("this bidder does not guarantee a location".into());
     }
-    let link = cloud_config::recognise(&vm.user_data).ok_or_else(|| {
-        format!("this bidder runs only socialweb-computer nodes with version {} of the user data", LinkBoot::VERSION)
-    })?;
+    let Some(link) = cloud_config::recognise(&vm.user_data) else { return UserData::parse(vm).map(Workload::General) };
     let ticket: Ticket = link.ticket.parse().map_err(|_| "the gateway's ticket is invalid")?;
     if let Some(relay) = ticket.relays().next()
         && ticket.relays().all(|relay| is_private(relay) && !allowed_relays.contains(relay))
     {
         return Err(format!("this bidder's VMs cannot reach the private relay {relay}; use the same --link-relay"));
     }
-    Ok(link)
+    Ok(Workload::Node(link))
 }
 
 /// Detects relays that a VM's egress filter is certain to block. This only avoids useless bids, and enforces nothing.
@@ -125,13 +246,15 @@ mod tests {
     }
 
     #[test]
-    fn only_unmodified_node_requests_are_served() {
+    fn only_unmodified_node_requests_are_nodes() {
         let vm = node_request(&"https://relay.test".parse().unwrap());
-        assert_eq!(parse_request(&vm, &[]).unwrap().contract, "node");
+        assert!(matches!(parse_request(&vm, &[]), Ok(Workload::Node(link)) if link.contract == "node"));
+        let modified = Vm { user_data: format!("{}packages: [git]\n", vm.user_data), ..vm.clone() };
+        assert!(matches!(parse_request(&modified, &[]), Ok(Workload::General(_))));
         for (request, expected) in [
             (Vm { image: Some(json!({"url": "https://image.test"})), ..vm.clone() }, "custom images"),
             (Vm { location: Some(json!({"country": "NZ"})), ..vm.clone() }, "location"),
-            (Vm { user_data: format!("{}packages: [git]\n", vm.user_data), ..vm.clone() }, "runs only"),
+            (Vm { user_data: "#!/bin/sh".into(), ..vm.clone() }, "not a valid cloud-config"),
         ] {
             assert!(parse_request(&request, &[]).unwrap_err().contains(expected), "{expected}");
         }
@@ -142,6 +265,6 @@ mod tests {
         let relay: RelayUrl = "http://127.0.0.1:3340".parse().unwrap();
         let vm = node_request(&relay);
         assert!(parse_request(&vm, &[]).unwrap_err().contains("cannot reach the private relay"));
-        assert_eq!(parse_request(&vm, &[relay]).unwrap().contract, "node");
+        assert!(matches!(parse_request(&vm, &[relay]), Ok(Workload::Node(_))));
     }
 }

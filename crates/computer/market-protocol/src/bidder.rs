@@ -20,6 +20,7 @@ use crate::{Error, ErrorKind, Message, MessageKind, Record, RecordType, RecordUr
 use atproto::{Did, RecordKey};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The time for which an RFP accepts bids, and for which a bid can be accepted.
@@ -71,6 +72,9 @@ pub struct Bid {
     pub outbox: Outbox,
     /// The requester's rules for who may serve the RFP, kept to be checked again at the accept.
     attached_policies: Vec<Policy>,
+    /// The content of the VM's record. Its `user_data` is emptied, because `vm` holds that large field.
+    #[serde(default)]
+    vm_value: Value,
 }
 
 /// The bidder's state of an accepted bid.
@@ -134,6 +138,10 @@ impl Bid {
         ensure!(rfp.payload.uri.is::<Vm>(), Unservable, "this bidder serves only {}", Vm::NSID);
         let vm: Vm = read_payload(facts, requester, &rfp.payload)?;
         let resources = context.admit(&vm)?;
+        let mut vm_value = facts.resolve(&rfp.payload)?.value;
+        if let Some(Value::String(user_data)) = vm_value.get_mut("user_data") {
+            *user_data = String::new();
+        }
         let mut attached_policies = Vec::new();
         for policy in rfp.policies.iter().chain(&rfp.policy) {
             ensure!(
@@ -177,7 +185,17 @@ impl Bid {
             contract: None,
             outbox,
             attached_policies,
+            vm_value,
         })
+    }
+
+    /// Returns the record of the requested VM, as the requester published it.
+    pub fn vm_record(&self) -> Record {
+        let mut value = if self.vm_value.is_object() { self.vm_value.clone() } else { json!(self.vm) };
+        if let Some(Value::String(user_data)) = value.get_mut("user_data") {
+            user_data.clone_from(&self.vm.user_data);
+        }
+        Record { uri: self.vm_reference.uri.clone(), cid: self.vm_reference.cid.clone(), value }
     }
 
     fn check_open(&self, now: Timestamp) -> Result<()> {

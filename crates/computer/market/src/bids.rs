@@ -12,7 +12,7 @@ use atproto::Did;
 use jiff::Timestamp;
 use market_protocol::bidder::{self, Bid, Context, Options, Usage};
 use market_protocol::outbox::{Action, Outbox};
-use market_protocol::records::{KeyBinding, Vm};
+use market_protocol::records::{KeyBinding, TerminationReason, Vm};
 use market_protocol::{Message, MessageKind, Signer, StrongRef, rkey};
 use std::sync::{Arc, Mutex};
 use vault::Vault;
@@ -31,6 +31,11 @@ pub trait VmHost: Send + Sync + 'static {
 
     /// Destroys a VM and its disks, if they exist. Every error is retried.
     async fn destroy(&self, id: &str) -> Result<()>;
+
+    /// Like [`Self::destroy`], for a VM that its requester has released. The host may first let the guest shut down.
+    async fn release(&self, id: &str, _bid: &Bid) -> Result<()> {
+        self.destroy(id).await
+    }
 }
 
 /// A bidder's account, configuration and VMs.
@@ -118,8 +123,11 @@ impl Role for Bidder {
     }
 
     async fn control_vm(&self, bid: &Bid, action: &Action) -> Result<()> {
+        let termination = bid.contract.as_ref().and_then(|contract| contract.termination.as_ref());
+        let is_released = termination.is_some_and(|end| end.reason == TerminationReason::DeletedOnRequest);
         match action {
             Action::StartVm(id) => self.host.start(id, bid).await,
+            Action::DestroyVm(id) if is_released => self.host.release(id, bid).await,
             Action::DestroyVm(id) => self.host.destroy(id).await,
             _ => Err(ErrorKind::InvalidRequest.error("not a VM action")),
         }

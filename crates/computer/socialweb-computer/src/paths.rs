@@ -48,6 +48,11 @@ impl Paths {
         resolve(self.cache.as_deref(), "XDG_CACHE_HOME", ".cache", "--cache")
     }
 
+    /// The default directory of the image that general-purpose VMs boot.
+    pub(crate) fn guest_image(&self) -> Result<PathBuf> {
+        Ok(self.cache()?.join("guest-image"))
+    }
+
     /// The file with the address of the running server.
     pub(crate) fn address(&self) -> Result<PathBuf> {
         Ok(self.state()?.join("address"))

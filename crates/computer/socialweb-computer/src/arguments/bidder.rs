@@ -64,8 +64,10 @@ pub(crate) struct BidderOptions {
     #[command(flatten)]
     kernel: KernelFlags,
     #[command(flatten)]
+    pub(crate) image: GuestImageFlags,
+    #[command(flatten)]
     egress: egress::EgressFlags,
-    /// Bid without first preparing the guest image, which also checks that this host can run VMs
+    /// Bid without first preparing the image of nodes, which also checks that this host can run VMs
     #[arg(long)]
     pub(crate) no_prepare: bool,
     #[command(flatten)]
@@ -96,6 +98,25 @@ impl BidderOptions {
     pub(crate) fn set_machines(&mut self, machines: MachineOptions) {
         (self.agent, self.kernel, self.egress) = (machines.agent, machines.kernel, machines.egress);
     }
+}
+
+#[derive(Args, Clone)]
+pub(crate) struct GuestImageFlags {
+    /// The directory of an image from `guest-image build`. Without it, the bidder runs only the nodes of clusters
+    #[arg(long, value_name = "DIR")]
+    pub(crate) guest_image: Option<PathBuf>,
+    /// The digest that `guest-image build` printed. The bidder refuses any other image
+    #[arg(long, value_name = "HEX", value_parser = parse_sha256, requires = "guest_image")]
+    pub(crate) guest_image_sha256: Option<String>,
+    /// Whether the image may be built or replaced while the bidder runs.
+    #[arg(skip)]
+    pub(crate) reload: bool,
+}
+
+fn parse_sha256(text: &str) -> Result<String, &'static str> {
+    let digest = text.strip_prefix("sha256:").unwrap_or(text);
+    let is_valid = digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_valid.then(|| digest.to_owned()).ok_or("expected 64 hexadecimal digits")
 }
 
 #[derive(Args, Clone)]

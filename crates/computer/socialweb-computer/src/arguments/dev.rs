@@ -14,6 +14,9 @@ pub(crate) enum DevCommand {
         /// An image archive to import, also into a running environment
         #[arg(long = "image", value_name = "FILE", value_parser = existing_file)]
         images: Vec<PathBuf>,
+        /// The image of plain VMs [default: the one that `guest-image build` creates, also while the environment runs]
+        #[arg(long, value_name = "DIR")]
+        guest_image: Option<PathBuf>,
         /// Flags for `serve`
         #[arg(last = true)]
         serve_flags: Vec<String>,
@@ -35,6 +38,8 @@ pub(crate) enum DevCommand {
     /// The background process that `dev up` starts
     #[command(hide = true)]
     Daemon {
+        #[arg(long)]
+        guest_image: Option<PathBuf>,
         #[arg(last = true)]
         serve_flags: Vec<String>,
     },

@@ -144,11 +144,12 @@ impl Report {
         ];
         let row = |vm: &VmStatus| {
             let (cpus, memory) = (vm.resources.cpus.to_string(), format!("{}Mi", vm.resources.memory_mib));
-            vec![vm.name.clone(), vm.phase.clone(), vm.requester.to_string(), cpus, memory]
+            let (disk, kind) = (format!("{}Mi", vm.resources.disk_mib), format!("{:?}", vm.kind));
+            vec![vm.name.clone(), vm.phase.clone(), vm.requester.to_string(), cpus, memory, disk, kind]
         };
         if !self.vms.is_empty() {
             let rows: Vec<_> = self.vms.iter().map(row).collect();
-            lines.push(table(&["VM", "PHASE", "REQUESTER", "CPUS", "MEMORY"], &rows));
+            lines.push(table(&["VM", "PHASE", "REQUESTER", "CPUS", "MEMORY", "DISK", "KIND"], &rows));
         }
         lines.join("\n")
     }

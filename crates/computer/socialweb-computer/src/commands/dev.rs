@@ -27,7 +27,7 @@ use http::header;
 use os_linux::process::Process;
 use serde_json::{Value, json};
 use status::Status;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -38,15 +38,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) async fn run(paths: &Paths, output: Format, command: DevCommand) -> Result<ExitCode> {
     let environment = &Environment::new(paths)?;
     match command {
-        DevCommand::Up { images, serve_flags } => {
-            up(environment, &images, &serve_flags).await?;
+        DevCommand::Up { images, guest_image, serve_flags } => {
+            let guest_image = guest_image.map(|path| market::find_guest_image(&path)).transpose()?;
+            up(environment, &images, guest_image.as_deref(), &serve_flags).await?;
             status::print(environment, output).await
         }
         DevCommand::Down => down(environment, output).await,
         DevCommand::Status => status::print(environment, output).await,
         DevCommand::Env => status::print_variables(environment, output).await,
         DevCommand::Login { handle, config } => login(environment, paths, output, &config.login_store()?, handle).await,
-        DevCommand::Daemon { serve_flags } => daemon::run(environment, serve_flags).await,
+        DevCommand::Daemon { guest_image, serve_flags } => daemon::run(environment, guest_image, serve_flags).await,
     }
 }
 
@@ -59,7 +60,12 @@ pub(super) fn state_hint(paths: &Paths) -> String {
 }
 
 /// Imports the images, starts the daemon unless it is running, and waits until it is ready.
-async fn up(environment: &Environment, archives: &[PathBuf], serve_flags: &[String]) -> Result<()> {
+async fn up(
+    environment: &Environment,
+    archives: &[PathBuf],
+    guest_image: Option<&Path>,
+    serve_flags: &[String],
+) -> Result<()> {
     // Report usage errors here, not in the daemon's log.
     daemon::check_serve_flags(serve_flags);
     private_directory(&environment.directory)?;
@@ -76,9 +82,13 @@ async fn up(environment: &Environment, archives: &[PathBuf], serve_flags: &[Stri
                 serve_flags.is_empty() || previous.as_ref().is_some_and(|record| record.serve_flags == serve_flags),
                 "the environment is running with other `serve` flags; run `socialweb-computer dev down` first"
             );
+            ensure!(
+                guest_image.is_none() || previous.as_ref().is_some_and(|old| old.guest_image.as_deref() == guest_image),
+                "the environment is running with another --guest-image; run `socialweb-computer dev down` first"
+            );
             daemon
         }
-        None => process::spawn(environment, serve_flags)?,
+        None => process::spawn(environment, guest_image, serve_flags)?,
     };
     let client = wait_until_ready(environment, &daemon, &mut progress).await?;
     drop(progress);
@@ -117,7 +127,7 @@ async fn restart_if_machines_remain(environment: &Environment) -> Result<()> {
         && let Some(record) = environment.read_record()?
         && nodes::has_machines(environment).await?
     {
-        let daemon = process::spawn(environment, &record.serve_flags)?;
+        let daemon = process::spawn(environment, record.guest_image.as_deref(), &record.serve_flags)?;
         wait_until_ready(environment, &daemon, &mut Progress::new()).await?;
     }
     Ok(())

@@ -8,6 +8,7 @@
 
 mod component;
 pub(super) mod control_plane;
+pub(crate) mod guest_image;
 mod host;
 mod identity;
 mod local_repository;
@@ -103,7 +104,7 @@ async fn start(
 
     let Identity { resolver, repository, handle, sign_in, local_repository } =
         Identity::open(&options.identity, &client, store, &vault, &mut ports.repository).await?;
-    let Host { provider, check_host, has_vms } = Host::open(vm_options, options).await?;
+    let Host { provider, check_host, general_vms, has_vms } = Host::open(vm_options, options, tasks).await?;
     let guest_listener = ports.bind_guest_port(has_vms)?;
     let api_listener = ports.bind_api_port()?;
     ports.save(&state_dir)?;
@@ -127,8 +128,18 @@ async fn start(
         application.report_address(names::REPOSITORY, SocketAddr::new(address.ip(), port));
     }
     let repository = application::linked_repository(repository, component.link_to(names::REPOSITORY));
-    let dependencies =
-        Dependencies { repository, sign_in, resolver, endpoint, guest_listener, client, vault, provider, check_host };
+    let dependencies = Dependencies {
+        repository,
+        sign_in,
+        resolver,
+        endpoint,
+        guest_listener,
+        client,
+        vault,
+        provider,
+        check_host,
+        general_vms: Some(general_vms),
+    };
     let bidder = Bidder::start(dependencies, bidder_options, tasks).await.context("cannot start the bidder")?;
     component::connect(&component, &bidder, tasks);
     application.finish_startup();

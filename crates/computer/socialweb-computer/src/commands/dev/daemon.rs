@@ -15,6 +15,7 @@ use atproto::Url;
 use atproto_server::{Listener, Listeners, LocalNetwork};
 use clap::Parser;
 use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 pub(super) const SAMPLE_HANDLES: [&str; 2] = ["first.test", "second.test"];
@@ -38,11 +39,16 @@ fn parse_serve_flags(flags: &[String]) -> Result<ServeOptions, clap::Error> {
 }
 
 /// Serves until SIGINT or SIGTERM.
-pub(super) async fn run(environment: &Environment, serve_flags: Vec<String>) -> Result<ExitCode> {
+pub(super) async fn run(
+    environment: &Environment,
+    guest_image: Option<PathBuf>,
+    serve_flags: Vec<String>,
+) -> Result<ExitCode> {
     let _lock = process::register(environment)?;
     let previous =
         environment.read_record()?.unwrap_or_else(|| Record { password: new_password(), ..Record::default() });
-    let mut record = Record { serve_flags, ..previous };
+    let guest_image = Some(guest_image.map_or_else(|| environment.server_paths.guest_image(), Ok)?);
+    let mut record = Record { serve_flags, guest_image, ..previous };
     // Persist the password before any account uses it.
     environment.write_record(&record)?;
     let network = start_network(environment, &mut record).await.context("cannot start the atproto network")?;

@@ -42,6 +42,9 @@ pub(super) struct Record {
     /// The URL of the iroh relay through which rented VMs reach the server.
     #[serde(default)]
     pub(super) link_relay: String,
+    /// The directory in which the bidders look for the image of general-purpose VMs.
+    #[serde(default)]
+    pub(super) guest_image: Option<PathBuf>,
 }
 
 impl Record {

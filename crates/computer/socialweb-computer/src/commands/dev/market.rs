@@ -11,6 +11,7 @@ use crate::arguments::bidder::BidderOptions;
 use crate::commands::bidder::{connect, read_status};
 use crate::paths::{Paths, private_directory, write_private};
 use crate::serve;
+use crate::serve::bidder::guest_image::manifest_version;
 use anyhow::{Context, Result, ensure};
 use atproto::{Secret, Url};
 use atproto_server::{Account, LocalNetwork};
@@ -19,6 +20,7 @@ use links::relay::{self, Relay};
 use market::{Repository, trust};
 use std::ffi::OsString;
 use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 
 pub(super) const BIDDER_HANDLES: [&str; 2] = ["bidder1.test", "bidder2.test"];
 
@@ -84,8 +86,22 @@ pub(super) async fn run_bidder(
     words.extend(["--account".into(), handle.into(), "--password-file".into(), password_file.into()]);
     let mut options = BidderArguments::try_parse_from(words)?.options;
     options.set_machines(machines);
+    options.image.guest_image.clone_from(&record.guest_image);
+    options.image.reload = true;
     let member = network.component(handle).with_context(|| format!("the MarketNetwork has no Component {handle}"))?;
     serve::bidder::serve(&paths, &options, Some(member)).await.with_context(|| format!("the bidder {handle} failed"))
+}
+
+/// Returns the absolute path of the directory of a guest image. `path` is that directory or its manifest.
+pub(super) fn find_guest_image(path: &Path) -> Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    let directory = path.parent().filter(|_| path.is_file()).unwrap_or(&path);
+    ensure!(
+        manifest_version(directory).is_some(),
+        "{} has no guest image; create one with `socialweb-computer guest-image build`",
+        directory.display()
+    );
+    Ok(directory.into())
 }
 
 /// Fails while a bidder is starting. A daemon of an older version has no bidders.

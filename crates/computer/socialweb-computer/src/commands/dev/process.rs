@@ -10,6 +10,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::process::{FlockType, Resource, fcntl_getlk, getrlimit};
 use std::fs::{self, File};
 use std::io::ErrorKind;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ fn lock_holder(file: &File) -> Result<Option<u32>> {
 }
 
 /// Starts the daemon in its own session, with a new log.
-pub(super) fn spawn(environment: &Environment, serve_flags: &[String]) -> Result<Process> {
+pub(super) fn spawn(environment: &Environment, guest_image: Option<&Path>, serve_flags: &[String]) -> Result<Process> {
     // The server writes this file once all of its listeners are up, so an old one would signal readiness too early.
     let _ = fs::remove_file(environment.server_paths.admin_kubeconfig()?);
     let log_file = environment.log_file();
@@ -59,6 +60,9 @@ pub(super) fn spawn(environment: &Environment, serve_flags: &[String]) -> Result
 
     let mut command = Command::new(std::env::current_exe().context("cannot locate this program")?);
     command.args(["dev", "daemon", "--state"]).arg(environment.directory.parent().expect("the path ends in `dev`"));
+    if let Some(directory) = guest_image {
+        command.arg("--guest-image").arg(directory);
+    }
     command.arg("--cache").arg(environment.server_paths.cache()?).arg("--").args(serve_flags);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     let max_file_bytes = getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX);

@@ -8,6 +8,7 @@ use super::environment::{Environment, Record};
 use super::process;
 use crate::output::Format;
 use crate::remote::GatewayUrl;
+use crate::serve::bidder::guest_image::manifest_version;
 use anyhow::{Context, Result};
 use serde::Serialize;
 use serde_json::json;
@@ -48,14 +49,19 @@ impl Status {
     }
 
     fn describe(&self) -> String {
-        let Record { password, accounts, network, bidders, link_relay, .. } = &self.record;
+        let Record { password, accounts, network, bidders, link_relay, guest_image, .. } = &self.record;
         let [accounts, bidders] = [accounts, bidders]
             .map(|accounts| accounts.iter().map(|account| account.handle.as_str()).collect::<Vec<_>>().join(", "));
+        let guest_image = match guest_image.as_deref().filter(|directory| manifest_version(directory).is_some()) {
+            Some(directory) => directory.display().to_string(),
+            None => "none; to rent plain VMs, run `socialweb-computer guest-image build`".into(),
+        };
         [
             format!("the development environment is running as process {}\n", self.pid),
             format!("console:   {}", self.gateway),
             format!("accounts:  {accounts}"),
             format!("bidders:   {bidders}"),
+            format!("VM image:  {guest_image}"),
             format!("password:  {password}\n"),
             format!("PLC:       {}", network.plc),
             format!("PDS:       {}", network.pds),

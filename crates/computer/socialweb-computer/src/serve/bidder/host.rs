@@ -2,15 +2,17 @@
 //!
 //! A *bidder* rents out this host's VMs. A bid that the renter accepts becomes a *contract*.
 
+use super::guest_image::CurrentImage;
 use crate::arguments::bidder::BidderOptions;
 use crate::paths::Paths;
 use crate::serve::{default_node_size, host_options};
 use anyhow::{Context, Result, ensure};
 use api::MIN_NODE_DISK_MIB;
-use bidder::HostCheck;
+use bidder::{GeneralVms, HostCheck};
 use compute_api::NodeProvider;
 use market_protocol::records::Resources;
 use microvm::{HostOptions, HostProvider};
+use runtime::TaskSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -32,19 +34,21 @@ pub(super) fn vm_options(paths: &Paths, options: &BidderOptions) -> Result<HostO
 pub(super) struct Host {
     pub(super) provider: Arc<dyn NodeProvider>,
     pub(super) check_host: HostCheck,
+    pub(super) general_vms: GeneralVms,
     /// Whether an earlier run has left VMs.
     pub(super) has_vms: bool,
 }
 
 impl Host {
-    /// Adopts the existing VMs and prepares the guest image.
-    pub(super) async fn open(vm_options: HostOptions, options: &BidderOptions) -> Result<Self> {
+    /// Adopts the existing VMs and prepares the images.
+    pub(super) async fn open(vm_options: HostOptions, options: &BidderOptions, tasks: &mut TaskSet) -> Result<Self> {
         let provider = Arc::new(HostProvider::open(vm_options.clone()).await.context("cannot start the VM provider")?);
         let has_vms = !provider.list().await.map_err(anyhow::Error::msg)?.is_empty();
         if free_disk_mib(&vm_options.state_dir).is_some_and(|free| free < options.capacity().disk_mib.into()) {
             tracing::warn!("--disk exceeds the free space of the state directory, so tenants can fill its disk");
         }
-        let mut check_host: HostCheck = Box::new(move |size| check(&vm_options, size));
+        let image = CurrentImage::open(&options.image, &provider, has_vms, tasks).await?;
+        let mut can_start_vms = true;
         if !options.no_prepare {
             tracing::info!("preparing the guest image");
             let prepared = provider.prepare(default_node_size()).await;
@@ -52,12 +56,17 @@ impl Host {
                 // Keep running, so that the VMs that are already rented can still be released.
                 Err(error) if has_vms => {
                     tracing::error!(error = format!("{error:#}"), "declining all requests until the next start");
-                    check_host = Box::new(|_| Err("this host cannot start VMs".into()));
+                    can_start_vms = false;
                 }
                 prepared => prepared?,
             }
         }
-        Ok(Self { provider, check_host, has_vms })
+        let check_host =
+            move |size| if can_start_vms { check(&vm_options, size) } else { Err("this host cannot start VMs".into()) };
+        let check_node = check_host.clone();
+        let check_general = move |size| image.check(size).and_then(|()| check_host(size));
+        let general_vms = GeneralVms { provider: provider.clone(), check_host: Box::new(check_general) };
+        Ok(Self { provider, check_host: Box::new(check_node), general_vms, has_vms })
     }
 }
 

@@ -90,6 +90,7 @@ impl Fixture {
             vault: bidder_vault.clone(),
             provider: provider.clone(),
             check_host: Box::new(|_| Ok(())),
+            general_vms: None,
         };
         block_on(bidder::Bidder::start(dependencies, options, &mut tasks))?;
         network.wait_for_offering(&host.did)?;

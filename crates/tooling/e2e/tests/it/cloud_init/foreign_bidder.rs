@@ -97,6 +97,7 @@ impl ForeignBidder {
             vault: Arc::new(vault::Embedded::new(Arc::new(store::Memory::default()))),
             provider: provider.clone(),
             check_host: Box::new(|_| Ok(())),
+            general_vms: None,
         };
         let capacity = Resources { cpus: 4, memory_mib: 4096, disk_mib: 80 << 10 };
         let mut options = bidder::Options::new(capacity, format!("http://10.0.2.2:{guest_port}"));

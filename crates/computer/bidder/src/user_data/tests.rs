@@ -1,0 +1,81 @@
+use super::*;
+use market_protocol::{RecordUri, rkey};
+use serde_json::Value;
+
+fn request(user_data: &str) -> Vm {
+    Vm { role: "web".into(), user_data: user_data.into(), ..Vm::default() }
+}
+
+fn render(user_data: &str) -> CloudConfig {
+    let (did, now) = ("did:web:host.test".parse().unwrap(), jiff::Timestamp::UNIX_EPOCH);
+    let identity = Record::new(&did, rkey::singleton(), &WorkloadIdentity::new(&did, "iroh://host"), now).unwrap();
+    let vm = Record::new(&did, rkey::singleton(), &request(user_data), now).unwrap();
+    let accept = StrongRef { uri: RecordUri::new::<Accept>(&did, rkey::singleton()), cid: vm.cid.clone() };
+    let mut config = BidderConfig::default();
+    config.base = "http://10.0.2.2:1234".into();
+    let bind_secret = &Secret::new("secret");
+    let (rfp, bid) = (&vm.reference(), &identity.reference());
+    let additions = Additions { config, bind_secret, rfp, bid, accept: &accept, identity: &identity, vm };
+    CloudConfig::parse(&UserData::parse(&request(user_data)).unwrap().render(&additions).unwrap()).unwrap()
+}
+
+#[test]
+fn the_bidders_files_and_commands_come_with_the_requesters() {
+    let user_data = "#cloud-config\npackages: [jq, git]\nruncmd: [echo requester]\nwrite_files:\n\
+                     - {path: /etc/motd, content: hello}\n\
+                     - {path: /etc/socialweb-guest-agent/bidder.json, content: stale}\n";
+    let config = render(user_data);
+    let read = |path: &str| serde_json::from_str::<Value>(config.file(path).unwrap()).unwrap();
+    assert_eq!(config.file("/etc/motd"), Some("hello"));
+    assert_eq!(config.file("/root/secrets/digitalocean.com/serviceaccount/base_url"), Some("http://10.0.2.2:1234"));
+    assert_eq!(read(BIDDER_CONFIG_PATH)["tokenPath"], "/root/secrets/openbao/token");
+
+    let contract = read(read(BIDDER_CONFIG_PATH)["acceptPath"].as_str().unwrap());
+    assert_eq!(contract["accept"]["uri"], "at://did:web:host.test/com.publicdomainrelay.temp.market.accept/self");
+    assert_eq!(contract["vm"]["value"]["user_data"], user_data);
+    assert_eq!(contract["bid_config"]["value"]["actx"], "host.test");
+    assert_eq!(contract["guest_onnetwork_url"], "http://10.0.2.2:1234/v1/events");
+
+    let text = config.render();
+    let (_, commands) = text.split_once("\nruncmd:").unwrap();
+    let positions = [SETUP_SCRIPT_PATH, AGENT_UNIT, "echo requester"].map(|text| commands.find(text).unwrap());
+    assert!(positions.is_sorted(), "{commands}");
+}
+
+#[test]
+fn preinstalled_packages_are_not_installed_again() {
+    let packages = |list: &str| {
+        let text = render(&format!("#cloud-config\npackages: {list}\n")).render();
+        let lines = text.lines().skip_while(|line| *line != "packages:").skip(1);
+        lines.take_while(|line| line.starts_with([' ', '-'])).collect::<String>()
+    };
+    assert_eq!(packages("[jq, curl, openssh-server]"), "");
+    let mixed = packages("[jq, git, [curl, 8.0]]");
+    assert!(mixed.contains("git") && mixed.contains("curl") && !mixed.contains("jq"), "{mixed}");
+}
+
+#[test]
+fn unservable_requests_name_their_cause() {
+    let with_file = |path: &str| format!("#cloud-config\nwrite_files: [{{path: {path}}}]\n");
+    let anchor = format!("#cloud-config\na: &a {}\nb: [{}]\n", "x".repeat(100_000), ["*a"; 8].join(", "));
+    for (user_data, expected) in [
+        (String::new(), "#cloud-config"),
+        ("#!/bin/sh\ntrue\n".into(), "#cloud-config"),
+        ("#cloud-config\nruncmd: true\n".into(), "runcmd must be a list"),
+        (with_file("/etc/socialweb-computer/guest-tools/vim"), "no guest tool \"vim\""),
+        (with_file("/etc/systemd/system/guest-tunnel-web.service"), "needs opentunnel"),
+        (with_file("/etc/socialweb-guest-agent/agent.json"), "needs atirc"),
+        (anchor, "with this bidder's additions"),
+    ] {
+        let error = UserData::parse(&request(&user_data)).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    UserData::parse(&request(&with_file("/etc/socialweb-computer/guest-tools/socialweb-computer"))).unwrap();
+}
+
+#[test]
+fn hostnames_are_dns_labels() {
+    assert_eq!(hostname("Web_1.example"), "web-1-example");
+    assert_eq!(hostname("._-"), "guest");
+    assert_eq!(hostname(&format!("{}.b", "a".repeat(62))), "a".repeat(62));
+}
