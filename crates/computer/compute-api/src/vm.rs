@@ -113,7 +113,7 @@ pub trait VmProvider: Send + Sync + 'static {
     async fn observe_vm(&self, id: &MachineId) -> VmState;
 
     /// Asks the guest to shut down and waits up to `grace_period` for it. Then kills the VM and deletes its resources.
-    /// Succeeds if the ID is unknown.
+    /// Succeeds if the ID is unknown. A concurrent observer may see the VM end with [`VmEndReason::GuestPowerOff`].
     ///
     /// # Errors
     /// If any resource may remain. The caller retries.

@@ -143,6 +143,7 @@ fn test_boot_in(
         drives: Vec::new(),
         console_path: dir.join("console.log"),
         log_path: dir.join("qemu.log"),
+        event_log_path: None,
     };
     let started_at = Instant::now();
     let process = qemu::start_unconfined(&guest, options)?;

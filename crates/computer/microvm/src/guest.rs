@@ -10,7 +10,7 @@ use crate::qemu::{Drive, Memory, VmConfig};
 use crate::{Error, HostOptions, files};
 use node_api::disk::NODE_DISK_SERIAL;
 use os_linux::ext4::{self, Durability};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 // The names of the files in a machine's directory.
 pub(crate) const RECORD_FILE: &str = "record.json";
@@ -66,15 +66,12 @@ pub(crate) fn node_vm_config(
     boot_files: &BootFiles,
     options: &HostOptions,
 ) -> VmConfig {
-    let read_only_drive = |serial: String, path: PathBuf| Drive { serial, path, writable: false };
-    let mut drives = vec![
-        read_only_drive("cidata".to_owned(), dir.join(SEED_FILE)),
-        read_only_drive("join".to_owned(), dir.join(JOIN_FILE)),
-    ];
+    let mut drives =
+        vec![Drive::read_only("cidata", dir.join(SEED_FILE)), Drive::read_only("join", dir.join(JOIN_FILE))];
     for (index, archive) in options.image_archives.iter().enumerate() {
-        drives.push(read_only_drive(format!("image{index}"), archive.clone()));
+        drives.push(Drive::read_only(&format!("image{index}"), archive.clone()));
     }
-    drives.push(Drive { serial: NODE_DISK_SERIAL.to_owned(), path: dir.join(DISK_FILE), writable: true });
+    drives.push(Drive { serial: NODE_DISK_SERIAL.to_owned(), path: dir.join(DISK_FILE), writable: true, base: None });
     VmConfig {
         name: process_name(dir),
         acceleration: boot_files.acceleration,
@@ -90,6 +87,7 @@ pub(crate) fn node_vm_config(
         drives,
         console_path: dir.join(CONSOLE_FILE),
         log_path: dir.join(QEMU_LOG_FILE),
+        event_log_path: None,
     }
 }
 

@@ -9,9 +9,9 @@ use crate::{Error, HostOptions, files};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const DIRECTORY_MODE: u32 = 0o040_755;
-const EXECUTABLE_MODE: u32 = 0o100_755;
-const FILE_MODE: u32 = 0o100_644;
+pub(crate) const DIRECTORY_MODE: u32 = 0o040_755;
+pub(crate) const EXECUTABLE_MODE: u32 = 0o100_755;
+pub(crate) const FILE_MODE: u32 = 0o100_644;
 
 /// A sanity limit on the size of the agent.
 const MAX_AGENT_BYTES: u64 = 256 << 20;

@@ -17,6 +17,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub(crate) use archive::find_package_name;
+pub(crate) use bzimage::extract_kernel;
 pub(crate) use source::check_source;
 pub use source::{KernelMirror, KernelSource};
 
@@ -189,7 +190,7 @@ fn build_cache_entry(options: &HostOptions, apt_fetch: AptFetch, work_dir: &Path
     let (package, version) = package.map_or(("local".to_owned(), release), |package| (package.name, package.version));
     let bytes = fs::read(&vmlinuz_path).map_err(Error::file("read", &vmlinuz_path))?;
     // A kernel with another compression format still boots, but more slowly.
-    let image = bzimage::extract_kernel(&bytes).unwrap_or(bytes);
+    let image = extract_kernel(&bytes).unwrap_or(bytes);
 
     let staging_dir = work_dir.join("result");
     let modules_dir = staging_dir.join("modules");

@@ -15,7 +15,8 @@ use crate::template::{self, Template};
 use crate::vmm::{self, LogWriters};
 use crate::{Error, HostOptions, files, seed};
 use compute_api::NodeRequest;
-use os_linux::process::{self, Process};
+use os_linux::process::Process;
+use std::net::SocketAddrV4;
 use std::path::Path;
 
 /// Lists the machine's egress rules for the operator.
@@ -44,25 +45,9 @@ impl LaunchSpec {
         let Self { request, hardware, boot_files, template, requested_ms } = self;
         let seed = seed::Seed::build(request, options)?;
         let join_drive = seed::build_join_drive(request)?;
-        let boot_id = process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
-        let rules = network::egress_rules(options, &seed.required_endpoints)?;
-        let (vmm_links, network_links) =
-            Links::pair(&rules).map_err(Error::file("create the network links of", dir))?;
-
-        files::create_dir(dir)?;
-        let timings = Timings { requested_ms: *requested_ms, ..Timings::default() };
-        let mut record = Record {
-            boot_id,
-            from_snapshot: template.is_some(),
-            process: None,
-            network_process: None,
-            timings,
-            lost_reason: None,
-        };
-        record.write(&dir.join(RECORD_FILE))?;
-        let rules_text: String = rules.iter().map(|rule| format!("{rule}\n")).collect();
-        std::fs::write(dir.join(EGRESS_RULES_FILE), rules_text)
-            .map_err(Error::file("write the egress rules in", dir))?;
+        let mut record = Record::new(Timings { requested_ms: *requested_ms, ..Timings::default() })?;
+        record.from_snapshot = template.is_some();
+        let (vmm_links, network_links) = create_dir_and_links(dir, &record, &seed.required_endpoints, options)?;
 
         let mut start_vmm = |links| {
             guest::write_drives(dir, &seed.image, &join_drive)?;
@@ -101,4 +86,21 @@ impl LaunchSpec {
         record.process = Some(process.id().into());
         Ok((record, process))
     }
+}
+
+/// Creates a machine's directory with its record, and its network links, which may reach `required_endpoints`. Returns
+/// the VMM's ends of the links and the network process's ends.
+pub(crate) fn create_dir_and_links(
+    dir: &Path,
+    record: &Record,
+    required_endpoints: &[SocketAddrV4],
+    options: &HostOptions,
+) -> Result<(Links, Links), Error> {
+    let rules = network::egress_rules(options, required_endpoints)?;
+    let links = Links::pair(&rules).map_err(Error::file("create the network links of", dir))?;
+    files::create_dir(dir)?;
+    record.write(&dir.join(RECORD_FILE))?;
+    let rules_text: String = rules.iter().map(|rule| format!("{rule}\n")).collect();
+    std::fs::write(dir.join(EGRESS_RULES_FILE), rules_text).map_err(Error::file("write the egress rules in", dir))?;
+    Ok(links)
 }

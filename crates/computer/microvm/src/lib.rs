@@ -3,14 +3,18 @@
 //! A machine consists of a directory in the state directory and a detached QEMU process. Machines outlive the provider:
 //! a new [`HostProvider`] reads their records and adopts their processes. The kernel and initramfs are prepared once
 //! ([`HostProvider::prepare`]) and cached.
+//!
+//! [`HostProvider`] is also a `VmProvider`, whose general-purpose VMs boot a [`GuestImage`].
 
 mod acceleration;
 mod changed_blocks;
 mod check;
 mod console;
 mod error;
+mod file_system;
 mod files;
 mod guest;
+mod guest_image;
 mod hotplug;
 mod initramfs;
 mod inventory;
@@ -30,12 +34,15 @@ mod sandbox;
 mod seed;
 mod standalone;
 mod template;
+mod tools_drive;
+mod vm;
 mod vmm;
 
 pub use acceleration::Acceleration;
 pub use check::{Finding, Severity, available_memory_mib, check_host};
 pub use error::Error;
 pub use guest::Size;
+pub use guest_image::{DebianImageOptions, GuestImage};
 pub use inventory::Inventory;
 pub use ipnet::Ipv4Net;
 pub use kernel::{KernelMirror, KernelSource, RefreshedKernel, refresh_kernel};

@@ -1,4 +1,4 @@
-//! Manages one machine, the QEMU VM of a node, for the provider.
+//! Manages one machine, the QEMU VM of a node or a general-purpose VM, for the provider.
 //!
 //! QEMU outlives the control plane, so each machine has a *record*: a JSON file that identifies its process. After a
 //! restart, the provider *adopts* the machine by reopening that process. A machine is *lost* once QEMU exits, the guest
@@ -7,13 +7,12 @@
 
 use crate::console::{ConsoleScanner, ConsoleStatus};
 use crate::guest::{CONSOLE_FILE, JOIN_FILE, QEMU_LOG_FILE, RECORD_FILE, process_name};
-use crate::launch::LaunchSpec;
 use crate::monitor::{self, Monitor};
 use crate::record::{Record, Recovery, Timings, plan_recovery};
 use crate::sandbox::cgroup;
-use crate::vmm::LogWriters;
-use crate::{Error, HostOptions, console, files, hotplug, network, qemu};
-use compute_api::{DiskAccess, DiskError, MachineId, MachineState};
+use crate::vmm::{self, LogWriters};
+use crate::{Error, HostOptions, console, files, hotplug, network, qemu, vm};
+use compute_api::{DiskAccess, DiskError, MachineId, MachineState, VmEndReason};
 use node_api::disk::DiskAddress;
 use os_linux::process::{self, Ended, Process};
 use std::fs::{self, OpenOptions};
@@ -47,6 +46,13 @@ struct State {
     record_dirty: bool,
 }
 
+impl State {
+    /// Returns the record of a general-purpose VM whose end has not been recorded yet.
+    fn running_vm_record(&mut self) -> Option<&mut Record> {
+        self.record.as_mut().filter(|record| record.is_general_purpose && record.lost_reason.is_none())
+    }
+}
+
 #[derive(Debug)]
 enum VmmState {
     /// The state could not be determined, for this reason.
@@ -73,11 +79,15 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 impl Machine {
-    /// Creates the machine's files and starts QEMU, from a snapshot if there is one. Cleans up on failure.
-    pub(crate) fn start(launch: &LaunchSpec, options: Arc<HostOptions>) -> Result<Self, Error> {
+    /// Calls `launch` to create the machine's files in a directory and start QEMU. Cleans up on failure.
+    pub(crate) fn start(
+        id: &MachineId,
+        options: Arc<HostOptions>,
+        launch: impl FnOnce(&Path, &mut LogWriters, &HostOptions) -> Result<(Record, Process), Error>,
+    ) -> Result<Self, Error> {
         files::require_free_space(&options.state_dir, options.min_free_state_mib)?;
-        let machine = Self::new(&launch.request.id, options);
-        let launched = launch.run(&machine.dir, &mut machine.lock().log_writers, &machine.options);
+        let machine = Self::new(id, options);
+        let launched = launch(&machine.dir, &mut machine.lock().log_writers, &machine.options);
         let (record, process) = launched.inspect_err(|_| {
             if let Err(error) = machine.release() {
                 tracing::warn!(error = %error, "cannot clean up after a failed machine start");
@@ -136,6 +146,18 @@ impl Machine {
         }
     }
 
+    /// Asks the guest to shut down.
+    pub(crate) fn request_shutdown(&self) -> Result<(), DiskError> {
+        self.if_running(Monitor::press_ctrl_alt_del)
+    }
+
+    /// Returns why a lost machine has ended, or `None` if it has been released.
+    pub(crate) fn end_reason(&self) -> Option<VmEndReason> {
+        let state = self.lock();
+        let recorded = state.record.as_ref().and_then(|record| record.end_reason);
+        (!matches!(state.vmm, VmmState::Released)).then(|| recorded.unwrap_or(VmEndReason::VmmExited))
+    }
+
     /// Resumes the machine if a full disk has paused it and there is free space again.
     pub(crate) fn resume_after_disk_full(&self) {
         if self.dir.join(monitor::SOCKET_FILE).exists()
@@ -172,8 +194,14 @@ impl Machine {
     /// Reads the machine's record and reopens its QEMU process.
     fn recover(&self, state: &mut State) {
         let record = Record::read(&self.dir.join(RECORD_FILE));
-        let recovery = plan_recovery(&record, &process::boot_id());
+        let boot_id = process::boot_id();
+        let recovery = plan_recovery(&record, &boot_id);
         state.record = record.ok().flatten();
+        if let Some(record) = state.running_vm_record()
+            && boot_id.is_ok_and(|boot_id| boot_id != record.boot_id)
+        {
+            record.end_reason = Some(VmEndReason::HostReboot);
+        }
         state.vmm = match recovery {
             Recovery::Lost(reason) => VmmState::Lost(reason),
             Recovery::Unknown(reason) => VmmState::Unknown(reason),
@@ -228,9 +256,10 @@ impl Machine {
         let network_process = state.record.as_ref().and_then(|record| record.network_process);
         let network_exited =
             network_process.is_some_and(|network_process| matches!(Process::open(network_process.into()), Ok(None)));
-        if let Some(reason) =
-            state.scanner.status.fatal_error.clone().or(network_exited.then(|| NETWORK_EXITED.to_owned()))
-        {
+        // A general-purpose guest may print anything, and has no agent that reports on the console.
+        let is_node = !state.record.as_ref().is_some_and(|record| record.is_general_purpose);
+        let fatal_error = state.scanner.status.fatal_error.clone().filter(|_| is_node);
+        if let Some(reason) = fatal_error.or(network_exited.then(|| NETWORK_EXITED.to_owned())) {
             // QEMU may keep running until the machine is released.
             if let Some(record) = &mut state.record
                 && record.lost_reason.is_none()
@@ -241,7 +270,7 @@ impl Machine {
             return MachineState::Lost { reason };
         }
         let Some(record) = &mut state.record else { return MachineState::Starting };
-        if record.timings.ready_ms.is_none() {
+        if is_node && record.timings.ready_ms.is_none() {
             if !state.scanner.status.ready {
                 return MachineState::Starting;
             }
@@ -261,11 +290,21 @@ impl Machine {
         }
     }
 
-    /// Explains why QEMU exited, using the console and QEMU's log.
+    /// Explains why QEMU exited, using the console and QEMU's log. Sets a general-purpose VM's `end_reason`.
     fn exit_reason(&self, state: &mut State, exit: Option<Ended>) -> String {
         state.log_writers.finish();
+        if state.running_vm_record().is_some() {
+            vmm::wait_for_log(&self.console_path());
+        }
         self.scan_console(state);
         state.scanner.finish();
+        let has_panicked = state.scanner.status.fatal_error.is_some();
+        if let Some(record) = state.running_vm_record()
+            && let Some((reason, message)) = vm::end::find_cause(&self.dir, has_panicked)
+        {
+            record.end_reason = Some(reason);
+            return message.to_owned();
+        }
         let ConsoleStatus { fatal_error, last_line, .. } = &state.scanner.status;
         if let Some(fatal_error) = fatal_error {
             return fatal_error.clone();

@@ -76,6 +76,13 @@ impl Monitor {
         Ok(())
     }
 
+    /// Presses Ctrl-Alt-Del, on which the guest's init process shuts down. Unlike the ACPI power button, the keyboard
+    /// needs neither kernel modules nor a daemon in the guest.
+    pub(crate) fn press_ctrl_alt_del(&mut self) -> io::Result<()> {
+        let keys = ["ctrl", "alt", "delete"].map(|key| json!({"type": "qcode", "data": key}));
+        self.execute("send-key", &json!({"keys": keys}), None).map(drop)
+    }
+
     /// Leaves the guest's memory, which has its own file, out of the migration stream.
     fn exclude_memory(&mut self) -> io::Result<()> {
         let capabilities = json!({"capabilities": [{"capability": "x-ignore-shared", "state": true}]});

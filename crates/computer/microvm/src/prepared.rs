@@ -49,6 +49,12 @@ pub(crate) fn prepare_kernel(options: &HostOptions) -> Result<(PathBuf, Accelera
     Ok((kernel.image, acceleration))
 }
 
+/// Returns the cached kernel, and fetches it if necessary.
+pub(crate) fn ensure_kernel(options: &HostOptions) -> Result<kernel::Kernel, Error> {
+    let _lock = lock_cache(options, &|| true)?;
+    kernel::ensure(options)
+}
+
 /// Locks the cache until the returned file is dropped, and removes stale temporary files.
 fn lock_cache(options: &HostOptions, should_continue: &dyn Fn() -> bool) -> Result<File, Error> {
     files::create_dir(&options.cache_dir)?;

@@ -4,12 +4,15 @@
 //! booted VM. Machines outlive this process, and the next provider takes over (*adopts*) those in the state directory.
 //! A machine that has died is *lost*, and stays listed until `release` deletes it.
 
+mod vms;
+
 use crate::guest::Hardware;
 use crate::launch::LaunchSpec;
 use crate::machine::{self, Machine};
 use crate::prepared::{BootFiles, prepare};
 use crate::record::Timings;
 use crate::template::{self, Template};
+use crate::vm::SharedDrives;
 use crate::{Error, HostOptions, Size, changed_blocks, check, files};
 use async_trait::async_trait;
 use compute_api::{
@@ -42,6 +45,8 @@ struct Inner {
     boot_files: OnceCell<BootFiles>,
     /// Set after a snapshot has failed. Later machines boot normally.
     snapshots_disabled: AtomicBool,
+    /// The image of general-purpose VMs, if the host has one.
+    vm_drives: Mutex<Option<Arc<SharedDrives>>>,
     _lock: File,
 }
 
@@ -94,6 +99,7 @@ impl HostProvider {
                 slots,
                 boot_files: OnceCell::new(),
                 snapshots_disabled: AtomicBool::new(false),
+                vm_drives: Mutex::default(),
                 _lock: lock,
             }),
         })
@@ -209,39 +215,50 @@ impl Inner {
     }
 
     async fn provision(&self, request: NodeRequest, disk_mib: u32) -> Result<Accepted, ProvisionError> {
-        let requested_ms = machine::now_ms();
+        let size = Size { cpus: request.cpus, memory_mib: request.memory_mib };
+        self.start_once(&request.id, size, self.start(&request, disk_mib, machine::now_ms())).await?;
+        Ok(Accepted { expiry: Some(NodeExpiry::Unlimited) })
+    }
+
+    /// Runs `start` unless the machine exists.
+    async fn start_once(
+        &self,
+        id: &MachineId,
+        size: Size,
+        start: impl Future<Output = Result<Machine, ProvisionError>>,
+    ) -> Result<(), ProvisionError> {
         loop {
-            let slot = self.get_or_create_slot(&request)?;
+            let slot = self.get_or_create_slot(id, size)?;
             let mut removed = slot.removed.lock().await;
             if *removed {
                 continue;
             }
             if slot.machine.get().is_none() {
-                match self.start(&request, disk_mib, requested_ms).await {
+                match start.await {
                     Ok(machine) => slot.set_machine(Arc::new(machine), &self.options),
                     Err(error) => {
                         *removed = true;
-                        self.slots().remove(&request.id);
+                        self.slots().remove(id);
                         return Err(error);
                     }
                 }
             }
-            return Ok(Accepted { expiry: Some(NodeExpiry::Unlimited) });
+            return Ok(());
         }
     }
 
     /// Returns the machine's slot, creating it if the host has capacity.
-    fn get_or_create_slot(&self, request: &NodeRequest) -> Result<Arc<MachineSlot>, ProvisionError> {
+    fn get_or_create_slot(&self, id: &MachineId, size: Size) -> Result<Arc<MachineSlot>, ProvisionError> {
         let mut slots = self.slots();
-        if let Some(slot) = slots.get(&request.id) {
+        if let Some(slot) = slots.get(id) {
             return Ok(slot.clone());
         }
         let options = &self.options;
-        validate_request(request, options).map_err(|error| provision_failed(&error))?;
+        validate_request(id, size, options).map_err(|error| provision_failed(&error))?;
         if slots.len() >= options.max_machines {
             return Err(ProvisionError::Declined(format!("this host runs {} machines, its limit", slots.len())));
         }
-        let needed_mib = u64::from(request.memory_mib) + options.memory_overhead_mib + options.memory_reserve_mib;
+        let needed_mib = u64::from(size.memory_mib) + options.memory_overhead_mib + options.memory_reserve_mib;
         if let Some(free_mib) = check::available_memory_mib()
             && free_mib < needed_mib
         {
@@ -250,7 +267,7 @@ impl Inner {
             )));
         }
         let slot = Arc::new(MachineSlot::default());
-        slots.insert(request.id.clone(), slot.clone());
+        slots.insert(id.clone(), slot.clone());
         Ok(slot)
     }
 
@@ -262,7 +279,10 @@ impl Inner {
         let start = |template: Option<Template>| {
             let (request, boot_files, options) = (request.clone(), boot_files.clone(), self.options.clone());
             run_blocking(move || {
-                Machine::start(&LaunchSpec { request, hardware, boot_files, template, requested_ms }, options)
+                let spec = LaunchSpec { request, hardware, boot_files, template, requested_ms };
+                Machine::start(&spec.request.id, options, |dir, log_writers, options| {
+                    spec.run(dir, log_writers, options)
+                })
             })
         };
         let mut started = start(template.clone()).await.and_then(|started| started);
@@ -438,13 +458,13 @@ fn machine_ids(dir: &Path) -> Result<BTreeSet<MachineId>, Error> {
     Ok(ids)
 }
 
-fn validate_request(request: &NodeRequest, options: &HostOptions) -> Result<(), Error> {
-    let cause = if !machine::is_valid_id(&request.id.0) {
-        format!("{:?} is not a valid machine ID", request.id.0)
-    } else if request.cpus == 0 || request.cpus > options.max_cpus {
-        format!("{} CPUs requested; must be between 1 and {}", request.cpus, options.max_cpus)
-    } else if request.memory_mib < options.min_memory_mib {
-        format!("{} MiB of memory requested; the minimum is {}", request.memory_mib, options.min_memory_mib)
+fn validate_request(id: &MachineId, size: Size, options: &HostOptions) -> Result<(), Error> {
+    let cause = if !machine::is_valid_id(&id.0) {
+        format!("{:?} is not a valid machine ID", id.0)
+    } else if size.cpus == 0 || size.cpus > options.max_cpus {
+        format!("{} CPUs requested; must be between 1 and {}", size.cpus, options.max_cpus)
+    } else if size.memory_mib < options.min_memory_mib {
+        format!("{} MiB of memory requested; the minimum is {}", size.memory_mib, options.min_memory_mib)
     } else {
         return Ok(());
     };

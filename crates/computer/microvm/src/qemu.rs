@@ -44,10 +44,18 @@ pub(crate) struct InheritedFds {
 pub(crate) struct Drive {
     /// The serial number by which the guest identifies the drive.
     pub serial: String,
-    /// The raw image.
+    /// The raw image, or the qcow2 overlay if there is a `base`.
     pub path: PathBuf,
     /// Whether the guest may write. The data is temporary, so flushes are ignored.
     pub writable: bool,
+    /// A read-only raw image that supplies the blocks which the guest has not written.
+    pub base: Option<PathBuf>,
+}
+
+impl Drive {
+    pub(crate) fn read_only(serial: &str, path: PathBuf) -> Self {
+        Self { serial: serial.to_owned(), path, writable: false, base: None }
+    }
 }
 
 /// The backing of a guest's memory, which determines whether it boots or is restored.
@@ -89,6 +97,8 @@ pub(crate) struct VmConfig {
     pub console_path: PathBuf,
     /// The file that receives QEMU's own output.
     pub log_path: PathBuf,
+    /// The file that receives the events of a second monitor, which uses QEMU's standard input and output.
+    pub event_log_path: Option<PathBuf>,
 }
 
 /// Returns the `-name` argument, which identifies the guest's process.
@@ -141,9 +151,22 @@ pub(crate) fn arguments(guest: &VmConfig) -> Vec<OsString> {
     add("-append", guest.kernel_command_line.into());
     for (index, drive) in guest.drives.iter().enumerate() {
         let access = if drive.writable { "cache.no-flush=on,discard=unmap" } else { "read-only=on" };
-        let options = format!(",node-name=d{index},locking=off,drop-cache=off,{access}");
-        add("-blockdev", option_with_path("driver=file,filename=", &path_for_qemu(&drive.path), &options));
+        let file_node = |name: char, path: &Path, access: &str| {
+            let options = format!(",node-name={name}{index},locking=off,drop-cache=off,{access}");
+            option_with_path("driver=file,filename=", &path_for_qemu(path), &options)
+        };
+        if let Some(base) = &drive.base {
+            add("-blockdev", file_node('b', base, "read-only=on"));
+            add("-blockdev", file_node('o', &drive.path, access));
+            add("-blockdev", format!("driver=qcow2,node-name=d{index},file=o{index},backing=b{index},{access}").into());
+        } else {
+            add("-blockdev", file_node('d', &drive.path, access));
+        }
         add("-device", format!("virtio-blk-pci,drive=d{index},werror=enospc,serial={}", drive.serial).into());
+    }
+    if guest.event_log_path.is_some() {
+        add("-chardev", "stdio,id=events,signal=off".into());
+        add("-mon", "chardev=events,mode=control".into());
     }
     if guest.has_node_devices {
         for nic in 0..2 {

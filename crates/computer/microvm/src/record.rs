@@ -7,7 +7,8 @@
 mod tests;
 
 use crate::{Error, files};
-use os_linux::process::ProcessId;
+use compute_api::VmEndReason;
+use os_linux::process::{self, ProcessId};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::ErrorKind;
@@ -41,6 +42,12 @@ pub(crate) struct Record {
     /// The reason, if the machine is lost.
     #[serde(rename = "lost")]
     pub lost_reason: Option<String>,
+    /// Whether it boots a guest image instead of the node agent.
+    #[serde(default, rename = "general", skip_serializing_if = "std::ops::Not::not")]
+    pub is_general_purpose: bool,
+    /// The category of `lost_reason`, if the machine is general-purpose and the cause is known.
+    #[serde(default, rename = "end", skip_serializing_if = "Option::is_none")]
+    pub end_reason: Option<VmEndReason>,
 }
 
 /// The serialized form of a [`ProcessId`].
@@ -63,6 +70,20 @@ impl From<RecordedProcess> for ProcessId {
 }
 
 impl Record {
+    /// Creates the record of a process that has not been started yet.
+    pub(crate) fn new(timings: Timings) -> Result<Self, Error> {
+        Ok(Self {
+            boot_id: process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?,
+            from_snapshot: false,
+            process: None,
+            network_process: None,
+            timings,
+            lost_reason: None,
+            is_general_purpose: false,
+            end_reason: None,
+        })
+    }
+
     /// Reads a record; `None` when there is none.
     pub(crate) fn read(path: &Path) -> Result<Option<Self>, Error> {
         let json = match fs::read(path) {

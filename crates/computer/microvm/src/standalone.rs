@@ -12,7 +12,7 @@ use std::process::{Child, Stdio};
 const REGULAR_FILE_TYPE: u32 = 0o100_000;
 
 /// A full userland needs a larger translation cache than a node.
-const LARGE_TRANSLATION_CACHE_MIB: u32 = 256;
+pub(crate) const LARGE_TRANSLATION_CACHE_MIB: u32 = 256;
 
 /// An in-memory VM with a console, and without disks or a network.
 #[derive(Clone, Debug)]
@@ -63,6 +63,7 @@ impl Standalone<'_> {
             drives: Vec::new(),
             console_path: "/proc/self/fd/1".into(),
             log_path: PathBuf::new(),
+            event_log_path: None,
         };
         let mut command = qemu::command(&guest, &options);
         command.stdin(self.build_initramfs(&options)?).stdout(Stdio::piped()).stderr(Stdio::inherit());

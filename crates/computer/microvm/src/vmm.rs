@@ -11,7 +11,7 @@ use os_linux::jail::{self, Confinement, Jail, Network};
 use os_linux::process::{DetachedOptions, Process, spawn_detached};
 use rustix::process::{Resource, getrlimit};
 use std::fs::{self, File, Permissions};
-use std::io::{self, PipeWriter};
+use std::io::{self, PipeWriter, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -37,7 +37,10 @@ impl LogWriters {
         let mut spawn = || {
             let (reader, writer) = io::pipe()?;
             let mut command = Command::new("cat");
-            command.stdin(reader).stdout(File::options().append(true).open(path)?).stderr(Stdio::null());
+            let log = File::options().append(true).open(path)?;
+            // The writer inherits this lock, for which `wait_for_log` waits.
+            log.lock()?;
+            command.stdin(reader).stdout(log).stderr(Stdio::null());
             self.0.push(spawn_detached(command.current_dir("/"), qemu::log_limit(options))?);
             Ok(writer)
         };
@@ -51,6 +54,12 @@ impl LogWriters {
             let _ = writer.reap();
         }
     }
+}
+
+/// Waits until the writer of a log has exited, even if an earlier provider started it. Call it after QEMU has exited.
+pub(crate) fn wait_for_log(path: &Path) {
+    // After an error or a timeout, the caller uses the output that exists.
+    let _ = files::lock(path, LOG_DRAIN_TIMEOUT, &|| true);
 }
 
 /// Starts the machine in `dir`. It outlives this process.
@@ -74,8 +83,10 @@ pub(crate) fn start(
         links: [inherit(links.uplink), inherit(links.cluster)],
     };
     for drive in &guest.drives {
-        let file = File::options().read(true).write(drive.writable).open(&drive.path);
-        descriptors.files.insert(drive.path.clone(), inherit(file.map_err(Error::file("open", &drive.path))?.into()));
+        for (path, writable) in drive.base.iter().map(|base| (base, false)).chain([(&drive.path, drive.writable)]) {
+            let file = File::options().read(true).write(writable).open(path).map_err(Error::file("open", path))?;
+            descriptors.files.insert(path.clone(), inherit(file.into()));
+        }
     }
     guest.descriptors = Some(descriptors);
 
@@ -95,6 +106,13 @@ pub(crate) fn start(
     let cgroups = cgroup::create(&guest.name, limits)?;
     let mut command = qemu::command(&guest, options);
     command.stdout(Stdio::null()).stderr(log_writers.spawn_writer(&guest.log_path, options)?);
+    if let Some(path) = &guest.event_log_path {
+        // A monitor reports events from this command until the end of its input, so QEMU keeps the pipe's write end.
+        let (commands, mut writer) = io::pipe().map_err(spawn_error)?;
+        writer.write_all(br#"{"execute": "qmp_capabilities"}"#).map_err(spawn_error)?;
+        inherited.push(writer.into());
+        command.stdin(commands).stdout(log_writers.spawn_writer(path, options)?);
+    }
     let unlimited = DetachedOptions { max_file_bytes: getrlimit(Resource::Fsize).maximum.unwrap_or(u64::MAX) };
     jail::spawn(command, unlimited, Confinement { jail, cgroups, inherited }).map_err(spawn_error)
 }
@@ -104,9 +122,10 @@ fn add_boot_files(jail: &mut Jail, guest: &mut VmConfig) -> Result<(), Error> {
     for (path, target) in [(Some(&mut guest.kernel), "/kernel"), (guest.initramfs.as_mut(), "/initramfs")] {
         let Some(path) = path else { continue };
         // QEMU runs as another user, so make the cached file world-readable. It contains no secrets.
-        fs::set_permissions(&*path, Permissions::from_mode(0o644))
-            .and_then(|()| jail.bind_file_at(path, Path::new(target)))
-            .map_err(Error::file("share", path))?;
+        if !fs::metadata(&*path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0) {
+            fs::set_permissions(&*path, Permissions::from_mode(0o644)).map_err(Error::file("share", path))?;
+        }
+        jail.bind_file_at(path, Path::new(target)).map_err(Error::file("share", path))?;
         *path = target.into();
     }
     if let Memory::Snapshot(snapshot) = &guest.memory {

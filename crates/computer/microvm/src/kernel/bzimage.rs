@@ -14,7 +14,7 @@ const PAYLOAD_START_OFFSET: usize = 0x248;
 const PAYLOAD_LENGTH_OFFSET: usize = 0x24c;
 
 /// Returns the ELF kernel, or `None` if the image is not an LZ4-compressed bzImage.
-pub(super) fn extract_kernel(image: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn extract_kernel(image: &[u8]) -> Option<Vec<u8>> {
     if image.get(HEADER_MAGIC_OFFSET..HEADER_MAGIC_OFFSET + 4)? != b"HdrS" {
         return None;
     }

@@ -32,17 +32,7 @@ pub(super) fn ensure_running(dir: &Path, cluster: &str, options: &HostOptions) -
         stop(dir, options)?;
     }
     let id = start(dir, cluster, options)?;
-    let boot_id = process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
-    let timings = Timings::default();
-    Record {
-        boot_id,
-        from_snapshot: false,
-        process: Some(id.into()),
-        network_process: None,
-        timings,
-        lost_reason: None,
-    }
-    .write(&dir.join(RECORD_FILE))?;
+    Record { process: Some(id.into()), ..Record::new(Timings::default())? }.write(&dir.join(RECORD_FILE))?;
     Ok(id)
 }
 

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
-    let drive = |serial: &str, path: &str| Drive { serial: serial.to_owned(), path: path.into(), writable: false };
+    let drive = |serial: &str, path: &str| Drive::read_only(serial, path.into());
     let guest = VmConfig {
         name: "sw-1".to_owned(),
         acceleration: Acceleration::Tcg,
@@ -20,6 +20,7 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
         drives: vec![drive("cidata", "/a,b/seed"), drive("join", "/join"), drive("image0", "/x.tar")],
         console_path: "/a,b/console".into(),
         log_path: "/log".into(),
+        event_log_path: None,
     };
     let argv: Vec<String> = arguments(&guest).iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let position = |text: &str| argv.iter().position(|argument| argument == text);
@@ -48,6 +49,12 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
         );
         assert_eq!(argv.iter().any(|argument| argument == "-incoming"), expects_incoming);
     }
+    // No format is probed: the overlay is declared as qcow2, and the base image is a plain file.
+    let overlay = Drive { writable: true, base: Some("/base".into()), ..drive("root", "/overlay") };
+    let argv = arguments(&VmConfig { drives: vec![overlay], ..guest.clone() });
+    let has_prefix = |prefix: &str| argv.iter().any(|argument| argument.to_string_lossy().starts_with(prefix));
+    assert!(has_prefix("driver=file,filename=/base,node-name=b0,locking=off,drop-cache=off,read-only=on"));
+    assert!(has_prefix("driver=qcow2,node-name=d0,file=o0,backing=b0,"));
     let without_devices = VmConfig { has_node_devices: false, drives: vec![], ..guest };
     assert!(!arguments(&without_devices).iter().any(|argument| argument == "-netdev" || argument == "-blockdev"));
 }

@@ -16,6 +16,8 @@ fn record() -> Record {
         process,
         timings: Timings::default(),
         lost_reason: None,
+        is_general_purpose: false,
+        end_reason: None,
     }
 }
 

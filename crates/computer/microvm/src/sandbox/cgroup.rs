@@ -78,6 +78,18 @@ pub(crate) fn remove(name: &str) {
     }
 }
 
+/// Returns whether the kernel's OOM killer has killed a process in the cgroup of this name.
+pub(crate) fn had_oom_kill(name: &str) -> bool {
+    writable_parents().iter().any(|parent| {
+        let file = if parent.version == Version::V1 { "memory.oom_control" } else { "memory.events" };
+        let counters = fs::read_to_string(parent.dir.join(format!("{NAME_PREFIX}{name}")).join(file));
+        counters
+            .unwrap_or_default()
+            .lines()
+            .any(|line| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0"))
+    })
+}
+
 fn limit_file_and_value(version: Version, controller: &str, limits: Limits) -> (&'static str, u64) {
     let (memory_bytes, quota_microseconds) =
         (limits.memory_mib << 20, u64::from(limits.cpus) * CPU_PERIOD_MICROSECONDS);

@@ -1,0 +1,195 @@
+//! The image that general-purpose VMs boot: a directory with a kernel, an initramfs, a root file system, and a manifest
+//! that pins those files by SHA-256.
+
+mod build;
+mod debian;
+#[cfg(test)]
+mod tests;
+
+pub use debian::DebianImageOptions;
+
+use crate::{Error, files};
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+const MANIFEST_FILE: &str = "image.json";
+const MAX_MANIFEST_BYTES: u64 = 64 << 10;
+const FORMAT_VERSION: u32 = 1;
+const ARCHITECTURE: &str = "x86_64";
+const MAX_MARKER_BYTES: usize = 256;
+
+/// The content of `image.json`.
+#[derive(Debug, Serialize, Deserialize)]
+struct Manifest {
+    version: u32,
+    architecture: String,
+    /// The first line of `/etc/swc-image` in the root file system.
+    marker: String,
+    kernel: PinnedFile,
+    initramfs: PinnedFile,
+    /// A raw ext4 file system without a partition table.
+    rootfs: PinnedFile,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct PinnedFile {
+    /// The name of a file in the manifest's directory.
+    file: String,
+    sha256: String,
+}
+
+/// A guest image whose files matched its manifest when it was loaded.
+#[derive(Clone, Debug)]
+pub struct GuestImage {
+    dir: PathBuf,
+    sha256: String,
+    marker: String,
+    pub(crate) kernel: VerifiedFile,
+    pub(crate) initramfs: VerifiedFile,
+    pub(crate) rootfs: VerifiedFile,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct VerifiedFile {
+    pub path: PathBuf,
+    version: FileVersion,
+}
+
+/// Metadata that changes when a file is written or replaced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FileVersion {
+    inode: u64,
+    pub bytes: u64,
+    modified: SystemTime,
+}
+
+impl FileVersion {
+    pub(crate) fn read(path: &Path) -> Result<Self, Error> {
+        let metadata = fs::metadata(path).map_err(Error::file("read", path))?;
+        let modified = metadata.modified().map_err(Error::file("read", path))?;
+        Ok(Self { inode: metadata.ino(), bytes: metadata.len(), modified })
+    }
+}
+
+impl GuestImage {
+    /// Loads the image in `path`, which is its directory or its `image.json`, and verifies all its files. If `sha256` is
+    /// given, the manifest must have that digest. Blocks.
+    ///
+    /// # Errors
+    /// When a file is missing or differs from its digest, or the manifest has an unknown format.
+    pub fn load(path: &Path, sha256: Option<&str>) -> Result<Self, Error> {
+        let path = if path.ends_with(MANIFEST_FILE) { path.to_owned() } else { path.join(MANIFEST_FILE) };
+        let path = std::path::absolute(&path).map_err(Error::file("resolve", &path))?;
+        let dir = path.parent().unwrap_or(&path);
+        if !path.is_file() {
+            return Err(invalid(dir, "it has no image.json; create one with `socialweb-computer guest-image build`"));
+        }
+        let mut json = Vec::new();
+        File::open(&path)
+            .and_then(|file| file.take(MAX_MANIFEST_BYTES + 1).read_to_end(&mut json))
+            .map_err(Error::file("read", &path))?;
+        let manifest = parse_manifest(&json, sha256).map_err(|why| invalid(dir, &why))?;
+        Ok(Self {
+            kernel: verify(dir, &manifest.kernel)?,
+            initramfs: verify(dir, &manifest.initramfs)?,
+            rootfs: verify(dir, &manifest.rootfs)?,
+            dir: dir.to_owned(),
+            sha256: files::sha256(&json),
+            marker: manifest.marker,
+        })
+    }
+
+    /// The image's directory, as an absolute path.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The SHA-256 of the manifest in hexadecimal, which pins the whole image.
+    #[must_use]
+    pub fn sha256(&self) -> &str {
+        &self.sha256
+    }
+
+    /// The first line of `/etc/swc-image` in a guest.
+    #[must_use]
+    pub fn marker(&self) -> &str {
+        &self.marker
+    }
+
+    /// The size of the smallest disk that holds the image, in MiB.
+    #[must_use]
+    pub fn min_disk_mib(&self) -> u32 {
+        u32::try_from(self.rootfs.version.bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX)
+    }
+
+    /// Checks, without reading them, that the files have not been changed or replaced since they were verified.
+    ///
+    /// # Errors
+    /// When one has.
+    pub fn check_unchanged(&self) -> Result<(), Error> {
+        for file in [&self.kernel, &self.initramfs, &self.rootfs] {
+            if FileVersion::read(&file.path)? != file.version {
+                let why = format!("{} has changed since it was verified; restart to load it", file.path.display());
+                return Err(invalid(&self.dir, &why));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse_manifest(json: &[u8], pinned_sha256: Option<&str>) -> Result<Manifest, String> {
+    #[derive(Deserialize)]
+    struct Versioned {
+        version: u32,
+    }
+    if json.len() as u64 > MAX_MANIFEST_BYTES {
+        return Err(format!("image.json is larger than {MAX_MANIFEST_BYTES} bytes"));
+    }
+    let sha256 = files::sha256(json);
+    if let Some(pinned) = pinned_sha256.filter(|pinned| !pinned.eq_ignore_ascii_case(&sha256)) {
+        return Err(format!("image.json has SHA-256 {sha256}, but {pinned} is required"));
+    }
+    let malformed = |error| format!("image.json is malformed: {error}");
+    let Versioned { version } = serde_json::from_slice(json).map_err(malformed)?;
+    if version != FORMAT_VERSION {
+        return Err(format!("it has format version {version}, and this program reads version {FORMAT_VERSION}"));
+    }
+    let manifest: Manifest = serde_json::from_slice(json).map_err(malformed)?;
+    if manifest.architecture != ARCHITECTURE {
+        return Err(format!("it is for {:?}, and this host runs {ARCHITECTURE} guests", manifest.architecture));
+    }
+    if !(1..=MAX_MARKER_BYTES).contains(&manifest.marker.len()) || manifest.marker.contains(char::is_control) {
+        return Err(format!("its marker must be one line of 1 to {MAX_MARKER_BYTES} bytes"));
+    }
+    for PinnedFile { file, .. } in [&manifest.kernel, &manifest.initramfs, &manifest.rootfs] {
+        if Path::new(file).file_name() != Some(file.as_ref()) {
+            return Err(format!("{file:?} is not the name of a file beside image.json"));
+        }
+    }
+    Ok(manifest)
+}
+
+fn verify(dir: &Path, pinned: &PinnedFile) -> Result<VerifiedFile, Error> {
+    let path = dir.join(&pinned.file);
+    if !path.is_file() {
+        return Err(invalid(dir, &format!("{} is missing; build or copy the image again", pinned.file)));
+    }
+    // Read the version first, so that a concurrent change fails a later check.
+    let (version, sha256) = (FileVersion::read(&path)?, files::sha256_file(&path)?);
+    if sha256 != pinned.sha256 {
+        let PinnedFile { file, sha256: expected } = pinned;
+        let why =
+            format!("{file} has SHA-256 {sha256}, but image.json lists {expected}; build or copy the image again");
+        return Err(invalid(dir, &why));
+    }
+    Ok(VerifiedFile { path, version })
+}
+
+fn invalid(dir: &Path, why: &str) -> Error {
+    Error::file("use the guest image", dir)(std::io::Error::other(why.to_owned()))
+}

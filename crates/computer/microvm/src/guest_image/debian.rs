@@ -1,0 +1,83 @@
+//! Builds the general guest image from Debian packages with mmdebstrap.
+
+use super::GuestImage;
+use super::build::{self, Parts, ROOTFS_FILE, ROOTFS_FREE_MIB};
+use crate::{Error, file_system, files, kernel};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+/// The boot configuration in `debian.sh` depends on this release's versions of systemd and cloud-init.
+const SUITE: &str = "bookworm";
+
+const PACKAGES: &str = "busybox-static,ca-certificates,cloud-init,curl,dbus,e2fsprogs,iproute2,iptables,jq,kmod,less,\
+                        netbase,openssh-client,openssh-server,sudo,systemd-sysv,tzdata,xz-utils";
+
+/// The space for the root file system and the other parts, which mmdebstrap copies out of its temporary directory.
+const MIN_FREE_MIB: u64 = 1024;
+
+/// The options of [`GuestImage::build_debian`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct DebianImageOptions {
+    /// Mirror URLs or `sources.list` lines from which to build. If empty, mmdebstrap uses Debian's own archives.
+    pub mirrors: Vec<String>,
+    /// The names of additional packages.
+    pub packages: Vec<String>,
+}
+
+impl GuestImage {
+    /// Builds the Debian image in `dir`. Blocks for about a minute, and writes mmdebstrap's progress to stderr.
+    ///
+    /// # Errors
+    /// When `dir` is not empty, or mmdebstrap is missing or fails.
+    pub fn build_debian(dir: &Path, options: &DebianImageOptions) -> Result<Self, Error> {
+        if let Some(name) = options.packages.iter().find(|name| !is_package_name(name)) {
+            return Err(Error::Request(format!("{name:?} is not the name of a Debian package")));
+        }
+        build::build(dir, |work_dir| {
+            files::require_free_space(work_dir, MIN_FREE_MIB)?;
+            run_mmdebstrap(work_dir, options)?;
+            let modules_dir = work_dir.join("modules");
+            let mut modules: Vec<PathBuf> = fs::read_dir(&modules_dir)
+                .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect())
+                .map_err(Error::file("read", &modules_dir))?;
+            modules.sort();
+            let vmlinuz = build::read(&work_dir.join("vmlinuz"))?;
+            Ok(Parts {
+                marker: build::read_marker(&work_dir.join("swc-image"))?,
+                kernel: kernel::extract_kernel(&vmlinuz).unwrap_or(vmlinuz),
+                modules,
+                busybox: work_dir.join("busybox"),
+                rootfs: work_dir.join(ROOTFS_FILE),
+            })
+        })
+    }
+}
+
+fn run_mmdebstrap(work_dir: &Path, options: &DebianImageOptions) -> Result<(), Error> {
+    let program = "mmdebstrap".to_owned();
+    let status = Command::new(&program)
+        .args(["--variant=apt", "--format=null", "--architectures=amd64", "--include", PACKAGES])
+        .args(options.packages.iter().map(|name| format!("--include={name}")))
+        .args(["--customize-hook", include_str!("debian.sh"), "--customize-hook=sync-out /parts ."])
+        .args(["--", SUITE, "/dev/null"])
+        .args(&options.mirrors)
+        .env("MKE2FS_OPTIONS", file_system::MKE2FS_OPTIONS)
+        .env("ROOTFS_FREE_MIB", ROOTFS_FREE_MIB.to_string())
+        .env("SUITE", SUITE)
+        .current_dir(work_dir)
+        .stdin(Stdio::null())
+        .stdout(std::io::stderr())
+        .status()
+        .map_err(|source| Error::Program { program: program.clone(), source })?;
+    if status.success() {
+        return Ok(());
+    }
+    Err(Error::ProgramFailed { program, detail: format!("{status}; see its output above") })
+}
+
+fn is_package_name(name: &str) -> bool {
+    name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "+-.".contains(c))
+}

@@ -1,0 +1,71 @@
+//! Tests of loading and verifying an image.
+
+#![allow(clippy::unwrap_used)]
+
+use super::build::{Parts, build};
+use super::*;
+
+fn build_image(dir: &Path) -> Result<GuestImage, Error> {
+    build(dir, |work_dir| {
+        let [rootfs, busybox] = ["rootfs", "busybox"].map(|name| work_dir.join(name));
+        fs::write(&rootfs, vec![1; (1 << 20) + 1]).unwrap();
+        fs::write(&busybox, "busybox").unwrap();
+        Ok(Parts { marker: "a marker".into(), kernel: b"kernel".into(), modules: Vec::new(), busybox, rootfs })
+    })
+}
+
+#[track_caller]
+fn assert_error<T: std::fmt::Debug>(result: Result<T, Error>, expected: &str) {
+    let message = runtime::error_chain(&result.unwrap_err());
+    assert!(message.contains(expected), "{message}");
+}
+
+#[test]
+fn an_image_loads_only_while_it_matches_its_digests() {
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("image");
+    assert_error(GuestImage::load(&dir, None), "guest-image build");
+    let image = build_image(&dir).unwrap();
+    assert_eq!((image.marker(), image.min_disk_mib()), ("a marker", 2));
+    assert_eq!(image.sha256(), files::sha256_file(&dir.join(MANIFEST_FILE)).unwrap());
+    assert_error(build_image(&dir), "not an empty directory");
+    assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1, "no temporary files remain");
+
+    GuestImage::load(&dir.join(MANIFEST_FILE), Some(image.sha256())).unwrap().check_unchanged().unwrap();
+    assert_error(GuestImage::load(&dir, Some(&"0".repeat(64))), "is required");
+    for file in [&image.kernel, &image.initramfs, &image.rootfs] {
+        let original = fs::read(&file.path).unwrap();
+        fs::write(&file.path, "other").unwrap();
+        assert_error(GuestImage::load(&dir, Some(image.sha256())), "but image.json lists");
+        assert_error(image.check_unchanged(), "has changed");
+        fs::write(&file.path, original).unwrap();
+    }
+}
+
+#[test]
+fn invalid_manifests_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = build_image(&dir.path().join("image")).unwrap().dir().join(MANIFEST_FILE);
+    let manifest = fs::read_to_string(&path).unwrap();
+    for (text, expected) in [
+        (r#"{"version": 2}"#.to_owned(), "format version 2"),
+        ("{".to_owned(), "malformed"),
+        (manifest.clone() + &" ".repeat(64 << 10), "larger than"),
+        (manifest.replace("x86_64", "aarch64"), "aarch64"),
+        (manifest.replace("a marker", "a\\nmarker"), "one line"),
+        (manifest.replace("vmlinux", "../image/vmlinux"), "beside image.json"),
+        (manifest.replace("vmlinux", "absent"), "absent is missing"),
+    ] {
+        fs::write(&path, text).unwrap();
+        assert_error(GuestImage::load(&path, None), expected);
+    }
+}
+
+#[test]
+fn package_names_cannot_be_options_or_lists() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["", "--help", "a,b", "./local.deb", "?essential"] {
+        let options = DebianImageOptions { packages: vec![name.into()], ..Default::default() };
+        assert_error(GuestImage::build_debian(dir.path(), &options), "not the name of a Debian package");
+    }
+}
