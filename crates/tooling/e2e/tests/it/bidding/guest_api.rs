@@ -4,6 +4,8 @@
 //! provider is a fake that records each VM's boot settings, with which the test acts as that guest: it *binds* an SSH
 //! key with the secret from those settings, and logs in with it.
 
+mod general_vms;
+
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
 use atproto::http::{Request, Response};
@@ -66,6 +68,11 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Result<Self> {
+        Self::with_general_vms(None, links::testing::options())
+    }
+
+    fn with_general_vms(general_vms: Option<bidder::GeneralVms>, link_options: links::Options) -> Result<Self> {
+        let bind_endpoint = || block_on(links::Endpoint::bind(links::SecretKey::generate(), link_options.clone()));
         let network = Network::local()?;
         let (tenant, host) = (network.account("tenant.test")?, network.account("host.test")?);
         tenant.vouch_for(&host.did)?;
@@ -84,13 +91,13 @@ impl Fixture {
             repository: repository(host.did.clone()),
             sign_in: None,
             resolver: resolver.clone(),
-            endpoint: block_on(links::testing::endpoint()),
+            endpoint: bind_endpoint()?,
             guest_listener,
             client: new_client(),
             vault: bidder_vault.clone(),
             provider: provider.clone(),
             check_host: Box::new(|_| Ok(())),
-            general_vms: None,
+            general_vms,
         };
         block_on(bidder::Bidder::start(dependencies, options, &mut tasks))?;
         network.wait_for_offering(&host.did)?;
@@ -103,7 +110,7 @@ impl Fixture {
             bidders: vec![host.did],
         };
         role.options.held_poll_interval = role.options.poll_interval;
-        let endpoint = block_on(links::testing::endpoint());
+        let endpoint = bind_endpoint()?;
         let (ticket, peers) = (endpoint.ticket().to_string(), market::Network::new(resolver, Some(endpoint)));
         let contracts = block_on(Contracts::open(role, peers, new_client(), Default::default()))?;
         block_on(async { contracts.start(&mut tasks) });
