@@ -9,6 +9,7 @@ mod disk;
 pub mod disk_conformance;
 mod node_service;
 pub mod vm;
+pub mod vm_conformance;
 
 pub use disk::{DiskAccess, DiskAttacher, DiskError};
 pub use node_service::{CallingNode, NodeService};

@@ -37,7 +37,8 @@ impl Cli {
         self.home().join("state/socialweb-computer")
     }
 
-    fn command(&self, line: &str) -> Command {
+    /// Returns a command to which the caller can add arguments that contain spaces.
+    pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.artifacts.program);
         command.args(line.split_whitespace()).current_dir(self.home()).env("SOCIALWEB_AGENT", &self.artifacts.agent);
         // The cache directory is shared with the other tests.
@@ -101,6 +102,9 @@ impl Drop for Cli {
     fn drop(&mut self) {
         if let Ok(log) = std::fs::read_to_string(self.state().join("dev/dev.log")) {
             eprintln!("--- dev.log:\n{log}");
+            for machine in self.dev_machines().unwrap_or_default() {
+                eprintln!("--- console of VM {}:\n{}", machine.id(), machine.console_tail());
+            }
         }
         if let Err(error) = self.output("dev down") {
             eprintln!("cannot clean up {}: {error:#}", self.home().display());

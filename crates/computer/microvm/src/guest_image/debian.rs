@@ -7,9 +7,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The boot configuration in `debian.sh` depends on this release's versions of systemd and cloud-init.
-const SUITE: &str = "bookworm";
-
 const PACKAGES: &str = "busybox-static,ca-certificates,cloud-init,curl,dbus,e2fsprogs,iproute2,iptables,jq,kmod,less,\
                         netbase,openssh-client,openssh-server,sudo,systemd-sysv,tzdata,xz-utils";
 
@@ -24,6 +21,11 @@ pub struct DebianImageOptions {
     pub mirrors: Vec<String>,
     /// The names of additional packages.
     pub packages: Vec<String>,
+}
+
+impl DebianImageOptions {
+    /// The Debian release. The image's boot configuration depends on its versions of systemd and cloud-init.
+    pub const SUITE: &str = "bookworm";
 }
 
 impl GuestImage {
@@ -61,11 +63,11 @@ fn run_mmdebstrap(work_dir: &Path, options: &DebianImageOptions) -> Result<(), E
         .args(["--variant=apt", "--format=null", "--architectures=amd64", "--include", PACKAGES])
         .args(options.packages.iter().map(|name| format!("--include={name}")))
         .args(["--customize-hook", include_str!("debian.sh"), "--customize-hook=sync-out /parts ."])
-        .args(["--", SUITE, "/dev/null"])
+        .args(["--", DebianImageOptions::SUITE, "/dev/null"])
         .args(&options.mirrors)
         .env("MKE2FS_OPTIONS", file_system::MKE2FS_OPTIONS)
         .env("ROOTFS_FREE_MIB", ROOTFS_FREE_MIB.to_string())
-        .env("SUITE", SUITE)
+        .env("SUITE", DebianImageOptions::SUITE)
         .current_dir(work_dir)
         .stdin(Stdio::null())
         .stdout(std::io::stderr())

@@ -1,0 +1,65 @@
+//! `guest-image`, which builds and verifies the image that a bidder's general-purpose VMs boot.
+
+use crate::output::Format;
+use anyhow::Result;
+use clap::Subcommand;
+use microvm::{DebianImageOptions, GuestImage};
+use serde_json::json;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+
+/// The template with which `apt-get indextargets` prints a `sources.list` line.
+const SOURCE_FORMAT: &str =
+    "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(REPO_URI) $(RELEASE) $(COMPONENT)";
+
+#[derive(Subcommand)]
+pub(crate) enum GuestImageCommand {
+    /// Build the image from Debian packages. This needs mmdebstrap
+    Build {
+        /// A new or empty directory for the image
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+        /// A Debian mirror's URL or a sources.list line [default: this host's sources for Debian 12, or deb.debian.org]
+        #[arg(long = "mirror", value_name = "MIRROR")]
+        mirrors: Vec<String>,
+        /// Additional packages to install
+        #[arg(long = "package", value_name = "NAME", value_delimiter = ',')]
+        packages: Vec<String>,
+    },
+    /// Check that an image's files match its manifest, and print the manifest's SHA-256
+    Verify {
+        /// The image's directory
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+        /// The SHA-256 that the manifest must have
+        #[arg(long, value_name = "HEX")]
+        sha256: Option<String>,
+    },
+}
+
+/// Runs the command.
+pub(crate) fn run(output: Format, command: GuestImageCommand) -> Result<ExitCode> {
+    let image = match command {
+        GuestImageCommand::Build { dir, mirrors, packages } => {
+            let mut options = DebianImageOptions::default();
+            options.mirrors = if mirrors.is_empty() { host_sources() } else { mirrors };
+            options.packages = packages;
+            GuestImage::build_debian(&dir, &options)?
+        }
+        GuestImageCommand::Verify { dir, sha256 } => GuestImage::load(&dir, sha256.as_deref())?,
+    };
+    let (dir, sha256, marker, mib) = (image.dir().display(), image.sha256(), image.marker(), image.min_disk_mib());
+    output.print(&json!({"path": dir.to_string(), "sha256": sha256, "marker": marker, "minDiskMib": mib}), || {
+        format!("image:   {dir}\nsha256:  {sha256}\nmarker:  {marker}\nsize:    {mib} MiB")
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns this host's apt sources for the image's Debian release. A host without apt has none.
+fn host_sources() -> Vec<String> {
+    let mut command = Command::new("apt-get");
+    command.args(["indextargets", "--format", SOURCE_FORMAT, "Created-By: Packages", "Origin: Debian"]);
+    let listing = command.args(["Component: main", "Architecture: amd64"]).output().map(|output| output.stdout);
+    let is_for_image = |line: &&str| line.split(' ').any(|word| word.starts_with(DebianImageOptions::SUITE));
+    String::from_utf8_lossy(&listing.unwrap_or_default()).lines().filter(is_for_image).map(str::to_owned).collect()
+}
