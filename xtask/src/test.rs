@@ -25,6 +25,8 @@ pub(crate) struct EndToEndOptions {
     ///
     /// `cloud-init` rents a node that boots a Debian cloud image. It also takes several minutes.
     ///
+    /// `rental` builds the Debian guest image, and runs the tests of VM rentals on it instead of the minimal image.
+    ///
     /// `install` runs `cargo install --git` and `cargo xtask dist`, then a Pod from each result. It needs a release build.
     filter: Option<String>,
     /// The Debian release for the `systemd` test [default: this host's]
@@ -82,7 +84,31 @@ pub(crate) fn run_end_to_end(options: &EndToEndOptions) -> Result<()> {
     if matches!(options.filter.as_deref(), Some("cloud-init" | "cloud_init")) {
         return run_cloud_init_test();
     }
+    if options.filter.as_deref() == Some("rental") {
+        return run_rental_tests_on_debian();
+    }
     run_e2e_suite(options.filter.as_deref())
+}
+
+/// Runs the rental tests on a new Debian image, or on the one that the environment names.
+fn run_rental_tests_on_debian() -> Result<()> {
+    interop::install()?;
+    // One test at a time, because one of them measures the boot.
+    let mut tests = prepare_e2e_command_with(Some("rental::"), 1)?;
+    tests.args(["--include-ignored", "--nocapture"]);
+    if !e2e::rental::is_debian() {
+        let dir = artifacts::target_directory().join("guest-image");
+        if dir.exists() {
+            std::fs::remove_dir_all(&dir)?;
+        }
+        run_step(
+            "building the Debian guest image",
+            Command::new(artifacts::build_all(BuildMode::Tests)?.program).args(["guest-image", "build"]).arg(&dir),
+            "See mmdebstrap's output above.",
+        )?;
+        tests.env(e2e::rental::IMAGE_VARIABLE, dir);
+    }
+    run_step("VM rentals on Debian", &mut tests, "The guests' console output is above.")
 }
 
 fn run_cloud_init_test() -> Result<()> {
@@ -108,6 +134,10 @@ fn run_e2e_suite(filter: Option<&str>) -> Result<()> {
 
 /// Builds the artifacts, and returns the command that runs the end-to-end tests.
 pub(crate) fn prepare_e2e_command(filter: Option<&str>) -> Result<Command> {
+    prepare_e2e_command_with(filter, E2E_THREADS)
+}
+
+fn prepare_e2e_command_with(filter: Option<&str>, thread_count: usize) -> Result<Command> {
     let artifacts = artifacts::build_all(BuildMode::Tests)?;
     let clients_dir = clients::fetch(&artifacts.kubectl)?;
     let (artifacts_variable, artifacts_json) = artifacts.to_variable()?;
@@ -115,7 +145,7 @@ pub(crate) fn prepare_e2e_command(filter: Option<&str>) -> Result<Command> {
     let (idunn_variable, idunn_dir) = idunn.to_variable();
     let mut command = cargo(&["test", "--workspace", "--test", "e2e", "--quiet", "--"]);
     command
-        .arg(format!("--test-threads={E2E_THREADS}"))
+        .arg(format!("--test-threads={thread_count}"))
         .args(["--skip", "systemd::", "--skip", "cloud_init::"])
         .args(filter)
         .env("PATH", interop::search_path())

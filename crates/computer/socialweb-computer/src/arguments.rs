@@ -95,6 +95,9 @@ pub(crate) enum Command {
     Account(account::AccountCommand),
     /// Inspect, suspend and drain this host's `run bidder`
     Bidder(bidder::BidderArguments),
+    /// Build and verify the image of the general-purpose VMs that a bidder rents out
+    #[command(subcommand)]
+    GuestImage(crate::commands::guest_image::GuestImageCommand),
     /// Import, list and remove container images
     #[command(subcommand)]
     Image(images::ImageCommand),

@@ -22,6 +22,7 @@ mod package;
 mod port_forward;
 mod program;
 mod registry;
+pub mod rental;
 mod server;
 pub mod service;
 mod streaming;

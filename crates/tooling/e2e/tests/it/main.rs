@@ -48,6 +48,7 @@ mod pod_features;
 mod preemption;
 mod proxies;
 mod remote_cli;
+mod rental;
 mod renting;
 mod replicas;
 mod rotation;
