@@ -1,7 +1,7 @@
 //! `cargo xtask test` and `cargo xtask e2e`: install prerequisites and run the tests.
 
 use crate::artifacts::BuildMode;
-use crate::step::{cache_directory, cargo, disable_incremental, run_step};
+use crate::step::{cache_directory, cargo, disable_incremental, run_step, target_directory};
 use crate::{artifacts, check, clients, debian, dist, host, interop};
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -97,7 +97,7 @@ fn run_rental_tests_on_debian() -> Result<()> {
     let mut tests = prepare_e2e_command_with(Some("rental::"), 1)?;
     tests.args(["--include-ignored", "--nocapture"]);
     if !e2e::rental::is_debian() {
-        let dir = artifacts::target_directory().join("guest-image");
+        let dir = target_directory().join("guest-image");
         if dir.exists() {
             std::fs::remove_dir_all(&dir)?;
         }
@@ -137,7 +137,7 @@ pub(crate) fn prepare_e2e_command(filter: Option<&str>) -> Result<Command> {
     prepare_e2e_command_with(filter, E2E_THREADS)
 }
 
-fn prepare_e2e_command_with(filter: Option<&str>, thread_count: usize) -> Result<Command> {
+fn prepare_e2e_command_with(filter: Option<&str>, thread_count: u32) -> Result<Command> {
     let artifacts = artifacts::build_all(BuildMode::Tests)?;
     let clients_dir = clients::fetch(&artifacts.kubectl)?;
     let (artifacts_variable, artifacts_json) = artifacts.to_variable()?;
