@@ -65,7 +65,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Policy(command) => commands::trust::policy(output, command),
         Command::Dev(command) => block_on(commands::dev::run(&arguments.paths, output, command)),
         Command::Account(command) => block_on(commands::account::run(&arguments.paths, output, command)),
-        Command::GuestImage(command) => commands::guest_image::run(output, command),
+        Command::GuestImage(command) => commands::guest_image::run(&arguments.paths, output, command),
         Command::Image(command) => commands::image::run(&arguments.paths, output, command),
         Command::Ingress(command) => block_on(commands::ingress::run(&arguments.paths, output, command)),
         Command::Backup(options) => block_on(commands::backup::backup(&arguments.paths, output, options)),

@@ -1,6 +1,7 @@
 //! `guest-image`, which builds and verifies the image that a bidder's general-purpose VMs boot.
 
 use crate::output::Format;
+use crate::paths::Paths;
 use anyhow::Result;
 use clap::Subcommand;
 use microvm::{DebianImageOptions, GuestImage};
@@ -16,9 +17,9 @@ const SOURCE_FORMAT: &str =
 pub(crate) enum GuestImageCommand {
     /// Build the image from Debian packages. This needs mmdebstrap
     Build {
-        /// A new or empty directory for the image
+        /// A new or empty directory for the image [default: guest-image in the cache directory, where `dev up` finds it]
         #[arg(value_name = "DIR")]
-        dir: PathBuf,
+        dir: Option<PathBuf>,
         /// A Debian mirror's URL or a sources.list line [default: this host's sources for Debian 12, or deb.debian.org]
         #[arg(long = "mirror", value_name = "MIRROR")]
         mirrors: Vec<String>,
@@ -28,9 +29,9 @@ pub(crate) enum GuestImageCommand {
     },
     /// Check that an image's files match its manifest, and print the manifest's SHA-256
     Verify {
-        /// The image's directory
+        /// The image's directory [default: guest-image in the cache directory]
         #[arg(value_name = "DIR")]
-        dir: PathBuf,
+        dir: Option<PathBuf>,
         /// The SHA-256 that the manifest must have
         #[arg(long, value_name = "HEX")]
         sha256: Option<String>,
@@ -38,15 +39,16 @@ pub(crate) enum GuestImageCommand {
 }
 
 /// Runs the command.
-pub(crate) fn run(output: Format, command: GuestImageCommand) -> Result<ExitCode> {
+pub(crate) fn run(paths: &Paths, output: Format, command: GuestImageCommand) -> Result<ExitCode> {
+    let or_default = |dir: Option<PathBuf>| dir.map_or_else(|| paths.guest_image(), Ok);
     let image = match command {
         GuestImageCommand::Build { dir, mirrors, packages } => {
             let mut options = DebianImageOptions::default();
             options.mirrors = if mirrors.is_empty() { host_sources() } else { mirrors };
             options.packages = packages;
-            GuestImage::build_debian(&dir, &options)?
+            GuestImage::build_debian(&or_default(dir)?, &options)?
         }
-        GuestImageCommand::Verify { dir, sha256 } => GuestImage::load(&dir, sha256.as_deref())?,
+        GuestImageCommand::Verify { dir, sha256 } => GuestImage::load(&or_default(dir)?, sha256.as_deref())?,
     };
     let (dir, sha256, marker, mib) = (image.dir().display(), image.sha256(), image.marker(), image.min_disk_mib());
     output.print(&json!({"path": dir.to_string(), "sha256": sha256, "marker": marker, "minDiskMib": mib}), || {
