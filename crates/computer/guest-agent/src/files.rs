@@ -47,7 +47,10 @@ impl FileWatch {
     pub(crate) fn new(path: PathBuf) -> io::Result<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         inotify::add_watch(&inotify, parent(&path)?, WatchFlags::CLOSE_WRITE | WatchFlags::MOVED_TO)?;
-        Ok(Self { path, inotify: AsyncFd::with_interest(inotify, Interest::READABLE)?, last_content: Vec::new() })
+        // The constructor is deprecated because some types can change their descriptor, which an `OwnedFd` cannot.
+        #[allow(deprecated)]
+        let inotify = AsyncFd::with_interest(inotify, Interest::READABLE)?;
+        Ok(Self { path, inotify, last_content: Vec::new() })
     }
 
     /// Waits until the file has content that is not empty and differs from the previous result.
