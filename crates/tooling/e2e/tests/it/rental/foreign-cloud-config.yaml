@@ -12,7 +12,7 @@ write_files:
       jq -r '."$type"' "$accept"
       command -v dumbpipe
       # A JWT has three parts.
-      /usr/local/bin/guest-login.sh token "api://guest-kcp?actx=$(jq -r .role /etc/socialweb-guest-agent/bidder.json)" |
+      /usr/local/bin/guest-login.sh token "$(jq -r .audience /etc/socialweb-guest-agent/bidder.json)" |
         awk -F . '{ print NF }'
   - path: /etc/systemd/system/probe.service
     content: |
