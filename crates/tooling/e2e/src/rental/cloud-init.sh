@@ -33,7 +33,7 @@ write_file() {
 # Translate each section to a shell script.
 touch /run/bootcmd /run/write_files /run/runcmd
 awk '
-    function unquote(text) {
+    function unquote(text,    parts, count, i) {
         if (text !~ /^"/) return text
         text = substr(text, 2, length(text) - 2)
         gsub(/\\\\/, "\001", text)
@@ -41,7 +41,10 @@ awk '
         gsub(/\\n/, "\n", text)
         gsub(/\\u0009/, "\t", text)
         gsub(/\\u000d/, "\r", text)
-        gsub("\001", "\\\\", text)
+        # Versions of awk disagree on backslashes in the replacement of gsub.
+        count = split(text, parts, "\001")
+        text = parts[1]
+        for (i = 2; i <= count; i++) text = text "\\" parts[i]
         return text
     }
     function word(text) {
