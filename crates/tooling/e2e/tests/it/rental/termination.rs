@@ -59,7 +59,7 @@ fn a_power_off_and_a_killed_vmm_reach_the_requester() -> Result<()> {
     }
 
     let user_data = "#cloud-config\nwrite_files: [{path: /etc/socialweb-computer/guest-tools/socialweb-computer}]\n";
-    let vm = env.rent(json!({"name": "polite", "vmName": "Polite.1", "userData": user_data}))?;
+    let vm = env.rent(json!({"name": "polite", "vmName": "polite-1", "userData": user_data}))?;
     let script = "hostname; test -x /usr/local/bin/socialweb-computer && \
                   guest-login.sh token $(jq -r .audience /etc/socialweb-guest-agent/bidder.json) | tr -cd .";
     // A JWT has two dots.
