@@ -6,6 +6,7 @@
 //! it reads records through `facts`, and queues writes and calls in the outbox for its caller to perform.
 
 mod context;
+mod guest;
 mod lifecycle;
 
 pub use context::{Context, Options, Usage};
@@ -84,6 +85,9 @@ pub struct Contract {
     pub termination: Option<Terminated>,
     /// The address at which the requester wants to be notified of events.
     callback: Option<String>,
+    /// The events to and from the software in the VM.
+    #[serde(default, skip_serializing_if = "guest::GuestChannel::is_unused")]
+    guest: guest::GuestChannel,
     published_events: BTreeSet<RecordKey>,
     /// When polling first found that the requester had deleted its accept.
     accept_missing_since: Option<Timestamp>,
@@ -235,6 +239,7 @@ impl Bid {
             receipt: receipt.reference(),
             termination: None,
             callback: fields.submit_event,
+            guest: guest::GuestChannel::default(),
             published_events: BTreeSet::new(),
             accept_missing_since: None,
         });

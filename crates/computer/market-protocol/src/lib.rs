@@ -12,6 +12,7 @@ pub mod attestation;
 pub mod bidder;
 mod error;
 pub mod facts;
+pub mod guest_events;
 mod message;
 pub mod outbox;
 pub mod policy;
@@ -19,6 +20,7 @@ mod record;
 pub mod records;
 pub mod requester;
 pub mod rkey;
+pub mod sealing;
 
 pub use attestation::Signer;
 pub use error::{Error, ErrorKind, Result};

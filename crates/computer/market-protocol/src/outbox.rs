@@ -137,7 +137,11 @@ impl Outbox {
         self.push(Action::Call(Call { peer: peer.clone(), callback, message }));
     }
 
-    pub(crate) fn cancel(&mut self, predicate: fn(&Action) -> bool) {
+    pub(crate) fn action(&self, id: u64) -> Option<&Action> {
+        self.entries.iter().find(|entry| entry.id == id).map(|entry| &entry.action)
+    }
+
+    pub(crate) fn cancel(&mut self, predicate: impl Fn(&Action) -> bool) {
         self.entries.retain(|entry| !predicate(&entry.action));
     }
 

@@ -3,6 +3,7 @@
 
 mod compute;
 mod events;
+pub mod guest;
 mod market;
 mod trust;
 

@@ -7,10 +7,12 @@
 
 mod auction;
 mod context;
+mod guest;
 mod lifecycle;
 mod state;
 
 pub use context::{Context, Options, Spec};
+pub use guest::Delivery;
 pub use state::{Candidate, Contract, Outcome, Step, Transition, Winner};
 
 use crate::error::{ensure, invalid};
@@ -43,6 +45,7 @@ impl Contract {
             message: String::new(),
             outbox: Outbox::default(),
             owned_records: Vec::new(),
+            guest: guest::GuestChannel::default(),
         };
         contract.open_rfp(context)?;
         Ok(contract)
@@ -76,6 +79,7 @@ impl Contract {
         let Context { options, now, .. } = *context;
         // Polling precedes the timeouts, so that records published during a restart still count.
         self.poll_bids(context);
+        self.poll_guest(context);
         self.poll_winner(context);
         let elapsed = now.duration_since(self.history.last().map_or(now, |transition| transition.time));
         match (self.step(), self.outbox.pending_write()) {
@@ -102,13 +106,17 @@ impl Contract {
         }
         match self.step() {
             Step::Released => None,
-            Step::Held => Some(now + options.held_poll_interval),
+            Step::Receipt => Some(now + self.guest_poll_interval(context).unwrap_or(options.poll_interval)),
+            Step::Held => Some(now + self.guest_poll_interval(context).unwrap_or(options.held_poll_interval)),
             _ => Some(now + options.poll_interval),
         }
     }
 
     /// Records the result of an outbox entry. Unknown IDs are ignored.
     pub fn complete(&mut self, context: &Context<'_>, id: u64, result: &Result<()>) {
+        if self.complete_guest_action(id, result, context.now) {
+            return;
+        }
         let Some(Action::Call(call)) = self.outbox.complete(id, result, context.now) else { return };
         match (call.message.kind, result) {
             (MessageKind::Rfp, Err(error)) => {

@@ -15,6 +15,7 @@
 //! A party can therefore fetch the reply that it expects without searching for it. The protocol fixes every prefix,
 //! separator and length below, and changing one breaks compatibility with other implementations.
 
+use crate::guest_events::Topic;
 use crate::{RecordUri, StrongRef};
 use atproto::{Did, PublicKey, RecordKey, Tid, sha256};
 use data_encoding::HEXLOWER;
@@ -110,6 +111,20 @@ pub fn host_keys(receipt: &RecordUri) -> EventKeys {
 /// Returns the keys of the event that reports that the VM no longer exists.
 pub fn terminated(receipt: &RecordUri) -> EventKeys {
     bidder_event("termination", &format!("terminated:{receipt}"))
+}
+
+/// Returns the keys of an event that the host publishes for the VM. `index` counts the events of `topic` from 0.
+pub fn guest_event(receipt: &RecordUri, topic: &Topic, index: u64) -> EventKeys {
+    bidder_event("guest", &format!("guest:{topic}:{index}:{receipt}"))
+}
+
+/// Returns the keys of an event that the renter sends to the VM. The renter chooses a unique `event_id`, so the host
+/// cannot poll for these.
+pub fn requester_event(event_id: &str) -> EventKeys {
+    EventKeys {
+        payload: base32_hash(&["contract-event", event_id]),
+        event: base32_hash(&["contract-event-envelope", event_id]),
+    }
 }
 
 /// Returns the keys of an event that the host writes. `event_id` is unique among the host's events.

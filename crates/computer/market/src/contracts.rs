@@ -165,12 +165,12 @@ fn identity_name(account: &Did) -> String {
     format!("requester-{}", name_hash(account.as_str()))
 }
 
-fn account_of(contract: &Contract) -> Option<&Did> {
+pub(crate) fn account_of(contract: &Contract) -> Option<&Did> {
     contract.rfp.as_ref().map(|rfp| &rfp.uri.repo)
 }
 
 /// `discovered_bidders` are invited if the transition publishes an RFP.
-fn context<'a>(inputs: Inputs<'a, Requester>, discovered_bidders: &'a [Did]) -> Context<'a> {
+pub(crate) fn context<'a>(inputs: Inputs<'a, Requester>, discovered_bidders: &'a [Did]) -> Context<'a> {
     let Inputs { driver, facts, signer } = inputs;
     Context { facts, signer, options: &driver.role().options, discovered_bidders, now: Timestamp::now() }
 }

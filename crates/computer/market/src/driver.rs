@@ -242,7 +242,7 @@ impl<R: Role> Driver<R> {
     }
 
     /// Subscribes to a state. The channel closes when the state is deleted.
-    fn watch(&self, name: &str) -> Option<watch::Receiver<Stored<R>>> {
+    pub fn watch(&self, name: &str) -> Option<watch::Receiver<Arc<Object<R::State>>>> {
         lock(&self.0.states).get(name).map(watch::Sender::subscribe)
     }
 

@@ -12,6 +12,7 @@
 mod bids;
 mod contracts;
 mod driver;
+mod guest_events;
 mod kinds;
 mod network;
 pub mod policy;

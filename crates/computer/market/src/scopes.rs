@@ -4,24 +4,30 @@
 //! calling one method of a peer. Each list is separated by spaces, and omits the base scope `atproto`.
 
 use atproto::oauth::scope::{Permission, Scope};
+use market_protocol::guest_events::Sender;
 use market_protocol::records::{
     Accept, Association, Bid, Delete, Endorsement, Event, FreeBid, Grant, Heartbeat, HostKeys, KeyBinding, Offering,
     OnNetwork, Policy, Receipt, Relays, Rfp, Terminated, Vm, Vouch, WorkloadIdentity,
 };
 use market_protocol::{MessageKind, RecordType};
 
-/// Returns the scopes for renting VMs, and those of [`trust`].
+/// Returns the scopes to request for renting VMs: [`required_of_requester`], and those for sending guest events.
 pub fn requester() -> String {
+    format!("{} {}", required_of_requester(), guest_events(Sender::Requester))
+}
+
+/// Returns the scopes without which a requester must sign in again: those for renting VMs, and those of [`trust`].
+pub fn required_of_requester() -> String {
     format!("{} {}", renting(), trust())
 }
 
-/// Returns the scopes for hosting VMs, and those of [`trust`].
+/// Returns the scopes to request for hosting VMs, including those for publishing guest events and those of [`trust`].
 pub fn bidder() -> String {
     let identity = [KeyBinding::NSID, Offering::NSID, Heartbeat::NSID, Relays::NSID];
     let contracts = [WorkloadIdentity::NSID, FreeBid::NSID, Bid::NSID, Receipt::NSID];
     let events = [Event::NSID, OnNetwork::NSID, HostKeys::NSID, Terminated::NSID];
     let hosting = join(&[identity, contracts, events].concat(), &[MessageKind::Bid, MessageKind::Event]);
-    format!("{hosting} {}", trust())
+    format!("{hosting} {} {}", trust(), guest_events(Sender::Guest))
 }
 
 /// Returns the scopes for the records of the [`trust`](crate::trust) module.
@@ -34,6 +40,11 @@ pub(crate) fn renting() -> String {
         &[KeyBinding::NSID, Vm::NSID, Policy::NSID, Rfp::NSID, Grant::NSID, Accept::NSID, Delete::NSID, Event::NSID],
         &[MessageKind::Rfp, MessageKind::Accept, MessageKind::Event],
     )
+}
+
+/// These scopes are optional. They are checked when an event is sent, so an older session keeps its other uses.
+fn guest_events(sender: Sender) -> String {
+    join(&sender.collections().collect::<Vec<_>>(), &[])
 }
 
 fn join(collections: &[&str], calls: &[MessageKind]) -> String {
@@ -63,6 +74,7 @@ mod tests {
     #[test]
     fn a_wider_grant_suffices_and_a_narrower_one_does_not() {
         assert_eq!(first_missing(&renting(), &requester()), None);
+        assert_eq!(first_missing(&renting(), &required_of_requester()), None);
         assert_eq!(first_missing(&bidder(), "atproto transition:generic"), None);
         assert_eq!(first_missing(&trust(), "repo:*?action=create"), Some("repo:sh.tangled.graph.vouch"));
         assert_eq!(first_missing(&renting(), "repo:*"), Some("rpc:com.publicdomainrelay.temp.market.submitRfp?aud=*"));

@@ -11,7 +11,7 @@ use crate::error::{ensure, invalid};
 use crate::outbox::Action;
 use crate::records::{Delete, Event, HostKeys, OnNetwork, Terminated, TerminationReason};
 use crate::rkey::{self, EventKeys};
-use crate::{Message, MessageKind, Record, RecordType, RecordUri, Result};
+use crate::{Message, MessageKind, Record, RecordType, RecordUri, Result, guest_events};
 use jiff::Timestamp;
 
 /// Limits the records that a guest can cause in the bidder's repository.
@@ -45,6 +45,9 @@ impl Bid {
 
     /// Records the result of an outbox entry. Unknown IDs are ignored. After an error, the state must not be stored.
     pub fn complete(&mut self, context: &Context<'_>, id: u64, result: &Result<()>) -> Result<()> {
+        if self.drop_refused_guest_event(id, result) {
+            return Ok(());
+        }
         let (Some(action), Some(contract)) = (self.outbox.complete(id, result, context.now), &self.contract) else {
             return Ok(());
         };
@@ -103,6 +106,9 @@ impl Bid {
             "the event is for another contract"
         );
         ensure!(payload.uri.repo == *requester, Forbidden, "{} is not in the repository of {requester}", payload.uri);
+        if guest_events::is_payload(&payload.uri) {
+            return self.receive_guest_event(context, &payload);
+        }
         // The payload is not read, because the requester deletes it as soon as the event is acknowledged.
         if payload.uri.is::<Delete>() {
             let reason = TerminationReason::DeletedOnRequest;

@@ -33,7 +33,7 @@ impl RecordType for OnNetwork {
         let address = self.address.as_str();
         ensure!(address.len() <= MAX_ADDRESS_BYTES, InvalidRequest, "the address exceeds {MAX_ADDRESS_BYTES} bytes");
         ensure!(
-            self.tag.as_deref().is_none_or(is_tag),
+            self.tag.as_deref().is_none_or(|tag| is_label(tag, MAX_TAG_BYTES)),
             InvalidRequest,
             "the tag must be a DNS label of at most {MAX_TAG_BYTES} bytes"
         );
@@ -55,10 +55,11 @@ impl RecordType for OnNetwork {
     }
 }
 
-fn is_tag(tag: &str) -> bool {
-    (1..=MAX_TAG_BYTES).contains(&tag.len())
-        && tag.trim_matches('-') == tag
-        && tag.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+/// Returns whether `text` is a lower-case DNS label of at most `max_bytes`.
+pub(super) fn is_label(text: &str, max_bytes: usize) -> bool {
+    (1..=max_bytes).contains(&text.len())
+        && text.trim_matches('-') == text
+        && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
 fn is_fingerprint(text: &str) -> bool {

@@ -4,6 +4,7 @@
 //! the requester publishes an *accept*, and the winner confirms with a *receipt*. The VM is *held* from when it is
 //! ready until it is released. Parties are identified by their AT Protocol account ID (DID).
 
+use crate::guest_events::Topic;
 use crate::policy::Perspective;
 use crate::records::{Policy, Vm};
 use crate::{Facts, Signer};
@@ -71,6 +72,13 @@ pub struct Spec {
     pub token_audiences: Vec<String>,
     /// Whether the guest must report an address and host keys. A guest that only dials out needs neither.
     pub wait_for_network: bool,
+    /// The tags of the additional addresses that the guest will report. The requester polls for them, but the VM can
+    /// be held before they arrive.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub address_tags: Vec<String>,
+    /// The topics on which the guest will publish events without being asked. The requester polls them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guest_topics: Vec<Topic>,
 }
 
 impl Spec {
@@ -84,6 +92,8 @@ impl Spec {
             deny_bidder_dids: Vec::new(),
             token_audiences: Vec::new(),
             wait_for_network: true,
+            address_tags: Vec::new(),
+            guest_topics: Vec::new(),
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::attestation::{read_payload, verify, verify_receipt_binding};
 use crate::error::ensure;
 use crate::outbox::Action;
 use crate::records::{Accept, Delete, Event, HostKeys, OnNetwork, Receipt, Terminated};
-use crate::{ErrorKind, Facts, Message, MessageKind, Record, RecordUri, Result, rkey};
+use crate::{ErrorKind, Facts, Message, MessageKind, Record, RecordUri, Result, guest_events, rkey};
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -34,7 +34,8 @@ impl Contract {
             (is_starting && winner.host_keys.is_empty()).then(|| rkey::host_keys(&receipt.uri)),
             Some(rkey::terminated(&receipt.uri)),
         ];
-        for keys in expected.into_iter().flatten() {
+        let tagged = self.missing_address_tags().map(|tag| rkey::on_network(&receipt.uri, Some(tag)));
+        for keys in tagged.chain(expected.into_iter().flatten()).collect::<Vec<_>>() {
             if let Ok(Some(record)) = context.facts.record(&RecordUri::new::<Event>(&bidder, keys.event)) {
                 let _ = self.receive_event(context, &record);
             }
@@ -79,7 +80,7 @@ impl Contract {
             self.receive_receipt(context, &facts.resolve(&receipt)?)?;
         }
         let winner = self.authorize(record)?;
-        ensure!(winner.receipt == Some(receipt), InvalidRequest, "the event is for another contract");
+        ensure!(winner.receipt.as_ref() == Some(&receipt), InvalidRequest, "the event is for another contract");
         if payload.uri.is::<OnNetwork>() {
             let address: OnNetwork = read_payload(facts, bidder, &payload)?;
             if winner.addresses.iter().all(|known| known.tag != address.tag) {
@@ -99,6 +100,8 @@ impl Contract {
                 self.message = format!("the VM stopped with the reason {}", json!(reason));
             }
             self.clean_up(context.now);
+        } else if guest_events::is_payload(&payload.uri) {
+            self.receive_guest_event(context, &record.uri, &receipt, &payload)?;
         }
         Ok(())
     }

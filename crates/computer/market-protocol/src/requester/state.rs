@@ -5,6 +5,7 @@
 //! records. A `StrongRef` is a record's URI and content hash, and a `Did` is an account ID.
 
 use super::Spec;
+use super::guest::GuestChannel;
 use crate::outbox::Outbox;
 use crate::records::{HostKey, OnNetwork, Terminated, WorkloadIdentity};
 use crate::{Error, Record, RecordUri, StrongRef};
@@ -43,6 +44,9 @@ pub struct Contract {
     pub outbox: Outbox,
     /// The records to delete when the contract ends, in order of creation.
     pub(super) owned_records: Vec<RecordUri>,
+    /// The events to and from the software in the VM.
+    #[serde(default, skip_serializing_if = "GuestChannel::is_unused")]
+    pub(super) guest: GuestChannel,
 }
 
 /// A step of a [`Contract`].

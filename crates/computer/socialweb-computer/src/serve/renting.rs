@@ -196,7 +196,7 @@ impl gateway::Renting for GatewayRenting {
 
     async fn needs_sign_in(&self, account: &Did) -> bool {
         let (repository, scopes) =
-            (Repository::oauth(self.oauth.clone(), account.clone()), market::scopes::requester());
+            (Repository::oauth(self.oauth.clone(), account.clone()), market::scopes::required_of_requester());
         let access = tokio::time::timeout(SIGN_IN_CHECK_TIMEOUT, repository.check_access(&scopes)).await;
         matches!(access, Ok(Err(error)) if !error.is_retryable())
     }
