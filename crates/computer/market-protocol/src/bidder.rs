@@ -6,7 +6,7 @@
 //! it reads records through `facts`, and queues writes and calls in the outbox for its caller to perform.
 
 mod context;
-mod guest;
+mod guest_events;
 mod lifecycle;
 
 pub use context::{Context, Options, Usage};
@@ -86,8 +86,8 @@ pub struct Contract {
     /// The address at which the requester wants to be notified of events.
     callback: Option<String>,
     /// The events to and from the software in the VM.
-    #[serde(default, skip_serializing_if = "guest::GuestChannel::is_unused")]
-    guest: guest::GuestChannel,
+    #[serde(default, skip_serializing_if = "guest_events::GuestChannel::is_unused")]
+    guest: guest_events::GuestChannel,
     published_events: BTreeSet<RecordKey>,
     /// When polling first found that the requester had deleted its accept.
     accept_missing_since: Option<Timestamp>,
@@ -239,7 +239,7 @@ impl Bid {
             receipt: receipt.reference(),
             termination: None,
             callback: fields.submit_event,
-            guest: guest::GuestChannel::default(),
+            guest: guest_events::GuestChannel::default(),
             published_events: BTreeSet::new(),
             accept_missing_since: None,
         });

@@ -7,12 +7,12 @@
 
 mod auction;
 mod context;
-mod guest;
+mod guest_events;
 mod lifecycle;
 mod state;
 
 pub use context::{Context, Options, Spec};
-pub use guest::Delivery;
+pub use guest_events::Delivery;
 pub use state::{Candidate, Contract, Outcome, Step, Transition, Winner};
 
 use crate::error::{ensure, invalid};
@@ -45,7 +45,7 @@ impl Contract {
             message: String::new(),
             outbox: Outbox::default(),
             owned_records: Vec::new(),
-            guest: guest::GuestChannel::default(),
+            guest: guest_events::GuestChannel::default(),
         };
         contract.open_rfp(context)?;
         Ok(contract)

@@ -5,7 +5,7 @@
 //! records. A `StrongRef` is a record's URI and content hash, and a `Did` is an account ID.
 
 use super::Spec;
-use super::guest::GuestChannel;
+use super::guest_events::GuestChannel;
 use crate::outbox::Outbox;
 use crate::records::{HostKey, OnNetwork, Terminated, WorkloadIdentity};
 use crate::{Error, Record, RecordUri, StrongRef};
