@@ -79,6 +79,9 @@ pub struct Spec {
     /// The topics on which the guest will publish events without being asked. The requester polls them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guest_topics: Vec<Topic>,
+    /// Replaces [`Options::network_timeout`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_timeout_seconds: Option<u32>,
 }
 
 impl Spec {
@@ -94,6 +97,7 @@ impl Spec {
             wait_for_network: true,
             address_tags: Vec::new(),
             guest_topics: Vec::new(),
+            network_timeout_seconds: None,
         }
     }
 }
