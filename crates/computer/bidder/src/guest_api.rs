@@ -2,10 +2,14 @@
 //!
 //! A guest logs in with an SSH key (see [`login`]), and then requests *workload tokens*, JWTs that identify it to one
 //! audience each. The renter (requester) lists the allowed audiences in a public *grant* record. One further audience
-//! is always allowed: this API's own `/v1/events`, at which the guest reports its network address.
+//! is always allowed: this API's own `/v1/events`, at which the guest reports its network address and sends events
+//! to the requester. The same token admits it to the stream of the requester's events (see [`subscription`]).
 
 mod error;
 mod login;
+mod subscription;
+
+pub(crate) use subscription::Subscriptions;
 
 use crate::guests::{Guest, Session};
 use crate::vms::Vms;
@@ -18,6 +22,7 @@ use data_encoding::HEXLOWER;
 use error::ApiError;
 use market::{Bids, TOKEN_KEYS_PATH, TokenIssuer};
 use market_protocol::bidder::Phase;
+use market_protocol::guest_events::SUBSCRIBE_PATH;
 use market_protocol::records::{Grant, OnNetwork, WorkloadIdentity};
 use market_protocol::{RecordType, RecordUri, rkey};
 use serde::Deserialize;
@@ -36,6 +41,7 @@ pub(crate) struct GuestApi {
     pub(crate) bids: Bids,
     pub(crate) vms: Arc<Vms>,
     pub(crate) issuer: TokenIssuer,
+    pub(crate) subscriptions: Subscriptions,
 }
 
 /// Returns the public OpenID Connect routes with which other parties verify workload tokens.
@@ -60,6 +66,7 @@ impl GuestApi {
             .route("/v1/auth/sshsig/login", post(login::login))
             .route("/v1/identity/oidc/token/{name}", get(issue_token))
             .route("/v1/events", post(publish_event))
+            .route(SUBSCRIBE_PATH, get(subscription::subscribe))
             .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
             .with_state(Arc::new(self))
     }
@@ -72,6 +79,16 @@ impl GuestApi {
             return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, "RateLimitExceeded", "too many requests"));
         }
         Ok(session)
+    }
+
+    /// Returns the guest whose login name is `role`, if `token` is its workload token for events.
+    async fn authenticate_for_events(&self, token: &str, role: &str) -> Result<Guest, ApiError> {
+        // The verifier's message is dropped, because it could reveal another guest's role.
+        self.issuer.verify(token, &format!("{EVENTS_AUDIENCE_PREFIX}{role}")).map_err(|_| {
+            let message = "the token has expired or is not for this VM's events";
+            ApiError::new(StatusCode::UNAUTHORIZED, "InvalidToken", message)
+        })?;
+        Ok(self.session(role).await?.guest.clone())
     }
 
     /// Returns the issuer and the subject of a guest's tokens, which this host published when it bid for the rental.
@@ -104,6 +121,12 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
+fn bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
+    header(headers, "authorization").strip_prefix("Bearer ").ok_or_else(|| {
+        ApiError::new(StatusCode::UNAUTHORIZED, "AuthenticationRequired", "a workload token is required")
+    })
+}
+
 /// Issues a workload token. `name` is `guest-ROLE-HASH`, with the first 16 hex digits of the audience's SHA-256.
 async fn issue_token(State(api): ApiState, Path(name): Path<String>, headers: HeaderMap) -> JsonResult {
     let parts = name.strip_prefix("guest-").and_then(|rest| rest.rsplit_once('-'));
@@ -134,26 +157,21 @@ struct EventInput {
     record: Value,
 }
 
-/// Signs a guest's report of its address, and queues it for publication.
+/// Signs a guest's report of its address or another of its events, and queues it for publication.
 async fn publish_event(State(api): ApiState, headers: HeaderMap, body: Bytes) -> JsonResult {
-    let token = header(&headers, "authorization").strip_prefix("Bearer ").ok_or_else(|| {
-        ApiError::new(StatusCode::UNAUTHORIZED, "AuthenticationRequired", "a workload token is required")
-    })?;
+    let token = bearer_token(&headers)?;
     let input: EventInput = serde_json::from_slice(&body)?;
     let has_accept = |guest: &Guest| guest.accept.uri == input.accept_uri && guest.accept.cid == input.accept_cid;
     let role = api.vms.guests.find(has_accept).await.map(|session| session.guest.role.clone());
     let role = role.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "UnknownAccept", "no VM has this accept"))?;
-    // The verifier's message is dropped, because it could reveal another guest's role.
-    api.issuer.verify(token, &format!("{EVENTS_AUDIENCE_PREFIX}{role}")).map_err(|_| {
-        ApiError::new(StatusCode::UNAUTHORIZED, "InvalidToken", "the token has expired or is not for this VM's events")
-    })?;
-    let guest = api.session(&role).await?.guest.clone();
+    let guest = api.authenticate_for_events(token, &role).await?;
 
-    if input.record["$type"] != OnNetwork::NSID {
-        return Err(ApiError::invalid(format!("this bidder publishes only {} records", OnNetwork::NSID)));
+    if input.record["$type"] == OnNetwork::NSID {
+        let address: OnNetwork = serde_json::from_value(input.record)?;
+        address.validate()?;
+        api.bids.update(&guest.bid_name, |bid, context| bid.report_address(context, &address)).await?;
+    } else {
+        api.bids.publish_guest_event(&guest.bid_name, &input.record).await?;
     }
-    let address: OnNetwork = serde_json::from_value(input.record)?;
-    address.validate()?;
-    api.bids.update(&guest.bid_name, |bid, context| bid.report_address(context, &address)).await?;
     Ok(Json(json!({"ok": true, "name": guest.vm_id})))
 }

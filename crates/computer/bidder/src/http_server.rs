@@ -1,7 +1,8 @@
 //! Serves short HTTP/1.1 exchanges to untrusted local clients.
 //!
 //! All VMs connect from the same address, so connections cannot be limited per client. At the total limit, the server
-//! closes its oldest connection. A VM therefore cannot lock out the others by holding connections open.
+//! closes its oldest connection. A VM therefore cannot lock out the others by holding connections open. A handler that
+//! upgrades a connection must limit it by itself.
 
 use axum::Router;
 use hyper::server::conn::http1;
@@ -54,7 +55,7 @@ async fn serve_connection(stream: TcpStream, router: Router) {
     });
     let connection =
         http1::Builder::new().max_buf_size(MAX_HEADER_BYTES).serve_connection(TokioIo::new(stream), service);
-    if let Ok(Err(error)) = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await {
+    if let Ok(Err(error)) = tokio::time::timeout(CONNECTION_TIMEOUT, connection.with_upgrades()).await {
         tracing::debug!(%error, "an HTTP connection failed");
     }
 }

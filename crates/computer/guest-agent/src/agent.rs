@@ -2,6 +2,7 @@
 //!
 //! The agent runs in a rented VM (the guest). The VM's host (the bidder) has written its configuration into the guest.
 
+use crate::events::SharedConnection;
 use crate::loopback::Forwarders;
 use crate::{ControlPlane, files};
 use links::{Endpoint, RelayUrl, SecretKey};
@@ -16,6 +17,7 @@ pub struct Agent {
     root: Arc<Path>,
     config: Arc<BidderConfig>,
     control_plane: Arc<ControlPlane>,
+    pub(crate) event_connection: SharedConnection,
 }
 
 impl Agent {
@@ -23,7 +25,7 @@ impl Agent {
     pub fn open(root: &Path) -> Result<Self, BoxError> {
         let config: Arc<BidderConfig> = Arc::new(files::read_json(&files::under(root, BIDDER_CONFIG_PATH))?);
         let control_plane = Arc::new(ControlPlane::new(root, config.clone())?);
-        Ok(Self { root: root.into(), config, control_plane })
+        Ok(Self { root: root.into(), config, control_plane, event_connection: SharedConnection::default() })
     }
 
     /// Returns the location of the guest's file with the absolute path `path`.

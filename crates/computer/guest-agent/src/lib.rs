@@ -12,12 +12,15 @@ mod agent;
 mod command;
 mod control_plane;
 mod dumbpipe;
+mod events;
 mod files;
 mod loopback;
 mod reporter;
+mod secrets;
 mod service;
 
 pub use agent::Agent;
 pub use command::run_if_invoked;
 pub use control_plane::{ControlPlane, ControlPlaneError};
+pub use events::Subscription;
 pub use service::start_service;

@@ -14,6 +14,7 @@ pub mod cloud_config;
 mod error;
 pub mod facts;
 pub mod guest_events;
+pub mod guest_secrets;
 mod message;
 pub mod outbox;
 pub mod policy;

@@ -82,9 +82,7 @@ impl Contract {
         self.poll_guest(context);
         self.poll_winner(context);
         let elapsed = now.duration_since(self.history.last().map_or(now, |transition| transition.time));
-        let network_timeout =
-            self.spec.network_timeout_seconds.map(|seconds| SignedDuration::from_secs(seconds.into()));
-        let network_timeout = network_timeout.unwrap_or(options.network_timeout);
+        let network_timeout = self.network_timeout(options);
         match (self.step(), self.outbox.pending_write()) {
             (Step::Requested, None) => self.enter(Step::RfpSubmitted, now),
             (Step::WinnerSelected, None) => self.enter(Step::Accepted, now),
@@ -98,9 +96,16 @@ impl Contract {
                 let error = ErrorKind::Unavailable.error(format!("no receipt within {:#}", options.receipt_timeout));
                 self.replace_winner(context, error);
             }
-            (Step::Receipt, _) if self.is_guest_ready() => self.enter(Step::Held, now),
+            (Step::Receipt, _) if self.is_guest_ready() && !self.is_waiting_for_secrets() => {
+                self.enter(Step::Held, now)
+            }
             (Step::Receipt, _) if elapsed >= network_timeout => {
-                let message = format!("the guest did not report its address and host keys within {network_timeout:#}");
+                let missing = if self.is_waiting_for_secrets() {
+                    "that it has written its secrets"
+                } else {
+                    "its address and host keys"
+                };
+                let message = format!("the guest did not report {missing} within {network_timeout:#}");
                 self.end(context, Outcome::NetworkTimeout, message);
             }
             (Step::Releasing, _) if elapsed >= options.release_timeout => self.clean_up(now),
@@ -137,6 +142,11 @@ impl Contract {
     /// Releases the VM, or withdraws the request if there is no receipt yet. Repeated calls have no effect.
     pub fn release(&mut self, context: &Context<'_>) {
         self.end(context, Outcome::Complete, "released by the requester".into());
+    }
+
+    fn network_timeout(&self, options: &Options) -> SignedDuration {
+        let seconds = self.spec.network_timeout_seconds;
+        seconds.map_or(options.network_timeout, |seconds| SignedDuration::from_secs(seconds.into()))
     }
 
     fn enter(&mut self, step: Step, time: Timestamp) {

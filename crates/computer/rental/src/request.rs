@@ -53,6 +53,9 @@ pub struct Request {
     pub terminal: bool,
     /// Whether the VM may rent further VMs as an agent of the owner. It requires `expires_at`.
     pub allow_renting: bool,
+    /// Whether a VM that cannot reach the requester may get its secrets in a public record, encrypted to its key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sealed_secrets: bool,
     /// Private data of the caller, stored with the rental.
     pub labels: BTreeMap<String, String>,
 }

@@ -1,6 +1,21 @@
 //! The files that a VM fetches from the requester after it has booted.
+//!
+//! The files are kept in the vault, and the VM's public user data only says where to fetch them. The agent that the
+//! VM's host (the *bidder*) provides calls [`guest_api`], or else asks for a [`sealed`] copy.
 
-use crate::{Result, SecretFile, invalid};
+pub(crate) mod guest_api;
+pub(crate) mod sealed;
+
+use crate::stored::vault_path;
+use crate::{Options, Rentals, Request, Result, SecretFile, invalid, unavailable};
+use atproto::Did;
+use market_protocol::RecordType;
+use market_protocol::bidder::guest::CONFIG_DIRECTORY;
+use market_protocol::cloud_config::CloudConfig;
+use market_protocol::guest_events::Topic;
+use market_protocol::guest_secrets::{CONFIG_FILE_NAME, Config, READY_PATH};
+use market_protocol::records::guest::{Secrets, SecretsApplied, SecretsRequested};
+use market_protocol::requester::Spec;
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -28,6 +43,130 @@ impl SecretFile {
                 return Err(invalid(format!("the mode of the secret {path} must be 0600 or 0400")));
             }
         }
-        Ok(())
+        // A path cannot be both a file and a directory.
+        let is_directory = |path: &String| paths.iter().any(|other| other.starts_with(&format!("{path}/")));
+        match paths.iter().find(|path| is_directory(path)) {
+            Some(path) => Err(invalid(format!("the secret {path} is also the directory of another secret"))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The way in which one VM gets its secrets.
+pub(crate) struct Delivery(Config);
+
+impl Delivery {
+    /// Plans the delivery to the rental `id`, if it has secrets. Fails if the VM would have no way to get them.
+    pub(crate) async fn plan(
+        rentals: &Rentals,
+        owner: &Did,
+        id: &str,
+        request: &Request,
+        files: &[SecretFile],
+    ) -> Result<Option<Self>> {
+        if files.is_empty() {
+            return Ok(None);
+        }
+        if request.sealed_secrets {
+            let repository = rentals.contracts().role().accounts.repository(owner).await?;
+            repository.check_access(&format!("repo:{}", Secrets::NSID)).await?;
+        }
+        Self::new(rentals.options(), owner, id, request).map(Some)
+    }
+
+    fn new(options: &Options, owner: &Did, id: &str, request: &Request) -> Result<Self> {
+        let mut config = Config::default();
+        config.contract = id.into();
+        config.audience = token_audience(owner, id, request);
+        config.ticket.clone_from(&options.ticket);
+        config.relay_ca_pem.clone_from(&options.relay_ca_pem);
+        config.sealed_fallback = request.sealed_secrets;
+        // A ticket holds no IP address, so a VM can reach it only through a relay.
+        config.ticket.take_if(|ticket| !ticket.parse().is_ok_and(|ticket: links::Ticket| ticket.relays().count() > 0));
+        if config.ticket.is_none() && !config.sealed_fallback {
+            return Err(invalid(
+                "the requester has no link relay through which the VM could fetch its secrets; configure one, or \
+                 allow sealed secrets",
+            ));
+        }
+        Ok(Self(config))
+    }
+
+    /// Adds the agent's configuration to the VM's cloud-config, and makes the user's commands wait for the secrets.
+    pub(crate) fn extend_user_data(&self, request: &Request, user_data: &mut CloudConfig) {
+        user_data.add_file(&format!("{CONFIG_DIRECTORY}/{CONFIG_FILE_NAME}"), 0o644, json!(self.0).to_string());
+        if request.user_data.is_some() {
+            user_data.prepend_command(&["sh", "-c", &format!("until [ -e {READY_PATH} ]; do sleep 0.2; done")]);
+        }
+    }
+
+    /// Lets the VM obtain a token for `getSecrets`, and makes the contract wait until the VM has the secrets.
+    pub(crate) fn extend_spec(&self, spec: &mut Spec) {
+        spec.token_audiences.push(self.0.audience.clone());
+        spec.wait_for_secrets = true;
+        spec.guest_topics.push(Topic::of::<SecretsApplied>());
+        if self.0.sealed_fallback {
+            spec.guest_topics.extend([Topic::public_key(Secrets::KEY_TAG), Topic::of::<SecretsRequested>()]);
+        }
+    }
+}
+
+/// Returns the audience of the workload token with which a VM fetches its secrets.
+///
+/// A token's subject contains only the VM's public name. If the user chose that name, another VM can have it too, so
+/// the audience includes the rental's ID.
+fn token_audience(owner: &Did, id: &str, request: &Request) -> String {
+    let suffix = if request.vm_name.is_some() { format!("/{id}") } else { String::new() };
+    format!("api://ATProto?actx={owner}{suffix}")
+}
+
+/// Returns a rental's secrets as JSON, if it has any.
+async fn read(rentals: &Rentals, id: &str) -> Result<Option<Vec<u8>>> {
+    let entry = rentals.vault().get(&vault_path(id, VAULT_ENTRY)).await.map_err(unavailable)?;
+    Ok(entry.map(|entry| entry.value.expose().to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use market_protocol::sealing;
+
+    fn file(path: &str, mode: Option<&str>, value: &str) -> SecretFile {
+        SecretFile { path: path.into(), value: value.into(), mode: mode.map(String::from) }
+    }
+
+    #[test]
+    fn mistakes_are_named_without_the_value() {
+        for (paths, mode, expected) in [
+            (&["etc/a"][..], None, "must be absolute"),
+            (&["/etc/../a"], None, "must be absolute"),
+            (&["/a", "/a"], None, "two secrets"),
+            (&["/a/b", "/a"], None, "/a is also the directory"),
+            (&["/a"], Some("0644"), "must be 0600 or 0400"),
+        ] {
+            let files: Vec<_> = paths.iter().map(|path| file(path, mode, "hunter2")).collect();
+            let error = SecretFile::validate_all(&files).unwrap_err().message;
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_largest_secrets_can_be_sealed() {
+        let overhead = json!([file("/a", None, "")]).to_string().len();
+        let files = [file("/a", None, &"x".repeat(MAX_BYTES - overhead))];
+        SecretFile::validate_all(&files).unwrap();
+        sealing::seal_json(&sealing::Identity::generate().recipient(), &files, Secrets::MAX_CIPHERTEXT_BYTES).unwrap();
+    }
+
+    #[test]
+    fn a_requester_without_a_relay_needs_the_sealed_fallback() {
+        let ticket = links::Ticket::new(links::SecretKey::generate().public(), []).to_string();
+        let (options, owner) = (Options { ticket: Some(ticket), ..Options::default() }, "did:plc:a".parse().unwrap());
+        let plan = |sealed_secrets| {
+            Delivery::new(&options, &owner, "vm-1", &Request { sealed_secrets, ..Request::default() })
+                .map(|plan| plan.0)
+        };
+        assert!(plan(false).unwrap_err().message.contains("no link relay"));
+        assert_eq!(plan(true).unwrap().ticket, None);
     }
 }

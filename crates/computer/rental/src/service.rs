@@ -71,6 +71,7 @@ impl Rentals {
             }
         }
         supervisor::spawn(rentals.clone(), tasks);
+        secrets::sealed::spawn(rentals.clone(), tasks);
         Ok(rentals)
     }
 
@@ -120,8 +121,11 @@ impl Rentals {
 
     async fn create(&self, id: &str, owner: &Did, request: &Request, secrets: &[SecretFile]) -> Result<Rental> {
         let key = PrivateKey::from(Ed25519Keypair::from_seed(&random_bytes()));
-        let config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
-        let spec = request.spec(id, config.render())?;
+        let mut config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
+        let delivery = secrets::Delivery::plan(self, owner, id, request, secrets).await?;
+        delivery.iter().for_each(|delivery| delivery.extend_user_data(request, &mut config));
+        let mut spec = request.spec(id, config.render())?;
+        delivery.iter().for_each(|delivery| delivery.extend_spec(&mut spec));
         self.put_vault_entry(id, SSH_KEY_ENTRY, &key.to_openssh(LineEnding::LF).map_err(unavailable)?).await?;
         if !secrets.is_empty() {
             self.put_vault_entry(id, secrets::VAULT_ENTRY, &json!(secrets).to_string()).await?;
@@ -232,7 +236,7 @@ impl Rentals {
 
     /// Returns the HTTP routes that rented VMs call.
     pub fn guest_api(&self) -> axum::Router {
-        axum::Router::new()
+        secrets::guest_api::router(self.clone())
     }
 
     pub(crate) fn vault(&self) -> &dyn Vault {

@@ -31,6 +31,7 @@ impl From<market_protocol::Error> for ApiError {
         match error.kind {
             ErrorKind::Forbidden => Self::forbidden(error),
             ErrorKind::Unavailable => Self::new(StatusCode::SERVICE_UNAVAILABLE, "Unavailable", error),
+            ErrorKind::CapacityExceeded => Self::new(StatusCode::TOO_MANY_REQUESTS, "RateLimitExceeded", error),
             _ => Self::invalid(error),
         }
     }

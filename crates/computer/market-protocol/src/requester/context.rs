@@ -72,6 +72,10 @@ pub struct Spec {
     pub token_audiences: Vec<String>,
     /// Whether the guest must report an address and host keys. A guest that only dials out needs neither.
     pub wait_for_network: bool,
+    /// Whether the VM is held only after the guest has reported that it has written its secrets. `guest_topics` should
+    /// then include the topic of that report.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wait_for_secrets: bool,
     /// The tags of the additional addresses that the guest will report. The requester polls for them, but the VM can
     /// be held before they arrive.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -95,6 +99,7 @@ impl Spec {
             deny_bidder_dids: Vec::new(),
             token_audiences: Vec::new(),
             wait_for_network: true,
+            wait_for_secrets: false,
             address_tags: Vec::new(),
             guest_topics: Vec::new(),
             network_timeout_seconds: None,

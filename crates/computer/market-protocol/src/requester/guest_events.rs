@@ -116,6 +116,11 @@ impl Contract {
         &self.guest.received
     }
 
+    /// Returns whether the guest still has to report that it has written its secrets.
+    pub fn is_waiting_for_secrets(&self) -> bool {
+        self.spec.wait_for_secrets && self.guest.received.latest::<SecretsApplied>().is_none()
+    }
+
     /// Queues an event for the guest, and returns its ID for [`Self::delivery`]. If the event calls for a reply, the
     /// contract polls for it.
     pub fn send_guest_event<T: RecordType>(&mut self, context: &Context<'_>, payload: &T) -> Result<u64> {
@@ -273,7 +278,7 @@ impl Contract {
         let started = self.history.iter().rfind(|transition| transition.step == Step::Receipt)?.time;
         let is_incomplete = self.missing_address_tags().next().is_some()
             || self.spec.guest_topics.iter().any(|topic| !self.guest.topics.contains_key(topic));
-        (is_incomplete && now < started + options.network_timeout).then_some(options.poll_interval)
+        (is_incomplete && now < started + self.network_timeout(options)).then_some(options.poll_interval)
     }
 
     /// Returns the expected tags for which the guest has not reported an address.

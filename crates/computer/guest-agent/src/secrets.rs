@@ -1,0 +1,175 @@
+//! Obtains a rented VM's secret files from its renter (the requester), and reports when they are written.
+//!
+//! The agent calls the requester over iroh, a peer-to-peer transport. If that fails and the requester has allowed it,
+//! the agent publishes a key through the VM's host (the bidder), and the requester publishes the secrets sealed to it.
+
+use crate::{Agent, files};
+use bytes::Bytes;
+use http::{Request, header};
+use links::{Endpoint, SecretKey, Ticket};
+use market_protocol::guest_secrets::{CONFIG_FILE_NAME, Config, GET_SECRETS_PATH, READY_PATH};
+use market_protocol::records::guest::{PublicKey, Secrets, SecretsApplied, SecretsRequested, SecretsSource};
+use market_protocol::sealing::Identity;
+use runtime::{Backoff, BackoffOptions, BoxError};
+use serde::Deserialize;
+use serde_json::Value;
+use std::fs::{DirBuilder, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Component, Path};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const FALLBACK_DELAY: Duration = Duration::from_secs(90);
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+const MAX_MODE: u32 = 0o600;
+const RETRY: BackoffOptions =
+    BackoffOptions { initial: Duration::from_millis(200), max: Duration::from_secs(5), factor: 2.0, jitter: 0.2 };
+
+#[derive(Deserialize)]
+struct SecretFile {
+    path: String,
+    value: String,
+    /// The permissions in octal.
+    mode: Option<String>,
+}
+
+/// Writes the secrets once per boot, so that a restart of the agent keeps the changes that users have made to them.
+pub(crate) async fn run(agent: Agent, config: Config) -> Result<(), BoxError> {
+    let report: SecretsApplied = match files::read_json(&agent.path(READY_PATH)) {
+        Ok(report) => report,
+        Err(_) => {
+            let Some((via, secrets)) = obtain(&agent, &config).await? else {
+                tracing::warn!("{CONFIG_FILE_NAME} names no source of secrets that this agent supports");
+                return Ok(());
+            };
+            write_with_retries(&agent, &secrets).await;
+            let report = SecretsApplied { via, count: secrets.len().try_into().ok() };
+            files::write_private(&agent.path(READY_PATH), &serde_json::to_vec(&report)?)?;
+            tracing::info!(count = secrets.len(), ?via, "wrote the VM's secrets");
+            report
+        }
+    };
+    Ok(agent.control_plane().publish(&report).await?)
+}
+
+async fn obtain(agent: &Agent, config: &Config) -> Result<Option<(SecretsSource, Vec<SecretFile>)>, BoxError> {
+    if let Some(ticket) = &config.ticket {
+        let deadline = if config.sealed_fallback { FALLBACK_DELAY } else { Duration::MAX };
+        if let Ok(secrets) = timeout(deadline, fetch(agent, config, ticket.parse()?)).await {
+            return Ok(Some((SecretsSource::GetSecrets, secrets?)));
+        }
+    }
+    Ok(if config.sealed_fallback { Some((SecretsSource::Sealed, request_sealed(agent).await?)) } else { None })
+}
+
+/// Calls `getSecrets` until it succeeds.
+async fn fetch(agent: &Agent, config: &Config, ticket: Ticket) -> Result<Vec<SecretFile>, BoxError> {
+    let relays: Vec<_> = ticket.relays().cloned().collect();
+    let _forwarders = agent.forward_loopback(relays.iter().map(|relay| &**relay));
+    let options = links::Options { relays, relay_ca_pem: config.relay_ca_pem.clone(), ..links::Options::default() };
+    let endpoint = Endpoint::bind(SecretKey::generate(), options).await?;
+    let (client, mut backoff) = (endpoint.client(ticket), Backoff::new(RETRY));
+    loop {
+        match get_secrets(agent, config, &client).await {
+            Ok(secrets) => {
+                runtime::spawn(async move { endpoint.close().await });
+                return Ok(secrets);
+            }
+            // The log gets sparser during a long outage.
+            Err(error) if (backoff.attempts() + 1).is_power_of_two() => {
+                tracing::warn!(%error, "cannot fetch the VM's secrets; retrying");
+            }
+            Err(_) => {}
+        }
+        sleep(backoff.next_delay()).await;
+    }
+}
+
+async fn get_secrets(agent: &Agent, config: &Config, client: &links::Client) -> Result<Vec<SecretFile>, BoxError> {
+    let token = agent.control_plane().token(&config.audience).await?;
+    let request = Request::get(format!("{GET_SECRETS_PATH}/{}", config.contract))
+        .header(header::AUTHORIZATION, format!("Bearer {}", token.expose()))
+        .body(Bytes::new())?;
+    let response = links::http::send(client, links::http::ALPN, request, MAX_RESPONSE_BYTES).await?;
+    if !response.status().is_success() {
+        let error: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        return Err(format!("the requester answered with {}: {}", response.status(), error["message"]).into());
+    }
+    // The parser's message could quote a secret.
+    Ok(serde_json::from_slice(response.body()).map_err(|_| "the requester's response is not a list of files")?)
+}
+
+/// Asks for sealed secrets with a key that exists only during this call, so nobody can open the public record later.
+async fn request_sealed(agent: &Agent) -> Result<Vec<SecretFile>, BoxError> {
+    let (identity, mut events) = (Identity::generate(), agent.events());
+    agent.control_plane().publish(&PublicKey::new(Secrets::KEY_TAG, &identity)).await?;
+    agent.control_plane().publish(&SecretsRequested {}).await?;
+    loop {
+        match identity.open_json(&events.next_of::<Secrets>().await.ciphertext) {
+            Ok(secrets) => return Ok(secrets),
+            Err(error) => tracing::info!(%error, "skipping a sealed message"),
+        }
+    }
+}
+
+/// Retries with the same secrets, because asking again could publish another sealed copy.
+async fn write_with_retries(agent: &Agent, secrets: &[SecretFile]) {
+    let mut backoff = Backoff::new(RETRY);
+    for secret in secrets {
+        while let Err(error) = write(&agent.path("/"), secret) {
+            if (backoff.attempts() + 1).is_power_of_two() {
+                tracing::error!(%error, path = secret.path, "cannot write a secret; retrying");
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+}
+
+/// Replaces a file under `root` atomically. At no time can anyone but its owner read it.
+fn write(root: &Path, secret: &SecretFile) -> io::Result<()> {
+    let path = Path::new(&secret.path);
+    let is_valid = path.is_absolute() && !path.components().any(|component| component == Component::ParentDir);
+    let directory = path.parent().filter(|_| is_valid).map(|directory| files::under(root, directory));
+    let directory = directory.ok_or_else(|| io::Error::other("the path must be absolute, without `..`"))?;
+    let mode = secret.mode.as_ref().map_or(Ok(MAX_MODE), |mode| u32::from_str_radix(mode, 8));
+    let mode = mode.map_err(|_| io::Error::other("the mode must be an octal number"))? & MAX_MODE;
+    // A directory such as /etc/app can also hold files that other users need.
+    DirBuilder::new().recursive(true).mode(0o755).create(&directory)?;
+    let mut file = tempfile::NamedTempFile::new_in(&directory)?;
+    file.write_all(secret.value.as_bytes())?;
+    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+    file.persist(files::under(root, path)).map(drop).map_err(|error| error.error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    fn secret(path: &str, mode: Option<&str>) -> SecretFile {
+        SecretFile { path: path.into(), value: "value".into(), mode: mode.map(String::from) }
+    }
+
+    #[test]
+    fn a_secret_is_never_readable_by_others() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("etc/app/token");
+        for (mode, expected) in [(None, 0o600), (Some("0400"), 0o400), (Some("4755"), 0o600)] {
+            write(root.path(), &secret("/etc/app/token", mode)).unwrap();
+            assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, expected);
+        }
+        assert_eq!(fs::read_to_string(&path).unwrap(), "value");
+    }
+
+    #[test]
+    fn a_failed_write_leaves_no_file() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("etc")).unwrap();
+        for (path, mode) in [("token", None), ("/", None), ("/etc/../token", None), ("/etc", None), ("/a", Some("rw"))]
+        {
+            assert!(write(root.path(), &secret(path, mode)).is_err(), "{path}");
+        }
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
+    }
+}

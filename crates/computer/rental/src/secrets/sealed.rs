@@ -1,0 +1,93 @@
+//! Publishes the secrets of a rented VM in a record that is sealed to the VM's key.
+//!
+//! Anyone can keep a copy of that record. It is therefore published only if the rental's request allows it, and only
+//! after the VM has asked for it.
+
+use crate::stored::Stored;
+use crate::{Rentals, Result};
+use market_protocol::records::guest::{Secrets, SecretsRequested};
+use market_protocol::sealing;
+use runtime::{BackoffOptions, BoxError, TaskPolicy, TaskSet};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// The annotation with the VM's keys that have been answered, separated by spaces.
+const ANSWERED_KEYS: &str = "rental.socialweb.computer/sealed-to";
+/// Limits the records that a VM can cause in its owner's repository. A VM has a new key when its agent restarts.
+const MAX_ANSWERED_KEYS: usize = 8;
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Starts the task that answers the requests of all VMs. It has no timer while none is waiting.
+pub(crate) fn spawn(rentals: Rentals, tasks: &mut TaskSet) {
+    let shutdown = tasks.shutdown().clone();
+    tasks.spawn("sealed secrets", TaskPolicy::Restart(BackoffOptions::default()), move || {
+        let (work, shutdown) = (answer_requests(rentals.clone()), shutdown.clone());
+        async move { shutdown.unless_triggered(work).await.unwrap_or(Ok(())) }
+    });
+}
+
+async fn answer_requests(rentals: Rentals) -> Result<(), BoxError> {
+    let (mut changes, mut running, mut busy) = (rentals.changes(), JoinSet::new(), BTreeSet::new());
+    let mut candidates = rentals.all_stored();
+    loop {
+        for stored in candidates {
+            if let Some(key) = unanswered_key(&stored)
+                && busy.insert(stored.id().to_owned())
+            {
+                running.spawn(answer(rentals.clone(), stored, key));
+            }
+        }
+        candidates = tokio::select! {
+            change = changes.recv() => match change {
+                Ok(id) => Vec::from_iter(rentals.stored(&id)),
+                Err(_) => rentals.all_stored(),
+            },
+            Some(finished) = running.join_next() => {
+                let id = finished?;
+                busy.remove(&id);
+                Vec::from_iter(rentals.stored(&id))
+            }
+        };
+    }
+}
+
+/// Returns the key to which the VM wants its secrets sealed, if the rental allows that and has not done it.
+fn unanswered_key(stored: &Stored) -> Option<String> {
+    let events = stored.contract().guest_events();
+    let key = events.latest::<SecretsRequested>().and_then(|_| events.public_key(Secrets::KEY_TAG))?;
+    let answered: Vec<_> = stored.annotation(ANSWERED_KEYS).unwrap_or_default().split_whitespace().collect();
+    let is_new = answered.len() < MAX_ANSWERED_KEYS && !answered.contains(&key.as_str());
+    (is_new && stored.is_active() && stored.request().sealed_secrets).then_some(key)
+}
+
+/// Makes one attempt, and returns the rental's ID.
+async fn answer(rentals: Rentals, stored: Stored, key: String) -> String {
+    let id = stored.id();
+    let result = match publish(&rentals, id, &key).await {
+        Err(error) if error.is_retryable() => Err(error),
+        // The VM would never become ready.
+        Err(error) if stored.phase() == crate::Phase::Starting => {
+            let reason = format!("cannot publish the sealed secrets: {error}").replace(char::is_control, " ");
+            rentals.end(id, Some(&reason)).await
+        }
+        outcome => {
+            if let Err(error) = outcome {
+                tracing::warn!(rental = id, %error, "cannot publish sealed secrets");
+            }
+            let answered = format!("{} {key}", stored.annotation(ANSWERED_KEYS).unwrap_or_default());
+            rentals.contracts().annotate(id, ANSWERED_KEYS, answered.trim().into()).await
+        }
+    };
+    if let Err(error) = result {
+        tracing::warn!(rental = id, %error, "cannot publish sealed secrets; retrying");
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    id.to_owned()
+}
+
+async fn publish(rentals: &Rentals, id: &str, key: &str) -> Result<()> {
+    let Some(files) = super::read(rentals, id).await? else { return Ok(()) };
+    let ciphertext = sealing::seal(key, &files, Secrets::MAX_CIPHERTEXT_BYTES)?;
+    rentals.contracts().send_guest_event(id, &Secrets { ciphertext }).await
+}
