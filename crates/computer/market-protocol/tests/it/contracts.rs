@@ -7,6 +7,7 @@
 //! to the VM.
 
 pub(crate) mod fixture;
+mod guest_events;
 mod rejections;
 
 use crate::support::*;

@@ -35,6 +35,7 @@ fn assert_matches(schema: &Value, value: &Value) {
 #[test]
 fn records_and_calls_match_their_lexicons() {
     let mut fixture = Fixture::held();
+    fixture.exchange_every_type_of_event();
     fixture.contract.release(&fixture.env.requester());
     fixture.advance(1);
     let mut records = fixture.env.network.records;

@@ -6,5 +6,6 @@ mod lexicons;
 mod oracle;
 mod policies;
 mod records;
+mod sealing;
 mod simulation;
 mod support;

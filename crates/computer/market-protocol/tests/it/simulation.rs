@@ -30,6 +30,7 @@ fn contract_completes_after_a_crash_at_any_durable_step() {
         let world = World::run(scenario).unwrap_or_else(|violation| panic!("{violation:?} in {scenario:?}"));
         let result = (world.crashes, world.started_accepts.len(), world.contracts[0].outcome);
         assert_eq!(result, (1, 1, Some(Outcome::Complete)), "{scenario:?}");
+        assert_eq!(world.contracts[0].guest_events().last_seq(), 1, "the guest did not reply in {scenario:?}");
     }
 }
 

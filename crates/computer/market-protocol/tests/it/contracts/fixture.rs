@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use market_protocol::outbox::Action;
 use market_protocol::records::{Accept, Heartbeat, Rfp};
 use market_protocol::requester::{self, Contract, Spec};
-use market_protocol::{Message, Record, RecordType, Result, Signer, bidder, rkey};
+use market_protocol::{ErrorKind, Message, Record, RecordType, Result, Signer, bidder, rkey};
 
 pub(crate) struct Environment {
     pub(crate) network: Network,
@@ -50,6 +50,8 @@ pub(crate) struct Fixture {
     pub(crate) bid: Option<bidder::Bid>,
     /// Every action that was performed. Calls succeed without being delivered.
     pub(crate) actions: Vec<Action>,
+    /// The record types that the accounts have no permission to write.
+    pub(crate) refused_collections: Vec<&'static str>,
 }
 
 impl Fixture {
@@ -76,7 +78,7 @@ impl Fixture {
         let mut spec = Spec::new("contract".into(), vm());
         spec.token_audiences.push("api://node".into());
         let contract = Contract::new(&env.requester(), spec).unwrap();
-        let mut fixture = Self { env, contract, bid: None, actions: Vec::new() };
+        let mut fixture = Self { env, contract, bid: None, actions: Vec::new(), refused_collections: Vec::new() };
         fixture.advance(0);
         fixture
     }
@@ -151,6 +153,11 @@ impl Fixture {
     }
 
     fn perform(&mut self, action: &Action) -> Result<()> {
+        if let Action::CreateRecord(Record { uri, .. }) | Action::DeleteRecord(uri) = action
+            && self.refused_collections.contains(&uri.collection.as_str())
+        {
+            return Err(ErrorKind::Forbidden.error("the session lacks a permission"));
+        }
         let network = &mut self.env.network;
         if let Action::CreateRecord(record) = action {
             network.check_online(&record.uri.repo)?;

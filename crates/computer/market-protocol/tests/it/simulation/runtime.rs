@@ -10,10 +10,12 @@ use atproto::RecordKey;
 use market_protocol::bidder::{self, Bid, Phase};
 use market_protocol::outbox::{Entry, Outbox};
 use market_protocol::records::TerminationReason;
+use market_protocol::records::guest::{R2Release, R2Released};
 use market_protocol::requester::{self, Contract, Step};
-use market_protocol::{Message, Result, rkey};
+use market_protocol::{Message, RecordType, Result, rkey};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 /// The time after which the simulated user releases a VM. It exceeds the bidder's grace period for destroying a VM
 /// whose rental record is missing.
@@ -89,6 +91,10 @@ impl World {
             if is_cancelled || (contract.step() == Step::Held && context.now >= step_start + seconds(HOLD_SECONDS)) {
                 contract.release(context);
             }
+            // The simulated user sends one event to each guest, which has the ID 0.
+            if contract.step() == Step::Held && contract.delivery(0).is_none() {
+                contract.send_guest_event(context, &R2Release {}).unwrap();
+            }
             contract.reconcile(context);
         })?;
         while let Some(entry) = self.next_entry(&self.contracts[index].outbox) {
@@ -102,12 +108,18 @@ impl World {
     /// Reports the VM's state (`true` while it runs) to one bid, reconciles the bid, and performs its queued actions.
     fn run_bid(&mut self, party: usize, name: &RecordKey) -> Result<(), Crash> {
         let mut bid = self.parties[party].bids[name].clone();
-        let context = self.bidder_context(party);
+        let (context, mut replied_to) = (self.bidder_context(party), None);
         match bid.contract.as_ref().and_then(|contract| self.parties[party].vms.get(contract.receipt.uri.rkey.as_str()))
         {
             Some(true) if bid.phase == Phase::Running => {
                 bid.report_address(&context, &address()).unwrap();
                 bid.report_host_keys(&context, &host_keys()).unwrap();
+                // The guest replies to each event that it has not seen.
+                let receipt = bid.contract.as_ref().unwrap().receipt.uri.clone();
+                if bid.requester_events().unwrap().last_seq() > self.replies.get(&receipt).copied().unwrap_or(0) {
+                    bid.publish_guest_event(&context, &json!({"$type": R2Released::NSID, "ok": true})).unwrap();
+                    replied_to = Some(receipt);
+                }
             }
             Some(false) => bid.terminate(TerminationReason::GuestPoweroff, None, self.now),
             _ => {}
@@ -116,6 +128,9 @@ impl World {
             bid.reconcile(&context);
         }
         self.commit_bid(party, &bid)?;
+        if let Some(receipt) = replied_to {
+            *self.replies.entry(receipt).or_default() += 1;
+        }
         while let Some(entry) = self.next_entry(&bid.outbox) {
             self.crash_point(party)?;
             let result = self.perform(party, &entry.action);

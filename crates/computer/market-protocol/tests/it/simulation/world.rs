@@ -47,6 +47,7 @@ pub(super) enum Violation {
     DestroyedVmInUse,
     LeakedVm,
     LeakedState,
+    DuplicateGuestEvent,
 }
 
 /// Aborts a party's turn and discards its uncommitted state.
@@ -74,6 +75,8 @@ pub(super) struct World {
     pub(super) durable_steps: usize,
     pub(super) crashes: usize,
     pub(super) started_accepts: BTreeSet<RecordUri>,
+    /// The number of events that each guest has answered, by its receipt.
+    pub(super) replies: BTreeMap<RecordUri, u64>,
     /// Delayed messages with their arrival time and recipient.
     in_flight: Vec<(Timestamp, usize, Message)>,
     rng: StdRng,
@@ -109,6 +112,7 @@ impl World {
             durable_steps: 0,
             crashes: 0,
             started_accepts: BTreeSet::new(),
+            replies: BTreeMap::new(),
             in_flight: Vec::new(),
             rng: StdRng::seed_from_u64(scenario.seed),
             violation: None,
@@ -137,7 +141,10 @@ impl World {
         }
         // Only the requester's trust and signing key records may outlive its rentals.
         let is_leaked = |uri: &RecordUri| uri.repo == did("requester") && !uri.is::<Vouch>() && !uri.is::<KeyBinding>();
-        if world.parties.iter().any(|party| !party.vms.is_empty()) {
+        let mut received = world.contracts.iter().map(|contract| contract.guest_events().last_seq());
+        if world.replies.values().any(|count| *count > 1) || received.any(|count| count > 1) {
+            Err(Violation::DuplicateGuestEvent)
+        } else if world.parties.iter().any(|party| !party.vms.is_empty()) {
             Err(Violation::LeakedVm)
         } else if !world.is_finished() || world.network.records.keys().any(is_leaked) {
             Err(Violation::LeakedState)
