@@ -3,6 +3,8 @@
 //! The bidder (the host) runs in this process with a fake VM provider. The test writes the files of a VM's cloud-config
 //! into a directory, and runs the real guest programs on that directory.
 
+mod guest_events;
+
 use super::{Fixture, GRANTED_AUDIENCE};
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
