@@ -25,6 +25,8 @@ use vault::Vault;
 pub const AGENT_PATH: &str = "/agent/";
 /// The path prefix of the methods that bidders call.
 const MARKET_METHODS_PATH: &str = "/xrpc/com.publicdomainrelay.temp.market.submit";
+/// The path prefix of the method with which a rented VM fetches its secrets.
+const GET_SECRETS_PATH: &str = "/xrpc/com.publicdomainrelay.temp.compute.secrets.getSecrets/";
 
 /// The component that rents nodes.
 #[async_trait]
@@ -52,7 +54,7 @@ pub trait Renting: Send + Sync + 'static {
         None
     }
 
-    /// Serves a bidder's call or a download of the agent. The gateway has not authenticated the request.
+    /// Serves a bidder's call, a VM's call or a download of the agent. The gateway has not authenticated the request.
     async fn serve(&self, request: Request) -> Response;
 }
 
@@ -76,7 +78,7 @@ pub async fn oauth_client(
 
 /// These routes use no cookies, so they need no Host or Origin check.
 pub(crate) fn is_route(path: &str) -> bool {
-    path.starts_with(AGENT_PATH) || path.starts_with(MARKET_METHODS_PATH)
+    path.starts_with(AGENT_PATH) || path.starts_with(MARKET_METHODS_PATH) || path.starts_with(GET_SECRETS_PATH)
 }
 
 /// Reads the body within the gateway's limits, and forwards the request.

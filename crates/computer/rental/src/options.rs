@@ -2,7 +2,7 @@
 
 use crate::Result;
 use async_trait::async_trait;
-use atproto::Did;
+use atproto::{Did, Url};
 use std::sync::Arc;
 
 /// The configuration of [`Rentals`](crate::Rentals).
@@ -13,6 +13,9 @@ pub struct Options {
     pub ticket: Option<String>,
     /// The CA certificates of the relays that `ticket` names, if they are not publicly trusted.
     pub relay_ca_pem: Option<String>,
+    /// The HTTPS URL under which [`Rentals::guest_api`](crate::Rentals::guest_api) is also served, if any. VMs on
+    /// bidders that run other software fetch their secrets there.
+    pub public_url: Option<Url>,
     /// The number of VMs that one account may rent at a time.
     pub max_per_account: usize,
     /// Decides which accounts may rent. Without it, all may.
@@ -21,7 +24,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { ticket: None, relay_ca_pem: None, max_per_account: 10, admission: None }
+        Self { ticket: None, relay_ca_pem: None, public_url: None, max_per_account: 10, admission: None }
     }
 }
 

@@ -21,12 +21,14 @@ pub(super) async fn start(
     vault: Arc<dyn Vault>,
     accounts: apiserver::Accounts,
     endpoint: &links::Endpoint,
+    public_url: &atproto::Url,
     flags: &RentingFlags,
     tasks: &mut TaskSet,
 ) -> Result<Rentals> {
     let mut options = rental::Options::default();
     options.ticket = Some(endpoint.ticket().to_string());
     options.relay_ca_pem.clone_from(&endpoint.options().relay_ca_pem);
+    options.public_url = (public_url.scheme() == "https").then(|| public_url.clone());
     options.max_per_account = flags.account_max_vms;
     options.admission = Some(Arc::new(AccountAdmission(accounts)));
     Rentals::start(contracts, vault, options, tasks).await.context("cannot start renting VMs")

@@ -127,7 +127,9 @@ pub(super) async fn start(
         agent_sha256: agent.sha256.clone(),
         timeouts: timeouts(&component.spec(), join_timeout),
     };
-    let rentals = super::rentals::start(contracts.clone(), vault.clone(), accounts, endpoint, flags, tasks).await?;
+    let rentals =
+        super::rentals::start(contracts.clone(), vault.clone(), accounts, endpoint, &gateway.public_url, flags, tasks)
+            .await?;
     let requester = Requester::start(contracts.clone(), client.clone(), informers, vault, options, tasks).await;
     let requester = Arc::new(requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?);
     requester.set_suspended(component.spec().suspend);
@@ -145,7 +147,7 @@ pub(super) async fn start(
     endpoint.serve(links::http::ALPN, links::http::server(super::rentals::guest_api(&rentals, requester.guest_api())));
     endpoint.serve(remote_disks::ALPN, disks.handler());
     gateway.renting = Some(Arc::new(GatewayRenting {
-        routes: contracts.router().merge(agent.router()),
+        routes: contracts.router().merge(agent.router()).merge(rentals.guest_api()),
         default_source: flags.default_node_provider,
         requester: requester.clone(),
         rentals,
