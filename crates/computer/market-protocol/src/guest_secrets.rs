@@ -27,6 +27,9 @@ pub struct Config {
     /// CA certificates of the relays in the ticket, in addition to the public roots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relay_ca_pem: Option<String>,
+    /// The full URL of `getSecrets` for this contract, for a guest that cannot use the ticket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
     /// Whether a guest that cannot call `getSecrets` may ask for the secrets in a sealed, public record.
     pub sealed_fallback: bool,
 }

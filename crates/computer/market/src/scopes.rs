@@ -72,6 +72,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn guest_event_scopes_are_requested_but_not_required() {
+        assert!(!required_of_requester().contains(".guest."));
+        assert_eq!(first_missing(&guest_events(Sender::Requester), &requester()), None);
+        assert_eq!(first_missing(&guest_events(Sender::Guest), &bidder()), None);
+    }
+
+    #[test]
     fn a_wider_grant_suffices_and_a_narrower_one_does_not() {
         assert_eq!(first_missing(&renting(), &requester()), None);
         assert_eq!(first_missing(&renting(), &required_of_requester()), None);

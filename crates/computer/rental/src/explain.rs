@@ -19,10 +19,9 @@ pub(crate) fn outcome(contract: &Contract, outcome: Outcome) -> String {
     let message = match (outcome, termination) {
         (Outcome::NoBids | Outcome::BidsDenied, _) => no_winner(contract),
         (Outcome::Terminated, Some(report)) => format!("{cause}: {}", termination_cause(report.reason)),
-        (Outcome::NetworkTimeout, _) if contract.is_waiting_for_secrets() => format!(
-            "{cause}. Check that the VM can reach the requester's link relay, that each secret's path can be written, \
-             and that the bidder runs socialweb-computer's guest agent"
-        ),
+        (Outcome::NetworkTimeout, _) if contract.is_waiting_for_secrets() => {
+            format!("{cause}. Check that the VM can reach the requester, and that each secret's path can be written")
+        }
         (Outcome::NetworkTimeout, _) => format!("{cause}. The VM is ready only after the user data's runcmd has ended"),
         _ => cause.clone(),
     };

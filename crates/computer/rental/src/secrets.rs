@@ -9,11 +9,12 @@ pub(crate) mod sealed;
 use crate::stored::vault_path;
 use crate::{Options, Rentals, Request, Result, SecretFile, invalid, unavailable};
 use atproto::Did;
+use atproto::http::append_path;
 use market_protocol::RecordType;
-use market_protocol::bidder::guest::CONFIG_DIRECTORY;
+use market_protocol::bidder::guest::{BIDDER_CONFIG_PATH, CONFIG_DIRECTORY};
 use market_protocol::cloud_config::CloudConfig;
 use market_protocol::guest_events::Topic;
-use market_protocol::guest_secrets::{CONFIG_FILE_NAME, Config, READY_PATH};
+use market_protocol::guest_secrets::{CONFIG_FILE_NAME, Config, GET_SECRETS_PATH, READY_PATH};
 use market_protocol::records::guest::{Secrets, SecretsApplied, SecretsRequested};
 use market_protocol::requester::Spec;
 use serde_json::json;
@@ -23,6 +24,7 @@ use std::collections::BTreeSet;
 pub(crate) const VAULT_ENTRY: &str = "secrets";
 /// The sealed form of the files must fit in a record.
 const MAX_BYTES: usize = 40 << 10;
+const FETCH_SCRIPT_PATH: &str = "/usr/local/lib/fetch-secrets.sh";
 
 impl SecretFile {
     /// Checks the secrets of one VM without contacting any server. The error never quotes a value.
@@ -39,7 +41,9 @@ impl SecretFile {
             if !paths.insert(path) {
                 return Err(invalid(format!("two secrets have the path {path}")));
             }
-            if mode.as_ref().is_some_and(|mode| !u32::from_str_radix(mode, 8).is_ok_and(|mode| mode & !0o600 == 0)) {
+            if mode.as_ref().is_some_and(|mode| {
+                mode.starts_with('+') || !u32::from_str_radix(mode, 8).is_ok_and(|mode| mode & !0o600 == 0)
+            }) {
                 return Err(invalid(format!("the mode of the secret {path} must be 0600 or 0400")));
             }
         }
@@ -80,8 +84,10 @@ impl Delivery {
         config.audience = token_audience(owner, id, request);
         config.ticket.clone_from(&options.ticket);
         config.relay_ca_pem.clone_from(&options.relay_ca_pem);
+        config.url =
+            options.public_url.as_ref().map(|url| append_path(url, &format!("{GET_SECRETS_PATH}/{id}")).into());
         config.sealed_fallback = request.sealed_secrets;
-        // A ticket holds no IP address, so a VM can reach it only through a relay.
+        // A ticket without a relay holds an IP address instead, which must not be published.
         config.ticket.take_if(|ticket| !ticket.parse().is_ok_and(|ticket: links::Ticket| ticket.relays().count() > 0));
         if config.ticket.is_none() && !config.sealed_fallback {
             return Err(invalid(
@@ -97,6 +103,14 @@ impl Delivery {
         user_data.add_file(&format!("{CONFIG_DIRECTORY}/{CONFIG_FILE_NAME}"), 0o644, json!(self.0).to_string());
         if request.user_data.is_some() {
             user_data.prepend_command(&["sh", "-c", &format!("until [ -e {READY_PATH} ]; do sleep 0.2; done")]);
+        }
+        if self.0.url.is_some() {
+            // Only this program's bidder writes `linkRelays`, and only its agent is known to read the configuration.
+            let command = format!(
+                "grep -qs linkRelays {BIDDER_CONFIG_PATH} || systemd-run --no-block /bin/sh {FETCH_SCRIPT_PATH}"
+            );
+            user_data.add_file(FETCH_SCRIPT_PATH, 0o755, include_str!("secrets/fetch-secrets.sh"));
+            user_data.prepend_command(&["sh", "-c", &command]);
         }
     }
 

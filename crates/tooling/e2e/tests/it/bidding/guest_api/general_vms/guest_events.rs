@@ -4,7 +4,7 @@
 //! system. The requester has neither a callback nor an event stream, and its regular polls are an hour apart.
 
 use super::super::FakeProvider;
-use super::{FakeVms, GuestRoot};
+use super::{FakeVms, GuestRoot, Running};
 use anyhow::{Context, Result, ensure};
 use atproto::Secret;
 use controller_runtime::{Client, FakeApi};
@@ -20,7 +20,7 @@ use market_protocol::guest_secrets::{self, GET_SECRETS_PATH};
 use market_protocol::records::guest::{
     AgentStart, R2Release, R2Released, Secrets, SecretsApplied, SecretsRequested, SecretsSource,
 };
-use market_protocol::records::{Event, Resources, Vm};
+use market_protocol::records::{Event, OnNetwork, Resources, Vm};
 use rental::{Phase, Rentals, Request, SecretFile};
 use runtime::{Shutdown, TaskSet};
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ use ssh_key::private::Ed25519Keypair;
 use ssh_key::{LineEnding, PrivateKey};
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::sync::Arc;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use vault::Vault;
@@ -132,18 +132,27 @@ impl Fixture {
         let endpoint = self.bind(links::SecretKey::generate())?;
         let mut options = rental::Options::default();
         options.ticket = is_reachable.then(|| endpoint.ticket().to_string());
+        let listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
+        options.public_url = is_reachable.then_some(format!("http://{}", listener.local_addr()?).parse()?);
         let peers = market::Network::new(self.network.local.resolver(), Some(endpoint.clone()));
         block_on(async {
             let contracts = Contracts::open(role, peers, new_client(), Default::default()).await?;
             contracts.start(tasks);
             let rentals = Rentals::start(contracts, new_vault(), options, tasks).await?;
             endpoint.serve(links::http::ALPN, links::http::server(rentals.guest_api()));
+            runtime::spawn(axum::serve(listener, rentals.guest_api()).into_future());
             Ok(rentals)
         })
     }
 
     /// Rents a VM with one secret, and starts its agent.
     fn rent(&self, rentals: &Rentals, request: Request, tasks: &mut TaskSet) -> Result<Guest> {
+        let guest = self.rent_without_agent(rentals, request)?;
+        block_on(async { guest_agent::start_service(&guest.agent, tasks) });
+        Ok(guest)
+    }
+
+    fn rent_without_agent(&self, rentals: &Rentals, request: Request) -> Result<Guest> {
         let secret = SecretFile { path: SECRET_PATH.into(), value: SECRET.into(), mode: Some("0400".into()) };
         let id = block_on(rentals.request(&self.tenant.did, request, vec![secret]))?.id;
         let rental = wait(rentals.wait_for(&id, |rental| rental.phase != Phase::Requesting))?.context("no rental")?;
@@ -155,7 +164,6 @@ impl Fixture {
         root.write("/etc/ssh/ssh_host_ed25519_key", &host_key.to_openssh(LineEnding::LF)?)?;
         root.write("/run/guest-fqdn", "iroh://ticket\n")?;
         let agent = Agent::open(&root.path("/")).map_err(anyhow::Error::from_boxed)?;
-        block_on(async { guest_agent::start_service(&agent, tasks) });
         Ok(Guest { id, root, agent })
     }
 
@@ -188,6 +196,21 @@ impl Fixture {
 }
 
 impl Guest {
+    /// Acts as a guest on another implementation's bidder, where the requester's script fetches the secrets.
+    fn run_fetch_script(&self) -> Result<Running> {
+        let address = OnNetwork { address: "iroh://ticket".into(), ..OnNetwork::default() };
+        wait(self.agent.control_plane().publish(&address))??;
+        let (agent, login) =
+            (self.root.path("/socialweb-guest-agent"), self.root.path("/usr/local/bin/guest-login.sh"));
+        symlink(&self.root.program, &agent)?;
+        let script = format!("#!/bin/sh\nexec '{}' \"$@\"\n", agent.display());
+        fs::write(&login, script)?;
+        fs::set_permissions(login, fs::Permissions::from_mode(0o755))?;
+        let mut command = std::process::Command::new("sh");
+        command.arg(self.root.path("/usr/local/lib/fetch-secrets.sh")).env("no_proxy", "*");
+        Ok(Running(command.env("SOCIALWEB_GUEST_ROOT", self.root.directory.path()).spawn()?))
+    }
+
     /// Subscribes to the requester's events without the agent, and returns the first frame.
     fn first_frame(&self, token: &str, cursor: u64) -> Result<Value> {
         let address = self.agent.control_plane().address();
@@ -207,11 +230,13 @@ fn a_guest_fetches_only_its_own_secrets() -> Result<()> {
     let (_bidder, rentals) = (fixture.start_bidder()?, fixture.start_requester(true, &mut tasks)?);
     // The first two have the same public name, and so the same token subject.
     let mut guests = Vec::new();
-    for (name, vm_name) in [("a", Some("web")), ("b", Some("web")), ("c", None)] {
+    for name in ["a", "b"] {
         let mut request = Request::new(name);
-        request.vm_name = vm_name.map(String::from);
+        request.vm_name = Some("web".into());
         guests.push(fixture.rent(&rentals, request, &mut tasks)?);
     }
+    guests.push(fixture.rent_without_agent(&rentals, Request::new("c"))?);
+    let _script = guests[2].run_fetch_script()?;
     guests.iter().try_for_each(|guest| fixture.expect_secret(&rentals, guest, SecretsSource::GetSecrets))?;
     for (caller, owner, status) in [(0, 0, 200), (0, 1, 401), (0, 2, 401), (2, 0, 401)] {
         assert_eq!(fixture.get_secrets(&guests[caller], &guests[owner])?, status, "{caller} calls for {owner}");
