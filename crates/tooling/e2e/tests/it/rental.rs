@@ -3,3 +3,4 @@
 mod guest_image;
 mod host_vms;
 mod secrets;
+mod termination;
