@@ -1,0 +1,162 @@
+//! SSH connections to rented VMs.
+//!
+//! A VM has no inbound port. It forwards streams from iroh (a peer-to-peer QUIC library) to its SSH server, and its
+//! bidder reports the iroh address and the host keys. The client accepts only those keys.
+
+mod progress;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use links::{Endpoint, Stream, Ticket};
+use market::{ErrorKind, Result};
+use russh::client::{AuthResult, Config, Handle, Handler};
+use russh::keys::{Algorithm, HashAlg, PrivateKey, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::Rental;
+pub use progress::{Progress, describe_end, progress_lines};
+
+/// The account that a rental's keys log in to.
+pub const USER: &str = "root";
+
+/// No new attempt starts after this time. A VM can report its address shortly before its SSH server listens.
+const RETRY_PERIOD: Duration = Duration::from_secs(45);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The time limit for dialing, key exchange and authentication together.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+const MAX_MISSED_KEEPALIVES: usize = 3;
+
+/// An authenticated SSH connection.
+pub type Connection = Handle<HostKeyCheck>;
+
+/// Returns the iroh address of the VM's SSH server.
+///
+/// # Errors
+/// Fails if the VM has not reported a valid address.
+pub fn ticket(rental: &Rental) -> Result<Ticket> {
+    let name = &rental.name;
+    let address = rental.address(None);
+    let address =
+        address.ok_or_else(|| ErrorKind::Unavailable.error(format!("VM {name} has not reported its address yet")))?;
+    address.parse().map_err(|error| ErrorKind::InvalidRequest.error(format!("VM {name} has a bad address: {error}")))
+}
+
+/// Opens a byte stream to the VM's SSH server. The caller must check the host key.
+///
+/// # Errors
+/// Fails if the VM has no usable address or does not respond.
+pub async fn open_stream(endpoint: &Endpoint, rental: &Rental) -> Result<Stream> {
+    endpoint.client(ticket(rental)?).open(links::dumbpipe::ALPN).await.map_err(|error| {
+        let kind = match error {
+            links::Error::NoAddress | links::Error::Forbidden(_) => ErrorKind::InvalidRequest,
+            _ => ErrorKind::Unavailable,
+        };
+        kind.error(format!("cannot reach VM {}: {error}", rental.name))
+    })
+}
+
+/// Logs in to the VM as [`USER`] with an unencrypted OpenSSH private key. It retries for 45 seconds while the SSH
+/// server is unreachable. The connection closes after three keepalives without a reply.
+///
+/// # Errors
+/// Fails at once with `Forbidden` if the server's host key is not one of the rental's, or if the server rejects
+/// `private_key`. Fails with `Unavailable` if the server stays unreachable.
+pub async fn connect(endpoint: &Endpoint, rental: &Rental, private_key: &str) -> Result<Connection> {
+    let key = russh::keys::decode_secret_key(private_key, None)
+        .map_err(|error| ErrorKind::InvalidRequest.error(format!("the SSH private key is invalid: {error}")))?;
+    let (key, check) = (Arc::new(key), HostKeyCheck::new(rental)?);
+    ticket(rental)?;
+    let deadline = Instant::now() + RETRY_PERIOD;
+    loop {
+        let attempt = timeout(ATTEMPT_TIMEOUT, Box::pin(log_in(endpoint, rental, check.clone(), Arc::clone(&key))));
+        let timed_out = |_| ErrorKind::Unavailable.error(format!("the SSH server of VM {} is silent", rental.name));
+        match attempt.await.map_err(timed_out)? {
+            Err(error) if error.is_retryable() && Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+/// Returns the rental's host keys in the format of OpenSSH's `known_hosts` file, for the host name `host`.
+///
+/// # Errors
+/// Fails if the VM has not reported a usable host key.
+pub fn known_hosts(rental: &Rental, host: &str) -> Result<String> {
+    // Encoding the parsed keys keeps the bidder's text out of the file.
+    let keys = HostKeyCheck::new(rental)?.keys;
+    Ok(keys.iter().filter_map(|key| key.to_openssh().ok()).map(|key| format!("{host} {key}\n")).collect())
+}
+
+async fn log_in(endpoint: &Endpoint, rental: &Rental, check: HostKeyCheck, key: Arc<PrivateKey>) -> Result<Connection> {
+    let name = &rental.name;
+    let failed = |error| match error {
+        russh::Error::UnknownKey | russh::Error::NoCommonAlgo { kind: russh::AlgorithmKind::Key, .. } => {
+            ErrorKind::Forbidden.error(format!(
+                "the host key of VM {name} is not the one that its bidder reported; if you did not replace the key, \
+                 release the VM"
+            ))
+        }
+        error => ErrorKind::Unavailable.error(format!("cannot connect to the SSH server of VM {name}: {error}")),
+    };
+    let stream = open_stream(endpoint, rental).await?;
+    let mut connection =
+        russh::client::connect_stream(Arc::new(check.config()), stream, check).await.map_err(failed)?;
+    // The hash applies only to RSA keys.
+    let key = PrivateKeyWithHashAlg::new(key, Some(HashAlg::Sha512));
+    match connection.authenticate_publickey(USER, key).await.map_err(failed)? {
+        AuthResult::Success => Ok(connection),
+        // russh reports a lost connection as a failure without remaining methods.
+        AuthResult::Failure { remaining_methods, .. } if remaining_methods.is_empty() => {
+            Err(failed(russh::Error::Disconnect))
+        }
+        _ => Err(ErrorKind::Forbidden
+            .error(format!("VM {name} rejected the SSH key; it must be in /root/.ssh/authorized_keys in the VM"))),
+    }
+}
+
+/// The handler of a [`Connection`]. It accepts only the host keys of one rental.
+#[derive(Clone, Debug)]
+pub struct HostKeyCheck {
+    keys: Vec<PublicKey>,
+}
+
+impl HostKeyCheck {
+    fn new(rental: &Rental) -> Result<Self> {
+        let keys = rental.host_keys.iter().filter_map(|key| russh::keys::parse_public_key_base64(&key.public_key).ok());
+        let keys: Vec<_> = keys.collect();
+        if keys.is_empty() {
+            return Err(ErrorKind::Unavailable.error(format!("VM {} has not reported a host key yet", rental.name)));
+        }
+        Ok(Self { keys })
+    }
+
+    /// Offers only the algorithms of the known keys, because the server may have further keys that were not reported.
+    fn config(&self) -> Config {
+        let is_known = |algorithm: &&Algorithm| {
+            self.keys.iter().any(|key| match (key.algorithm(), algorithm) {
+                (Algorithm::Rsa { .. }, Algorithm::Rsa { hash }) => hash.is_some(),
+                (known, offered) => known == **offered,
+            })
+        };
+        let mut config = Config {
+            keepalive_interval: Some(KEEPALIVE_INTERVAL),
+            keepalive_max: MAX_MISSED_KEEPALIVES,
+            ..Config::default()
+        };
+        config.preferred.key = config.preferred.key.iter().filter(is_known).cloned().collect();
+        config
+    }
+}
+
+impl Handler for HostKeyCheck {
+    type Error = russh::Error;
+
+    async fn check_server_key(&mut self, presented: &PublicKeyOrCertificate) -> std::result::Result<bool, Self::Error> {
+        let PublicKeyOrCertificate::PublicKey { key, .. } = presented else { return Ok(false) };
+        Ok(self.keys.iter().any(|known| known.key_data() == key.key_data()))
+    }
+}
