@@ -28,6 +28,7 @@ const PACKAGES: &[Package] = &[
     Package { name: "xz-utils", files: &["/usr/bin/xz"] },
     Package { name: "git", files: &["/usr/bin/git", "/usr/local/bin/git"] },
     Package { name: "openssh-client", files: &["/usr/bin/ssh-keygen"] },
+    Package { name: "openssh-server", files: &["/usr/sbin/sshd"] },
     Package { name: "git-lfs", files: &["/usr/bin/git-lfs", "/usr/local/bin/git-lfs"] },
     Package { name: "nodejs", files: &["/usr/bin/node", "/usr/local/bin/node"] },
     Package { name: "chromium", files: &["/usr/bin/chromium"] },
