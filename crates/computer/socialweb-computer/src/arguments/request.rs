@@ -1,0 +1,227 @@
+//! Arguments of `run request`, which rents a plain VM from another host (a *bidder*) on the compute market.
+//!
+//! By default the *gateway* that the user is logged in to rents the VM. With `--account`, the command rents it
+//! directly as that AT Protocol (atproto) account. An account's permanent ID is its DID.
+
+use super::gateway::parse_origin;
+use super::link::LinkArguments;
+use super::remote::RemoteFlags;
+use super::renting::parse_policy;
+use super::units;
+use atproto::{AtIdentifier, Did, Network, Url};
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+
+const LEASE_SECONDS: std::ops::RangeInclusive<u32> = 10..=86_400;
+
+#[derive(Args)]
+pub(crate) struct RequestOptions {
+    #[command(flatten)]
+    pub(crate) vm: VmFlags,
+    #[command(flatten)]
+    pub(crate) session: SessionFlags,
+    /// Do not show progress
+    #[arg(short, long, global = true)]
+    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) backend: BackendFlags,
+    #[command(subcommand)]
+    pub(crate) command: Option<RequestCommand>,
+}
+
+/// Describes a new VM.
+#[derive(Args, Default, PartialEq)]
+pub(crate) struct VmFlags {
+    /// The name of the VM, a DNS label [default: a random name]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    pub(crate) name: Option<String>,
+    /// Keep the VM until `release` or its expiry. Without a command, exit when the VM is ready
+    #[arg(long)]
+    pub(crate) hold: bool,
+    /// Release the VM this long after the request, such as 30m or 7d
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive_seconds)]
+    pub(crate) expires_in: Option<u32>,
+    /// The longest time that the VM is kept after this command is killed or loses its connection [default: 5m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_lease, conflicts_with_all = ["hold", "allow_renting"])]
+    pub(crate) lease: Option<u32>,
+    /// Number of virtual CPUs [default: 1]
+    #[arg(long, value_name = "N")]
+    pub(crate) cpus: Option<u32>,
+    /// Memory size in binary units, such as 512M or 4G [default: 1G]
+    #[arg(long, alias = "memory", value_name = "SIZE")]
+    pub(crate) mem: Option<String>,
+    /// Disk size in binary units [default: 10G]
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) disk: Option<String>,
+    /// The manifest of an image to boot instead of the bidder's own, and its SHA-256 digest
+    #[arg(long, value_name = "URL#SHA256", value_parser = parse_image)]
+    pub(crate) image: Option<rental::Image>,
+    /// A cloud-config file. It is published, so it must not contain secrets
+    #[arg(long, value_name = "FILE")]
+    pub(crate) user_data: Option<PathBuf>,
+    /// A file with OpenSSH public keys that may also log in as root
+    #[arg(long = "ssh-key", value_name = "FILE")]
+    pub(crate) ssh_keys: Vec<PathBuf>,
+    /// A JSON or YAML list of files to deliver privately, each with a `path`, a `value` and an optional `mode`
+    #[arg(long, value_name = "FILE")]
+    pub(crate) secrets: Option<PathBuf>,
+    /// Publish an HTTP port of the VM at an https URL, such as web:8080
+    #[arg(long = "tunnel", value_name = "TAG:PORT", value_parser = parse_tunnel)]
+    pub(crate) tunnels: Vec<(String, u16)>,
+    /// The ingress relay that serves the URLs of --tunnel [default: the gateway's]
+    #[arg(long, value_name = "URL", value_parser = parse_origin, requires = "tunnels")]
+    pub(crate) ingress_relay: Option<Url>,
+    /// The policy that bids must satisfy: a built-in name or a workflow file [default: requester-tangled-vouch]
+    #[arg(long, value_name = "NAME|FILE", value_parser = parse_policy)]
+    pub(crate) policy: Option<String>,
+    /// An argument of the policy
+    #[arg(long = "policy-arg", value_name = "KEY=VALUE", value_parser = parse_policy_argument)]
+    pub(crate) policy_args: Vec<(String, String)>,
+    /// Rent only from these bidders
+    #[arg(long = "bidder", value_name = "DID", value_delimiter = ',')]
+    pub(crate) bidders: Vec<Did>,
+    /// Never rent from these bidders
+    #[arg(long = "deny-bidder", value_name = "DID", value_delimiter = ',')]
+    pub(crate) denied_bidders: Vec<Did>,
+    /// Serve a terminal in the gateway's web console [default: true with --hold on a gateway]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) terminal: Option<bool>,
+    /// Let the VM rent further VMs as your agent until it expires. They are released with it
+    #[arg(long, requires = "expires_in")]
+    pub(crate) allow_renting: bool,
+    /// How long the VM may take to boot [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive_seconds)]
+    pub(crate) ready_timeout: Option<u32>,
+    /// Check the flags and files and print the request, without renting
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+/// Selects the command to run in a VM.
+#[derive(Args, Default, PartialEq)]
+pub(crate) struct SessionFlags {
+    /// A shell command to run as root [default: an interactive shell]
+    #[arg(long, value_name = "COMMAND", conflicts_with = "words")]
+    pub(crate) exec: Option<String>,
+    /// Give the command a terminal. A shell gets one if standard input is a terminal
+    #[arg(short, long)]
+    pub(crate) tty: bool,
+    /// A program and its arguments. A single word is run as a shell command
+    #[arg(last = true, value_name = "COMMAND")]
+    pub(crate) words: Vec<String>,
+}
+
+/// Selects the party that rents, and the networks through which VMs are reached.
+#[derive(Args)]
+#[command(
+    next_help_heading = "Connection",
+    mut_arg("link_relay", |flag| flag.global(true).help(
+        "An iroh relay to trust even if its address is private. With --account, VMs fetch their secrets through it"
+    )),
+    mut_arg("link_relay_ca", |flag| flag.global(true).help("PEM certificate of a private CA that signed the relay's certificate")),
+    mut_arg("link_udp", |flag| flag.global(true)),
+    mut_arg("link_discovery", |flag| flag.global(true)),
+)]
+pub(crate) struct BackendFlags {
+    #[command(flatten)]
+    pub(crate) remote: RemoteFlags,
+    /// Rent as this handle or DID, without a gateway [default: the account of `login`]
+    #[arg(long, global = true, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input, conflicts_with = "gateway")]
+    pub(crate) account: Option<AtIdentifier>,
+    /// With --account: a file with its password or an app password
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) password_file: Option<PathBuf>,
+    /// With --account: an atproto relay that lists bidders and streams their records
+    #[arg(long = "market-relay", global = true, value_name = "URL", value_parser = parse_origin)]
+    pub(crate) relays: Vec<Url>,
+    /// With --account: a Jetstream server to stream records from, instead of the relays
+    #[arg(long = "market-jetstream", global = true, value_name = "URL")]
+    pub(crate) jetstreams: Vec<Url>,
+    /// With --account: the PLC directory that resolves did:plc
+    #[arg(long, global = true, value_name = "URL", default_value = "https://plc.directory", value_parser = parse_origin)]
+    pub(crate) plc_url: Url,
+    /// With --account: a PDS that resolves handles [default: DNS and HTTPS]
+    #[arg(long, global = true, value_name = "URL", value_parser = parse_origin)]
+    pub(crate) handle_resolver: Option<Url>,
+    /// A private network that atproto servers and the iroh relays of VMs may be in
+    #[arg(long = "atproto-allow-network", global = true, value_name = "CIDR")]
+    pub(crate) allowed_networks: Vec<Network>,
+    #[command(flatten)]
+    pub(crate) link: LinkArguments,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum RequestCommand {
+    /// List your VMs
+    List {
+        /// Include the VMs that ended in the last day
+        #[arg(short, long)]
+        all: bool,
+    },
+    /// Run a command or a shell in a VM, and keep the VM
+    Ssh {
+        #[command(flatten)]
+        vm: VmName,
+        /// Give the command a terminal. A shell gets one if standard input is a terminal
+        #[arg(short, long)]
+        tty: bool,
+        /// A program and its arguments. A single word is run as a shell command [default: an interactive shell]
+        #[arg(trailing_var_arg = true, value_name = "COMMAND")]
+        words: Vec<String>,
+    },
+    /// Connect standard input and output to a VM's SSH server, as a ProxyCommand of OpenSSH
+    Proxy(VmName),
+    /// Print an OpenSSH configuration for a VM, for use with ssh, scp and rsync
+    SshConfig(VmName),
+    /// Continue a request whose command was killed: wait for the VM, run a command or shell, and release the VM unless
+    /// it is held
+    Resume {
+        #[command(flatten)]
+        vm: VmName,
+        #[command(flatten)]
+        session: SessionFlags,
+    },
+    /// Release VMs. Their disks are deleted
+    Release {
+        /// The names of the VMs
+        #[arg(required = true, value_name = "NAME", value_parser = parse_name)]
+        names: Vec<String>,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct VmName {
+    /// The name of the VM
+    #[arg(value_name = "NAME", value_parser = parse_name)]
+    pub(crate) name: String,
+}
+
+fn parse_name(text: &str) -> Result<String, &'static str> {
+    let is_label = (1..=63).contains(&text.len())
+        && text.trim_matches('-') == text
+        && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+    is_label.then(|| text.to_owned()).ok_or("use up to 63 lower-case letters, digits and inner hyphens")
+}
+
+fn parse_positive_seconds(text: &str) -> Result<u32, String> {
+    Some(units::seconds(text)?).filter(|seconds| *seconds > 0).ok_or_else(|| "must be at least 1s".to_owned())
+}
+
+fn parse_lease(text: &str) -> Result<u32, String> {
+    let seconds = Some(units::seconds(text)?).filter(|seconds| LEASE_SECONDS.contains(seconds));
+    seconds.ok_or_else(|| "must be from 10s to 24h".to_owned())
+}
+
+fn parse_image(text: &str) -> Result<rental::Image, &'static str> {
+    let (url, digest) = text.rsplit_once('#').ok_or("append # and the manifest's SHA-256 digest to the URL")?;
+    Ok(rental::Image { url: url.to_owned(), sha256: digest.trim_start_matches("sha256:").to_ascii_lowercase() })
+}
+
+fn parse_tunnel(text: &str) -> Result<(String, u16), &'static str> {
+    let tunnel = text.split_once(':').and_then(|(tag, port)| Some((tag.to_owned(), port.parse().ok()?)));
+    tunnel.filter(|(_, port)| *port > 0).ok_or("expected a tag and a port from 1 to 65535, such as web:8080")
+}
+
+fn parse_policy_argument(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("expected KEY=VALUE")
+}

@@ -1,0 +1,126 @@
+//! `run request`: rents a plain VM on the compute market, and connects to it with SSH.
+//!
+//! A [`Backend`] keeps the rental: either the gateway that the user is logged in to, or this process. In both cases
+//! the command dials the VM itself, so the gateway does not carry the session.
+
+mod backend;
+mod files;
+mod gateway;
+mod lease;
+mod lifecycle;
+mod link_settings;
+mod list;
+mod openssh;
+mod plan;
+mod session;
+mod signals;
+mod standalone;
+mod stdio;
+mod tracker;
+
+use crate::arguments::request::{BackendFlags, RequestCommand, RequestOptions, SessionFlags, VmFlags};
+use crate::output::Format;
+use crate::paths::Paths;
+use crate::remote::printable;
+use anyhow::{Result, anyhow};
+use backend::{Backend, Refused, refused};
+use lifecycle::Lifecycle;
+use openssh::KeyFiles;
+use plan::Plan;
+use session::Command;
+use std::process::ExitCode;
+
+/// The exit code for a request that is invalid or not allowed. Nothing has been rented.
+const EXIT_REFUSED: u8 = 2;
+
+pub(crate) async fn run(paths: &Paths, output: Format, options: RequestOptions) -> Result<ExitCode> {
+    // The standalone requester logs its retries, which would mix with the remote command's output.
+    if let Ok(filter) = std::env::var(runtime::logging::FILTER_VARIABLE)
+        && !filter.is_empty()
+    {
+        runtime::logging::init(runtime::logging::Format::Human, &filter)?;
+    }
+    Ok(Box::pin(dispatch(paths, output, options)).await.unwrap_or_else(|error| {
+        report(&error);
+        if error.is::<Refused>() { EXIT_REFUSED.into() } else { ExitCode::FAILURE }
+    }))
+}
+
+/// Prints an error, whose text can come from a gateway or a bidder.
+fn report(error: &anyhow::Error) {
+    stdio::note(&format!("error: {}", printable(&format!("{error:#}"))));
+}
+
+async fn dispatch(paths: &Paths, output: Format, options: RequestOptions) -> Result<ExitCode> {
+    let RequestOptions { vm, session, quiet, backend: flags, command } = options;
+    let Some(command) = command else {
+        let plan = Plan::new(&vm, flags.account.is_some()).map_err(refused)?;
+        if vm.dry_run {
+            return plan.print(output).map(|()| ExitCode::SUCCESS);
+        }
+        let backend = open_backend(paths, &flags).await?;
+        let result = Lifecycle::new(&*backend, output, quiet)?.rent(plan, &Command::from(session)).await;
+        backend.close().await;
+        return result;
+    };
+    if vm != VmFlags::default() || session != SessionFlags::default() {
+        return Err(refused(anyhow!("the flags for a new VM cannot be combined with a subcommand")));
+    }
+    let backend = open_backend(paths, &flags).await?;
+    let result = run_subcommand(&*backend, &flags, output, quiet, command).await;
+    backend.close().await;
+    result
+}
+
+async fn open_backend(paths: &Paths, flags: &BackendFlags) -> Result<Box<dyn Backend>> {
+    Ok(match &flags.account {
+        Some(account) => Box::new(standalone::Standalone::open(paths, flags, account).await?),
+        None => Box::new(gateway::Gateway::new(flags).map_err(refused)?),
+    })
+}
+
+async fn run_subcommand(
+    backend: &dyn Backend,
+    flags: &BackendFlags,
+    output: Format,
+    quiet: bool,
+    command: RequestCommand,
+) -> Result<ExitCode> {
+    let lifecycle = || Lifecycle::new(backend, output, quiet);
+    let key_files = || KeyFiles::new(&flags.remote.config);
+    match command {
+        RequestCommand::List { all } => {
+            let rentals = backend.list().await?;
+            if let Ok(key_files) = key_files() {
+                rentals.iter().filter(|rental| !rental.is_active()).for_each(|rental| key_files.remove(rental));
+            }
+            list::print(rentals, all, output)?;
+        }
+        RequestCommand::Ssh { vm, tty, words } => {
+            let command = Command::from(SessionFlags { exec: None, tty, words });
+            let rental = backend.get(&vm.name).await?;
+            return lifecycle()?.ssh(rental, &command).await;
+        }
+        RequestCommand::Proxy(vm) => openssh::proxy(backend, backend.get(&vm.name).await?).await?,
+        RequestCommand::SshConfig(vm) => openssh::print_config(backend, &vm.name, &key_files()?, output).await?,
+        RequestCommand::Resume { vm, session } => {
+            let rental = backend.get(&vm.name).await?;
+            return lifecycle()?.resume(rental, &Command::from(session)).await;
+        }
+        RequestCommand::Release { names } => {
+            // A mistyped name must not leave the list half released.
+            let mut rentals = Vec::new();
+            for name in &names {
+                rentals.push(backend.get(name).await?);
+            }
+            let release = |rental| lifecycle::release(backend, rental, quiet);
+            let results = futures_util::future::join_all(rentals.into_iter().map(release)).await;
+            let ended = results.into_iter().collect::<Result<Vec<_>>>()?;
+            if let Ok(key_files) = key_files() {
+                ended.iter().for_each(|rental| key_files.remove(rental));
+            }
+            output.print(&ended, || names.iter().map(|name| format!("Released VM {name}\n")).collect())?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

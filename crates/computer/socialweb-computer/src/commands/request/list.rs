@@ -1,0 +1,55 @@
+//! `run request list`: shows the account's VMs.
+
+use crate::output::{Format, table};
+use crate::remote::printable;
+use anyhow::Result;
+use jiff::Timestamp;
+use rental::ssh::describe_end;
+use rental::{Phase, Rental};
+
+const HEADINGS: [&str; 8] = ["NAME", "PHASE", "CPUS", "MEMORY", "AGE", "EXPIRES", "BIDDER", "DETAILS"];
+
+pub(super) fn print(mut rentals: Vec<Rental>, include_ended: bool, output: Format) -> Result<()> {
+    rentals.retain(|rental| include_ended || rental.phase != Phase::Ended);
+    rentals.sort_by_key(|rental| rental.created_at);
+    output.print(&rentals, || {
+        if rentals.is_empty() {
+            return "No VMs. Rent one with `socialweb-computer run request --hold`".to_owned();
+        }
+        let now = Timestamp::now();
+        printable(&table(&HEADINGS, &rentals.iter().map(|rental| row(rental, now)).collect::<Vec<_>>()))
+    })
+}
+
+/// Returns the tag and URL of each tunnel.
+pub(super) fn urls(rental: &Rental) -> impl Iterator<Item = (&str, &str)> {
+    let reports = rental.addresses.iter().filter(|report| report.address.starts_with("https://"));
+    reports.filter_map(|report| Some((report.tag.as_deref()?, report.address.as_str())))
+}
+
+fn row(rental: &Rental, now: Timestamp) -> Vec<String> {
+    let (expires, details) = if rental.is_active() {
+        let expires = rental.expires_at.map_or_else(|| "never".to_owned(), |time| format!("in {}", between(now, time)));
+        (expires, urls(rental).map(|(tag, url)| format!("{tag}={url}")).collect::<Vec<_>>().join(" "))
+    } else {
+        ("-".to_owned(), describe_end(rental))
+    };
+    vec![
+        rental.name.clone(),
+        format!("{:?}", rental.phase),
+        rental.cpus.to_string(),
+        format!("{}Mi", rental.memory_mib),
+        between(rental.created_at, now),
+        expires,
+        rental.bidder.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
+        details,
+    ]
+}
+
+/// Formats a duration in the largest unit that it contains twice.
+fn between(start: Timestamp, end: Timestamp) -> String {
+    let seconds = end.duration_since(start).as_secs().max(0);
+    let unit = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter().find(|(length, _)| seconds >= 2 * length);
+    let (length, suffix) = unit.unwrap_or((1, 's'));
+    format!("{}{suffix}", seconds / length)
+}

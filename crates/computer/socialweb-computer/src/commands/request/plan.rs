@@ -1,0 +1,66 @@
+//! Builds the request for a new VM from the flags, and checks it before any server is contacted.
+
+use super::files;
+use super::lease::Terms;
+use crate::arguments::request::VmFlags;
+use crate::output::Format;
+use anyhow::{Result, ensure};
+use jiff::Timestamp;
+use rental::{Request, SecretFile, Tunnel};
+use serde_json::json;
+
+pub(super) struct Plan {
+    pub(super) request: Request,
+    pub(super) secrets: Vec<SecretFile>,
+}
+
+impl Plan {
+    pub(super) fn new(flags: &VmFlags, is_standalone: bool) -> Result<Self> {
+        ensure!(
+            !is_standalone || flags.terminal != Some(true),
+            "--terminal needs a gateway's web console, so it cannot be used with --account"
+        );
+        ensure!(
+            !is_standalone || flags.tunnels.is_empty() || flags.ingress_relay.is_some(),
+            "with --account, --tunnel needs --ingress-relay"
+        );
+        let random_name = || format!("vm-{}", data_encoding::HEXLOWER.encode(&atproto::random_bytes::<4>()));
+        let mut request = Request::new(flags.name.clone().unwrap_or_else(random_name));
+        request.cpus = flags.cpus;
+        request.memory.clone_from(&flags.mem);
+        request.disk.clone_from(&flags.disk);
+        request.image.clone_from(&flags.image);
+        request.policy.clone_from(&flags.policy);
+        request.policy_args = flags.policy_args.iter().cloned().collect();
+        request.bidders.clone_from(&flags.bidders);
+        request.denied_bidders.clone_from(&flags.denied_bidders);
+        request.ready_timeout_seconds = flags.ready_timeout;
+        request.terminal = flags.terminal.unwrap_or(flags.hold && !is_standalone);
+        request.allow_renting = flags.allow_renting;
+        let server = flags.ingress_relay.as_ref().map(atproto::http::origin);
+        let tunnel = |(tag, port): &(String, u16)| Tunnel { tag: tag.clone(), port: *port, server: server.clone() };
+        request.tunnels = flags.tunnels.iter().map(tunnel).collect();
+        if let Some(path) = &flags.user_data {
+            request.user_data = Some(files::read("--user-data", path, files::parse_user_data)?);
+        }
+        for path in &flags.ssh_keys {
+            request.authorized_keys.extend(files::read("--ssh-key", path, files::parse_public_keys)?);
+        }
+        let secrets = flags.secrets.as_ref().map(|path| files::read("--secrets", path, files::parse_secrets));
+        let secrets = secrets.transpose()?.unwrap_or_default();
+
+        let now = Timestamp::now();
+        let terms = Terms::new(flags, now);
+        (request.expires_at, request.labels) = (terms.expiry(now), terms.to_labels());
+        request.validate()?;
+        Ok(Self { request, secrets })
+    }
+
+    /// Prints the request, with the size of each secret instead of its value.
+    pub(super) fn print(&self, output: Format) -> Result<()> {
+        let describe = |file: &SecretFile| json!({"path": file.path, "mode": file.mode, "bytes": file.value.len()});
+        let plan = json!({"request": self.request, "secrets": self.secrets.iter().map(describe).collect::<Vec<_>>()});
+        let yaml = serde_yaml_ng::to_string(&plan)?;
+        output.print(&plan, || yaml)
+    }
+}

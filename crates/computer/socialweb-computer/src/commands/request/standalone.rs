@@ -1,0 +1,257 @@
+//! Rents without a gateway, by running a *requester* (the renting side of the market protocol) in this process.
+//!
+//! A requester's store admits one process, and several commands can run at once. Each rental therefore gets a [`Slot`],
+//! a directory with its own store. The process that holds a slot's lock runs its requester. Every process, including
+//! that one, reads the slot's status file and writes its order files. A command that needs a rental takes over its slot
+//! when the lock is free, and every command takes over the slots whose VMs have expired.
+
+mod runner;
+mod slot;
+
+use super::backend::{Backend, not_found, refused};
+use super::files;
+use super::link_settings::LinkSettings;
+use super::stdio::note;
+use crate::arguments::request::BackendFlags;
+use crate::paths::{Paths, private_directory};
+use crate::remote::printable;
+use anyhow::{Context, Result, anyhow, ensure};
+use async_trait::async_trait;
+use atproto::{AtIdentifier, Did, Secret};
+use jiff::Timestamp;
+use rental::{Phase, Rental, Request, SecretFile};
+use runner::Runner;
+use slot::{Lock, NetworkSettings, Settings, Slot, Status};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+/// The number of slots, and thus of concurrent rentals, in one state directory.
+const MAX_SLOTS: usize = 256;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The time to wait for releases to finish. A later command continues them.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time to wait while other commands choose their slots.
+const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) struct Standalone {
+    state_directory: PathBuf,
+    account: AtIdentifier,
+    did: Did,
+    /// The settings from this command's flags. A slot keeps those of the command that rented its VM.
+    network: NetworkSettings,
+    /// The path and content of `--password-file`.
+    password: Option<(PathBuf, Secret)>,
+    /// The requesters that this process runs.
+    runners: RefCell<BTreeMap<Slot, Runner>>,
+    is_abandoned: Cell<bool>,
+}
+
+impl Standalone {
+    /// Opens the account's rentals, and starts to release those that have expired.
+    pub(super) async fn open(paths: &Paths, flags: &BackendFlags, account: &AtIdentifier) -> Result<Self> {
+        let read_password = |path: &PathBuf| {
+            let password = files::read("--password-file", path, files::parse_password).map_err(refused)?;
+            anyhow::Ok((std::path::absolute(path)?, password))
+        };
+        let password = flags.password_file.as_ref().map(read_password).transpose()?;
+        let (state_directory, network) = (paths.state()?, NetworkSettings::from_flags(flags).map_err(refused)?);
+        // Only a command with a password can rent. The others find the account in the slots, without the network.
+        let mut known = Slot::list(&state_directory)?.into_iter().filter_map(|slot| slot.settings().ok().flatten());
+        let did = match (account, known.find(|settings| settings.account == *account)) {
+            (AtIdentifier::Did(did), _) => did.clone(),
+            (_, Some(settings)) if password.is_none() => settings.did,
+            _ => {
+                let identity = network.resolver()?.resolve(account).await;
+                identity.with_context(|| format!("cannot resolve --account {account}"))?.did
+            }
+        };
+        let (runners, is_abandoned) = Default::default();
+        let this = Self { state_directory, account: account.clone(), did, network, password, runners, is_abandoned };
+        for (slot, status) in this.slots()? {
+            if slot.has_work(&status)?
+                && let Err(error) = this.ensure_running(&slot).await
+            {
+                note(&printable(&format!("warning: cannot release an expired VM: {error:#}")));
+            }
+        }
+        Ok(this)
+    }
+
+    /// Returns the account's slots.
+    fn slots(&self) -> Result<Vec<(Slot, Status)>> {
+        let mut slots = Vec::new();
+        for slot in Slot::list(&self.state_directory)? {
+            if slot.settings()?.is_some_and(|settings| settings.did == self.did) {
+                let status = slot.status()?;
+                slots.push((slot, status));
+            }
+        }
+        Ok(slots)
+    }
+
+    fn rentals(&self) -> Result<Vec<Rental>> {
+        Ok(self.slots()?.into_iter().flat_map(|(_, status)| status.rentals).collect())
+    }
+
+    fn find(&self, rental: &Rental) -> Result<(Slot, Status)> {
+        let found = self.slots()?.into_iter().find(|(_, status)| status.rental(&rental.id).is_some());
+        found.ok_or_else(|| not_found(&rental.name))
+    }
+
+    /// Starts the slot's requester, unless this or another process runs it.
+    async fn ensure_running(&self, slot: &Slot) -> Result<()> {
+        if let Some(runner) = self.runners.borrow().get(slot) {
+            return runner.check();
+        }
+        let Some(lock) = slot.try_lock()? else { return Ok(()) };
+        let settings = slot.settings()?.context("the rental's settings are missing")?;
+        let password = match &self.password {
+            Some((_, password)) => password.clone(),
+            None => files::read("--password-file", &settings.password_file, files::parse_password)?,
+        };
+        let (runner, _) = Box::pin(Runner::start(slot, lock, &settings, password, None)).await?;
+        self.runners.borrow_mut().insert(slot.clone(), runner);
+        Ok(())
+    }
+
+    /// Locks a slot for a new rental. Slots are reused, because each one publishes a signing key for the account.
+    fn allocate(&self) -> Result<(Slot, Lock)> {
+        for slot in (0..MAX_SLOTS).map(|number| Slot::new(&self.state_directory, number)) {
+            let is_free = || match slot.settings()? {
+                Some(settings) => anyhow::Ok(settings.did == self.did && slot.status()?.is_settled),
+                None => Ok(true),
+            };
+            if is_free()?
+                && let Some(lock) = slot.try_lock()?
+            {
+                return Ok((slot, lock));
+            }
+        }
+        Err(refused(anyhow!("the state directory has {MAX_SLOTS} rentals; release one, or use another --state")))
+    }
+
+    /// Waits until this process has finished its releases. Returns false if it gives up.
+    async fn settle(&self) -> bool {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let has_work = |slot: &Slot| slot.status().and_then(|status| slot.has_work(&status)).unwrap_or(false);
+        while self.runners.borrow().keys().any(has_work) {
+            if self.is_abandoned.get() || Instant::now() >= deadline {
+                self.abandon();
+                return false;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        true
+    }
+
+    /// Checks that the flags suffice for a new rental, and returns its settings and the password.
+    fn settings_for(&self, request: &Request, secrets: &[SecretFile]) -> Result<(Settings, Secret)> {
+        let (password_file, password) =
+            self.password.clone().context("renting with --account needs --password-file")?;
+        let network = self.network.clone();
+        ensure!(
+            !network.relays.is_empty() || !request.bidders.is_empty(),
+            "renting with --account needs --market-relay or --bidder"
+        );
+        ensure!(
+            !network.links.relays.is_empty() || secrets.is_empty(),
+            "with --account, --secrets needs --link-relay, through which the VM fetches the secrets"
+        );
+        Ok((Settings { account: self.account.clone(), did: self.did.clone(), password_file, network }, password))
+    }
+}
+
+#[async_trait(?Send)]
+impl Backend for Standalone {
+    async fn request(&self, request: Request, secrets: Vec<SecretFile>) -> Result<Rental> {
+        let (settings, password) = self.settings_for(&request, &secrets).map_err(refused)?;
+        self.settle().await;
+        // This lock keeps names unique. It is held until the new rental is in its slot's status file.
+        let directory = Slot::parent(&self.state_directory);
+        private_directory(&directory)?;
+        let _allocation = Lock::acquire(&directory.join("lock"), ALLOCATION_TIMEOUT).await?;
+        let name = &request.name;
+        if self.rentals()?.iter().any(|rental| rental.name == *name && rental.is_active()) {
+            return Err(refused(anyhow!("you already have a VM named {name}; release it, or choose another --name")));
+        }
+        let (slot, lock) = self.allocate()?;
+        slot.prepare(&settings)?;
+        let (runner, rental) =
+            Box::pin(Runner::start(&slot, lock, &settings, password, Some((request, secrets)))).await?;
+        self.runners.borrow_mut().insert(slot, runner);
+        rental.expect("the runner was given a request").map_err(|error| match error {
+            error if error.is_retryable() => error.into(),
+            error => refused(error.into()),
+        })
+    }
+
+    async fn list(&self) -> Result<Vec<Rental>> {
+        self.settle().await;
+        self.rentals()
+    }
+
+    async fn get(&self, name: &str) -> Result<Rental> {
+        let newest = || {
+            let rentals = self.rentals()?.into_iter().filter(|rental| rental.name == name);
+            rentals.max_by_key(|rental| (rental.is_active(), rental.created_at)).ok_or_else(|| not_found(name))
+        };
+        if slot::has_expired(&newest()?) {
+            self.settle().await;
+        }
+        newest()
+    }
+
+    async fn poll(&self, seen: &Rental) -> Result<Rental> {
+        let (slot, _) = self.find(seen)?;
+        // Another process may have ended the rental, even if this one cannot start the requester.
+        let started = self.ensure_running(&slot).await;
+        sleep(if seen.phase == Phase::Ready { READY_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+        let current = slot.status()?.rental(&seen.id).cloned().ok_or_else(|| not_found(&seen.name))?;
+        if current == *seen { started.map(|()| current) } else { Ok(current) }
+    }
+
+    async fn release(&self, rental: &Rental) -> Result<()> {
+        let (slot, status) = self.find(rental)?;
+        if status.rental(&rental.id).is_some_and(|rental| rental.phase != Phase::Ended) {
+            slot.order_release(&rental.id)?;
+            self.ensure_running(&slot).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_expiry(&self, rental: &Rental, time: Timestamp) -> Result<()> {
+        let (slot, status) = self.find(rental)?;
+        if status.rental(&rental.id).is_some_and(Rental::is_active) {
+            slot.order_expiry(&rental.id, time)?;
+        }
+        Ok(())
+    }
+
+    async fn ssh_key(&self, rental: &Rental) -> Result<Secret> {
+        self.find(rental)?.1.ssh_keys.remove(&rental.id).with_context(|| format!("VM {} has ended", rental.name))
+    }
+
+    fn link_settings(&self, rental: &Rental) -> Result<LinkSettings> {
+        let stored = self.find(rental)?.0.settings()?.context("the rental's settings are missing")?.network.links;
+        Ok(if self.network.links == LinkSettings::default() { stored } else { self.network.links.clone() })
+    }
+
+    fn flags(&self) -> Vec<String> {
+        vec![format!("--account={}", self.did), format!("--state={}", self.state_directory.display())]
+    }
+
+    async fn close(&self) {
+        if !self.settle().await {
+            note("warning: a release has not finished; the next `run request` command for this account continues it");
+        }
+        futures_util::future::join_all(self.runners.take().into_values().map(Runner::stop)).await;
+    }
+
+    fn abandon(&self) {
+        self.is_abandoned.set(true);
+    }
+}
