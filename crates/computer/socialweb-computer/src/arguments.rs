@@ -22,6 +22,7 @@ pub(crate) mod relay;
 pub(crate) mod remote;
 pub(crate) mod renting;
 mod replicas;
+pub(crate) mod request;
 pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod service;
@@ -64,7 +65,7 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Run the control plane: API server, controllers and this host's microVMs
     Serve(Box<ServeOptions>),
-    /// Run a server of the compute market
+    /// Rent a VM, or run a server of the compute market
     #[command(subcommand)]
     Run(run::RunCommand),
     /// Manage clusters and their kubeconfigs, on this host or on a gateway

@@ -14,6 +14,7 @@ pub(crate) mod pki;
 pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod relay;
+pub(crate) mod request;
 pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod status;

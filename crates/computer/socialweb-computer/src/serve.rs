@@ -7,6 +7,7 @@ pub(crate) mod bidder;
 mod cluster_files;
 mod cluster_secrets;
 mod credential;
+pub(crate) mod embedded_requester;
 pub(crate) mod encryption;
 pub(crate) mod file_limit;
 mod gateway;

@@ -86,7 +86,7 @@ fn parse_timeout(text: &str) -> Result<u32, String> {
 }
 
 /// Returns the name of a built-in policy, or the content of a valid workflow file.
-fn parse_policy(argument: &str) -> Result<String, String> {
+pub(super) fn parse_policy(argument: &str) -> Result<String, String> {
     let policy = market::policy::load(argument).map_err(|error| error.message)?;
     let is_built_in = market_protocol::records::Policy::named(argument).is_ok();
     Ok(if is_built_in { argument } else { policy.workflow.as_str().unwrap_or_default() }.to_owned())
