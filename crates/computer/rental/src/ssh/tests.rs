@@ -22,7 +22,7 @@ fn rental(fields: Value) -> Rental {
         "labels": {},
     });
     rental.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-    test_support::from_value(rental)
+    test_support::from_value(rental).unwrap()
 }
 
 /// Creates a key pair and returns the private key and the public key.
