@@ -20,6 +20,9 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    if let Some(code) = guest_agent::run_if_invoked() {
+        return code;
+    }
     os_linux::memory::limit_heaps(std::thread::available_parallelism().map_or(1, NonZero::get));
     let arguments = Arguments::parse();
     match run(arguments) {
@@ -65,7 +68,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Policy(command) => commands::trust::policy(output, command),
         Command::Dev(command) => block_on(commands::dev::run(&arguments.paths, output, command)),
         Command::Account(command) => block_on(commands::account::run(&arguments.paths, output, command)),
-        Command::GuestImage(command) => commands::guest_image::run(output, command),
+        Command::GuestImage(command) => commands::guest_image::run(&arguments.paths, output, command),
         Command::Image(command) => commands::image::run(&arguments.paths, output, command),
         Command::Ingress(command) => block_on(commands::ingress::run(&arguments.paths, output, command)),
         Command::Backup(options) => block_on(commands::backup::backup(&arguments.paths, output, options)),
