@@ -70,7 +70,10 @@ pub(super) fn parse_secrets(text: &str) -> Result<Vec<SecretFile>> {
     // YAML parsers reject some JSON, such as surrogate pairs. Both parsers' messages can quote the input.
     let document: Value = serde_json::from_str(text).or_else(|_| serde_yaml_ng::from_str(text)).map_err(|error| {
         let place = error.location().map(|place| format!(" at line {}, column {}", place.line(), place.column()));
-        anyhow!("the file is not one JSON or YAML document with unique keys{}", place.unwrap_or_default())
+        anyhow!(
+            "invalid JSON or YAML{}; check for tabs, non-breaking spaces, missing quotes and repeated keys",
+            place.unwrap_or_default()
+        )
     })?;
     let Value::Sequence(entries) = document else {
         bail!(r#"expected a list such as [{{"path": "/root/token", "value": "..."}}]"#);

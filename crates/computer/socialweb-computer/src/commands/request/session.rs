@@ -10,7 +10,12 @@ use russh::{ChannelMsg, ChannelReadHalf, ChannelWriteHalf, Pty, Sig};
 use rustix::process::Signal;
 use std::convert::Infallible;
 use std::io::{ErrorKind, IsTerminal};
+use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
+
+/// The time between the end of a command and the end of the connection, in a VM that shuts down.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The program to run in the VM.
 pub(super) struct Command {
@@ -43,10 +48,11 @@ pub(super) fn join_quoted(words: &[String]) -> String {
 }
 
 /// The way in which a session ended.
+#[derive(PartialEq)]
 pub(super) enum Exit {
     /// The command's exit code, or 128 plus the number of the signal that ended it.
     Code(u8),
-    /// The connection closed before the command's end was reported.
+    /// The connection closed before the command's end was reported, or the VM is shutting down.
     ConnectionLost,
 }
 
@@ -75,10 +81,23 @@ pub(super) async fn run(connection: &Connection, command: &Command) -> Result<Ex
         let _ = tokio::join!(forward_input(&writer), forward_resizes);
         std::future::pending::<Infallible>().await
     };
-    tokio::select! {
-        exit = forward_output(reader) => exit,
+    let exit = tokio::select! {
+        exit = forward_output(reader) => exit?,
         never = send => match never {},
-    }
+    };
+    // A VM that shuts down ends its commands with one of these signals, and then closes the connection.
+    let shutdown_codes = [Sig::HUP, Sig::TERM, Sig::KILL].map(|signal| Exit::Code(signal_exit_code(&signal)));
+    let is_shutdown = shutdown_codes.contains(&exit) && closes_soon(connection).await;
+    Ok(if is_shutdown { Exit::ConnectionLost } else { exit })
+}
+
+async fn closes_soon(connection: &Connection) -> bool {
+    let closed = async {
+        while !connection.is_closed() {
+            tokio::time::sleep(SHUTDOWN_POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(SHUTDOWN_TIMEOUT, closed).await.is_ok()
 }
 
 async fn start(writer: &ChannelWriteHalf<Msg>, command: &Command, has_terminal: bool) -> Result<(), russh::Error> {
