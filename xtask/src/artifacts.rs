@@ -90,7 +90,9 @@ fn build_package(name: &str, package: &str, build_mode: BuildMode) -> Result<()>
     let arguments: &[&str] = match build_mode {
         BuildMode::Demo => &["build", "--package", package, "--bins"],
         BuildMode::Release => &["build", "--release", "--package", package, "--bins"],
-        BuildMode::Tests => &["build", "--workspace", "--bins", "--example", "greetings", "--test", "e2e"],
+        BuildMode::Tests => {
+            &["build", "--workspace", "--bins", "--example", "greetings", "--example", "rent_vm", "--test", "e2e"]
+        }
     };
     let mut command = cargo(arguments);
     if build_mode == BuildMode::Release {

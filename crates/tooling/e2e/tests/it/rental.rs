@@ -2,3 +2,4 @@
 
 mod guest_image;
 mod host_vms;
+mod request_command;
