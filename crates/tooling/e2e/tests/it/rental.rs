@@ -4,3 +4,4 @@ mod guest_image;
 mod host_vms;
 mod secrets;
 mod termination;
+mod request_command;
