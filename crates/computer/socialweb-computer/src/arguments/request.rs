@@ -65,6 +65,9 @@ pub(crate) struct VmFlags {
     /// A JSON or YAML list of files to deliver privately, each with a `path`, a `value` and an optional `mode`
     #[arg(long, value_name = "FILE")]
     pub(crate) secrets: Option<PathBuf>,
+    /// If the VM cannot fetch --secrets, publish them in a record that is encrypted to the VM's key
+    #[arg(long, requires = "secrets")]
+    pub(crate) sealed_secrets: bool,
     /// Publish an HTTP port of the VM at an https URL, such as web:8080
     #[arg(long = "tunnel", value_name = "TAG:PORT", value_parser = parse_tunnel)]
     pub(crate) tunnels: Vec<(String, u16)>,

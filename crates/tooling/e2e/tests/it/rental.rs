@@ -2,6 +2,6 @@
 
 mod guest_image;
 mod host_vms;
+mod request_command;
 mod secrets;
 mod termination;
-mod request_command;

@@ -37,6 +37,7 @@ impl Plan {
         request.ready_timeout_seconds = flags.ready_timeout;
         request.terminal = flags.terminal.unwrap_or(flags.hold && !is_standalone);
         request.allow_renting = flags.allow_renting;
+        request.sealed_secrets = flags.sealed_secrets;
         let server = flags.ingress_relay.as_ref().map(atproto::http::origin);
         let tunnel = |(tag, port): &(String, u16)| Tunnel { tag: tag.clone(), port: *port, server: server.clone() };
         request.tunnels = flags.tunnels.iter().map(tunnel).collect();

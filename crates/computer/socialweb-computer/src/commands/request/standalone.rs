@@ -158,8 +158,8 @@ impl Standalone {
             "renting with --account needs --market-relay or --bidder"
         );
         ensure!(
-            !network.links.relays.is_empty() || secrets.is_empty(),
-            "with --account, --secrets needs --link-relay, through which the VM fetches the secrets"
+            !network.links.relays.is_empty() || secrets.is_empty() || request.sealed_secrets,
+            "with --account, --secrets needs --link-relay, through which the VM fetches them, or --sealed-secrets"
         );
         Ok((Settings { account: self.account.clone(), did: self.did.clone(), password_file, network }, password))
     }
