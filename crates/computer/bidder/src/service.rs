@@ -43,6 +43,7 @@ impl Bidder {
             vault,
             provider,
             check_host,
+            general_vms,
         } = dependencies;
         let identities = Table::<Status>::new(client.clone(), Kind::MarketIdentity);
         let was_suspended = identities.get(IDENTITY_NAME).await?.is_some_and(|stored| stored.state.suspended);
@@ -64,9 +65,11 @@ impl Bidder {
         let vms = Arc::new(Vms {
             provider,
             check_host,
+            general_vms,
             guests: Guests::load(vault.clone()).await?,
             guest_url: options.guest_url.clone(),
             relays: endpoint.options().relays.clone(),
+            relay_ca_pem: endpoint.options().relay_ca_pem.clone(),
         });
         // The issuer of the VMs' tokens needs a URL, but the bidder has no public HTTP address. Build the URL from the
         // public key of its peer-to-peer (iroh) endpoint.
@@ -83,7 +86,8 @@ impl Bidder {
 
         let issuer_routes = guest_api::issuer_routes(&issuer, &issuer_uri);
         endpoint.serve(links::dumbpipe::ALPN, links::http::server(bids.router().merge(issuer_routes.clone())));
-        let guest_routes = GuestApi { bids: bids.clone(), vms: vms.clone(), issuer }.into_router();
+        let subscriptions = guest_api::Subscriptions::new(tasks.shutdown().clone());
+        let guest_routes = GuestApi { bids: bids.clone(), vms: vms.clone(), issuer, subscriptions }.into_router();
         http_server::spawn(tasks, "guest control plane", guest_listener, guest_routes.merge(issuer_routes));
         Monitor { bids: bids.clone(), vms, objects: Table::new(client, Kind::ComputeVm) }.spawn(tasks);
         bids.start(tasks);

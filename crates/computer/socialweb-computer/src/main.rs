@@ -20,6 +20,9 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    if let Some(code) = guest_agent::run_if_invoked() {
+        return code;
+    }
     os_linux::memory::limit_heaps(std::thread::available_parallelism().map_or(1, NonZero::get));
     let arguments = Arguments::parse();
     match run(arguments) {
@@ -49,6 +52,9 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Bidder(command) => block_on(commands::bidder::run(&arguments.paths, output, command)),
         Command::Run(RunCommand::Bidder(options)) => block_on(serve::bidder::run(&arguments.paths, *options)),
         Command::Run(RunCommand::Relay(options)) => block_on(commands::relay::run(output, *options)),
+        Command::Run(RunCommand::Request(options)) => {
+            block_on(commands::request::run(&arguments.paths, output, *options))
+        }
         Command::Run(RunCommand::Service(options)) => serve::service::run(&arguments.paths, &options),
         Command::Service(command) => commands::service::run(&arguments.paths, output, command),
         Command::Cluster(options) => block_on(commands::cluster::run(&arguments.paths, output, *options)),
@@ -62,6 +68,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Policy(command) => commands::trust::policy(output, command),
         Command::Dev(command) => block_on(commands::dev::run(&arguments.paths, output, command)),
         Command::Account(command) => block_on(commands::account::run(&arguments.paths, output, command)),
+        Command::GuestImage(command) => commands::guest_image::run(&arguments.paths, output, command),
         Command::Image(command) => commands::image::run(&arguments.paths, output, command),
         Command::Ingress(command) => block_on(commands::ingress::run(&arguments.paths, output, command)),
         Command::Backup(options) => block_on(commands::backup::backup(&arguments.paths, output, options)),

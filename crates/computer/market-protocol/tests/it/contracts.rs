@@ -8,6 +8,7 @@
 
 pub(crate) mod fixture;
 mod nested;
+mod guest_events;
 mod rejections;
 
 use crate::support::*;
