@@ -40,10 +40,16 @@ impl Runner {
             links: network.links.options()?,
         };
         let mut tasks = TaskSet::new(shutdown.clone());
-        let requester = EmbeddedRequester::start(slot.directory(), repository, options, &mut tasks).await?;
+        let requester = EmbeddedRequester::start(slot.directory(), repository.clone(), options, &mut tasks).await?;
         let rentals = requester.rentals.clone();
         let rental = match request {
-            Some((request, secrets)) => Some(rentals.request(&settings.did, request, secrets).await),
+            // `Rentals` would explain a wrong password as an expired sign-in to the web console.
+            Some((request, secrets)) => {
+                Some(match repository.check_access(&market::scopes::required_of_requester()).await {
+                    Ok(()) => rentals.request(&settings.did, request, secrets).await,
+                    Err(error) => Err(error),
+                })
+            }
             None => None,
         };
         // The slot must not appear settled before the request is stored, so this is the first status.
