@@ -98,12 +98,11 @@ fn run_rental_tests_on_debian() -> Result<()> {
     tests.args(["--include-ignored", "--nocapture"]);
     if !e2e::rental::is_debian() {
         let dir = target_directory().join("guest-image");
-        if dir.exists() {
-            std::fs::remove_dir_all(&dir)?;
-        }
         run_step(
             "building the Debian guest image",
-            Command::new(artifacts::build_all(BuildMode::Tests)?.program).args(["guest-image", "build"]).arg(&dir),
+            Command::new(artifacts::build_all(BuildMode::Tests)?.program)
+                .args(["guest-image", "build", "--replace"])
+                .arg(&dir),
             "See mmdebstrap's output above.",
         )?;
         tests.env(e2e::rental::IMAGE_VARIABLE, dir);

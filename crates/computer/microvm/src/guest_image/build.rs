@@ -6,13 +6,16 @@
 use super::{ARCHITECTURE, FORMAT_VERSION, GuestImage, MANIFEST_FILE, Manifest, PinnedFile, invalid};
 use crate::initramfs::{CpioArchive, DIRECTORY_MODE, EXECUTABLE_MODE, FILE_MODE};
 use crate::{Error, HostOptions, file_system, files, prepared};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, Permissions};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 const KERNEL_FILE: &str = "vmlinux";
 const INITRAMFS_FILE: &str = "initramfs.cpio";
 pub(super) const ROOTFS_FILE: &str = "rootfs.ext4";
+const IMAGE_FILES: [&str; 4] = [KERNEL_FILE, INITRAMFS_FILE, ROOTFS_FILE, MANIFEST_FILE];
 
 /// The free space of a root file system before the guest grows it.
 pub(super) const ROOTFS_FREE_MIB: u64 = 64;
@@ -41,7 +44,7 @@ impl GuestImage {
     pub fn build_from_tree(dir: &Path, root: &Path, cache_dir: &Path) -> Result<Self, Error> {
         let kernel = prepared::ensure_kernel(&HostOptions::new(PathBuf::new(), cache_dir, PathBuf::new()))?;
         let modules = ["base", "iso"].iter().filter_map(|set| kernel.manifest.sets.get(*set)).flatten();
-        build(dir, |work_dir| {
+        build(dir, false, |work_dir| {
             let rootfs = work_dir.join(ROOTFS_FILE);
             file_system::pack(root, &rootfs, ROOTFS_FREE_MIB)?;
             Ok(Parts {
@@ -55,14 +58,15 @@ impl GuestImage {
     }
 }
 
-/// Builds an image from the parts that `create_parts` leaves in a temporary directory. `dir` appears atomically.
-pub(super) fn build(dir: &Path, create_parts: impl FnOnce(&Path) -> Result<Parts, Error>) -> Result<GuestImage, Error> {
-    let dir = std::path::absolute(dir).map_err(Error::file("resolve", dir))?;
-    // Running VMs read their image, so an image is never modified.
-    if dir.exists() && !fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_none()) {
-        let why = std::io::Error::other("it exists and is not an empty directory; choose a new directory");
-        return Err(Error::file("build a guest image in", &dir)(why));
-    }
+/// Builds an image from the parts that `create_parts` leaves in a temporary directory. `dir` changes atomically. With
+/// `replace`, it may contain an earlier image.
+pub(super) fn build(
+    dir: &Path,
+    replace: bool,
+    create_parts: impl FnOnce(&Path) -> Result<Parts, Error>,
+) -> Result<GuestImage, Error> {
+    let dir = fs::canonicalize(dir).or_else(|_| std::path::absolute(dir)).map_err(Error::file("resolve", dir))?;
+    check_destination(&dir, replace)?;
     let parent = dir.parent().ok_or_else(|| invalid(&dir, "it has no parent directory"))?;
     fs::create_dir_all(parent).map_err(Error::file("create the directory", parent))?;
     let work_dir = files::temp_path(parent);
@@ -70,11 +74,35 @@ pub(super) fn build(dir: &Path, create_parts: impl FnOnce(&Path) -> Result<Parts
     let staging_dir = work_dir.join("image");
     let built = create_parts(&work_dir)
         .and_then(|parts| write_image(&staging_dir, parts))
-        .and_then(|()| fs::rename(&staging_dir, &dir).map_err(Error::file("move into place", &dir)));
+        .and_then(|()| check_destination(&dir, replace))
+        .and_then(|has_image| {
+            // Running VMs keep the old files open, so those are deleted with `work_dir` and never overwritten.
+            let flags = if has_image { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
+            renameat_with(CWD, &staging_dir, CWD, &dir, flags)
+                .map_err(|error| Error::file("move into place", &dir)(error.into()))
+        });
     files::remove(&work_dir)?;
     built?;
     files::sync_dir(parent)?;
     GuestImage::load(&dir, None)
+}
+
+/// Returns whether `dir` contains an image to replace. Fails if it contains anything else.
+fn check_destination(dir: &Path, replace: bool) -> Result<bool, Error> {
+    let names: Vec<_> = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        entries => entries
+            .and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect())
+            .map_err(Error::file("read", dir))?,
+    };
+    let why = if !names.iter().all(|name| IMAGE_FILES.iter().any(|file| name == file)) {
+        "it contains other files; choose a new directory"
+    } else if !names.is_empty() && !replace {
+        "it already contains an image; pass --replace or choose a new directory"
+    } else {
+        return Ok(!names.is_empty());
+    };
+    Err(Error::file("build a guest image in", dir)(io::Error::other(why)))
 }
 
 fn write_image(dir: &Path, parts: Parts) -> Result<(), Error> {
@@ -98,7 +126,7 @@ fn write_image(dir: &Path, parts: Parts) -> Result<(), Error> {
     let json = serde_json::to_vec_pretty(&manifest).expect("a manifest is valid JSON");
     files::write_atomically(&dir.join(MANIFEST_FILE), &[&json, b"\n"])?;
     // An image contains no secrets, and the bidder may run as another user.
-    [KERNEL_FILE, INITRAMFS_FILE, ROOTFS_FILE, MANIFEST_FILE].map(|name| dir.join(name)).iter().try_for_each(|path| {
+    IMAGE_FILES.map(|name| dir.join(name)).iter().try_for_each(|path| {
         fs::set_permissions(path, Permissions::from_mode(0o644)).map_err(Error::file("set the mode of", path))
     })
 }

@@ -21,6 +21,8 @@ pub struct DebianImageOptions {
     pub mirrors: Vec<String>,
     /// The names of additional packages.
     pub packages: Vec<String>,
+    /// Whether to replace an image that is already in the directory.
+    pub replace: bool,
 }
 
 impl DebianImageOptions {
@@ -29,15 +31,15 @@ impl DebianImageOptions {
 }
 
 impl GuestImage {
-    /// Builds the Debian image in `dir`. Blocks for about a minute, and writes mmdebstrap's progress to stderr.
+    /// Builds the Debian image in `dir`. Blocks for a few minutes, and writes mmdebstrap's progress to stderr.
     ///
     /// # Errors
-    /// When `dir` is not empty, or mmdebstrap is missing or fails.
+    /// When `dir` contains files that must be kept, or mmdebstrap is missing or fails.
     pub fn build_debian(dir: &Path, options: &DebianImageOptions) -> Result<Self, Error> {
         if let Some(name) = options.packages.iter().find(|name| !is_package_name(name)) {
             return Err(Error::Request(format!("{name:?} is not the name of a Debian package")));
         }
-        build::build(dir, |work_dir| {
+        build::build(dir, options.replace, |work_dir| {
             files::require_free_space(work_dir, MIN_FREE_MIB)?;
             run_mmdebstrap(work_dir, options)?;
             let modules_dir = work_dir.join("modules");

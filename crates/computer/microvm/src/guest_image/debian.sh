@@ -123,8 +123,12 @@ for generator in cloud-init systemd-cryptsetup systemd-debug systemd-getty syste
     systemd-integritysetup systemd-rc-local systemd-run systemd-system-update systemd-veritysetup; do
     ln -s /dev/null "$root/etc/systemd/system-generators/$generator-generator"
 done
-for unit in dbus systemd-logind; do
-    ln -s /dev/null "$root/etc/systemd/system/multi-user.target.wants/$unit.service"
+# These units are not started at boot, but packages can still start them.
+mkdir -p "$root/etc/systemd/system/sysinit.target.wants"
+for unit in multi-user.target.wants/dbus multi-user.target.wants/systemd-logind sysinit.target.wants/systemd-binfmt \
+    sysinit.target.wants/systemd-journal-flush sysinit.target.wants/systemd-modules-load \
+    sysinit.target.wants/systemd-sysusers; do
+    ln -s /dev/null "$root/etc/systemd/system/$unit.service"
 done
 chroot "$root" systemctl --quiet enable cloud-init.service grow-root.service
 chroot "$root" systemctl --quiet set-default multi-user.target

@@ -5,8 +5,8 @@
 use super::build::{Parts, build};
 use super::*;
 
-fn build_image(dir: &Path) -> Result<GuestImage, Error> {
-    build(dir, |work_dir| {
+fn build_image(dir: &Path, replace: bool) -> Result<GuestImage, Error> {
+    build(dir, replace, |work_dir| {
         let [rootfs, busybox] = ["rootfs", "busybox"].map(|name| work_dir.join(name));
         fs::write(&rootfs, vec![1; (1 << 20) + 1]).unwrap();
         fs::write(&busybox, "busybox").unwrap();
@@ -25,11 +25,9 @@ fn an_image_loads_only_while_it_matches_its_digests() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("image");
     assert_error(GuestImage::load(&dir, None), "guest-image build");
-    let image = build_image(&dir).unwrap();
+    let image = build_image(&dir, false).unwrap();
     assert_eq!((image.marker(), image.min_disk_mib()), ("a marker", 2));
     assert_eq!(image.sha256(), files::sha256_file(&dir.join(MANIFEST_FILE)).unwrap());
-    assert_error(build_image(&dir), "not an empty directory");
-    assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1, "no temporary files remain");
 
     GuestImage::load(&dir.join(MANIFEST_FILE), Some(image.sha256())).unwrap().check_unchanged().unwrap();
     assert_error(GuestImage::load(&dir, Some(&"0".repeat(64))), "is required");
@@ -43,9 +41,25 @@ fn an_image_loads_only_while_it_matches_its_digests() {
 }
 
 #[test]
+fn a_build_replaces_only_an_image_and_only_on_request() {
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("image");
+    fs::create_dir(&dir).unwrap();
+    let old = build_image(&dir, false).unwrap();
+    assert_error(build_image(&dir, false), "--replace");
+    assert_error(build(&dir, true, |_| Err(Error::Kernel("no mirror".into()))), "no mirror");
+    old.check_unchanged().unwrap();
+    build_image(&dir, true).unwrap();
+    assert_error(old.check_unchanged(), "has changed");
+    fs::write(dir.join("notes"), "").unwrap();
+    assert_error(build_image(&dir, true), "other files");
+    assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1, "no temporary files remain");
+}
+
+#[test]
 fn invalid_manifests_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let path = build_image(&dir.path().join("image")).unwrap().dir().join(MANIFEST_FILE);
+    let path = build_image(&dir.path().join("image"), false).unwrap().dir().join(MANIFEST_FILE);
     let manifest = fs::read_to_string(&path).unwrap();
     for (text, expected) in [
         (r#"{"version": 2}"#.to_owned(), "format version 2"),

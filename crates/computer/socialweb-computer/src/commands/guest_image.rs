@@ -26,6 +26,9 @@ pub(crate) enum GuestImageCommand {
         /// Additional packages to install
         #[arg(long = "package", value_name = "NAME", value_delimiter = ',')]
         packages: Vec<String>,
+        /// Replace the image in the directory. Running VMs are not affected
+        #[arg(long)]
+        replace: bool,
     },
     /// Check that an image's files match its manifest, and print the manifest's SHA-256
     Verify {
@@ -42,10 +45,11 @@ pub(crate) enum GuestImageCommand {
 pub(crate) fn run(paths: &Paths, output: Format, command: GuestImageCommand) -> Result<ExitCode> {
     let or_default = |dir: Option<PathBuf>| dir.map_or_else(|| paths.guest_image(), Ok);
     let image = match command {
-        GuestImageCommand::Build { dir, mirrors, packages } => {
+        GuestImageCommand::Build { dir, mirrors, packages, replace } => {
             let mut options = DebianImageOptions::default();
             options.mirrors = if mirrors.is_empty() { host_sources() } else { mirrors };
             options.packages = packages;
+            options.replace = replace;
             GuestImage::build_debian(&or_default(dir)?, &options)?
         }
         GuestImageCommand::Verify { dir, sha256 } => GuestImage::load(&or_default(dir)?, sha256.as_deref())?,

@@ -257,7 +257,9 @@ write_files: [{path: /etc/note, permissions: "0640", content: "it's \"quoted\" \
     drop(provider);
     let provider = block_on(host.open_without_image())?;
     let (third_request, _) = host.prepare("third", "{}")?;
-    ensure!(block_on(provider.start_vm(&third_request)).is_err_and(|error| error.to_string().contains("no guest image")));
+    ensure!(
+        block_on(provider.start_vm(&third_request)).is_err_and(|error| error.to_string().contains("no guest image"))
+    );
     drop(provider);
     let record_path = host.vm_dir(&second_request.id).join("record.json");
     let mut record: Value = serde_json::from_slice(&fs::read(&record_path)?)?;
@@ -271,4 +273,32 @@ write_files: [{path: /etc/note, permissions: "0640", content: "it's \"quoted\" \
         block_on(provider.stop_vm(&id, timeout())).map_err(anyhow::Error::msg)?;
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "needs a writable memory cgroup and no swap"]
+fn an_oom_kill_is_reported_after_a_restart() -> Result<()> {
+    let host = Host::new()?;
+    let (mut request, _) = host.prepare("oom", "bootcmd: [dd if=/dev/zero of=/dev/null bs=700M count=1]")?;
+    request.memory_mib = 1 << 10;
+    block_on(block_on(host.open_provider())?.start_vm(&request))?;
+    let pid = list_machines(host.dir.path())?[0].process()?.context("QEMU has not started")?.pid;
+    let memberships = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
+    let limit_file = memberships.lines().filter(|line| line.contains("/socialweb-sw-")).find_map(|line| {
+        match line.split(':').collect::<Vec<_>>()[..] {
+            [_, "memory", path] => Some(format!("/sys/fs/cgroup/memory{path}/memory.limit_in_bytes")),
+            [_, "", path] => Some(format!("/sys/fs/cgroup{path}/memory.max")),
+            _ => None,
+        }
+    });
+    let Some(limit_file) =
+        limit_file.filter(|_| fs::read_to_string("/proc/swaps").is_ok_and(|list| list.lines().count() == 1))
+    else {
+        println!("skipped: the VM has no memory cgroup, or the host has swap");
+        return Ok(());
+    };
+    fs::write(limit_file, (400 << 20).to_string())?;
+    let provider = block_on(host.open_provider())?;
+    assert_eq!(wait_for_end(&provider, &request.id)?.0, VmEndReason::OutOfMemory);
+    block_on(provider.stop_vm(&request.id, timeout())).map_err(anyhow::Error::msg)
 }
