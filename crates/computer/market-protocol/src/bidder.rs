@@ -7,6 +7,7 @@
 
 mod context;
 pub mod guest;
+mod guest_events;
 mod lifecycle;
 
 pub use context::{Context, Options, Usage};
@@ -89,6 +90,9 @@ pub struct Contract {
     pub termination: Option<Terminated>,
     /// The address at which the requester wants to be notified of events.
     callback: Option<String>,
+    /// The events to and from the software in the VM.
+    #[serde(default, skip_serializing_if = "guest_events::GuestChannel::is_unused")]
+    guest: guest_events::GuestChannel,
     published_events: BTreeSet<RecordKey>,
     /// When polling first found that the requester had deleted its accept.
     accept_missing_since: Option<Timestamp>,
@@ -254,6 +258,7 @@ impl Bid {
             receipt: receipt.reference(),
             termination: None,
             callback: fields.submit_event,
+            guest: guest_events::GuestChannel::default(),
             published_events: BTreeSet::new(),
             accept_missing_since: None,
         });

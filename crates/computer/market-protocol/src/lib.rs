@@ -13,6 +13,8 @@ pub mod bidder;
 pub mod cloud_config;
 mod error;
 pub mod facts;
+pub mod guest_events;
+pub mod guest_secrets;
 mod message;
 pub mod outbox;
 pub mod policy;
@@ -20,6 +22,7 @@ mod record;
 pub mod records;
 pub mod requester;
 pub mod rkey;
+pub mod sealing;
 
 pub use attestation::Signer;
 pub use error::{Error, ErrorKind, Result};
