@@ -3,3 +3,4 @@
 mod guest_image;
 mod host_vms;
 mod request_command;
+mod termination;
