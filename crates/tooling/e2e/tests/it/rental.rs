@@ -3,4 +3,5 @@
 mod guest_image;
 mod host_vms;
 mod request_command;
+mod secrets;
 mod termination;
