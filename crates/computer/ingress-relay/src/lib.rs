@@ -1,1 +1,28 @@
 //! Gives an HTTPS URL to a server that has no public port.
+//!
+//! A *subscriber* proves to the relay that it holds a signing key, and keeps one WebSocket open to it. The relay serves
+//! a subdomain named after the key, and passes each *visitor's* request over that WebSocket. [`Client`] is a subscriber
+//! that forwards the requests to a local HTTP server, and [`Server`] is the relay.
+//!
+//! The *base protocol* (`com.fedproxy.temp.xrpc.subscribe`) carries a request or response in one JSON frame, so its
+//! bodies are small and must be text. If both sides are from this crate, they use *streams* instead: each request gets
+//! a byte stream with flow control, over which the relay speaks HTTP/1.1 to the local server.
+
+mod client;
+mod frame;
+mod headers;
+mod registration;
+mod relay_url;
+mod server;
+mod session;
+mod stream;
+mod websocket;
+
+pub use client::{Client, ClientOptions, Status};
+pub use relay_url::{InvalidRelayUrl, RelayUrl};
+pub use server::{Limits, Server, ServerError, ServerOptions, TlsFiles};
+
+/// A TCP or TLS connection.
+trait Io: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
+
+impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Io for T {}

@@ -1,0 +1,218 @@
+//! The relay: accepts connections, and routes each request by its host to the relay's own API or to a subscriber.
+
+mod base_protocol;
+mod control;
+mod listener;
+mod proxy;
+mod respond;
+mod subscribers;
+
+use crate::registration::Nonces;
+use crate::{RelayUrl, headers};
+use atproto::PublicKey;
+use http::uri::Authority;
+use http::{StatusCode, header};
+use respond::{Failure, Request, Response};
+use runtime::Shutdown;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use subscribers::Subscribers;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+
+/// Configuration of a [`Server`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ServerOptions {
+    /// The address to listen on.
+    pub listen: SocketAddr,
+    /// The URL at which subscribers and visitors reach the relay. Defaults to `localhost` with the bound port.
+    pub url: Option<RelayUrl>,
+    /// The certificate for the URL's host and its subdomains. Without it, the listener speaks plain HTTP.
+    pub tls: Option<TlsFiles>,
+    /// If not empty, only these keys may register.
+    pub allowed_keys: Vec<PublicKey>,
+    /// The limits.
+    pub limits: Limits,
+}
+
+impl ServerOptions {
+    /// Returns the options of a plain HTTP relay for `localhost` that accepts any key.
+    pub fn new(listen: SocketAddr) -> Self {
+        Self { listen, url: None, tls: None, allowed_keys: Vec::new(), limits: Limits::default() }
+    }
+}
+
+/// PEM files, which the relay reads again every minute so that a renewal needs no restart.
+#[derive(Clone, Debug)]
+pub struct TlsFiles {
+    /// The certificate chain.
+    pub certificate: PathBuf,
+    /// The private key.
+    pub key: PathBuf,
+}
+
+/// The limits of a [`Server`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Limits {
+    /// Open connections, of visitors and subscribers together. Further ones wait in the listener's backlog.
+    pub connections: usize,
+    /// Registered subscribers.
+    pub subscribers: usize,
+    /// Requests and WebSockets in flight for one subscriber.
+    pub requests_per_subscriber: usize,
+    /// How long a subscriber may take to start its response.
+    pub response_timeout: Duration,
+    /// The interval between keepalive requests.
+    pub keepalive_interval: Duration,
+    /// A subscriber that sends nothing for this long is disconnected.
+    pub silence_timeout: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            connections: 4096,
+            subscribers: 1024,
+            requests_per_subscriber: 256,
+            response_timeout: Duration::from_secs(30),
+            keepalive_interval: Duration::from_secs(5),
+            silence_timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// The relay cannot start.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ServerError {
+    /// The address cannot be bound.
+    #[error("cannot listen on {0}")]
+    Listen(SocketAddr, #[source] std::io::Error),
+    /// A certificate or key file cannot be used.
+    #[error("cannot use {} for TLS: {reason}", path.display())]
+    Tls {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        reason: String,
+    },
+    /// The listener has a certificate, but the URL is not HTTPS.
+    #[error("a relay that has a TLS certificate needs an https URL")]
+    PlainUrl,
+}
+
+/// A running relay. Dropping it stops the relay.
+#[derive(Debug)]
+pub struct Server {
+    url: RelayUrl,
+    address: SocketAddr,
+    shutdown: Shutdown,
+    task: JoinHandle<()>,
+}
+
+impl Server {
+    /// Binds the address and serves in the background. Port 0 in the URL stands for the bound port.
+    pub async fn start(options: ServerOptions) -> Result<Self, ServerError> {
+        let ServerOptions { listen, url, tls, allowed_keys, limits } = options;
+        let url = url.unwrap_or_else(|| RelayUrl::localhost(0));
+        if tls.is_some() && !url.is_https() {
+            return Err(ServerError::PlainUrl);
+        }
+        let tls = tls.map(listener::Tls::load).transpose()?;
+        let failed = |error| ServerError::Listen(listen, error);
+        let socket = TcpListener::bind(listen).await.map_err(failed)?;
+        let address = socket.local_addr().map_err(failed)?;
+        let url = if url.port() == 0 { url.with_port(address.port()) } else { url };
+        let shutdown = Shutdown::new();
+        let relay = Relay {
+            url: url.clone(),
+            allowed_keys,
+            limits,
+            started: Instant::now(),
+            nonces: Mutex::new(Nonces::new()),
+            subscribers: Subscribers::default(),
+            shutdown: shutdown.clone(),
+        };
+        Ok(Self { url, address, shutdown, task: runtime::spawn(listener::serve(Arc::new(relay), socket, tls)) })
+    }
+
+    /// Returns the URL for clients.
+    pub fn url(&self) -> &RelayUrl {
+        &self.url
+    }
+
+    /// Returns the bound address.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Closes the listener and disconnects the subscribers. Requests in flight fail.
+    pub async fn shutdown(mut self) {
+        self.shutdown.trigger();
+        let _ = (&mut self.task).await;
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.shutdown.trigger();
+    }
+}
+
+/// The state that all connections share.
+struct Relay {
+    url: RelayUrl,
+    allowed_keys: Vec<PublicKey>,
+    limits: Limits,
+    started: Instant,
+    nonces: Mutex<Nonces>,
+    subscribers: Subscribers,
+    shutdown: Shutdown,
+}
+
+impl Relay {
+    async fn handle(self: &Arc<Self>, request: Request, visitor: IpAddr) -> Response {
+        let host = request.headers().get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        let host = host.map(|host| host.host().trim_end_matches('.').to_ascii_lowercase()).unwrap_or_default();
+        if host == self.url.domain() {
+            return control::handle(self, request).await;
+        }
+        let result = match host.strip_suffix(self.url.domain()).and_then(|prefix| prefix.strip_suffix('.')) {
+            Some(subdomain) => self.forward(subdomain, request, visitor).await,
+            None => Err(Failure::not_found(format!("this relay serves only {} and its subdomains", self.url.domain()))),
+        };
+        result.unwrap_or_else(Failure::into_response)
+    }
+
+    async fn forward(&self, subdomain: &str, mut request: Request, visitor: IpAddr) -> Result<Response, Failure> {
+        if request.method() == http::Method::CONNECT || !request.uri().path().starts_with('/') {
+            return Err(Failure::invalid("the request must have a path"));
+        }
+        let websocket_key = respond::websocket_key(&request);
+        let Some(subscriber) = self.subscribers.get(subdomain) else {
+            return base_protocol::no_subscriber(request, websocket_key);
+        };
+        let call = subscriber.begin_call().ok_or_else(|| {
+            let message = format!("this address has {} requests in flight", self.limits.requests_per_subscriber);
+            Failure::new(StatusCode::SERVICE_UNAVAILABLE, "Overloaded", message)
+        })?;
+        let (scheme, host) = (self.url.scheme(), format!("{subdomain}.{}", self.url.authority()));
+        headers::filter_request(request.headers_mut(), scheme, &host, visitor);
+
+        let timeout = self.limits.response_timeout;
+        let mut response = match websocket_key {
+            _ if subscriber.supports_streams => proxy::forward(call, request, websocket_key.is_some(), timeout).await?,
+            Some(key) => base_protocol::subscribe(call, request, &key)?,
+            None => base_protocol::call(call, request, timeout).await?,
+        };
+        headers::filter_response(response.headers_mut(), scheme, &host);
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            headers::add_websocket_upgrade(response.headers_mut());
+        }
+        Ok(response)
+    }
+}
