@@ -58,6 +58,8 @@ pub enum ComponentType {
     LinkRelay,
     /// A member of a network that has its own API server and root.
     Application,
+    /// A relay that gives public URLs to servers without inbound ports.
+    IngressRelay,
 }
 
 /// An API that a component serves.
@@ -79,6 +81,9 @@ pub(crate) struct ExposureSpec {
     /// The requested TCP address. If it is absent or has port 0, the process chooses the port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) listen: Option<String>,
+    /// The URL of the relay, if the transport is IngressRelay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) relay: Option<String>,
 }
 
 /// How clients connect to an Exposure.
@@ -89,6 +94,8 @@ pub(crate) enum Transport {
     Tcp,
     /// A peer-to-peer endpoint, whose address is a ticket.
     Iroh,
+    /// An outbound connection to an ingress relay, which serves a public URL.
+    IngressRelay,
 }
 
 /// Allows one component to call another.

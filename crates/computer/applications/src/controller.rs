@@ -102,7 +102,8 @@ impl Controller {
         let mut stored = objects::list(&self.client).await?;
         let roots = self.apply_roots(&runtime.0.declared, &mut stored).await?;
         let is_parent_suspended = runtime.0.parent.as_ref().is_some_and(|parent| parent.spec().suspend);
-        let applications = render_all(&roots, is_parent_suspended);
+        let mut applications = render_all(&roots, is_parent_suspended);
+        crate::render::add_exposures(&mut applications, &runtime.0.state.borrow().relay_exposures);
         let links = self.apply_children(&applications, &mut stored).await;
         let generations = stored.iter().filter(|((kind, _), _)| kind.is_root());
         let generations =

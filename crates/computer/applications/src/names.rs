@@ -22,6 +22,8 @@ pub const BIDDER: &str = "bidder";
 pub const GUEST: &str = "guest";
 /// The Component that writes AT Protocol records, and its Exposure if the process hosts the repository.
 pub const REPOSITORY: &str = "repository";
+/// The Exposure of a hosted repository through an ingress relay.
+pub const REPOSITORY_PUBLIC: &str = "repository-public";
 /// The Exposure of the page at which an operator signs a bidder in.
 pub const SIGN_IN: &str = "sign-in";
 /// The Component and Exposure of a network's identity directory.
@@ -30,5 +32,7 @@ pub const PLC: &str = "plc";
 pub const PDS: &str = "pds";
 /// The Component and Exposure of a network's AT Protocol relay.
 pub const RELAY: &str = "relay";
+/// The Component and Exposure of a network's ingress relay.
+pub const INGRESS_RELAY: &str = "ingress-relay";
 /// The Component and Exposure of a network's iroh relay.
 pub const LINK_RELAY: &str = "link-relay";

@@ -1,6 +1,6 @@
 //! The state that the components of one process share with the controller of its root objects.
 
-use crate::children::{ComponentSpec, LinkSpec};
+use crate::children::{ComponentSpec, ExposureSpec, LinkSpec, Transport};
 use crate::component::{ComponentHandle, Health};
 use crate::controller::Controller;
 use crate::render::{Application, render_all};
@@ -50,6 +50,8 @@ pub(crate) struct State {
     pub(crate) health: BTreeMap<String, Health>,
     /// The bound address of each Exposure.
     pub(crate) addresses: BTreeMap<String, String>,
+    /// The Exposures through an ingress relay, which the roots do not describe.
+    pub(crate) relay_exposures: BTreeMap<String, ExposureSpec>,
     /// The progress of the components that apply changes while they run.
     pub(crate) applied: BTreeMap<String, Applied>,
     /// The missing links for which a call has been denied.
@@ -109,6 +111,16 @@ impl Runtime {
     pub fn component(&self, name: &str) -> Option<ComponentHandle> {
         let exists = self.0.state.borrow().component(name).is_some();
         exists.then(|| ComponentHandle { runtime: self.clone(), name: name.into() })
+    }
+
+    /// Adds the Exposure `name`, which publishes a Service through the ingress relay at the URL `relay`.
+    ///
+    /// Call it before [`attach`](Self::attach), which would otherwise delete the stored object. The caller connects to
+    /// the relay, and passes the public URL to [`report_address`](Self::report_address).
+    pub fn add_relay_exposure(&self, name: &str, service: &str, relay: impl ToString) {
+        let (service, relay) = (service.to_owned(), Some(relay.to_string()));
+        let spec = ExposureSpec { service, transport: Transport::IngressRelay, listen: None, relay };
+        self.report(|state| state.relay_exposures.insert(name.to_owned(), spec.clone()) != Some(spec));
     }
 
     /// Publishes the address that the listener of an Exposure has bound.

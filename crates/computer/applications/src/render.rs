@@ -30,6 +30,15 @@ pub(crate) fn render_all(roots: &[Root], mut is_parent_suspended: bool) -> Vec<A
     roots.iter().map(render_next).collect()
 }
 
+/// Adds each Exposure to the application that has its Service.
+pub(crate) fn add_exposures(applications: &mut [Application], exposures: &BTreeMap<String, ExposureSpec>) {
+    for (name, exposure) in exposures {
+        if let Some(owner) = applications.iter_mut().find(|owner| owner.services.contains_key(&exposure.service)) {
+            owner.exposures.insert(name.clone(), exposure.clone());
+        }
+    }
+}
+
 pub(crate) fn render(root: &Root, is_parent_suspended: bool) -> Application {
     let mut application = Application {
         root: root.clone(),
@@ -77,6 +86,7 @@ impl Application {
             (names::PDS, ComponentType::Pds, "XRPC"),
             (names::RELAY, ComponentType::Relay, "XRPC"),
             (names::LINK_RELAY, ComponentType::LinkRelay, "HTTP"),
+            (names::INGRESS_RELAY, ComponentType::IngressRelay, "HTTP"),
         ] {
             self.add_component(name, type_);
             self.add_tcp_service(name, name, protocol, None);
@@ -153,8 +163,10 @@ impl Application {
     }
 
     fn add_exposure(&mut self, name: &str, service: &str, transport: Transport, listen: Option<&String>) {
-        self.exposures
-            .insert(name.into(), ExposureSpec { service: service.into(), transport, listen: listen.cloned() });
+        self.exposures.insert(
+            name.into(),
+            ExposureSpec { service: service.into(), transport, listen: listen.cloned(), relay: None },
+        );
     }
 
     /// Adds a Service, and an Exposure with the same name.

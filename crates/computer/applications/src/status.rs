@@ -70,7 +70,7 @@ pub(crate) struct ServiceStatus {
 /// The observed state of an Exposure.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ExposureStatus {
-    /// The socket address that the listener has bound, or the ticket of an iroh endpoint.
+    /// The socket address that the listener has bound, the ticket of an iroh endpoint, or the URL at an ingress relay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     address: Option<String>,
 }

@@ -10,7 +10,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use rustls::pki_types::CertificateDer;
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use url::{Host, Url};
@@ -335,6 +335,8 @@ impl Resolve for Guard {
         Box::pin(async move {
             let mut addresses = match guard.options.host_overrides.get(name.as_str()) {
                 Some(address) => vec![*address],
+                // RFC 6761 reserves these names for loopback, but not all system resolvers implement that.
+                None if name.as_str().ends_with(".localhost") => vec![(Ipv4Addr::LOCALHOST, 0).into()],
                 None => tokio::net::lookup_host((name.as_str(), 0)).await?.collect(),
             };
             addresses.retain(|address| guard.permits(*address));

@@ -135,9 +135,12 @@ pub(crate) struct IdentityFlags {
     /// Create an account for the bidder, and serve its repository over HTTP on this address
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub(crate) local_repository: Option<SocketAddr>,
-    /// The URL at which other hosts reach --local-repository. Required unless --plc-url uses plain HTTP
+    /// The URL at which other hosts reach --local-repository. Required for a public PLC directory, unless a relay is used
     #[arg(long, value_name = "URL", value_parser = parse_origin, conflicts_with = "account")]
     pub(crate) local_repository_url: Option<Url>,
+    /// Publish --local-repository through this ingress relay, so that it needs no inbound port
+    #[arg(long, value_name = "URL", conflicts_with_all = ["account", "local_repository_url"])]
+    pub(crate) local_repository_relay: Option<ingress_relay::RelayUrl>,
     /// Declare that the bidder acts for this account, which then confirms with `identity associate`
     #[arg(long, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input)]
     pub(crate) operator: Option<AtIdentifier>,

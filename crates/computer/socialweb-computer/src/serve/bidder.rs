@@ -50,14 +50,14 @@ pub(crate) async fn serve(paths: &Paths, options: &BidderOptions, parent: Option
     let Some(started) = shutdown.unless_triggered(Box::pin(start(paths, options, parent, &mut tasks))).await else {
         return Ok(());
     };
-    let Connections { endpoint, local_repository, vault_guard: _vault_guard } = started?;
+    let Connections { endpoint, local_repository, relay_client, vault_guard: _vault_guard } = started?;
     socket_handover::notify_ready();
     tasks.spawn("memory", TaskPolicy::Restart(BackoffOptions::default()), move || {
         wiring::trim_heap_periodically(shutdown.clone())
     });
     let result = tasks.join(SHUTDOWN_TIMEOUT).await.context("the bidder stopped");
     endpoint.close().await;
-    drop(local_repository);
+    drop((relay_client, local_repository));
     tracing::info!("the bidder has stopped; its VMs keep running, and the next start adopts them");
     result
 }
@@ -66,6 +66,7 @@ pub(crate) async fn serve(paths: &Paths, options: &BidderOptions, parent: Option
 struct Connections {
     endpoint: links::Endpoint,
     local_repository: Option<atproto_server::LocalNetwork>,
+    relay_client: Option<ingress_relay::Client>,
     vault_guard: super::vaults::VaultGuard,
 }
 
@@ -96,13 +97,16 @@ async fn start(
     let control_plane = ControlPlane::open(store.clone(), vaults.definition()).await?;
     let client = control_plane.client();
     let application = Runtime::new(vec![component::root(options, &policy, &client).await?], parent);
+    if let Some(relay) = &options.identity.local_repository_relay {
+        application.add_relay_exposure(names::REPOSITORY_PUBLIC, names::REPOSITORY, relay);
+    }
     application.attach(client.clone(), tasks).await;
     let component = application.component(names::BIDDER).context("the MarketBidder has no bidder Component")?;
     let vault = component.vault(vault);
     vaults.report_health(&application, tasks);
     vaults.spawn_controller(&client, ::host::Role::Bidder, tasks);
 
-    let Identity { resolver, repository, handle, sign_in, local_repository } =
+    let Identity { resolver, repository, handle, sign_in, local_repository, relay_client } =
         Identity::open(&options.identity, &client, store, &vault, &mut ports.repository).await?;
     let Host { provider, check_host, general_vms, has_vms } = Host::open(vm_options, options, tasks).await?;
     let guest_listener = ports.bind_guest_port(has_vms)?;
@@ -110,7 +114,10 @@ async fn start(
     ports.save(&state_dir)?;
 
     let endpoint = link::bind(&*vault, link_options).await?;
-    let connections = Connections { endpoint: endpoint.clone(), local_repository, vault_guard };
+    if let Some(client) = &relay_client {
+        application.report_address(names::REPOSITORY_PUBLIC, atproto::http::origin(client.url()));
+    }
+    let connections = Connections { endpoint: endpoint.clone(), local_repository, relay_client, vault_guard };
     let guest_url = format!("http://{}", wiring::address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;

@@ -7,6 +7,7 @@
 
 use super::local_repository::LocalRepository;
 use crate::arguments::bidder::IdentityFlags;
+use crate::serve::relay_exposure;
 use anyhow::{Context, Result, ensure};
 use atproto::{
     AtIdentifier, Did, Handle, HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions, Secret,
@@ -28,6 +29,7 @@ pub(super) struct Identity {
     pub(super) handle: Option<Handle>,
     pub(super) sign_in: Option<SignIn>,
     pub(super) local_repository: Option<LocalNetwork>,
+    pub(super) relay_client: Option<ingress_relay::Client>,
 }
 
 impl Identity {
@@ -50,6 +52,9 @@ impl Identity {
             let local = LocalRepository::start(flags, store, &**vault, repository_port).await?;
             let repository = local.repository.clone();
             ensure_same_account(previous, repository.did())?;
+            if let Some(client) = &local.relay_client {
+                require_at_first_start(previous, relay_exposure::first_registration(client).await)?;
+            }
             declare_operator(flags, &resolver, &local.resolver, &repository).await;
             require_at_first_start(previous, local.register(resolver.http(), &flags.plc_url).await)?;
             return Ok(Self {
@@ -58,6 +63,7 @@ impl Identity {
                 handle: None,
                 sign_in: None,
                 local_repository: Some(local.server),
+                relay_client: local.relay_client,
             });
         };
 
@@ -74,7 +80,7 @@ impl Identity {
             (sign_in.repository(did), Some(sign_in))
         };
         declare_operator(flags, &resolver, &resolver, &repository).await;
-        Ok(Self { resolver, repository, handle, sign_in, local_repository: None })
+        Ok(Self { resolver, repository, handle, sign_in, local_repository: None, relay_client: None })
     }
 }
 

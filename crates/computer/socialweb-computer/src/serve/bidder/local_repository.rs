@@ -7,7 +7,9 @@
 
 use super::ports::bind_preferred;
 use crate::arguments::bidder::IdentityFlags;
+use crate::serve::relay_exposure;
 use anyhow::{Context, Result, ensure};
+use applications::names::REPOSITORY_PUBLIC;
 use atproto::http::Request;
 use atproto::{HttpClient, Resolver, Secret, Url};
 use atproto_server::{Listener, Listeners, LocalNetwork};
@@ -27,6 +29,8 @@ pub(super) struct LocalRepository {
     /// Resolves the account in the private directory.
     pub(super) resolver: Resolver,
     pub(super) repository: Repository,
+    /// Serves the repository's public URL, if that is at an ingress relay.
+    pub(super) relay_client: Option<ingress_relay::Client>,
 }
 
 impl LocalRepository {
@@ -39,15 +43,26 @@ impl LocalRepository {
     ) -> Result<Self> {
         let address = flags.local_repository.context("pass --account or --local-repository")?;
         // The directory publishes the URL permanently, so a private address is acceptable only on a test network.
+        let relay = flags.local_repository_relay.as_ref();
+        let is_public = flags.local_repository_url.is_some() || relay.is_some_and(|relay| !relay.is_localhost());
         ensure!(
-            flags.local_repository_url.is_some() || flags.plc_url.scheme() == "http" && !address.ip().is_unspecified(),
-            "other hosts must reach the repository; pass its public address as --local-repository-url"
+            is_public || flags.plc_url.scheme() == "http" && !address.ip().is_unspecified(),
+            "other hosts must reach the repository; pass its public address as --local-repository-url, or a public \
+             ingress relay as --local-repository-relay"
         );
-        let mut pds = Listener::new(match address.port() {
+        let socket = match address.port() {
             0 => bind_preferred(address.ip(), last_port)?,
             _ => socket_handover::bind(address).with_context(|| format!("cannot listen on {address}"))?,
-        })?;
-        pds.url = flags.local_repository_url.clone().unwrap_or(pds.url);
+        };
+        let relay_client = match relay {
+            Some(relay) => {
+                Some(relay_exposure::start(vault, REPOSITORY_PUBLIC, relay.clone(), socket.local_addr()?).await?)
+            }
+            None => None,
+        };
+        let mut pds = Listener::new(socket)?;
+        let relay_url = relay_client.as_ref().map(|client| client.url().clone());
+        pds.url = relay_url.or_else(|| flags.local_repository_url.clone()).unwrap_or(pds.url);
         let listeners = Listeners { pds, plc: Listener::loopback(0).await?, relay: Listener::loopback(0).await? };
         // The password is a long random value, which needs no slow hash.
         let mut options = atproto_server::Options { password_iterations: NonZeroU32::MIN, ..Default::default() };
@@ -62,7 +77,7 @@ impl LocalRepository {
         let handles = atproto::HandleResolution::Service(server.pds_url().clone());
         let resolver_options = atproto::ResolverOptions::new(server.plc_url().clone(), handles);
         let resolver = Resolver::new(HttpClient::new(own_http), resolver_options);
-        Ok(Self { repository: Repository::password(resolver.clone(), did, password), resolver, server })
+        Ok(Self { repository: Repository::password(resolver.clone(), did, password), resolver, server, relay_client })
     }
 
     /// Submits the operations that the directory at `plc_url` does not have yet.
