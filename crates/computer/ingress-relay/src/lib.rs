@@ -10,6 +10,7 @@
 
 mod client;
 mod frame;
+mod guest;
 mod headers;
 mod registration;
 mod relay_url;
@@ -19,6 +20,7 @@ mod stream;
 mod websocket;
 
 pub use client::{Client, ClientOptions, Status};
+pub use guest::{GuestTunnel, GuestTunnels};
 pub use relay_url::{InvalidRelayUrl, RelayUrl};
 pub use server::{Limits, Server, ServerError, ServerOptions, TlsFiles};
 

@@ -1,0 +1,66 @@
+//! Publishes HTTP ports of a rented VM through ingress relays, and reports their URLs to the VM's renter.
+
+use crate::{Agent, files};
+use atproto::{Curve, SigningKey};
+use ingress_relay::{Client, ClientOptions, GuestTunnel, GuestTunnels};
+use market_protocol::records::OnNetwork;
+use runtime::BoxError;
+use serde_json::json;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use tokio::task::JoinSet;
+
+/// Holds one key per tunnel. The key determines the URL, and the VM can report only one URL per tag.
+const KEY_DIRECTORY: &str = "/var/lib/socialweb-guest-agent/tunnels";
+
+/// Serves the tunnels until the agent stops. A tunnel that fails does not affect the others.
+pub(crate) async fn run(agent: Agent, config: GuestTunnels) -> Result<(), BoxError> {
+    let mut tasks = JoinSet::new();
+    for tunnel in config.tunnels {
+        let tag = tunnel.tag.clone();
+        let served = serve(agent.clone(), tunnel);
+        tasks.spawn(
+            async move { served.await.inspect_err(|error| tracing::error!(tag, %error, "a tunnel has failed")) },
+        );
+    }
+    tasks.join_all().await;
+    Ok(())
+}
+
+async fn serve(agent: Agent, GuestTunnel { tag, port, server }: GuestTunnel) -> Result<(), BoxError> {
+    let report = |address: String| OnNetwork { address, kind: Some("https".into()), tag: Some(tag.clone()) };
+    // This checks that the tag is a DNS label, and thus safe as a file name.
+    report(format!("https://{}", server.domain())).validate()?;
+    let key = load_or_create_key(&agent.path(KEY_DIRECTORY).join(format!("{tag}.key")))?;
+    let mut options = ClientOptions::new(server, key, (Ipv4Addr::LOCALHOST, port).into());
+    options.localhost = agent.control_plane().address().ip();
+    let client = Client::start(options);
+
+    // The URL is reported only once it works.
+    let url = atproto::http::origin(client.registered().await);
+    match agent.control_plane().publish(&report(url.clone())).await {
+        Ok(()) => tracing::info!(tag, url, "reported a tunnel's URL"),
+        Err(error) => tracing::error!(tag, url, %error, "cannot report a tunnel's URL"),
+    }
+    std::future::pending().await
+}
+
+fn load_or_create_key(path: &Path) -> Result<SigningKey, BoxError> {
+    if !path.exists() {
+        files::write_private(path, json!(SigningKey::generate(Curve::K256)).to_string().as_bytes())?;
+    }
+    files::read_json(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tunnel_keeps_its_own_key() {
+        let directory = tempfile::tempdir().unwrap();
+        let key = |name: &str| load_or_create_key(&directory.path().join("tunnels").join(name)).unwrap().public_key();
+        assert_eq!(key("web.key"), key("web.key"));
+        assert_ne!(key("web.key"), key("api.key"));
+    }
+}

@@ -1,0 +1,81 @@
+//! Flags of `run ingress-relay`, which gives public URLs to servers without inbound ports, and of its client,
+//! `run expose`.
+
+use super::existing_file;
+use atproto::PublicKey;
+use clap::Args;
+use clap::builder::RangedU64ValueParser;
+use ingress_relay::{Limits, RelayUrl, ServerOptions, TlsFiles};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroU16;
+use std::path::PathBuf;
+
+#[derive(Args)]
+pub(crate) struct IngressRelayOptions {
+    /// Address to listen on; port 0 selects a free port
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:3341")]
+    listen: SocketAddr,
+    /// The relay's public URL. Its host and all subdomains must lead to --listen [default: plain HTTP on localhost]
+    #[arg(long, value_name = "URL")]
+    url: Option<RelayUrl>,
+    /// PEM certificate chain for the host of --url and its subdomains. It is reloaded every minute
+    #[arg(long, value_name = "FILE", value_parser = existing_file, requires_all = ["tls_key", "url"])]
+    tls_cert: Option<PathBuf>,
+    /// PEM private key of --tls-cert
+    #[arg(long, value_name = "FILE", value_parser = existing_file, requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// A did:key that may register [default: any key]
+    #[arg(long = "allow-key", value_name = "DID", value_delimiter = ',')]
+    allowed_keys: Vec<PublicKey>,
+    /// Maximum number of open connections, of visitors and subscribers together
+    #[arg(long, value_name = "N", default_value_t = Limits::default().connections, value_parser = count())]
+    max_connections: usize,
+    /// Maximum number of registered subscribers
+    #[arg(long, value_name = "N", default_value_t = Limits::default().subscribers, value_parser = count())]
+    max_subscribers: usize,
+    /// Maximum number of requests and WebSockets in flight for one subscriber
+    #[arg(long, value_name = "N", default_value_t = Limits::default().requests_per_subscriber, value_parser = count())]
+    max_subscriber_requests: usize,
+    /// Log format: human or json
+    #[arg(long, value_name = "FORMAT", default_value = "human")]
+    pub(crate) log_format: String,
+    /// Log filter, such as info or debug
+    #[arg(long, value_name = "FILTER")]
+    pub(crate) log: Option<String>,
+}
+
+impl IngressRelayOptions {
+    pub(crate) fn server_options(&self) -> ServerOptions {
+        let mut options = ServerOptions::new(self.listen);
+        options.url.clone_from(&self.url);
+        options.tls =
+            self.tls_cert.clone().zip(self.tls_key.clone()).map(|(certificate, key)| TlsFiles { certificate, key });
+        options.allowed_keys.clone_from(&self.allowed_keys);
+        options.limits.connections = self.max_connections;
+        options.limits.subscribers = self.max_subscribers;
+        options.limits.requests_per_subscriber = self.max_subscriber_requests;
+        options
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct ExposeOptions {
+    /// The HTTP server to publish: a port on 127.0.0.1, or an IP address and port
+    #[arg(value_name = "[ADDRESS:]PORT", value_parser = parse_target)]
+    pub(crate) target: SocketAddr,
+    /// The relay that serves the public URL
+    #[arg(long, value_name = "URL")]
+    pub(crate) ingress_relay: RelayUrl,
+    /// A file with the key that determines the URL. It is created if it does not exist [default: a new key each time]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: Option<PathBuf>,
+}
+
+fn parse_target(text: &str) -> Result<SocketAddr, &'static str> {
+    let on_loopback = text.parse::<NonZeroU16>().map(|port| (Ipv4Addr::LOCALHOST, port.get()).into());
+    on_loopback.or_else(|_| text.parse()).map_err(|_| "expected a port such as 8000, or an address such as [::1]:8000")
+}
+
+fn count() -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(1..=1_000_000)
+}
