@@ -16,6 +16,7 @@ mod files;
 mod loopback;
 mod reporter;
 mod service;
+mod tunnels;
 
 pub use agent::Agent;
 pub use command::run_if_invoked;

@@ -19,6 +19,7 @@ pub fn start_service(agent: &Agent, tasks: &mut TaskSet) {
     service.task("login", stay_logged_in);
     service.task("address reporter", reporter::report_address);
     service.task("relay forwarder", forward_relays);
+    service.feature(ingress_relay::GuestTunnels::FILE_NAME, crate::tunnels::run);
 }
 
 struct Service<'a> {

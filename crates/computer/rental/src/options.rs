@@ -13,6 +13,8 @@ pub struct Options {
     pub ticket: Option<String>,
     /// The CA certificates of the relays that `ticket` names, if they are not publicly trusted.
     pub relay_ca_pem: Option<String>,
+    /// The relay of the tunnels that name none.
+    pub ingress_relay: Option<ingress_relay::RelayUrl>,
     /// The number of VMs that one account may rent at a time.
     pub max_per_account: usize,
     /// Decides which accounts may rent. Without it, all may.
@@ -21,7 +23,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { ticket: None, relay_ca_pem: None, max_per_account: 10, admission: None }
+        Self { ticket: None, relay_ca_pem: None, ingress_relay: None, max_per_account: 10, admission: None }
     }
 }
 

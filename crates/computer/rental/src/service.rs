@@ -120,7 +120,8 @@ impl Rentals {
 
     async fn create(&self, id: &str, owner: &Did, request: &Request, secrets: &[SecretFile]) -> Result<Rental> {
         let key = PrivateKey::from(Ed25519Keypair::from_seed(&random_bytes()));
-        let config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
+        let mut config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
+        crate::tunnels::configure(&mut config, &request.tunnels, self.options().ingress_relay.as_ref())?;
         let spec = request.spec(id, config.render())?;
         self.put_vault_entry(id, SSH_KEY_ENTRY, &key.to_openssh(LineEnding::LF).map_err(unavailable)?).await?;
         if !secrets.is_empty() {

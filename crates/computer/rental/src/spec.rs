@@ -104,6 +104,7 @@ impl Request {
                 return Err(invalid(format!("the port of the tunnel {} must be 1 to 65535", tunnel.tag)));
             }
             check_count("bytes in a tunnel's server", tunnel.server.as_ref().map_or(0, String::len), MAX_URL_BYTES)?;
+            tunnel.relay()?;
         }
         Ok(())
     }

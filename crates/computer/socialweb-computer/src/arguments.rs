@@ -14,6 +14,7 @@ pub(crate) mod encryption;
 pub(crate) mod gateway;
 pub(crate) mod images;
 pub(crate) mod ingress;
+pub(crate) mod ingress_relay;
 pub(crate) mod link;
 pub(crate) mod pki;
 #[cfg(test)]

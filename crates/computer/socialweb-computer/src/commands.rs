@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 pub(crate) mod dev;
 pub(crate) mod image;
 pub(crate) mod ingress;
+pub(crate) mod ingress_relay;
 pub(crate) mod key;
 pub(crate) mod login;
 pub(crate) mod pki;

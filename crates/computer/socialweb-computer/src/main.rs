@@ -52,6 +52,8 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Bidder(command) => block_on(commands::bidder::run(&arguments.paths, output, command)),
         Command::Run(RunCommand::Bidder(options)) => block_on(serve::bidder::run(&arguments.paths, *options)),
         Command::Run(RunCommand::Relay(options)) => block_on(commands::relay::run(output, *options)),
+        Command::Run(RunCommand::IngressRelay(options)) => block_on(commands::ingress_relay::run(output, *options)),
+        Command::Run(RunCommand::Expose(options)) => block_on(commands::ingress_relay::expose(output, *options)),
         Command::Run(RunCommand::Service(options)) => serve::service::run(&arguments.paths, &options),
         Command::Service(command) => commands::service::run(&arguments.paths, output, command),
         Command::Cluster(options) => block_on(commands::cluster::run(&arguments.paths, output, *options)),

@@ -16,6 +16,7 @@ pub(crate) mod link;
 mod listen;
 mod monitoring;
 mod node_services;
+mod relay_exposure;
 mod rentals;
 mod renting;
 mod replication;

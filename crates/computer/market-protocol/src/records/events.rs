@@ -42,7 +42,7 @@ impl RecordType for OnNetwork {
                 let ticket = address.strip_prefix("iroh://").unwrap_or(address);
                 !ticket.is_empty() && ticket.bytes().all(|byte| byte.is_ascii_alphanumeric())
             }
-            (None | Some("https"), Some(_)) => atproto::Url::parse(address).is_ok_and(|url| url.scheme() == "https"),
+            (None | Some("https"), Some(_)) => atproto::Url::parse(address).is_ok_and(|url| is_tunnel_url(&url)),
             (Some("webrtc"), Some(_)) => address.strip_prefix("sha-256 ").is_some_and(is_fingerprint),
             _ => false,
         };
@@ -59,6 +59,11 @@ fn is_tag(tag: &str) -> bool {
     (1..=MAX_TAG_BYTES).contains(&tag.len())
         && tag.trim_matches('-') == tag
         && tag.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+}
+
+/// Plain HTTP is limited to a development relay, whose subdomains of `localhost` lead to the visitor's own host.
+fn is_tunnel_url(url: &atproto::Url) -> bool {
+    url.scheme() == "https" || url.scheme() == "http" && url.domain().is_some_and(|name| name.ends_with(".localhost"))
 }
 
 fn is_fingerprint(text: &str) -> bool {

@@ -42,6 +42,9 @@ pub(crate) struct RentingFlags {
     /// The gateway's URL for rented VMs that download the node agent [default: --public-url]
     #[arg(long, value_name = "URL", value_parser = super::gateway::parse_origin)]
     pub(crate) market_agent_url: Option<Url>,
+    /// The ingress relay that gives URLs to the ports of general-purpose VMs, unless a request names another
+    #[arg(long, value_name = "URL")]
+    pub(crate) ingress_relay: Option<ingress_relay::RelayUrl>,
     /// Maximum number of general-purpose VMs that one account rents at a time. 0 disables them
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub(crate) account_max_vms: usize,

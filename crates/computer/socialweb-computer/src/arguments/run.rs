@@ -3,6 +3,7 @@
 //! On the compute market, a *bidder* rents out VMs as nodes to a *gateway*, a server that hosts users' clusters.
 
 use super::bidder::BidderOptions;
+use super::ingress_relay::{ExposeOptions, IngressRelayOptions};
 use super::relay::RelayOptions;
 use super::service::RunServiceOptions;
 use clap::Subcommand;
@@ -13,6 +14,10 @@ pub(crate) enum RunCommand {
     Bidder(Box<BidderOptions>),
     /// Run an iroh relay, through which gateways, bidders and rented nodes reach each other
     Relay(Box<RelayOptions>),
+    /// Run an ingress relay, which gives public HTTPS URLs to servers and VMs that have no inbound port
+    IngressRelay(Box<IngressRelayOptions>),
+    /// Publish a local HTTP server through an ingress relay
+    Expose(Box<ExposeOptions>),
     /// Run the gateway or the bidder from a configuration file, as an installed service does
     Service(RunServiceOptions),
 }

@@ -6,6 +6,7 @@
 
 mod daemon;
 mod environment;
+mod ingress_relay;
 mod market;
 mod nodes;
 mod process;

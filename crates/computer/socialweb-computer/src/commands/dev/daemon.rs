@@ -5,7 +5,7 @@
 //! `Record` is the file `dev.json`, which keeps their ports and the sample accounts across restarts.
 
 use super::environment::{Environment, Record};
-use super::{market, process};
+use super::{ingress_relay, market, process};
 use crate::arguments::ServeOptions;
 use crate::paths::private_directory;
 use crate::serve;
@@ -53,20 +53,24 @@ pub(super) async fn run(
     environment.write_record(&record)?;
     let network = start_network(environment, &mut record).await.context("cannot start the atproto network")?;
     let link_relay = market::start_link_relay(&mut record.link_relay).await?;
+    let ingress_relay = ingress_relay::start(&mut record.ingress_relay).await?;
     environment.write_record(&record)?;
 
     let mut options = parse_serve_flags(&[record.network_flags(), record.serve_flags.clone()].concat())?;
+    options.renting.ingress_relay.get_or_insert_with(|| ingress_relay.url().clone());
     let gateway = &mut options.gateway;
     // Unless the flags set a sign-in policy, allow the local network's accounts.
     if !gateway.allow_anyone && gateway.allowed_accounts.is_empty() && gateway.vouchers.is_empty() {
         gateway.allowed_accounts = record.accounts.iter().map(|account| account.did.clone().into()).collect();
     }
     let application = declare_network(&options, &record);
+    application.report_address(names::INGRESS_RELAY, ingress_relay.local_addr());
     let [first_bidder, second_bidder] = market::BIDDER_HANDLES.map(|handle| {
         Box::pin(market::run_bidder(environment, &record, handle, options.machines.clone(), &application))
     });
     let server = Box::pin(serve::run_application(&environment.server_paths, options, application.clone()));
     let result = tokio::try_join!(server, first_bidder, second_bidder);
+    ingress_relay.shutdown().await;
     link_relay.shutdown().await;
     network.shutdown().await;
     result.map(|(exit_code, (), ())| exit_code)

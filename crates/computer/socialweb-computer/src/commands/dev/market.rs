@@ -72,7 +72,7 @@ pub(super) async fn run_bidder(
     environment: &Environment,
     record: &Record,
     handle: &str,
-    machines: MachineOptions,
+    mut machines: MachineOptions,
     network: &applications::Runtime,
 ) -> Result<()> {
     let paths = bidder_paths(environment, handle);
@@ -85,6 +85,9 @@ pub(super) async fn run_bidder(
     words.extend(record.network_flags().into_iter().map(OsString::from));
     words.extend(["--account".into(), handle.into(), "--password-file".into(), password_file.into()]);
     let mut options = BidderArguments::try_parse_from(words)?.options;
+    if let Some(relay) = &record.ingress_relay {
+        machines.egress.allow_host_port(relay.port());
+    }
     options.set_machines(machines);
     options.image.guest_image.clone_from(&record.guest_image);
     options.image.reload = true;

@@ -67,6 +67,7 @@ impl Status {
             format!("PDS:       {}", network.pds),
             format!("relay:     {}", network.relay),
             format!("links:     {link_relay}"),
+            format!("tunnels:   {}", self.record.ingress_relay.as_ref().map_or("none".into(), ToString::to_string)),
             format!("state:     {}", self.state.display()),
             format!("log:       {}\n", self.log.display()),
             "next: open the console and sign in with one of the accounts, or run `socialweb-computer dev login`".into(),
@@ -97,6 +98,7 @@ pub(super) async fn print_variables(environment: &Environment, output: Format) -
         ("SOCIALWEB_DEV_PLC", record.network.plc),
         ("SOCIALWEB_DEV_PDS", record.network.pds),
         ("SOCIALWEB_DEV_RELAY", record.network.relay),
+        ("SOCIALWEB_DEV_INGRESS_RELAY", record.ingress_relay.map(String::from).unwrap_or_default()),
         ("SOCIALWEB_DEV_LINK_RELAY", record.link_relay),
     ]);
     output.print(&variables, || {
