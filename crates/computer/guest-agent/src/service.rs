@@ -20,6 +20,7 @@ pub fn start_service(agent: &Agent, tasks: &mut TaskSet) {
     service.task("address reporter", reporter::report_address);
     service.task("relay forwarder", forward_relays);
     service.feature(market_protocol::guest_secrets::CONFIG_FILE_NAME, crate::secrets::run);
+    service.feature(ingress_relay::GuestTunnels::FILE_NAME, crate::tunnels::run);
 }
 
 struct Service<'a> {

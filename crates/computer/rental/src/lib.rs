@@ -16,6 +16,7 @@ pub mod ssh;
 mod status;
 mod stored;
 mod supervisor;
+mod tunnels;
 mod user_data;
 
 pub use market::{Error, ErrorKind, Result};

@@ -16,6 +16,8 @@ pub struct Options {
     /// The HTTPS URL under which [`Rentals::guest_api`](crate::Rentals::guest_api) is also served, if any. VMs on
     /// bidders that run other software fetch their secrets there.
     pub public_url: Option<Url>,
+    /// The relay of the tunnels that name none.
+    pub ingress_relay: Option<ingress_relay::RelayUrl>,
     /// The number of VMs that one account may rent at a time.
     pub max_per_account: usize,
     /// Decides which accounts may rent. Without it, all may.
@@ -24,7 +26,14 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { ticket: None, relay_ca_pem: None, public_url: None, max_per_account: 10, admission: None }
+        Self {
+            ticket: None,
+            relay_ca_pem: None,
+            public_url: None,
+            ingress_relay: None,
+            max_per_account: 10,
+            admission: None,
+        }
     }
 }
 

@@ -122,6 +122,7 @@ impl Rentals {
     async fn create(&self, id: &str, owner: &Did, request: &Request, secrets: &[SecretFile]) -> Result<Rental> {
         let key = PrivateKey::from(Ed25519Keypair::from_seed(&random_bytes()));
         let mut config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
+        crate::tunnels::configure(&mut config, &request.tunnels, self.options().ingress_relay.as_ref())?;
         let delivery = secrets::Delivery::plan(self, owner, id, request, secrets).await?;
         delivery.iter().for_each(|delivery| delivery.extend_user_data(request, &mut config));
         let mut spec = request.spec(id, config.render())?;

@@ -17,6 +17,7 @@ pub(crate) mod link;
 mod listen;
 mod monitoring;
 mod node_services;
+mod relay_exposure;
 mod rentals;
 mod renting;
 mod replication;

@@ -7,8 +7,8 @@
 //! to the VM.
 
 pub(crate) mod fixture;
-mod nested;
 mod guest_events;
+mod nested;
 mod rejections;
 
 use crate::support::*;
