@@ -62,7 +62,7 @@ impl Agent {
 
     /// Makes each URL that names the loopback interface lead to the host's, until the result is dropped. The host still
     /// decides which of its ports the guest may reach.
-    pub(crate) fn forward_loopback<'a>(&self, urls: impl IntoIterator<Item = &'a atproto::Url>) -> Forwarders {
+    pub fn forward_loopback<'a>(&self, urls: impl IntoIterator<Item = &'a atproto::Url>) -> Forwarders {
         Forwarders::start(self.control_plane.address().ip(), crate::loopback::ports(urls))
     }
 

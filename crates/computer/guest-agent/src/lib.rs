@@ -24,4 +24,5 @@ pub use agent::Agent;
 pub use command::run_if_invoked;
 pub use control_plane::{ControlPlane, ControlPlaneError};
 pub use events::Subscription;
+pub use loopback::Forwarders;
 pub use service::start_service;

@@ -16,7 +16,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// Running forwarders. Dropping the value closes their ports.
 #[must_use]
-pub(crate) struct Forwarders {
+pub struct Forwarders {
     _tasks: JoinSet<()>,
 }
 

@@ -15,7 +15,7 @@ use atproto::{AtIdentifier, Did, DidDocument, RecordKey, ResolveError};
 use jiff::Timestamp;
 use market_protocol::association::AGENT_OF_PREFIX;
 use market_protocol::records::{Association, Endorsement, Vouch};
-use market_protocol::{Record, RecordType, RecordUri, rkey};
+use market_protocol::{Record, RecordType, RecordUri, StrongRef, rkey};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::ops::ControlFlow;
@@ -83,6 +83,18 @@ pub async fn vouches(network: &Network, account: &Did) -> Result<Vec<Did>> {
 pub async fn associate(operator: &Repository, agent: &Did) -> Result<()> {
     operator.put(&record_about(operator, agent, &Endorsement { agent: agent.clone() })?).await?;
     let association = Association { agent: agent.clone(), expires_at: None, contract: None };
+    operator.put(&record_about(operator, agent, &association)?).await
+}
+
+/// Like [`associate`], but only until `expires_at` or the end of the contract whose accept is `contract`.
+pub async fn associate_for_contract(
+    operator: &Repository,
+    agent: &Did,
+    contract: StrongRef,
+    expires_at: Timestamp,
+) -> Result<()> {
+    operator.put(&record_about(operator, agent, &Endorsement { agent: agent.clone() })?).await?;
+    let association = Association { agent: agent.clone(), expires_at: Some(expires_at), contract: Some(contract) };
     operator.put(&record_about(operator, agent, &association)?).await
 }
 

@@ -7,6 +7,7 @@
 //! See `docs/rental.md`.
 
 mod explain;
+mod nested;
 mod options;
 mod request;
 mod secrets;
@@ -20,6 +21,7 @@ mod tunnels;
 mod user_data;
 
 pub use market::{Error, ErrorKind, Result};
+pub use nested::{GuestAccountConfig, MarketServers};
 pub use options::{Admission, Options};
 pub use request::{Image, Request, SecretFile, Tunnel};
 pub use service::{ID_PREFIX, Rentals};

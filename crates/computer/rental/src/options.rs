@@ -18,6 +18,8 @@ pub struct Options {
     pub public_url: Option<Url>,
     /// The relay of the tunnels that name none.
     pub ingress_relay: Option<ingress_relay::RelayUrl>,
+    /// The servers with which a VM rents further VMs. That also needs `ingress_relay`.
+    pub market_servers: Option<crate::MarketServers>,
     /// The number of VMs that one account may rent at a time.
     pub max_per_account: usize,
     /// Decides which accounts may rent. Without it, all may.
@@ -31,6 +33,7 @@ impl Default for Options {
             relay_ca_pem: None,
             public_url: None,
             ingress_relay: None,
+            market_servers: None,
             max_per_account: 10,
             admission: None,
         }

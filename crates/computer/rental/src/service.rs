@@ -123,6 +123,9 @@ impl Rentals {
         let key = PrivateKey::from(Ed25519Keypair::from_seed(&random_bytes()));
         let mut config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
         crate::tunnels::configure(&mut config, &request.tunnels, self.options().ingress_relay.as_ref())?;
+        if request.allow_renting {
+            crate::nested::configure(&mut config, owner, self.options())?;
+        }
         let delivery = secrets::Delivery::plan(self, owner, id, request, secrets).await?;
         delivery.iter().for_each(|delivery| delivery.extend_user_data(request, &mut config));
         let mut spec = request.spec(id, config.render())?;
@@ -185,8 +188,9 @@ impl Rentals {
 
     /// Like [`release`](Self::release), with a reason that replaces the usual message.
     pub(crate) async fn end(&self, id: &str, reason: Option<&str>) -> Result<()> {
-        if !self.stored(id).is_some_and(|stored| stored.is_active()) {
-            return Ok(());
+        let Some(stored) = self.stored(id).filter(Stored::is_active) else { return Ok(()) };
+        if stored.agent().is_some() {
+            return self.start_draining(id, reason).await;
         }
         self.contracts().end(id, reason.map(|reason| (RELEASE_REASON, reason))).await
     }
@@ -214,12 +218,12 @@ impl Rentals {
 
     /// Returns whether a rental still needs to write to the owner's repository.
     pub fn needs_repository(&self, owner: &Did) -> bool {
-        self.stored_of(owner).iter().any(|stored| !stored.contract().is_finished())
+        self.stored_of(owner).iter().any(|stored| !stored.is_finished())
     }
 
     /// Deletes the owner's rentals that have ended and whose records are deleted.
     pub async fn forget_ended(&self, owner: &Did) -> Result<()> {
-        for stored in self.stored_of(owner).iter().filter(|stored| stored.contract().is_finished()) {
+        for stored in self.stored_of(owner).iter().filter(|stored| stored.is_finished()) {
             self.forget(stored.id()).await?;
         }
         Ok(())

@@ -4,7 +4,9 @@ use crate::{Request, Result, invalid};
 use jiff::Timestamp;
 use market_protocol::RecordType;
 use market_protocol::cloud_config::CloudConfig;
+use market_protocol::guest_events::Topic;
 use market_protocol::policy::Perspective;
+use market_protocol::records::guest::RequesterDid;
 use market_protocol::records::{Policy, Vm};
 use market_protocol::requester::Spec;
 use russh::keys::PublicKey;
@@ -128,6 +130,7 @@ impl Request {
         spec.policy = self.parse_policy()?;
         spec.bidder_dids.clone_from(&self.bidders);
         spec.deny_bidder_dids.clone_from(&self.denied_bidders);
+        spec.guest_topics.extend(self.allow_renting.then(Topic::of::<RequesterDid>));
         spec.network_timeout_seconds = Some(self.ready_timeout_seconds.unwrap_or(DEFAULT_READY_TIMEOUT_SECONDS));
         Ok(spec)
     }

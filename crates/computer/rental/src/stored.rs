@@ -98,8 +98,14 @@ impl Stored {
         self.phase() <= Phase::Ready
     }
 
+    /// Returns whether the rental has ended and its public records are deleted.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.contract().is_finished() && self.agent().is_none()
+    }
+
     pub(crate) fn phase(&self) -> Phase {
         match self.contract().step() {
+            Step::Receipt | Step::Held if self.draining_since().is_some() => Phase::Releasing,
             Step::Requested | Step::RfpSubmitted | Step::WinnerSelected | Step::Accepted => Phase::Requesting,
             Step::Receipt => Phase::Starting,
             Step::Held => Phase::Ready,

@@ -3,12 +3,13 @@
 //! One task serves all rentals. It has no timer while there are none.
 
 use crate::stored::{EXPIRED, Stored};
-use crate::{ErrorKind, Phase, Rentals, Result, explain};
+use crate::{ErrorKind, Phase, Rentals, Result, explain, nested};
 use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long an ended rental remains readable.
@@ -25,7 +26,13 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn spawn(rentals: Rentals, tasks: &mut TaskSet) {
     let shutdown = tasks.shutdown().clone();
     tasks.spawn("rentals", TaskPolicy::Restart(BackoffOptions::default()), move || {
-        let supervisor = Supervisor { rentals: rentals.clone(), cleaned: BTreeSet::new(), owners_checked_at: None };
+        let supervisor = Supervisor {
+            rentals: rentals.clone(),
+            cleaned: BTreeSet::new(),
+            owners_checked_at: None,
+            association_tasks: JoinSet::new(),
+            has_association_task: BTreeSet::new(),
+        };
         let shutdown = shutdown.clone();
         async move {
             shutdown.unless_triggered(supervisor.run()).await;
@@ -39,6 +46,9 @@ struct Supervisor {
     /// The ended rentals whose vault entries are deleted.
     cleaned: BTreeSet<String>,
     owners_checked_at: Option<Instant>,
+    /// The tasks of the VMs that may rent further VMs. Each returns its rental's ID.
+    association_tasks: JoinSet<String>,
+    has_association_task: BTreeSet<String>,
 }
 
 impl Supervisor {
@@ -55,6 +65,7 @@ impl Supervisor {
     /// Returns the time until the next pass is needed.
     async fn pass(&mut self) -> Option<Duration> {
         let (all, now) = (self.rentals.all_stored(), Timestamp::now());
+        self.start_association_tasks(&all);
         let refusals = self.check_owners(&all).await;
         let (mut ended_counts, mut next_pass) = (BTreeMap::<&Did, usize>::new(), None::<Duration>);
         self.cleaned.retain(|id| self.rentals.stored(id).is_some());
@@ -79,6 +90,22 @@ impl Supervisor {
             next_pass = Some(next_pass.map_or(delay, |earlier| earlier.min(delay)));
         }
         next_pass
+    }
+
+    fn start_association_tasks(&mut self, all: &[Stored]) {
+        while let Some(result) = self.association_tasks.try_join_next() {
+            // A panic restarts the supervisor, and with it all of these tasks.
+            self.has_association_task.remove(&result.expect("an association task has panicked"));
+        }
+        for id in all.iter().filter(|stored| stored.needs_association_task()).map(|stored| stored.id().to_owned()) {
+            if self.has_association_task.insert(id.clone()) {
+                let task = nested::supervise(self.rentals.clone(), id.clone());
+                self.association_tasks.spawn(async move {
+                    task.await;
+                    id
+                });
+            }
+        }
     }
 
     /// Returns the owners that may no longer have VMs, with the reasons. Any other error keeps the VMs.
@@ -131,7 +158,9 @@ fn release_reason(stored: &Stored, now: Timestamp) -> Option<&'static str> {
 
 /// Returns the time at which a rental that is no longer active is deleted.
 fn deletion_time(stored: &Stored, is_above_limit: bool) -> Timestamp {
-    match (stored.contract().is_finished(), is_above_limit) {
+    match (stored.is_finished(), is_above_limit) {
+        // The VM is still releasing the VMs that it has rented.
+        _ if stored.contract().outcome.is_none() => Timestamp::MAX,
         (false, _) => stored.changed_at() + MAX_CLEANUP_DURATION,
         (true, false) => stored.changed_at() + RETENTION,
         (true, true) => stored.changed_at(),

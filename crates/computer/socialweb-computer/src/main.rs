@@ -57,6 +57,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Run(RunCommand::Request(options)) => {
             block_on(commands::request::run(&arguments.paths, output, *options))
         }
+        Command::Run(RunCommand::GuestAccount) => block_on(serve::guest_account::run()),
         Command::Run(RunCommand::Service(options)) => serve::service::run(&arguments.paths, &options),
         Command::Service(command) => commands::service::run(&arguments.paths, output, command),
         Command::Cluster(options) => block_on(commands::cluster::run(&arguments.paths, output, *options)),

@@ -11,6 +11,7 @@ pub(crate) mod embedded_requester;
 pub(crate) mod encryption;
 pub(crate) mod file_limit;
 mod gateway;
+pub(crate) mod guest_account;
 pub(crate) mod images;
 mod ingress;
 pub(crate) mod link;

@@ -23,4 +23,7 @@ pub(crate) enum RunCommand {
     Expose(Box<ExposeOptions>),
     /// Run the gateway or the bidder from a configuration file, as an installed service does
     Service(RunServiceOptions),
+    /// Host the account with which this VM rents further VMs. `run request --allow-renting` starts it in the VM
+    #[command(hide = true)]
+    GuestAccount,
 }

@@ -6,6 +6,7 @@
 mod backend;
 mod files;
 mod gateway;
+pub(crate) mod guest;
 mod lease;
 mod lifecycle;
 mod link_settings;
@@ -52,7 +53,9 @@ fn report(error: &anyhow::Error) {
 }
 
 async fn dispatch(paths: &Paths, output: Format, options: RequestOptions) -> Result<ExitCode> {
-    let RequestOptions { vm, session, quiet, backend: flags, command } = options;
+    let RequestOptions { mut vm, session, quiet, backend: mut flags, command } = options;
+    let guest_paths = guest::apply(&mut flags, command.is_none().then_some(&mut vm)).await?;
+    let paths = guest_paths.as_ref().unwrap_or(paths);
     let Some(command) = command else {
         let plan = Plan::new(&vm, flags.account.is_some()).map_err(refused)?;
         if vm.dry_run {

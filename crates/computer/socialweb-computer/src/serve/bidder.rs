@@ -11,7 +11,7 @@ pub(super) mod control_plane;
 pub(crate) mod guest_image;
 mod host;
 mod identity;
-mod local_repository;
+pub(super) mod local_repository;
 mod ports;
 
 pub(crate) use control_plane::OperatorAction;

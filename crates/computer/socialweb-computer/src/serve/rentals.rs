@@ -5,11 +5,11 @@ use crate::arguments::renting::RentingFlags;
 use anyhow::{Context, Result};
 use api::account::Denial;
 use async_trait::async_trait;
-use atproto::Did;
+use atproto::{Did, HandleResolution};
 use axum::Router;
 use axum::extract::Request;
 use market::Contracts;
-use rental::{ErrorKind, Rentals};
+use rental::{ErrorKind, MarketServers, Rentals};
 use runtime::TaskSet;
 use std::sync::Arc;
 use tower_service::Service;
@@ -21,14 +21,24 @@ pub(super) async fn start(
     vault: Arc<dyn Vault>,
     accounts: apiserver::Accounts,
     endpoint: &links::Endpoint,
-    public_url: &atproto::Url,
+    gateway: &gateway::Options,
     flags: &RentingFlags,
     tasks: &mut TaskSet,
 ) -> Result<Rentals> {
     let mut options = rental::Options::default();
     options.ticket = Some(endpoint.ticket().to_string());
     options.relay_ca_pem.clone_from(&endpoint.options().relay_ca_pem);
-    options.public_url = (public_url.scheme() == "https").then(|| public_url.clone());
+    options.public_url = (gateway.public_url.scheme() == "https").then(|| gateway.public_url.clone());
+    options.market_servers = Some(MarketServers {
+        plc_url: gateway.resolver.plc_url.clone(),
+        handle_resolver: match &gateway.resolver.handles {
+            HandleResolution::Service(url) => Some(url.clone()),
+            HandleResolution::DnsAndHttps => None,
+        },
+        relays: flags.market_relays.clone(),
+        jetstreams: flags.market_jetstreams.clone(),
+        bidders: flags.market_bidders.clone(),
+    });
     options.ingress_relay.clone_from(&flags.ingress_relay);
     options.max_per_account = flags.account_max_vms;
     options.admission = Some(Arc::new(AccountAdmission(accounts)));

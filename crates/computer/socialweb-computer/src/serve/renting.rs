@@ -128,8 +128,7 @@ pub(super) async fn start(
         timeouts: timeouts(&component.spec(), join_timeout),
     };
     let rentals =
-        super::rentals::start(contracts.clone(), vault.clone(), accounts, endpoint, &gateway.public_url, flags, tasks)
-            .await?;
+        super::rentals::start(contracts.clone(), vault.clone(), accounts, endpoint, gateway, flags, tasks).await?;
     let requester = Requester::start(contracts.clone(), client.clone(), informers, vault, options, tasks).await;
     let requester = Arc::new(requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?);
     requester.set_suspended(component.spec().suspend);

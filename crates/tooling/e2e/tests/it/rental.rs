@@ -2,6 +2,7 @@
 
 mod guest_image;
 mod host_vms;
+mod nested;
 mod request_command;
 mod secrets;
 mod termination;

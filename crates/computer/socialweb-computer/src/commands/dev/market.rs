@@ -88,6 +88,10 @@ pub(super) async fn run_bidder(
     if let Some(relay) = &record.ingress_relay {
         machines.egress.allow_host_port(relay.port());
     }
+    // A VM that rents further VMs uses the AT Protocol servers.
+    for url in [&record.network.plc, &record.network.pds, &record.network.relay] {
+        machines.egress.allow_host_port(Url::parse(url)?.port().with_context(|| format!("{url} has no port"))?);
+    }
     options.set_machines(machines);
     options.image.guest_image.clone_from(&record.guest_image);
     options.image.reload = true;

@@ -23,6 +23,9 @@ use store::Store;
 use tokio::net::TcpListener;
 use vault::Vault;
 
+/// The user name of an account that the bidder hosts itself. It does not resolve, so other parties use the DID.
+const LOCAL_HANDLE: &str = "bidder.test";
+
 pub(super) struct Identity {
     pub(super) resolver: Resolver,
     pub(super) repository: Repository,
@@ -49,7 +52,7 @@ impl Identity {
         let previous = previous.as_ref().map(|object| &object.state);
 
         let Some(account) = &flags.account else {
-            let local = LocalRepository::start(flags, store, &**vault, repository_port).await?;
+            let local = LocalRepository::start(flags, LOCAL_HANDLE, store, &**vault, repository_port).await?;
             let repository = local.repository.clone();
             ensure_same_account(previous, repository.did())?;
             if let Some(client) = &local.relay_client {

@@ -1,5 +1,6 @@
 //! Hosts the bidder's AT Protocol account on an embedded account server (PDS). The *bidder* is the server that rents
-//! out this host's VMs. The `--local-repository` flag enables this mode.
+//! out this host's VMs. The `--local-repository` flag enables this mode. A rented VM that may rent
+//! further VMs hosts its account in the same way.
 //!
 //! A *PLC directory* is a web service that registers account IDs (DIDs). It keeps a log of signed *operations* for each
 //! ID. The embedded server writes to its own private PLC directory. [`LocalRepository::register`] copies the log to the
@@ -20,23 +21,23 @@ use std::sync::Arc;
 use store::Store;
 use vault::{Expected, Vault};
 
-/// An account needs a user name. This one does not resolve, so other parties use the DID.
-const HANDLE: &str = "bidder.test";
 const PASSWORD_PATH: &str = "bidder/repository-password";
 
-pub(super) struct LocalRepository {
-    pub(super) server: LocalNetwork,
+pub(in crate::serve) struct LocalRepository {
+    pub(in crate::serve) server: LocalNetwork,
     /// Resolves the account in the private directory.
-    pub(super) resolver: Resolver,
-    pub(super) repository: Repository,
+    pub(in crate::serve) resolver: Resolver,
+    pub(in crate::serve) repository: Repository,
+    pub(in crate::serve) password: Secret,
     /// Serves the repository's public URL, if that is at an ingress relay.
-    pub(super) relay_client: Option<ingress_relay::Client>,
+    pub(in crate::serve) relay_client: Option<ingress_relay::Client>,
 }
 
 impl LocalRepository {
     /// Starts the server, and creates the account if necessary. For port 0, prefers and updates `last_port`.
-    pub(super) async fn start(
+    pub(in crate::serve) async fn start(
         flags: &IdentityFlags,
+        handle: &str,
         store: Arc<dyn Store>,
         vault: &dyn Vault,
         last_port: &mut u16,
@@ -73,15 +74,16 @@ impl LocalRepository {
         let server = LocalNetwork::start(store, listeners, options).await.context("cannot start the repository")?;
 
         let password = load_or_generate_password(vault).await?;
-        let did = server.ensure_account(HANDLE, password.expose()).await?.did;
+        let did = server.ensure_account(handle, password.expose()).await?.did;
         let handles = atproto::HandleResolution::Service(server.pds_url().clone());
         let resolver_options = atproto::ResolverOptions::new(server.plc_url().clone(), handles);
         let resolver = Resolver::new(HttpClient::new(own_http), resolver_options);
-        Ok(Self { repository: Repository::password(resolver.clone(), did, password), resolver, server, relay_client })
+        let repository = Repository::password(resolver.clone(), did, password.clone());
+        Ok(Self { repository, password, resolver, server, relay_client })
     }
 
     /// Submits the operations that the directory at `plc_url` does not have yet.
-    pub(super) async fn register(&self, http: &HttpClient, plc_url: &Url) -> Result<()> {
+    pub(in crate::serve) async fn register(&self, http: &HttpClient, plc_url: &Url) -> Result<()> {
         let failed = || format!("cannot register {} at {plc_url}", self.repository.did());
         let registered = self.read_log(http, plc_url).await.with_context(failed)?.len();
         for operation in self.read_log(self.resolver.http(), self.server.plc_url()).await?.iter().skip(registered) {

@@ -1,0 +1,135 @@
+//! Selects the account and the servers when `run request` runs in a VM that was rented with `--allow-renting`.
+//!
+//! A service in that VM (`run guest-account`) creates an account for it, and writes the files that this module reads.
+
+use super::backend::Backend;
+use super::lifecycle;
+use super::standalone::Standalone;
+use crate::arguments::request::{BackendFlags, VmFlags};
+use crate::paths::{Paths, write_private};
+use anyhow::{Context, Result, ensure};
+use atproto::{Did, Secret};
+use clap::Parser;
+use rental::{GuestAccountConfig, Rental};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// Holds the account and its rentals. It is fixed, so that the service finds the rentals of every command.
+pub(crate) const STATE_DIRECTORY: &str = "/var/lib/socialweb-computer";
+const ACCOUNT_PATH: &str = "/var/lib/socialweb-computer/account.json";
+const PASSWORD_PATH: &str = "/var/lib/socialweb-computer/password";
+const RELAY_CA_PATH: &str = "/var/lib/socialweb-computer/link-relay-ca.pem";
+
+const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The VM's account, once its owner has confirmed it.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Account {
+    pub(crate) did: Did,
+    /// The iroh relays of the VM's host.
+    pub(crate) link_relays: Vec<String>,
+}
+
+#[derive(Parser)]
+struct Arguments {
+    #[command(flatten)]
+    paths: Paths,
+    #[command(flatten)]
+    backend: BackendFlags,
+}
+
+impl Account {
+    /// Makes the account available to commands.
+    pub(crate) fn write(&self, password: &Secret, relay_ca_pem: Option<&str>) -> Result<()> {
+        write_private(Path::new(PASSWORD_PATH), password.expose())?;
+        relay_ca_pem.map(|pem| write_private(Path::new(RELAY_CA_PATH), pem)).transpose()?;
+        write_private(Path::new(ACCOUNT_PATH), &serde_json::to_string(self)?)
+    }
+
+    async fn wait() -> Result<Self> {
+        let deadline = Instant::now() + ACCOUNT_TIMEOUT;
+        loop {
+            if let Some(account) = read_json(ACCOUNT_PATH)? {
+                return Ok(account);
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "this VM's owner has not confirmed its account; see `journalctl -u socialweb-guest-account`"
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn arguments(&self, config: &GuestAccountConfig) -> Result<Arguments> {
+        let servers = &config.servers;
+        let mut words = vec![
+            "request".to_owned(),
+            format!("--state={STATE_DIRECTORY}"),
+            format!("--account={}", self.did),
+            format!("--password-file={PASSWORD_PATH}"),
+            format!("--plc-url={}", servers.plc_url),
+        ];
+        words.extend(servers.handle_resolver.iter().map(|url| format!("--handle-resolver={url}")));
+        words.extend(servers.relays.iter().map(|url| format!("--market-relay={url}")));
+        words.extend(servers.jetstreams.iter().map(|url| format!("--market-jetstream={url}")));
+        words.extend(self.link_relays.iter().map(|url| format!("--link-relay={url}")));
+        words.extend(Path::new(RELAY_CA_PATH).exists().then(|| format!("--link-relay-ca={RELAY_CA_PATH}")));
+        words.extend(allowed_network(config).map(|network| format!("--atproto-allow-network={network}")));
+        Ok(Arguments::try_parse_from(words)?)
+    }
+}
+
+/// Returns `None` unless this machine is a VM that may rent.
+pub(crate) fn read_config() -> Result<Option<GuestAccountConfig>> {
+    read_json(GuestAccountConfig::PATH)
+}
+
+/// Returns the private network that the market's servers are in. A development market runs on the loopback interface.
+pub(crate) fn allowed_network(config: &GuestAccountConfig) -> Option<&'static str> {
+    config.ingress_relay.is_localhost().then_some("127.0.0.1/32")
+}
+
+/// In a VM that may rent, replaces `flags` with those of the VM's account, and returns the paths of its state.
+///
+/// Does nothing if the user has selected an account or a gateway.
+pub(super) async fn apply(flags: &mut BackendFlags, vm: Option<&mut VmFlags>) -> Result<Option<Paths>> {
+    if flags.account.is_some() || flags.remote.selected_gateway()?.is_some() {
+        return Ok(None);
+    }
+    let Some(config) = read_config()? else { return Ok(None) };
+    let Arguments { paths, backend } = Account::wait().await?.arguments(&config)?;
+    *flags = backend;
+    if let Some(vm) = vm {
+        if vm.ingress_relay.is_none() {
+            vm.ingress_relay = Some(config.ingress_relay.to_string().parse()?);
+        }
+        if vm.bidders.is_empty() && config.servers.relays.is_empty() {
+            vm.bidders = config.servers.bidders;
+        }
+    }
+    Ok(Some(paths))
+}
+
+/// Releases all VMs that this VM has rented.
+pub(crate) async fn release_all() -> Result<()> {
+    let (config, account) = (read_config()?.context("this VM may not rent")?, Account::wait().await?);
+    let Arguments { paths, backend } = account.arguments(&config)?;
+    let backend = Standalone::open(&paths, &backend, &account.did.into()).await?;
+    let active = backend.list().await?.into_iter().filter(Rental::is_active);
+    let results = futures_util::future::join_all(active.map(|rental| lifecycle::release(&backend, rental, true))).await;
+    backend.close().await;
+    results.into_iter().try_for_each(|result| result.map(drop))
+}
+
+fn read_json<T: DeserializeOwned>(path: &str) -> Result<Option<T>> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot read {path}; only root can rent in this VM")),
+        Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| format!("{path} is invalid")),
+    }
+}

@@ -1,0 +1,112 @@
+//! `run guest-account`: hosts the AT Protocol account with which a rented VM (the *guest*) rents further VMs.
+//!
+//! The account's server runs in the guest, and is public through an ingress relay. The account declares that it is an
+//! *agent* of the guest's owner, and the owner's gateway confirms that with an *association* record. `run request` in
+//! the guest then rents as this account.
+
+use super::bidder::local_repository::LocalRepository;
+use super::{encryption, relay_exposure};
+use crate::arguments::bidder::IdentityFlags;
+use crate::commands::request::guest::{self, Account};
+use crate::paths::private_directory;
+use anyhow::{Context, Result, bail};
+use atproto::{Did, HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions};
+use guest_agent::Agent;
+use jiff::Timestamp;
+use market::{Network, trust};
+use market_protocol::records::guest::{R2Release, R2Released, RequesterDid};
+use market_protocol::records::{Association, AssociationRequest};
+use market_protocol::{Record, RecordUri, rkey};
+use rental::GuestAccountConfig;
+use runtime::{Backoff, BackoffOptions, logging};
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// An account needs a user name. This one does not resolve, so other parties use the account's ID (DID).
+const HANDLE: &str = "guest.test";
+const ASSOCIATION_POLL: BackoffOptions =
+    BackoffOptions { initial: Duration::from_millis(250), max: Duration::from_secs(5), factor: 1.5, jitter: 0.0 };
+
+/// Serves the account until the process is killed.
+pub(crate) async fn run() -> Result<ExitCode> {
+    logging::init(logging::Format::Human, &logging::filter_from_env(None))?;
+    let Some(config) = guest::read_config()? else {
+        bail!("this command runs only in a VM that was rented with `run request --allow-renting`");
+    };
+    let agent = Agent::open(Path::new("/")).map_err(anyhow::Error::from_boxed)?;
+    let (servers, ingress_relay) = (&config.servers, config.ingress_relay.to_string().parse()?);
+    let urls = servers.relays.iter().chain(&servers.jetstreams).chain(&servers.handle_resolver);
+    let _forwarders = agent.forward_loopback(urls.chain([&servers.plc_url, &ingress_relay]));
+
+    let flags = identity_flags(&config)?;
+    let directory = Path::new(guest::STATE_DIRECTORY).join("account");
+    private_directory(&directory)?;
+    let store = encryption::open_store(&directory, None).await?;
+    let local = LocalRepository::start(&flags, HANDLE, store.clone(), &vault::Embedded::new(store), &mut 0).await?;
+    let http = HttpClient::new(HttpOptions { allowed_networks: flags.atproto_networks, ..HttpOptions::default() });
+    let resolver = Resolver::new(http, ResolverOptions::new(flags.plc_url, HandleResolution::DnsAndHttps));
+
+    let did = local.repository.did();
+    request_association(&agent, &config, &local, &resolver).await?;
+    wait_for_association(&Network::new(resolver, None), &config.principal, did).await?;
+    let link_relays = agent.config().link_relays.clone();
+    Account { did: did.clone(), link_relays }.write(&local.password, agent.config().link_relay_ca_pem.as_deref())?;
+    tracing::info!(%did, principal = %config.principal, "this VM can rent further VMs");
+
+    // The owner sends this event before it releases the guest.
+    agent.events().next_of::<R2Release>().await;
+    let message = guest::release_all().await.err().map(|error| format!("{:.256}", format!("{error:#}")));
+    agent.control_plane().publish(&R2Released { ok: message.is_none(), message }).await?;
+    std::future::pending().await
+}
+
+fn identity_flags(config: &GuestAccountConfig) -> Result<IdentityFlags> {
+    Ok(IdentityFlags {
+        account: None,
+        password_file: None,
+        sign_in_port: None,
+        local_repository: Some((Ipv4Addr::LOCALHOST, 0).into()),
+        local_repository_url: None,
+        local_repository_relay: Some(config.ingress_relay.clone()),
+        operator: None,
+        plc_url: config.servers.plc_url.clone(),
+        handle_resolver: None,
+        atproto_networks: guest::allowed_network(config).map(str::parse).into_iter().collect::<Result<_, _>>()?,
+    })
+}
+
+/// Publishes the account and its side of the association, and reports its DID to the owner.
+async fn request_association(
+    agent: &Agent,
+    GuestAccountConfig { principal, servers, .. }: &GuestAccountConfig,
+    local: &LocalRepository,
+    resolver: &Resolver,
+) -> Result<()> {
+    if let Some(client) = &local.relay_client {
+        relay_exposure::first_registration(client).await?;
+    }
+    let (repository, did) = (&local.repository, local.repository.did().clone());
+    trust::set_agent_of(&Network::new(local.resolver.clone(), None), repository, principal, true, None).await?;
+    local.register(resolver.http(), &servers.plc_url).await?;
+
+    let contract = serde_json::from_value(agent.control_plane().contract()?["accept"].take())?;
+    let request = AssociationRequest { principal: principal.clone(), contract, nonce: atproto::random_token() };
+    let key = rkey::subject(principal).context("the owner's DID is not a valid record key")?;
+    repository.put(&Record::new(&did, key, &request, Timestamp::now())?).await?;
+    Ok(agent.control_plane().publish(&RequesterDid { did }).await?)
+}
+
+async fn wait_for_association(network: &Network, principal: &Did, agent: &Did) -> Result<()> {
+    let key = rkey::subject(agent).context("the account's DID is not a valid record key")?;
+    let (uri, mut backoff) = (RecordUri::new::<Association>(principal, key), Backoff::new(ASSOCIATION_POLL));
+    loop {
+        match network.record(&uri).await {
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) => {}
+            Err(error) => tracing::warn!(%error, "cannot read the owner's association"),
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
