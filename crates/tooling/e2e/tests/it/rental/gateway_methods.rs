@@ -1,0 +1,50 @@
+//! Tests the limits that the gateway puts on rentals: ownership, the number of VMs, expiry and suspension.
+//!
+//! No test waits for a VM to boot.
+
+use anyhow::{Result, ensure};
+use atproto::xrpc::Call;
+use e2e::gateway::{outcome, output, string};
+use e2e::rental::RentalEnv;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+
+fn request(env: &RentalEnv, name: &str) -> Result<Value> {
+    env.call("requestVm", &json!({"request": {"name": name, "memory": "256M"}}))
+}
+
+fn assert_refused(result: Result<Value>, expected: &str) {
+    let error = format!("{:#}", result.unwrap_err());
+    assert!(error.contains(expected), "{error}");
+}
+
+#[test]
+fn rentals_are_private_limited_and_end_at_expiry_or_suspension() -> Result<()> {
+    let env = RentalEnv::start(&["--account-max-vms=1"])?;
+    let id = string(&request(&env, "web")?["id"])?;
+    assert_refused(request(&env, "web"), "a VM named web already exists");
+    assert_refused(request(&env, "other"), "limit of 1 VMs");
+
+    let (stranger, nsid) = (env.sign_in("second.test")?, |method| format!("computer.socialweb.vm.{method}"));
+    let input = json!({"name": "web", "id": id});
+    let procedures = ["releaseVm", "renewVm", "getSshKey"].map(|method| Call::procedure(&nsid(method)).json(&input));
+    for call in procedures.into_iter().chain([Call::query(&nsid("getVm")).param("name", "web").param("id", &id)]) {
+        assert_eq!(outcome(&env.send_as(&stranger, &call)?), "404 NotFound");
+    }
+    assert_eq!(output(&env.send_as(&stranger, &Call::query(&nsid("listVms")))?)?["vms"], json!([]));
+
+    let renew = |time: Timestamp| env.call("renewVm", &json!({"name": "web", "expiresAt": time}));
+    assert_refused(renew(Timestamp::UNIX_EPOCH), "in the past");
+    renew(Timestamp::now() + SignedDuration::from_secs(5))?;
+    assert_eq!(env.wait_for_phase("web", "Ended")?["end"]["expired"], true);
+    assert_refused(env.call("getSshKey", &input), "has ended");
+
+    // The name and the place in the limit are free again.
+    ensure!(request(&env, "web")?["id"] != id.as_str(), "the ID was reused");
+    e2e::until("the VM", e2e::rental::timeout(), || {
+        Ok(env.vm("web")?["receipt"].is_string() && !env.machines()?.is_empty())
+    })?;
+    let state = string(&env.cli().json("dev status")?["state"])?;
+    env.run(&["account", "suspend", env.tenant.did.as_str(), "--state", &state], b"")?.ok()?;
+    env.teardown()
+}
