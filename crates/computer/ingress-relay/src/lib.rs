@@ -17,6 +17,8 @@ mod relay_url;
 mod server;
 mod session;
 mod stream;
+#[cfg(test)]
+mod tests;
 mod websocket;
 
 pub use client::{Client, ClientOptions, Status};

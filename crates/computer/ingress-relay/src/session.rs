@@ -286,3 +286,24 @@ impl Drop for Channel {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_full_queue_closes_only_its_own_channel() {
+        let (session, _outbox) = Session::new(Side::Relay);
+        let [slow, other] = ["slow", "other"].map(|id| session.open(id.into(), 2 * cost(3)).unwrap());
+        for id in ["slow", "slow", "slow", "slow", "other"] {
+            session.route(Frame::SubscriptionData { subscription_id: id.into(), data: "AAAA".into() });
+        }
+        for channel in [&slow, &slow, &other] {
+            assert!(matches!(channel.receive().await, Incoming::Binary(data) if data == [0; 3]));
+        }
+        assert!(matches!(slow.receive().await, Incoming::Close(close) if close.code == Close::POLICY_VIOLATION));
+
+        session.route(Frame::StreamCredit { subscription_id: "other".into(), bytes: usize::MAX });
+        assert_eq!(other.flow.credit.available_permits(), 2 * cost(3));
+    }
+}

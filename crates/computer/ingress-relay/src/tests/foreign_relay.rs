@@ -1,0 +1,80 @@
+//! This crate's client with a relay that knows only the base protocol.
+
+use super::*;
+use futures_util::SinkExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// Starts a client for a [`Site`], and returns the relay's end of its connection. The relay accepts any registration.
+async fn register_client() -> (Client, Socket) {
+    let listener = TcpListener::bind(ANY_PORT).await.unwrap();
+    let relay = RelayUrl::localhost(listener.local_addr().unwrap().port());
+    let client = Client::start(client_options(&relay, Site::start("site").await.address));
+    let accept = async {
+        let (mut connection, _) = listener.accept().await.unwrap();
+        let mut request = Vec::new();
+        while !request.ends_with(b"}") {
+            request.push(connection.read_u8().await.unwrap());
+        }
+        assert!(request.starts_with(b"POST /xrpc/com.fedproxy.temp.xrpc.getRegistrationNonce "));
+        connection.write_all(b"HTTP/1.0 200 OK\r\n\r\n{\"nonce\": \"AAAA\", \"signatures\": []}").await.unwrap();
+        drop(connection);
+        tokio_tungstenite::accept_async(listener.accept().await.unwrap().0).await.unwrap()
+    };
+    let mut socket = bounded(accept).await;
+    socket.send(frame("registered", json!({"subdomain": "name", "proxyRef": "did:web:name"}))).await.unwrap();
+    bounded(client.registered()).await;
+    (client, socket)
+}
+
+#[tokio::test]
+async fn the_client_answers_request_frames() {
+    let (_client, mut socket) = register_client().await;
+    socket.send(frame("request", json!({"requestId": "slow", "method": "GET", "path": "/hang"}))).await.unwrap();
+    let mut call = async |mut request: Value| {
+        request["requestId"] = "id".into();
+        socket.send(frame("request", request)).await.unwrap();
+        loop {
+            let response = next_frame(&mut socket, "response").await;
+            if response["requestId"] == "id" {
+                return response;
+            }
+        }
+    };
+    let ping = json!({"method": "GET", "path": "/xrpc/com.publicdomainrelay.temp.keepalive.ping", "params": null});
+    assert_eq!(call(ping).await["status"], 200);
+
+    let headers = json!({"host": "name.relay.test", "content-length": "99"});
+    let request = json!({"method": "POST", "path": "/inspect/a", "params": {"q": "a&b"}, "headers": headers,
+        "body": [1], "rawBody": "[ 1 ]"});
+    let response = call(request).await;
+    assert_eq!(response["contentType"], "application/json");
+    let seen: Value = serde_json::from_str(response["body"].as_str().unwrap()).unwrap();
+    assert_eq!(
+        [&seen["uri"], &seen["body"], &seen["headers"]["host"]],
+        ["/inspect/a?q=a%26b", "[ 1 ]", "name.relay.test"]
+    );
+
+    let redirect = call(json!({"method": "GET", "path": "/login"})).await;
+    assert!(redirect["status"] == 303 && redirect["headers"]["location"] == "/?from=login", "{redirect}");
+    for (path, reason) in [("/binary", "binary response"), ("no-slash", "start with a slash")] {
+        let error = call(json!({"method": "GET", "path": path})).await;
+        assert!(error["status"] == 502 && error["body"]["message"].as_str().unwrap().contains(reason), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_client_serves_subscriptions() {
+    let (_client, mut socket) = register_client().await;
+    socket.send(frame("subscribe", json!({"subscriptionId": "a", "nsid": "com.example.echo"}))).await.unwrap();
+    socket.send(frame("subscriptionData", json!({"subscriptionId": "a", "data": "/gA="}))).await.unwrap();
+    next_frame(&mut socket, "subscriptionOpen").await;
+    assert_eq!(next_frame(&mut socket, "subscriptionData").await["data"], "/gA=");
+
+    socket.send(frame("subscriptionData", json!({"subscriptionId": "a", "data": "Ynll"}))).await.unwrap();
+    let close = next_frame(&mut socket, "subscriptionClose").await;
+    assert!(close["subscriptionId"] == "a" && close["code"] == 4321 && close["reason"] == "done", "{close}");
+
+    socket.send(frame("subscribe", json!({"subscriptionId": "b", "nsid": "com.example.missing"}))).await.unwrap();
+    let close = next_frame(&mut socket, "subscriptionClose").await;
+    assert!(close["code"] == 1011 && close["reason"].as_str().unwrap().contains("404"), "{close}");
+}
