@@ -7,10 +7,12 @@
 
 mod context;
 pub mod guest;
+mod guest_events;
 mod lifecycle;
 
 pub use context::{Context, Options, Usage};
 
+use crate::association::{self, ContractLink};
 use crate::attestation::{read_payload, verify};
 use crate::error::{ensure, invalid};
 use crate::outbox::{Action, Outbox};
@@ -89,9 +91,15 @@ pub struct Contract {
     pub termination: Option<Terminated>,
     /// The address at which the requester wants to be notified of events.
     callback: Option<String>,
+    /// The events to and from the software in the VM.
+    #[serde(default, skip_serializing_if = "guest_events::GuestChannel::is_unused")]
+    guest: guest_events::GuestChannel,
     published_events: BTreeSet<RecordKey>,
     /// When polling first found that the requester had deleted its accept.
     accept_missing_since: Option<Timestamp>,
+    /// The associations with which the VM ends, if the requester is itself a rented VM.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    requester_links: Vec<ContractLink>,
 }
 
 /// Handles a message. `bid` is the stored state for [`Message::rfp`], if any.
@@ -248,14 +256,18 @@ impl Bid {
             payload: Some(self.vm_reference.clone()),
             submit_event: accept.submit_event,
         };
+        // A policy that depends on the chain has already failed if it cannot be read.
+        let chain = association::resolve(context.facts, &reference.uri.repo, context.now);
         let receipt = context.signer.sign_receipt(&fields, &record, context.now)?;
         self.contract = Some(Contract {
             accept: fields.accept,
             receipt: receipt.reference(),
             termination: None,
             callback: fields.submit_event,
+            guest: guest_events::GuestChannel::default(),
             published_events: BTreeSet::new(),
             accept_missing_since: None,
+            requester_links: chain.map(|chain| chain.contract_links).unwrap_or_default(),
         });
         self.phase = Phase::Accepted;
         self.attached_policies.clear();

@@ -7,10 +7,12 @@
 
 mod auction;
 mod context;
+mod guest_events;
 mod lifecycle;
 mod state;
 
 pub use context::{Context, Options, Spec};
+pub use guest_events::Delivery;
 pub use state::{Candidate, Contract, Outcome, Step, Transition, Winner};
 
 use crate::error::{ensure, invalid};
@@ -43,6 +45,7 @@ impl Contract {
             message: String::new(),
             outbox: Outbox::default(),
             owned_records: Vec::new(),
+            guest: guest_events::GuestChannel::default(),
         };
         contract.open_rfp(context)?;
         Ok(contract)
@@ -76,11 +79,10 @@ impl Contract {
         let Context { options, now, .. } = *context;
         // Polling precedes the timeouts, so that records published during a restart still count.
         self.poll_bids(context);
+        self.poll_guest(context);
         self.poll_winner(context);
         let elapsed = now.duration_since(self.history.last().map_or(now, |transition| transition.time));
-        let network_timeout =
-            self.spec.network_timeout_seconds.map(|seconds| SignedDuration::from_secs(seconds.into()));
-        let network_timeout = network_timeout.unwrap_or(options.network_timeout);
+        let network_timeout = self.network_timeout(options);
         match (self.step(), self.outbox.pending_write()) {
             (Step::Requested, None) => self.enter(Step::RfpSubmitted, now),
             (Step::WinnerSelected, None) => self.enter(Step::Accepted, now),
@@ -94,9 +96,16 @@ impl Contract {
                 let error = ErrorKind::Unavailable.error(format!("no receipt within {:#}", options.receipt_timeout));
                 self.replace_winner(context, error);
             }
-            (Step::Receipt, _) if self.is_guest_ready() => self.enter(Step::Held, now),
+            (Step::Receipt, _) if self.is_guest_ready() && !self.is_waiting_for_secrets() => {
+                self.enter(Step::Held, now)
+            }
             (Step::Receipt, _) if elapsed >= network_timeout => {
-                let message = format!("the guest did not report its address and host keys within {network_timeout:#}");
+                let missing = if self.is_waiting_for_secrets() {
+                    "that it has written its secrets"
+                } else {
+                    "its address and host keys"
+                };
+                let message = format!("the guest did not report {missing} within {network_timeout:#}");
                 self.end(context, Outcome::NetworkTimeout, message);
             }
             (Step::Releasing, _) if elapsed >= options.release_timeout => self.clean_up(now),
@@ -104,13 +113,17 @@ impl Contract {
         }
         match self.step() {
             Step::Released => None,
-            Step::Held => Some(now + options.held_poll_interval),
+            Step::Receipt => Some(now + self.guest_poll_interval(context).unwrap_or(options.poll_interval)),
+            Step::Held => Some(now + self.guest_poll_interval(context).unwrap_or(options.held_poll_interval)),
             _ => Some(now + options.poll_interval),
         }
     }
 
     /// Records the result of an outbox entry. Unknown IDs are ignored.
     pub fn complete(&mut self, context: &Context<'_>, id: u64, result: &Result<()>) {
+        if self.complete_guest_action(id, result, context.now) {
+            return;
+        }
         let Some(Action::Call(call)) = self.outbox.complete(id, result, context.now) else { return };
         match (call.message.kind, result) {
             (MessageKind::Rfp, Err(error)) => {
@@ -129,6 +142,11 @@ impl Contract {
     /// Releases the VM, or withdraws the request if there is no receipt yet. Repeated calls have no effect.
     pub fn release(&mut self, context: &Context<'_>) {
         self.end(context, Outcome::Complete, "released by the requester".into());
+    }
+
+    fn network_timeout(&self, options: &Options) -> SignedDuration {
+        let seconds = self.spec.network_timeout_seconds;
+        seconds.map_or(options.network_timeout, |seconds| SignedDuration::from_secs(seconds.into()))
     }
 
     fn enter(&mut self, step: Step, time: Timestamp) {

@@ -23,6 +23,7 @@ pub(crate) mod relay;
 pub(crate) mod remote;
 pub(crate) mod renting;
 mod replicas;
+pub(crate) mod request;
 pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod service;
@@ -65,7 +66,7 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Run the control plane: API server, controllers and this host's microVMs
     Serve(Box<ServeOptions>),
-    /// Run a server of the compute market
+    /// Rent a VM, or run a server of the compute market
     #[command(subcommand)]
     Run(run::RunCommand),
     /// Manage clusters and their kubeconfigs, on this host or on a gateway
@@ -96,6 +97,9 @@ pub(crate) enum Command {
     Account(account::AccountCommand),
     /// Inspect, suspend and drain this host's `run bidder`
     Bidder(bidder::BidderArguments),
+    /// Build and verify the image of the general-purpose VMs that a bidder rents out
+    #[command(subcommand)]
+    GuestImage(crate::commands::guest_image::GuestImageCommand),
     /// Import, list and remove container images
     #[command(subcommand)]
     Image(images::ImageCommand),

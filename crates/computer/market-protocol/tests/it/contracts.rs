@@ -7,6 +7,8 @@
 //! to the VM.
 
 pub(crate) mod fixture;
+mod guest_events;
+mod nested;
 mod rejections;
 
 use crate::support::*;

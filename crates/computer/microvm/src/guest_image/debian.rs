@@ -7,9 +7,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The boot configuration in `debian.sh` depends on this release's versions of systemd and cloud-init.
-const SUITE: &str = "bookworm";
-
 const PACKAGES: &str = "busybox-static,ca-certificates,cloud-init,curl,dbus,e2fsprogs,iproute2,iptables,jq,kmod,less,\
                         netbase,openssh-client,openssh-server,sudo,systemd-sysv,tzdata,xz-utils";
 
@@ -24,18 +21,25 @@ pub struct DebianImageOptions {
     pub mirrors: Vec<String>,
     /// The names of additional packages.
     pub packages: Vec<String>,
+    /// Whether to replace an image that is already in the directory.
+    pub replace: bool,
+}
+
+impl DebianImageOptions {
+    /// The Debian release. The image's boot configuration depends on its versions of systemd and cloud-init.
+    pub const SUITE: &str = "bookworm";
 }
 
 impl GuestImage {
-    /// Builds the Debian image in `dir`. Blocks for about a minute, and writes mmdebstrap's progress to stderr.
+    /// Builds the Debian image in `dir`. Blocks for a few minutes, and writes mmdebstrap's progress to stderr.
     ///
     /// # Errors
-    /// When `dir` is not empty, or mmdebstrap is missing or fails.
+    /// When `dir` contains files that must be kept, or mmdebstrap is missing or fails.
     pub fn build_debian(dir: &Path, options: &DebianImageOptions) -> Result<Self, Error> {
         if let Some(name) = options.packages.iter().find(|name| !is_package_name(name)) {
             return Err(Error::Request(format!("{name:?} is not the name of a Debian package")));
         }
-        build::build(dir, |work_dir| {
+        build::build(dir, options.replace, |work_dir| {
             files::require_free_space(work_dir, MIN_FREE_MIB)?;
             run_mmdebstrap(work_dir, options)?;
             let modules_dir = work_dir.join("modules");
@@ -61,11 +65,11 @@ fn run_mmdebstrap(work_dir: &Path, options: &DebianImageOptions) -> Result<(), E
         .args(["--variant=apt", "--format=null", "--architectures=amd64", "--include", PACKAGES])
         .args(options.packages.iter().map(|name| format!("--include={name}")))
         .args(["--customize-hook", include_str!("debian.sh"), "--customize-hook=sync-out /parts ."])
-        .args(["--", SUITE, "/dev/null"])
+        .args(["--", DebianImageOptions::SUITE, "/dev/null"])
         .args(&options.mirrors)
         .env("MKE2FS_OPTIONS", file_system::MKE2FS_OPTIONS)
         .env("ROOTFS_FREE_MIB", ROOTFS_FREE_MIB.to_string())
-        .env("SUITE", SUITE)
+        .env("SUITE", DebianImageOptions::SUITE)
         .current_dir(work_dir)
         .stdin(Stdio::null())
         .stdout(std::io::stderr())
