@@ -18,6 +18,7 @@ pub fn start_service(agent: &Agent, tasks: &mut TaskSet) {
     let mut service = Service { agent, tasks };
     service.task("login", stay_logged_in);
     service.task("address reporter", reporter::report_address);
+    service.task("image reporter", reporter::report_image);
     service.task("relay forwarder", forward_relays);
     service.feature(market_protocol::guest_secrets::CONFIG_FILE_NAME, crate::secrets::run);
 }

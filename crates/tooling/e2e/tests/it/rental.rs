@@ -1,5 +1,6 @@
 //! Tests of renting general-purpose VMs. They boot a minimal image, or Debian under `cargo xtask e2e rental`.
 
+mod bidder_image;
 mod guest_image;
 mod host_vms;
 mod request_command;

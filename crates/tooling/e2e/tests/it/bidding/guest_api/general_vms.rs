@@ -14,6 +14,7 @@ use e2e::market::{Launch, LinkRelay};
 use e2e::{Artifacts, WAIT_TIMEOUT, until};
 use market_protocol::bidder::guest::BIND_SECRET_PATH;
 use market_protocol::cloud_config::CloudConfig;
+use market_protocol::records::guest::Image;
 use market_protocol::records::{TerminationReason, Vm};
 use market_protocol::requester::{Spec, Step};
 use ssh_key::private::Ed25519Keypair;
@@ -163,6 +164,8 @@ fn the_guest_programs_make_a_vm_reachable_and_identify_it() -> Result<()> {
         serde_json::from_value(serde_json::from_slice::<serde_json::Value>(&contract_file)?["vm"].take())?;
     assert_eq!(market_protocol::Record::from_value(vm.uri.clone(), vm.value.clone())?, vm, "the record is altered");
 
+    guest.write("/etc/swc-image", "test image\nsecond line\n")?;
+
     // The agent waits for the host key and for a valid address.
     let _agent = Running(guest.command(&["socialweb-guest-agent", "run"]).spawn()?);
     guest.write("/run/guest-fqdn", "not a ticket\n")?;
@@ -177,6 +180,8 @@ fn the_guest_programs_make_a_vm_reachable_and_identify_it() -> Result<()> {
     let winner = contract.winner.as_ref().unwrap();
     assert_eq!(winner.address(), Some(format!("iroh://{ticket}").as_str()));
     assert_eq!(winner.host_keys[0].fingerprint, host_key.fingerprint(HashAlg::Sha256).to_string());
+    let image = Image { marker: "test image".into() };
+    fixture.wait_for("web", |contract| contract.guest_events().latest().as_ref() == Some(&image))?;
     until("the bind secret's removal", WAIT_TIMEOUT, || Ok(!guest.path(BIND_SECRET_PATH).exists()))?;
 
     // The published address still works after a restart.
