@@ -107,13 +107,13 @@ async fn request_crawl(relay: RelayState, Input(input): Input<CrawlInput>) -> Re
     relay.crawl(url.to_string(), url).await
 }
 
-/// Without a scheme, `localhost` and IP addresses use HTTP and other hosts use HTTPS.
+/// Without a scheme, `localhost`, its subdomains and IP addresses use HTTP, and other hosts use HTTPS.
 fn host_url(hostname: &str) -> Option<Url> {
     let url = if hostname.contains("://") {
         Url::parse(hostname).ok()?
     } else {
         let plain = Url::parse(&format!("http://{hostname}")).ok()?;
-        if matches!(plain.domain(), None | Some("localhost")) {
+        if plain.domain().is_none_or(|name| name == "localhost" || name.ends_with(".localhost")) {
             plain
         } else {
             Url::parse(&format!("https://{hostname}")).ok()?

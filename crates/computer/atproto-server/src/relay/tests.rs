@@ -74,6 +74,7 @@ fn host_names_become_origins() {
     for (hostname, expected) in [
         ("PDS.test", Some("https://pds.test/")),
         ("localhost:81", Some("http://localhost:81/")),
+        ("pds.localhost:81", Some("http://pds.localhost:81/")),
         ("http://pds.test", Some("http://pds.test/")),
         ("pds.test/path", None),
         ("user@pds.test", None),
