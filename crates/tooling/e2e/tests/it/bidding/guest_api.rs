@@ -63,7 +63,7 @@ struct Fixture {
     tenant: atproto::Did,
     ticket: String,
     _tasks: TaskSet,
-    _network: Network,
+    network: Network,
 }
 
 impl Fixture {
@@ -114,7 +114,7 @@ impl Fixture {
         let (ticket, peers) = (endpoint.ticket().to_string(), market::Network::new(resolver, Some(endpoint)));
         let contracts = block_on(Contracts::open(role, peers, new_client(), Default::default()))?;
         block_on(async { contracts.start(&mut tasks) });
-        Ok(Self { provider, bidder_vault, contracts, tenant: tenant.did, ticket, _tasks: tasks, _network: network })
+        Ok(Self { provider, bidder_vault, contracts, tenant: tenant.did, ticket, _tasks: tasks, network })
     }
 
     /// Requests a VM of the default size, which is half of the bidder's capacity.

@@ -12,6 +12,7 @@ use compute_api::{MachineId, ProvisionError, VmEndReason, VmProvider, VmRequest,
 use e2e::gateway::block_on;
 use e2e::market::{Launch, LinkRelay};
 use e2e::{Artifacts, WAIT_TIMEOUT, until};
+use market_protocol::RecordType;
 use market_protocol::bidder::guest::BIND_SECRET_PATH;
 use market_protocol::cloud_config::CloudConfig;
 use market_protocol::records::guest::Image;
@@ -180,8 +181,9 @@ fn the_guest_programs_make_a_vm_reachable_and_identify_it() -> Result<()> {
     let winner = contract.winner.as_ref().unwrap();
     assert_eq!(winner.address(), Some(format!("iroh://{ticket}").as_str()));
     assert_eq!(winner.host_keys[0].fingerprint, host_key.fingerprint(HashAlg::Sha256).to_string());
-    let image = Image { marker: "test image".into() };
-    fixture.wait_for("web", |contract| contract.guest_events().latest().as_ref() == Some(&image))?;
+    let host = fixture.network.account("host.test")?;
+    until("the image's marker", WAIT_TIMEOUT, || Ok(!host.records(Image::NSID)?.is_empty()))?;
+    assert_eq!(host.records(Image::NSID)?[0]["value"]["marker"], "test image");
     until("the bind secret's removal", WAIT_TIMEOUT, || Ok(!guest.path(BIND_SECRET_PATH).exists()))?;
 
     // The published address still works after a restart.
