@@ -124,6 +124,7 @@ impl Request {
     pub(crate) fn spec(&self, id: &str, user_data: String) -> Result<Spec> {
         let mut spec = Spec::new(id.to_owned(), self.vm(id, user_data));
         spec.vm.validate()?;
+        spec.address_tags.extend(self.tunnels.iter().map(|tunnel| tunnel.tag.clone()));
         spec.policy = self.parse_policy()?;
         spec.bidder_dids.clone_from(&self.bidders);
         spec.deny_bidder_dids.clone_from(&self.denied_bidders);
