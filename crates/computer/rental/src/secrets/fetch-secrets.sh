@@ -39,6 +39,6 @@ report=$(jq -c --argjson count "$count" '{
     record: {"$type": "com.publicdomainrelay.temp.compute.events.guest.secretsApplied", via: "getSecrets", count: $count}
 }' "$root$(jq -r .acceptPath "$config/bidder.json")")
 until call "$(jq -r .audience "$config/bidder.json")" --header 'Content-Type: application/json' --data "$report" \
-    "$(jq -r .base "$config/bidder.json")/v1/events"; do
+    --output /dev/null "$(jq -r .base "$config/bidder.json")/v1/events"; do
     sleep 2
 done

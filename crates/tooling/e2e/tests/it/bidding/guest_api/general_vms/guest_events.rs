@@ -6,8 +6,9 @@
 use super::super::FakeProvider;
 use super::{FakeVms, GuestRoot, Running};
 use anyhow::{Context, Result, ensure};
+use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use atproto::Secret;
-use controller_runtime::{Client, FakeApi};
+use controller_runtime::Client;
 use e2e::gateway::{PASSWORD, block_on};
 use e2e::market::{Account, Launch, LinkRelay, Network};
 use e2e::{Artifacts, WAIT_TIMEOUT, until};
@@ -40,8 +41,14 @@ fn wait<T>(future: impl Future<Output = T>) -> Result<T> {
     Ok(block_on(async { tokio::time::timeout(WAIT_TIMEOUT, future).await })?)
 }
 
-fn new_client() -> Client {
-    Client::new(Arc::new(FakeApi::default()), "root")
+async fn new_client() -> Result<Client> {
+    let store = Arc::new(store::Memory::new(Default::default()));
+    let definitions = [apimachinery::builtin::definitions(), market::definitions()].concat();
+    let no_initial_objects = |_: &str| Vec::new();
+    let builder =
+        apiserver::ServerBuilder::open(store, definitions, no_initial_objects, Default::default(), Default::default());
+    let admin = UserInfo { name: "admin".into(), groups: vec![GROUP_MASTERS.into()], ..UserInfo::default() };
+    Ok(Client::new(Arc::new(builder.await?.build().local(admin)), "root"))
 }
 
 fn new_vault() -> Arc<dyn Vault> {
@@ -81,7 +88,8 @@ impl Fixture {
         account.vouch_for(&tenant.did)?;
         let (listener, key) = (TcpListener::bind("127.0.0.1:0")?, links::SecretKey::generate());
         listener.set_nonblocking(true)?;
-        let host = Host { account, listener, key, client: new_client(), vault: new_vault(), vms: Arc::default() };
+        let host =
+            Host { account, listener, key, client: block_on(new_client())?, vault: new_vault(), vms: Arc::default() };
         Ok(Self { artifacts, network, relay, tenant, host })
     }
 
@@ -136,7 +144,7 @@ impl Fixture {
         options.public_url = is_reachable.then_some(format!("http://{}", listener.local_addr()?).parse()?);
         let peers = market::Network::new(self.network.local.resolver(), Some(endpoint.clone()));
         block_on(async {
-            let contracts = Contracts::open(role, peers, new_client(), Default::default()).await?;
+            let contracts = Contracts::open(role, peers, new_client().await?, Default::default()).await?;
             contracts.start(tasks);
             let rentals = Rentals::start(contracts, new_vault(), options, tasks).await?;
             endpoint.serve(links::http::ALPN, links::http::server(rentals.guest_api()));
@@ -267,7 +275,9 @@ fn sealed_secrets_and_events_reach_a_guest_across_a_restart_of_the_bidder() -> R
     block_on(bidder_tasks.join(WAIT_TIMEOUT))?;
     block_on(endpoint.close());
     let _bidder = fixture.start_bidder()?;
-    block_on(contracts.send_guest_event(&guest.id, &R2Release {}))?;
+    // The requester's first call can wait for its connection to the old bidder to time out. The event stays queued.
+    let sent = block_on(contracts.send_guest_event(&guest.id, &R2Release {}));
+    ensure!(sent.as_ref().err().is_none_or(market::Error::is_retryable), "{sent:?}");
     let release = wait(events.next())?;
     assert_eq!((release.seq, release.parse()), (started.seq + 1, Some(R2Release {})));
     wait(other_feature.next_of::<R2Release>())?;
