@@ -12,6 +12,8 @@ pub(crate) fn asset(path: &str) -> Option<Asset> {
         "/" | "/device" => ("text/html; charset=utf-8", include_bytes!("../console/index.html")),
         "/assets/console.js" => ("text/javascript; charset=utf-8", include_bytes!("../console/dist/console.js")),
         "/assets/console.css" => ("text/css; charset=utf-8", include_bytes!("../console/dist/console.css")),
+        "/assets/xterm.js" => ("text/javascript; charset=utf-8", include_bytes!("../console/dist/xterm.js")),
+        "/assets/xterm.css" => ("text/css; charset=utf-8", include_bytes!("../console/dist/xterm.css")),
         "/assets/icon.svg" | "/favicon.ico" => ("image/svg+xml", include_bytes!("../console/icon.svg")),
         _ => return None,
     };

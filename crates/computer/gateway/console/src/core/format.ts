@@ -42,3 +42,16 @@ export function sentence(message: string): string {
   const text = message.replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase());
   return /(^|[.!?])$/.test(text) ? text : `${text}.`;
 }
+
+/** Converts `WinnerSelected` or `winner_selected` to `Winner selected`. */
+export function toWords(name: string): string {
+  const words = name.replace(/\B[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`).replaceAll("_", " ");
+  return words.charAt(0).toUpperCase() + words.slice(1);
+}
+
+export function formatDuration(milliseconds: number): string {
+  if (milliseconds < 1000) return `${milliseconds} ms`;
+  const seconds = milliseconds / 1000;
+  if (seconds < 120) return `${formatNumber(seconds)} s`;
+  return seconds < 7200 ? `${formatNumber(seconds / 60)} min` : `${formatNumber(seconds / 3600)} h`;
+}

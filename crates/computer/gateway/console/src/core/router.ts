@@ -9,6 +9,10 @@ export function clusterLink(name: string, tab = "overview", query?: Record<strin
   return `#/clusters/${name}/${tab}${query ? `?${new URLSearchParams(query).toString()}` : ""}`;
 }
 
+export function vmLink(name: string, tab = "overview"): string {
+  return `#/vms/${name}/${tab}`;
+}
+
 export function setTitle(...parts: string[]): void {
   const title = [...parts, "socialweb.computer"].join(" · ");
   if (document.title !== title) document.title = title;

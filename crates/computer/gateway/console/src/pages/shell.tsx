@@ -11,6 +11,7 @@ import { AccountMenu } from "./account-menu";
 import { createClusterPage } from "./cluster";
 import { ClusterList } from "./cluster-list";
 import { createDevicePage } from "./device";
+import { createVmSection } from "./vm-list";
 
 interface SessionCallbacks {
   signedOut: () => void;
@@ -25,6 +26,7 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
       return outlet.render("device", () => createDevicePage(state, callbacks.switchAccount));
     }
     const [section, name] = currentRoute().segments;
+    if (section === "vms") return outlet.render("vms", (signal) => createVmSection(signal, account));
     const cluster = section === "clusters" && state.clusters.find(({ metadata }) => metadata.name === name);
     if (cluster) return outlet.render(cluster.metadata.uid, (signal) => createClusterPage(signal, account, cluster));
     outlet.clear();
@@ -54,6 +56,7 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
         <Brand />
         <nav aria-label="Main">
           <a href="/#/">Clusters</a>
+          {account.value?.market && <a href="/#/vms">VMs</a>}
         </nav>
         {account.value && <AccountMenu session={account.value} onSignedOut={callbacks.signedOut} />}
       </header>

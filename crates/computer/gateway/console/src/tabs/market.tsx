@@ -4,7 +4,7 @@ import { gateway } from "../api/gateway";
 import type { Rental } from "../api/market";
 import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
-import { formatNumber, sentence } from "../core/format";
+import { formatDuration, sentence, toWords } from "../core/format";
 import type { Status } from "../kubernetes/status";
 import { Button } from "../ui/controls";
 import { Age, Badge, Card, ErrorNotice, Notice } from "../ui/display";
@@ -94,16 +94,4 @@ function rentalStatus({ outcome, winner, steps = [] }: Rental): Status {
   if (outcome) return { label: toWords(outcome), tone: "bad" };
   if (steps.some(({ name }) => name === "Joined")) return { label: "Running", tone: "good" };
   return { label: winner ? "Starting" : "Waiting for bids", tone: "warning" };
-}
-
-/** Converts `WinnerSelected` to `Winner selected`. */
-function toWords(name: string): string {
-  return name.replace(/\B[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
-}
-
-function formatDuration(milliseconds: number): string {
-  if (milliseconds < 1000) return `${milliseconds} ms`;
-  const seconds = milliseconds / 1000;
-  if (seconds < 120) return `${formatNumber(seconds)} s`;
-  return seconds < 7200 ? `${formatNumber(seconds / 60)} min` : `${formatNumber(seconds / 3600)} h`;
 }

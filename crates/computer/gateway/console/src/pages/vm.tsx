@@ -1,0 +1,139 @@
+// The page of one rented VM: its steps, addresses and host keys, and its terminal.
+
+import { type Vm, isActive } from "../api/vms";
+import { Fragment, type View, h } from "../core/dom";
+import { formatDate, formatDuration, sentence, toWords } from "../core/format";
+import { Outlet } from "../core/outlet";
+import type { Poller } from "../core/poller";
+import { currentRoute, setTitle, vmLink } from "../core/router";
+import { createTerminalView } from "../terminal/view";
+import { Button } from "../ui/controls";
+import { Card, Empty, Notice } from "../ui/display";
+import { Table } from "../ui/table";
+import { VmBadge, formatSize, openLifetimeDialog, openReleaseDialog, vmStatus } from "./vm-actions";
+
+const STEP_LABELS: Partial<Record<string, string>> = {
+  rfp_submitted: "Bids requested",
+  receipt: "Booting",
+  held: "Ready",
+};
+
+export function createVmPage(lifetime: AbortSignal, list: Poller<Vm[]>, initial: Vm): View {
+  const { id, name } = initial;
+  const outlet = new Outlet(lifetime);
+
+  function terminal(vm: Vm) {
+    if (vm.phase === "Ready") return outlet.render("terminal", (signal) => createTerminalView(signal, name));
+    outlet.clear();
+    return (
+      <div class="card">
+        {isActive(vm) ? (
+          <Empty icon="clock" title="The VM is starting">
+            The terminal opens when the VM is ready.
+          </Empty>
+        ) : (
+          <Empty icon="terminal" title="The rental has ended">
+            Rent another VM to open a terminal.
+          </Empty>
+        )}
+      </div>
+    );
+  }
+
+  return () => {
+    const vm = list.value?.find((row) => row.id === id) ?? initial;
+    const [, nameOrId = name, tab] = currentRoute().segments;
+    const showTerminal = tab === "terminal";
+    if (!showTerminal) outlet.clear();
+    setTitle(showTerminal ? "Terminal" : "Overview", name);
+    return (
+      <div key={id} class="stack">
+        <header class="row spread">
+          <div class="row">
+            <h1>{name}</h1>
+            <VmBadge vm={vm} />
+          </div>
+          {isActive(vm) && (
+            <div class="row">
+              <Button icon="clock" onclick={() => openLifetimeDialog(list, name)}>
+                Change lifetime
+              </Button>
+              <Button icon="trash" onclick={() => openReleaseDialog(list, name)}>
+                Release
+              </Button>
+            </div>
+          )}
+        </header>
+        <nav class="tabs" aria-label="VM">
+          <a href={vmLink(nameOrId)} aria-current={!showTerminal && "page"}>
+            Overview
+          </a>
+          <a href={vmLink(nameOrId, "terminal")} aria-current={showTerminal && "page"}>
+            Terminal
+          </a>
+        </nav>
+        {vm.end && <Notice tone={vmStatus(vm).tone === "bad" ? "bad" : "neutral"}>{sentence(vm.end.message)}</Notice>}
+        <div key={String(showTerminal)} class="stack">
+          {showTerminal ? terminal(vm) : <Overview vm={vm} />}
+        </div>
+      </div>
+    );
+  };
+}
+
+function Overview({ vm }: { vm: Vm }) {
+  return (
+    <>
+      <Card title="Rental" description={formatSize(vm)}>
+        <div class="card-body">
+          <ol class="rental-steps" aria-label="Steps">
+            {vm.steps.map(({ step, time }) => (
+              <li>
+                <p class="hint">{STEP_LABELS[step] ?? toWords(step)}</p>
+                <time datetime={time}>+{formatDuration(Math.max(0, Date.parse(time) - Date.parse(vm.createdAt)))}</time>
+              </li>
+            ))}
+          </ol>
+        </div>
+        <Table
+          rows={[vm]}
+          columns={{
+            Host: ({ bidder }) => (bidder ? <code>{bidder}</code> : "–"),
+            Created: ({ createdAt }) => formatDate(createdAt),
+            Expires: ({ expiresAt }) => (expiresAt ? formatDate(expiresAt) : "Never"),
+          }}
+        />
+      </Card>
+      {isActive(vm) && (
+        <Card title="Addresses">
+          <Table
+            rows={vm.addresses}
+            columns={{ Service: ({ tag }) => tag ?? "SSH", Address: (report) => <Address {...report} /> }}
+            empty="The VM has not reported an address yet."
+          />
+        </Card>
+      )}
+      {vm.hostKeys.length > 0 && (
+        <Card title="SSH host keys">
+          <Table
+            rows={vm.hostKeys}
+            columns={{
+              Fingerprint: ({ fingerprint }) => <code>{fingerprint}</code>,
+              Key: ({ type, publicKey }) => <code>{`${type} ${publicKey}`}</code>,
+            }}
+          />
+        </Card>
+      )}
+    </>
+  );
+}
+
+/** The VM chooses its addresses, so only web URLs become links. */
+function Address({ address, kind }: Vm["addresses"][number]) {
+  if (!/^https?:[/][/]/.test(address)) return <code>{kind === "webrtc" ? `WebRTC ${address}` : address}</code>;
+  return (
+    <a href={address} target="_blank" rel="noopener noreferrer">
+      {address}
+    </a>
+  );
+}
