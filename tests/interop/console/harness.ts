@@ -33,6 +33,9 @@ const CHROMIUM_FLAGS = [
   "--disable-quic",
   "--disable-sync",
   "--no-proxy-server",
+  // WebRTC then announces no local address with multicast DNS.
+  "--force-webrtc-ip-handling-policy=default_public_interface_only",
+  "--webrtc-ip-handling-policy=default_public_interface_only",
   "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1",
 ];
 

@@ -85,6 +85,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         Handler::SignInCallback => Ok(sign_in::callback(&gateway, &parts).await),
         Handler::Subscription => subscription::serve(&gateway, parts, route.nsid()).await,
         Handler::KubernetesProxy => proxy::serve(&gateway, parts).await,
+        Handler::Terminal => crate::terminal::serve(&gateway, parts, route.nsid()).await,
         Handler::Export => transfers::export(&gateway, &parts, route.nsid()).await,
         Handler::Import => transfers::import(&gateway, &parts, route.nsid(), body).await,
         Handler::ClientMetadata => Ok(Json(gateway.oauth.config().metadata()).into_response()),

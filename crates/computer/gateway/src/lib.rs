@@ -29,6 +29,7 @@ mod sign_in;
 mod site;
 mod subscription;
 mod sweep;
+mod terminal;
 mod tls;
 mod transfers;
 mod websocket;

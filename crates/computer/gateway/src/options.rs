@@ -81,6 +81,8 @@ pub struct Limits {
     pub subscriptions_per_account: usize,
     /// An account's open `/k8s` requests.
     pub reads_per_account: usize,
+    /// An account's open terminals.
+    pub terminals_per_account: usize,
     /// The duration of a subscription or a `/k8s` request.
     pub stream_lifetime: Duration,
     /// Pending OAuth sign-ins, and pending device logins.
@@ -111,6 +113,7 @@ impl Default for Limits {
             calls_per_account: 32,
             subscriptions_per_account: 8,
             reads_per_account: 32,
+            terminals_per_account: 16,
             stream_lifetime: Duration::from_secs(3600),
             pending_logins: 4096,
             pending_logins_per_address: 32,

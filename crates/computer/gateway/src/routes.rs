@@ -37,6 +37,7 @@ pub(crate) enum Handler {
     AnonymousMethod(MethodFn<AnonymousCall>),
     Subscription,
     KubernetesProxy,
+    Terminal,
     Export,
     Import,
     StartSignIn,
@@ -59,6 +60,7 @@ impl Route {
             Handler::Method { .. }
                 | Handler::Subscription
                 | Handler::KubernetesProxy
+                | Handler::Terminal
                 | Handler::Export
                 | Handler::Import
         )
@@ -136,6 +138,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.vm.releaseVm", Cleanup, vms::release),
     xrpc!(POST, "computer.socialweb.vm.renewVm", Full, vms::renew),
     xrpc!(POST, "computer.socialweb.vm.getSshKey", Full, vms::ssh_key),
+    Route::new(Method::GET, "/xrpc/computer.socialweb.vm.openTerminal", Handler::Terminal),
     Route::new(Method::GET, "/k8s/", Handler::KubernetesProxy),
     Route::new(Method::POST, "/oauth/login", Handler::StartSignIn),
     Route::new(Method::GET, CALLBACK_PATH, Handler::SignInCallback),

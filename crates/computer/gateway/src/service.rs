@@ -48,6 +48,7 @@ pub(crate) struct Gateway {
     pub(crate) revocations: Leases<Did>,
     pub(crate) subscriptions: Leases<Did>,
     pub(crate) proxy_reads: Leases<Did>,
+    pub(crate) terminals: Leases<Did>,
     /// Tells an account's open streams to check their credentials again.
     pub(crate) sign_outs: Leases<Did, Notify>,
     account_locks: Leases<Did, Mutex<()>>,
@@ -93,6 +94,7 @@ pub async fn start(
         revocations: Leases::new(),
         subscriptions: Leases::new(),
         proxy_reads: Leases::new(),
+        terminals: Leases::new(),
         sign_outs: Leases::new(),
         account_locks: Leases::new(),
         account_count: Mutex::default(),

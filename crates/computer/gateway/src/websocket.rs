@@ -1,4 +1,4 @@
-//! Server-to-client WebSocket streams.
+//! WebSocket handshakes, and server-to-client streams.
 
 use crate::listener::ConnectionPermit;
 use crate::{Error, ErrorKind, Result};
@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Keeps proxies from closing an idle stream, and detects dead peers.
-const PING_INTERVAL: Duration = Duration::from_secs(25);
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(25);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Clients send only control frames.
+/// The client of a stream sends only control frames.
 const MAX_INCOMING_BYTES: usize = 1024;
 
 /// The content of a stream.
@@ -34,20 +34,35 @@ pub(crate) struct Upgrade {
 
 impl Upgrade {
     pub(crate) async fn from_request(parts: &mut Parts) -> Result<Self> {
+        Self::with_message_limit(parts, MAX_INCOMING_BYTES).await
+    }
+
+    /// Accepts messages of up to `max_bytes` from the client.
+    pub(crate) async fn with_message_limit(parts: &mut Parts, max_bytes: usize) -> Result<Self> {
         let handshake = WebSocketUpgrade::from_request_parts(parts, &())
             .await
             .map_err(|_| ErrorKind::UpgradeRequired.with("this method needs a WebSocket connection"))?
-            .read_buffer_size(MAX_INCOMING_BYTES)
-            .max_message_size(MAX_INCOMING_BYTES)
-            .max_frame_size(MAX_INCOMING_BYTES);
+            .read_buffer_size(max_bytes)
+            .max_message_size(max_bytes)
+            .max_frame_size(max_bytes);
         Ok(Self { handshake, permit: parts.extensions.remove() })
+    }
+
+    /// Completes the handshake, and passes the socket to `handler`.
+    pub(crate) fn run<F>(self, handler: impl FnOnce(WebSocket) -> F + Send + 'static) -> Response
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.handshake.on_upgrade(move |socket| async move {
+            let _permit = self.permit;
+            handler(socket).await;
+        })
     }
 
     /// Sends the source as binary messages. An error becomes the last message, because browsers hide the status of a
     /// failed handshake.
     pub(crate) fn serve(self, source: Result<Source>, encode_error: fn(&Error) -> Message) -> Response {
-        self.handshake.on_upgrade(move |mut socket| async move {
-            let _permit = self.permit;
+        self.run(move |mut socket| async move {
             let result = match source {
                 Ok(source) => tokio::select! {
                     result = forward(&mut socket, source.messages) => result,
@@ -55,8 +70,7 @@ impl Upgrade {
                 },
                 Err(error) => Err(error),
             };
-            // The client may already be gone.
-            let _ = tokio::time::timeout(CLOSE_TIMEOUT, close(socket, result.as_ref().err().map(encode_error))).await;
+            close(socket, result.as_ref().err().map(encode_error)).await;
         })
     }
 }
@@ -81,7 +95,13 @@ async fn forward(socket: &mut WebSocket, mut messages: BoxStream<'static, Result
     }
 }
 
-async fn close(mut socket: WebSocket, error: Option<Message>) {
+/// Sends `error`, if there is one, and closes the socket.
+pub(crate) async fn close(socket: WebSocket, error: Option<Message>) {
+    // The client may already be gone.
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing_handshake(socket, error)).await;
+}
+
+async fn closing_handshake(mut socket: WebSocket, error: Option<Message>) {
     let code = if error.is_some() { close_code::POLICY } else { close_code::NORMAL };
     for message in error.into_iter().chain([Message::Close(Some(CloseFrame { code, reason: "".into() }))]) {
         // Sending fails if the client closed first. Reading then completes the closing handshake.

@@ -25,6 +25,7 @@ export interface Vm {
   diskMib: number;
   createdAt: string;
   expiresAt?: string;
+  terminal: boolean;
   steps: { step: string; time: string }[];
   bidder?: string;
   addresses: { address: string; kind?: string | null; tag?: string | null }[];

@@ -23,11 +23,17 @@ export function createVmPage(lifetime: AbortSignal, list: Poller<Vm[]>, initial:
   const outlet = new Outlet(lifetime);
 
   function terminal(vm: Vm) {
-    if (vm.phase === "Ready") return outlet.render("terminal", (signal) => createTerminalView(signal, name));
+    if (vm.terminal && vm.phase === "Ready") {
+      return outlet.render("terminal", (signal) => createTerminalView(signal, name));
+    }
     outlet.clear();
     return (
       <div class="card">
-        {isActive(vm) ? (
+        {!vm.terminal ? (
+          <Empty icon="terminal" title="This VM was rented without a terminal">
+            Connect with SSH, or rent another VM with the terminal enabled.
+          </Empty>
+        ) : isActive(vm) ? (
           <Empty icon="clock" title="The VM is starting">
             The terminal opens when the VM is ready.
           </Empty>

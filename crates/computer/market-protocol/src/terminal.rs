@@ -1,0 +1,140 @@
+//! The messages with which a requester opens a terminal in a guest.
+//!
+//! An [`Offer`] and its [`Answer`] are the plaintext of `signalWebRTC` events. Besides the session descriptions, they
+//! carry the parameters of a fallback connection through an ingress relay, which [`RelayCipher`] encrypts.
+
+use crate::{ErrorKind, Result};
+use atproto::{Did, Secret, Url};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use serde::{Deserialize, Serialize};
+
+/// The tag of the terminal's `publicKey`, `signalWebRTC` and `onNetwork` events.
+pub const TAG: &str = "terminal";
+/// The guest agent serves a terminal if the user data writes this file.
+pub const CONFIG_PATH: &str = "/etc/socialweb-guest-agent/terminal.json";
+/// The method of the guest's WebSocket at the ingress relay.
+pub const RELAY_NSID: &str = "computer.socialweb.vm.terminalSession";
+/// The path at which a bidder forwards a UDP port to a guest.
+pub const FORWARD_PATH: &str = "/v1/webrtc/forward";
+/// The maximum size of a session description. A larger one would not fit into an event.
+pub const MAX_SDP_BYTES: usize = 8 << 10;
+
+/// A request to open or close a session. It is sealed to the guest's key.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Offer {
+    /// The browser's session description with all its candidates, or empty to use only the relay.
+    pub sdp: String,
+    /// The age recipient to which the guest seals its answer. It is new for each session, and identifies it.
+    pub reply_to: String,
+    /// The `HOST:PORT` of a STUN server at which the guest learns its public address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stun_server: Option<String>,
+    /// The fallback connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub relay: Option<RelayOffer>,
+    /// Ends the session that `reply_to` identifies. The guest does not answer.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub close: bool,
+}
+
+/// The ingress relay at which the guest waits for the fallback connection.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RelayOffer {
+    /// The URL of the relay.
+    pub url: Url,
+    /// A random value from which both ends derive the key of the [`RelayCipher`]. It is used for one connection.
+    pub secret: Secret,
+}
+
+/// The guest's reply to an [`Offer`]. It is sealed to [`Offer::reply_to`].
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Answer {
+    /// The guest's session description, or empty if it does not attempt WebRTC.
+    pub sdp: String,
+    /// The did:key under which the guest registers at the relay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub relay_did: Option<Did>,
+    /// The reason that the guest has refused the session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// The end of a relayed connection that sends a message.
+#[derive(Clone, Copy, Debug)]
+pub enum Sender {
+    /// The requester.
+    Requester = 0,
+    /// The guest.
+    Guest = 1,
+}
+
+/// Encrypts or decrypts the messages of one sender with ChaCha20-Poly1305.
+///
+/// The nonce consists of the sender and the message's number, so a relay cannot reorder, repeat or reflect messages.
+#[derive(Debug)]
+pub struct RelayCipher {
+    key: LessSafeKey,
+    sender: Sender,
+    sequence: u64,
+}
+
+impl RelayCipher {
+    /// Starts at the first message. Only one cipher may encrypt for each `secret` and `sender`.
+    pub fn new(secret: &Secret, sender: Sender) -> Self {
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &atproto::sha256(secret.expose()));
+        Self { key: LessSafeKey::new(key.expect("a SHA-256 digest has the length of a key")), sender, sequence: 0 }
+    }
+
+    fn next_nonce(&mut self) -> Nonce {
+        let mut nonce = [0; NONCE_LEN];
+        nonce[0] = self.sender as u8;
+        nonce[4..].copy_from_slice(&self.sequence.to_be_bytes());
+        self.sequence += 1;
+        Nonce::assume_unique_for_key(nonce)
+    }
+
+    /// Encrypts the next message.
+    pub fn encrypt(&mut self, mut message: Vec<u8>) -> Vec<u8> {
+        let nonce = self.next_nonce();
+        self.key.seal_in_place_append_tag(nonce, Aad::empty(), &mut message).expect("a message is below 256 GiB");
+        message
+    }
+
+    /// Decrypts the next message. After an error, the caller must close the connection.
+    pub fn decrypt(&mut self, mut message: Vec<u8>) -> Result<Vec<u8>> {
+        let nonce = self.next_nonce();
+        let plaintext = self
+            .key
+            .open_in_place(nonce, Aad::empty(), &mut message)
+            .map_err(|_| ErrorKind::Forbidden.error("a message from the ingress relay failed authentication"))?;
+        let length = plaintext.len();
+        message.truncate(length);
+        Ok(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_relayed_message_decrypts_only_with_its_secret_sender_and_position() {
+        let cipher = |secret, sender| RelayCipher::new(&Secret::new(secret), sender);
+        let mut sender = cipher("a", Sender::Guest);
+        let [first, second] = [b"one", b"two"].map(|message| sender.encrypt(message.to_vec()));
+        let mut receiver = cipher("a", Sender::Guest);
+        assert_eq!(receiver.decrypt(first.clone()).unwrap(), b"one");
+        assert_eq!(receiver.decrypt(second.clone()).unwrap(), b"two");
+        for (mut receiver, message) in [
+            (receiver, second.clone()),
+            (cipher("a", Sender::Guest), second),
+            (cipher("a", Sender::Guest), Vec::new()),
+            (cipher("a", Sender::Requester), first.clone()),
+            (cipher("b", Sender::Guest), first),
+        ] {
+            assert_eq!(receiver.decrypt(message).unwrap_err().kind, ErrorKind::Forbidden);
+        }
+    }
+}
