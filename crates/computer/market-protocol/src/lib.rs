@@ -13,6 +13,7 @@ pub mod bidder;
 pub mod cloud_config;
 mod error;
 pub mod facts;
+pub mod guest_events;
 mod message;
 pub mod outbox;
 pub mod policy;
@@ -20,6 +21,7 @@ mod record;
 pub mod records;
 pub mod requester;
 pub mod rkey;
+pub mod sealing;
 
 pub use attestation::Signer;
 pub use error::{Error, ErrorKind, Result};
