@@ -12,7 +12,8 @@
 
 use crate::auth::{Access, Caller};
 use crate::limits::Lease;
-use crate::methods::Input;
+use crate::methods::vms::rental_error;
+use crate::methods::{Input, omit_nulls};
 use crate::service::Gateway;
 use crate::websocket::{self, PING_INTERVAL, Upgrade};
 use crate::{Error, ErrorKind, Result};
@@ -69,13 +70,8 @@ pub(crate) async fn serve(gateway: &Arc<Gateway>, mut parts: Parts, nsid: Option
 }
 
 async fn authorize(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&str>) -> Result<(Caller, Terminal, Lease<Did>)> {
-    #[derive(Deserialize)]
-    struct Parameters {
-        name: String,
-    }
     let caller = Caller::authenticate(gateway, parts, nsid, Access::Full).await?;
-    let Parameters { name } = Input::query(parts).parse()?;
-    let (rentals, rental) = crate::methods::vms::find(&caller, &name)?;
+    let (rentals, rental) = (caller.rentals()?, caller.vm(Input::query(parts).parse()?)?);
     let limit = gateway.options.limits.terminals_per_account;
     let permit = gateway.terminals.try_acquire(&caller.account.did, limit, "terminals")?;
     let terminal = Terminal::new(rentals, &rental.id).map_err(rental_error)?;
@@ -139,7 +135,7 @@ struct Client<'a> {
 impl Client<'_> {
     /// After a failure, the next `receive` reports the disconnection.
     async fn send(&mut self, message: Value) {
-        let _ = self.socket.send(Message::text(crate::methods::omit_nulls(message).to_string())).await;
+        let _ = self.socket.send(Message::text(omit_nulls(message).to_string())).await;
     }
 
     /// Returns the next text or binary message, or `None` if the client has disconnected.
@@ -163,8 +159,4 @@ fn parse(message: Message) -> Result<Request> {
 
 fn out_of_order() -> Error {
     Error::invalid(r#"send {"type": "offer", "sdp": SDP}, then {"type": "relay"} if needed, and wait for each reply"#)
-}
-
-fn rental_error(error: rental::Error) -> Error {
-    crate::methods::vms::rental_error(error)
 }

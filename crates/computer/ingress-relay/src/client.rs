@@ -1,6 +1,6 @@
 //! A subscriber that publishes a local HTTP server through a relay.
 
-mod connect;
+pub(crate) mod connect;
 mod forward;
 
 use crate::RelayUrl;

@@ -16,11 +16,13 @@ mod relay_url;
 mod server;
 mod session;
 mod stream;
+mod visitor;
 mod websocket;
 
 pub use client::{Client, ClientOptions, Status};
 pub use relay_url::{InvalidRelayUrl, RelayUrl};
 pub use server::{Limits, Server, ServerError, ServerOptions, TlsFiles};
+pub use visitor::Visitor;
 
 /// A TCP or TLS connection.
 trait Io: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}

@@ -22,6 +22,7 @@ pub mod records;
 pub mod requester;
 pub mod rkey;
 pub mod sealing;
+pub mod terminal;
 
 pub use attestation::Signer;
 pub use error::{Error, ErrorKind, Result};

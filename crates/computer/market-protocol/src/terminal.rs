@@ -3,10 +3,12 @@
 //! An [`Offer`] and its [`Answer`] are the plaintext of `signalWebRTC` events. Besides the session descriptions, they
 //! carry the parameters of a fallback connection through an ingress relay, which [`RelayCipher`] encrypts.
 
-use crate::{ErrorKind, Result};
-use atproto::{Did, Secret, Url};
+use crate::records::guest::{SignalKind, SignalWebRtc};
+use crate::{ErrorKind, Result, sealing};
+use atproto::{PublicKey, Secret};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 /// The tag of the terminal's `publicKey`, `signalWebRTC` and `onNetwork` events.
 pub const TAG: &str = "terminal";
@@ -14,7 +16,8 @@ pub const TAG: &str = "terminal";
 pub const CONFIG_PATH: &str = "/etc/socialweb-guest-agent/terminal.json";
 /// The method of the guest's WebSocket at the ingress relay.
 pub const RELAY_NSID: &str = "computer.socialweb.vm.terminalSession";
-/// The path at which a bidder forwards a UDP port to a guest.
+/// The path of the WebSocket with which a bidder forwards a UDP port to a guest. The first message is the port's address
+/// as text. All others are the output of [`encode_datagram`].
 pub const FORWARD_PATH: &str = "/v1/webrtc/forward";
 /// The maximum size of a session description. A larger one would not fit into an event.
 pub const MAX_SDP_BYTES: usize = 8 << 10;
@@ -33,7 +36,7 @@ pub struct Offer {
     /// The fallback connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relay: Option<RelayOffer>,
-    /// Ends the session that `reply_to` identifies. The guest does not answer.
+    /// Ends the session that `reply_to` identifies. The guest confirms with an empty answer.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub close: bool,
 }
@@ -42,7 +45,7 @@ pub struct Offer {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RelayOffer {
     /// The URL of the relay.
-    pub url: Url,
+    pub url: String,
     /// A random value from which both ends derive the key of the [`RelayCipher`]. It is used for one connection.
     pub secret: Secret,
 }
@@ -55,10 +58,31 @@ pub struct Answer {
     pub sdp: String,
     /// The did:key under which the guest registers at the relay.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub relay_did: Option<Did>,
+    pub relay_key: Option<PublicKey>,
     /// The reason that the guest has refused the session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+}
+
+/// Seals an [`Offer`] or an [`Answer`] to an age recipient.
+pub fn seal(kind: SignalKind, recipient: &str, message: &impl Serialize) -> Result<SignalWebRtc> {
+    let ciphertext = sealing::seal_json(recipient, message, SignalWebRtc::MAX_CIPHERTEXT_BYTES)?;
+    Ok(SignalWebRtc { kind, tag: TAG.into(), ciphertext })
+}
+
+/// Prefixes a datagram of a forwarded port with its remote end: an IPv6 or IPv4-mapped address, and a port.
+pub fn encode_datagram(peer: SocketAddr, payload: &[u8]) -> Vec<u8> {
+    let ip = match peer.ip() {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+        IpAddr::V6(ip) => ip,
+    };
+    [&ip.octets()[..], &peer.port().to_be_bytes(), payload].concat()
+}
+
+/// Reverses [`encode_datagram`].
+pub fn decode_datagram(message: &[u8]) -> Option<(SocketAddr, &[u8])> {
+    let (&[ip @ .., high, low], payload) = message.split_first_chunk::<18>()?;
+    Some(((Ipv6Addr::from(ip).to_canonical(), u16::from_be_bytes([high, low])).into(), payload))
 }
 
 /// The end of a relayed connection that sends a message.

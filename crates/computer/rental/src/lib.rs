@@ -15,6 +15,7 @@ mod spec;
 mod status;
 mod stored;
 mod supervisor;
+pub mod terminal;
 mod user_data;
 
 pub use market::{Error, ErrorKind, Result};

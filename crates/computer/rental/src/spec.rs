@@ -100,6 +100,9 @@ impl Request {
             if !tags.insert(&tunnel.tag) {
                 return Err(invalid(format!("two tunnels have the tag {}", tunnel.tag)));
             }
+            if self.terminal && tunnel.tag == market_protocol::terminal::TAG {
+                return Err(invalid("the terminal uses the tag terminal; choose another tag for the tunnel"));
+            }
             if tunnel.port == 0 {
                 return Err(invalid(format!("the port of the tunnel {} must be 1 to 65535", tunnel.tag)));
             }

@@ -31,6 +31,9 @@ pub struct Rental {
     /// The time at which the requester releases the VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
+    /// Whether the VM serves a terminal to the owner's browser.
+    #[serde(default)]
+    pub terminal: bool,
     /// The steps of the contract so far, oldest first.
     pub steps: Vec<Transition>,
     /// The bidder whose bid was accepted.

@@ -122,6 +122,7 @@ impl Stored {
             disk_mib: size.disk_mib,
             created_at: self.created_at(),
             expires_at: self.expires_at(),
+            terminal: self.request().terminal,
             steps: contract.history.clone(),
             bidder: winner.map(|winner| winner.bid.bidder().clone()),
             receipt: winner.and_then(|winner| Some(winner.receipt.as_ref()?.uri.to_string())),

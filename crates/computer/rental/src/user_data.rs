@@ -53,6 +53,7 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
     config.add_file(keys_path, 0o600, keys);
     config.add_file("/usr/local/lib/iroh-ssh.sh", 0o755, TRANSPORT_SCRIPT);
     config.add_file("/etc/systemd/system/iroh.service", 0o644, TRANSPORT_UNIT);
+    crate::terminal::configure(request, &mut config);
     config.append_command(&["systemctl", "daemon-reload"]);
     config.append_command(&["systemctl", "start", "--no-block", "iroh.service"]);
     Ok(config)

@@ -20,8 +20,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) enum Admission {
     Open,
     Refuse(String),
-    /// The offer is a replay, or has closed its session.
-    Ignore,
+    /// The offer has closed its session.
+    Closed,
+    Replay,
 }
 
 /// The sessions of one age key. Dropping the value ends them.
@@ -30,7 +31,8 @@ pub(super) enum Admission {
 /// stored, so an offer from before a restart cannot be decrypted.
 #[derive(Default)]
 pub(super) struct Sessions {
-    seen: HashSet<[u8; 32]>,
+    /// The hash of each offer's `reply_to`, and its `close`.
+    seen: HashSet<([u8; 32], bool)>,
     running: HashMap<String, AbortHandle>,
     tasks: JoinSet<()>,
 }
@@ -40,12 +42,14 @@ impl Sessions {
         while self.tasks.try_join_next().is_some() {}
         self.running.retain(|_, task| !task.is_finished());
         let is_full = self.seen.len() >= MAX_OFFERS;
-        let is_replay = !is_full && !self.seen.insert(atproto::sha256(&offer.reply_to));
-        if offer.close {
+        let id = atproto::sha256(&offer.reply_to);
+        // Events can be reordered, and a closed session must not open afterwards.
+        let is_closed = self.seen.contains(&(id, true));
+        if is_closed || (!is_full && !self.seen.insert((id, offer.close))) {
+            Admission::Replay
+        } else if offer.close {
             self.running.remove(&offer.reply_to).inspect(AbortHandle::abort);
-            Admission::Ignore
-        } else if is_replay {
-            Admission::Ignore
+            Admission::Closed
         } else if is_full {
             Admission::Refuse("the VM has served too many terminals; restart socialweb-guest-agent in it".into())
         } else if self.running.len() >= MAX_SESSIONS {

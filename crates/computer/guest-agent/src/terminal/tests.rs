@@ -203,12 +203,12 @@ async fn an_offer_opens_one_session_and_the_number_of_sessions_is_limited() {
         ended.push(receiver);
     }
     assert!(matches!(sessions.admit(&offer(100, false)), Admission::Refuse(reason) if reason.contains("already has 8")));
-    assert_eq!(sessions.admit(&offer(0, true)), Admission::Ignore);
+    assert_eq!(sessions.admit(&offer(0, true)), Admission::Closed);
     within(ended.remove(0)).await.unwrap_err();
     // There is room again, but not for an offer that was served, refused or closed in advance.
-    assert_eq!(sessions.admit(&offer(101, true)), Admission::Ignore);
+    assert_eq!(sessions.admit(&offer(101, true)), Admission::Closed);
     for id in [0, 1, 100, 101] {
-        assert_eq!(sessions.admit(&offer(id, false)), Admission::Ignore);
+        assert_eq!(sessions.admit(&offer(id, false)), Admission::Replay);
     }
     assert_eq!(sessions.admit(&offer(102, false)), Admission::Open);
 }

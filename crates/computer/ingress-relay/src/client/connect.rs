@@ -10,7 +10,7 @@ use http::{Request, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use runtime::BoxError;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::net::TcpStream;
@@ -29,7 +29,7 @@ pub(super) struct Connector<'a> {
 
 impl<'a> Connector<'a> {
     pub(super) fn new(options: &'a ClientOptions) -> Self {
-        Self { options, tls: options.relay.is_https().then(|| tls_connector(options)) }
+        Self { options, tls: options.relay.is_https().then(|| tls_connector(&options.extra_roots)) }
     }
 
     /// Registers with a new nonce, and returns the WebSocket once the relay has confirmed the registration.
@@ -110,11 +110,11 @@ pub(super) async fn send(
     Ok(http::Response::from_parts(head, body.to_bytes()))
 }
 
-fn tls_connector(options: &ClientOptions) -> TlsConnector {
+pub(crate) fn tls_connector(extra_roots: &[CertificateDer<'static>]) -> TlsConnector {
     let mut roots = rustls::RootCertStore::empty();
     roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots.add_parsable_certificates(options.extra_roots.iter().cloned());
+    roots.add_parsable_certificates(extra_roots.iter().cloned());
     let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default TLS versions")
