@@ -8,8 +8,10 @@
 mod error;
 mod login;
 mod subscription;
+mod udp_forward;
 
 pub(crate) use subscription::Subscriptions;
+pub(crate) use udp_forward::ForwardedPorts;
 
 use crate::guests::{Guest, Session};
 use crate::vms::Vms;
@@ -42,6 +44,7 @@ pub(crate) struct GuestApi {
     pub(crate) vms: Arc<Vms>,
     pub(crate) issuer: TokenIssuer,
     pub(crate) subscriptions: Subscriptions,
+    pub(crate) forwarded_ports: Option<ForwardedPorts>,
 }
 
 /// Returns the public OpenID Connect routes with which other parties verify workload tokens.
@@ -67,6 +70,7 @@ impl GuestApi {
             .route("/v1/identity/oidc/token/{name}", get(issue_token))
             .route("/v1/events", post(publish_event))
             .route(SUBSCRIBE_PATH, get(subscription::subscribe))
+            .route(market_protocol::terminal::FORWARD_PATH, get(udp_forward::open))
             .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
             .with_state(Arc::new(self))
     }
@@ -89,6 +93,14 @@ impl GuestApi {
             ApiError::new(StatusCode::UNAUTHORIZED, "InvalidToken", message)
         })?;
         Ok(self.session(role).await?.guest.clone())
+    }
+
+    /// Returns the guest that opens a WebSocket. The audience of its workload token identifies it.
+    async fn authenticate_stream(&self, headers: &HeaderMap) -> Result<Guest, ApiError> {
+        let token = bearer_token(headers)?;
+        let claims = atproto::jwt::Unverified::<Value>::parse(token).map(|token| token.claims).unwrap_or_default();
+        let role = claims["aud"].as_str().and_then(|audience| audience.strip_prefix(EVENTS_AUDIENCE_PREFIX));
+        self.authenticate_for_events(token, role.unwrap_or_default()).await
     }
 
     /// Returns the issuer and the subject of a guest's tokens, which this host published when it bid for the rental.

@@ -31,13 +31,24 @@ pub struct Options {
     pub jetstreams: Vec<Url>,
     /// Whether the bidder starts suspended. By default, it keeps the setting of its last run.
     pub suspended: Option<bool>,
+    /// The host's address on which VMs get UDP ports for WebRTC. Without it, they can only connect outward.
+    pub webrtc_address: Option<std::net::Ipv4Addr>,
 }
 
 impl Options {
     /// Returns options with the default policy and no event streams.
     pub fn new(capacity: Resources, guest_url: String) -> Self {
         let policy = Policy::default_for(Perspective::Bidder);
-        Self { capacity, guest_url, policy, handle: None, relays: Vec::new(), jetstreams: Vec::new(), suspended: None }
+        Self {
+            capacity,
+            guest_url,
+            policy,
+            handle: None,
+            relays: Vec::new(),
+            jetstreams: Vec::new(),
+            suspended: None,
+            webrtc_address: None,
+        }
     }
 
     pub(crate) fn event_sources(&self) -> Vec<Source> {

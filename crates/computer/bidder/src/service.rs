@@ -87,7 +87,12 @@ impl Bidder {
         let issuer_routes = guest_api::issuer_routes(&issuer, &issuer_uri);
         endpoint.serve(links::dumbpipe::ALPN, links::http::server(bids.router().merge(issuer_routes.clone())));
         let subscriptions = guest_api::Subscriptions::new(tasks.shutdown().clone());
-        let guest_routes = GuestApi { bids: bids.clone(), vms: vms.clone(), issuer, subscriptions }.into_router();
+        let forwarded_ports = options.webrtc_address.map(|address| guest_api::ForwardedPorts {
+            address,
+            open: guest_api::Subscriptions::new(tasks.shutdown().clone()),
+        });
+        let guest_routes =
+            GuestApi { bids: bids.clone(), vms: vms.clone(), issuer, subscriptions, forwarded_ports }.into_router();
         http_server::spawn(tasks, "guest control plane", guest_listener, guest_routes.merge(issuer_routes));
         Monitor { bids: bids.clone(), vms, objects: Table::new(client, Kind::ComputeVm) }.spawn(tasks);
         bids.start(tasks);

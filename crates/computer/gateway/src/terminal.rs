@@ -69,7 +69,11 @@ pub(crate) async fn serve(gateway: &Arc<Gateway>, mut parts: Parts, nsid: Option
     }))
 }
 
-async fn authorize(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&str>) -> Result<(Caller, Terminal, Lease<Did>)> {
+async fn authorize(
+    gateway: &Arc<Gateway>,
+    parts: &Parts,
+    nsid: Option<&str>,
+) -> Result<(Caller, Terminal, Lease<Did>)> {
     let caller = Caller::authenticate(gateway, parts, nsid, Access::Full).await?;
     let (rentals, rental) = (caller.rentals()?, caller.vm(Input::query(parts).parse()?)?);
     let limit = gateway.options.limits.terminals_per_account;
@@ -93,7 +97,8 @@ async fn wait_for_access_end(caller: &Caller) -> Error {
 async fn converse(socket: &mut WebSocket, terminal: &mut Terminal) -> Result<()> {
     let mut client = Client { socket, pings: interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL) };
     client.send(json!({"type": "ready", "stunServer": terminal.stun_server(), "hasRelay": terminal.has_relay()})).await;
-    let offer = timeout(OFFER_TIMEOUT, client.receive()).await.map_err(|_| Error::invalid("the client sent no offer"))?;
+    let offer =
+        timeout(OFFER_TIMEOUT, client.receive()).await.map_err(|_| Error::invalid("the client sent no offer"))?;
     let Some(offer) = offer else { return Ok(()) };
     let Request::Offer { sdp } = parse(offer)? else { return Err(out_of_order()) };
     let answer = tokio::select! {

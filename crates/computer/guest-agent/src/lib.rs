@@ -18,6 +18,7 @@ mod loopback;
 mod reporter;
 mod secrets;
 mod service;
+mod terminal;
 
 pub use agent::Agent;
 pub use command::run_if_invoked;

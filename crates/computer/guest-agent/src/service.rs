@@ -20,6 +20,7 @@ pub fn start_service(agent: &Agent, tasks: &mut TaskSet) {
     service.task("address reporter", reporter::report_address);
     service.task("relay forwarder", forward_relays);
     service.feature(market_protocol::guest_secrets::CONFIG_FILE_NAME, crate::secrets::run);
+    service.feature(market_protocol::terminal::CONFIG_FILE_NAME, crate::terminal::run);
 }
 
 struct Service<'a> {

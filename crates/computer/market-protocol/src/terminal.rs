@@ -12,8 +12,8 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 /// The tag of the terminal's `publicKey`, `signalWebRTC` and `onNetwork` events.
 pub const TAG: &str = "terminal";
-/// The guest agent serves a terminal if the user data writes this file.
-pub const CONFIG_PATH: &str = "/etc/socialweb-guest-agent/terminal.json";
+/// The guest agent serves a terminal if the user data writes this file into its configuration directory.
+pub const CONFIG_FILE_NAME: &str = "terminal.json";
 /// The method of the guest's WebSocket at the ingress relay.
 pub const RELAY_NSID: &str = "computer.socialweb.vm.terminalSession";
 /// The path of the WebSocket with which a bidder forwards a UDP port to a guest. The first message is the port's address

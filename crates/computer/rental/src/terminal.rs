@@ -7,13 +7,14 @@
 use crate::{ErrorKind, Phase, Rentals, Request, Result, invalid};
 use atproto::{Secret, random_token};
 use ingress_relay::{RelayUrl, Visitor};
+use market_protocol::bidder::guest::CONFIG_DIRECTORY;
 use market_protocol::cloud_config::CloudConfig;
 use market_protocol::guest_events::Topic;
 use market_protocol::records::guest::{SignalKind, SignalWebRtc};
 use market_protocol::requester::{Contract, Spec};
 use market_protocol::sealing::Identity;
 use market_protocol::terminal::{
-    self, Answer, CONFIG_PATH, MAX_SDP_BYTES, Offer, RELAY_NSID, RelayCipher, RelayOffer, Sender, TAG,
+    self, Answer, CONFIG_FILE_NAME, MAX_SDP_BYTES, Offer, RELAY_NSID, RelayCipher, RelayOffer, Sender, TAG,
 };
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -25,7 +26,7 @@ const RELAY_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Enables the guest agent's terminal if the request asks for one.
 pub(crate) fn configure(request: &Request, config: &mut CloudConfig) {
     if request.terminal {
-        config.add_file(CONFIG_PATH, 0o644, "{}\n");
+        config.add_file(&format!("{CONFIG_DIRECTORY}/{CONFIG_FILE_NAME}"), 0o644, "{}\n");
     }
 }
 
@@ -122,7 +123,9 @@ impl Terminal {
             return Err(ErrorKind::CapacityExceeded.error(error));
         }
         if !answer.sdp.is_empty() && !has_fingerprint(&answer.sdp, &fingerprint) {
-            return Err(ErrorKind::Forbidden.error("the VM's certificate differs from the one it reported; use the relay"));
+            return Err(
+                ErrorKind::Forbidden.error("the VM's certificate differs from the one it reported; use the relay")
+            );
         }
         self.fallback = relay.zip(answer.relay_key).map(|((url, secret), key)| (url, key, secret));
         Ok(answer.sdp)

@@ -3,8 +3,7 @@
 //! Each event is a JSON text frame with a sequence number. The events come from the log in the VM's stored bid, so a
 //! guest can resume after a restart of either side by passing the last number that it saw as `cursor`.
 
-use super::{ApiError, ApiState, EVENTS_AUDIENCE_PREFIX, bearer_token};
-use atproto::jwt::Unverified;
+use super::{ApiError, ApiState};
 use axum::extract::ws::{Message, WebSocket};
 use axum::extract::{Query, State, WebSocketUpgrade};
 use axum::http::{HeaderMap, StatusCode};
@@ -31,7 +30,7 @@ const MAX_INCOMING_BYTES: usize = 1 << 10;
 pub(crate) struct Subscriptions {
     /// Keyed by VM ID, newest first. Dropping a sender closes its stream.
     streams: Mutex<BTreeMap<String, VecDeque<oneshot::Sender<()>>>>,
-    shutdown: Shutdown,
+    pub(super) shutdown: Shutdown,
 }
 
 impl Subscriptions {
@@ -40,7 +39,7 @@ impl Subscriptions {
     }
 
     /// Adds a stream. At the limit, it replaces the guest's oldest one, whose connection may be dead.
-    fn register(&self, vm_id: String) -> oneshot::Receiver<()> {
+    pub(super) fn register(&self, vm_id: String, limit: usize) -> oneshot::Receiver<()> {
         let mut all = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, streams| {
             streams.retain(|stream| !stream.is_closed());
@@ -48,7 +47,7 @@ impl Subscriptions {
         });
         let (streams, (sender, receiver)) = (all.entry(vm_id).or_default(), oneshot::channel());
         streams.push_front(sender);
-        streams.truncate(MAX_STREAMS_PER_GUEST);
+        streams.truncate(limit);
         receiver
     }
 }
@@ -59,20 +58,18 @@ pub(super) struct Parameters {
     cursor: u64,
 }
 
-/// Serves `subscribeEvents`. The audience of the workload token identifies the guest.
+/// Serves `subscribeEvents`.
 pub(super) async fn subscribe(
     State(api): ApiState,
     Query(Parameters { cursor }): Query<Parameters>,
     headers: HeaderMap,
     upgrade: WebSocketUpgrade,
 ) -> Result<Response, ApiError> {
-    let token = bearer_token(&headers)?;
-    let claims = Unverified::<Value>::parse(token).map(|token| token.claims).unwrap_or_default();
-    let role = claims["aud"].as_str().and_then(|audience| audience.strip_prefix(EVENTS_AUDIENCE_PREFIX));
-    let guest = api.authenticate_for_events(token, role.unwrap_or_default()).await?;
+    let guest = api.authenticate_stream(&headers).await?;
     let bid = api.bids.watch(&guest.bid_name);
     let bid = bid.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "UnknownGuest", "the VM's contract has ended"))?;
-    let (replaced, shutdown) = (api.subscriptions.register(guest.vm_id), api.subscriptions.shutdown.clone());
+    let (replaced, shutdown) =
+        (api.subscriptions.register(guest.vm_id, MAX_STREAMS_PER_GUEST), api.subscriptions.shutdown.clone());
     let upgrade = upgrade
         .read_buffer_size(MAX_INCOMING_BYTES)
         .max_frame_size(MAX_INCOMING_BYTES)

@@ -92,7 +92,8 @@ impl Transports {
         let attempts = self.0.into_iter().map(|(mut channel, task)| {
             Box::pin(async move { channel.receiver.recv().await.map(|first| (first, channel, task)).ok_or(()) })
         });
-        let Ok(Ok(((first, channel, _task), others))) = tokio::time::timeout(CONNECT_TIMEOUT, select_ok(attempts)).await
+        let Ok(Ok(((first, channel, _task), others))) =
+            tokio::time::timeout(CONNECT_TIMEOUT, select_ok(attempts)).await
         else {
             return;
         };

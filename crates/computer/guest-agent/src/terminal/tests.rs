@@ -1,11 +1,14 @@
 //! Runs real shells for a WebRTC peer on loopback.
 
-use super::crypto;
 use super::pty::Login;
 use super::sessions::{Admission, MAX_SESSIONS, Sessions, Transports};
 use super::shell::{self, ACK, Channel, DATA, ERROR, EXIT, RESIZE, WINDOW};
 use super::webrtc::{ForwardedPort, Peer};
-use market_protocol::terminal::Offer;
+use super::{crypto, relay};
+use atproto::{Curve, Secret, SigningKey};
+use ingress_relay::{ClientOptions, Server, ServerOptions, Visitor};
+use market_protocol::terminal::{Offer, RELAY_NSID, RelayCipher, Sender};
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 use str0m::change::SdpAnswer;
 use str0m::media::{Direction, MediaKind};
@@ -54,11 +57,13 @@ impl Client {
         let (offer, pending) = changes.apply().unwrap();
         let is_candidate = |line: &str| line.starts_with("a=candidate");
         let offer = offer.to_sdp_string();
-        let offer: String = offer.split_inclusive('\n').filter(|line| forwarded.is_none() || !is_candidate(line)).collect();
+        let offer: String =
+            offer.split_inclusive('\n').filter(|line| forwarded.is_none() || !is_candidate(line)).collect();
 
         let expected_candidates = usize::from(forwarded.is_some());
         let certificate = crypto::generate_certificate().unwrap();
-        let (guest, answer) = Peer::answer(&offer, certificate, loopback_socket().await, None, forwarded).await.unwrap();
+        let (guest, answer) =
+            Peer::answer(&offer, certificate, loopback_socket().await, None, forwarded).await.unwrap();
         assert_eq!(answer.lines().filter(|line| is_candidate(line)).count(), expected_candidates);
         let mut transports = Transports::default();
         transports.add("failed", |_| async { Err("unreachable".into()) });
@@ -141,6 +146,63 @@ async fn a_peer_without_candidates_connects_through_a_forwarded_port() {
 }
 
 #[tokio::test]
+async fn only_a_visitor_with_the_secret_opens_a_shell_through_the_relay() {
+    let server = Server::start(ServerOptions::new((Ipv4Addr::LOCALHOST, 0).into())).await.unwrap();
+    let (key, secret, home) = (SigningKey::generate(Curve::K256), Secret::new("secret"), tempfile::tempdir().unwrap());
+    let (public_key, login) = (key.public_key(), login(&home));
+    let options = ClientOptions::new(server.url().clone(), key, (Ipv4Addr::LOCALHOST, 0).into());
+    let mut transports = Transports::default();
+    transports.add("relay", |channel| relay::run(options, secret.clone(), channel));
+    tokio::spawn(async move { transports.serve(&login).await });
+    let connect = async || loop {
+        match Visitor::connect(server.url(), &public_key, RELAY_NSID).await.unwrap() {
+            Some(visitor) => break visitor,
+            None => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    };
+
+    for first in [START.into(), RelayCipher::new(&Secret::new("guess"), Sender::Requester).encrypt(START.into())] {
+        let mut stranger = within(connect()).await;
+        stranger.send(first).await.unwrap();
+        assert_eq!(within(stranger.receive()).await, None);
+    }
+    let mut owner = within(connect()).await;
+    let [mut outgoing, mut incoming] = [Sender::Requester, Sender::Guest].map(|side| RelayCipher::new(&secret, side));
+    for message in [START.into(), [&[DATA], &b"exit 5\n"[..]].concat()] {
+        owner.send(outgoing.encrypt(message)).await.unwrap();
+    }
+    loop {
+        match incoming.decrypt(within(owner.receive()).await.unwrap()).unwrap().as_slice() {
+            [DATA, ..] => owner.send(outgoing.encrypt(vec![ACK])).await.unwrap(),
+            [ACK] => {}
+            last => break assert_eq!(last, [EXIT, 5]),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_stun_server_adds_the_public_address_to_the_answer() {
+    let server = loopback_socket().await;
+    let server_address = server.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        let mut request = [0; 20];
+        while let Ok((_, client)) = server.recv_from(&mut request).await {
+            // XOR-MAPPED-ADDRESS of 198.51.100.7:40000.
+            let attribute = [0, 0x20, 0, 8, 0, 1, 0xbd, 0x52, 0xe7, 0x21, 0xc0, 0x45];
+            server.send_to(&[&[1, 1, 0, 12], &request[4..], &attribute].concat(), client).await.unwrap();
+        }
+    });
+    let mut rtc = new_rtc();
+    let mut changes = rtc.sdp_api();
+    changes.add_channel("terminal".into());
+    let (offer, certificate) = (changes.apply().unwrap().0.to_sdp_string(), crypto::generate_certificate().unwrap());
+    let (_, answer) =
+        Peer::answer(&offer, certificate, loopback_socket().await, Some(&server_address), None).await.unwrap();
+    let candidates: Vec<_> = answer.lines().filter(|line| line.starts_with("a=candidate")).collect();
+    assert!(matches!(candidates[..], [only] if only.contains("198.51.100.7 40000 typ srflx")), "{answer}");
+}
+
+#[tokio::test]
 async fn output_stops_at_the_window_and_a_disconnect_hangs_up_the_shell() {
     let home = tempfile::tempdir().unwrap();
     let mut client = Client::direct(login(&home), &START);
@@ -202,7 +264,9 @@ async fn an_offer_opens_one_session_and_the_number_of_sessions_is_limited() {
         });
         ended.push(receiver);
     }
-    assert!(matches!(sessions.admit(&offer(100, false)), Admission::Refuse(reason) if reason.contains("already has 8")));
+    assert!(
+        matches!(sessions.admit(&offer(100, false)), Admission::Refuse(reason) if reason.contains("already has 8"))
+    );
     assert_eq!(sessions.admit(&offer(0, true)), Admission::Closed);
     within(ended.remove(0)).await.unwrap_err();
     // There is room again, but not for an offer that was served, refused or closed in advance.

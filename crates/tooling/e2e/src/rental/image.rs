@@ -105,7 +105,8 @@ fn write_tree(root: &Path) -> Result<()> {
     let copy = |path: &str| install(path, &fs::read(path).with_context(|| format!("cannot read {path}"))?);
     let output = |command: &mut Command| program::run(command, b"", WAIT_TIMEOUT)?.ok();
 
-    let programs: Vec<_> = OPTIONAL_PROGRAMS.into_iter().filter(|path| Path::new(path).exists()).chain(PROGRAMS).collect();
+    let programs: Vec<_> =
+        OPTIONAL_PROGRAMS.into_iter().filter(|path| Path::new(path).exists()).chain(PROGRAMS).collect();
     let listing = output(Command::new("ldd").args(&programs))?;
     let libraries = listing.split_whitespace().filter(|word| word.starts_with('/') && !word.ends_with(':'));
     let paths: std::collections::BTreeSet<_> = libraries.chain(programs).chain(["/bin/busybox"]).collect();

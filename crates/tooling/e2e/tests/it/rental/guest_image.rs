@@ -102,6 +102,8 @@ fn the_time_to_the_first_byte_is_measured_against_the_boot() -> Result<()> {
     let first_byte = started.elapsed();
     ensure!(command.wait(timeout())?.0.success());
     let verdict = if first_byte <= boot + TARGET_OVERHEAD { "met" } else { "missed" };
-    println!("boot to sshd: {boot:.1?}; request to first byte: {first_byte:.1?}; target of +{TARGET_OVERHEAD:?} {verdict}");
+    println!(
+        "boot to sshd: {boot:.1?}; request to first byte: {first_byte:.1?}; target of +{TARGET_OVERHEAD:?} {verdict}"
+    );
     env.teardown()
 }

@@ -257,7 +257,9 @@ write_files: [{path: /etc/note, permissions: "0640", content: "it's \"quoted\" \
     drop(provider);
     let provider = block_on(host.open_without_image())?;
     let (third_request, _) = host.prepare("third", "{}")?;
-    ensure!(block_on(provider.start_vm(&third_request)).is_err_and(|error| error.to_string().contains("no guest image")));
+    ensure!(
+        block_on(provider.start_vm(&third_request)).is_err_and(|error| error.to_string().contains("no guest image"))
+    );
     drop(provider);
     let record_path = host.vm_dir(&second_request.id).join("record.json");
     let mut record: Value = serde_json::from_slice(&fs::read(&record_path)?)?;
