@@ -19,6 +19,7 @@ mod reporter;
 mod secrets;
 mod service;
 mod terminal;
+mod tunnels;
 
 pub use agent::Agent;
 pub use command::run_if_invoked;

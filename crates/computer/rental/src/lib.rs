@@ -16,6 +16,7 @@ mod status;
 mod stored;
 mod supervisor;
 pub mod terminal;
+mod tunnels;
 mod user_data;
 
 pub use market::{Error, ErrorKind, Result};
