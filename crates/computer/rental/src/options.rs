@@ -15,6 +15,8 @@ pub struct Options {
     pub relay_ca_pem: Option<String>,
     /// The relay of the tunnels that name none.
     pub ingress_relay: Option<ingress_relay::RelayUrl>,
+    /// The `HOST:PORT` of the STUN server at which browsers and VMs learn their public addresses for a terminal.
+    pub stun_server: Option<String>,
     /// The number of VMs that one account may rent at a time.
     pub max_per_account: usize,
     /// Decides which accounts may rent. Without it, all may.
@@ -23,7 +25,14 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { ticket: None, relay_ca_pem: None, ingress_relay: None, max_per_account: 10, admission: None }
+        Self {
+            ticket: None,
+            relay_ca_pem: None,
+            ingress_relay: None,
+            stun_server: None,
+            max_per_account: 10,
+            admission: None,
+        }
     }
 }
 

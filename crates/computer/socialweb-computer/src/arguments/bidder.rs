@@ -56,6 +56,9 @@ pub(crate) struct BidderOptions {
     /// A Jetstream server that streams requests to this bidder, instead of the relays
     #[arg(long = "market-jetstream", value_name = "URL")]
     pub(crate) jetstreams: Vec<Url>,
+    /// An IPv4 address of this host on which VMs get UDP ports, so that browsers can reach their terminals directly
+    #[arg(long, value_name = "IP", value_parser = parse_host_address)]
+    pub(crate) webrtc_address: Option<std::net::Ipv4Addr>,
     #[command(flatten)]
     pub(crate) link: LinkArguments,
     /// The node agent, a static executable [default: the embedded one, or socialweb-node beside this program]
@@ -184,4 +187,11 @@ pub(crate) enum BidderCommand {
     },
     /// Print a kubeconfig for the bidder's own API, which has its Bid and ComputeVM objects
     Kubeconfig,
+}
+
+fn parse_host_address(text: &str) -> Result<std::net::Ipv4Addr, String> {
+    let is_usable = |ip: &std::net::Ipv4Addr| {
+        !(ip.is_unspecified() || ip.is_multicast() || ip.is_broadcast() || ip.is_link_local())
+    };
+    text.parse().ok().filter(is_usable).ok_or_else(|| "must be one IPv4 address that browsers can reach".to_owned())
 }

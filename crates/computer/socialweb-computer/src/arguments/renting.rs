@@ -48,6 +48,9 @@ pub(crate) struct RentingFlags {
     /// Maximum number of general-purpose VMs that one account rents at a time. 0 disables them
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub(crate) account_max_vms: usize,
+    /// The STUN server at which browsers and rented VMs learn their public addresses for WebRTC terminals
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_stun_server)]
+    pub(crate) stun_server: Option<String>,
 }
 
 impl RentingFlags {
@@ -80,6 +83,18 @@ impl ClusterMarketFlags {
             bidders: self.bidders.iter().map(Did::to_string).collect(),
             denied_bidders: self.denied_bidders.iter().map(Did::to_string).collect(),
         }
+    }
+}
+
+fn parse_stun_server(text: &str) -> Result<String, String> {
+    let server = text.strip_prefix("stun:").unwrap_or(text);
+    let is_host = |host: &str| {
+        (1..=253).contains(&host.len())
+            && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
+    };
+    match server.split_once(':') {
+        Some((host, port)) if is_host(host) && port.parse::<std::num::NonZeroU16>().is_ok() => Ok(server.to_owned()),
+        _ => Err("must be a DNS name or IPv4 address and a port, as in stun.example.com:3478".to_owned()),
     }
 }
 

@@ -121,6 +121,7 @@ async fn start(
     let guest_url = format!("http://{}", wiring::address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;
+    bidder_options.webrtc_address = options.webrtc_address;
     bidder_options.relays.clone_from(&options.relays);
     bidder_options.jetstreams.clone_from(&options.jetstreams);
     control_plane.write_kubeconfig(&api_listener, paths.admin_kubeconfig()?, tasks).await?;

@@ -28,6 +28,7 @@ pub(super) async fn start(
     options.ticket = Some(endpoint.ticket().to_string());
     options.relay_ca_pem.clone_from(&endpoint.options().relay_ca_pem);
     options.ingress_relay.clone_from(&flags.ingress_relay);
+    options.stun_server.clone_from(&flags.stun_server);
     options.max_per_account = flags.account_max_vms;
     options.admission = Some(Arc::new(AccountAdmission(accounts)));
     Rentals::start(contracts, vault, options, tasks).await.context("cannot start renting VMs")

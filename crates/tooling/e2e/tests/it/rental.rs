@@ -1,4 +1,5 @@
 //! Tests of renting general-purpose VMs. They boot a minimal image, or Debian under `cargo xtask e2e rental`.
 
+mod browser_terminal;
 mod guest_image;
 mod host_vms;

@@ -89,6 +89,7 @@ pub(super) async fn run_bidder(
         machines.egress.allow_host_port(relay.port());
     }
     options.set_machines(machines);
+    options.webrtc_address = Some(std::net::Ipv4Addr::LOCALHOST);
     options.image.guest_image.clone_from(&record.guest_image);
     options.image.reload = true;
     let member = network.component(handle).with_context(|| format!("the MarketNetwork has no Component {handle}"))?;
