@@ -2,7 +2,7 @@
 
 use crate::Result;
 use async_trait::async_trait;
-use atproto::Did;
+use atproto::{Did, Url};
 use std::sync::Arc;
 
 /// The configuration of [`Rentals`](crate::Rentals).
@@ -17,6 +17,9 @@ pub struct Options {
     pub ingress_relay: Option<ingress_relay::RelayUrl>,
     /// The `HOST:PORT` of the STUN server at which browsers and VMs learn their public addresses for a terminal.
     pub stun_server: Option<String>,
+    /// The HTTPS URL under which [`Rentals::guest_api`](crate::Rentals::guest_api) is also served, if any. VMs on
+    /// bidders that run other software fetch their secrets there.
+    pub public_url: Option<Url>,
     /// The number of VMs that one account may rent at a time.
     pub max_per_account: usize,
     /// Decides which accounts may rent. Without it, all may.
@@ -30,6 +33,7 @@ impl Default for Options {
             relay_ca_pem: None,
             ingress_relay: None,
             stun_server: None,
+            public_url: None,
             max_per_account: 10,
             admission: None,
         }

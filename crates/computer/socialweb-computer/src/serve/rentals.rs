@@ -21,6 +21,7 @@ pub(super) async fn start(
     vault: Arc<dyn Vault>,
     accounts: apiserver::Accounts,
     endpoint: &links::Endpoint,
+    public_url: &atproto::Url,
     flags: &RentingFlags,
     tasks: &mut TaskSet,
 ) -> Result<Rentals> {
@@ -29,6 +30,7 @@ pub(super) async fn start(
     options.relay_ca_pem.clone_from(&endpoint.options().relay_ca_pem);
     options.ingress_relay.clone_from(&flags.ingress_relay);
     options.stun_server.clone_from(&flags.stun_server);
+    options.public_url = (public_url.scheme() == "https").then(|| public_url.clone());
     options.max_per_account = flags.account_max_vms;
     options.admission = Some(Arc::new(AccountAdmission(accounts)));
     Rentals::start(contracts, vault, options, tasks).await.context("cannot start renting VMs")

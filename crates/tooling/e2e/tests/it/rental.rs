@@ -3,3 +3,6 @@
 mod browser_terminal;
 mod guest_image;
 mod host_vms;
+mod request_command;
+mod secrets;
+mod termination;
