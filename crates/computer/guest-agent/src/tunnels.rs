@@ -3,6 +3,7 @@
 use crate::{Agent, files};
 use atproto::{Curve, SigningKey};
 use ingress_relay::{Client, ClientOptions, GuestTunnel, GuestTunnels};
+use market_protocol::RecordType;
 use market_protocol::records::OnNetwork;
 use runtime::BoxError;
 use serde_json::json;

@@ -84,6 +84,9 @@ async fn start(
 ) -> Result<Connections> {
     let policy = market::policy::load(&options.policy).context("invalid --policy")?;
     let link_options = options.link.options(&options.identity.atproto_networks)?;
+    if let Some(address) = options.webrtc_address {
+        std::net::UdpSocket::bind((address, 0)).context("--webrtc-address must be an address of this host")?;
+    }
     let vm_options = host::vm_options(paths, options)?;
     let state_dir = paths.state()?;
     private_directory(&state_dir)?;
