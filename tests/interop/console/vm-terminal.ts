@@ -96,17 +96,26 @@ await runScenario(
     await run(page, "echo $$ > /run/shell; printf '\\033[38;2;255;128;0muid %s\\033[m\\n' $(id -u)", "uid 0");
     // xterm.js sets 24-bit colours and its layout with styles that the CSP would block.
     const coloured = JSON.stringify(".xterm-rows span[style*=color]");
-    const style = await page.evaluate(`(({ color, display }) => [color, display])(getComputedStyle(document.querySelector(${coloured})))`);
+    const style = await page.evaluate(
+      `(({ color, display }) => [color, display])(getComputedStyle(document.querySelector(${coloured})))`,
+    );
     assert.deepEqual(style, ["rgb(255, 128, 0)", "inline-block"]);
     await screenshot(page, "terminal");
 
     dropCandidates = true;
     await button(page, "Auto").click();
     await waitForText(page, "Connected by relay");
-    await run(page, "while [ -e /proc/$(cat /run/shell) ]; do sleep 1; done; echo first shell $((6 * 7))", "first shell 42");
+    await run(
+      page,
+      "while [ -e /proc/$(cat /run/shell) ]; do sleep 1; done; echo first shell $((6 * 7))",
+      "first shell 42",
+    );
     await run(page, "seq 30000 | tail -n 20000; echo done $((6 * 7))", "done 42");
     await page.setViewportSize({ width: 390, height: 800 });
-    await until("the terminal to shrink", async () => ((await page.locator(".xterm-screen").boundingBox())?.width ?? 0) < 390);
+    await until(
+      "the terminal to shrink",
+      async () => ((await page.locator(".xterm-screen").boundingBox())?.width ?? 0) < 390,
+    );
     await run(page, "[ $(stty size | cut -d' ' -f2) -lt 60 ] && echo narrow $((6 * 7))", "narrow 42");
     await screenshot(page, "terminal-phone");
     await page.setViewportSize({ width: 1280, height: 800 });

@@ -20,7 +20,9 @@ function expiry(lifetime: Lifetime): string | undefined {
 
 function LifetimeSelect({ form }: { form: { lifetime: Lifetime } }) {
   const options = Object.keys(LIFETIME_HOURS) as Lifetime[];
-  return <Select label="Lifetime" options={options} value={form.lifetime} onChange={(value) => (form.lifetime = value)} />;
+  return (
+    <Select label="Lifetime" options={options} value={form.lifetime} onChange={(value) => (form.lifetime = value)} />
+  );
 }
 
 export function vmStatus({ phase, end }: Vm): Status {
@@ -44,14 +46,15 @@ export function openRentDialog(list: Poller<Vm[]>): void {
   const form = { name: "", cpus: "1", memory: "1G", disk: "10G", key: "", port: "", terminal: true, lifetime };
   openDialog({
     title: "Rent a VM",
-    description: "Its size, SSH key and port are published in your repository. The host's operator can read its disk and memory.",
+    description:
+      "Its size, SSH key and port are published in your repository. The host's operator can read its disk and memory.",
     submitLabel: "Rent VM",
     fields: () => (
       <>
         <Field
           id="vm-name"
           label="Name"
-          hint="Lowercase letters, digits and hyphens."
+          placeholder="Lowercase letters, digits and hyphens"
           required
           afterRender={focusOnCreate}
           {...bind(form, "name")}
@@ -61,11 +64,11 @@ export function openRentDialog(list: Poller<Vm[]>): void {
           <Field id="vm-memory" label="Memory" required {...bind(form, "memory")} />
           <Field id="vm-disk" label="Disk" required {...bind(form, "disk")} />
         </div>
-        <Field id="vm-key" label="SSH public key" hint="Optional. It may log in as root." {...bind(form, "key")} />
+        <Field id="vm-key" label="SSH public key for root" placeholder="Optional" {...bind(form, "key")} />
         <Field
           id="vm-port"
-          label="HTTP port"
-          hint="Optional. This port of the VM gets a public URL."
+          label="HTTP port to publish"
+          placeholder="Optional"
           type="number"
           min="1"
           max="65535"

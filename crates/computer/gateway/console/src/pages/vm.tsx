@@ -8,7 +8,7 @@ import type { Poller } from "../core/poller";
 import { currentRoute, setTitle, vmLink } from "../core/router";
 import { createTerminalView } from "../terminal/view";
 import { Button } from "../ui/controls";
-import { Card, Empty, Notice } from "../ui/display";
+import { Age, Card, Empty, Notice } from "../ui/display";
 import { Table } from "../ui/table";
 import { VmBadge, formatSize, openLifetimeDialog, openReleaseDialog, vmStatus } from "./vm-actions";
 
@@ -105,7 +105,7 @@ function Overview({ vm }: { vm: Vm }) {
           rows={[vm]}
           columns={{
             Host: ({ bidder }) => (bidder ? <code>{bidder}</code> : "–"),
-            Created: ({ createdAt }) => formatDate(createdAt),
+            Created: ({ createdAt }) => <Age time={createdAt} />,
             Expires: ({ expiresAt }) => (expiresAt ? formatDate(expiresAt) : "Never"),
           }}
         />

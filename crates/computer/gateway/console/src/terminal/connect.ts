@@ -47,7 +47,8 @@ export async function connect(options: Options): Promise<Connection> {
   if (transport === "Relay" && !hasRelay) throw new Error("This gateway has no ingress relay. Use WebRTC.");
   const canFallBack = transport !== "WebRTC" && hasRelay === true;
 
-  const offer = transport === "Relay" ? undefined : await createOffer(stunServer, session.signal).catch(() => undefined);
+  const offer =
+    transport === "Relay" ? undefined : await createOffer(stunServer, session.signal).catch(() => undefined);
   if (!offer && !canFallBack) throw new Error("WebRTC is disabled in this browser.");
   socket.send(JSON.stringify({ type: "offer", sdp: offer?.peer.localDescription?.sdp ?? "" }));
   const { sdp } = await nextReply();
@@ -76,7 +77,9 @@ export async function connect(options: Options): Promise<Connection> {
 }
 
 function openSocket({ name, session, receive }: Options) {
-  const socket = new WebSocket(location.origin.replace(/^http/, "ws") + withQuery(`${VM_METHODS}openTerminal`, { name }));
+  const socket = new WebSocket(
+    location.origin.replace(/^http/, "ws") + withQuery(`${VM_METHODS}openTerminal`, { name }),
+  );
   let pending: { resolve: (reply: Reply) => void; reject: (reason: unknown) => void } | undefined;
   socket.binaryType = "arraybuffer";
   socket.onmessage = ({ data }) => {
@@ -85,7 +88,8 @@ function openSocket({ name, session, receive }: Options) {
     if (reply.error) session.abort(new Error(reply.message));
     else pending?.resolve(reply);
   };
-  socket.onclose = () => session.abort(new Error("The connection to the gateway was lost, or a proxy blocks WebSockets."));
+  socket.onclose = () =>
+    session.abort(new Error("The connection to the gateway was lost, or a proxy blocks WebSockets."));
   session.signal.addEventListener("abort", () => {
     pending?.reject(session.signal.reason);
     // Browsers treat closing during the handshake as a failure and delay later connections.

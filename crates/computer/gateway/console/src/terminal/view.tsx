@@ -88,7 +88,9 @@ export function createTerminalView(lifetime: AbortSignal, name: string): View {
     <Card
       title="Root shell"
       actions={[
-        connectedOver && <Badge label={connectedOver === "Relay" ? "Connected by relay" : "Connected by WebRTC"} tone="good" />,
+        connectedOver && (
+          <Badge label={connectedOver === "Relay" ? "Connected by relay" : "Connected by WebRTC"} tone="good" />
+        ),
         session.signal.aborted && <Button onclick={start}>Reconnect</Button>,
         <Segmented label="Transport" options={TRANSPORTS} value={transport} onChange={choose} />,
       ]}
