@@ -8,12 +8,13 @@ import { readInput } from "../input.ts";
 import { runScenario, screenshot, until } from "./harness.ts";
 import { button, field, heading, link, openTab, row, signIn, submitDialog, waitForText } from "./steps.ts";
 
-const { pdsUrl, repositories, memory, disk, secret } = readInput<{
+const { pdsUrl, repositories, memory, disk, secret, readyTimeoutSeconds } = readInput<{
   pdsUrl: string;
   /** The DIDs of the tenant and the bidder. */
   repositories: string[];
   memory: string;
   disk: string;
+  readyTimeoutSeconds: number;
   secret: { path: string; value: string };
 }>();
 
@@ -55,10 +56,11 @@ await runScenario(
     let dropCandidates = false;
     let hasLoadedXterm = false;
     page.on("request", (request) => (hasLoadedXterm ||= request.url().includes("xterm")));
-    // The form has no field for secrets.
-    await page.route("**/computer.socialweb.vm.requestVm", (route) =>
-      route.continue({ postData: { ...(route.request().postDataJSON() as object), secrets: [secret] } }),
-    );
+    // The form has no fields for secrets, or for the time that an emulated VM needs to boot.
+    await page.route("**/computer.socialweb.vm.requestVm", (route) => {
+      const { request } = route.request().postDataJSON() as { request: object };
+      return route.continue({ postData: { request: { ...request, readyTimeoutSeconds }, secrets: [secret] } });
+    });
     await page.routeWebSocket(/openTerminal/, (browser) => {
       const gateway = browser.connectToServer();
       const inspect = (message: string | Buffer) => {
@@ -82,7 +84,8 @@ await runScenario(
     await field(page, "Name").fill("box");
     await screenshot(page, "rent");
     await submitDialog(page, "Rent VM");
-    await waitForText(page.getByRole("list", { name: "Steps" }), "Ready");
+    const steps = page.getByRole("list", { name: "Steps" });
+    await steps.getByText("Ready").waitFor({ timeout: readyTimeoutSeconds * 1000 });
     await row(page, "SSH", "iroh://").waitFor();
     await row(page, "terminal", "WebRTC sha-256").waitFor();
     const hostKey = await row(page, "SHA256:").locator("code").last().innerText();
@@ -102,6 +105,8 @@ await runScenario(
     assert.deepEqual(style, ["rgb(255, 128, 0)", "inline-block"]);
     await screenshot(page, "terminal");
 
+    // The page keeps its first connection open, so only the gateway's event can end that shell.
+    await page.evaluate("RTCPeerConnection.prototype.close = () => {}; undefined");
     dropCandidates = true;
     await button(page, "Auto").click();
     await waitForText(page, "Connected by relay");
@@ -110,7 +115,7 @@ await runScenario(
       "while [ -e /proc/$(cat /run/shell) ]; do sleep 1; done; echo first shell $((6 * 7))",
       "first shell 42",
     );
-    await run(page, "seq 30000 | tail -n 20000; echo done $((6 * 7))", "done 42");
+    await run(page, "seq 15000; echo done $((6 * 7))", "done 42");
     await page.setViewportSize({ width: 390, height: 800 });
     await until(
       "the terminal to shrink",

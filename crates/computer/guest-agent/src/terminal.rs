@@ -36,6 +36,7 @@ use webrtc::Peer;
 const CERTIFICATE_PATH: &str = "/var/lib/socialweb-guest-agent/terminal-certificate.json";
 /// The requester stops waiting for the answer after this time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const STUN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Answers offers. The feature's configuration file has no settings.
 pub(crate) async fn run(agent: Agent, _: IgnoredAny) -> Result<(), BoxError> {
@@ -130,7 +131,14 @@ async fn start_webrtc(
         None
     });
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-    let (peer, sdp) = Peer::answer(&offer.sdp, certificate, socket, offer.stun_server.as_deref(), forwarded).await?;
+    let mut public = None;
+    if let Some(server) = &offer.stun_server {
+        public = timeout(STUN_TIMEOUT, stun::public_address(&socket, server)).await.ok().flatten();
+        if public.is_none() {
+            tracing::warn!(server, "the STUN server did not return an address");
+        }
+    }
+    let (peer, sdp) = Peer::answer(&offer.sdp, certificate, socket, public, forwarded).await?;
     transports.add("WebRTC", |channel| peer.run(channel));
     Ok(sdp)
 }

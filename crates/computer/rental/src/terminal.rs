@@ -48,7 +48,6 @@ pub struct Terminal {
     guest_key: Option<String>,
     /// The fallback connection's relay, the VM's key there, and the secret. It is taken when it is used.
     fallback: Option<(RelayUrl, atproto::PublicKey, Secret)>,
-    is_relayed: bool,
 }
 
 impl Terminal {
@@ -64,7 +63,7 @@ impl Terminal {
             Phase::Releasing | Phase::Ended => return Err(ended()),
         }
         let identity = Identity::generate();
-        Ok(Self { rentals, id: rental.id, identity, guest_key: None, fallback: None, is_relayed: false })
+        Ok(Self { rentals, id: rental.id, identity, guest_key: None, fallback: None })
     }
 
     /// Returns the `HOST:PORT` of the STUN server that both ends use.
@@ -147,15 +146,14 @@ impl Terminal {
             .await
             .unwrap_or_else(|_| Err("the VM has not registered there".into()))
             .map_err(|error| ErrorKind::Unavailable.error(format!("cannot use the ingress relay {relay}: {error}")))?;
-        self.is_relayed = true;
         let [outgoing, incoming] = [Sender::Requester, Sender::Guest].map(|sender| RelayCipher::new(&secret, sender));
         Ok(RelayConnection { socket, outgoing, incoming })
     }
 
-    /// Tells the VM to end the session. A relayed session needs no event, because it ends with its connection.
+    /// Tells the VM to end the session. A WebRTC connection would otherwise outlast the user's access.
     pub async fn close(self) {
         let is_running = self.rentals.by_id(&self.id).is_some_and(|rental| rental.is_active());
-        let Some(key) = self.guest_key.as_ref().filter(|_| is_running && !self.is_relayed) else { return };
+        let Some(key) = self.guest_key.as_ref().filter(|_| is_running) else { return };
         let close = Offer { reply_to: self.identity.recipient(), close: true, ..Offer::default() };
         if let Err(error) = self.send(key, &close).await {
             tracing::warn!(%error, rental = self.id, "cannot tell a VM to close a terminal");

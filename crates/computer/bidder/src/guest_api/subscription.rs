@@ -13,7 +13,7 @@ use market_protocol::bidder::{Bid, Phase};
 use market_protocol::guest_events::{EventLog, FRAME_TYPE};
 use runtime::Shutdown;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

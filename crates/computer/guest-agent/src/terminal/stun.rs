@@ -10,23 +10,19 @@ use tokio::time::timeout;
 const MAGIC_COOKIE: u32 = 0x2112_a442;
 const XOR_MAPPED_ADDRESS: u16 = 0x0020;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns `None` if `server`, a `HOST:PORT`, does not respond in time.
+/// Repeats the request until `server`, a `HOST:PORT`, responds. The caller must apply a timeout.
 pub(super) async fn public_address(socket: &UdpSocket, server: &str) -> Option<SocketAddr> {
     let id = atproto::random_bytes::<12>();
     let request = [&[0, 1, 0, 0][..], &MAGIC_COOKIE.to_be_bytes(), &id].concat();
-    let query = async {
-        let server = tokio::net::lookup_host(server).await.ok()?.find(SocketAddr::is_ipv4)?;
-        let mut buffer = [0; 1500];
-        loop {
-            socket.send_to(&request, server).await.ok()?;
-            if let Ok(Ok(length)) = timeout(RETRY_INTERVAL, socket.recv(&mut buffer)).await {
-                return parse_response(&buffer[..length], &id);
-            }
+    let server = tokio::net::lookup_host(server).await.ok()?.find(SocketAddr::is_ipv4)?;
+    let mut buffer = [0; 1500];
+    loop {
+        socket.send_to(&request, server).await.ok()?;
+        if let Ok(Ok(length)) = timeout(RETRY_INTERVAL, socket.recv(&mut buffer)).await {
+            return parse_response(&buffer[..length], &id);
         }
-    };
-    timeout(QUERY_TIMEOUT, query).await.ok()?
+    }
 }
 
 fn parse_response(packet: &[u8], id: &[u8; 12]) -> Option<SocketAddr> {

@@ -4,7 +4,7 @@ use super::pty::Login;
 use super::sessions::{Admission, MAX_SESSIONS, Sessions, Transports};
 use super::shell::{self, ACK, Channel, DATA, ERROR, EXIT, RESIZE, WINDOW};
 use super::webrtc::{ForwardedPort, Peer};
-use super::{crypto, relay};
+use super::{crypto, relay, stun};
 use atproto::{Curve, Secret, SigningKey};
 use ingress_relay::{ClientOptions, Server, ServerOptions, Visitor};
 use market_protocol::terminal::{Offer, RELAY_NSID, RelayCipher, Sender};
@@ -47,7 +47,7 @@ impl Client {
         Self(client)
     }
 
-    /// Starts a shell over WebRTC. With a forwarded port, the offer has no candidates, as a browser's has no usable ones.
+    /// Starts a shell over WebRTC. With a forwarded port, the offer hides its address behind mDNS, as a browser does.
     async fn webrtc(login: Login, forwarded: Option<ForwardedPort>) -> Self {
         let (mut rtc, socket) = (new_rtc(), loopback_socket().await);
         let address = socket.local_addr().unwrap();
@@ -56,9 +56,11 @@ impl Client {
         changes.add_channel("terminal".into());
         let (offer, pending) = changes.apply().unwrap();
         let is_candidate = |line: &str| line.starts_with("a=candidate");
-        let offer = offer.to_sdp_string();
-        let offer: String =
-            offer.split_inclusive('\n').filter(|line| forwarded.is_none() || !is_candidate(line)).collect();
+        let mut offer = offer.to_sdp_string();
+        if forwarded.is_some() {
+            offer = offer.replace(" 127.0.0.1 ", " 0f9d1c3e-5b7a-4c2d-9e8f-1a2b3c4d5e6f.local ");
+            assert!(offer.lines().any(|line| is_candidate(line) && line.contains(".local")));
+        }
 
         let expected_candidates = usize::from(forwarded.is_some());
         let certificate = crypto::generate_certificate().unwrap();
@@ -125,7 +127,7 @@ async fn the_guests_own_checks_connect_a_shell_that_resizes_and_reports_its_stat
 }
 
 #[tokio::test]
-async fn a_peer_without_candidates_connects_through_a_forwarded_port() {
+async fn a_peer_that_hides_its_address_connects_through_a_forwarded_port() {
     let socket = loopback_socket().await;
     let address = socket.local_addr().unwrap();
     let ((sender, mut outgoing), (incoming, receiver)) = (mpsc::channel(64), mpsc::channel(64));
@@ -196,8 +198,9 @@ async fn a_stun_server_adds_the_public_address_to_the_answer() {
     let mut changes = rtc.sdp_api();
     changes.add_channel("terminal".into());
     let (offer, certificate) = (changes.apply().unwrap().0.to_sdp_string(), crypto::generate_certificate().unwrap());
-    let (_, answer) =
-        Peer::answer(&offer, certificate, loopback_socket().await, Some(&server_address), None).await.unwrap();
+    let socket = loopback_socket().await;
+    let public = within(stun::public_address(&socket, &server_address)).await;
+    let (_, answer) = Peer::answer(&offer, certificate, socket, public, None).await.unwrap();
     let candidates: Vec<_> = answer.lines().filter(|line| line.starts_with("a=candidate")).collect();
     assert!(matches!(candidates[..], [only] if only.contains("198.51.100.7 40000 typ srflx")), "{answer}");
 }

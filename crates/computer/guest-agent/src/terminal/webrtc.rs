@@ -4,8 +4,8 @@
 //! a browser with a public address, or with STUN one behind most NATs. Or the browser's checks arrive at a UDP port
 //! that the bidder forwards.
 
+use super::crypto;
 use super::shell::Channel;
-use super::{crypto, stun};
 use runtime::BoxError;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Instant;
@@ -44,12 +44,12 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Accepts an offer, and returns the answer with all candidates.
+    /// Accepts an offer, and returns the answer with all candidates. `public` is the address of `socket` from STUN.
     pub(super) async fn answer(
         offer: &str,
         certificate: DtlsCert,
         socket: UdpSocket,
-        stun_server: Option<&str>,
+        public: Option<SocketAddr>,
         forwarded: Option<ForwardedPort>,
     ) -> Result<(Self, String)> {
         // The parser's error quotes the offer, which must not reach a log.
@@ -60,12 +60,7 @@ impl Peer {
         let address = SocketAddr::from((LOCAL_IP, socket.local_addr()?.port()));
         let mut candidates = vec![Candidate::host(address, Protocol::Udp)?];
         candidates.extend(forwarded.as_ref().map(|port| Candidate::host(port.address, Protocol::Udp)).transpose()?);
-        if let Some(server) = stun_server {
-            match stun::public_address(&socket, server).await {
-                Some(public) => candidates.extend(Candidate::server_reflexive(public, address, Protocol::Udp)),
-                None => tracing::warn!("the STUN server did not respond"),
-            }
-        }
+        candidates.extend(public.and_then(|public| Candidate::server_reflexive(public, address, Protocol::Udp).ok()));
         let config = Rtc::builder().set_crypto_provider(crypto::provider()).set_dtls_cert(certificate);
         let mut rtc = config.build(Instant::now());
         for candidate in candidates {

@@ -4,7 +4,7 @@ use anyhow::Result;
 use atproto::xrpc::Call;
 use e2e::gateway::{outcome, string};
 use e2e::interop::run_script;
-use e2e::rental::{RentalEnv, is_debian};
+use e2e::rental::{RentalEnv, is_debian, timeout};
 use regex::Regex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -45,6 +45,7 @@ fn a_command_typed_in_the_browser_runs_in_the_guest_over_webrtc_and_over_the_rel
         "repositories": repositories,
         "memory": if is_debian() { "1G" } else { "512M" },
         "disk": "10G",
+        "readyTimeoutSeconds": timeout().as_secs(),
         "secret": {"path": "/root/secret", "value": SECRET},
     });
     let Observed { descriptions, records } = serde_json::from_str(&run_script("console/vm-terminal.ts", &input)?)?;
