@@ -33,6 +33,8 @@ const CHROMIUM_FLAGS = [
   "--disable-quic",
   "--disable-sync",
   "--no-proxy-server",
+  // Without it, WebRTC needs a default route.
+  "--allow-loopback-in-peer-connection",
   // WebRTC then announces no local address with multicast DNS.
   "--force-webrtc-ip-handling-policy=default_public_interface_only",
   "--webrtc-ip-handling-policy=default_public_interface_only",
