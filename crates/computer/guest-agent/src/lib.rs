@@ -18,6 +18,7 @@ mod loopback;
 mod reporter;
 mod secrets;
 mod service;
+mod terminal;
 mod tunnels;
 
 pub use agent::Agent;

@@ -19,12 +19,14 @@ mod session;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod visitor;
 mod websocket;
 
 pub use client::{Client, ClientOptions, Status};
 pub use guest::{GuestTunnel, GuestTunnels};
 pub use relay_url::{InvalidRelayUrl, RelayUrl};
 pub use server::{Limits, Server, ServerError, ServerOptions, TlsFiles};
+pub use visitor::Visitor;
 
 /// A TCP or TLS connection.
 trait Io: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}

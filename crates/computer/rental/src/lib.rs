@@ -17,6 +17,7 @@ pub mod ssh;
 mod status;
 mod stored;
 mod supervisor;
+pub mod terminal;
 mod tunnels;
 mod user_data;
 

@@ -102,6 +102,9 @@ impl Request {
             if !tags.insert(&tunnel.tag) {
                 return Err(invalid(format!("two tunnels have the tag {}", tunnel.tag)));
             }
+            if self.terminal && tunnel.tag == market_protocol::terminal::TAG {
+                return Err(invalid("the terminal uses the tag terminal; choose another tag for the tunnel"));
+            }
             if tunnel.port == 0 {
                 return Err(invalid(format!("the port of the tunnel {} must be 1 to 65535", tunnel.tag)));
             }
@@ -133,6 +136,7 @@ impl Request {
         spec.deny_bidder_dids.clone_from(&self.denied_bidders);
         spec.guest_topics.extend(self.allow_renting.then(Topic::of::<RequesterDid>));
         spec.network_timeout_seconds = Some(self.ready_timeout_seconds.unwrap_or(DEFAULT_READY_TIMEOUT_SECONDS));
+        crate::terminal::expect_reports(self, &mut spec);
         Ok(spec)
     }
 }

@@ -84,6 +84,9 @@ async fn start(
 ) -> Result<Connections> {
     let policy = market::policy::load(&options.policy).context("invalid --policy")?;
     let link_options = options.link.options(&options.identity.atproto_networks)?;
+    if let Some(address) = options.webrtc_address {
+        std::net::UdpSocket::bind((address, 0)).context("--webrtc-address must be an address of this host")?;
+    }
     let vm_options = host::vm_options(paths, options)?;
     let state_dir = paths.state()?;
     private_directory(&state_dir)?;
@@ -121,6 +124,7 @@ async fn start(
     let guest_url = format!("http://{}", wiring::address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;
+    bidder_options.webrtc_address = options.webrtc_address;
     bidder_options.relays.clone_from(&options.relays);
     bidder_options.jetstreams.clone_from(&options.jetstreams);
     control_plane.write_kubeconfig(&api_listener, paths.admin_kubeconfig()?, tasks).await?;

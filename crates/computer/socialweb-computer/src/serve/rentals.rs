@@ -40,6 +40,7 @@ pub(super) async fn start(
         bidders: flags.market_bidders.clone(),
     });
     options.ingress_relay.clone_from(&flags.ingress_relay);
+    options.stun_server.clone_from(&flags.stun_server);
     options.max_per_account = flags.account_max_vms;
     options.admission = Some(Arc::new(AccountAdmission(accounts)));
     Rentals::start(contracts, vault, options, tasks).await.context("cannot start renting VMs")

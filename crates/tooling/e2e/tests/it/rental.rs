@@ -2,6 +2,7 @@
 
 mod gateway_methods;
 mod bidder_image;
+mod browser_terminal;
 mod guest_image;
 mod host_vms;
 mod nested;
