@@ -1,1 +1,37 @@
 //! An SSH server that rents a VM for each session.
+//!
+//! The user name is an AT Protocol account, given as its handle or its permanent ID (DID). The account publishes its
+//! SSH public keys as records; see [`keys`].
+//!
+//! `server` accepts connections, and `handler` serves the protocol messages of each. `login` authenticates the client.
+//! For each shell or command, `session` obtains a VM through `lease`, and `relay` connects the client to that VM's own
+//! SSH server. The caller supplies the [`Accounts`] and the [`Vms`].
+
+mod environment;
+mod handler;
+mod host_key;
+mod input;
+pub mod keys;
+mod lease;
+mod limits;
+mod login;
+mod options;
+mod relay;
+mod server;
+mod session;
+#[cfg(test)]
+mod tests;
+mod vms;
+
+pub use host_key::HostKey;
+pub use login::Accounts;
+pub use options::Options;
+pub use server::start;
+pub use vms::{GuestChannel, MarketVms, Vms};
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex whose data stays valid after a panic.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,136 @@
+//! Obtains the VM for a session, and keeps it from expiring while the session runs.
+//!
+//! Every VM has a stored expiry time, which its sessions push into the future and never bring forward. The gateway
+//! keeps no other state: a killed gateway leaks no VM, a restarted one finds a named VM again, and concurrent sessions
+//! need no reference count.
+
+use crate::environment::Settings;
+use crate::{Options, Vms, lock};
+use atproto::Did;
+use jiff::Timestamp;
+use market::{ErrorKind, Result};
+use rental::{Rental, Request};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+/// A rental's name is this prefix and the value of `LC_SESSION`, or else a random suffix.
+const NAME_PREFIX: &str = "ssh-";
+/// The label that marks the gateway's rentals. Its value is [`REUSABLE`] or [`SINGLE_USE`].
+const LABEL: &str = "socialweb.computer/ssh-gateway";
+const REUSABLE: &str = "reusable";
+const SINGLE_USE: &str = "single-use";
+const RENEWALS_PER_DURATION: u32 = 4;
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Serializes the creation of a rental and the changes to its expiry.
+type NameLock = tokio::sync::Mutex<()>;
+
+/// Issues [`Lease`]s.
+pub(crate) struct Leases {
+    vms: Arc<dyn Vms>,
+    locks: Mutex<HashMap<(Did, String), Weak<NameLock>>>,
+}
+
+/// One session's claim on a VM.
+pub(crate) struct Lease {
+    vms: Arc<dyn Vms>,
+    lock: Arc<NameLock>,
+    /// The rental at the start of the lease.
+    pub(crate) rental: Rental,
+    /// Whether an earlier session rented the VM.
+    pub(crate) is_reused: bool,
+    /// How far each renewal moves the expiry into the future.
+    pub(crate) duration: Duration,
+}
+
+impl Leases {
+    pub(crate) fn new(vms: Arc<dyn Vms>) -> Self {
+        Self { vms, locks: Mutex::default() }
+    }
+
+    /// Reuses the VM that `settings` names, or else requests one. Does not wait for it to boot.
+    pub(crate) async fn acquire(&self, owner: &Did, settings: &Settings, options: &Options) -> Result<Lease> {
+        let suffix = || data_encoding::HEXLOWER.encode(&atproto::random_bytes::<5>());
+        let name = format!("{NAME_PREFIX}{}", settings.session.clone().unwrap_or_else(suffix));
+        let (label, duration) = match (settings.keep, &settings.session) {
+            (true, _) => (REUSABLE, options.keep_duration.max(options.idle_timeout)),
+            (false, Some(_)) => (REUSABLE, options.idle_timeout),
+            (false, None) => (SINGLE_USE, options.lease_duration),
+        };
+        let name_lock = self.name_lock(owner, &name);
+        let _guard = name_lock.lock().await;
+        let lease = |rental, is_reused| Lease { vms: self.vms.clone(), lock: name_lock.clone(), rental, is_reused, duration };
+        let find = || self.vms.get(owner, &name).filter(Rental::is_active);
+
+        if let Some(existing) = find() {
+            if existing.labels.get(LABEL).is_none_or(|label| label != REUSABLE) {
+                let message = format!("VM {name} was not rented with LC_SESSION or LC_KEEP_VM; choose another name");
+                return Err(ErrorKind::InvalidRequest.error(message));
+            }
+            let extended = extend(&*self.vms, &existing, duration).await;
+            // The VM may have expired in the meantime.
+            if let Some(current) = find() {
+                return extended.map(|()| lease(current, true));
+            }
+        }
+        let mut request = Request::new(&name);
+        request.vm_name.clone_from(&settings.vm_name);
+        request.cpus = options.vm_cpus;
+        request.memory = options.vm_memory_mib.map(|mib| format!("{mib}M"));
+        request.policy.clone_from(&settings.policy);
+        request.policy_args.clone_from(&settings.policy_args);
+        request.expires_at = Some(Timestamp::now() + duration);
+        request.labels.insert(LABEL.into(), label.into());
+        Ok(lease(self.vms.request(owner, request).await?, false))
+    }
+
+    fn name_lock(&self, owner: &Did, name: &str) -> Arc<NameLock> {
+        let mut locks = lock(&self.locks);
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let entry = locks.entry((owner.clone(), name.into())).or_default();
+        let name_lock = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&name_lock);
+        name_lock
+    }
+}
+
+impl Lease {
+    /// The value of `LC_SESSION` that selects this VM.
+    pub(crate) fn session_name(&self) -> &str {
+        self.rental.name.strip_prefix(NAME_PREFIX).unwrap_or_default()
+    }
+
+    /// Renews the lease periodically. Never returns.
+    pub(crate) async fn keep_alive(&self) -> std::convert::Infallible {
+        loop {
+            tokio::time::sleep((self.duration / RENEWALS_PER_DURATION).min(MAX_RENEWAL_INTERVAL)).await;
+            self.renew().await;
+        }
+    }
+
+    pub(crate) async fn renew(&self) {
+        let _guard = self.lock.lock().await;
+        let current = self.vms.get(&self.rental.owner, &self.rental.name);
+        if let Some(current) = current.filter(|current| current.id == self.rental.id && current.is_active())
+            && let Err(error) = extend(&*self.vms, &current, self.duration).await
+        {
+            tracing::warn!(rental = current.id, %error, "cannot renew the VM of an SSH session");
+        }
+    }
+
+    pub(crate) async fn release(&self) {
+        if let Err(error) = self.vms.release(&self.rental.id).await {
+            tracing::warn!(rental = self.rental.id, %error, "cannot release the VM of an SSH session; it will expire");
+        }
+    }
+}
+
+/// Leaves a later expiry in place, and also its absence, which the owner can choose outside the gateway.
+async fn extend(vms: &dyn Vms, rental: &Rental, duration: Duration) -> Result<()> {
+    let expires_at = Timestamp::now() + duration;
+    if rental.expires_at.is_some_and(|current| current < expires_at) {
+        vms.set_expiry(&rental.id, expires_at).await?;
+    }
+    Ok(())
+}

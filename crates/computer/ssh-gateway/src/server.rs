@@ -1,0 +1,200 @@
+//! Accepts connections, and closes those that exceed a time limit or stop responding.
+
+use crate::handler::{Handler, WINDOW_BYTES};
+use crate::lease::Leases;
+use crate::limits::{Limiter, Permit, RateLimiter, address_key};
+use crate::{Accounts, HostKey, Options, Vms};
+use atproto::Did;
+use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet};
+use russh::keys::Algorithm;
+use russh::server::{Config, Handle};
+use russh::{MethodKind, MethodSet, SshId};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+/// The number of keys that a client may try.
+const MAX_KEY_ATTEMPTS: usize = 6;
+const MAX_MISSED_KEEPALIVES: u32 = 3;
+/// The pause after a failure to accept, such as for lack of file descriptors.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long sessions may take to notify their clients and release their VMs when the gateway stops.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
+
+/// The state that all connections share.
+pub(crate) struct Gateway {
+    pub(crate) options: Options,
+    pub(crate) accounts: Arc<dyn Accounts>,
+    pub(crate) vms: Arc<dyn Vms>,
+    pub(crate) leases: Leases,
+    pub(crate) shutdown: Shutdown,
+    pub(crate) lookups: Semaphore,
+    pub(crate) failed_lookups: RateLimiter,
+    pub(crate) connections: Limiter<Did>,
+    pub(crate) sessions: Limiter<Did>,
+    /// Each connection and session holds a receiver, so that the shutdown can wait for them.
+    pub(crate) running_tasks: watch::Sender<()>,
+    pending_logins: Limiter<IpAddr>,
+    config: Arc<Config>,
+}
+
+/// The state of a connection that its [`Handler`] shares with the task that enforces the time limits.
+#[derive(Default)]
+pub(crate) struct ConnectionState {
+    /// Triggered when an admitted account has authenticated.
+    pub(crate) authenticated: Shutdown,
+    /// Triggered when the connection has closed.
+    pub(crate) closed: Shutdown,
+    /// Each running session holds a receiver.
+    pub(crate) running_sessions: watch::Sender<()>,
+}
+
+/// Starts the SSH gateway on `listener`. It stops when `tasks` shuts down.
+pub fn start(
+    listener: TcpListener,
+    host_key: HostKey,
+    accounts: Arc<dyn Accounts>,
+    vms: Arc<dyn Vms>,
+    options: Options,
+    tasks: &mut TaskSet,
+) {
+    let address = listener.local_addr().ok().map(tracing::field::display);
+    tracing::info!(address, fingerprint = %host_key.fingerprint(), "serving the SSH gateway");
+    let gateway = Arc::new(Gateway {
+        leases: Leases::new(vms.clone()),
+        shutdown: tasks.shutdown().clone(),
+        lookups: Semaphore::new(options.concurrent_lookups),
+        failed_lookups: RateLimiter::new(options.failed_lookups_per_minute),
+        connections: Limiter::new(options.connections, options.connections_per_account),
+        sessions: Limiter::new(options.sessions, options.sessions_per_account),
+        running_tasks: watch::Sender::default(),
+        pending_logins: Limiter::new(options.pending_logins, options.pending_logins_per_address),
+        config: Arc::new(config(host_key)),
+        options,
+        accounts,
+        vms,
+    });
+    let listener = Arc::new(listener);
+    tasks.spawn("ssh gateway", TaskPolicy::Restart(BackoffOptions::default()), move || {
+        let (gateway, listener) = (gateway.clone(), listener.clone());
+        async move {
+            gateway.shutdown.unless_triggered(accept(&gateway, &listener)).await;
+            let _ = timeout(SHUTDOWN_GRACE, gateway.running_tasks.closed()).await;
+            Ok(())
+        }
+    });
+}
+
+fn config(host_key: HostKey) -> Config {
+    let mut config = Config {
+        server_id: SshId::Standard("SSH-2.0-socialweb".into()),
+        methods: MethodSet::from(&[MethodKind::PublicKey][..]),
+        // Clients begin with the `none` method, whose rejection counts too.
+        max_auth_attempts: MAX_KEY_ATTEMPTS + 1,
+        // The keys are public, so the timing of a rejection reveals nothing.
+        auth_rejection_time: Duration::ZERO,
+        keys: vec![host_key.0],
+        window_size: WINDOW_BYTES,
+        event_buffer_size: 64,
+        // `enforce_time_limits` replaces russh's timers.
+        inactivity_timeout: None,
+        keepalive_interval: None,
+        nodelay: true,
+        ..Config::default()
+    };
+    // This list is also announced as the accepted algorithms of user keys.
+    let algorithms = config.preferred.key.to_mut();
+    algorithms.retain(|algorithm| *algorithm != Algorithm::Rsa { hash: None });
+    algorithms.extend([Algorithm::SkEd25519, Algorithm::SkEcdsaSha2NistP256]);
+    config
+}
+
+async fn accept(gateway: &Arc<Gateway>, listener: &TcpListener) {
+    loop {
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an SSH connection");
+                sleep(ACCEPT_RETRY_INTERVAL).await;
+                continue;
+            }
+        };
+        let Some(permit) = gateway.pending_logins.try_acquire(&address_key(peer.ip())) else {
+            tracing::debug!(%peer, "too many unauthenticated SSH connections");
+            continue;
+        };
+        let (gateway, running) = (gateway.clone(), gateway.running_tasks.subscribe());
+        runtime::spawn(async move {
+            if let Err(error) = serve(&gateway, stream, peer, permit).await {
+                tracing::debug!(%peer, %error, "an SSH connection failed");
+            }
+            drop(running);
+        });
+    }
+}
+
+async fn serve(
+    gateway: &Arc<Gateway>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    permit: Permit<IpAddr>,
+) -> Result<(), russh::Error> {
+    let login_deadline = Instant::now() + gateway.options.login_timeout;
+    stream.set_nodelay(true)?;
+    // russh serves the stream in a task that cannot be aborted. Shutting down the socket ends that task.
+    let stream = stream.into_std()?;
+    let socket = stream.try_clone()?;
+    let state = Arc::new(ConnectionState::default());
+    let handler = Handler::new(gateway.clone(), address_key(peer.ip()), state.clone());
+    let greeting = russh::server::run_stream(gateway.config.clone(), TcpStream::from_std(stream)?, handler);
+    let Some(greeted) = gateway.shutdown.unless_triggered(tokio::time::timeout_at(login_deadline, greeting)).await else {
+        return Ok(());
+    };
+    let mut connection = greeted??;
+    let (handle, mut permit) = (connection.handle(), Some(permit));
+    let time_limits = async {
+        tokio::time::timeout_at(login_deadline, state.authenticated.triggered()).await?;
+        permit = None;
+        enforce_time_limits(&gateway.options, &state, &handle).await
+    };
+    let stopped = async {
+        gateway.shutdown.triggered().await;
+        sleep(SHUTDOWN_GRACE).await;
+    };
+    let result = tokio::select! {
+        result = &mut connection => {
+            state.closed.trigger();
+            return result;
+        }
+        result = time_limits => result,
+        () = stopped => Ok(()),
+    };
+    state.closed.trigger();
+    let _ = socket.shutdown(std::net::Shutdown::Both);
+    // The permit is held until a running lookup has finished.
+    let _ = connection.await;
+    drop(permit);
+    result
+}
+
+/// Returns when an authenticated connection has been unused for too long, or its client has stopped responding.
+async fn enforce_time_limits(options: &Options, state: &ConnectionState, handle: &Handle) -> Result<(), russh::Error> {
+    let mut last_used = Instant::now();
+    loop {
+        sleep(options.keepalive_interval).await;
+        if state.running_sessions.receiver_count() > 0 {
+            last_used = Instant::now();
+        } else if last_used.elapsed() >= options.idle_connection_timeout {
+            return Err(russh::Error::InactivityTimeout);
+        }
+        // russh's own keepalives start before authentication, and make OpenSSH abort while its user types a
+        // passphrase. Any global request works as a keepalive, because the client must reply. It rejects this one.
+        let reply = handle.cancel_forward_tcpip(String::new(), 0);
+        if timeout(options.keepalive_interval * MAX_MISSED_KEEPALIVES, reply).await.is_err() {
+            return Err(russh::Error::KeepaliveTimeout);
+        }
+    }
+}
