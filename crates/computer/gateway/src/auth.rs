@@ -14,8 +14,8 @@ use crate::site::CookieKind;
 use crate::{Account, Error, ErrorKind, Result};
 use api::account::Denial;
 use atproto::{Did, ResolveError, service_auth};
+use http::header;
 use http::request::Parts;
-use http::{Method, header};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -130,7 +130,7 @@ fn session_cookie(gateway: &Gateway, parts: &Parts) -> Result<String> {
     let token = gateway.site.cookie(&parts.headers, CookieKind::Session);
     let token = token.ok_or_else(|| ErrorKind::Unauthorized.with("sign in, or send a service token"))?;
     // The dispatcher has checked the header's value.
-    let needs_origin = parts.method == Method::POST || parts.headers.contains_key(header::UPGRADE);
+    let needs_origin = !parts.method.is_safe() || parts.headers.contains_key(header::UPGRADE);
     if needs_origin && !parts.headers.contains_key(header::ORIGIN) {
         return Err(ErrorKind::Forbidden.with("a request with a session cookie needs an Origin header"));
     }

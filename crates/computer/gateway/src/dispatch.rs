@@ -10,7 +10,7 @@ use crate::limits::{Leases, address_key};
 use crate::methods::{AnonymousCall, Call, Input};
 use crate::routes::{self, Handler, MAX_BODY_BYTES};
 use crate::service::Gateway;
-use crate::{Error, ErrorKind, Result, console, proxy, renting, sign_in, subscription, transfers};
+use crate::{Error, ErrorKind, Result, console, proxy, renting, sign_in, ssh, subscription, transfers};
 use atproto::Did;
 use axum::Json;
 use axum::extract::Request;
@@ -37,6 +37,10 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
     if let Some(handler) = gateway.options.renting.as_deref().filter(|_| renting::is_route(parts.uri.path())) {
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;
         return renting::serve(&gateway, handler, parts, body).await;
+    }
+    if ssh::is_route(parts.uri.path()) {
+        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+        return ssh::serve(&gateway, parts, body).await;
     }
     let route = routes::find(parts.uri.path()).ok_or_else(not_found)?;
     if !matches!(route.handler, Handler::Health) {

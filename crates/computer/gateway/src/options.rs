@@ -4,7 +4,7 @@
 //! identity, which has a permanent ID (DID) and a user name (handle). Programs can instead send a *service token*, a
 //! JWT that the user's atproto server signs. `/k8s` is the console's read-only proxy to a cluster.
 
-use crate::{Renting, Secrets, SignInPolicy, TlsFiles, Transfers};
+use crate::{Renting, Secrets, SignInPolicy, SshGateway, TlsFiles, Transfers};
 use atproto::{HttpOptions, ResolverOptions, Url};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -39,6 +39,8 @@ pub struct Options {
     pub transfers: Option<Arc<dyn Transfers>>,
     /// Keeps the vaults of clusters. Without it, the methods for secrets fail.
     pub secrets: Option<Arc<dyn Secrets>>,
+    /// Enables the routes for SSH keys. It needs `renting`, whose OAuth scopes permit writing them.
+    pub ssh: Option<Arc<dyn SshGateway>>,
 }
 
 impl Options {
@@ -57,6 +59,7 @@ impl Options {
             renting: None,
             transfers: None,
             secrets: None,
+            ssh: None,
         }
     }
 }

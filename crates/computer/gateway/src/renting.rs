@@ -98,7 +98,7 @@ impl Gateway {
         Some(json!({"defaultProvider": renting.default_source(), "signInRequired": renting.needs_sign_in(did).await}))
     }
 
-    /// Returns whether the account has VMs to release, or a running cluster that may rent one at any time.
+    /// Returns whether the account has VMs to release, or a running cluster or an SSH key that may rent one at any time.
     pub(crate) async fn needs_tokens_for_renting(&self, did: &Did) -> Result<bool> {
         let Some(renting) = &self.options.renting else { return Ok(false) };
         if renting.has_contracts(did) {
@@ -107,6 +107,9 @@ impl Gateway {
         let Some(account) = self.control_plane.account(did).await? else { return Ok(false) };
         if account.deleting || self.control_plane.denial(did).await?.is_some() {
             return Ok(false);
+        }
+        if self.has_ssh_keys(did).await {
+            return Ok(true);
         }
         let clusters: Vec<Cluster> =
             self.control_plane.workspace_client(&account).list("", &ListOptions::default()).await?;

@@ -1,4 +1,5 @@
-//! The gateway's HTTP route table. The routes for renting nodes from other hosts are in the `renting` module.
+//! The gateway's HTTP route table. The routes for renting nodes from other hosts are in the `renting` module, and
+//! those for SSH keys are in `ssh`.
 //!
 //! API methods follow XRPC, the AT Protocol's HTTP convention. Each has a reverse-DNS name (NSID) and a schema file
 //! (lexicon), and is a query (GET) or a procedure (POST). The table gives each an access level. `Full` needs an account

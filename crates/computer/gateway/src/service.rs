@@ -69,6 +69,17 @@ pub async fn start(
     options: Options,
     tasks: &mut TaskSet,
 ) -> Result<(), StartError> {
+    start_with_admission(listener, control_plane, vault, options, tasks).await.map(drop)
+}
+
+/// Like [`start`], and returns a handle with which other components apply the gateway's rules for accounts.
+pub async fn start_with_admission(
+    listener: TcpListener,
+    control_plane: Arc<dyn ControlPlane>,
+    vault: Arc<dyn Vault>,
+    options: Options,
+    tasks: &mut TaskSet,
+) -> Result<crate::Admission, StartError> {
     let tls = options.tls.as_ref().map(TlsFiles::load).transpose()?;
     let site = Site::new(options.public_url.clone());
     let resolver = Resolver::new(HttpClient::new(options.http.clone()), options.resolver.clone());
@@ -105,8 +116,8 @@ pub async fn start(
     let listener = Arc::new(listener);
     spawn(tasks, "gateway", gateway.clone(), move |gateway| listener::serve(gateway, listener.clone(), tls.clone()));
     spawn(tasks, "gateway expiry", gateway.clone(), expire_periodically);
-    spawn(tasks, "gateway sweep", gateway, sweep::run);
-    Ok(())
+    spawn(tasks, "gateway sweep", gateway.clone(), sweep::run);
+    Ok(crate::Admission(gateway))
 }
 
 /// Spawns a task that is cancelled at shutdown.

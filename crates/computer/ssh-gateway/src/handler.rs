@@ -93,7 +93,8 @@ impl Handler {
             return session.channel_failure(id);
         };
         let (input, size) = (channel.input.clone(), channel.size.subscribe());
-        let client = Client { output, connection: session.handle(), input, signals: signals.into(), terminal, size };
+        let (connection, signals) = (session.handle(), signals.into());
+let client = Client { output, connection, input, signals, terminal, size, has_sent_eof: false.into() };
         let (gateway, identity, closed) = (self.gateway.clone(), self.identity.clone(), channel.closed.clone());
         let running = (gateway.running_tasks.subscribe(), self.state.running_sessions.subscribe());
         runtime::spawn(async move {

@@ -9,10 +9,12 @@ use jiff::Timestamp;
 use market::{ErrorKind, Repository, Result};
 use market_protocol::records::KeyBinding;
 use market_protocol::{Record, RecordType, RecordUri};
+use russh::keys::HashAlg;
 use russh::keys::ssh_key::public::KeyData;
-use russh::keys::{HashAlg, PublicKey};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+
+pub use russh::keys::PublicKey;
 
 /// The `service` values that mark a record as an SSH key. New records use the first.
 const SERVICES: [&str; 2] = ["requester_associate", "ssh"];
@@ -156,8 +158,11 @@ pub async fn remove(resolver: &Resolver, repository: &Repository, rkey: &str) ->
     Ok(true)
 }
 
-/// Parses one line of the form `ALGORITHM BASE64 [COMMENT]`. Errors do not quote the input, which may be a private key.
-fn parse(text: &str) -> Result<PublicKey> {
+/// Parses one line of the form `ALGORITHM BASE64 [COMMENT]`.
+///
+/// # Errors
+/// Fails unless the gateway accepts the key. The message does not quote the input, which may be a private key.
+pub fn parse(text: &str) -> Result<PublicKey> {
     let text = text.trim_start_matches('\u{feff}').trim();
     if text.contains("PRIVATE KEY") || text.starts_with("PuTTY-User-Key-File") {
         return Err(invalid("this is a private key, which must stay secret; use the file that ends in .pub"));

@@ -9,6 +9,7 @@ use russh::server::{Handle, Msg};
 use russh::{ChannelMsg, ChannelReadHalf, ChannelWriteHalf, Pty, Sig, client};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex, mpsc, watch};
 
 /// The type of extended data that carries standard error.
@@ -24,6 +25,8 @@ pub(crate) struct Client {
     pub(crate) signals: Mutex<mpsc::Receiver<Sig>>,
     pub(crate) terminal: Option<Terminal>,
     pub(crate) size: watch::Receiver<TerminalSize>,
+    /// Whether the VM has ended its output. OpenSSH disconnects if more follows.
+    pub(crate) has_sent_eof: AtomicBool,
 }
 
 /// The pseudo-terminal that a client has requested.
@@ -70,6 +73,9 @@ impl From<russh::Error> for RelayError {
 impl Client {
     /// Writes a line to the client's standard error.
     pub(crate) async fn print(&self, line: &str) {
+        if self.has_sent_eof.load(Ordering::Relaxed) {
+            return;
+        }
         // The text can quote other servers, which must not control the user's terminal.
         let mut line = line.replace(char::is_control, " ");
         // The client puts its terminal in raw mode if it has requested a pseudo-terminal.
@@ -163,7 +169,10 @@ async fn forward_output(mut guest: ChannelReadHalf, client: &Client) -> Result<E
         match message {
             ChannelMsg::Data { data } => client.output.data_bytes(data).await?,
             ChannelMsg::ExtendedData { data, ext } => client.output.extended_data_bytes(ext, data).await?,
-            ChannelMsg::Eof => client.output.eof().await?,
+            ChannelMsg::Eof => {
+ client.has_sent_eof.store(true, Ordering::Relaxed);
+ client.output.eof().await?;
+}
             ChannelMsg::ExitStatus { exit_status } => exit = Some(Exit::Code(exit_status)),
             ChannelMsg::ExitSignal { signal_name, core_dumped, error_message, .. } => {
                 exit = Some(Exit::Signal { signal: signal_name, core_dumped, message: error_message });

@@ -22,6 +22,7 @@ pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
         "handle": caller.account.handle,
         "expiresAt": caller.session.map(|session| datetime(session.expires_at)),
         "market": market,
+        "ssh": caller.gateway.options.ssh.as_ref().map(|ssh| ssh.describe()),
         "limits": resources(quota.limits),
         "usage": resources(quota.usage),
     })))

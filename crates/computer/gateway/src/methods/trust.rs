@@ -38,7 +38,7 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     Ok(json!({"did": change.apply(&network, &repository, &subject).await.map_err(market_error)?}))
 }
 
-fn market_error(error: market::Error) -> Error {
+pub(crate) fn market_error(error: market::Error) -> Error {
     match error.kind {
         market::ErrorKind::Forbidden => ErrorKind::Forbidden.with(error),
         market::ErrorKind::Unavailable => ErrorKind::ClusterUnavailable.with(error),

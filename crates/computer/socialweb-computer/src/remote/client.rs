@@ -5,11 +5,14 @@
 
 use super::{GatewayUrl, Login};
 use anyhow::{Context, Result};
+use atproto::http::{Request, append_path};
 use atproto::xrpc::{self, Call};
 use atproto::{HttpClient, HttpOptions, Secret};
+use http::{Method, header};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::time::Duration;
 
 const RATE_LIMIT_RETRIES: usize = 5;
@@ -31,7 +34,10 @@ pub(crate) fn error_name(error: &anyhow::Error) -> Option<&str> {
 }
 
 /// A client for one gateway.
-pub(crate) struct Connection(xrpc::Client);
+pub(crate) struct Connection {
+    xrpc: xrpc::Client,
+    http: HttpClient,
+}
 
 impl Connection {
     /// Creates an unauthenticated client that also trusts the CAs in `ca_pem`.
@@ -46,18 +52,24 @@ impl Connection {
             let roots = roots.ok().filter(|roots| !roots.is_empty());
             options.extra_roots = roots.context("--certificate-authority must contain PEM certificates")?;
         }
-        Ok(Self(xrpc::Client::new(HttpClient::new(options), gateway.as_url().clone())))
+        let http = HttpClient::new(options);
+        Ok(Self { xrpc: xrpc::Client::new(http.clone(), gateway.as_url().clone()), http })
     }
 
     pub(crate) fn with_token(&self, token: Secret) -> Self {
-        Self(self.0.with_bearer(token))
+        Self { xrpc: self.xrpc.with_bearer(token), http: self.http.clone() }
     }
 
     /// Calls a method, and retries while the gateway responds with 429.
     pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
+        Self::retry(|| self.xrpc.call(call)).await
+    }
+
+    /// Repeats `send` while the gateway responds with 429, and explains any other failure.
+    async fn retry<T, F: Future<Output = Result<T, xrpc::Error>>>(send: impl Fn() -> F) -> Result<T> {
         let mut retries = 0;
         loop {
-            let error = match self.0.call(call).await {
+            let error = match send().await {
                 Ok(output) => return Ok(output),
                 Err(error) => error,
             };
@@ -101,13 +113,42 @@ impl Session {
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
-        self.connection.call(call).await.map_err(|error| match error_name(&error) {
+        self.connection.call(call).await.map_err(|error| self.explain(error))
+    }
+
+    /// Calls a JSON route that is not an XRPC method, but reports errors like one.
+    pub(crate) async fn request<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        input: Option<&Value>,
+    ) -> Result<T> {
+        let url = append_path(self.login.gateway.as_url(), path);
+        let request = match input {
+            Some(input) if method == Method::POST => Request::post(url, "application/json", input.to_string()),
+            _ => Request::new(method, url),
+        };
+        let request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.login.token.expose()));
+        let send = || async {
+            let response = self.connection.http.send(request.clone()).await?;
+            if response.status.is_success() {
+                return response.json().ok_or_else(|| xrpc::Error::InvalidResponse(path.to_owned()));
+            }
+            let body: Value = response.json().unwrap_or_default();
+            let field = |name: &str| super::printable(body[name].as_str().unwrap_or("Unknown"));
+            Err(xrpc::Error::Status { status: response.status, error: field("error"), message: field("message") })
+        };
+        Connection::retry(send).await.map_err(|error| self.explain(error))
+    }
+
+    fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        match error_name(&error) {
             Some("Unauthorized") => error.context(format!(
                 "not logged in; run `socialweb-computer login {} --gateway {}`",
                 self.login.account(),
                 self.login.gateway
             )),
             _ => error,
-        })
+        }
     }
 }

@@ -3,6 +3,7 @@
 import type { Condition, KubeObject } from "../kubernetes/types";
 import { getJson, postJson, send, withQuery } from "./http";
 import type { MarketSettings, Rental } from "./market";
+import type { SshEndpoint } from "./ssh";
 
 const CLUSTER = "/xrpc/com.publicdomainrelay.temp.cluster";
 const GATEWAY = "/xrpc/computer.socialweb.gateway";
@@ -18,6 +19,8 @@ export interface Session {
   usage: Resources;
   /** Present if the gateway rents nodes. */
   market?: { defaultProvider: string; signInRequired: boolean };
+  /** Present if the gateway has an SSH server. */
+  ssh?: SshEndpoint;
 }
 
 /** Settings by section and name. In an update, null restores the default. */

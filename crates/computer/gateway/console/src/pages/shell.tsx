@@ -11,6 +11,7 @@ import { AccountMenu } from "./account-menu";
 import { createClusterPage } from "./cluster";
 import { ClusterList } from "./cluster-list";
 import { createDevicePage } from "./device";
+import { createSshPage } from "./ssh";
 
 interface SessionCallbacks {
   signedOut: () => void;
@@ -27,6 +28,8 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
     const [section, name] = currentRoute().segments;
     const cluster = section === "clusters" && state.clusters.find(({ metadata }) => metadata.name === name);
     if (cluster) return outlet.render(cluster.metadata.uid, (signal) => createClusterPage(signal, account, cluster));
+    const { ssh } = state;
+    if (section === "ssh" && ssh) return outlet.render("ssh", (signal) => createSshPage(signal, state, ssh));
     outlet.clear();
     if (!name) return <ClusterList account={account} state={state} />;
     setTitle("Cluster not found");
@@ -54,6 +57,7 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
         <Brand />
         <nav aria-label="Main">
           <a href="/#/">Clusters</a>
+          {account.value?.ssh && <a href="/#/ssh">SSH</a>}
         </nav>
         {account.value && <AccountMenu session={account.value} onSignedOut={callbacks.signedOut} />}
       </header>

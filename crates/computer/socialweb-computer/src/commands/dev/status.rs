@@ -4,10 +4,12 @@
 //! Protocol identity directory (PLC), account server (PDS) and relay. The `Record` is the file `dev.json`, which the
 //! environment's daemon writes.
 
+use super::daemon::SAMPLE_HANDLES;
 use super::environment::{Environment, Record};
 use super::process;
 use crate::output::Format;
 use crate::remote::GatewayUrl;
+use crate::serve::ssh_gateway::Endpoint as SshEndpoint;
 use anyhow::{Context, Result};
 use serde::Serialize;
 use serde_json::json;
@@ -27,6 +29,8 @@ pub(super) struct Status {
     state: PathBuf,
     log: PathBuf,
     pub(super) gateway: GatewayUrl,
+    /// Absent for a daemon of an older version.
+    ssh: Option<SshEndpoint>,
     #[serde(flatten)]
     pub(super) record: Record,
 }
@@ -43,6 +47,7 @@ impl Status {
             state: environment.directory.clone(),
             log,
             gateway: environment.gateway_url()?,
+            ssh: SshEndpoint::read(&environment.directory),
             record: environment.read_record()?.context("dev.json is missing")?,
         })
     }
@@ -51,9 +56,11 @@ impl Status {
         let Record { password, accounts, network, bidders, link_relay, .. } = &self.record;
         let [accounts, bidders] = [accounts, bidders]
             .map(|accounts| accounts.iter().map(|account| account.handle.as_str()).collect::<Vec<_>>().join(", "));
+        let ssh = self.ssh.as_ref().map_or("-".into(), |ssh| ssh.local_command(&self.state, SAMPLE_HANDLES[0]));
         [
             format!("the development environment is running as process {}\n", self.pid),
             format!("console:   {}", self.gateway),
+            format!("ssh:       {ssh}"),
             format!("accounts:  {accounts}"),
             format!("bidders:   {bidders}"),
             format!("password:  {password}\n"),
@@ -83,8 +90,8 @@ pub(super) async fn print(environment: &Environment, output: Format) -> Result<E
 
 /// Runs `dev env`.
 pub(super) async fn print_variables(environment: &Environment, output: Format) -> Result<ExitCode> {
-    let Status { state, gateway, record, .. } = Status::read(environment).await?;
-    let variables = BTreeMap::from([
+    let Status { state, gateway, ssh, record, .. } = Status::read(environment).await?;
+    let mut variables = BTreeMap::from([
         ("SOCIALWEB_GATEWAY", gateway.to_string()),
         ("SOCIALWEB_DEV_STATE", state.to_str().context("the state directory's path is not UTF-8")?.to_owned()),
         ("SOCIALWEB_DEV_PASSWORD", record.password),
@@ -93,6 +100,7 @@ pub(super) async fn print_variables(environment: &Environment, output: Format) -
         ("SOCIALWEB_DEV_RELAY", record.network.relay),
         ("SOCIALWEB_DEV_LINK_RELAY", record.link_relay),
     ]);
+    variables.extend(ssh.map(|ssh| ("SOCIALWEB_DEV_SSH", format!("{}:{}", ssh.host, ssh.port))));
     output.print(&variables, || {
         variables.iter().map(|(name, value)| format!("export {name}='{}'\n", value.replace('\'', r"'\''"))).collect()
     })?;
