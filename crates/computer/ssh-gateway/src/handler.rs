@@ -30,6 +30,9 @@ const MAX_QUEUED_BYTES: usize = THROTTLE_THRESHOLD_BYTES + 3 * WINDOW_BYTES as u
 const THROTTLED_WINDOW_BYTES: u32 = 2;
 /// The delay of each refill while the client is throttled.
 const THROTTLE_DELAY: Duration = Duration::from_millis(20);
+/// An older connection cannot open channels, so that a shared one (`ControlMaster`) stops working after its key is
+/// deleted.
+const MAX_CONNECTION_AGE: Duration = Duration::from_secs(3600);
 const MAX_CHANNELS: usize = 10;
 const MAX_QUEUED_SIGNALS: usize = 16;
 
@@ -94,7 +97,7 @@ impl Handler {
         };
         let (input, size) = (channel.input.clone(), channel.size.subscribe());
         let (connection, signals) = (session.handle(), signals.into());
-let client = Client { output, connection, input, signals, terminal, size, has_sent_eof: false.into() };
+        let client = Client { output, connection, input, signals, terminal, size, has_sent_eof: false.into() };
         let (gateway, identity, closed) = (self.gateway.clone(), self.identity.clone(), channel.closed.clone());
         let running = (gateway.running_tasks.subscribe(), self.state.running_sessions.subscribe());
         runtime::spawn(async move {
@@ -138,10 +141,14 @@ impl russh::server::Handler for Handler {
         Ok(Auth::Accept)
     }
 
-    async fn channel_open_session(&mut self, channel: Channel<Msg>, reply: ChannelOpenHandle, _: &mut Session) -> Result<()> {
+    async fn channel_open_session(
+        &mut self,
+        channel: Channel<Msg>,
+        reply: ChannelOpenHandle,
+        _: &mut Session,
+    ) -> Result<()> {
         self.remove_closed_channels();
-        // The age limit keeps a shared connection (ControlMaster) from outliving the deletion of its key indefinitely.
-        let is_too_old = self.connected_at.elapsed() > self.gateway.options.session_lifetime;
+        let is_too_old = self.connected_at.elapsed() > MAX_CONNECTION_AGE;
         let limit = if self.identity.is_ok() { MAX_CHANNELS } else { 1 };
         if is_too_old || self.channels.len() >= limit {
             reply.reject(ChannelOpenFailure::ResourceShortage).await;
@@ -243,7 +250,15 @@ impl russh::server::Handler for Handler {
         session.channel_failure(id)
     }
 
-    async fn x11_request(&mut self, id: ChannelId, _: bool, _: &str, _: &str, _: u32, session: &mut Session) -> Result<()> {
+    async fn x11_request(
+        &mut self,
+        id: ChannelId,
+        _: bool,
+        _: &str,
+        _: &str,
+        _: u32,
+        session: &mut Session,
+    ) -> Result<()> {
         session.channel_failure(id)
     }
 }

@@ -170,7 +170,8 @@ pub fn parse(text: &str) -> Result<PublicKey> {
     let mut fields = text.split_ascii_whitespace();
     let (algorithm, base64) = (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
     let key = PublicKey::from_openssh(&format!("{algorithm} {base64}")).ok().filter(|_| !text.contains('\n'));
-    let mut key = key.ok_or_else(|| invalid("expected one OpenSSH public key, such as `ssh-ed25519 AAAA... laptop`"))?;
+    let mut key =
+        key.ok_or_else(|| invalid("expected one OpenSSH public key, such as `ssh-ed25519 AAAA... laptop`"))?;
     key.set_comment(fields.collect::<Vec<_>>().join(" "));
     match key.key_data() {
         KeyData::Ed25519(_) | KeyData::Ecdsa(_) | KeyData::SkEd25519(_) | KeyData::SkEcdsaSha2NistP256(_) => Ok(key),

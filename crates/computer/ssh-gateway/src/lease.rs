@@ -60,7 +60,8 @@ impl Leases {
         };
         let name_lock = self.name_lock(owner, &name);
         let _guard = name_lock.lock().await;
-        let lease = |rental, is_reused| Lease { vms: self.vms.clone(), lock: name_lock.clone(), rental, is_reused, duration };
+        let lease =
+            |rental, is_reused| Lease { vms: self.vms.clone(), lock: name_lock.clone(), rental, is_reused, duration };
         let find = || self.vms.get(owner, &name).filter(Rental::is_active);
 
         if let Some(existing) = find() {

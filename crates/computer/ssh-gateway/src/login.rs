@@ -77,7 +77,8 @@ impl Login {
     async fn look_up(&self, user: &str) -> Result<(Did, Vec<PublicKey>), String> {
         const USAGE: &str = "log in with your atproto handle or DID, as in `ssh alice.example.com@HOST`";
         let gateway = &self.gateway;
-        let account = AtIdentifier::from_input(user).map_err(|_| format!("the user name is not an account; {USAGE}"))?;
+        let account =
+            AtIdentifier::from_input(user).map_err(|_| format!("the user name is not an account; {USAGE}"))?;
         if !gateway.failed_lookups.try_take(self.address, Instant::now()) {
             return Err("too many failed logins from your address; wait a minute and try again".into());
         }

@@ -13,7 +13,7 @@ pub struct Options {
     /// The memory size of a VM in MiB. `None` selects the default of [`rental::Request`].
     pub vm_memory_mib: Option<u32>,
 
-    /// The maximum duration of a session. A connection can also start sessions only for this long.
+    /// The maximum duration of a session.
     pub session_lifetime: Duration,
     /// How long a single-use VM outlives a gateway that was killed.
     pub lease_duration: Duration,

@@ -170,9 +170,9 @@ async fn forward_output(mut guest: ChannelReadHalf, client: &Client) -> Result<E
             ChannelMsg::Data { data } => client.output.data_bytes(data).await?,
             ChannelMsg::ExtendedData { data, ext } => client.output.extended_data_bytes(ext, data).await?,
             ChannelMsg::Eof => {
- client.has_sent_eof.store(true, Ordering::Relaxed);
- client.output.eof().await?;
-}
+                client.has_sent_eof.store(true, Ordering::Relaxed);
+                client.output.eof().await?;
+            }
             ChannelMsg::ExitStatus { exit_status } => exit = Some(Exit::Code(exit_status)),
             ChannelMsg::ExitSignal { signal_name, core_dumped, error_message, .. } => {
                 exit = Some(Exit::Signal { signal: signal_name, core_dumped, message: error_message });

@@ -150,7 +150,8 @@ async fn serve(
     let state = Arc::new(ConnectionState::default());
     let handler = Handler::new(gateway.clone(), address_key(peer.ip()), state.clone());
     let greeting = russh::server::run_stream(gateway.config.clone(), TcpStream::from_std(stream)?, handler);
-    let Some(greeted) = gateway.shutdown.unless_triggered(tokio::time::timeout_at(login_deadline, greeting)).await else {
+    let Some(greeted) = gateway.shutdown.unless_triggered(tokio::time::timeout_at(login_deadline, greeting)).await
+    else {
         return Ok(());
     };
     let mut connection = greeted??;

@@ -51,10 +51,13 @@ pub(crate) async fn run(
         let limit = gateway.options.sessions_per_account;
         let full = || format!("too many sessions; an account can run {limit} at once. End one, or try again later");
         let permit = gateway.sessions.try_acquire(&owner).ok_or_else(full)?;
-        let lease = gateway.leases.acquire(&owner, &settings, &gateway.options).await.map_err(|error| match error.kind {
-            ErrorKind::Forbidden => format!("cannot rent a VM: {error} (the console is at {})", gateway.options.console_url),
-            _ => format!("cannot rent a VM: {error}"),
-        })?;
+        let lease =
+            gateway.leases.acquire(&owner, &settings, &gateway.options).await.map_err(|error| match error.kind {
+                ErrorKind::Forbidden => {
+                    format!("cannot rent a VM: {error} (the console is at {})", gateway.options.console_url)
+                }
+                _ => format!("cannot rent a VM: {error}"),
+            })?;
         Ok::<_, String>((permit, settings, lease))
     };
     let (_permit, settings, lease) = match prepared.await {
@@ -153,7 +156,9 @@ fn notices(lease: &Lease, settings: &Settings) -> Vec<String> {
     }
     if settings.keep {
         let (duration, session) = (describe(lease.duration), lease.session_name());
-        lines.push(format!("Keeping VM {name} for {duration} after this session; return to it with LC_SESSION={session}"));
+        lines.push(format!(
+            "Keeping VM {name} for {duration} after this session; return to it with LC_SESSION={session}"
+        ));
     }
     lines
 }

@@ -28,8 +28,12 @@ struct ServeArguments {
 
 /// Parses the server's flags, with the gateway and the Ingress controller enabled. A later flag overrides an earlier one.
 fn parse_serve_flags(flags: &[String]) -> Result<ServeOptions, clap::Error> {
-    let prefix =
-        ["socialweb-computer dev up --", "--gateway-listen=127.0.0.1:0", "--ssh-listen=127.0.0.1:0", "--atproto-allow-network=127.0.0.1/32"];
+    let prefix = [
+        "socialweb-computer dev up --",
+        "--gateway-listen=127.0.0.1:0",
+        "--ssh-listen=127.0.0.1:0",
+        "--atproto-allow-network=127.0.0.1/32",
+    ];
     // This flag is repeatable, so a later one would add an address instead of replacing the default.
     let has_ingress_address = flags.iter().any(|flag| flag.starts_with("--ingress-listen"));
     let ingress_address = (!has_ingress_address).then_some("--ingress-listen=127.0.0.1:0");

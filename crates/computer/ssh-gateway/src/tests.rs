@@ -1,0 +1,6 @@
+//! Tests the gateway between OpenSSH's client and OpenSSH's server.
+
+mod fixture;
+mod leases;
+mod logins;
+mod streams;
