@@ -100,11 +100,14 @@ impl BoundSshGateway {
     /// Loads the host key, and adds the key routes to the options of the web gateway.
     pub(super) async fn prepare(
         self,
-        vms: MarketVms,
+        link: Option<links::Endpoint>,
         vault: &dyn Vault,
         web: &mut gateway::Options,
     ) -> Result<PreparedSshGateway> {
         let Self { listener, flags, state_dir } = self;
+        let rentals = web.renting.as_ref().and_then(|renting| renting.rentals());
+        let vms = rentals.zip(link).map(|(rentals, endpoint)| MarketVms { rentals, endpoint });
+        let vms = vms.context("the SSH gateway cannot start, because this server does not rent VMs")?;
         let host_key = HostKey::load(vault).await.context("cannot load the SSH host key")?;
         let endpoint = Endpoint {
             host: flags.ssh_public_host.clone().unwrap_or_else(|| host_of(&web.public_url)),

@@ -45,9 +45,9 @@ async fn a_slow_reader_stops_the_writer_and_a_large_echo_does_not_deadlock() {
     };
     let read = async {
         // First the command does not read its input, and then the client does not read its output.
-        expect_stall(2, 10).await;
+        expect_stall(1, 10).await;
         std::fs::write(fixture.directory.path().join("gate"), "").unwrap();
-        expect_stall(6, 24).await;
+        expect_stall(4, 24).await;
         let mut buffer = vec![0; CHUNK_BYTES];
         for index in 0..CHUNKS {
             stdout.read_exact(&mut buffer).await.unwrap();

@@ -39,7 +39,7 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
     confirm({
       title: "Sign out everywhere?",
       description:
-        "All browser and command-line sessions end, and all kubeconfigs are revoked. Your nodes are released, so " +
+        "All browser, command-line and SSH sessions end, and all kubeconfigs are revoked. Your nodes are released, so " +
         "workloads stop until you sign in again. Objects and volumes are kept.",
       submitLabel: "Sign out everywhere",
       destructive: true,
