@@ -25,6 +25,7 @@ mod replicas;
 pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod service;
+pub(crate) mod ssh_gateway;
 pub(crate) mod store;
 pub(crate) mod trust;
 mod units;
@@ -84,6 +85,8 @@ pub(crate) enum Command {
     Vouch(Box<trust::VouchOptions>),
     /// Show your market identity, and link a bidder's account to its operator's
     Identity(Box<trust::IdentityOptions>),
+    /// Manage the keys with which you log in to a gateway over SSH
+    SshKey(ssh_gateway::SshKeyOptions),
     /// Check the policies that decide whom to rent from or to
     #[command(subcommand)]
     Policy(trust::PolicyCommand),
@@ -228,6 +231,8 @@ pub(crate) struct ServeOptions {
     pub(crate) gateway: gateway::GatewayFlags,
     #[command(flatten)]
     pub(crate) renting: renting::RentingFlags,
+    #[command(flatten)]
+    pub(crate) ssh: ssh_gateway::SshFlags,
 }
 
 /// Flags for the audit log.

@@ -16,6 +16,7 @@ pub(crate) mod refresh_kernel;
 pub(crate) mod relay;
 pub(crate) mod secret;
 pub(crate) mod service;
+pub(crate) mod ssh_key;
 pub(crate) mod status;
 pub(crate) mod store;
 mod transfer;

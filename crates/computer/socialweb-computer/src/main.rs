@@ -9,6 +9,7 @@ mod remote;
 mod serve;
 
 use arguments::run::RunCommand;
+use arguments::ssh_gateway::RunGatewayCommand;
 use arguments::{Arguments, Command};
 use clap::{CommandFactory, Parser};
 use std::num::NonZero;
@@ -48,6 +49,9 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         }
         Command::Bidder(command) => block_on(commands::bidder::run(&arguments.paths, output, command)),
         Command::Run(RunCommand::Bidder(options)) => block_on(serve::bidder::run(&arguments.paths, *options)),
+        Command::Run(RunCommand::Gateway(RunGatewayCommand::Ssh(options))) => {
+            block_on(serve::run(&arguments.paths, options.serve))
+        }
         Command::Run(RunCommand::Relay(options)) => block_on(commands::relay::run(output, *options)),
         Command::Run(RunCommand::Service(options)) => serve::service::run(&arguments.paths, &options),
         Command::Service(command) => commands::service::run(&arguments.paths, output, command),
@@ -59,6 +63,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Whoami(flags) => block_on(commands::login::whoami(output, flags)),
         Command::Vouch(options) => block_on(commands::trust::vouch(output, *options)),
         Command::Identity(options) => block_on(commands::trust::identity(output, *options)),
+        Command::SshKey(options) => block_on(commands::ssh_key::run(output, options)),
         Command::Policy(command) => commands::trust::policy(output, command),
         Command::Dev(command) => block_on(commands::dev::run(&arguments.paths, output, command)),
         Command::Account(command) => block_on(commands::account::run(&arguments.paths, output, command)),

@@ -23,6 +23,7 @@ mod retained_logs;
 #[cfg(test)]
 mod schemas;
 pub(crate) mod service;
+pub(crate) mod ssh_gateway;
 pub(crate) mod stores;
 mod transfers;
 pub(crate) mod vaults;
@@ -55,6 +56,7 @@ pub(crate) async fn run_application(
     let started = Instant::now();
     runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
     renting::check_flags(&options)?;
+    ssh_gateway::check_flags(&options)?;
     file_limit::raise();
     let state_dir = paths.state()?;
     private_directory(&state_dir)?;

@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn run_gateway_ssh_has_its_own_defaults() {
-        let line = "ssh --market-relay https://relay.test --link-relay https://link.test --allow-vouched-by a.test --hold 1m";
+        let line =
+            "ssh --market-relay https://relay.test --link-relay https://link.test --allow-vouched-by a.test --hold 1m";
         let matches = RunSshOptions::augment_args(Command::new("ssh")).try_get_matches_from(line.split(' ')).unwrap();
         let options = RunSshOptions::from_arg_matches(&matches).unwrap().serve;
         assert_eq!(options.ssh.ssh_listen, "127.0.0.1:2222".parse().ok());

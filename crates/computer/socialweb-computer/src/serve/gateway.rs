@@ -9,6 +9,7 @@
 mod control_plane;
 
 use super::accounts::UsageReader;
+use super::ssh_gateway::BoundSshGateway;
 use crate::arguments::ServeOptions;
 use crate::arguments::gateway::GatewayFlags;
 use crate::paths::{Paths, is_disk_full, write_private};
@@ -27,6 +28,7 @@ use tokio::net::TcpListener;
 /// A gateway whose socket is bound.
 pub(super) struct BoundGateway {
     listener: TcpListener,
+    ssh: Option<BoundSshGateway>,
     pub(super) options: gateway::Options,
     /// The origin of the Kubernetes API in kubeconfigs.
     api_url: Url,
@@ -49,7 +51,8 @@ impl BoundGateway {
         let listener = bind_listener(address, last_port.filter(|_| flags.public_url.is_none()))?;
         let options = gateway_options(serve_options, resolve_public_url(flags, listener.local_addr()?)?);
         let api_url = resolve_api_url(flags, api_address)?;
-        Ok(Some(Self { listener, options, api_url, url_file, state_dir: paths.state()? }))
+        let ssh = BoundSshGateway::bind(paths, &serve_options.ssh)?;
+        Ok(Some(Self { listener, ssh, options, api_url, url_file, state_dir: paths.state()? }))
     }
 
     pub(super) fn local_addr(&self) -> std::io::Result<SocketAddr> {
@@ -61,10 +64,12 @@ impl BoundGateway {
         self.api_url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned()
     }
 
+    /// Starts the gateway, and the SSH gateway if it is enabled. That one reaches its VMs through `endpoint`.
     pub(super) async fn start(
-        self,
+        mut self,
         server: &apiserver::Server,
         vault: Arc<dyn vault::Vault>,
+        endpoint: Option<links::Endpoint>,
         tasks: &mut TaskSet,
     ) -> Result<()> {
         let control_plane = Arc::new(LocalControlPlane {
@@ -74,9 +79,16 @@ impl BoundGateway {
             ca_pem: server.key_updates().ca_bundle(),
         });
         let url = origin(&self.options.public_url);
-        gateway::start(self.listener, control_plane, vault, self.options, tasks)
+        let ssh = match self.ssh {
+            Some(ssh) => Some(ssh.prepare(endpoint, &*vault, &mut self.options).await?),
+            None => None,
+        };
+        let admission = gateway::start_with_admission(self.listener, control_plane, vault, self.options, tasks)
             .await
             .context("cannot start the gateway")?;
+        if let Some(ssh) = ssh {
+            ssh.start(admission, tasks);
+        }
         match write_private(&self.url_file, &format!("{url}\n")) {
             // Keep serving, because the operator may need the API to free space.
             Err(error) if is_disk_full(&error) => tracing::error!(error = format!("{error:#}"), "the disk is full"),

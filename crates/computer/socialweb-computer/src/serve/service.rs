@@ -33,6 +33,7 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             let server = ServeOptions::from_arg_matches(&config.matches(&[])?)?;
             if options.check {
                 renting::check_flags(&server)?;
+                super::ssh_gateway::check_flags(&server)?;
                 Selection::new(&server.vault, &paths.state()?, server.store.url.is_some())?;
                 // The server checks the format of an external store when it starts.
                 if server.store.url.is_some() {

@@ -353,7 +353,7 @@ pub(super) async fn start_controllers(
     informers.start(tasks);
     if let Some((gateway, component)) = gateway.zip(gateway_component) {
         component.report_address(names::GATEWAY, gateway.local_addr()?);
-        gateway.start(&server, component.vault(vault), tasks).await?;
+        gateway.start(&server, component.vault(vault), endpoint, tasks).await?;
     }
     application.finish_startup();
     Ok(())
