@@ -19,6 +19,7 @@ mod options;
 mod relay;
 mod server;
 mod session;
+mod signals;
 #[cfg(test)]
 mod tests;
 mod vms;
@@ -27,7 +28,7 @@ pub use host_key::HostKey;
 pub use login::Accounts;
 pub use options::Options;
 pub use server::start;
-pub use vms::{GuestChannel, MarketVms, Vms};
+pub use vms::{GuestConnection, MarketVms, Vms};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

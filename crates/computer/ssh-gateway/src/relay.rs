@@ -3,8 +3,8 @@
 //! Each direction waits for its receiver's SSH window, independently of the other. Signals and size changes overtake
 //! input that the VM has not read.
 
-use crate::GuestChannel;
 use crate::input::Input;
+use crate::{GuestConnection, signals};
 use russh::server::{Handle, Msg};
 use russh::{ChannelMsg, ChannelReadHalf, ChannelWriteHalf, Pty, Sig, client};
 use std::collections::BTreeMap;
@@ -109,11 +109,11 @@ impl Client {
 /// Starts `program` on the VM, and relays its streams until the VM closes the channel.
 pub(crate) async fn run(
     client: &Client,
-    GuestChannel { channel, connection: _connection }: GuestChannel,
+    connection: &dyn GuestConnection,
     program: &Program,
     environment: &BTreeMap<String, String>,
 ) -> Result<Exit, RelayError> {
-    let (reader, guest) = channel.split();
+    let (reader, guest) = connection.open_session().await?.split();
     let mut size = client.size.clone();
     if let Some(Terminal { name, modes }) = &client.terminal {
         let TerminalSize { columns, rows, width_pixels, height_pixels } = *size.borrow_and_update();
@@ -126,9 +126,13 @@ pub(crate) async fn run(
         Program::Shell => guest.request_shell(true).await?,
         Program::Command(command) => guest.exec(true, command.as_slice()).await?,
     }
-    // A failure in these two leaves output to be delivered, and then shows as the end of `reader`.
+    // A failure in this direction leaves output to be delivered, and then shows as the end of `reader`.
     let to_guest = async {
-        let _ = tokio::join!(forward_input(&client.input, &guest), forward_events(client, size, &guest));
+        let _ = tokio::join!(
+            forward_input(&client.input, &guest),
+            forward_sizes(size, &guest),
+            forward_signals(client, connection)
+        );
         std::future::pending().await
     };
     tokio::select! {
@@ -144,20 +148,18 @@ async fn forward_input(input: &Input, guest: &GuestWriter) -> Result<(), russh::
     guest.eof().await
 }
 
-async fn forward_events(
-    client: &Client,
-    mut size: watch::Receiver<TerminalSize>,
-    guest: &GuestWriter,
-) -> Result<(), russh::Error> {
-    let mut signals = client.signals.lock().await;
-    loop {
-        tokio::select! {
-            Some(signal) = signals.recv() => guest.signal(signal).await?,
-            Ok(()) = size.changed() => {
-                let TerminalSize { columns, rows, width_pixels, height_pixels } = *size.borrow_and_update();
-                guest.window_change(columns, rows, width_pixels, height_pixels).await?;
-            }
-            else => return Ok(()),
+async fn forward_sizes(mut size: watch::Receiver<TerminalSize>, guest: &GuestWriter) -> Result<(), russh::Error> {
+    while size.changed().await.is_ok() {
+        let TerminalSize { columns, rows, width_pixels, height_pixels } = *size.borrow_and_update();
+        guest.window_change(columns, rows, width_pixels, height_pixels).await?;
+    }
+    Ok(())
+}
+
+async fn forward_signals(client: &Client, connection: &dyn GuestConnection) {
+    while let Some(signal) = client.signals.lock().await.recv().await {
+        if let Err(error) = signals::deliver(connection, &signal).await {
+            tracing::debug!(%error, "cannot deliver a signal to a VM");
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::lease::Lease;
 use crate::login::Identity;
 use crate::relay::{self, Client, Exit, Program, RelayError};
 use crate::server::Gateway;
-use crate::{GuestChannel, Vms};
+use crate::{GuestConnection, Vms};
 use atproto::Did;
 use jiff::SignedDuration;
 use market::ErrorKind;
@@ -76,7 +76,7 @@ pub(crate) async fn run(
         has_started = true;
         let name = &lease.rental.name;
         let relayed = async {
-            let message = match relay::run(client, guest, program, &settings.forwarded).await {
+            let message = match relay::run(client, &*guest, program, &settings.forwarded).await {
                 Ok(exit) => return Ok(exit),
                 Err(RelayError::Refused) => format!("VM {name} refused to start the command or its terminal"),
                 Err(RelayError::Disconnected) => {
@@ -118,7 +118,7 @@ async fn connect(
     lease: &Lease,
     settings: &Settings,
     client: &Client,
-) -> Result<(Rental, GuestChannel), Abort> {
+) -> Result<(Rental, Box<dyn GuestConnection>), Abort> {
     let mut rental = lease.rental.clone();
     for notice in notices(lease, settings) {
         client.print(&notice).await;

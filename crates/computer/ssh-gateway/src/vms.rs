@@ -3,16 +3,22 @@
 use async_trait::async_trait;
 use atproto::Did;
 use jiff::Timestamp;
-use market::{ErrorKind, Result};
+use market::Result;
 use rental::{Rental, Rentals, Request};
 use russh::{Channel, client};
 
-/// A session channel to a VM's SSH server.
-pub struct GuestChannel {
-    /// The channel, on which nothing has been requested yet.
-    pub channel: Channel<client::Msg>,
-    /// The owner of the connection, which is dropped when the session ends.
-    pub connection: Box<dyn Send>,
+/// An authenticated connection to a VM's SSH server. It closes when it and its channels are dropped.
+#[async_trait]
+pub trait GuestConnection: Send + Sync {
+    /// Opens a session channel.
+    async fn open_session(&self) -> Result<Channel<client::Msg>, russh::Error>;
+}
+
+#[async_trait]
+impl<H: client::Handler> GuestConnection for client::Handle<H> {
+    async fn open_session(&self) -> Result<Channel<client::Msg>, russh::Error> {
+        self.channel_open_session().await
+    }
 }
 
 /// Rents VMs and connects to them. The methods without further documentation behave like those of [`Rentals`].
@@ -34,7 +40,7 @@ pub trait Vms: Send + Sync + 'static {
     async fn release(&self, id: &str) -> Result<()>;
 
     /// Opens a new connection to a VM that is ready, after checking its host key.
-    async fn connect(&self, rental: &Rental) -> Result<GuestChannel>;
+    async fn connect(&self, rental: &Rental) -> Result<Box<dyn GuestConnection>>;
 }
 
 /// The VMs of the compute market.
@@ -67,12 +73,8 @@ impl Vms for MarketVms {
         self.rentals.release(id).await
     }
 
-    async fn connect(&self, rental: &Rental) -> Result<GuestChannel> {
+    async fn connect(&self, rental: &Rental) -> Result<Box<dyn GuestConnection>> {
         let key = self.rentals.ssh_key(&rental.id).await?;
-        let connection = rental::ssh::connect(&self.endpoint, rental, key.expose()).await?;
-        let channel = connection.channel_open_session().await.map_err(|error| {
-            ErrorKind::Unavailable.error(format!("VM {} did not open a session: {error}", rental.name))
-        })?;
-        Ok(GuestChannel { channel, connection: Box::new(connection) })
+        Ok(Box::new(rental::ssh::connect(&self.endpoint, rental, key.expose()).await?))
     }
 }

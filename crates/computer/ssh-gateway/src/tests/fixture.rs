@@ -1,6 +1,6 @@
 //! A gateway on loopback. Its accounts and rentals are in memory, and each connection to a "VM" starts OpenSSH's server.
 
-use crate::{Accounts, GuestChannel, HostKey, Options, Vms, lock};
+use crate::{Accounts, GuestConnection, HostKey, Options, Vms, lock};
 use async_trait::async_trait;
 use atproto::{AtIdentifier, Did};
 use jiff::Timestamp;
@@ -236,7 +236,7 @@ impl Vms for TestVms {
         Ok(())
     }
 
-    async fn connect(&self, _: &Rental) -> Result<GuestChannel> {
+    async fn connect(&self, _: &Rental) -> Result<Box<dyn GuestConnection>> {
         const SSHD: &str = "exec /usr/sbin/sshd -i -e -f /dev/null -h \"$PWD/guest\" -o StrictModes=no \
             -o LogLevel=ERROR -o PrintMotd=no -o PrintLastLog=no -o 'AcceptEnv=LC_*' -o \"SetEnv=HOME=$PWD\" \
             -o \"AuthorizedKeysFile=$PWD/guest.pub\"";
@@ -257,9 +257,7 @@ impl Vms for TestVms {
         let mut sshd = command.spawn().unwrap();
         let stream = tokio::io::join(sshd.stdout.take().unwrap(), sshd.stdin.take().unwrap());
         let user = String::from_utf8(Command::new("id").arg("-un").output().await.unwrap().stdout).unwrap();
-        let connection = log_in(stream, user.trim(), &self.directory.join("guest")).await;
-        let channel = connection.channel_open_session().await.unwrap();
-        Ok(GuestChannel { channel, connection: Box::new((connection, sshd)) })
+        Ok(Box::new(log_in(stream, user.trim(), &self.directory.join("guest")).await))
     }
 }
 
