@@ -2,4 +2,5 @@
 
 mod guest_image;
 mod host_vms;
+mod ssh_gateway;
 mod termination;
