@@ -78,7 +78,8 @@ fn adapt_flag(flag: Arg) -> Arg {
         "max-accounts" => flag.default_value("64"),
         "market-relay" | "market-bidder" => flag.requires(Resettable::Reset),
         "link-relay" | "public-url" | "gateway-tls-cert" | "gateway-tls-key" => flag,
-        name if name.starts_with("ssh-") || name.starts_with("allow-") => flag,
+        "allow-account" | "allow-vouched-by" | "allow-anyone" => flag,
+        name if name.starts_with("ssh-") => flag,
         _ => flag.hide(true),
     }
 }

@@ -242,8 +242,7 @@ impl Vms for TestVms {
             -o \"AuthorizedKeysFile=$PWD/guest.pub\"";
         // As root, sshd needs a directory in /run and records logins. A mount namespace keeps both off the host.
         let mut command = if std::fs::metadata("/proc/self").unwrap().uid() == 0 {
-            let mounts =
-                "for path in /run /root /var/log; do mount -t tmpfs -o mode=755 none $path; done; mkdir /run/sshd";
+            let mounts = "for path in /run /var/log; do mount -t tmpfs -o mode=755 none $path; done; mkdir /run/sshd";
             let mut command = Command::new("unshare");
             command.args(["--mount", "sh", "-ec", &format!("{mounts}; {SSHD}")]);
             command

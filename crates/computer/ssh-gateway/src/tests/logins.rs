@@ -7,7 +7,7 @@ use rental::Phase::{Ended, Ready};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use test_support::eventually;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 #[tokio::test]
@@ -99,7 +99,7 @@ async fn unauthenticated_connections_are_limited_in_number_and_time() {
 
 #[tokio::test]
 async fn a_client_that_misses_its_keepalives_loses_its_vm() {
-    let mut fixture = Fixture::start(|options| options.keepalive_interval = Duration::from_secs(2)).await;
+    let mut fixture = Fixture::start(|options| options.keepalive_interval = Duration::from_secs(3)).await;
     // The client connects through a proxy that stops forwarding, but keeps both sockets open.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gateway = std::mem::replace(&mut fixture.address, listener.local_addr().unwrap());
@@ -110,11 +110,17 @@ async fn a_client_that_misses_its_keepalives_loses_its_vm() {
         tokio::io::copy_bidirectional(client, server).await
     };
     fixture.vms.is_slow.store(true, Ordering::SeqCst);
-    let _ssh = fixture.spawn("", USER, "true");
-    let mut rentals = fixture.vms.rentals.subscribe();
+    let mut ssh = fixture.spawn("-v", USER, "true");
+    let mut log = BufReader::new(ssh.stderr.take().unwrap()).lines();
+    // The gateway sends a second keepalive only if the client has answered the first.
+    let two_keepalives = async {
+        for _ in 0..2 {
+            while !log.next_line().await.unwrap().unwrap().contains("rtype cancel-tcpip-forward") {}
+        }
+    };
     tokio::select! {
-        _ = bounded(rentals.wait_for(|rentals| !rentals.is_empty())) => {}
-        _ = proxy => {}
+        () = bounded(two_keepalives) => {}
+        result = proxy => panic!("the connection closed: {result:?}"),
     }
     fixture.wait_for_phases(&[Ended]).await;
 }

@@ -5,7 +5,7 @@
 
 use anyhow::{Context, Result, ensure};
 use atproto::http::{Request, origin};
-use e2e::gateway::{Credential, PASSWORD, outcome, output, send, string};
+use e2e::gateway::{Credential, PASSWORD, User, outcome, output, send, string};
 use e2e::market::{Launch, Market, MarketOptions};
 use e2e::rental::{DEV_TENANT_HANDLE, RentalEnv};
 use e2e::{CommandOutput, WAIT_TIMEOUT, until};
@@ -75,7 +75,7 @@ fn finish(ssh: Child) -> Result<CommandOutput> {
 }
 
 #[test]
-fn openssh_runs_commands_in_rented_vms_on_dev_up() -> Result<()> {
+fn openssh_runs_a_command_in_a_vm_that_is_then_released() -> Result<()> {
     let env = RentalEnv::start(&["--ssh-vm-memory=512Mi"])?;
     let (cli, user) = (env.cli(), DEV_TENANT_HANDLE);
     let endpoint = cli.json("dev status")?["ssh"].take();
@@ -104,6 +104,16 @@ fn openssh_runs_commands_in_rented_vms_on_dev_up() -> Result<()> {
     ensure!(result.output == input, "{} of {} bytes returned", result.output.len(), input.len());
     ensure!(result.errors.contains("Waiting for bids") && result.errors.ends_with("warning\n"), "{}", result.errors);
     env.wait_for_no_machines()?;
+    env.teardown()
+}
+
+#[test]
+#[ignore = "boots a further VM; `cargo xtask e2e rental` runs it"]
+fn a_named_vm_survives_a_crash_of_the_gateway_but_not_a_sign_out_everywhere() -> Result<()> {
+    let env = RentalEnv::start(&["--ssh-vm-memory=512Mi"])?;
+    let (cli, user) = (env.cli(), DEV_TENANT_HANDLE);
+    let ssh = Ssh::new(cli.home().into(), &cli.json("dev status")?["ssh"], e2e::rental::timeout())?;
+    cli.output("ssh-key add key.pub")?;
 
     let named = "-i key -o SetEnv=LC_SESSION=work";
     ssh.run(named, env.tenant.did.as_str(), "echo kept > /root/file")?.ok()?;
@@ -171,9 +181,13 @@ fn keys_are_managed_in_the_console_and_work_until_a_sign_out_everywhere() -> Res
     gateway.env.run(&["account", "resume", did])?;
     gateway.call(&market.sign_in(user)?, "revokeIdentity", &json!({}))?;
     ssh.expect_failure("-i key", user, 1, "credentials were revoked")?;
-    // The gateway deletes this object when it revokes the account's tokens.
-    let root = gateway.env.root_kubectl();
-    until("the revocation of the tokens", WAIT_TIMEOUT, || Ok(root.names(&["marketidentities"])?.is_empty()))?;
+    // The gateway deletes the MarketIdentity when it revokes the tokens. It keeps them until the failed rental's records
+    // are deleted, and the repeated call saves waiting for its next sweep.
+    let (root, tokens) = (gateway.env.root_kubectl(), User::create(&market.network.local, user)?.tokens());
+    until("the revocation of the tokens", WAIT_TIMEOUT, || {
+        gateway.call(&tokens, "revokeIdentity", &json!({}))?;
+        Ok(root.names(&["marketidentities"])?.is_empty())
+    })?;
     market.teardown()
 }
 
