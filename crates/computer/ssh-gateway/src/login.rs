@@ -31,12 +31,15 @@ pub trait Accounts: Send + Sync + 'static {
 /// The account of a connection, or the explanation of why it has none.
 pub(crate) type Identity = Result<Did, String>;
 
+/// An account and its keys, or the explanation of why a user name has none.
+type Lookup = Result<(Did, Vec<PublicKey>), String>;
+
 /// The authentication state of one connection.
 pub(crate) struct Login {
     gateway: Arc<Gateway>,
     address: IpAddr,
     /// The first user name and its keys. Other names are rejected, so a connection causes one lookup.
-    lookup: Option<(String, Result<(Did, Vec<PublicKey>), String>)>,
+    lookup: Option<(String, Lookup)>,
     /// Held once an admitted account has authenticated.
     permit: Option<Permit<Did>>,
 }
@@ -74,7 +77,7 @@ impl Login {
         Ok(did)
     }
 
-    async fn look_up(&self, user: &str) -> Result<(Did, Vec<PublicKey>), String> {
+    async fn look_up(&self, user: &str) -> Lookup {
         const USAGE: &str = "log in with your atproto handle or DID, as in `ssh alice.example.com@HOST`";
         let gateway = &self.gateway;
         let account =
