@@ -27,6 +27,7 @@ pub(crate) mod request;
 pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod service;
+pub(crate) mod ssh_gateway;
 pub(crate) mod store;
 pub(crate) mod trust;
 mod units;
@@ -86,6 +87,8 @@ pub(crate) enum Command {
     Vouch(Box<trust::VouchOptions>),
     /// Show your market identity, and link a bidder's account to its operator's
     Identity(Box<trust::IdentityOptions>),
+    /// Manage the keys with which you log in to a gateway over SSH
+    SshKey(ssh_gateway::SshKeyOptions),
     /// Check the policies that decide whom to rent from or to
     #[command(subcommand)]
     Policy(trust::PolicyCommand),
@@ -233,6 +236,8 @@ pub(crate) struct ServeOptions {
     pub(crate) gateway: gateway::GatewayFlags,
     #[command(flatten)]
     pub(crate) renting: renting::RentingFlags,
+    #[command(flatten)]
+    pub(crate) ssh: ssh_gateway::SshFlags,
 }
 
 /// Flags for the audit log.

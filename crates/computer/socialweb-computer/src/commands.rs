@@ -19,6 +19,7 @@ pub(crate) mod relay;
 pub(crate) mod request;
 pub(crate) mod secret;
 pub(crate) mod service;
+pub(crate) mod ssh_key;
 pub(crate) mod status;
 pub(crate) mod store;
 mod transfer;

@@ -7,6 +7,7 @@ use super::ingress_relay::{ExposeOptions, IngressRelayOptions};
 use super::relay::RelayOptions;
 use super::request::RequestOptions;
 use super::service::RunServiceOptions;
+use super::ssh_gateway::RunGatewayCommand;
 use clap::Subcommand;
 
 #[derive(Subcommand)]
@@ -15,6 +16,9 @@ pub(crate) enum RunCommand {
     Request(Box<RequestOptions>),
     /// Rent out this host's VMs on the compute market
     Bidder(Box<BidderOptions>),
+    /// Run a gateway through which users rent VMs
+    #[command(subcommand)]
+    Gateway(RunGatewayCommand),
     /// Run an iroh relay, through which gateways, bidders and rented nodes reach each other
     Relay(Box<RelayOptions>),
     /// Run an ingress relay, which gives public HTTPS URLs to servers and VMs that have no inbound port

@@ -8,4 +8,5 @@ mod host_vms;
 mod nested;
 mod request_command;
 mod secrets;
+mod ssh_gateway;
 mod termination;

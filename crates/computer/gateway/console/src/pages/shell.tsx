@@ -12,6 +12,7 @@ import { createClusterPage } from "./cluster";
 import { ClusterList } from "./cluster-list";
 import { createDevicePage } from "./device";
 import { createVmSection } from "./vm-list";
+import { createSshPage } from "./ssh";
 
 interface SessionCallbacks {
   signedOut: () => void;
@@ -29,6 +30,8 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
     if (section === "vms") return outlet.render("vms", (signal) => createVmSection(signal, account));
     const cluster = section === "clusters" && state.clusters.find(({ metadata }) => metadata.name === name);
     if (cluster) return outlet.render(cluster.metadata.uid, (signal) => createClusterPage(signal, account, cluster));
+    const { ssh } = state;
+    if (section === "ssh" && ssh) return outlet.render("ssh", (signal) => createSshPage(signal, state, ssh));
     outlet.clear();
     if (!name) return <ClusterList account={account} state={state} />;
     setTitle("Cluster not found");
@@ -57,6 +60,7 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
         <nav aria-label="Main">
           <a href="/#/">Clusters</a>
           {account.value?.market && <a href="/#/vms">VMs</a>}
+          {account.value?.ssh && <a href="/#/ssh">SSH</a>}
         </nav>
         {account.value && <AccountMenu session={account.value} onSignedOut={callbacks.signedOut} />}
       </header>
