@@ -13,7 +13,7 @@ mod worker;
 mod xrpc;
 
 pub use role::{Inputs, Role};
-pub use streams::Source;
+pub use streams::{RecordChanges, Source};
 
 use crate::network::Reads;
 use crate::{Kind, Network, Object, Result, Table, lock, unavailable};

@@ -24,7 +24,7 @@ pub mod trust;
 
 pub use bids::{Bidder, Bids, VmHost};
 pub use contracts::{Accounts, Contracts, Requester};
-pub use driver::{Driver, DriverOptions, Inputs, Role, Source};
+pub use driver::{Driver, DriverOptions, Inputs, RecordChanges, Role, Source};
 pub use kinds::{GROUP, Kind, definitions};
 pub use market_protocol::{Error, ErrorKind, Result};
 pub use network::Network;

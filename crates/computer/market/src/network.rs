@@ -62,7 +62,7 @@ impl Network {
     }
 
     /// Visits an account's records of one type until `visit` breaks. Returns whether it did.
-    pub(crate) async fn scan(
+    pub async fn scan(
         &self,
         did: &Did,
         collection: &str,

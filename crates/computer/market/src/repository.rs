@@ -92,6 +92,24 @@ impl Repository {
         self.write("putRecord", &record.uri, Some(&record.value)).await
     }
 
+    /// Writes a record if its current CID is `expected`, or if it is absent and `expected` is `None`. Returns the new
+    /// CID, or `None` if the record has another version.
+    pub async fn swap(&self, uri: &RecordUri, expected: Option<&str>, value: &Value) -> Result<Option<String>> {
+        let RecordUri { repo, collection, rkey } = uri;
+        let input =
+            json!({"repo": repo, "collection": collection, "rkey": rkey, "record": value, "swapRecord": expected});
+        match self.call(&Call::procedure("com.atproto.repo.putRecord").json(&input)).await {
+            Ok(output) => match output["cid"].as_str() {
+                Some(cid) => Ok(Some(cid.into())),
+                None => Err(ErrorKind::Unavailable.error("the PDS returned no CID")),
+            },
+            Err(error) if error.kind == ErrorKind::InvalidRequest && error.message.contains("(InvalidSwap,") => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Deletes a record, if it exists.
     pub async fn delete(&self, uri: &RecordUri) -> Result<()> {
         self.write("deleteRecord", uri, None).await

@@ -3,8 +3,10 @@
 //! The position in each stream (the *cursor*) is stored as a StateSync object. It advances past an event only after
 //! the inbox has acknowledged the event's messages, so a restart may repeat messages but does not lose them.
 
+mod changes;
 mod source;
 
+pub use changes::RecordChanges;
 pub use source::Source;
 
 use super::inbox::Delivery;
@@ -101,14 +103,17 @@ impl<R: Role> Driver<R> {
             (_, Source::Jetstream(_)) => (Timestamp::now() - JETSTREAM_REPLAY).as_microsecond().try_into().ok(),
             (_, Source::Firehose(_)) => None,
         };
-        let mut subscription = source.connect(self.network().resolver().http(), &R::MESSAGES, cursor).await?;
+        let collections = R::MESSAGES.map(|kind| kind.collection());
+        let mut subscription = source.connect(self.network().resolver().http(), &collections, cursor).await?;
         let mut unacknowledged = FuturesOrdered::new();
         let (mut unsaved_cursor, mut next_save) = (None, Instant::now());
         loop {
             tokio::select! {
                 event = source.next(&mut subscription), if unacknowledged.len() < MAX_UNACKNOWLEDGED_EVENTS => {
                     match event? {
-                        Event::Records { cursor, created } => unacknowledged.push_back(self.announce(cursor, created)),
+                        Event::Records { cursor, created, .. } => {
+                            unacknowledged.push_back(self.announce(cursor, created));
+                        }
                         Event::UnknownCursor => return table.delete(cursor_name).await,
                     }
                 }

@@ -1,6 +1,6 @@
 //! The two wire formats of the AT Protocol's event streams.
 //!
-//! Only the address and content hash (CID) of each new record are decoded. A stream is not trusted, so the recipient
+//! Only the address and content hash (CID) of each record are decoded. A stream is not trusted, so the recipient
 //! fetches the record from its author's server.
 //!
 //! The address consists of the author's account ID (`repo` or `did`), the record's type (`collection`) and its key
@@ -11,7 +11,7 @@ use atproto::data::Ipld;
 use atproto::event_stream::{Frame, Subscription};
 use atproto::xrpc::{self, Call};
 use atproto::{HttpClient, Url};
-use market_protocol::{MessageKind, StrongRef};
+use market_protocol::{RecordUri, StrongRef};
 use serde_json::{Value, json};
 use std::fmt;
 
@@ -28,6 +28,8 @@ pub(super) enum Event {
     Records {
         cursor: u64,
         created: Vec<StrongRef>,
+        /// The records that were created, updated or deleted.
+        changed: Vec<RecordUri>,
     },
     /// The requested cursor is ahead of the stream, for example because the server was reset.
     UnknownCursor,
@@ -47,7 +49,7 @@ impl Source {
     pub(super) async fn connect(
         &self,
         http: &HttpClient,
-        kinds: &[MessageKind],
+        collections: &[&str],
         cursor: Option<u64>,
     ) -> Result<Subscription> {
         let result = match self {
@@ -64,7 +66,7 @@ impl Source {
                     url.set_path("/subscribe");
                 }
                 url.query_pairs_mut()
-                    .extend_pairs(kinds.iter().map(|kind| ("wantedCollections", kind.collection())))
+                    .extend_pairs(collections.iter().map(|collection| ("wantedCollections", collection)))
                     .extend_pairs(cursor.map(|cursor| ("cursor", cursor.to_string())));
                 Subscription::open_url(http, url).await
             }
@@ -108,18 +110,25 @@ fn firehose_event(mut body: Ipld) -> Option<Event> {
         fields.remove("blocks");
     }
     let body = atproto::data::to_json(&body);
-    let creates = body["ops"].as_array().into_iter().flatten().filter(|operation| operation["action"] == "create");
+    let operations = body["ops"].as_array().into_iter().flatten();
+    let changed = operations.clone().filter_map(|operation| address(&body["repo"], operation["path"].as_str()?));
+    let creates = operations.filter(|operation| operation["action"] == "create");
     let created =
         creates.filter_map(|create| reference(&body["repo"], create["path"].as_str()?, &create["cid"]["$link"]));
-    Some(Event::Records { cursor: body["seq"].as_u64()?, created: created.collect() })
+    Some(Event::Records { cursor: body["seq"].as_u64()?, created: created.collect(), changed: changed.collect() })
 }
 
 fn jetstream_event(event: &Value) -> Option<Event> {
-    let created = Some(&event["commit"]).filter(|commit| commit["operation"] == "create").and_then(|commit| {
-        let path = format!("{}/{}", commit["collection"].as_str()?, commit["rkey"].as_str()?);
-        reference(&event["did"], &path, &commit["cid"])
-    });
-    Some(Event::Records { cursor: event["time_us"].as_u64()?, created: created.into_iter().collect() })
+    let commit = &event["commit"];
+    let path = commit["collection"].as_str().zip(commit["rkey"].as_str()).map(|(kind, rkey)| format!("{kind}/{rkey}"));
+    let changed = path.iter().filter_map(|path| address(&event["did"], path));
+    let creates = path.iter().filter(|_| commit["operation"] == "create");
+    let created = creates.filter_map(|path| reference(&event["did"], path, &commit["cid"]));
+    Some(Event::Records { cursor: event["time_us"].as_u64()?, created: created.collect(), changed: changed.collect() })
+}
+
+fn address(author: &Value, path: &str) -> Option<RecordUri> {
+    format!("at://{}/{path}", author.as_str()?).try_into().ok()
 }
 
 fn reference(author: &Value, path: &str, cid: &Value) -> Option<StrongRef> {
