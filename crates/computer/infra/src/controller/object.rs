@@ -1,0 +1,144 @@
+//! Reads and writes one Infra or EphemeralInfra object.
+//!
+//! A reconcile reads the object from the API server, because a stale status could make it rent a second VM.
+
+use super::watched::Summary;
+use crate::IMPORTED_ANNOTATION;
+use crate::declaration::Declaration;
+use crate::kinds::Kind;
+use crate::status::Status;
+use crate::sync::Mode;
+use controller_runtime::{BoxError, Client, ClientError, DeleteOptions, ListOptions, Patch};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+const FINALIZER: &str = "socialweb.computer/infra";
+
+/// An object, with the status that a reconcile is computing.
+pub(super) struct Object {
+    client: Client,
+    pub(super) kind: Kind,
+    pub(super) metadata: ObjectMeta,
+    pub(super) mode: Mode,
+    pub(super) declaration: Declaration,
+    pub(super) status: Status,
+    stored_status: Option<Status>,
+}
+
+/// Lists the objects of a kind in the client's workspace. A deleted workspace has none.
+pub(super) async fn list(client: &Client, kind: Kind) -> Result<Vec<Summary>, ClientError> {
+    match client.dynamic(kind.api_kind()).list("", &ListOptions::default()).await {
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        result => result?.iter().map(|object| Summary::deserialize(object).map_err(ClientError::Encode)).collect(),
+    }
+}
+
+impl Object {
+    pub(super) async fn get(client: Client, kind: Kind, name: &str) -> Result<Option<Self>, BoxError> {
+        let Some(object) = client.dynamic(kind.api_kind()).get("", name).await? else { return Ok(None) };
+        let stored_status = Option::<Status>::deserialize(&object["status"])?;
+        Ok(Some(Self {
+            client,
+            kind,
+            metadata: ObjectMeta::deserialize(&object["metadata"])?,
+            mode: Option::deserialize(&object["spec"]["sync"])?.unwrap_or_default(),
+            declaration: Declaration::deserialize(&object["spec"])?,
+            status: stored_status.clone().unwrap_or_default(),
+            stored_status,
+        }))
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.metadata.name.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn uid(&self) -> &str {
+        self.metadata.uid.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn annotation(&self, key: &str) -> Option<&str> {
+        self.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// Returns the key of the record from which the object was created, if it was.
+    pub(super) fn imported_from(&self) -> Option<&str> {
+        self.annotation(IMPORTED_ANNOTATION)
+    }
+
+    pub(super) fn created_at(&self) -> Timestamp {
+        self.metadata.creation_timestamp.as_ref().map_or_else(Timestamp::now, |time| time.0)
+    }
+
+    pub(super) fn deleted_at(&self) -> Option<Timestamp> {
+        self.metadata.deletion_timestamp.as_ref().map(|time| time.0)
+    }
+
+    /// Stores the status if it has changed. Only the controller writes it, so a concurrent edit of the spec is no
+    /// conflict.
+    pub(super) async fn save_status(&mut self) -> Result<(), ClientError> {
+        if self.stored_status.as_ref() != Some(&self.status) {
+            let patch = self.json_patch([json!({"op": "add", "path": "/status", "value": self.status})]);
+            self.client.dynamic(self.kind.api_kind()).patch_subresource("", self.name(), "status", &patch).await?;
+            self.stored_status = Some(self.status.clone());
+        }
+        Ok(())
+    }
+
+    /// Replaces the declaration in the spec. Fails if the spec has changed since it was read.
+    pub(super) async fn set_declaration(&mut self, declaration: Declaration) -> Result<(), ClientError> {
+        let mut spec = json!(declaration);
+        spec["sync"] = json!(self.mode);
+        let is_unchanged = json!({"op": "test", "path": "/metadata/generation", "value": self.metadata.generation});
+        let updated = self.patch([is_unchanged, json!({"op": "replace", "path": "/spec", "value": spec})]).await?;
+        (self.declaration, self.metadata.generation) = (declaration, updated["metadata"]["generation"].as_i64());
+        Ok(())
+    }
+
+    pub(super) async fn remove_annotation(&self, key: &str) -> Result<(), ClientError> {
+        let path = format!("/metadata/annotations/{}", key.replace('/', "~1"));
+        self.patch([json!({"op": "remove", "path": path})]).await.map(drop)
+    }
+
+    pub(super) async fn add_finalizer(&mut self) -> Result<(), ClientError> {
+        let mut finalizers = self.metadata.finalizers.clone().unwrap_or_default();
+        if !finalizers.iter().any(|name| name == FINALIZER) {
+            finalizers.push(FINALIZER.into());
+            // The precondition protects the finalizers that others add concurrently.
+            let metadata = json!({"resourceVersion": self.metadata.resource_version, "finalizers": finalizers});
+            let patch = Patch::Merge(json!({"metadata": metadata}));
+            self.client.dynamic(self.kind.api_kind()).patch("", self.name(), &patch).await?;
+            self.metadata.finalizers = Some(finalizers);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn remove_finalizer(&self) -> Result<(), ClientError> {
+        let Some(index) = self.metadata.finalizers.iter().flatten().position(|name| name == FINALIZER) else {
+            return Ok(());
+        };
+        let path = format!("/metadata/finalizers/{index}");
+        let operations =
+            [json!({"op": "test", "path": path, "value": FINALIZER}), json!({"op": "remove", "path": path})];
+        self.patch(operations).await.map(drop)
+    }
+
+    pub(super) async fn delete(&self) -> Result<(), ClientError> {
+        self.client.dynamic(self.kind.api_kind()).delete("", self.name(), &DeleteOptions::of_uid(self.uid())).await
+    }
+
+    async fn patch(&self, operations: impl IntoIterator<Item = Value>) -> Result<Value, ClientError> {
+        self.client.dynamic(self.kind.api_kind()).patch("", self.name(), &self.json_patch(operations)).await
+    }
+
+    /// Returns a patch that fails on another object of the same name.
+    fn json_patch(&self, operations: impl IntoIterator<Item = Value>) -> Patch {
+        let is_same_object = json!({"op": "test", "path": "/metadata/uid", "value": self.uid()});
+        Patch::Json(std::iter::once(is_same_object).chain(operations).collect())
+    }
+}

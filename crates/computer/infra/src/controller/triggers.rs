@@ -1,0 +1,155 @@
+//! The tasks that enqueue keys when a rental or a record changes. All accounts share them.
+
+use super::{Key, State, Target};
+use crate::kinds::{Kind, SELF};
+use crate::request::Origin;
+use market::Source;
+use market_protocol::RecordUri;
+use rental::Rental;
+use runtime::{Backoff, BackoffOptions, TaskPolicy, TaskSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep};
+
+/// The pause between two keys of a poll, which spreads the load on the accounts' servers.
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// Combines the scans that follow changes of the index, most of which the controller has made itself.
+const SCAN_DELAY: Duration = Duration::from_secs(5);
+
+pub(super) fn spawn(state: &Arc<State>, tasks: &mut TaskSet) {
+    let poll_now = Arc::new(Notify::new());
+    let (sender, object_changes) = watch::channel(());
+    state.caches.on_change(move || sender.send_replace(()));
+
+    spawn_until_shutdown(tasks, "infra rentals".into(), state, follow_rentals);
+    for source in state.options.sources.iter().cloned() {
+        let (poll_now, object_changes) = (poll_now.clone(), object_changes.clone());
+        spawn_until_shutdown(tasks, format!("infra stream {source}"), state, move |state| {
+            follow_records(state, source.clone(), object_changes.clone(), poll_now.clone())
+        });
+    }
+    spawn_until_shutdown(tasks, "infra poll".into(), state, move |state| poll(state, poll_now.clone()));
+}
+
+fn spawn_until_shutdown<F: Future<Output = ()> + Send + 'static>(
+    tasks: &mut TaskSet,
+    name: String,
+    state: &Arc<State>,
+    run: impl Fn(Arc<State>) -> F + Send + 'static,
+) {
+    let (state, shutdown) = (state.clone(), tasks.shutdown().clone());
+    tasks.spawn(name, TaskPolicy::Restart(BackoffOptions::default()), move || {
+        let (task, shutdown) = (run(state.clone()), shutdown.clone());
+        async move {
+            shutdown.unless_triggered(task).await;
+            Ok(())
+        }
+    });
+}
+
+/// Enqueues the object of every rental, including objects that were removed while the server was down.
+async fn follow_rentals(state: Arc<State>) {
+    let enqueue = |rental: &Rental| {
+        if let Some(Origin { account, kind, object, .. }) = Origin::of(rental) {
+            state.queue.add(Key { account: account.into(), target: Target::Object(kind, object.into()) });
+        }
+    };
+    let mut changes = state.rentals.changes();
+    state.rentals.list_all().iter().for_each(enqueue);
+    loop {
+        match changes.recv().await {
+            Ok(id) => state.rentals.by_id(&id).iter().for_each(enqueue),
+            Err(RecvError::Lagged(_)) => state.rentals.list_all().iter().for_each(enqueue),
+            Err(RecvError::Closed) => return,
+        }
+    }
+}
+
+/// Makes the controller read all records, in case no stream has announced a change.
+async fn poll(state: Arc<State>, poll_now: Arc<Notify>) {
+    loop {
+        tokio::select! {
+            () = sleep(state.options.poll_interval) => {}
+            () = poll_now.notified() => {}
+        }
+        for account in state.caches.accounts() {
+            for key in state.caches.syncing_keys(&account) {
+                state.queue.add(key);
+                sleep(POLL_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Follows an event stream while any account has objects.
+async fn follow_records(
+    state: Arc<State>,
+    source: Source,
+    mut object_changes: watch::Receiver<()>,
+    poll_now: Arc<Notify>,
+) {
+    loop {
+        wait_until(&mut object_changes, || !state.caches.is_empty()).await;
+        tokio::select! {
+            () = stay_connected(&state, &source, &poll_now) => {}
+            () = wait_until(&mut object_changes, || state.caches.is_empty()) => {}
+        }
+    }
+}
+
+/// Unlike `Receiver::wait_for`, this holds no lock during `condition`, which takes the locks of the caches.
+async fn wait_until(changes: &mut watch::Receiver<()>, condition: impl Fn() -> bool) {
+    while !condition() {
+        if changes.changed().await.is_err() {
+            // The informers have stopped, so the server is shutting down.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+async fn stay_connected(state: &State, source: &Source, poll_now: &Notify) {
+    let options =
+        BackoffOptions { initial: Duration::from_secs(1), max: Duration::from_secs(60), ..Default::default() };
+    let mut backoff = Backoff::new(options);
+    loop {
+        let started = Instant::now();
+        let Err(error) = consume(state, source, poll_now).await;
+        tracing::warn!(%source, %error, "the event stream for Infra records failed; reconnecting");
+        if started.elapsed() > options.max {
+            backoff.reset();
+        }
+        sleep(backoff.next_delay()).await;
+    }
+}
+
+async fn consume(state: &State, source: &Source, poll_now: &Notify) -> market::Result<std::convert::Infallible> {
+    let mut changes = state.contracts().network().record_changes(source, &Kind::ALL.map(Kind::collection)).await?;
+    // The stream starts at the present, so a poll finds the earlier changes.
+    poll_now.notify_one();
+    loop {
+        changes.next().await?.into_iter().for_each(|uri| enqueue_record(state, uri));
+    }
+}
+
+fn enqueue_record(state: &State, uri: RecordUri) {
+    let (Some(kind), Some(account)) = (Kind::of_collection(&uri.collection), state.account_of(&uri.repo)) else {
+        return;
+    };
+    let (rkey, has_collection) = (uri.rkey.as_str(), state.caches.has_collection(&account));
+    let is_index = kind == Kind::Infra && rkey == SELF;
+    let keys = state.caches.object_keys(&account, |object_kind, object| {
+        let Some(record_key) = object.record_key() else { return false };
+        // Another writer may have given up the record of an unclaimed object.
+        if is_index { !object.is_claimed() } else { object_kind == kind && record_key == rkey }
+    });
+    if has_collection && is_index {
+        state.queue.add_after(Key { account, target: Target::Collection }, SCAN_DELAY);
+    } else if has_collection && keys.is_empty() {
+        state.queue.add(Key { account, target: Target::Record(uri) });
+    }
+    for key in keys {
+        state.queue.add(key);
+    }
+}

@@ -1,0 +1,178 @@
+//! The informer caches. They only trigger reconciles, so they hold no specs.
+
+use super::{Key, Target};
+use crate::IMPORTED_ANNOTATION;
+use crate::kinds::{Kind, SELF};
+use crate::status::Binding;
+use api::Workspace;
+use api::account::ROOT;
+use controller_runtime::{Change, Controller, Informer, Informers, ObjectKey};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::{ClusterResourceScope, Metadata, Resource};
+use market_protocol::RecordUri;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The metadata of an object, and the link to its record.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Summary {
+    pub(super) metadata: ObjectMeta,
+    #[serde(default)]
+    status: SummaryStatus,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct SummaryStatus {
+    record: Option<Binding>,
+}
+
+impl Summary {
+    pub(super) fn name(&self) -> &str {
+        self.metadata.name.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the key of the record that the object syncs with, or that it will try first.
+    pub(super) fn record_key(&self) -> Option<&str> {
+        let imported = || self.metadata.annotations.as_ref()?.get(IMPORTED_ANNOTATION).map(String::as_str);
+        match &self.status.record {
+            Some(binding) if binding.closed => None,
+            Some(binding) => binding.uri.rsplit('/').next(),
+            None => imported().or(Some(self.name())),
+        }
+    }
+
+    pub(super) fn is_claimed(&self) -> bool {
+        self.status.record.as_ref().is_some_and(|binding| binding.claimed)
+    }
+
+    fn open_record(&self) -> Option<RecordUri> {
+        self.status.record.as_ref().filter(|binding| !binding.closed)?.uri.clone().try_into().ok()
+    }
+
+    /// Returns the metadata that a reconcile depends on. A write of the status changes none of it.
+    fn inputs(&self) -> impl PartialEq {
+        let ObjectMeta { uid, generation, annotations, finalizers, deletion_timestamp, .. } = &self.metadata;
+        (uid, generation, annotations, finalizers, deletion_timestamp)
+    }
+}
+
+macro_rules! watched_kind {
+    ($kind:ident, $plural:literal) => {
+        #[derive(Clone, Debug, Serialize, Deserialize)]
+        #[serde(transparent)]
+        struct $kind(Summary);
+
+        impl Resource for $kind {
+            const API_VERSION: &'static str = api::API_VERSION;
+            const GROUP: &'static str = api::GROUP;
+            const KIND: &'static str = stringify!($kind);
+            const VERSION: &'static str = api::VERSION;
+            const URL_PATH_SEGMENT: &'static str = $plural;
+            type Scope = ClusterResourceScope;
+        }
+
+        impl Metadata for $kind {
+            type Ty = ObjectMeta;
+
+            fn metadata(&self) -> &ObjectMeta {
+                &self.0.metadata
+            }
+
+            fn metadata_mut(&mut self) -> &mut ObjectMeta {
+                &mut self.0.metadata
+            }
+        }
+
+        impl AsRef<Summary> for $kind {
+            fn as_ref(&self) -> &Summary {
+                &self.0
+            }
+        }
+    };
+}
+
+watched_kind!(Infra, "infras");
+watched_kind!(EphemeralInfra, "ephemeralinfras");
+watched_kind!(InfraCollection, "infracollections");
+
+/// The objects of all accounts. Clones share the caches.
+#[derive(Clone)]
+pub(super) struct Caches {
+    infras: Informer<Infra>,
+    ephemeral: Informer<EphemeralInfra>,
+    collections: Informer<InfraCollection>,
+}
+
+impl Caches {
+    pub(super) fn new(informers: &Informers) -> Self {
+        Self { infras: informers.of(), ephemeral: informers.of(), collections: informers.of() }
+    }
+
+    /// Makes `controller` react to changes of the objects and of their accounts.
+    pub(super) fn watch(&self, controller: Controller<Key>, workspaces: &Informer<Workspace>) -> Controller<Key> {
+        let caches = self.clone();
+        controller
+            .watch(&self.infras, |change| keys_of(change, |name| Target::Object(Kind::Infra, name)))
+            .watch(&self.ephemeral, |change| keys_of(change, |name| Target::Object(Kind::EphemeralInfra, name)))
+            .watch(&self.collections, |change| keys_of(change, |_| Target::Collection))
+            .watch(workspaces, move |change| {
+                let account = change.object().spec.cluster.as_deref().filter(|_| &*change.key.cluster == ROOT);
+                account.map(|account| caches.syncing_keys(&account.into())).unwrap_or_default()
+            })
+    }
+
+    /// Calls `handler` after each change of an object.
+    pub(super) fn on_change(&self, handler: impl Fn() + Clone + Send + Sync + 'static) {
+        let (first, second) = (handler.clone(), handler.clone());
+        self.infras.store().on_change(move |_| first());
+        self.ephemeral.store().on_change(move |_| second());
+        self.collections.store().on_change(move |_| handler());
+    }
+
+    pub(super) fn has_synced(&self) -> bool {
+        self.infras.has_synced() && self.ephemeral.has_synced() && self.collections.has_synced()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.infras.store().is_empty() && self.ephemeral.store().is_empty() && self.collections.store().is_empty()
+    }
+
+    /// Returns the accounts that have objects.
+    pub(super) fn accounts(&self) -> std::collections::BTreeSet<Arc<str>> {
+        let infras = self.infras.store().all().into_iter().map(|(key, _)| key.cluster);
+        let ephemeral = self.ephemeral.store().all().into_iter().map(|(key, _)| key.cluster);
+        let collections = self.collections.store().all().into_iter().map(|(key, _)| key.cluster);
+        infras.chain(ephemeral).chain(collections).collect()
+    }
+
+    pub(super) fn has_collection(&self, account: &Arc<str>) -> bool {
+        self.collections.store().get(&ObjectKey::new(account.clone(), "", SELF)).is_some()
+    }
+
+    /// Returns the keys of the account's objects that satisfy `filter`.
+    pub(super) fn object_keys(&self, account: &Arc<str>, filter: impl Fn(Kind, &Summary) -> bool) -> Vec<Key> {
+        let (infras, ephemeral) = (self.infras.store().in_cluster(account), self.ephemeral.store().in_cluster(account));
+        let infras = infras.iter().map(|object| (Kind::Infra, &object.0));
+        let all = infras.chain(ephemeral.iter().map(|object| (Kind::EphemeralInfra, &object.0)));
+        all.filter(|(kind, object)| filter(*kind, object))
+            .map(|(kind, object)| Key { account: account.clone(), target: Target::Object(kind, object.name().into()) })
+            .collect()
+    }
+
+    /// Returns the keys of the account's objects that still depend on its repository.
+    pub(super) fn syncing_keys(&self, account: &Arc<str>) -> Vec<Key> {
+        let mut keys = self.object_keys(account, |_, object| object.record_key().is_some());
+        keys.extend(self.has_collection(account).then(|| Key { account: account.clone(), target: Target::Collection }));
+        keys
+    }
+}
+
+fn keys_of<K: AsRef<Summary>>(change: &Change<K>, target: fn(Arc<str>) -> Target) -> Vec<Key> {
+    let [before, after] = [&change.before, &change.after].map(|object| object.as_deref().map(AsRef::as_ref));
+    let has_changed = before.map(Summary::inputs) != after.map(Summary::inputs);
+    // The object may have been removed before its record ended, or a new record may have taken the key.
+    let left_record = before.and_then(Summary::open_record).filter(|_| after.and_then(Summary::open_record).is_none());
+    let targets =
+        has_changed.then(|| target(change.key.name.clone())).into_iter().chain(left_record.map(Target::Record));
+    targets.map(|target| Key { account: change.key.cluster.clone(), target }).collect()
+}

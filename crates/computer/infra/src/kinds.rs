@@ -1,0 +1,234 @@
+//! The resource definitions: names, schemas and printer columns.
+
+use crate::declaration::{Declaration, EPHEMERAL_FIELDS};
+use crate::rules;
+use crate::status::{CollectionStatus, Status};
+use apimachinery::definition::{
+    Audience, Cell, GroupResource, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scope,
+    Subresources,
+};
+use apimachinery::schema::convert::{Components, Converter};
+use apimachinery::schema::{ListType, Schema, object_meta};
+use controller_runtime::ApiKind;
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+
+const RESOURCES: [&str; 3] = ["infras", "ephemeralinfras", "infracollections"];
+pub(crate) const COLLECTION_KIND: &str = "InfraCollection";
+/// The key of the index record, and the name of the only InfraCollection.
+pub(crate) const SELF: &str = "self";
+
+/// A kind that declares VMs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Kind {
+    Infra,
+    EphemeralInfra,
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 2] = [Self::Infra, Self::EphemeralInfra];
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.to_string() == name)
+    }
+
+    pub(crate) fn of_collection(collection: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.collection() == collection)
+    }
+
+    /// Returns the type name of the kind's records.
+    pub(crate) fn collection(self) -> &'static str {
+        match self {
+            Self::Infra => "computer.socialweb.infra",
+            Self::EphemeralInfra => "computer.socialweb.ephemeralInfra",
+        }
+    }
+
+    pub(crate) fn api_kind(self) -> ApiKind {
+        ApiKind {
+            group: api::GROUP.into(),
+            version: api::VERSION.into(),
+            kind: self.to_string().into(),
+            plural: format!("{self}s").to_lowercase().into(),
+            namespaced: false,
+        }
+    }
+
+    /// Returns the schema of the fields that the object's `spec` shares with the record.
+    pub(crate) fn declaration_schema(self) -> Schema {
+        let mut schema = (*SCHEMAS["Declaration"]).clone();
+        if self == Self::Infra {
+            schema.properties.retain(|field, _| !EPHEMERAL_FIELDS.contains(&field.as_str()));
+        }
+        key_list(&mut schema, "contracts", "name");
+        schema
+    }
+
+    fn definition(self) -> ResourceDefinition {
+        let mut spec = self.declaration_schema();
+        let sync = Schema {
+            enum_: vec!["Both".into(), "Publish".into()],
+            default: Some("Both".into()),
+            ..of_type("string", "With Both, changes to the record also change this object. With Publish, they do not.")
+        };
+        spec.properties.insert("sync".into(), Arc::new(sync));
+        let mut columns = vec![
+            column("Phase", ".status.phase", 0),
+            column("Ready", ".status.readyContracts", 0),
+            column("Synced", SYNCED_PATH, 0),
+        ];
+        columns.extend((self == Self::EphemeralInfra).then(|| column("Expires", ".status.expiresAt", 0)));
+        columns.extend([column("Record", ".status.record.uri", 1), column("Message", ".status.message", 1)]);
+        let description = match self {
+            Self::Infra => "VMs to rent from the compute market. It is published in the owner's repository.",
+            Self::EphemeralInfra => "An Infra with a time limit.",
+        };
+        let mut schema = object_schema(description, spec, "Status");
+        schema.required.push("spec".into());
+        definition(&self.to_string(), schema, columns, rules::INFRA)
+    }
+}
+
+const SYNCED_PATH: &str = r#".status.conditions[?(@.type=="Synced")].status"#;
+const READY_PATH: &str = r#".status.conditions[?(@.type=="Ready")].status"#;
+
+static SCHEMAS: LazyLock<Components> = LazyLock::new(|| {
+    let mut converter = Converter::default();
+    converter.add::<Declaration>();
+    converter.add::<Status>();
+    converter.add::<CollectionStatus>();
+    converter.finish()
+});
+
+/// Returns the definitions of Infra, EphemeralInfra and InfraCollection, to register with the API server.
+#[must_use]
+pub fn definitions() -> Vec<ResourceDefinition> {
+    static DEFINITIONS: LazyLock<[ResourceDefinition; 3]> =
+        LazyLock::new(|| [Kind::Infra.definition(), Kind::EphemeralInfra.definition(), collection_definition()]);
+    DEFINITIONS.to_vec()
+}
+
+/// Returns whether [`definitions`] contains the resource.
+#[must_use]
+pub fn is_own_resource(resource: &GroupResource) -> bool {
+    resource.group == api::GROUP && RESOURCES.contains(&resource.resource.as_str())
+}
+
+/// Returns the space-separated OAuth scopes for writing the records.
+#[must_use]
+pub fn scopes() -> String {
+    Kind::ALL.map(|kind| format!("repo:{}", kind.collection())).join(" ")
+}
+
+fn collection_definition() -> ResourceDefinition {
+    let description = "Makes the gateway create an object for each Infra and EphemeralInfra record of the owner.";
+    let spec = Schema { is_struct: true, ..of_type("object", "It has no fields.") };
+    let columns = vec![
+        column("Ready", READY_PATH, 0),
+        column("Writer", ".status.writer", 1),
+        column("Message", ".status.message", 0),
+    ];
+    definition(COLLECTION_KIND, object_schema(description, spec, "CollectionStatus"), columns, rules::COLLECTION)
+}
+
+fn definition(kind: &str, schema: Schema, mut columns: Vec<PrinterColumn>, rules: Rules) -> ResourceDefinition {
+    columns.push(PrinterColumn { type_: "date".into(), ..column("Age", ".metadata.creationTimestamp", 0) });
+    let verbs = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
+    ResourceDefinition {
+        gvk: GroupVersionKind { group: api::GROUP.into(), version: api::VERSION.into(), kind: kind.into() },
+        names: Names {
+            plural: format!("{kind}s").to_lowercase(),
+            singular: kind.to_lowercase(),
+            kind: kind.into(),
+            short_names: Vec::new(),
+            categories: Vec::new(),
+        },
+        scope: Scope::Cluster,
+        verbs: verbs.map(String::from).into(),
+        schema: Arc::new(schema),
+        columns,
+        subresources: Subresources { status: true, ..Subresources::default() },
+        audience: Audience::Workspaces,
+        selectable_fields: Vec::new(),
+        rules,
+        kept_as: None,
+        deprecation: None,
+    }
+}
+
+fn object_schema(description: &str, spec: Schema, status_type: &str) -> Schema {
+    let mut status = (*SCHEMAS[status_type]).clone();
+    key_list(&mut status, "conditions", "type");
+    let properties = [
+        ("apiVersion", Arc::new(of_type("string", "The API group and version."))),
+        ("kind", Arc::new(of_type("string", "The kind."))),
+        ("metadata", object_meta().clone()),
+        ("spec", Arc::new(spec)),
+        ("status", Arc::new(status)),
+    ];
+    Schema {
+        properties: properties.map(|(name, schema)| (name.into(), schema)).into(),
+        ..of_type("object", description)
+    }
+}
+
+/// Makes server-side apply merge the items of a list by `key`.
+fn key_list(schema: &mut Schema, field: &str, key: &str) {
+    if let Some(list) = schema.properties.get_mut(field).map(Arc::make_mut) {
+        list.list_type = Some(ListType::Map);
+        list.list_map_keys = vec![key.into()];
+    }
+}
+
+fn of_type(type_: &str, description: &str) -> Schema {
+    Schema { type_: type_.into(), description: description.into(), ..Schema::default() }
+}
+
+fn column(name: &str, path: &str, priority: i32) -> PrinterColumn {
+    PrinterColumn {
+        name: name.into(),
+        type_: "string".into(),
+        format: String::new(),
+        description: String::new(),
+        priority,
+        cell: Cell::Path(path.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::Value;
+
+    #[test]
+    fn all_resources_are_listed() {
+        let plurals: Vec<_> = definitions().into_iter().map(|definition| definition.names.plural).collect();
+        assert_eq!(plurals, RESOURCES);
+    }
+
+    #[test]
+    fn the_lexicons_declare_the_fields_of_the_spec() {
+        let lexicon = |kind: Kind| -> Value {
+            let path = kind.collection().replace('.', "/");
+            let text = std::fs::read(format!("{}/../../../lexicons/{path}.json", env!("CARGO_MANIFEST_DIR")));
+            serde_json::from_slice(&text.unwrap()).unwrap()
+        };
+        let assert_declares = |definition: &Value, schema: &Schema| {
+            for field in schema.properties.keys() {
+                assert!(definition["properties"].get(field).is_some(), "the lexicon lacks {field}");
+            }
+        };
+        for kind in Kind::ALL {
+            assert_declares(&lexicon(kind)["defs"]["main"]["record"], &kind.declaration_schema());
+        }
+        for (name, type_name) in [("contract", "Contract"), ("tunnel", "Tunnel"), ("association", "Association")] {
+            assert_declares(&lexicon(Kind::Infra)["defs"][name], &SCHEMAS[type_name]);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The defaults and the validation that the API server applies to the objects.
+
+use crate::declaration::Declaration;
+use crate::is_dns_label;
+use crate::kinds::{Kind, SELF};
+use crate::sync::{RESOLVE_ANNOTATION, Side};
+use apimachinery::definition::Rules;
+use apimachinery::status::{FieldError, FieldErrorKind};
+use serde_json::Value;
+
+const DEFAULT_TTL_SECONDS: u32 = 3600;
+
+pub(crate) const INFRA: Rules = Rules { default: Some(set_defaults), prepare: None, validate: Some(validate) };
+pub(crate) const COLLECTION: Rules = Rules { default: None, prepare: None, validate: Some(validate_collection) };
+
+fn kind_of(object: &Value) -> Kind {
+    object["kind"].as_str().and_then(Kind::named).unwrap_or(Kind::Infra)
+}
+
+fn set_defaults(object: &mut Value) {
+    if let (Kind::EphemeralInfra, Some(Value::Object(spec))) = (kind_of(object), object.get_mut("spec")) {
+        spec.entry("ttlSeconds").or_insert(DEFAULT_TTL_SECONDS.into());
+        spec.entry("endWhen").or_insert("complete".into());
+    }
+}
+
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    if new["spec"].is_object() {
+        errors = Declaration::parse(kind_of(new), &new["spec"]).err().unwrap_or_default();
+        errors.iter_mut().for_each(|error| error.field.insert_str(0, "spec."));
+    }
+    let name = &new["metadata"]["name"];
+    if name == SELF {
+        errors.push(invalid("metadata.name", name, "is reserved for the index record"));
+    } else if !name.as_str().is_some_and(is_dns_label) {
+        errors.push(invalid("metadata.name", name, "must be a DNS label of up to 63 characters"));
+    }
+    let side = &new["metadata"]["annotations"][RESOLVE_ANNOTATION];
+    if side.as_str().is_some_and(|side| Side::parse(side).is_none()) {
+        errors.push(invalid(&format!("metadata.annotations[{RESOLVE_ANNOTATION}]"), side, "must be object or record"));
+    }
+    if old.is_some_and(|old| old["status"]["endReason"].is_string() && old["spec"] != new["spec"]) {
+        let detail = "cannot change after the object has ended; delete it and create a new one".into();
+        errors.push(FieldError { kind: FieldErrorKind::Forbidden, field: "spec".into(), value: None, detail });
+    }
+    errors
+}
+
+fn validate_collection(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+    let name = &new["metadata"]["name"];
+    (name != SELF).then(|| invalid("metadata.name", name, "must be self")).into_iter().collect()
+}
+
+fn invalid(field: &str, value: &Value, detail: &str) -> FieldError {
+    FieldError { kind: FieldErrorKind::Invalid, field: field.into(), value: Some(value.clone()), detail: detail.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn object() -> Value {
+        let metadata = json!({"name": "job", "annotations": {RESOLVE_ANNOTATION: "record"}});
+        let mut object = json!({"kind": "EphemeralInfra", "metadata": metadata, "spec": {}});
+        set_defaults(&mut object);
+        object
+    }
+
+    #[test]
+    fn errors_name_the_field() {
+        assert_eq!(object()["spec"], json!({"ttlSeconds": 3600, "endWhen": "complete"}));
+        assert_eq!(validate(&object(), None), []);
+        for (pointer, value, field) in [
+            ("/spec/ttlSeconds", json!(5), "spec.ttlSeconds"),
+            ("/metadata/name", json!("self"), "metadata.name"),
+            ("/metadata/name", json!("a.b"), "metadata.name"),
+            ("/metadata/annotations", json!({RESOLVE_ANNOTATION: "mine"}), "metadata.annotations"),
+        ] {
+            let mut edited = object();
+            *edited.pointer_mut(pointer).unwrap() = value;
+            let errors = validate(&edited, None);
+            assert!(matches!(&errors[..], [error] if error.field.starts_with(field)), "{errors:?}");
+        }
+    }
+
+    #[test]
+    fn the_spec_of_an_ended_object_is_fixed() {
+        let (mut old, mut new) = (object(), object());
+        new["spec"]["ttlSeconds"] = json!(7200);
+        assert_eq!(validate(&new, Some(&old)), []);
+        old["status"] = json!({"endReason": "deadline"});
+        assert_eq!(validate(&new, Some(&old))[0].kind, FieldErrorKind::Forbidden);
+        assert_eq!(validate(&old, Some(&old)), []);
+    }
+}
