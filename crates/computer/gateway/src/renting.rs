@@ -44,6 +44,11 @@ pub trait Renting: Send + Sync + 'static {
     /// Returns whether the account has a rented VM, or one whose release is not complete.
     fn has_contracts(&self, account: &Did) -> bool;
 
+    /// Returns whether the gateway syncs the account's Infra records, which needs its tokens at any time.
+    fn syncs_records(&self, _account: &Did) -> bool {
+        false
+    }
+
     /// Deletes the account's market signing key. A later rental creates a new one.
     async fn forget_account(&self, account: &Did) -> Result<(), String>;
 
@@ -107,6 +112,9 @@ impl Gateway {
         let Some(account) = self.control_plane.account(did).await? else { return Ok(false) };
         if account.deleting || self.control_plane.denial(did).await?.is_some() {
             return Ok(false);
+        }
+        if renting.syncs_records(did) {
+            return Ok(true);
         }
         let clusters: Vec<Cluster> =
             self.control_plane.workspace_client(&account).list("", &ListOptions::default()).await?;

@@ -11,6 +11,7 @@ pub(crate) mod encryption;
 pub(crate) mod file_limit;
 mod gateway;
 pub(crate) mod images;
+mod infra;
 mod ingress;
 pub(crate) mod link;
 mod listen;

@@ -33,10 +33,13 @@ const MIN_RESERVE_BYTES: u64 = 1 << 20;
 
 /// The objects in a workspace that do not count. Other limits bound their number, and the server writes most of them.
 const UNMETERED_PREFIXES: [&str; 2] = ["r/socialweb.computer/", "r/core.kcp.io.internal.socialweb.computer/"];
+/// The exceptions to [`UNMETERED_PREFIXES`]: Infra objects, which tenants write and no other limit bounds.
+const METERED_PREFIXES: [&str; 2] = ["r/socialweb.computer/infras/", "r/socialweb.computer/ephemeralinfras/"];
 
 /// The account that pays for the object or the resource with this key in a logical cluster.
 pub(crate) fn metered_account<'a>(cluster: &'a str, key: &[u8]) -> Option<&'a str> {
-    let is_unmetered = || UNMETERED_PREFIXES.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+    let is_under = |prefixes: &[&str]| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+    let is_unmetered = || is_under(&UNMETERED_PREFIXES) && !is_under(&METERED_PREFIXES);
     owning_account(cluster).filter(|_| !is_workspace(cluster) || !is_unmetered())
 }
 

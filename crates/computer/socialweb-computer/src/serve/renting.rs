@@ -97,7 +97,8 @@ pub(super) async fn start(
     let vault = component.vault(vault);
     let agent = runtime::spawn_blocking(move || AgentDownload::open(&agent)).await??;
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
-    let oauth = gateway::oauth_client(gateway, resolver.clone(), session_vault, &market::scopes::requester()).await?;
+    let scopes = format!("{} {}", market::scopes::requester(), infra::scopes());
+    let oauth = gateway::oauth_client(gateway, resolver.clone(), session_vault, &scopes).await?;
     let role = market::Requester {
         accounts: Arc::new(LinkedAccounts { oauth: oauth.clone(), link: component.link_to(names::REPOSITORY) }),
         vault: vault.clone(),
@@ -107,12 +108,12 @@ pub(super) async fn start(
     };
     // Bidders' records arrive on AT Protocol event streams. A Jetstream filters them by type, so it has far less
     // traffic than a relay's full stream (firehose).
-    let sources = if flags.market_jetstreams.is_empty() {
+    let sources: Vec<_> = if flags.market_jetstreams.is_empty() {
         flags.market_relays.iter().cloned().map(Source::Firehose).collect()
     } else {
         flags.market_jetstreams.iter().cloned().map(Source::Jetstream).collect()
     };
-    let driver_options = DriverOptions { sources, public_url: Some(gateway.public_url.clone()) };
+    let driver_options = DriverOptions { sources: sources.clone(), public_url: Some(gateway.public_url.clone()) };
     let network = Network::new(resolver, Some(endpoint.clone()));
     let contracts = Contracts::open(role, network, client.cluster(api::account::ROOT), driver_options)
         .await
@@ -144,11 +145,13 @@ pub(super) async fn start(
     component.report_address(names::REQUESTER, endpoint.ticket());
     endpoint.serve(links::http::ALPN, links::http::server(super::rentals::guest_api(&rentals, requester.guest_api())));
     endpoint.serve(remote_disks::ALPN, disks.handler());
+    let infra = super::infra::start(client, informers, rentals.clone(), sources, flags, gateway, tasks);
     gateway.renting = Some(Arc::new(GatewayRenting {
         routes: contracts.router().merge(agent.router()),
         default_source: flags.default_node_provider,
         requester: requester.clone(),
         rentals,
+        infra,
         contracts,
         oauth,
     }));
@@ -182,6 +185,7 @@ struct GatewayRenting {
     default_source: NodeSource,
     requester: Arc<Requester>,
     rentals: rental::Rentals,
+    infra: infra::Handle,
     contracts: Contracts,
     oauth: oauth::Client,
 }
@@ -209,6 +213,10 @@ impl gateway::Renting for GatewayRenting {
 
     fn has_contracts(&self, account: &Did) -> bool {
         self.requester.has_contracts(account) || self.rentals.needs_repository(account)
+    }
+
+    fn syncs_records(&self, account: &Did) -> bool {
+        self.infra.needs_repository(account)
     }
 
     async fn forget_account(&self, account: &Did) -> Result<(), String> {

@@ -413,7 +413,7 @@ async fn build_server(
         resource_metrics: true,
         webhook_networks: options.webhook_networks.clone(),
         account_limits: options.account_limits.limits(),
-        strategies: vec![Arc::new(application::OperatorRules)],
+        strategies: vec![Arc::new(application::OperatorRules), Arc::new(super::infra::InfraRules::new(options))],
         ..apiserver::registry::Options::default()
     };
     let service_network = registry_options.service_network;
@@ -469,6 +469,7 @@ pub(super) fn definitions() -> Vec<ResourceDefinition> {
     definitions.extend(api::kcp::apis::definitions());
     definitions.extend(market::definitions());
     definitions.extend(applications::definitions());
+    definitions.extend(infra::definitions());
     definitions.push(host::mirror::definition());
     definitions
 }

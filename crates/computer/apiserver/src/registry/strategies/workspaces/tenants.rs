@@ -25,6 +25,8 @@ const GROUPS: [&str; 6] = [
     "events.k8s.io",
     "rbac.authorization.k8s.io",
 ];
+/// The resources of the server's own group that tenants can write, apart from their subresources.
+const OWN_RESOURCES: [&str; 4] = ["clusters", "ephemeralinfras", "infracollections", "infras"];
 const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
 
 fn is_tenant(user: &UserInfo, record: &LogicalClusterRecord) -> bool {
@@ -47,10 +49,10 @@ pub(crate) fn check_tenant_write(
     if !is_tenant(user, record) {
         return Ok(());
     }
-    let is_cluster = group == api::GROUP && resource == "clusters" && subresource.is_none();
+    let is_writable = group == api::GROUP && OWN_RESOURCES.contains(&&**resource) && subresource.is_none();
     let is_workload = kind.is_built_in()
         && if group.is_empty() { !CORE_RESOURCES.contains(&&**resource) } else { !GROUPS.contains(&&**group) };
-    let reason = if is_management && !is_cluster && !group.ends_with(".kcp.io") {
+    let reason = if is_management && !is_writable && !group.ends_with(".kcp.io") {
         "only the server's operator can change this resource"
     } else if is_workload {
         "a workspace runs no workloads; create a Cluster in it, and use that"
