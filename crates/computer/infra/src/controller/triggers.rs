@@ -24,7 +24,7 @@ pub(super) fn spawn(state: &Arc<State>, tasks: &mut TaskSet) {
     state.caches.on_change(move || sender.send_replace(()));
 
     spawn_until_shutdown(tasks, "infra rentals".into(), state, follow_rentals);
-    for source in state.options.sources.iter().cloned() {
+    for source in state.options.sources.clone() {
         let (poll_now, object_changes) = (poll_now.clone(), object_changes.clone());
         spawn_until_shutdown(tasks, format!("infra stream {source}"), state, move |state| {
             follow_records(state, source.clone(), object_changes.clone(), poll_now.clone())
