@@ -12,6 +12,7 @@ mod request;
 mod secrets;
 mod service;
 mod spec;
+pub mod ssh;
 mod status;
 mod stored;
 mod supervisor;

@@ -4,6 +4,7 @@
 //! the requester publishes an *accept*, and the winner confirms with a *receipt*. The VM is *held* from when it is
 //! ready until it is released. Parties are identified by their AT Protocol account ID (DID).
 
+use crate::guest_events::Topic;
 use crate::policy::Perspective;
 use crate::records::{Policy, Vm};
 use crate::{Facts, Signer};
@@ -71,6 +72,17 @@ pub struct Spec {
     pub token_audiences: Vec<String>,
     /// Whether the guest must report an address and host keys. A guest that only dials out needs neither.
     pub wait_for_network: bool,
+    /// Whether the VM is held only after the guest has reported that it has written its secrets. `guest_topics` should
+    /// then include the topic of that report.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wait_for_secrets: bool,
+    /// The tags of the additional addresses that the guest will report. The requester polls for them, but the VM can
+    /// be held before they arrive.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub address_tags: Vec<String>,
+    /// The topics on which the guest will publish events without being asked. The requester polls them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guest_topics: Vec<Topic>,
     /// Replaces [`Options::network_timeout`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_timeout_seconds: Option<u32>,
@@ -87,6 +99,9 @@ impl Spec {
             deny_bidder_dids: Vec::new(),
             token_audiences: Vec::new(),
             wait_for_network: true,
+            wait_for_secrets: false,
+            address_tags: Vec::new(),
+            guest_topics: Vec::new(),
             network_timeout_seconds: None,
         }
     }
