@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_field() {
+    fn a_refusal_names_the_cause() {
         for (settings, expected) in [
             (json!({"computeKind": "deno"}), "computeKind"),
             (json!({"net": true}), "net is"),
@@ -167,7 +167,7 @@ mod tests {
             (json!({"association": {"subject": "did:web:a.example"}}), "association.subject"),
             (json!({"association": {"fromGuest": true}}), "EphemeralInfra"),
             (json!({"policyArgs": "[1]"}), "policyArgs"),
-            (json!({"mem": "lots"}), "mem"),
+            (json!({"mem": "lots"}), "\"lots\" is not a size"),
         ] {
             let message = request(settings, None).unwrap_err();
             assert!(message.contains(expected), "{message}");

@@ -2,5 +2,7 @@
 
 mod guest_image;
 mod host_vms;
+mod infra_records;
+mod infra_sync;
 mod request_command;
 mod termination;
