@@ -46,6 +46,11 @@ pub trait Renting: Send + Sync + 'static {
     /// Returns whether the account has a rented VM, or one whose release is not complete.
     fn has_contracts(&self, account: &Did) -> bool;
 
+    /// Returns whether the gateway syncs the account's Infra records, which needs its tokens at any time.
+    fn syncs_records(&self, _account: &Did) -> bool {
+        false
+    }
+
     /// Deletes the account's market signing key. A later rental creates a new one.
     async fn forget_account(&self, account: &Did) -> Result<(), String>;
 
@@ -110,7 +115,7 @@ impl Gateway {
         if account.deleting || self.control_plane.denial(did).await?.is_some() {
             return Ok(false);
         }
-        if self.has_ssh_keys(did).await {
+        if renting.syncs_records(did) || self.has_ssh_keys(did).await {
             return Ok(true);
         }
         let clusters: Vec<Cluster> =

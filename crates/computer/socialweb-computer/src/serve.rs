@@ -13,6 +13,7 @@ pub(crate) mod file_limit;
 mod gateway;
 pub(crate) mod guest_account;
 pub(crate) mod images;
+mod infra;
 mod ingress;
 pub(crate) mod link;
 mod listen;
