@@ -3,10 +3,12 @@
 //! A sealed message is an ASCII-armored [age](https://age-encryption.org/v1) file with one X25519 recipient. Sealing
 //! does not authenticate the sender; the signature of the enclosing record does.
 
-mod x25519;
+#![expect(deprecated, reason = "the market protocol requires X25519, which age deprecates for post-quantum keys")]
 
 use crate::Result;
 use crate::error::{ensure, invalid};
+use age::secrecy::ExposeSecret;
+use age::x25519;
 use atproto::Secret;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -29,19 +31,17 @@ impl Identity {
 
     /// Parses a key of the form `AGE-SECRET-KEY-1...`.
     pub fn from_secret(secret: &Secret) -> Result<Self> {
-        x25519::Identity::parse(secret.expose())
-            .map(Self)
-            .ok_or_else(|| invalid("the key is not an age X25519 identity"))
+        secret.expose().parse().map(Self).map_err(|_| invalid("the key is not an age X25519 identity"))
     }
 
     /// Returns the key in the form that [`Self::from_secret`] reads.
     pub fn to_secret(&self) -> Secret {
-        Secret::new(self.0.encode())
+        Secret::new(self.0.to_string().expose_secret())
     }
 
     /// Returns the public key, which has the form `age1...`.
     pub fn recipient(&self) -> String {
-        self.0.recipient().encode()
+        self.0.to_public().to_string()
     }
 
     /// Decrypts a message. Fails if it is malformed, too large or sealed to another key.
@@ -95,5 +95,12 @@ pub(crate) fn check_ciphertext(ciphertext: &str, max_bytes: usize) -> Result<()>
 }
 
 fn parse_recipient(recipient: &str) -> Result<x25519::Recipient> {
-    x25519::Recipient::parse(recipient).ok_or_else(|| invalid("the key must be an age X25519 recipient (age1...)"))
+    let parsed = recipient.parse().ok().filter(|_| is_contributory(recipient));
+    parsed.ok_or_else(|| invalid("the key must be an age X25519 recipient (age1...)"))
+}
+
+/// Returns false for a point of low order. Every shared secret with it is zero, on which `age` panics.
+fn is_contributory(recipient: &str) -> bool {
+    let key = bech32::decode(recipient).ok().and_then(|(_, bytes)| <[u8; 32]>::try_from(bytes).ok());
+    key.is_some_and(|key| x25519_dalek::StaticSecret::from([1; 32]).diffie_hellman(&key.into()).was_contributory())
 }

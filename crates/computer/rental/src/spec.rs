@@ -135,6 +135,8 @@ impl Request {
         spec.bidder_dids.clone_from(&self.bidders);
         spec.deny_bidder_dids.clone_from(&self.denied_bidders);
         spec.guest_topics.extend(self.allow_renting.then(Topic::of::<RequesterDid>));
+        // A user is waiting for the answer.
+        spec.end_when_refused = true;
         spec.network_timeout_seconds = Some(self.ready_timeout_seconds.unwrap_or(DEFAULT_READY_TIMEOUT_SECONDS));
         crate::terminal::expect_reports(self, &mut spec);
         Ok(spec)

@@ -19,6 +19,8 @@ use std::collections::BTreeMap;
 /// The limit on invitations, allowed bids and listed denials. Each has its own, so denials cannot displace bids.
 const MAX_BIDDERS: usize = 32;
 const MAX_REASONS_IN_MESSAGE: usize = 4;
+/// The time that is left for bidders that were not invited, and have seen the RFP in an event stream.
+const MIN_BID_WINDOW: SignedDuration = SignedDuration::from_secs(3);
 
 impl Contract {
     /// Starts a round of bidding: replaces the records of any earlier round with a new RFP, and queues the invitations.
@@ -164,7 +166,9 @@ impl Contract {
                 Err(error) => self.deny(bid.bidder(), &error),
             }
         }
-        if has_timed_out {
+        let has_refused = |bidder| self.declined.contains_key(bidder) || self.denied.contains_key(bidder);
+        let is_refused = !self.invited.is_empty() && self.invited.iter().all(has_refused);
+        if has_timed_out || (self.spec.end_when_refused && is_refused && elapsed >= MIN_BID_WINDOW) {
             self.end_without_winner(context);
         }
     }

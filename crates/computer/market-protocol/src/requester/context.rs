@@ -83,6 +83,9 @@ pub struct Spec {
     /// The topics on which the guest will publish events without being asked. The requester polls them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guest_topics: Vec<Topic>,
+    /// Whether the auction ends before its bid window if every invited bidder has refused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub end_when_refused: bool,
     /// Replaces [`Options::network_timeout`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_timeout_seconds: Option<u32>,
@@ -102,6 +105,7 @@ impl Spec {
             wait_for_secrets: false,
             address_tags: Vec::new(),
             guest_topics: Vec::new(),
+            end_when_refused: false,
             network_timeout_seconds: None,
         }
     }

@@ -46,6 +46,19 @@ fn contract_is_held_and_released() {
 }
 
 #[test]
+fn an_auction_can_end_early_when_every_bidder_refuses() {
+    for (end_when_refused, expected) in [(false, None), (true, Some(Outcome::NoBids))] {
+        let mut fixture = Fixture::requested();
+        fixture.contract.spec.end_when_refused = end_when_refused;
+        fixture.advance(5);
+        assert_eq!(fixture.contract.outcome, None);
+        fixture.contract.declined.insert(did("bidder"), ErrorKind::Unservable.error("no image"));
+        fixture.advance(1);
+        assert_eq!(fixture.contract.outcome, expected);
+    }
+}
+
+#[test]
 fn grant_covers_only_the_contracts_guest() {
     let grant: Grant = Fixture::accepted().env.network.first::<Grant>().parse().unwrap();
     let (issuer, subject) = ("https://bidder.test/v1/identity/oidc", "actx:bidder:plc:requester:role:node-1");
