@@ -125,9 +125,11 @@ mod tests {
     #[test]
     fn a_guest_replaces_only_its_own_oldest_stream() {
         let subscriptions = Subscriptions::new(Shutdown::new());
-        let mut streams = Vec::from(["other", "vm", "vm", "vm", "vm"].map(|id| subscriptions.register(id.into())));
+        let mut streams = Vec::from(
+            ["other", "vm", "vm", "vm", "vm"].map(|id| subscriptions.register(id.into(), MAX_STREAMS_PER_GUEST)),
+        );
         drop(streams.pop());
-        streams.extend(["vm", "vm"].map(|id| subscriptions.register(id.into())));
+        streams.extend(["vm", "vm"].map(|id| subscriptions.register(id.into(), MAX_STREAMS_PER_GUEST)));
         let is_closed = streams.iter_mut().map(|stream| stream.try_recv() == Err(TryRecvError::Closed));
         assert_eq!(is_closed.collect::<Vec<_>>(), [false, true, false, false, false, false]);
     }
