@@ -201,7 +201,12 @@ impl GatewayEnv {
 
 /// Finds the NSID and the lexicon of a method by its short name.
 pub fn lexicon(method: &str) -> Result<(String, Value)> {
-    let namespaces = ["com/publicdomainrelay/temp/cluster", "computer/socialweb/k8s", "computer/socialweb/gateway"];
+    let namespaces = [
+        "com/publicdomainrelay/temp/cluster",
+        "computer/socialweb/k8s",
+        "computer/socialweb/gateway",
+        "computer/socialweb/vm",
+    ];
     let read = |namespace| {
         std::fs::read(format!("{}/../../../lexicons/{namespace}/{method}.json", env!("CARGO_MANIFEST_DIR")))
     };
