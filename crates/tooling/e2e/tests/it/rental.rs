@@ -3,6 +3,7 @@
 mod bidder_image;
 mod guest_image;
 mod host_vms;
+mod public_urls;
 mod request_command;
 mod secrets;
 mod termination;
