@@ -8,6 +8,7 @@ mod host_vms;
 mod infra_records;
 mod infra_sync;
 mod nested;
+mod public_urls;
 mod request_command;
 mod secrets;
 mod ssh_gateway;
