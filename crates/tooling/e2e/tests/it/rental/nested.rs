@@ -43,7 +43,7 @@ fn releasing_a_vm_releases_the_vms_that_it_rented() -> Result<()> {
 
     // Waiting for the bidder's next poll is slow. The tests of market-protocol cover the same decision.
     if is_debian() {
-        rent_nested(&env)?.process()?.context("the VMM has exited")?.kill()?;
+        rent_nested(&env)?.kill()?;
         env.wait_for_no_machines()?;
         wait_for_no_association(&env)?;
     }
