@@ -54,7 +54,7 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
     config.add_file("/usr/local/lib/iroh-ssh.sh", 0o755, TRANSPORT_SCRIPT);
     config.add_file("/etc/systemd/system/iroh.service", 0o644, TRANSPORT_UNIT);
     crate::terminal::configure(request, &mut config);
-    config.append_command(&["systemctl", "daemon-reload"]);
+    // systemd loads a new unit on demand, so a slow `daemon-reload` is not needed.
     config.append_command(&["systemctl", "start", "--no-block", "iroh.service"]);
     Ok(config)
 }
@@ -73,6 +73,6 @@ mod tests {
         let config = render(&request, "key").unwrap();
         assert_eq!(AUTHORIZED_KEYS_PATHS.map(|path| config.file(path)), [Some("own"), Some("key\n")]);
         let text = config.render();
-        assert!(text.find("mine").unwrap() < text.find("daemon-reload").unwrap(), "{text}");
+        assert!(text.find("mine").unwrap() < text.find("--no-block").unwrap(), "{text}");
     }
 }
