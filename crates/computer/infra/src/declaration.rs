@@ -237,6 +237,11 @@ impl Declaration {
                 let detail = format!("must have at most {MAX_USER_DATA_BYTES} bytes");
                 reject(FieldErrorKind::TooLong, path("userData"), None, detail);
             }
+            // Other invalid keys only fail their contract, but by then the spec has been published.
+            if contract.vm.ssh_authorized_keys.iter().any(|key| key.contains("PRIVATE KEY-----")) {
+                let detail = "contains a private key, and records are public; use the key's .pub file";
+                reject(FieldErrorKind::Forbidden, path("sshAuthorizedKeys"), None, detail.into());
+            }
         }
         if json!(self).to_string().len() > MAX_JSON_BYTES {
             let detail = format!("must fit into {} KiB of JSON, together with the description", MAX_JSON_BYTES >> 10);
@@ -298,6 +303,10 @@ mod tests {
             (with("cpus", json!("2")), "contracts[0].cpus: Invalid value"),
             (with("bidderDids", json!(["alice.test"])), "contracts[0].bidderDids[0]: Invalid value"),
             (with("releaseRequestedAt", json!("today")), "contracts[0].releaseRequestedAt: Invalid value"),
+            (
+                with("sshAuthorizedKeys", json!(["-----BEGIN OPENSSH PRIVATE KEY-----"])),
+                "contracts[0].sshAuthorizedKeys: Forbidden",
+            ),
             (with("userData", json!("x".repeat(65_537))), "contracts[0].userData: Too long"),
         ] {
             let errors = Declaration::parse(Kind::EphemeralInfra, &value).unwrap_err();
