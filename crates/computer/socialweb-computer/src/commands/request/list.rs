@@ -23,7 +23,9 @@ pub(super) fn print(mut rentals: Vec<Rental>, include_ended: bool, output: Forma
 
 /// Returns the tag and URL of each tunnel.
 pub(super) fn urls(rental: &Rental) -> impl Iterator<Item = (&str, &str)> {
-    let reports = rental.addresses.iter().filter(|report| report.address.starts_with("https://"));
+    // The relay of `dev up` serves plain HTTP.
+    let is_url = |address: &str| address.starts_with("https://") || address.starts_with("http://");
+    let reports = rental.addresses.iter().filter(move |report| is_url(&report.address));
     reports.filter_map(|report| Some((report.tag.as_deref()?, report.address.as_str())))
 }
 

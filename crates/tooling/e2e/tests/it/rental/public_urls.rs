@@ -68,6 +68,8 @@ fn a_page_in_a_rented_vm_is_served_at_its_tunnel_url() -> Result<()> {
     assert_eq!(get(&web, "/?a=1&a=2")?.body, "hello from the guest");
     assert_eq!(get(&web, "/binary")?.body, [0xff, 0, 0xfe][..]);
     wait_for_status(&closed, "/", 502)?;
+    let list = env.cli().output("run request list")?;
+    ensure!(list.contains(&format!("web={web}")), "{list}");
 
     // The URL goes away with the guest agent, and returns unchanged with it.
     env.ssh("site", "systemctl stop socialweb-guest-agent.service")?.ok()?;
