@@ -40,6 +40,6 @@ export function isActive({ phase }: Vm): boolean {
 export const vms = {
   list: async (signal: AbortSignal) => (await getJson<{ vms: Vm[] }>(`${VM_METHODS}listVms`, signal)).vms,
   request: (request: VmRequest) => postJson(`${VM_METHODS}requestVm`, { request, secrets: [] }),
-  release: (name: string) => postJson(`${VM_METHODS}releaseVm`, { name }),
-  renew: (name: string, expiresAt?: string) => postJson(`${VM_METHODS}renewVm`, { name, expiresAt }),
+  release: ({ name, id }: Vm) => postJson(`${VM_METHODS}releaseVm`, { name, id }),
+  renew: ({ name, id }: Vm, expiresAt?: string) => postJson(`${VM_METHODS}renewVm`, { name, id, expiresAt }),
 };

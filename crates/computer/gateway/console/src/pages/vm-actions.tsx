@@ -98,28 +98,28 @@ export function openRentDialog(list: Poller<Vm[]>): void {
   });
 }
 
-export function openLifetimeDialog(list: Poller<Vm[]>, name: string): void {
+export function openLifetimeDialog(list: Poller<Vm[]>, vm: Vm): void {
   const form = { lifetime: "1 hour" as Lifetime };
   openDialog({
-    title: `Change the lifetime of ${name}`,
+    title: `Change the lifetime of ${vm.name}`,
     description: "The new lifetime starts now. When it ends, the VM is released.",
     submitLabel: "Change lifetime",
     fields: () => <LifetimeSelect form={form} />,
     submit: async () => {
-      await vms.renew(name, expiry(form.lifetime));
+      await vms.renew(vm, expiry(form.lifetime));
       await list.refresh();
     },
   });
 }
 
-export function openReleaseDialog(list: Poller<Vm[]>, name: string): void {
+export function openReleaseDialog(list: Poller<Vm[]>, vm: Vm): void {
   openDialog({
-    title: `Release ${name}?`,
+    title: `Release ${vm.name}?`,
     description: "The VM stops and its disk is deleted. This cannot be undone.",
     submitLabel: "Release VM",
     destructive: true,
     submit: async () => {
-      await vms.release(name);
+      await vms.release(vm);
       await list.refresh();
     },
   });

@@ -91,7 +91,7 @@ function VmList({ list, rows }: { list: Poller<Vm[]>; rows: Vm[] }) {
           }}
           actions={(vm) =>
             isActive(vm) && (
-              <IconButton icon="trash" label={`Release ${vm.name}`} onclick={() => openReleaseDialog(list, vm.name)} />
+              <IconButton icon="trash" label={`Release ${vm.name}`} onclick={() => openReleaseDialog(list, vm)} />
             )
           }
           empty={

@@ -61,10 +61,10 @@ export function createVmPage(lifetime: AbortSignal, list: Poller<Vm[]>, initial:
           </div>
           {isActive(vm) && (
             <div class="row">
-              <Button icon="clock" onclick={() => openLifetimeDialog(list, name)}>
+              <Button icon="clock" onclick={() => openLifetimeDialog(list, vm)}>
                 Change lifetime
               </Button>
-              <Button icon="trash" onclick={() => openReleaseDialog(list, name)}>
+              <Button icon="trash" onclick={() => openReleaseDialog(list, vm)}>
                 Release
               </Button>
             </div>
