@@ -10,6 +10,8 @@ use market_protocol::cloud_config::CloudConfig;
 /// sshd reads both files by default.
 const AUTHORIZED_KEYS_PATHS: [&str; 2] = ["/root/.ssh/authorized_keys", "/root/.ssh/authorized_keys2"];
 
+const START_TRANSPORT: [&str; 4] = ["systemctl", "start", "--no-block", "iroh.service"];
+
 /// The key is kept, because a bidder publishes only the first address.
 const TRANSPORT_SCRIPT: &str = r#"#!/bin/sh
 set -eu
@@ -55,7 +57,11 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
     config.add_file("/etc/systemd/system/iroh.service", 0o644, TRANSPORT_UNIT);
     crate::terminal::configure(request, &mut config);
     // systemd loads a new unit on demand, so a slow `daemon-reload` is not needed.
-    config.append_command(&["systemctl", "start", "--no-block", "iroh.service"]);
+    config.append_command(&START_TRANSPORT);
+    if request.user_data.is_some() {
+        // cloud-init joins all commands into one shell script, which the user's `exit` or `set -e` can end early.
+        config.prepend_command(&["trap", &START_TRANSPORT.join(" "), "EXIT"]);
+    }
     Ok(config)
 }
 
@@ -73,6 +79,7 @@ mod tests {
         let config = render(&request, "key").unwrap();
         assert_eq!(AUTHORIZED_KEYS_PATHS.map(|path| config.file(path)), [Some("own"), Some("key\n")]);
         let text = config.render();
-        assert!(text.find("mine").unwrap() < text.find("--no-block").unwrap(), "{text}");
+        let positions = [text.find("EXIT"), text.find("mine"), text.rfind("--no-block")].map(Option::unwrap);
+        assert!(positions.is_sorted(), "{text}");
     }
 }
