@@ -69,6 +69,12 @@ async fn dispatch(paths: &Paths, output: Format, options: RequestOptions) -> Res
     if vm != VmFlags::default() || session != SessionFlags::default() {
         return Err(refused(anyhow!("the flags for a new VM cannot be combined with a subcommand")));
     }
+    // An existing rental has its own network flags, so its handle must not be resolved with the default ones.
+    if let Some(account) = &flags.account
+        && let Some(did) = standalone::known_did(paths, account)?
+    {
+        flags.account = Some(did.into());
+    }
     let backend = open_backend(paths, &flags).await?;
     let result = run_subcommand(&*backend, &flags, output, quiet, command).await;
     backend.close().await;

@@ -156,6 +156,8 @@ fn signal_exit_code(name: &Sig) -> u8 {
         Sig::SEGV => Signal::SEGV,
         Sig::TERM => Signal::TERM,
         Sig::USR1 => Signal::USR1,
+        Sig::Custom(name) if name == "USR2" => Signal::USR2,
+        // OpenSSH does not name the other signals.
         Sig::Custom(_) => return u8::MAX,
     };
     SIGNAL_EXIT_BASE + signal.as_raw() as u8

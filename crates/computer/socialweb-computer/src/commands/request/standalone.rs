@@ -24,7 +24,7 @@ use runner::Runner;
 use slot::{Lock, NetworkSettings, Settings, Slot, Status};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -48,6 +48,30 @@ pub(super) struct Standalone {
     /// The requesters that this process runs.
     runners: RefCell<BTreeMap<Slot, Runner>>,
     is_abandoned: Cell<bool>,
+    /// Whether the user has been told that a requester cannot run.
+    has_warned: Cell<bool>,
+}
+
+/// Returns the DID that `account` had when it rented a VM in this state directory.
+pub(super) fn known_did(paths: &Paths, account: &AtIdentifier) -> Result<Option<Did>> {
+    let mut known = Slot::list(&paths.state()?)?.into_iter().filter_map(|slot| slot.settings().ok().flatten());
+    Ok(known.find(|settings| settings.account == *account).map(|settings| settings.did))
+}
+
+/// Returns whether a later command can read the same file at this path. `/dev/stdin` and `/dev/fd/N` differ in each
+/// process.
+fn is_rereadable(path: &Path) -> bool {
+    path.is_file() && !["/dev/stdin", "/dev/fd", "/proc"].iter().any(|prefix| path.starts_with(prefix))
+}
+
+/// Reads the password file of the command that rented a VM.
+fn read_stored_password(path: &Path) -> Result<Secret> {
+    ensure!(
+        is_rereadable(path),
+        "the password file {} was a pipe or no longer exists; pass --password-file",
+        path.display()
+    );
+    files::read("--password-file", path, files::parse_password)
 }
 
 impl Standalone {
@@ -60,17 +84,25 @@ impl Standalone {
         let password = flags.password_file.as_ref().map(read_password).transpose()?;
         let (state_directory, network) = (paths.state()?, NetworkSettings::from_flags(flags).map_err(refused)?);
         // Only a command with a password can rent. The others find the account in the slots, without the network.
-        let mut known = Slot::list(&state_directory)?.into_iter().filter_map(|slot| slot.settings().ok().flatten());
-        let did = match (account, known.find(|settings| settings.account == *account)) {
+        let did = match (account, known_did(paths, account)?) {
             (AtIdentifier::Did(did), _) => did.clone(),
-            (_, Some(settings)) if password.is_none() => settings.did,
+            (_, Some(did)) if password.is_none() => did,
             _ => {
                 let identity = network.resolver()?.resolve(account).await;
                 identity.with_context(|| format!("cannot resolve --account {account}"))?.did
             }
         };
-        let (runners, is_abandoned) = Default::default();
-        let this = Self { state_directory, account: account.clone(), did, network, password, runners, is_abandoned };
+        let (runners, is_abandoned, has_warned) = Default::default();
+        let this = Self {
+            state_directory,
+            account: account.clone(),
+            did,
+            network,
+            password,
+            runners,
+            is_abandoned,
+            has_warned,
+        };
         for (slot, status) in this.slots()? {
             if slot.has_work(&status)?
                 && let Err(error) = this.ensure_running(&slot).await
@@ -111,7 +143,7 @@ impl Standalone {
         let settings = slot.settings()?.context("the rental's settings are missing")?;
         let password = match &self.password {
             Some((_, password)) => password.clone(),
-            None => files::read("--password-file", &settings.password_file, files::parse_password)?,
+            None => read_stored_password(&settings.password_file)?,
         };
         let (runner, _) = Box::pin(Runner::start(slot, lock, &settings, password, None)).await?;
         self.runners.borrow_mut().insert(slot.clone(), runner);
@@ -209,6 +241,11 @@ impl Backend for Standalone {
         let (slot, _) = self.find(seen)?;
         // Another process may have ended the rental, even if this one cannot start the requester.
         let started = self.ensure_running(&slot).await;
+        if let Err(error) = &started
+            && !self.has_warned.replace(true)
+        {
+            note(&printable(&format!("warning: cannot follow VM {}: {error:#}", seen.name)));
+        }
         sleep(if seen.phase == Phase::Ready { READY_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         let current = slot.status()?.rental(&seen.id).cloned().ok_or_else(|| not_found(&seen.name))?;
         if current == *seen { started.map(|()| current) } else { Ok(current) }
@@ -253,5 +290,18 @@ impl Backend for Standalone {
 
     fn abandon(&self) {
         self.is_abandoned.set(true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_pipe_is_not_read_again() {
+        for path in ["/dev/stdin", "/dev/fd/63", "/proc/self/status", "/no/such/file"] {
+            let error = read_stored_password(Path::new(path)).unwrap_err().to_string();
+            assert!(error.ends_with("pass --password-file"), "{error}");
+        }
     }
 }
