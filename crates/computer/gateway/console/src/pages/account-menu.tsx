@@ -40,7 +40,8 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
       title: "Sign out everywhere?",
       description:
         "All browser, command-line and SSH sessions end, and all kubeconfigs are revoked. Your nodes are released, so " +
-        "workloads stop until you sign in again. Objects and volumes are kept.",
+        "workloads stop until you sign in again. Objects and volumes are kept. Your rented VMs and their disks are " +
+        "deleted.",
       submitLabel: "Sign out everywhere",
       destructive: true,
       submit: () => gateway.revokeIdentity().then(onSignedOut),
