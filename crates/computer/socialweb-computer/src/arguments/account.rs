@@ -20,7 +20,7 @@ pub(crate) enum AccountCommand {
         #[command(flatten)]
         limits: LimitOverrides,
     },
-    /// Block an account, revoke its sessions and kubeconfigs, and release its nodes. Its data is kept
+    /// Block an account, revoke its sessions and kubeconfigs, release its nodes, and delete its rented VMs. Its clusters are kept
     Suspend(AccountArgument),
     /// Let a suspended account sign in again. Revoked credentials stay revoked
     Resume(AccountArgument),
