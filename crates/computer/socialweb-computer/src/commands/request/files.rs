@@ -119,7 +119,7 @@ mod tests {
             ("- {path: /a, value: 7654321}", "entry 1: `value` must be a string"),
             ("- {path: /a, value: a,7654321}", "only the fields"),
             ("- {value: '7654321'}", "`path` is missing"),
-            ("- path: /a\n  value: \"7654321", "line 3"),
+            ("- path: /a\n  value: \"7654321", "line 2"),
         ] {
             let message = format!("{:#}", parse_secrets(text).unwrap_err());
             assert!(message.contains(cause) && !message.contains("7654321"), "{text}: {message}");
