@@ -42,12 +42,22 @@ const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
 pub struct Client {
     pub(crate) endpoint: Endpoint,
     pub(crate) ticket: Ticket,
+    pub(crate) detects_restarts: bool,
 }
 
 impl Client {
     /// The peer's ticket.
     pub fn ticket(&self) -> &Ticket {
         &self.ticket
+    }
+
+    /// Keeps an unresponsive connection until QUIC's idle timeout, even if the peer accepts a new one.
+    ///
+    /// An overloaded peer can be mistaken for a restarted one. Use this for streams that cannot be resumed. It applies
+    /// to the connections that this client dials.
+    #[must_use]
+    pub fn without_restart_detection(self) -> Self {
+        Self { detects_restarts: false, ..self }
     }
 
     /// Opens a stream for the protocol `alpn`.
@@ -67,7 +77,7 @@ impl Client {
     pub(crate) async fn connection(&self, alpn: &'static [u8]) -> Result<Arc<SharedConnection>, Error> {
         let closed = || Error::Connect("the connection was closed".to_owned());
         loop {
-            let (dial, is_new) = self.endpoint.pool().get_or_dial((self.ticket.clone(), alpn));
+            let (dial, is_new) = self.endpoint.pool().get_or_dial((self.ticket.clone(), alpn), self.detects_restarts);
             match dial.await.map_err(|_| closed())??.upgrade() {
                 connection if is_new => return connection.ok_or_else(closed),
                 Some(connection) if is_reusable(&connection.quic) => return Ok(connection),
@@ -113,7 +123,7 @@ impl Pool {
     }
 
     /// Returns the dial for `key`, and whether this call started it.
-    fn get_or_dial(self: &Arc<Self>, key: PoolKey) -> (Dial, bool) {
+    fn get_or_dial(self: &Arc<Self>, key: PoolKey, detects_restarts: bool) -> (Dial, bool) {
         let mut dials = lock(&self.dials);
         if let Some(dial) = dials.get(&key).filter(|dial| is_pending_or_reusable(dial)) {
             return (dial.clone(), false);
@@ -121,19 +131,24 @@ impl Pool {
         let (sender, receiver) = oneshot::channel();
         let dial = receiver.shared();
         dials.insert(key.clone(), dial.clone());
-        self.runtime.spawn(Arc::clone(self).run_connection(key, sender).boxed());
+        self.runtime.spawn(Arc::clone(self).run_connection(key, detects_restarts, sender).boxed());
         (dial, true)
     }
 
     /// Dials, reports the result, and owns the connection until it closes.
-    async fn run_connection(self: Arc<Self>, key: PoolKey, result: oneshot::Sender<DialResult>) {
+    async fn run_connection(
+        self: Arc<Self>,
+        key: PoolKey,
+        detects_restarts: bool,
+        result: oneshot::Sender<DialResult>,
+    ) {
         let connection = self.dial(&key).await.map(SharedConnection::new);
         let _ = result.send(connection.as_ref().map(Arc::downgrade).map_err(Error::clone));
         if let Ok(connection) = connection {
             connection.quic.set_receive_window(FULL_RECEIVE_WINDOW);
             tokio::select! {
                 _ = connection.quic.closed() => {}
-                () = self.monitor(&key, &connection) => {}
+                () = self.monitor(&key, &connection, detects_restarts) => {}
             }
         }
         // The entry may already belong to a newer dial.
@@ -147,7 +162,7 @@ impl Pool {
     ///
     /// A restarted peer ignores the packets of its old connections, which looks the same as a network outage. If a
     /// second connection succeeds while the first stays unresponsive, the peer has restarted.
-    async fn monitor(&self, key: &PoolKey, connection: &Arc<SharedConnection>) {
+    async fn monitor(&self, key: &PoolKey, connection: &Arc<SharedConnection>, detects_restarts: bool) {
         let received_frames = || {
             let frames = connection.quic.stats().frame_rx;
             frames.acks + frames.path_acks + frames.stream
@@ -155,7 +170,7 @@ impl Pool {
         while !connection.is_idle_for(IDLE_TIMEOUT) {
             let before = received_frames();
             sleep(CHECK_INTERVAL).await;
-            if received_frames() == before && self.dial(key).await.is_ok() {
+            if detects_restarts && received_frames() == before && self.dial(key).await.is_ok() {
                 sleep(RECOVERY_PERIOD).await;
                 if received_frames() == before {
                     return connection.quic.close(0_u32.into(), b"unresponsive");

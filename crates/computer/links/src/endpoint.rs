@@ -116,7 +116,7 @@ impl Endpoint {
 
     /// Returns a client without connecting. Clients with equal tickets share connections.
     pub fn client(&self, ticket: Ticket) -> Client {
-        Client { endpoint: self.clone(), ticket }
+        Client { endpoint: self.clone(), ticket, detects_restarts: true }
     }
 
     /// Closes all connections and notifies the peers.

@@ -50,7 +50,9 @@ pub fn ticket(rental: &Rental) -> Result<Ticket> {
 /// # Errors
 /// Fails if the VM has no usable address or does not respond.
 pub async fn open_stream(endpoint: &Endpoint, rental: &Rental) -> Result<Stream> {
-    endpoint.client(ticket(rental)?).open(links::dumbpipe::ALPN).await.map_err(|error| {
+    // A busy VM can be silent for seconds, and closing the connection would end the user's command.
+    let client = endpoint.client(ticket(rental)?).without_restart_detection();
+    client.open(links::dumbpipe::ALPN).await.map_err(|error| {
         let kind = match error {
             links::Error::NoAddress | links::Error::Forbidden(_) => ErrorKind::InvalidRequest,
             _ => ErrorKind::Unavailable,
