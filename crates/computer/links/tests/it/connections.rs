@@ -53,6 +53,19 @@ async fn restarted_peer_is_noticed_before_the_quic_idle_timeout() {
 }
 
 #[tokio::test]
+async fn a_silent_connection_is_kept_without_restart_detection() {
+    let (relay, key) = (start_relay().await, SecretKey::generate());
+    let original = bind_with_key(key.clone(), relay_only(relay.url())).await;
+    let client = bind(relay_only(relay.url())).await.client(original.ticket()).without_restart_detection();
+    let mut stream = open_echo(&client).await.unwrap();
+
+    // The old connection is now silent, and a new one would succeed. Detection would close it within 6 s.
+    let _restarted = bind_with_key(key, relay_only(relay.url())).await;
+    let read = tokio::time::timeout(Duration::from_secs(8), stream.read_u8()).await;
+    assert!(read.is_err(), "the stream has ended: {read:?}");
+}
+
+#[tokio::test]
 async fn http_identifies_the_caller_and_limits_the_response() {
     let (server, caller) = (testing::endpoint().await, testing::endpoint().await);
     let greet = |Extension(Peer(peer)), body: String| async move { format!("{body} {peer}") };
