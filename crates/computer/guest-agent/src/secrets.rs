@@ -100,7 +100,7 @@ async fn get_secrets(agent: &Agent, config: &Config, client: &links::Client) -> 
     Ok(serde_json::from_slice(response.body()).map_err(|_| "the requester's response is not a list of files")?)
 }
 
-/// Asks for sealed secrets with a key that exists only during this call, so nobody can open the public record later.
+/// Asks for sealed secrets with an ephemeral key. The agent discards it, so the VM cannot decrypt the record later.
 async fn request_sealed(agent: &Agent) -> Result<Vec<SecretFile>, BoxError> {
     let (identity, mut events) = (Identity::generate(), agent.events());
     agent.control_plane().publish(&PublicKey::new(Secrets::KEY_TAG, &identity)).await?;
