@@ -238,6 +238,15 @@ impl Registry {
         self.release_exports(&bound_exports).await
     }
 
+    /// Finds the CRDs whose accepted names a client wrote in an earlier release, and the objects that such CRDs stored
+    /// under the keys of other clusters. Neither are served, and nothing is deleted. Returns one description of each.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn find_forged_objects(&self) -> Result<Vec<String>, ApiError> {
+        self.storage().find_forged_objects().await
+    }
+
     pub(crate) fn set_authorizer(&self, authorizer: Arc<Authorizer>) {
         self.0.authorizer.get_or_init(|| authorizer);
     }

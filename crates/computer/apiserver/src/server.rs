@@ -179,7 +179,8 @@ impl Server {
     }
 
     /// Deletes expired Events and CertificateSigningRequests in all clusters, and compacts old history, until
-    /// `shutdown`. Also updates the stored Workspaces after an upgrade or a change of the server's URL. Run one per store.
+    /// `shutdown`. Also updates the stored Workspaces after an upgrade or a change of the server's URL, and logs the result
+    /// of [`Registry::find_forged_objects`]. Run one per store.
     pub async fn expire_events(&self, shutdown: &Shutdown) {
         let registry = &self.filters.endpoints.registry;
         let lifetime = self.filters.options.event_lifetime;
@@ -196,7 +197,14 @@ impl Server {
                 tokio::time::sleep(UPGRADE_RETRY_DELAY).await;
             }
         };
+        let forged_objects = async {
+            match registry.find_forged_objects().await {
+                Ok(findings) => findings.iter().for_each(|finding| tracing::error!("{finding}")),
+                Err(error) => tracing::warn!(%error, "cannot check the store for forged objects"),
+            }
+        };
         tokio::join!(
+            shutdown.unless_triggered(Box::pin(forged_objects)),
             events,
             requests,
             shutdown.unless_triggered(Box::pin(workspaces)),

@@ -11,11 +11,13 @@
 
 pub(crate) mod base;
 pub(crate) mod conversion;
+pub(crate) mod crd_names;
 pub(crate) mod custom_kinds;
 pub(crate) mod default_crds;
 pub(crate) mod defaulting;
 pub(crate) mod encoding;
 pub(crate) mod expire;
+pub(crate) mod forged;
 pub(crate) mod hibernation;
 pub(crate) mod keys;
 pub(crate) mod kinds;

@@ -162,6 +162,9 @@ impl Reader<'_> {
                 if self.bytes.fetch_add(value.len() as u64, Ordering::Relaxed) > MAX_CONTENT_BYTES {
                     return Err(too_large());
                 }
+                if !keys::is_well_formed(key) {
+                    continue;
+                }
                 let relative = String::from_utf8_lossy(&key[prefix.len()..]);
                 let path = ObjectPath { kind: &kind, relative: &relative };
                 if let Some(value) = sanitize::stored(self.registry.definitions(), path, value)? {

@@ -8,7 +8,7 @@ use super::watch::{EventStream, WatchError, bookmark_line, error_event};
 use crate::codec::Encoding;
 use crate::storage::custom_kinds::is_custom;
 use crate::storage::encoding::{Object, Stored};
-use crate::storage::keys::OBJECTS_PREFIX;
+use crate::storage::keys::{self, OBJECTS_PREFIX};
 use crate::storage::selection::{ContinueToken, ListOptions};
 use crate::storage::store_error;
 use apimachinery::definition::GroupResource;
@@ -152,6 +152,9 @@ pub(crate) fn to_item(key: &[u8], object: &Object, revision: Revision) -> Result
 
 /// The kind and the cluster that a key belongs to.
 fn key_parts(key: &[u8]) -> Option<(GroupResource, &str)> {
+    if !keys::is_well_formed(key) {
+        return None;
+    }
     let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(OBJECTS_PREFIX)?.splitn(4, '/');
     let (group, resource, cluster) = (parts.next()?, parts.next()?, parts.next()?);
     Some((GroupResource { group: group.to_owned(), resource: resource.to_owned() }, cluster))

@@ -6,7 +6,7 @@ use super::conversion::{ConversionWebhookFactory, Converter};
 use super::encoding::{Object, Stored};
 use super::kinds::{Definitions, Kind};
 use super::logical_clusters::{LogicalClusterKind, LogicalClusterRecord};
-use super::{Storage, keys, meta, store_error};
+use super::{Storage, crd_names, keys, meta, store_error};
 use apimachinery::builtin::apiextensions::{self, Version, crd_versions, is_established};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -116,7 +116,7 @@ impl Storage {
         let range = KeyRange::prefix(keys::cluster_prefix(crd_kind.storage_resource(), &cluster_record.name, None));
         let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
         let (mut kinds, mut digest) = (Vec::new(), String::new());
-        for entry in found.entries {
+        for entry in found.entries.iter().filter(|entry| keys::is_well_formed(&entry.key)) {
             if let Some(crd) = self.compile_crd(cluster_record, Stored::decode(&entry.value)?).await? {
                 kinds.extend(crd.kinds.iter().cloned());
                 digest.push_str(&crd.digest);
@@ -154,7 +154,7 @@ impl Storage {
             if let Some(cached) = storage.0.compiled_crds.get(&digest) {
                 return Ok(cached);
             }
-            let kinds = compile_kinds(&definition, &digest, &storage.0.conversion_webhooks)?;
+            let kinds = compile_kinds(storage.definitions(), &definition, &digest, &storage.0.conversion_webhooks)?;
             let compiled = Arc::new(CustomKinds { kinds, digest: digest.clone() });
             storage.0.compiled_crds.insert(&digest, Arc::clone(&compiled));
             Ok(compiled)
@@ -215,11 +215,16 @@ pub(crate) fn is_crd(resource: &GroupResource) -> bool {
 }
 
 fn compile_kinds(
+    definitions: &Definitions,
     definition: &Object,
     digest: &str,
     new_webhook: &ConversionWebhookFactory,
 ) -> Result<Vec<Arc<Kind>>, ApiError> {
-    let crd = crd_versions(&definition.parse()?);
+    let crd = definition.parse()?;
+    if crd_names::refusal(definitions, &crd).is_some() {
+        return Ok(Vec::new());
+    }
+    let crd = crd_versions(&crd);
     let crd_size_bytes = definition.len();
     let schema_id = |version: &Version| format!("{digest}/{}", version.definition.gvk.version);
     let converter = Arc::new(Converter::new(&crd.conversion, new_webhook));

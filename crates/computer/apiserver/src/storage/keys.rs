@@ -4,32 +4,55 @@
 
 use apimachinery::definition::GroupResource;
 use bytes::Bytes;
+use std::borrow::Cow;
 use store::KeyRange;
 
 /// The common prefix of all object keys.
 pub(crate) const OBJECTS_PREFIX: &str = "r/";
 /// The namespace segment of cluster-scoped objects.
 const NO_NAMESPACE: &str = "_";
+/// The number of segments in an object's key.
+const OBJECT_SEGMENTS: usize = 6;
 
-/// Concatenates the prefix of a resource and `rest`, with one allocation.
-fn build_key<const N: usize>(resource: &GroupResource, rest: [&str; N]) -> String {
+/// One segment of a key. It never contains the separator, so it cannot change the meaning of the segments after it.
+///
+/// No valid name contains `/` or `%`. A string with a separator is escaped, and then matches no stored key.
+struct Segment<'a>(Cow<'a, str>);
+
+impl<'a> Segment<'a> {
+    fn new(text: &'a str) -> Self {
+        Self(if text.contains('/') { text.replace('/', "%2F").into() } else { text.into() })
+    }
+
+    fn namespace(namespace: Option<&'a str>) -> Self {
+        Self::new(namespace.unwrap_or(NO_NAMESPACE))
+    }
+}
+
+/// Joins segments, with one allocation. An empty last segment makes the result a prefix.
+fn join<const N: usize>(segments: [Segment<'_>; N]) -> String {
+    segments.map(|segment| segment.0).join("/")
+}
+
+/// The segments `r`, `<group>` and `<resource>`.
+fn resource_segments(resource: &GroupResource) -> [Segment<'_>; 3] {
     let group = if resource.group.is_empty() { "core" } else { &resource.group };
-    let parts = [OBJECTS_PREFIX, group, "/", &resource.resource, "/"];
-    let mut key = String::with_capacity(parts.iter().chain(&rest).map(|part| part.len()).sum());
-    parts.iter().chain(&rest).for_each(|part| key.push_str(part));
-    key
+    ["r", group, &resource.resource].map(Segment::new)
 }
 
 /// The prefix of a resource in all clusters.
 pub(crate) fn resource_prefix(resource: &GroupResource) -> String {
-    build_key(resource, [])
+    let [objects, group, resource] = resource_segments(resource);
+    join([objects, group, resource, Segment::new("")])
 }
 
 /// The prefix of a resource in one cluster, and optionally in one namespace.
 pub(crate) fn cluster_prefix(resource: &GroupResource, cluster: &str, namespace: Option<&str>) -> String {
+    let [objects, group, resource] = resource_segments(resource);
+    let (cluster, end) = (Segment::new(cluster), Segment::new(""));
     match namespace {
-        Some(namespace) => build_key(resource, [cluster, "/", namespace, "/"]),
-        None => build_key(resource, [cluster, "/"]),
+        Some(namespace) => join([objects, group, resource, cluster, Segment::new(namespace), end]),
+        None => join([objects, group, resource, cluster, end]),
     }
 }
 
@@ -38,19 +61,35 @@ pub(crate) fn cluster_prefix_of(key: &[u8]) -> String {
     String::from_utf8_lossy(key).split_inclusive('/').take(4).collect()
 }
 
+/// The `<cluster>` segment of an object's key or of a prefix of it.
+pub(crate) fn cluster_of(key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(key).ok()?.strip_prefix(OBJECTS_PREFIX)?.split('/').nth(2)
+}
+
+/// Whether a key below [`OBJECTS_PREFIX`] has exactly the segments of an object's key.
+pub(crate) fn is_well_formed(key: &[u8]) -> bool {
+    key.split(|byte| *byte == b'/').count() == OBJECT_SEGMENTS
+}
+
 /// The `<namespace>/<name>` suffix of an object's key, which also determines list order.
 pub(crate) fn relative(namespace: Option<&str>, name: &str) -> String {
-    [namespace.unwrap_or(NO_NAMESPACE), "/", name].concat()
+    join([Segment::namespace(namespace), Segment::new(name)])
 }
 
 /// Key of an object.
 pub(crate) fn object(resource: &GroupResource, cluster: &str, namespace: Option<&str>, name: &str) -> Bytes {
-    build_key(resource, [cluster, "/", namespace.unwrap_or(NO_NAMESPACE), "/", name]).into()
+    let [objects, group, resource] = resource_segments(resource);
+    join([objects, group, resource, Segment::new(cluster), Segment::namespace(namespace), Segment::new(name)]).into()
+}
+
+/// The key `<prefix>/<cluster>/<name>`, which is in [`cluster_range`].
+fn cluster_key(prefix: &str, cluster: &str, name: &str) -> Bytes {
+    join([prefix, cluster, name].map(Segment::new)).into()
 }
 
 /// Key of a logical cluster's record, which holds its UID and client CA.
 pub(crate) fn logical_cluster(name: &str) -> Bytes {
-    [LOGICAL_CLUSTERS_PREFIX, name].concat().into()
+    [LOGICAL_CLUSTERS_PREFIX, &Segment::new(name).0].concat().into()
 }
 
 /// The prefix of all logical cluster records.
@@ -58,32 +97,32 @@ pub(crate) const LOGICAL_CLUSTERS_PREFIX: &str = "lc/";
 
 /// The key that marks a logical cluster as permanently deleted, so that its name cannot be reused.
 pub(crate) fn purged(name: &str) -> Bytes {
-    format!("deny/{name}").into()
+    join(["deny", name].map(Segment::new)).into()
 }
 
 /// Key of an allocated Service address.
 pub(crate) fn cluster_ip(cluster: &str, address: &str) -> Bytes {
-    format!("ip/{cluster}/{address}").into()
+    cluster_key("ip", cluster, address)
 }
 
 /// Key of an allocated node port.
 pub(crate) fn node_port(cluster: &str, port: i64) -> Bytes {
-    format!("port/{cluster}/{port}").into()
+    cluster_key("port", cluster, &port.to_string())
 }
 
 /// The key that serializes changes to the accepted names of a cluster's CRDs.
 pub(crate) fn crd_names(cluster: &str) -> Bytes {
-    format!("names/{cluster}/").into()
+    cluster_key("names", cluster, "")
 }
 
 /// The key that serializes changes to a namespace's quota usage. It exists while the namespace has a ResourceQuota.
 pub(crate) fn quota_ledger(cluster: &str, namespace: &str) -> Bytes {
-    format!("quota/{cluster}/{namespace}").into()
+    cluster_key("quota", cluster, namespace)
 }
 
 /// The key that is rewritten whenever a cluster's admission webhooks or policies change.
 pub(crate) fn admission(cluster: &str) -> Bytes {
-    format!("admission/{cluster}/").into()
+    cluster_key("admission", cluster, "")
 }
 
 /// The parsed segments of an object's key.
@@ -95,15 +134,17 @@ pub(crate) struct KeyParts<'a> {
 }
 
 impl<'a> KeyParts<'a> {
-    /// Parses a key that starts with the resource prefix `prefix`.
+    /// Parses a key that starts with the resource prefix `prefix`. Returns `None` for a key with further segments,
+    /// which a CRD of another cluster has written in an earlier release. Lists and watches thus omit such objects.
     pub(crate) fn parse(key: &'a [u8], prefix: &str) -> Option<Self> {
-        let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(prefix)?.splitn(3, '/');
+        let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(prefix)?.split('/');
         let (cluster, namespace, name) = (parts.next()?, parts.next()?, parts.next()?);
-        Some(Self { cluster, namespace: (namespace != NO_NAMESPACE).then_some(namespace), name })
+        let namespace = (namespace != NO_NAMESPACE).then_some(namespace);
+        parts.next().is_none().then_some(Self { cluster, namespace, name })
     }
 }
 
 /// The keys `<prefix>/<cluster>/...`, which hold a cluster's data other than objects.
 pub(crate) fn cluster_range(prefix: &str, cluster: &str) -> KeyRange {
-    KeyRange::prefix(format!("{prefix}/{cluster}/"))
+    KeyRange::prefix(format!("{prefix}/{}/", Segment::new(cluster).0))
 }

@@ -193,7 +193,11 @@ impl Storage {
         // These entries hold the key prefixes of custom kinds that the cluster has used, whose CRDs may be gone.
         let custom_kinds = Key::CustomKind { cluster: name, prefix: "" };
         for entry in self.tenancy_entries(custom_kinds).await? {
-            ranges.push(KeyRange::prefix(decode::<String>(&entry)?));
+            let prefix: String = decode(&entry)?;
+            // A CRD with forged names has recorded the prefix of another cluster, whose objects must not be purged.
+            if keys::cluster_of(prefix.as_bytes()) == Some(name) {
+                ranges.push(KeyRange::prefix(prefix));
+            }
         }
         ranges.extend(self.default_ranges(name));
         ranges.sort_by(|a, b| a.start.cmp(&b.start));

@@ -245,6 +245,7 @@ impl Storage {
         cluster_record: &LogicalClusterRecord,
         mut txn: Txn,
     ) -> Result<CommitResult, ApiError> {
+        check_object_keys(cluster_record, &txn)?;
         let cluster_key = keys::logical_cluster(&cluster_record.name);
         txn.conditions.push((cluster_key.clone(), Condition::Present));
         if cluster_record.kind == LogicalClusterKind::Cluster {
@@ -256,6 +257,24 @@ impl Storage {
             Commit::Conflict { key, .. } => Ok(CommitResult::Conflict(key)),
         }
     }
+}
+
+/// Refuses a transaction that would write an object outside its cluster. That is always a bug in the server.
+///
+/// A workspace also writes the first objects of its child workspaces, so only the form of its keys is checked.
+fn check_object_keys(cluster_record: &LogicalClusterRecord, txn: &Txn) -> Result<(), ApiError> {
+    let is_workspace = cluster_record.kind == LogicalClusterKind::Workspace;
+    for op in &txn.ops {
+        let (Op::Put { key, .. } | Op::Delete { key }) = op else { continue };
+        let is_allowed =
+            || keys::is_well_formed(key) && (is_workspace || keys::cluster_of(key) == Some(&cluster_record.name));
+        if key.starts_with(keys::OBJECTS_PREFIX.as_bytes()) && !is_allowed() {
+            let key = String::from_utf8_lossy(key);
+            tracing::error!(cluster = cluster_record.name, ?key, "refused a write outside the cluster's keys");
+            return Err(ApiError::internal("the object's key is outside its cluster"));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn with_resource_version(mut object: Value, revision: Revision) -> Value {

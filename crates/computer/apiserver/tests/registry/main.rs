@@ -10,6 +10,7 @@ mod content_negotiation;
 mod conversions;
 mod custom;
 mod delete;
+mod forged_names;
 mod hook;
 mod isolation;
 mod lists;

@@ -11,7 +11,7 @@ use crate::registry::{WriteContext, input, validation};
 use crate::request::query::FieldValidation;
 use crate::storage::base::PROTECTED_NAMESPACES;
 use crate::storage::encoding::{Object, Stored, tombstone};
-use crate::storage::{Kind, LogicalClusterKind, Part, meta};
+use crate::storage::{Kind, LogicalClusterKind, Part, crd_names, custom_kinds, meta};
 use apimachinery::definition::GroupResource;
 use apimachinery::schema::object_meta;
 use apimachinery::status::ApiError;
@@ -100,6 +100,9 @@ impl NewCluster {
     async fn encode_built_in(&mut self, kind: &Kind, path: ObjectPath<'_>, object: Value) -> Result<Bytes, ApiError> {
         let mut object = input::decode(kind, object, &[], FieldValidation::Ignore)?.object;
         kind.apply_defaults(&mut object);
+        if custom_kinds::is_crd(kind.resource()) {
+            crd_names::correct(self.registry.definitions(), &mut object);
+        }
         let namespace = path.namespace_and_name().0;
         if namespace.is_some() != kind.is_namespaced() {
             return Err(ApiError::bad_request("its namespace does not match the scope of its kind"));

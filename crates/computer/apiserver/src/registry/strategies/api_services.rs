@@ -52,7 +52,7 @@ pub(crate) async fn list_stored(
     ));
     let found = registry.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
     let mut services = Vec::with_capacity(found.entries.len());
-    for entry in found.entries {
+    for entry in found.entries.iter().filter(|entry| keys::is_well_formed(&entry.key)) {
         if let Some(object) = Stored::decode(&entry.value)?.object() {
             services.push(object.value(entry.modified, None)?);
         }

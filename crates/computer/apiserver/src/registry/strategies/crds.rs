@@ -7,7 +7,7 @@ use crate::expressions::check_crd_rules;
 use crate::registry::validation::reject_if_invalid;
 use crate::registry::{ExpressionCheck, Strategy, Transaction, WriteContext};
 use crate::storage::custom_kinds::is_crd;
-use crate::storage::{LogicalClusterKind, Target, keys, meta};
+use crate::storage::{LogicalClusterKind, Target, crd_names, keys, meta};
 use apimachinery::builtin::apiextensions::accept_names;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
@@ -51,6 +51,9 @@ impl Strategy for Crds {
         old: Option<&Value>,
         new: &mut Value,
     ) -> Result<(), ApiError> {
+        if let Some(old) = old {
+            crd_names::preserve(new, old);
+        }
         if old.is_some_and(|old| transaction.dry_run || new["spec"]["names"] == old["spec"]["names"]) {
             return Ok(());
         }
