@@ -111,7 +111,8 @@ impl Site {
         }
     }
 
-    /// The name includes the port, because browsers share cookies between the ports of a host.
+    /// The name includes the port, because browsers share cookies between the ports of a host. The API server's proxy
+    /// recognizes these names, and keeps the cookies from tenants' backends.
     fn cookie_name(&self, kind: CookieKind) -> String {
         let prefix = if self.is_https() { "__Host-" } else { "" };
         let purpose = match kind {

@@ -38,6 +38,7 @@ pub(crate) async fn forward(
     runtime::spawn(connection.with_upgrades());
     let mut response = sender.send_request(request).await.map_err(to_api_error)?;
     headers::remove_hop_by_hop(response.headers_mut());
+    headers::remove_console_set_cookies(response.headers_mut());
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let client = client.ok_or_else(|| unreachable("the backend switched protocols without an upgrade request"))?;
         let backend = hyper::upgrade::on(&mut response);

@@ -16,6 +16,8 @@ const HOP_BY_HOP: [HeaderName; 8] = [
 ];
 /// The name prefixes of headers that carry an identity.
 const IDENTITY_PREFIXES: [&str; 2] = ["impersonate-", "x-remote-"];
+/// The names of the web console's cookies contain one of these. Browsers send them to every port of the console's host.
+const CONSOLE_COOKIES: [&str; 2] = ["socialweb-session-", "socialweb-sign-in-"];
 /// The prefix of the WebSocket subprotocol in which browsers send a bearer token.
 pub(crate) const TOKEN_PROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
@@ -54,6 +56,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
 /// Removes credentials and identity headers, which must not reach a backend.
 pub(crate) fn remove_credentials(headers: &mut HeaderMap) {
     headers.remove(header::AUTHORIZATION);
+    remove_console_cookies(headers);
     let is_identity_header =
         |name: &HeaderName| IDENTITY_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix));
     let names: Vec<HeaderName> = headers.keys().filter(|name| is_identity_header(name)).cloned().collect();
@@ -72,6 +75,35 @@ pub(crate) fn remove_credentials(headers: &mut HeaderMap) {
             headers.insert(header::SEC_WEBSOCKET_PROTOCOL, remaining);
         }
     }
+}
+
+/// Removes the console's cookies from a request. Other cookies stay, because a backend's own sign-in needs them.
+fn remove_console_cookies(headers: &mut HeaderMap) {
+    if !headers.get_all(header::COOKIE).iter().any(|line| mentions_console_cookie(line.as_bytes())) {
+        return;
+    }
+    let cookies = headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let others: Vec<&[u8]> =
+        cookies.map(<[u8]>::trim_ascii).filter(|cookie| !mentions_console_cookie(cookie)).collect();
+    let others = HeaderValue::from_bytes(&others.join(b"; ".as_slice())).ok().filter(|others| !others.is_empty());
+    headers.remove(header::COOKIE);
+    headers.extend(others.map(|others| (header::COOKIE, others)));
+}
+
+/// Removes the response headers with which a backend would replace the console's cookies.
+pub(crate) fn remove_console_set_cookies(headers: &mut HeaderMap) {
+    let lines = headers.get_all(header::SET_COOKIE).iter();
+    let others: Vec<HeaderValue> = lines.filter(|line| !mentions_console_cookie(line.as_bytes())).cloned().collect();
+    headers.remove(header::SET_COOKIE);
+    for line in others {
+        headers.append(header::SET_COOKIE, line);
+    }
+}
+
+/// Checks the value too, because browsers send the value of a cookie without a name as if it were a whole cookie.
+fn mentions_console_cookie(cookie: &[u8]) -> bool {
+    let cookie = String::from_utf8_lossy(cookie);
+    CONSOLE_COOKIES.iter().any(|name| cookie.contains(name))
 }
 
 /// Removes a backend's CORS headers, because a proxied response has the API server's origin.
@@ -139,11 +171,21 @@ mod tests {
             ("authorization", "Bearer t"),
             ("impersonate-user", "a"),
             ("x-remote-group", "system:masters"),
-            ("cookie", "own=1"),
+            ("cookie", "__Host-socialweb-session-443=s; own=1;socialweb-sign-in-80=t"),
             ("sec-websocket-protocol", "base64url.bearer.authorization.k8s.io.dA, chat"),
         ]);
         remove_credentials(&mut headers);
         assert_eq!(headers, header_map(&[("cookie", "own=1"), ("sec-websocket-protocol", "chat")]));
+    }
+
+    #[test]
+    fn a_backend_cannot_set_the_cookies_of_the_console() {
+        let mut headers = HeaderMap::new();
+        for line in ["a=1", "__Host-socialweb-session-443=s; Secure", "=socialweb-session-80=s", "b=2; Path=/"] {
+            headers.append(header::SET_COOKIE, HeaderValue::from_static(line));
+        }
+        remove_console_set_cookies(&mut headers);
+        assert!(headers.get_all(header::SET_COOKIE).iter().eq(["a=1", "b=2; Path=/"]));
     }
 
     #[test]

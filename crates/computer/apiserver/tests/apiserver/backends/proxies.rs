@@ -20,7 +20,8 @@ async fn requests_are_forwarded_to_pods_services_and_nodes() {
 
     for target in ["services/web:http", "services/http:web:80", "pods/web", &format!("pods/web:{port}")] {
         let path = format!("{NAMESPACE_PATH}/{target}/proxy/a//b%2Fc/?watch=1&x=%20");
-        let headers = [("authorization", "Bearer secret"), ("x-remote-user", "me"), ("x-own", "1")];
+        let cookies = ("cookie", "__Host-socialweb-session-443=secret; own=1");
+        let headers = [("authorization", "Bearer secret"), ("x-remote-user", "me"), ("x-own", "1"), cookies];
         // The client certificate takes precedence, so the invalid bearer token is ignored.
         let response = send_with(&admin, "PUT", &path, &headers, Bytes::from_static(b"apiVersion: v1")).await;
         assert_eq!(response.status, 200, "{target}: {}", response.text());
@@ -30,6 +31,7 @@ async fn requests_are_forwarded_to_pods_services_and_nodes() {
         assert_eq!((&echoed["method"], &echoed["uri"]), (&"PUT".into(), &"/a//b%2Fc/?watch=1&x=%20".into()));
         assert_eq!(echoed["body"], "apiVersion: v1", "the body is forwarded unparsed");
         assert_eq!(header_values(&echoed, "x-own"), ["1"]);
+        assert_eq!(header_values(&echoed, "cookie"), ["own=1"]);
         assert_eq!(header_values(&echoed, "x-forwarded-uri"), [format!("{NAMESPACE_PATH}/{target}/proxy/a//b%2Fc/")]);
         assert!(
             header_values(&echoed, "authorization").is_empty() && header_values(&echoed, "x-remote-user").is_empty()
