@@ -100,6 +100,14 @@ pub(crate) fn purged(name: &str) -> Bytes {
     join(["deny", name].map(Segment::new)).into()
 }
 
+/// The prefix of the keys that [`staging`] returns.
+pub(crate) const STAGING_PREFIX: &str = "staging/";
+
+/// The key that marks a fork or import in progress.
+pub(crate) fn staging(cluster: &str) -> Bytes {
+    [STAGING_PREFIX, &Segment::new(cluster).0].concat().into()
+}
+
 /// Key of an allocated Service address.
 pub(crate) fn cluster_ip(cluster: &str, address: &str) -> Bytes {
     cluster_key("ip", cluster, address)

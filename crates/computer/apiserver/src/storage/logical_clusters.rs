@@ -2,7 +2,8 @@
 //!
 //! A logical cluster is an isolated Kubernetes API with its own objects and client CA. All of them share one store, in
 //! which each has a *record* with its UID and CA. Purging deletes the record and all data, and leaves a marker that
-//! prevents reuse of the name.
+//! prevents reuse of the name. The names of an account's clusters and workspaces are derived from random UIDs, and the
+//! account decides how many there are, so their markers exist only until the purge is complete.
 
 use super::tenancy::{Key, decode};
 use super::{Storage, keys, store_error};
@@ -179,6 +180,12 @@ impl Storage {
         self.refund(name, u64::MAX, self.store().revision()).await;
         for range in self.object_ranges(name).await?.into_iter().chain(other_keys) {
             self.remove_range(range).await?;
+        }
+        if api::account::owning_account(name).is_some() {
+            // The marker of a staged cluster also cancels its copy, and is removed together with the staging key.
+            let conditions = vec![(keys::staging(name), Condition::Absent)];
+            let ops = vec![Op::Delete { key: keys::purged(name) }];
+            self.store().commit(Txn { conditions, ops }).await.map_err(store_error)?;
         }
         Ok(())
     }

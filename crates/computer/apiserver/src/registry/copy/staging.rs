@@ -13,6 +13,7 @@ use crate::registry::transaction::Outcome;
 use crate::registry::{Registry, Transaction, WriteContext, create, input};
 use crate::request::query::FieldValidation;
 use crate::request::{AuditAnnotations, ClusterScope, RequestContext, RequestInfo, ResourceRequest};
+use crate::storage::keys::{STAGING_PREFIX, staging as staging_key};
 use crate::storage::logical_clusters::new_authority;
 use crate::storage::objects::with_resource_version;
 use crate::storage::usage::Reservation;
@@ -29,7 +30,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::{Commit, Condition, KeyRange, Op, RangeOptions, Txn};
 
-const STAGING_PREFIX: &str = "staging/";
 /// The limits of one transaction, which every store driver accepts. A larger object is written alone.
 const MAX_TXN_OPS: usize = 90;
 const MAX_TXN_BYTES: usize = 900 << 10;
@@ -272,10 +272,6 @@ impl NewCluster {
         }
         Err(ApiError::too_many_requests(format!("{name:?} could not be created, please try again"), 1))
     }
-}
-
-fn staging_key(cluster: &str) -> Bytes {
-    [STAGING_PREFIX, cluster].concat().into()
 }
 
 fn cancelled() -> ApiError {

@@ -92,6 +92,9 @@ async fn deleting_a_workspace_removes_its_records_but_keeps_its_suspension() {
     let remaining = registry.store().range(&KeyRange::prefix("tenancy/"), RangeOptions::default()).await.unwrap();
     assert_eq!(remaining.entries.len(), 1, "only the suspension should remain: {remaining:?}");
 
+    let markers = registry.store().range(&KeyRange::prefix("deny/"), RangeOptions::default()).await.unwrap();
+    assert!(markers.entries.is_empty(), "creating and deleting clusters must not grow the store: {markers:?}");
+
     // The recreated account is still suspended by the operator. The user can neither replace nor lift that suspension.
     accounts.deny(ALICE, Denial::User).await.unwrap();
     accounts.lift_denial(ALICE, Denial::User).await.unwrap();
