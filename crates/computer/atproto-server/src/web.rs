@@ -14,6 +14,7 @@ use axum::{Json, Router};
 use runtime::Shutdown;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -98,8 +99,10 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Input<T> {
     type Rejection = Error;
 
     async fn from_request(request: Request, state: &S) -> Result<Self> {
-        match Json::<Value>::from_request(request, state).await {
-            Ok(Json(value)) => serde_json::from_value(value)
+        match Json::<Box<RawValue>>::from_request(request, state).await {
+            // axum's own parser is not safe for a `Value`; see the crate `checked-json`.
+            Ok(Json(raw)) => serde_json::from_str(raw.get())
+                .and_then(serde_json::from_value)
                 .map(Self)
                 .map_err(|error| Error::invalid(format!("invalid input: {error}"))),
             Err(error) if error.status() == StatusCode::PAYLOAD_TOO_LARGE => Err(too_large(MAX_BODY_BYTES)),

@@ -111,7 +111,7 @@ fn convert_object(object: &Map<String, Value>, depth: usize) -> Result<Ipld, Err
     }
 }
 
-/// Converts a value to JSON, with links as `$link` and bytes as `$bytes`.
+/// Converts a value to JSON, with links as `$link` and bytes as `$bytes`. Omits the key that the JSON parser reserves.
 pub fn to_json(value: &Ipld) -> Value {
     match value {
         Ipld::Null => Value::Null,
@@ -122,6 +122,9 @@ pub fn to_json(value: &Ipld) -> Value {
         Ipld::Bytes(bytes) => json!({"$bytes": BASE64_NOPAD.encode(bytes)}),
         Ipld::Link(cid) => json!({"$link": cid.to_string()}),
         Ipld::List(items) => items.iter().map(to_json).collect(),
-        Ipld::Map(map) => Value::Object(map.iter().map(|(key, value)| (key.clone(), to_json(value))).collect()),
+        Ipld::Map(map) => {
+            let fields = map.iter().filter(|(key, _)| *key != serde_json::RESERVED_KEY);
+            Value::Object(fields.map(|(key, value)| (key.clone(), to_json(value))).collect())
+        }
     }
 }

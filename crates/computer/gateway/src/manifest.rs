@@ -3,7 +3,9 @@
 use crate::{Error, Result};
 use apimachinery::parse;
 use saphyr_parser::{Event, Parser};
+use serde::de::IgnoredAny;
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 const MAX_OBJECTS: usize = 256;
 
@@ -42,7 +44,7 @@ fn split(text: &str) -> Vec<&str> {
 
 fn parse_document(document: &str) -> Result<Vec<Value>, String> {
     // The YAML parser would silently stop after the first of several JSON objects.
-    let mut json_values = serde_json::Deserializer::from_str(document).into_iter::<serde_json::Map<String, Value>>();
+    let mut json_values = serde_json::Deserializer::from_str(document).into_iter::<BTreeMap<String, IgnoredAny>>();
     let (mut value, duplicates) = match json_values.next() {
         Some(Ok(_)) => parse::value(document.as_bytes())?,
         _ => parse::value(yaml_to_json(document)?.as_bytes())?,

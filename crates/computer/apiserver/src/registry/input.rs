@@ -47,6 +47,7 @@ pub(crate) fn decode(
             gvk.version, gvk.kind, gvk.kind
         )));
     }
+    serde_json::check_value(&object).map_err(|error| ApiError::bad_request(error.to_string()))?;
     if let Some(message) = kind.decode_error(&object) {
         return Err(ApiError::bad_request(message));
     }
