@@ -26,6 +26,7 @@ mod list_cache;
 pub(crate) mod logical_clusters;
 mod measured;
 pub(crate) mod meta;
+pub(crate) mod nesting;
 pub(crate) mod objects;
 mod reader;
 pub(crate) mod selection;

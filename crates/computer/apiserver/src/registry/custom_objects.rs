@@ -7,7 +7,7 @@ use super::Registry;
 use super::watch::{EventStream, WatchError, bookmark_line, error_event};
 use crate::codec::Encoding;
 use crate::storage::custom_kinds::is_custom;
-use crate::storage::encoding::{Object, Stored};
+use crate::storage::encoding::Stored;
 use crate::storage::keys::{self, OBJECTS_PREFIX};
 use crate::storage::selection::{ContinueToken, ListOptions};
 use crate::storage::store_error;
@@ -15,12 +15,24 @@ use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::num::NonZeroUsize;
-use store::{Change, KeyRange, RangeOptions, Revision, WatchItem};
+use store::{Change, Entry, KeyRange, RangeOptions, Revision, WatchItem};
 
 /// The resource name, in the API group [`api::GROUP`].
 pub(crate) const RESOURCE: &str = "customobjects";
+
+/// The fields that a `CustomObject` needs. Decoding skips the others, however large they are.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Envelope {
+    #[serde(default)]
+    api_version: String,
+    #[serde(default)]
+    kind: String,
+    metadata: Value,
+}
 
 /// Returns one page as a `CustomObjectList`.
 pub(crate) async fn list(registry: &Registry, options: ListOptions) -> Result<Value, ApiError> {
@@ -47,9 +59,7 @@ pub(crate) async fn list(registry: &Registry, options: ListOptions) -> Result<Va
                     next_token = Some(ContinueToken::new(page.revision, start).encode());
                     break 'gaps;
                 }
-                if let Some(object) = Stored::decode(&entry.value)?.object() {
-                    items.extend(to_item(&entry.key, &object, entry.modified)?);
-                }
+                items.extend(to_item(entry, entry.modified));
             }
             match page.entries.last().filter(|_| page.more) {
                 Some(last) => range.start = [&last.key[..], &[0]].concat().into(),
@@ -97,10 +107,8 @@ fn encode_events(registry: &Registry, item: Result<WatchItem, store::Error>) -> 
         Ok(WatchItem::Changes { revision, changes }) => {
             let mut out = Vec::new();
             for change in &changes {
-                match custom_event(registry, change, revision) {
-                    Ok(Some(event)) => out.extend(format!("{event}\n").into_bytes()),
-                    Ok(None) => {}
-                    Err(error) => out.extend(error_event(&error, Encoding::Json)),
+                if let Some(event) = custom_event(registry, change, revision) {
+                    out.extend(format!("{event}\n").into_bytes());
                 }
             }
             (!out.is_empty()).then_some(out)
@@ -111,43 +119,35 @@ fn encode_events(registry: &Registry, item: Result<WatchItem, store::Error>) -> 
     }
 }
 
-fn custom_event(registry: &Registry, change: &Change, revision: Revision) -> Result<Option<Value>, ApiError> {
+fn custom_event(registry: &Registry, change: &Change, revision: Revision) -> Option<Value> {
     if !is_custom(registry.definitions(), change.key()) {
-        return Ok(None);
+        return None;
     }
-    let decode = |value: &Bytes| Ok::<_, ApiError>(Stored::decode(value)?.object());
-    let before = change.previous().map(|entry| decode(&entry.value)).transpose()?.flatten();
-    let after = match change {
-        Change::Put { entry, .. } => decode(&entry.value)?,
-        Change::Delete { .. } => None,
+    let (event, entry) = match change {
+        Change::Put { entry, .. } if change.previous().is_some() => ("MODIFIED", entry),
+        Change::Put { entry, .. } => ("ADDED", entry),
+        Change::Delete { previous } => ("DELETED", previous),
     };
-    let (event, object) = match (before, after) {
-        (None, Some(after)) => ("ADDED", after),
-        (Some(_), Some(after)) => ("MODIFIED", after),
-        (Some(before), None) => ("DELETED", before),
-        (None, None) => return Ok(None),
-    };
-    let item = to_item(change.key(), &object, revision)?;
-    Ok(item.map(|item| json!({"type": event, "object": item})))
+    Some(json!({"type": event, "object": to_item(entry, revision)?}))
 }
 
-/// Converts a stored object to a `CustomObject`.
-pub(crate) fn to_item(key: &[u8], object: &Object, revision: Revision) -> Result<Option<Value>, ApiError> {
-    let Some((resource, cluster)) = key_parts(key) else { return Ok(None) };
-    let mut object = object.value(revision, Some(cluster))?;
-    let api_version = object["apiVersion"].as_str().unwrap_or_default();
+/// Converts a stored object to a `CustomObject`. Returns `None` for any other entry, and for an unreadable object.
+pub(crate) fn to_item(entry: &Entry, revision: Revision) -> Option<Value> {
+    let (resource, cluster) = key_parts(&entry.key)?;
+    let mut json = Vec::new();
+    Stored::readable_object(entry)?.write(&mut json, revision, Some(cluster));
+    let Envelope { api_version, kind, mut metadata } = serde_json::from_slice(&json).ok()?;
     let version = api_version.rsplit('/').next().unwrap_or_default().to_owned();
-    let mut metadata = object["metadata"].take();
     let name = metadata["name"].as_str().unwrap_or_default();
     metadata["name"] = format!("{resource}/{name}").into();
     let namespaced = !metadata["namespace"].is_null();
-    Ok(Some(json!({
+    Some(json!({
         "apiVersion": format!("{}/{}", api::GROUP, api::VERSION), "kind": "CustomObject", "metadata": metadata,
         "of": {
-            "group": resource.group, "version": version, "kind": object["kind"], "plural": resource.resource,
+            "group": resource.group, "version": version, "kind": kind, "plural": resource.resource,
             "namespaced": namespaced,
         },
-    })))
+    }))
 }
 
 /// The kind and the cluster that a key belongs to.

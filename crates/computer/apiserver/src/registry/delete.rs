@@ -218,7 +218,7 @@ impl Registry {
         reviewer: Option<&Reviewer<'_>>,
     ) -> Result<Deleted, ApiError> {
         for _ in 0..self.options().attempts.max(1) {
-            let current = self.storage().read_state(target).await?;
+            let current = self.storage().read_state_for_deletion(target).await?;
             let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
             target.check_uid(&options.expected_uid, old)?;
             target.check_revision(&options.expected_version, &current)?;

@@ -123,6 +123,7 @@ impl<'a> Transaction<'a> {
             for strategy in registry.strategies(target.kind) {
                 strategy.before_encode(&mut self, old, new).await?;
             }
+            crate::storage::nesting::check(new, old)?;
             if !self.dry_run {
                 let value = registry.storage().encode_for_storage(target.kind, target.record, new).await?;
                 stored = Stored::decode(&value)?.object();

@@ -289,7 +289,12 @@ impl Watcher {
     }
 
     async fn decode(&self, entry: &Entry) -> Result<Option<Object>, ApiError> {
-        match Stored::decode(&entry.value)?.object() {
+        // A watch of all clusters must not end because of one cluster's object.
+        let object = match self.cluster_record {
+            None => Stored::decode(&entry.value).ok().and_then(Stored::object),
+            Some(_) => Stored::decode(&entry.value)?.object(),
+        };
+        match object {
             Some(object) => self
                 .registry
                 .storage()

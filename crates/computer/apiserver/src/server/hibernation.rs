@@ -77,7 +77,7 @@ impl HibernationStore for RegistryHibernation {
             while let Some(page) = scan.next_page(self.0.storage()).await? {
                 match kind {
                     Some(kind) => self.visit_objects(kind, &page, visit).await?,
-                    None => visit_custom_objects(&page, visit)?,
+                    None => visit_custom_objects(&page, visit),
                 }
             }
             revision = scan.revision;
@@ -106,7 +106,7 @@ impl RegistryHibernation {
     async fn visit_objects(&self, kind: &Kind, entries: &[Entry], visit: &mut Visitor<'_>) -> Result<(), ApiError> {
         let mut objects = Vec::with_capacity(entries.len());
         for entry in entries {
-            objects.extend(Stored::decode(&entry.value)?.object().map(|object| (entry, object)));
+            objects.extend(Stored::readable_object(entry).map(|object| (entry, object)));
         }
         let stored = objects.iter_mut().map(|(_, object)| object).collect();
         self.0.storage().convert_all_from_storage(kind, None, stored).await?;
@@ -121,15 +121,10 @@ impl RegistryHibernation {
     }
 }
 
-fn visit_custom_objects(entries: &[Entry], visit: &mut Visitor<'_>) -> Result<(), ApiError> {
-    for entry in entries {
-        if let Some(object) = Stored::decode(&entry.value)?.object()
-            && let Some(item) = custom_objects::to_item(&entry.key, &object, entry.modified)?
-        {
-            visit(item.to_string().as_bytes());
-        }
+fn visit_custom_objects(entries: &[Entry], visit: &mut Visitor<'_>) {
+    for item in entries.iter().filter_map(|entry| custom_objects::to_item(entry, entry.modified)) {
+        visit(item.to_string().as_bytes());
     }
-    Ok(())
 }
 
 fn marker_changes(item: Result<WatchItem, store::Error>) -> Vec<Result<MarkerChange, BoxError>> {

@@ -9,13 +9,15 @@
 //! `json_offset` is the start of the JSON. `splice_offset` follows the opening brace of `metadata`, where reads insert
 //! the resource version and the cluster annotation without parsing the JSON.
 
+use super::nesting;
 use crate::codec::TYPICAL_OBJECT_BYTES;
 use apimachinery::selector::Labels;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use std::io::Write as _;
-use store::Revision;
+use store::{Entry, Revision};
 
 /// The annotation that names an object's cluster in lists and watches across all clusters that the server hosts.
 pub const CLUSTER_ANNOTATION: &str = "kcp.io/cluster";
@@ -59,6 +61,20 @@ impl Stored {
                 Ok(Self::Object(Object { bytes: bytes.clone(), splice_offset, json_offset }))
             }
             _ => Err(corrupt()),
+        }
+    }
+
+    /// The object of an entry, for a read across all clusters. An unreadable object is logged and skipped, so that it
+    /// affects only its own cluster.
+    pub(crate) fn readable_object(entry: &Entry) -> Option<Object> {
+        match Self::decode(&entry.value) {
+            Ok(Self::Tombstone) => None,
+            Ok(Self::Object(object)) if object.has_valid_json() => Some(object),
+            _ => {
+                let key = String::from_utf8_lossy(&entry.key);
+                tracing::error!(?key, "skipping a stored object that is corrupt; delete it");
+                None
+            }
         }
     }
 
@@ -138,6 +154,11 @@ impl Object {
         })
     }
 
+    /// Checks the syntax of the JSON without decoding it.
+    pub(crate) fn has_valid_json(&self) -> bool {
+        serde_json::from_slice::<&RawValue>(&self.bytes[self.json_offset..]).is_ok()
+    }
+
     /// A cheap substring test. If it returns false, the JSON has no field with this name.
     pub(crate) fn may_contain_field(&self, field: &str) -> bool {
         std::str::from_utf8(&self.bytes[self.json_offset..]).map_or(true, |json| json.contains(field))
@@ -177,14 +198,14 @@ impl Object {
 
     /// Parses the JSON, which has no resource version.
     pub(crate) fn parse(&self) -> Result<Value, ApiError> {
-        serde_json::from_slice(&self.bytes[self.json_offset..]).map_err(|_| corrupt())
+        nesting::parse(&self.bytes[self.json_offset..]).ok_or_else(corrupt)
     }
 
     /// Parses the output of [`Self::write`].
     pub(crate) fn value(&self, revision: Revision, cluster: Option<&str>) -> Result<Value, ApiError> {
         let mut json = Vec::new();
         self.write(&mut json, revision, cluster);
-        serde_json::from_slice(&json).map_err(|_| corrupt())
+        nesting::parse(&json).ok_or_else(corrupt)
     }
 }
 
@@ -323,4 +344,9 @@ fn skip_pairs(bytes: &[u8], offset: usize) -> Option<usize> {
 fn corrupt() -> ApiError {
     tracing::error!("a stored object is corrupt");
     ApiError::internal("a stored object is corrupt")
+}
+
+/// The error of a list that contains an unreadable object. `key` ends in its namespace and name.
+pub(crate) fn corrupt_in_list(key: &str) -> ApiError {
+    ApiError::internal(format!("the stored object {key:?} is corrupt; delete it by name"))
 }

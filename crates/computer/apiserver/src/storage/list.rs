@@ -3,7 +3,7 @@
 //! The base layer is the set of default objects, such as the system Namespaces, that every hosted cluster serves from
 //! memory until a client modifies or deletes them.
 
-use super::encoding::{Object, Stored};
+use super::encoding::{Object, Stored, corrupt_in_list};
 use super::keys::{self, KeyParts};
 use super::kinds::Kind;
 use super::logical_clusters::LogicalClusterRecord;
@@ -137,7 +137,7 @@ impl Storage {
             read_revision = Some(revision);
             let has_more = batch.more;
             let last_key = batch.entries.last().map(|entry| entry.key.clone());
-            let mut candidates = Self::merge(kind, batch.entries, &mut base, !has_more)?;
+            let mut candidates = Self::merge(kind, batch.entries, &mut base, !has_more, cluster_record.is_none())?;
             self.convert_all_from_storage(
                 kind,
                 cluster_record,
@@ -201,6 +201,7 @@ impl Storage {
         entries: Vec<Entry>,
         base: &mut VecDeque<Item>,
         is_last_batch: bool,
+        all_clusters: bool,
     ) -> Result<Vec<Item>, ApiError> {
         let mut items = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -211,9 +212,12 @@ impl Storage {
             if base.front().is_some_and(|item| item.key == key) {
                 base.pop_front();
             }
-            if let Some(object) = Stored::decode(&entry.value)?.object() {
-                items.push(Item { object, revision: entry.modified, key });
-            }
+            let object = if all_clusters {
+                Stored::readable_object(&entry)
+            } else {
+                Stored::decode(&entry.value).map_err(|_| corrupt_in_list(&key))?.object()
+            };
+            items.extend(object.map(|object| Item { object, revision: entry.modified, key }));
         }
         if is_last_batch {
             items.extend(base.drain(..));

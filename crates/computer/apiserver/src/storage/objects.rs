@@ -14,7 +14,7 @@ use apimachinery::status::ApiError;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::sync::OnceLock;
-use store::{Commit, Condition, Op, Revision, Txn};
+use store::{Commit, Condition, Entry, Op, Revision, Txn};
 
 /// Identifies one object.
 #[derive(Clone, Copy, Debug)]
@@ -168,6 +168,35 @@ impl Storage {
             None => (None, Revision(0)),
         };
         Ok(ObjectState { value, revision, condition, in_base })
+    }
+
+    /// Like [`Self::read_state`], but an unreadable object is represented by its name, so that it can be deleted.
+    ///
+    /// This excludes the kinds that only workspaces serve, because their content identifies what a deletion must purge.
+    pub(crate) async fn read_state_for_deletion(&self, target: &Target<'_>) -> Result<ObjectState, ApiError> {
+        let error = match self.read_state(target).await {
+            Err(error) if target.kind.is_served_in(LogicalClusterKind::Cluster) && target.kind.grant().is_none() => {
+                error
+            }
+            result => return result,
+        };
+        let entry = self.store_get(&target.key()).await.map_err(store_error)?;
+        let is_corrupt = |entry: &Entry| match Stored::decode(&entry.value) {
+            Ok(Stored::Object(object)) => object.parse().is_err(),
+            Ok(Stored::Tombstone) => false,
+            Err(_) => true,
+        };
+        let Some(entry) = entry.filter(is_corrupt) else { return Err(error) };
+        let mut object = json!({"apiVersion": target.kind.gvk.api_version(), "kind": target.kind.gvk.kind});
+        let metadata = meta::metadata_mut(&mut object);
+        metadata.insert("name".into(), target.name.into());
+        meta::set(metadata, "namespace", target.namespace.map(Value::from));
+        Ok(ObjectState {
+            value: Some(with_resource_version(object, entry.modified)),
+            revision: entry.modified,
+            condition: Condition::ModifiedAt(entry.modified),
+            in_base: self.base().contains(target.kind, &target.relative_key()),
+        })
     }
 
     /// Reads the Namespace for a new object. Returns `None` if Namespaces are not a registered kind.

@@ -3,36 +3,19 @@
 use crate::support::*;
 use bytes::Bytes;
 use serde_json::{Value, json};
-use store::{KeyRange, Op, RangeOptions, Store as _, Txn};
+use store::{KeyRange, RangeOptions, Store as _};
 
-const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const CRD: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/things.rbac.authorization.k8s.io";
 const CRD_KEY: &str = "r/apiextensions.k8s.io/customresourcedefinitions/a/_/things.rbac.authorization.k8s.io";
 const THINGS: &str = "/apis/rbac.authorization.k8s.io/v1/things";
 const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
 
 fn crd() -> Value {
-    json!({
-        "metadata": {
-            "name": "things.rbac.authorization.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved"},
-        },
-        "spec": {
-            "group": "rbac.authorization.k8s.io", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
-            "versions": [{
-                "name": "v1", "served": true, "storage": true,
-                "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}},
-            }],
-        },
-    })
+    thing_crd("rbac.authorization.k8s.io")
 }
 
 fn thing(name: &str) -> Value {
     json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Thing", "metadata": {"name": name}})
-}
-
-async fn put(harness: &Harness, key: &str, value: Bytes) {
-    let ops = vec![Op::Put { key: key.to_owned().into(), value }];
-    harness.store.commit(Txn { conditions: Vec::new(), ops }).await.unwrap();
 }
 
 async fn stored(harness: &Harness, key: &str) -> Option<Bytes> {
@@ -47,8 +30,7 @@ async fn forge_stored_plural(harness: &Harness, plural: &str) {
     // The header ends in the CRD's digest, which depends on the accepted names.
     *header.last_mut().unwrap() = b'x';
     let (before, after) = json.rsplit_once(r#""plural":"things""#).unwrap();
-    put(harness, CRD_KEY, [header, format!(r#"{before}"plural":"{plural}"{after}"#).into_bytes()].concat().into())
-        .await;
+    harness.put_raw(CRD_KEY, [header, format!(r#"{before}"plural":"{plural}"{after}"#).into_bytes()].concat()).await;
 }
 
 #[tokio::test]
@@ -77,7 +59,7 @@ async fn what_an_earlier_release_accepted_is_reported_and_kept_but_not_served() 
     harness.call("a", &format!("create {THINGS}"), thing("forged")).await.expect(201);
     forge_stored_plural(&harness, "clusterrolebindings/root/_").await;
     let object = stored(&harness, "r/rbac.authorization.k8s.io/things/a/_/forged").await.unwrap();
-    put(&harness, FORGED_KEY, object).await;
+    harness.put_raw(FORGED_KEY, object).await;
 
     harness.call("a", &format!("create {THINGS}"), thing("more")).await.expect_error(404, "NotFound");
     for cluster in ["root", "*"] {
@@ -101,7 +83,7 @@ async fn a_purge_ignores_a_recorded_prefix_of_another_cluster() {
     harness.call("b", &format!("create {CRDS}"), crd()).await.expect(201);
     harness.call("b", &format!("create {THINGS}"), thing("kept")).await.expect(201);
     let prefix = "r/rbac.authorization.k8s.io/things/b/";
-    put(&harness, &format!("tenancy/lc/a/kinds/{prefix}"), json!(prefix).to_string().into()).await;
+    harness.put_raw(&format!("tenancy/lc/a/kinds/{prefix}"), json!(prefix).to_string()).await;
     harness.registry.purge_logical_cluster("a").await.unwrap();
     harness.call("b", &format!("get {THINGS}/kept"), Value::Null).await.expect(200);
 }

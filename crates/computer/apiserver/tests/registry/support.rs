@@ -14,11 +14,12 @@ use controller_runtime::Body;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
-use store::{Commit, Entry, KeyRange, Memory, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
+use store::{Commit, Entry, KeyRange, Memory, Op, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
 
 /// Timeout for the next watch event.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
@@ -223,6 +224,18 @@ impl Harness {
         self.store.revision().0
     }
 
+    /// Returns every key in the store, with its value.
+    pub(crate) async fn store_content(&self) -> BTreeMap<String, Bytes> {
+        let entries = self.store.range(&KeyRange::prefix(""), RangeOptions::default()).await.unwrap().entries;
+        entries.into_iter().map(|entry| (String::from_utf8(entry.key.to_vec()).unwrap(), entry.value)).collect()
+    }
+
+    /// Writes to the store without the registry, as an earlier release or a faulty disk did.
+    pub(crate) async fn put_raw(&self, key: &str, value: impl Into<Bytes>) {
+        let ops = vec![Op::Put { key: key.to_owned().into(), value: value.into() }];
+        self.store.commit(Txn { conditions: Vec::new(), ops }).await.unwrap();
+    }
+
     /// Starts a watch.
     pub(crate) async fn watch(&self, cluster: &str, path: &str) -> Watch {
         self.watch_as(cluster, path, "application/json").await
@@ -311,6 +324,23 @@ fn parse_request_line(cluster: &str, request_line: &str) -> RequestInfo {
 pub(crate) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 pub(crate) const PODS: &str = "/api/v1/namespaces/default/pods";
 pub(crate) const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+
+pub(crate) const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+
+/// A CRD of the cluster-scoped kind Thing, which accepts any content.
+pub(crate) fn thing_crd(group: &str) -> Value {
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("things.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+        "spec": {
+            "group": group, "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
+            "versions": [{
+                "name": "v1", "served": true, "storage": true,
+                "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}},
+            }],
+        },
+    })
+}
 
 pub(crate) fn config_map(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": "v"}})

@@ -115,7 +115,7 @@ impl Rotation {
         loop {
             let batch = self.storage.store().range(&range, options).await.map_err(store_error)?;
             for entry in &batch.entries {
-                let Some(object) = Stored::decode(&entry.value)?.object() else { continue };
+                let Some(object) = Stored::readable_object(entry) else { continue };
                 let Some(action) = check(&object.parse()?) else { continue };
                 let Some(KeyParts { cluster, namespace, name }) = KeyParts::parse(&entry.key, &prefix) else {
                     continue;

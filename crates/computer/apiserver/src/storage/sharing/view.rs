@@ -53,7 +53,7 @@ impl ExportView {
         for entry in entries {
             // The grant is checked first, so that a conversion webhook receives no other objects.
             if let Some(parts) = KeyParts::parse(&entry.key, prefix)
-                && let Some(object) = Stored::decode(&entry.value)?.object()
+                && let Some(object) = Stored::readable_object(entry)
                 && grant.selects(parts.name, &object)
             {
                 let key = String::from_utf8_lossy(&entry.key[prefix.len()..]).into_owned();
