@@ -60,6 +60,7 @@ mod stateful;
 mod stores;
 mod stream_protocols;
 mod systemd;
+mod tenants;
 mod upgrade;
 mod volumes;
 mod workloads;
