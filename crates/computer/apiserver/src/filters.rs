@@ -88,7 +88,8 @@ impl FilterChain {
         let is_network = matches!(caller, Caller::Network(_));
         let is_head = request.method() == http::Method::HEAD;
         let encoding = respond::accepted_encoding(request.headers());
-        let id = if is_network || self.auditor.is_some() { audit::id(request.headers()) } else { String::new() };
+        let needs_id = is_network || self.auditor_of(caller).is_some();
+        let id = if needs_id { audit::id(request.headers()) } else { String::new() };
         let mut timer = None;
         let response = match self.handle(caller, &id, request, &mut timer).await {
             Ok(response) => response,
@@ -172,7 +173,7 @@ impl FilterChain {
         if let Some(route) = route {
             request.extensions_mut().insert(route);
         }
-        let audit_record = match &self.auditor {
+        let audit_record = match self.auditor_of(caller) {
             Some(auditor) => {
                 let unknown_user = UserInfo::default();
                 let audit_request = AuditRequest {
@@ -201,6 +202,11 @@ impl FilterChain {
         });
         let result = result.await;
         audit_record.complete(audit_details, result, stopping).await
+    }
+
+    /// The auditor, if it records this caller's requests.
+    fn auditor_of(&self, caller: Caller<'_>) -> Option<&Auditor> {
+        self.auditor.as_ref().filter(|auditor| !matches!(caller, Caller::Local(_)) || auditor.includes_controllers())
     }
 
     /// Copies the request body to the audit event if the audit level includes it.

@@ -97,6 +97,13 @@ impl Server {
         self.accounts.clone()
     }
 
+    /// Adds a request that another server has served to the audit log, if there is one. It does not wait.
+    pub fn audit(&self, action: crate::audit::Action) {
+        if let Some(auditor) = &self.filters.auditor {
+            auditor.record_action(action);
+        }
+    }
+
     /// A handle to observe key rotations.
     #[must_use]
     pub fn key_updates(&self) -> KeyUpdates {

@@ -1,20 +1,26 @@
 //! Audit logging: records requests and their outcomes according to an `audit.k8s.io/v1` policy.
+//!
+//! The policy and the file are the operator's ([`Options`]), or else those of the [`WriteLog`].
 
+mod action;
 mod event;
 mod log;
 mod policy;
+mod write_log;
 
 #[allow(deprecated)]
 pub use crate::deprecated::Notes;
 pub use crate::options::AuditOptions as Options;
 pub use crate::request::AuditAnnotations;
+pub use action::Action;
 pub(crate) use event::{AuditRequest, id};
+pub use write_log::{WriteLog, WriteLogOptions};
 
 use crate::auth::authorization::Attributes;
 use crate::http_util::respond::{self, GuardedBody};
 use crate::http_util::streaming::StreamingBodyGuard;
-use crate::request::{ClusterScope, user_json};
-use apimachinery::auth::UserInfo;
+use crate::request::{ClusterScope, ROOT_CLUSTER, RequestInfo, origin, user_json};
+use apimachinery::auth::{GROUP_AUTHENTICATED, UserInfo};
 use apimachinery::protobuf;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -30,6 +36,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
+
+/// The status code of a request that was cancelled before it had a response. It may have taken effect.
+pub const CODE_CANCELLED: u16 = 499;
+/// The prefix of the annotations that name the target of an [`Action`].
+const TARGET_PREFIX: &str = "gateway.socialweb.computer/";
 
 /// An error in setting up the audit log.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +67,15 @@ pub enum Error {
 #[derive(Debug)]
 pub(crate) struct Auditor {
     policy: Policy,
-    log: Arc<Log>,
+    sink: Arc<Sink>,
+}
+
+/// Where events are written.
+#[derive(Debug)]
+enum Sink {
+    /// The operator's file, which gets whole events.
+    File(Log),
+    WriteLog(WriteLog),
 }
 
 /// The details that later filters and handlers contribute to a request's audit event.
@@ -77,7 +96,18 @@ impl Auditor {
         let text = std::fs::read_to_string(&options.policy).map_err(file_error(&options.policy))?;
         let policy =
             Policy::parse(&text).map_err(|error| Error::Policy { path: options.policy.clone(), why: error })?;
-        Ok(Self { policy, log: Arc::new(Log::open(options).map_err(file_error(&options.log))?) })
+        let log = Log::open(options).map_err(file_error(&options.log))?;
+        Ok(Self { policy, sink: Arc::new(Sink::File(log)) })
+    }
+
+    pub(crate) fn of_writes(log: WriteLog) -> Self {
+        let policy = Policy::parse(write_log::POLICY).expect("the built-in policy is valid");
+        Self { policy, sink: Arc::new(Sink::WriteLog(log)) }
+    }
+
+    /// Whether the requests of in-process controllers are audited.
+    pub(crate) fn includes_controllers(&self) -> bool {
+        matches!(*self.sink, Sink::File(_))
     }
 
     /// Starts auditing a request. Returns `None` if its audit level is `None`.
@@ -87,29 +117,83 @@ impl Auditor {
         if decision.level == Level::None {
             return None;
         }
-        let mut event = Event::new(decision.level, audit_request, &attributes);
         let cluster = match &audit_request.info.cluster {
             ClusterScope::One(cluster) => cluster,
             ClusterScope::Every => "*",
         };
-        event.annotations.insert("kcp.io/cluster".into(), cluster.to_owned());
-        let mut audit_record = AuditRecord { log: Arc::clone(&self.log), event, decision };
+        let account = issuing_account(audit_request.user, cluster);
+        let mut audit_record = self.new_record(audit_request, &attributes, decision, account);
+        audit_record.event.annotations.insert("kcp.io/cluster".into(), cluster.to_owned());
         audit_record.log_stage(Stage::RequestReceived).await;
         Some(audit_record)
     }
 
+    /// Logs an action without waiting. To the operator's policy, it is a request for a non-resource URL.
+    pub(crate) fn record_action(&self, action: Action) {
+        let Action { user, method, path, address, code, target } = action;
+        let Ok(uri) = path.parse() else { return };
+        let user = UserInfo { name: user, groups: vec![GROUP_AUTHENTICATED.to_owned()], ..UserInfo::default() };
+        let (cluster, verb) = (ClusterScope::One(ROOT_CLUSTER.to_owned()), method.as_str().to_ascii_lowercase());
+        let info = RequestInfo { cluster, verb, path, resource: None, query: Vec::new() };
+        let attributes = Attributes::from_request(&info);
+        let mut decision = self.policy.decide(&user, &attributes);
+        if decision.level == Level::None && matches!(*self.sink, Sink::File(_)) {
+            return;
+        }
+        decision.level = Level::Metadata;
+        let headers = http::HeaderMap::new();
+        let request =
+            AuditRequest { id: &id(&headers), uri: &uri, headers: &headers, address, info: &info, user: &user };
+        let mut audit_record = self.new_record(&request, &attributes, decision, Some(&user.name));
+        let annotations = target.into_iter().map(|(field, value)| (format!("{TARGET_PREFIX}{field}"), value));
+        audit_record.event.annotations.extend(annotations);
+        audit_record.event.response_status = Some(json!({"code": code}));
+        audit_record.event.shorten();
+        // Dropping the record writes its event.
+    }
+
+    fn new_record(
+        &self,
+        audit_request: &AuditRequest<'_>,
+        attributes: &Attributes,
+        decision: Decision,
+        account: Option<&str>,
+    ) -> AuditRecord {
+        let mut event = Event::new(decision.level, audit_request, attributes);
+        if let Sink::WriteLog(_) = *self.sink {
+            // The client chooses the addresses in its headers.
+            event.sources = audit_request.address.iter().map(|address| address.to_canonical().to_string()).collect();
+        }
+        let account = account.map(str::to_owned);
+        AuditRecord { sink: Arc::clone(&self.sink), event, decision, account, is_complete: false }
+    }
+
     /// Waits until all queued events have been written.
     pub(crate) async fn flush(&self) {
-        self.log.flush().await;
+        match &*self.sink {
+            Sink::File(log) => log.flush().await,
+            Sink::WriteLog(log) => log.flush().await,
+        }
     }
 }
 
-/// The audit state of one request.
+/// The account that has issued the user's credential, or the issuing logical cluster if it belongs to no account.
+/// `None` for an unauthenticated user.
+fn issuing_account<'a>(user: &'a UserInfo, cluster: &'a str) -> Option<&'a str> {
+    let issuer = origin::of(user, cluster);
+    user.in_group(GROUP_AUTHENTICATED).then(|| api::account::owning_account(issuer).unwrap_or(issuer))
+}
+
+/// The audit state of one request. Dropping it writes the `ResponseComplete` event, unless that has been written, so a
+/// client cannot avoid the event by disconnecting.
 #[derive(Debug)]
 pub(crate) struct AuditRecord {
-    log: Arc<Log>,
+    sink: Arc<Sink>,
     event: Event,
     decision: Decision,
+    /// Whose allowance the events use in the write log.
+    account: Option<String>,
+    is_complete: bool,
 }
 
 impl AuditRecord {
@@ -135,7 +219,10 @@ impl AuditRecord {
         stopping: Option<&Shutdown>,
     ) -> Result<Response<Body>, ApiError> {
         self.event.impersonated_user = audit_details.impersonated_user.as_ref().map(user_json);
-        self.event.annotations.extend(audit_details.annotations.take());
+        // Tenants choose these annotations, through their webhooks and admission policies.
+        if let Sink::File(_) = *self.sink {
+            self.event.annotations.extend(audit_details.annotations.take());
+        }
         if let Some((allowed, reason)) = audit_details.authorization {
             let decision = if allowed { "allow" } else { "forbid" };
             self.event.annotations.insert("authorization.k8s.io/decision".into(), decision.to_owned());
@@ -154,7 +241,7 @@ impl AuditRecord {
         self.event.response_status = Some(json!({"metadata": {}, "code": response.status().as_u16()}));
         if let Some(stopping) = stopping {
             self.log_stage(Stage::ResponseStarted).await;
-            return Ok(response.map(|body| GuardedBody::wrap(body, CompletionGuard(Some(self)), stopping)));
+            return Ok(response.map(|body| GuardedBody::wrap(body, self, stopping)));
         }
         let response = self.record_response(response).await?;
         self.log_stage(Stage::ResponseComplete).await;
@@ -198,8 +285,34 @@ impl AuditRecord {
     }
 
     async fn log_stage(&mut self, stage: Stage) {
-        if !self.decision.omit_stages.contains(&stage) {
-            self.log.write(self.event.serialize_stage(stage)).await;
+        self.is_complete = stage == Stage::ResponseComplete;
+        match &*self.sink {
+            Sink::File(log) if !self.decision.omit_stages.contains(&stage) => {
+                log.write(self.event.serialize_stage(stage)).await;
+            }
+            _ => self.log_stage_without_waiting(stage),
+        }
+    }
+
+    fn log_stage_without_waiting(&mut self, stage: Stage) {
+        if self.decision.omit_stages.contains(&stage) {
+            return;
+        }
+        match &*self.sink {
+            Sink::File(log) => log.try_write(self.event.serialize_stage(stage)),
+            Sink::WriteLog(log) => {
+                self.event.shorten();
+                log.write(self.account.as_deref(), self.event.serialize_stage(stage));
+            }
+        }
+    }
+}
+
+impl Drop for AuditRecord {
+    fn drop(&mut self) {
+        if !self.is_complete {
+            self.event.response_status.get_or_insert_with(|| json!({"metadata": {}, "code": CODE_CANCELLED}));
+            self.log_stage_without_waiting(Stage::ResponseComplete);
         }
     }
 }
@@ -222,17 +335,4 @@ struct NamedObject {
 struct NameMetadata {
     #[serde(default)]
     name: String,
-}
-
-/// Writes the `ResponseComplete` event of a long-running request when its body is dropped.
-struct CompletionGuard(Option<AuditRecord>);
-
-impl Drop for CompletionGuard {
-    fn drop(&mut self) {
-        if let Some(mut audit_record) = self.0.take()
-            && !audit_record.decision.omit_stages.contains(&Stage::ResponseComplete)
-        {
-            audit_record.log.try_write(audit_record.event.serialize_stage(Stage::ResponseComplete));
-        }
-    }
 }

@@ -187,6 +187,13 @@ impl ServerBuilder {
         self
     }
 
+    /// Records the metadata of clients' writes in `log`. This replaces the audit log of [`Options::audit`].
+    #[must_use]
+    pub fn write_log(mut self, log: audit::WriteLog) -> Self {
+        self.auditor = Some(Auditor::of_writes(log));
+        self
+    }
+
     /// Builds the server.
     #[must_use]
     pub fn build(self) -> Server {

@@ -180,3 +180,117 @@ async fn events_include_admission_annotations() {
     });
     assert_eq!(annotations, expected);
 }
+
+/// Reads one file of a write log.
+fn read_write_log(directory: &Path, name: &str) -> Vec<Value> {
+    let log = std::fs::read_to_string(directory.join(name)).unwrap();
+    assert!(log.lines().all(|line| line.len() < 8 << 10), "{log}");
+    log.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+async fn start_with_write_log(options: &audit::WriteLogOptions) -> TestServer {
+    start_with(builder(Options::default()).await.write_log(audit::WriteLog::open(options).unwrap())).await
+}
+
+#[tokio::test]
+async fn the_write_log_has_the_metadata_of_clients_writes_and_nothing_else() {
+    let directory = tempfile::tempdir().unwrap();
+    let env = start_with_write_log(&audit::WriteLogOptions::new(directory.path().into())).await;
+    let admin = env.admin("root").await;
+    let config_map = |name: &str| json!({"metadata": {"name": name}, "data": {"k": "hunter2"}});
+    assert_eq!(post(&admin, CONFIG_MAPS, config_map("mine")).await.status, 201);
+    let refused = post(&admin, CONFIG_MAPS, json!({"metadata": {"name": "b", "labels": {"a": "hunter2!"}}})).await;
+    assert!(refused.status == 422 && refused.text().contains("hunter2"));
+    assert_eq!(get(&admin, CONFIG_MAPS).await.status, 200);
+    assert_eq!(post(&env.local(&["system:masters"]), CONFIG_MAPS, config_map("controller")).await.status, 201);
+    // A node's group hides only its reports.
+    let node = env.user("root", "reporter", &["system:nodes", "system:masters"]).await;
+    for path in ["/api/v1/nodes/n/status", "/apis/coordination.k8s.io/v1/namespaces/default/leases/n"] {
+        assert_eq!(send(&node, "PATCH", path, json!({})).await.status, 404);
+    }
+    assert_eq!(send(&node, "DELETE", &format!("{CONFIG_MAPS}/mine"), Value::Null).await.status, 200);
+    get(&admin, "/api/v1/namespaces/default/pods/p/exec?command=sh").await;
+    let mut action = audit::Action::new("did:example:a".into(), http::Method::POST, "/xrpc/a.b.c".into(), 200);
+    action.target.push(("name", "\0".repeat(1 << 20)));
+    env.server.audit(action);
+    let long = "x".repeat(6000);
+    let headers = [("user-agent", &*long), ("impersonate-user", &long), ("x-forwarded-for", "192.0.2.1")];
+    send_with(&admin, "DELETE", &format!("/apis/{long}/{long}/{long}/{long}"), &headers, Bytes::new()).await;
+
+    stop_and_read_events(env, directory.path()).await;
+    let events = read_write_log(directory.path(), "audit.log");
+    let summary: Vec<_> = events.iter().map(|event| json!([event["user"]["username"], event["verb"]])).collect();
+    let expected = json!([
+        ["admin", "create"],
+        ["admin", "create"],
+        ["reporter", "delete"],
+        ["admin", "get"],
+        ["did:example:a", "post"],
+        ["admin", "delete"],
+    ]);
+    assert_eq!(json!(summary), expected);
+    assert_eq!((&events[0]["objectRef"]["name"], &events[1]["responseStatus"]["code"]), (&json!("mine"), &json!(422)));
+    assert_eq!(events[5]["sourceIPs"], json!(["127.0.0.1"]));
+    assert!(!json!(events).to_string().contains("hunter2"));
+}
+
+#[tokio::test]
+async fn a_flood_does_not_displace_the_events_of_other_accounts() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut options = audit::WriteLogOptions::new(directory.path().into());
+    (options.max_bytes, options.max_backups) = (8 << 10, 1);
+    (options.account_burst_bytes, options.account_bytes_per_second) = (2 << 10, 1);
+    let env = start_with_write_log(&options).await;
+    let clusters_of_account = |uid: &str| {
+        let account = api::account::new_account_id(uid);
+        ["a", "b", "c", "d"].map(|name| api::account::logical_cluster_name(Some(&account), name, name))
+    };
+    let [quiet_cluster, ..] = clusters_of_account("quiet");
+    env.create_cluster(&quiet_cluster).await;
+    let (quiet, missing) = (env.user(&quiet_cluster, "quiet", &[]).await, format!("{CONFIG_MAPS}/none"));
+    send(&quiet, "DELETE", &missing, Value::Null).await;
+    for cluster in clusters_of_account("heavy") {
+        env.create_cluster(&cluster).await;
+        let (heavy, anonymous) = (env.user(&cluster, "heavy", &[]).await, env.anonymous());
+        for _ in 0..10 {
+            send(&heavy, "DELETE", &missing, Value::Null).await;
+            send(&anonymous, "DELETE", &format!("/clusters/{quiet_cluster}{missing}"), Value::Null).await;
+        }
+    }
+    send(&quiet, "DELETE", &missing, Value::Null).await;
+
+    stop_and_read_events(env, directory.path()).await;
+    let count = |file: &str, user: &str| {
+        read_write_log(directory.path(), file).iter().filter(|event| event["user"]["username"] == user).count()
+    };
+    assert_eq!((count("audit.log", "quiet"), count("audit.log", "system:anonymous")), (2, 0));
+    assert!((1..4).contains(&count("audit.log", "heavy")) && count("overflow.log", "heavy") > 0);
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 3, "one rotated overflow file is kept");
+}
+
+#[tokio::test]
+async fn a_cancelled_write_is_audited() {
+    use controller_runtime::Transport as _;
+    let directory = tempfile::tempdir().unwrap();
+    let env = start_with_write_log(&audit::WriteLogOptions::new(directory.path().into())).await;
+    let admin = env.admin("root").await;
+    // A webhook that never answers holds the request.
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});
+    let webhook = json!({
+        "name": "a.example.com", "clientConfig": {"url": format!("https://{}/", silent.local_addr().unwrap())},
+        "sideEffects": "None", "admissionReviewVersions": ["v1"], "rules": [rule], "timeoutSeconds": 30,
+    });
+    let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    assert_eq!(post(&admin, path, json!({"metadata": {"name": "a"}, "webhooks": [webhook]})).await.status, 201);
+    let owner = env.server.accounts().owner_transport("root", "did:example:a");
+    let request = http::Request::post(CONFIG_MAPS).header("content-type", "application/json");
+    let request = request.body(Bytes::from(json!({"metadata": {"name": "a"}}).to_string())).unwrap();
+    tokio::select! {
+        response = owner.send(request) => panic!("the request ended with {}", response.unwrap().status()),
+        _ = silent.accept() => {}
+    }
+
+    let event = stop_and_read_events(env, directory.path()).await.pop().unwrap();
+    assert_eq!((&event["user"]["username"], &event["responseStatus"]["code"]), (&json!("did:example:a"), &json!(499)));
+}

@@ -1,5 +1,7 @@
 //! The `audit.k8s.io/v1` Event.
 
+mod limits;
+
 use super::policy::{Level, Stage};
 use crate::auth::authorization::Attributes;
 use crate::request::{RequestInfo, user_json};
@@ -31,7 +33,7 @@ pub(super) struct Event {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) impersonated_user: Option<Value>,
     #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
-    sources: Vec<String>,
+    pub(super) sources: Vec<String>,
     #[serde(skip_serializing_if = "String::is_empty")]
     user_agent: String,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,9 +1,9 @@
 //! The audit log file, with a dedicated writer thread and size-based rotation.
 
 use super::Options;
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +33,17 @@ struct Line {
 impl Log {
     /// Opens the file for appending and starts the writer thread.
     pub(crate) fn open(options: &Options) -> io::Result<Self> {
-        let mut file = RotatingFile::open(options)?;
+        let mut file = RotatingFile::new(options);
+        file.file = Some(file.open()?);
+        Self::start(file, options)
+    }
+
+    /// Like [`Self::open`], but the writer thread opens the file.
+    pub(crate) fn open_later(options: &Options) -> io::Result<Self> {
+        Self::start(RotatingFile::new(options), options)
+    }
+
+    fn start(mut file: RotatingFile, options: &Options) -> io::Result<Self> {
         let (lines, mut receiver) = mpsc::unbounded_channel::<Line>();
         let capacity_bytes = u32::try_from(options.queue_bytes).unwrap_or(u32::MAX >> 3).max(1);
         let lost = Arc::new(AtomicU64::new(0));
@@ -90,51 +100,65 @@ impl Log {
 #[derive(Debug)]
 struct RotatingFile {
     path: PathBuf,
-    file: File,
+    /// `None` after an error, so that the next write opens the path again.
+    file: Option<File>,
     size_bytes: u64,
     max_bytes: u64,
     max_backups: usize,
 }
 
 impl RotatingFile {
-    fn open(options: &Options) -> io::Result<Self> {
-        let file = open(&options.log)?;
-        let size_bytes = file.metadata()?.len();
+    fn new(options: &Options) -> Self {
         let (max_bytes, max_backups) = (options.max_bytes.max(1), options.max_backups);
-        Ok(Self { path: options.log.clone(), file, size_bytes, max_bytes, max_backups })
+        Self { path: options.log.clone(), file: None, size_bytes: 0, max_bytes, max_backups }
+    }
+
+    /// Opens the path for appending, and reads its size.
+    fn open(&mut self) -> io::Result<File> {
+        let file = OpenOptions::new().create(true).append(true).mode(0o600).open(&self.path)?;
+        self.size_bytes = file.metadata()?.len();
+        Ok(file)
     }
 
     fn write(&mut self, lines: &[Line]) -> io::Result<()> {
+        let mut file = match self.file.take() {
+            Some(file) => file,
+            None => {
+                DirBuilder::new().recursive(true).mode(0o700).create(self.directory())?;
+                self.open()?
+            }
+        };
         let mut buffer = Vec::new();
         for line in lines {
             let size_bytes = (buffer.len() + line.text.len()) as u64;
             if self.size_bytes + size_bytes > self.max_bytes && self.size_bytes + buffer.len() as u64 > 0 {
-                self.append(&buffer)?;
+                file.write_all(&buffer)?;
                 buffer.clear();
-                self.rotate()?;
+                file = self.rotate()?;
             }
             buffer.extend_from_slice(&line.text);
         }
-        self.append(&buffer)
-    }
-
-    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all(bytes)?;
-        self.size_bytes += bytes.len() as u64;
+        file.write_all(&buffer)?;
+        self.size_bytes += buffer.len() as u64;
+        self.file = Some(file);
         Ok(())
     }
 
+    fn directory(&self) -> &Path {
+        self.path.parent().filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    }
+
     /// Renames `audit.log` to `audit-<time>.log`, opens a new file, and deletes the oldest backups.
-    fn rotate(&mut self) -> io::Result<()> {
+    fn rotate(&mut self) -> io::Result<File> {
         let time = jiff::Timestamp::now().strftime("%Y-%m-%dT%H-%M-%S%.6f").to_string();
         let (stem, extension) = self.stem_and_extension();
         std::fs::rename(&self.path, self.path.with_file_name(format!("{stem}-{time}{extension}")))?;
-        self.file = open(&self.path)?;
-        self.size_bytes = 0;
+        let file = self.open()?;
         let mut backups = self.backups()?;
         backups.sort();
         let surplus = backups.len().saturating_sub(self.max_backups);
-        backups.into_iter().take(surplus).try_for_each(std::fs::remove_file)
+        backups.into_iter().take(surplus).try_for_each(std::fs::remove_file)?;
+        Ok(file)
     }
 
     /// The file's stem and extension. A backup has its timestamp between them.
@@ -146,20 +170,15 @@ impl RotatingFile {
     }
 
     fn backups(&self) -> io::Result<Vec<PathBuf>> {
-        let directory = self.path.parent().filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let (stem, extension) = self.stem_and_extension();
         let is_backup = |name: &str| {
             let time = name.strip_prefix(&stem).and_then(|rest| rest.strip_prefix('-')?.strip_suffix(&extension));
             // The timestamp that `rotate` writes has 26 characters.
             time.is_some_and(|time| time.len() == 26 && time.bytes().all(|byte| !byte.is_ascii_lowercase()))
         };
-        let entries = std::fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
+        let entries = std::fs::read_dir(self.directory())?.collect::<io::Result<Vec<_>>>()?;
         Ok(entries.into_iter().filter(|e| is_backup(&e.file_name().to_string_lossy())).map(|e| e.path()).collect())
     }
-}
-
-fn open(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
 #[cfg(test)]

@@ -46,3 +46,18 @@ async fn a_line_longer_than_the_queue_is_written_too() {
     log.flush().await;
     assert_eq!(std::fs::metadata(directory.path().join("audit.log")).unwrap().len(), 5000);
 }
+
+#[tokio::test]
+async fn writing_resumes_after_the_directory_was_deleted() {
+    let parent = tempfile::tempdir().unwrap();
+    let directory = parent.path().join("audit");
+    let log = Log::open_later(&options(&directory)).unwrap();
+    log.write(vec![b'x'; 100]).await;
+    log.flush().await;
+    std::fs::remove_dir_all(&directory).unwrap();
+    for line in ["lost, because the rotation fails\n", "written\n"] {
+        log.write(line.into()).await;
+        log.flush().await;
+    }
+    assert_eq!(std::fs::read_to_string(directory.join("audit.log")).unwrap(), "written\n");
+}
