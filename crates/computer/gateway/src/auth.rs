@@ -63,6 +63,7 @@ impl Caller {
                 gateway.ensure_account(&did, identity.handle.as_ref()).await?
             }
         };
+        crate::audit::set_account(parts, &did);
         Ok(Self { gateway: gateway.clone(), account, session, access })
     }
 

@@ -77,6 +77,9 @@ pub trait ControlPlane: Send + Sync + 'static {
 
     /// Returns a cluster's node count over time.
     async fn node_history(&self, cluster: &Cluster) -> Result<NodeHistory>;
+
+    /// Adds an account's request to the audit log. It must not block. The default keeps no log.
+    fn audit(&self, _action: crate::Action) {}
 }
 
 /// An account in the control plane.

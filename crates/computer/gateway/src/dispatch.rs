@@ -10,7 +10,7 @@ use crate::limits::{Leases, address_key};
 use crate::methods::{AnonymousCall, Call, Input};
 use crate::routes::{self, Handler, MAX_BODY_BYTES};
 use crate::service::Gateway;
-use crate::{Error, ErrorKind, Result, console, proxy, renting, sign_in, ssh, subscription, transfers};
+use crate::{Error, ErrorKind, Result, audit, console, proxy, renting, sign_in, ssh, subscription, transfers};
 use atproto::Did;
 use axum::Json;
 use axum::extract::Request;
@@ -21,10 +21,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-pub(crate) async fn handle(gateway: Arc<Gateway>, peer: IpAddr, request: Request) -> Response {
+pub(crate) async fn handle(gateway: Arc<Gateway>, peer: IpAddr, mut request: Request) -> Response {
     let address = client_address(peer, request.headers(), &gateway.options.trusted_proxies);
     let (method, uri) = (request.method().clone(), request.uri().clone());
+    let reporter = audit::Reporter::start(&gateway.control_plane, address, &mut request);
     let mut response = route(gateway.clone(), address, request).await.into_response();
+    if let Some(reporter) = reporter {
+        reporter.finish(response.status());
+    }
     gateway.site.add_security_headers(response.headers_mut());
     // The query is omitted, because it can contain an authorization code.
     tracing::debug!(%address, %method, path = uri.path(), status = response.status().as_u16(), "request");
@@ -57,6 +61,9 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
     if route.is_authenticated() || route.method == Method::POST {
         gateway.site.check_origin(&parts.headers)?;
     }
+    if matches!(route.handler, Handler::Terminal | Handler::Export | Handler::Import) {
+        audit::set_target(&parts, &Input::query(&parts));
+    }
     let limits = &gateway.options.limits;
     match route.handler {
         Handler::Method { access, max_body_bytes, run } => {
@@ -66,6 +73,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
             // Revocations are counted separately and after the body arrives, so that stalled calls cannot block them.
             let permit = (access != Access::Revoke).then(|| acquire(&gateway.calls)).transpose()?;
             let input = Input::read(&parts, body, max_body_bytes, limits.read_timeout).await?;
+            audit::set_target(&parts, &input);
             let permit = permit.map_or_else(|| acquire(&gateway.revocations), Ok)?;
             // The credential may have been revoked while the body arrived.
             if parts.method == Method::POST {

@@ -5,6 +5,7 @@
 //! (credentials and sign-in policy) and a handler from the table in `routes`. The gateway stores sessions in a
 //! [`vault::Vault`], and everything else through a [`ControlPlane`]. The schemas of its methods are in `lexicons/`.
 
+mod audit;
 mod auth;
 mod cluster;
 mod console;
@@ -35,6 +36,7 @@ mod tls;
 mod transfers;
 mod websocket;
 
+pub use audit::Action;
 pub use control_plane::{Account, ControlPlane};
 pub use error::{Error, ErrorKind, Result, StartError};
 pub use options::{Limits, Options};

@@ -141,7 +141,9 @@ async fn complete(gateway: &Gateway, parts: &Parts) -> Result<(Secret, Url)> {
     if token.is_err() {
         gateway.finish_sign_out(&verified.did).await?;
     }
-    Ok((token?, pending.return_url))
+    let token = token?;
+    crate::audit::set_account(parts, &verified.did);
+    Ok((token, pending.return_url))
 }
 
 async fn create_session(gateway: &Gateway, did: &Did, handle: Option<&Handle>) -> Result<Secret> {
