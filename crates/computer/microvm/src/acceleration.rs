@@ -133,6 +133,7 @@ fn test_boot_in(
         acceleration,
         translation_cache_mib: TRANSLATION_CACHE_MIB,
         cpus: 1,
+        cpu_features: crate::CpuFeatures::default(),
         memory_mib: PROBE_MEMORY_MIB,
         memory: Memory::Anonymous,
         kernel: kernel.image.clone(),

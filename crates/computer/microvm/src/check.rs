@@ -1,6 +1,6 @@
 //! Checks whether this host can run microVMs, and suggests fixes.
 
-use crate::sandbox::{self, ConfinementMode, cgroup};
+use crate::sandbox::{Confinement, Restriction, cgroup};
 use crate::{HostOptions, acceleration, files, initramfs, kernel, network, program};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -54,6 +54,7 @@ pub fn check_host(options: &HostOptions) -> Vec<Finding> {
         check_memory(options),
         check_mke2fs(),
         check_isolation(),
+        check_user_namespaces(Confinement::probe().ok(), Restriction::find()),
         check_cgroups(),
         check_egress_filter(options),
     ]
@@ -76,27 +77,44 @@ fn check_mke2fs() -> Finding {
 
 fn check_isolation() -> Finding {
     const NAME: &str = "isolation";
-    match sandbox::confinement_mode() {
-        Ok(ConfinementMode::DedicatedUid) => {
+    match Confinement::probe() {
+        Ok(Confinement::DedicatedUid) => {
             passed(NAME, "each VMM has its own uid and its own mount and network namespaces".to_owned())
         }
-        Ok(ConfinementMode::UserNamespace) => problem(
+        Ok(Confinement::UserNamespace) => problem(
             NAME,
             Severity::Warning,
             "each VMM has its own user, mount and network namespaces, but runs with this user's uid".to_owned(),
             "run `serve` as root to give each VMM its own uid",
         ),
-        Ok(ConfinementMode::Unconfined(reason)) => problem(
+        Ok(Confinement::Unconfined { cause, fix }) => problem(
             NAME,
             Severity::Warning,
-            format!("cannot create namespaces ({reason}); VMMs have only their seccomp and egress filters"),
-            "run `serve` as root, or enable unprivileged user namespaces",
+            format!("{cause}; VMMs have only their seccomp and egress filters, and a gateway or bidder does not start"),
+            format!("run `serve` as root, or {fix}"),
         ),
         Err(error) => problem(
             NAME,
             Severity::Error,
             format!("cannot start a confined process: {error}"),
             "check the host's limits",
+        ),
+    }
+}
+
+/// Names a restriction even to root, because a service runs under another account.
+fn check_user_namespaces(confinement: Option<&Confinement>, restriction: Option<&Restriction>) -> Finding {
+    const NAME: &str = "user namespaces";
+    match (restriction, confinement) {
+        (None, _) => passed(NAME, "no sysctl restricts them".to_owned()),
+        (Some(restriction), Some(Confinement::UserNamespace)) => {
+            passed(NAME, format!("this executable is exempt from {restriction}"))
+        }
+        (Some(restriction), _) => problem(
+            NAME,
+            Severity::Warning,
+            format!("{restriction} keeps accounts other than root from confining VMMs"),
+            restriction.fix,
         ),
     }
 }

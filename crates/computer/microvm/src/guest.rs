@@ -7,7 +7,7 @@
 use crate::acceleration::TRANSLATION_CACHE_MIB;
 use crate::prepared::BootFiles;
 use crate::qemu::{Drive, Memory, VmConfig};
-use crate::{Error, HostOptions, files};
+use crate::{CpuFeatures, Error, HostOptions, files};
 use node_api::disk::NODE_DISK_SERIAL;
 use os_linux::ext4::{self, Durability};
 use std::path::Path;
@@ -36,6 +36,7 @@ pub struct Size {
 pub(crate) struct Hardware {
     pub size: Size,
     pub disk_mib: u32,
+    pub cpu_features: CpuFeatures,
 }
 
 /// Creates the node's disk: a sparse file with an empty file system.
@@ -61,7 +62,7 @@ pub(crate) fn write_drives(dir: &Path, seed_image: &[u8], join_drive: &[u8]) -> 
 /// Builds the configuration of the VM in `dir`.
 pub(crate) fn node_vm_config(
     dir: &Path,
-    size: Size,
+    Hardware { size, cpu_features, .. }: Hardware,
     memory: Memory,
     boot_files: &BootFiles,
     options: &HostOptions,
@@ -77,6 +78,7 @@ pub(crate) fn node_vm_config(
         acceleration: boot_files.acceleration,
         translation_cache_mib: TRANSLATION_CACHE_MIB,
         cpus: size.cpus,
+        cpu_features,
         memory_mib: size.memory_mib,
         memory,
         kernel: boot_files.kernel.clone(),

@@ -60,7 +60,7 @@ impl LaunchSpec {
             record.timings.started_ms = Some(now_ms());
             vmm::start(
                 dir,
-                guest::node_vm_config(dir, hardware.size, memory, boot_files, options),
+                guest::node_vm_config(dir, *hardware, memory, boot_files, options),
                 links,
                 log_writers,
                 options,

@@ -49,8 +49,8 @@ impl Links {
         let create =
             || Ok((filtered_socket_pair(&egress::compile(rules))?, filtered_socket_pair(&egress::ACCEPT_ALL)?));
         // A datagram socket can address the abstract sockets of the namespace in which it was created.
-        let (uplink, cluster) = match crate::sandbox::confinement_mode()? {
-            crate::sandbox::ConfinementMode::DedicatedUid => {
+        let (uplink, cluster) = match crate::Confinement::probe()? {
+            crate::Confinement::DedicatedUid => {
                 os_linux::namespace::within_new(os_linux::namespace::Namespace::Network, create)?
             }
             _ => create()?,

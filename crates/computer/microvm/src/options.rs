@@ -14,6 +14,15 @@ pub enum AccelerationChoice {
     Fixed(Acceleration),
 }
 
+/// The optional features of a guest's CPU. A guest never gets performance counters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CpuFeatures {
+    /// Whether the guest can run VMs with hardware virtualisation. It can then reach the host kernel's code for nested
+    /// virtualisation, which the confinement of QEMU does not cover.
+    pub nested_virtualization: bool,
+}
+
 /// Options of a [`HostProvider`](crate::HostProvider).
 #[derive(Clone, Debug)]
 pub struct HostOptions {

@@ -3,7 +3,7 @@
 //! which VMs start faster than by booting.
 
 use crate::guest::Hardware;
-use crate::{Acceleration, Error, HostOptions, Size, acceleration, files, initramfs, kernel, template};
+use crate::{Acceleration, CpuFeatures, Error, HostOptions, Size, acceleration, files, initramfs, kernel, template};
 use std::fs::{self, File};
 use std::path::PathBuf;
 
@@ -35,8 +35,16 @@ pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool)
 /// # Errors
 /// When this host cannot start machines.
 pub fn prepare_host(options: &HostOptions, size: Size) -> Result<Option<Error>, Error> {
+    prepare_with(options, size, CpuFeatures::default())
+}
+
+/// Like [`prepare`](crate::prepare), for machines with these CPU features.
+///
+/// # Errors
+/// When this host cannot start machines.
+pub fn prepare_with(options: &HostOptions, size: Size, cpu_features: CpuFeatures) -> Result<Option<Error>, Error> {
     let boot_files = prepare(options, &|| true)?;
-    let hardware = Hardware { size, disk_mib: options.default_disk_mib };
+    let hardware = Hardware { size, disk_mib: options.default_disk_mib, cpu_features };
     Ok(template::ensure(options, &boot_files, hardware, &|| true).err())
 }
 

@@ -13,7 +13,7 @@ use crate::prepared::{BootFiles, prepare};
 use crate::record::Timings;
 use crate::template::{self, Template};
 use crate::vm::SharedDrives;
-use crate::{Error, HostOptions, Size, changed_blocks, check, files};
+use crate::{CpuFeatures, Error, HostOptions, Size, changed_blocks, check, files};
 use async_trait::async_trait;
 use compute_api::{
     Accepted, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest,
@@ -41,6 +41,7 @@ pub struct HostProvider {
 #[derive(Debug)]
 struct Inner {
     options: Arc<HostOptions>,
+    cpu_features: CpuFeatures,
     slots: Mutex<BTreeMap<MachineId, Arc<MachineSlot>>>,
     boot_files: OnceCell<BootFiles>,
     /// Set after a snapshot has failed. Later machines boot normally.
@@ -85,6 +86,14 @@ impl HostProvider {
     /// # Errors
     /// When the directory is inaccessible or locked by another process.
     pub async fn open(options: HostOptions) -> Result<Self, Error> {
+        Self::open_with(options, CpuFeatures::default()).await
+    }
+
+    /// Like [`Self::open`], with the CPU features of new machines. Adopted machines keep theirs.
+    ///
+    /// # Errors
+    /// When the directory is inaccessible or locked by another process.
+    pub async fn open_with(options: HostOptions, cpu_features: CpuFeatures) -> Result<Self, Error> {
         let OpenedStateDir { options, lock, machines } = run_blocking(move || open_state_dir(options)).await??;
         let options = Arc::new(options);
         let slots = machines.into_iter().map(|(id, machine)| {
@@ -96,6 +105,7 @@ impl HostProvider {
         Ok(Self {
             inner: Arc::new(Inner {
                 options,
+                cpu_features,
                 slots,
                 boot_files: OnceCell::new(),
                 snapshots_disabled: AtomicBool::new(false),
@@ -112,7 +122,8 @@ impl HostProvider {
     /// When this host cannot start machines.
     pub async fn prepare(&self, size: Size) -> Result<(), Error> {
         let boot_files = self.inner.ensure_boot_files().await?;
-        let hardware = Hardware { size, disk_mib: self.inner.options.default_disk_mib };
+        let hardware =
+            Hardware { size, disk_mib: self.inner.options.default_disk_mib, cpu_features: self.inner.cpu_features };
         self.inner.ensure_template(&boot_files, hardware).await.map(drop)
     }
 
@@ -274,7 +285,7 @@ impl Inner {
     async fn start(&self, request: &NodeRequest, disk_mib: u32, requested_ms: u64) -> Result<Machine, ProvisionError> {
         let boot_files = self.ensure_boot_files().await.map_err(|error| provision_failed(&error))?;
         let size = Size { cpus: request.cpus, memory_mib: request.memory_mib };
-        let hardware = Hardware { size, disk_mib };
+        let hardware = Hardware { size, disk_mib, cpu_features: self.cpu_features };
         let template = self.ensure_template(&boot_files, hardware).await.map_err(|error| provision_failed(&error))?;
         let start = |template: Option<Template>| {
             let (request, boot_files, options) = (request.clone(), boot_files.clone(), self.options.clone());

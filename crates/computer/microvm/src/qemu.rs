@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::{Acceleration, Error, HostOptions, files};
+use crate::{Acceleration, CpuFeatures, Error, HostOptions, files};
 use os_linux::process::{DetachedOptions, Process, find_by_argument, spawn_detached};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -81,6 +81,7 @@ pub(crate) struct VmConfig {
     pub translation_cache_mib: u32,
     /// Virtual CPUs.
     pub cpus: u32,
+    pub cpu_features: CpuFeatures,
     pub memory_mib: u32,
     pub memory: Memory,
     pub kernel: PathBuf,
@@ -104,6 +105,11 @@ pub(crate) struct VmConfig {
 /// Returns the `-name` argument, which identifies the guest's process.
 pub(crate) fn name_argument(name: &str) -> String {
     format!("guest={name},process={name}")
+}
+
+/// Returns the `-cpu` argument. With KVM, `max` alone includes nested virtualisation and the performance counters.
+fn cpu_argument(features: CpuFeatures) -> &'static str {
+    if features.nested_virtualization { "max,pmu=off" } else { "max,svm=off,vmx=off,pmu=off" }
 }
 
 /// Builds QEMU's command line arguments.
@@ -138,7 +144,7 @@ pub(crate) fn arguments(guest: &VmConfig) -> Vec<OsString> {
     }
     add("-M", machine_type.into());
     add("-accel", guest.acceleration.accel_argument(guest.translation_cache_mib).into());
-    add("-cpu", "max".into());
+    add("-cpu", cpu_argument(guest.cpu_features).into());
     add("-smp", guest.cpus.to_string().into());
     add("-m", guest.memory_mib.to_string().into());
     // Append mode avoids a hole when the file is truncated while QEMU runs.

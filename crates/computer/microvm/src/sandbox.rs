@@ -1,9 +1,12 @@
 //! Selects the strongest confinement that this host permits for QEMU processes.
 
 pub(crate) mod cgroup;
+mod restriction;
+
+pub(crate) use restriction::Restriction;
 
 use crate::qemu;
-use os_linux::jail::{self, Confinement, Jail, Network, User};
+use os_linux::jail::{self, Jail, Network, User};
 use os_linux::process::DetachedOptions;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -21,48 +24,73 @@ const SYSTEM_PATHS: [&str; 7] =
 
 /// How QEMU processes are confined, in addition to QEMU's seccomp filter and the egress filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ConfinementMode {
+#[non_exhaustive]
+pub enum Confinement {
     /// Each process has its own uid and namespaces.
     DedicatedUid,
     /// Each process has its own namespaces, and the uid of the control plane.
     UserNamespace,
-    /// The kernel denies namespaces, for this reason.
-    Unconfined(String),
+    /// The kernel denies namespaces, so each process can access the files of the control plane.
+    Unconfined {
+        /// The kernel's error, and the responsible setting if it is known.
+        cause: String,
+        /// How to permit user namespaces.
+        fix: &'static str,
+    },
 }
 
-/// Determines the mode once, by starting a confined process. A transient error never selects a weaker mode.
-pub(crate) fn confinement_mode() -> io::Result<&'static ConfinementMode> {
-    static MODE: OnceLock<ConfinementMode> = OnceLock::new();
-    if let Some(mode) = MODE.get() {
-        return Ok(mode);
+impl Confinement {
+    /// Returns the confinement of all VMs that this process starts. The first call starts a confined process, and
+    /// blocks until it ends.
+    ///
+    /// # Errors
+    /// When that fails for a reason that may be transient, which never selects a weaker confinement.
+    pub fn probe() -> io::Result<&'static Self> {
+        static STRONGEST: OnceLock<Confinement> = OnceLock::new();
+        if let Some(confinement) = STRONGEST.get() {
+            return Ok(confinement);
+        }
+        let is_not_permitted = |error: &io::Error| {
+            use ErrorKind::{InvalidInput, PermissionDenied, StorageFull, Unsupported};
+            // ENOSPC is the result of `user.max_user_namespaces=0`.
+            matches!(error.kind(), PermissionDenied | InvalidInput | StorageFull | Unsupported)
+        };
+        let mut last_error = String::new();
+        for (user, confinement) in
+            [(User::Unique { base: FIRST_UID }, Self::DedicatedUid), (User::Namespaced, Self::UserNamespace)]
+        {
+            match probe_confinement(user) {
+                Ok(()) => return Ok(STRONGEST.get_or_init(|| confinement)),
+                Err(error) if is_not_permitted(&error) => last_error = error.to_string(),
+                Err(error) => return Err(error),
+            }
+        }
+        let (cause, fix) = match Restriction::find() {
+            Some(restriction) => (format!("the sysctl {restriction} denies user namespaces"), restriction.fix),
+            None => (
+                format!("the kernel denies user namespaces: {last_error}"),
+                "permit user namespaces in the container or the service that runs the server",
+            ),
+        };
+        tracing::warn!(cause, "cannot create namespaces, so QEMU can access this user's files; see check-host");
+        Ok(STRONGEST.get_or_init(|| Self::Unconfined { cause, fix }))
     }
-    let is_not_permitted = |error: &io::Error| {
-        use ErrorKind::{InvalidInput, PermissionDenied, StorageFull, Unsupported};
-        // ENOSPC is the result of `user.max_user_namespaces=0`.
-        matches!(error.kind(), PermissionDenied | InvalidInput | StorageFull | Unsupported)
-    };
-    let mut last_error = String::new();
-    for (user, mode) in [
-        (User::Unique { base: FIRST_UID }, ConfinementMode::DedicatedUid),
-        (User::Namespaced, ConfinementMode::UserNamespace),
-    ] {
-        match probe_confinement(user) {
-            Ok(()) => return Ok(MODE.get_or_init(|| mode)),
-            Err(error) if is_not_permitted(&error) => last_error = error.to_string(),
-            Err(error) => return Err(error),
+
+    /// The name in JSON output: `dedicated-uid`, `user-namespace` or `none`.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::DedicatedUid => "dedicated-uid",
+            Self::UserNamespace => "user-namespace",
+            Self::Unconfined { .. } => "none",
         }
     }
-    tracing::warn!(
-        error = last_error,
-        "cannot create namespaces, so QEMU can access this user's files; see check-host"
-    );
-    Ok(MODE.get_or_init(|| ConfinementMode::Unconfined(last_error)))
 }
 
 fn probe_confinement(user: User) -> io::Result<()> {
     let mut command = Command::new("/bin/sh");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let confinement = Confinement { jail: Some(system_jail(user, Network::Empty)?), ..Confinement::default() };
+    let confinement = jail::Confinement { jail: Some(system_jail(user, Network::Empty)?), ..Default::default() };
     let process = jail::spawn(command, DetachedOptions { max_file_bytes: 0 }, confinement)?;
     process.wait_ended(PROBE_TIMEOUT)?;
     let _ = process.reap();
@@ -78,10 +106,10 @@ fn system_jail(user: User, network: Network) -> io::Result<Jail> {
 
 /// A jail in which QEMU can run, or `None` if this host permits none.
 pub(crate) fn qemu_jail(program: &Path, network: Network) -> io::Result<Option<Jail>> {
-    let user = match confinement_mode()? {
-        ConfinementMode::DedicatedUid => User::Unique { base: FIRST_UID },
-        ConfinementMode::UserNamespace => User::Namespaced,
-        ConfinementMode::Unconfined(_) => return Ok(None),
+    let user = match Confinement::probe()? {
+        Confinement::DedicatedUid => User::Unique { base: FIRST_UID },
+        Confinement::UserNamespace => User::Namespaced,
+        Confinement::Unconfined { .. } => return Ok(None),
     };
     let mut jail = system_jail(user, network)?;
     let program = qemu::resolve_program(program);

@@ -53,6 +53,8 @@ impl Standalone<'_> {
             acceleration,
             translation_cache_mib: LARGE_TRANSLATION_CACHE_MIB,
             cpus: self.cpus,
+            // The guest runs the caller's own code, which may start VMs.
+            cpu_features: crate::CpuFeatures { nested_virtualization: true },
             memory_mib: self.memory_mib,
             memory: Memory::Anonymous,
             kernel,

@@ -115,7 +115,7 @@ fn cache_key(options: &HostOptions, boot_files: &BootFiles, hardware: Hardware) 
 
 /// Returns the configuration of the VM to snapshot, which belongs to no cluster.
 fn template_vm_config(dir: &Path, options: &HostOptions, boot_files: &BootFiles, hardware: Hardware) -> VmConfig {
-    guest::node_vm_config(dir, hardware.size, Memory::Template(dir.join(MEMORY_FILE)), boot_files, options)
+    guest::node_vm_config(dir, hardware, Memory::Template(dir.join(MEMORY_FILE)), boot_files, options)
 }
 
 fn create_snapshot(
@@ -207,4 +207,23 @@ pub(crate) fn resume(template: &Template, dir: &Path, options: &HostOptions) -> 
     Monitor::connect(dir, options.monitor_timeout)
         .and_then(|mut monitor| monitor.load(device_state))
         .map_err(snapshot_error)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::{CpuFeatures, Size};
+
+    #[test]
+    fn other_cpu_features_select_another_snapshot() {
+        let options = HostOptions::new("/state", "/cache", "/agent");
+        let boot_files = BootFiles { kernel: "/k".into(), initramfs: "/i".into(), acceleration: Acceleration::Tcg };
+        let key = |nested_virtualization| {
+            let (size, cpu_features) = (Size { cpus: 1, memory_mib: 256 }, CpuFeatures { nested_virtualization });
+            cache_key(&options, &boot_files, Hardware { size, disk_mib: 64, cpu_features }).unwrap()
+        };
+        assert_eq!(key(false), key(false));
+        assert_ne!(key(false), key(true));
+    }
 }

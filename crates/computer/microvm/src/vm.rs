@@ -57,6 +57,7 @@ pub(crate) struct VmSpec<'a> {
     pub request: &'a VmRequest,
     pub drives: &'a SharedDrives,
     pub acceleration: Acceleration,
+    pub cpu_features: crate::CpuFeatures,
     /// When the VM was requested, in milliseconds since the Unix epoch.
     pub requested_ms: u64,
 }
@@ -96,6 +97,7 @@ impl VmSpec<'_> {
             acceleration: self.acceleration,
             translation_cache_mib: LARGE_TRANSLATION_CACHE_MIB,
             cpus: self.request.cpus,
+            cpu_features: self.cpu_features,
             memory_mib: self.request.memory_mib,
             memory: Memory::Anonymous,
             kernel: image.kernel.path.clone(),

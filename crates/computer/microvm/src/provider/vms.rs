@@ -43,8 +43,9 @@ impl Inner {
             let start = async {
                 vm::validate(&request, &drives.image)?;
                 let (acceleration, options) = (self.ensure_boot_files().await?.acceleration, self.options.clone());
+                let cpu_features = self.cpu_features;
                 run_blocking(move || {
-                    let spec = VmSpec { request: &request, drives: &drives, acceleration, requested_ms };
+                    let spec = VmSpec { request: &request, drives: &drives, acceleration, cpu_features, requested_ms };
                     Machine::start(&request.id, options, |dir, log_writers, options| {
                         spec.run(dir, log_writers, options)
                     })

@@ -10,6 +10,7 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
         acceleration: Acceleration::Tcg,
         translation_cache_mib: 32,
         cpus: 2,
+        cpu_features: CpuFeatures::default(),
         memory_mib: 256,
         memory: Memory::Anonymous,
         kernel: "/k".into(),
@@ -31,6 +32,9 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
     });
     assert!(drive_positions.is_sorted());
     assert!(position(&name_argument("sw-1")).is_some());
+    assert!(position("max,svm=off,vmx=off,pmu=off").is_some());
+    let nesting = VmConfig { cpu_features: CpuFeatures { nested_virtualization: true }, ..guest.clone() };
+    assert!(arguments(&nesting).iter().any(|argument| argument == "max,pmu=off"));
     // The guest numbers its network interfaces in this order.
     let nic_positions = ["virtio-net-pci,netdev=n0,", "virtio-net-pci,netdev=n1,"]
         .map(|nic| argv.iter().position(|argument| argument.starts_with(nic)).expect("the card is there"));
