@@ -8,7 +8,7 @@ use crate::installation::{self, Installation, RECORD_FORMAT, Record, Settings};
 use crate::layout::{Layout, PROGRAM, Role};
 use crate::manager::{ManagerKind, Phase};
 use crate::releases::{self, Release};
-use crate::{config, files, upgrade};
+use crate::{apparmor, config, files, upgrade};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -68,6 +68,8 @@ pub fn install(layout: &Layout, options: &Options, flags: &clap::Command) -> Res
         }
         None => (releases::add(layout, Path::new("/proc/self/exe"), None)?, None),
     };
+    // The release's check depends on the profile.
+    let is_profile_changed = apparmor::install(layout, account)?;
     let config_file = layout.config_file();
     let old_config = files::read(&config_file)?;
     let staged = stage_config(layout, &config, account)?;
@@ -84,7 +86,7 @@ pub fn install(layout: &Layout, options: &Options, flags: &clap::Command) -> Res
 
     let (manager, spec) = (&installation.manager, installation.spec());
     let (was_running, was_registered) = (manager.status()?.phase == Phase::Running, manager.is_registered(&spec)?);
-    if was_running && was_registered && old_config.as_ref() == Some(&config) {
+    if was_running && was_registered && !is_profile_changed && old_config.as_ref() == Some(&config) {
         return Ok((installation, false));
     }
     manager.register(&spec)?;

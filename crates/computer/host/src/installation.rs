@@ -39,6 +39,15 @@ pub(crate) struct Settings {
     pub(crate) cache_dir: PathBuf,
 }
 
+/// The output of `run service --check`.
+#[derive(Deserialize)]
+struct CheckReport {
+    #[serde(flatten)]
+    build: BuildInfo,
+    /// Earlier releases do not report it.
+    confinement: Option<String>,
+}
+
 impl Settings {
     /// Returns the command that runs `program` as the server.
     fn spec(&self, layout: &Layout, program: PathBuf, config_file: &Path) -> ServiceSpec {
@@ -58,6 +67,16 @@ impl Settings {
         digest: Sha256,
         config_file: &Path,
     ) -> Result<std::result::Result<Release, String>> {
+        let report = self.run_check(layout, digest, config_file)?;
+        Ok(report.map(|report| Release { sha256: digest, build: report.build }))
+    }
+
+    fn run_check(
+        &self,
+        layout: &Layout,
+        digest: Sha256,
+        config_file: &Path,
+    ) -> Result<std::result::Result<CheckReport, String>> {
         let mut spec = self.spec(layout, releases::executable(layout, digest), config_file);
         spec.arguments.push("--check".to_owned());
         let run = || -> io::Result<_> {
@@ -69,9 +88,9 @@ impl Settings {
         };
         let (status, output) = run().path_context("check", &spec.program)?;
         let output = String::from_utf8_lossy(&output);
-        let build = output.lines().last().and_then(|line| serde_json::from_str::<BuildInfo>(line).ok());
-        Ok(match build {
-            Some(build) if status.success() => Ok(Release { sha256: digest, build }),
+        let report = output.lines().last().and_then(|line| serde_json::from_str::<CheckReport>(line).ok());
+        Ok(match report {
+            Some(report) if status.success() => Ok(report),
             _ if status.success() => Err(format!("it is not a build of {PROGRAM}")),
             // The argument parser of a build that predates `run service` exits with this code.
             _ if status.code() == Some(2) => Err(format!(
@@ -157,6 +176,15 @@ impl Installation {
     #[must_use]
     pub fn user(&self) -> &str {
         &self.record.settings.user
+    }
+
+    /// Asks the current release, under the server's account, how it confines VMs. Returns `None` if it does not say.
+    ///
+    /// # Errors
+    /// If the release cannot be run.
+    pub fn confinement(&self) -> Result<Option<String>> {
+        let report = self.record.settings.run_check(&self.layout, self.current().sha256, &self.layout.config_file())?;
+        Ok(report.ok().and_then(|report| report.confinement))
     }
 
     /// Stops an installed server and closes its ports. Its VMs keep running.

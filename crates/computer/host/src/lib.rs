@@ -13,6 +13,7 @@
 //! | [`audit`] | Compare the files and the running processes with what was installed |
 
 mod account;
+mod apparmor;
 pub mod audit;
 pub mod config;
 mod error;

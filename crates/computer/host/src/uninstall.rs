@@ -2,11 +2,11 @@
 
 use crate::account::{self, Account};
 use crate::error::{Error, IoContext, Result};
-use crate::files;
 use crate::installation::{self, Installation};
 use crate::layout::{Layout, PROGRAM, Role};
 use crate::manager::STOP_TIMEOUT;
 use crate::process::{self, ListChildren, ProcessType};
+use crate::{apparmor, files};
 use os_linux::process::Process;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -72,6 +72,7 @@ pub fn uninstall(layout: &Layout, options: Options, list_children: ListChildren)
             account::delete(&layout.role.default_user())?;
         }
     }
+    apparmor::uninstall(layout)?;
     files::remove(&layout.program_dir())?;
     for path in default_paths.iter().chain(&[layout.program_dir(), layout.runtime_dir()]) {
         // This fails if the directory has other content, such as the other role's.

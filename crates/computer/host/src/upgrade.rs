@@ -4,6 +4,8 @@
 //! once it is ready. If it does not become ready, the link is pointed back. If the command is interrupted, the link and
 //! the record differ, and the next command repeats the switch.
 
+use crate::account::Account;
+use crate::apparmor;
 use crate::error::{Error, Result};
 use crate::installation::Installation;
 use crate::layout::{Layout, PROGRAM};
@@ -112,6 +114,8 @@ fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Op
     let refuse = |reason: String, fix: &str| {
         Error::Refused(format!("release {digest:.12} is refused: {reason}\nThe {role} stays on {current}. {fix}"))
     };
+    // The host, or the release that installed the service, may have had no need for the profile.
+    apparmor::install(&installation.layout, Account::get(installation.user())?)?;
     let release = installation.check(digest)?.map_err(|output| refuse(output, &way_back))?;
     let (from, to) = (current.build.state_format, release.build.state_format);
     match to.cmp(&from) {

@@ -14,6 +14,8 @@ const NODE_DEPENDENCIES: &str = "qemu-system-x86, e2fsprogs";
 const KERNEL_FETCH_DEPENDENCIES: &str = "ca-certificates, curl, debian-archive-keyring, gpgv, xz-utils";
 const DOCUMENTS: [(&str, &str); 2] =
     [("copyright", include_str!("../../../../LICENSE")), ("install.md", include_str!("../../../../docs/install.md"))];
+const MAINTAINER_SCRIPTS: [(&str, &str); 2] =
+    [("postinst", include_str!("package/postinst")), ("postrm", include_str!("package/postrm"))];
 const TOOL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The format of a package.
@@ -46,6 +48,11 @@ impl PackageFormat {
         if self == Self::Deb {
             fs::create_dir(root.join("DEBIAN"))?;
             fs::write(root.join("DEBIAN/control"), debian_control_file(installed_bytes)?)?;
+            for (name, text) in MAINTAINER_SCRIPTS {
+                let script = root.join("DEBIAN").join(name);
+                fs::write(&script, text)?;
+                fs::set_permissions(&script, Permissions::from_mode(0o755))?;
+            }
         }
         // Makes the modes independent of the umask.
         run_tool(Command::new("chmod").args(["-R", "u=rwX,go=rX,a-s"]).arg(&root))?;

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use e2e::{Artifacts, IMAGE, PackageFormat, TestEnv};
 use std::fs;
 use std::net::TcpStream;
+use std::process::Command;
 
 /// Runs a Pod on a new node, then tears the environment down.
 pub(crate) fn run_a_pod(env: TestEnv) -> Result<()> {
@@ -27,6 +28,29 @@ fn the_installed_program_runs_a_pod() -> Result<()> {
 #[test]
 fn the_debian_package_runs_a_pod() -> Result<()> {
     run_a_pod(TestEnv::packaged(Artifacts::from_environment()?, PackageFormat::Deb, &[])?)
+}
+
+#[test]
+fn the_debian_package_has_an_apparmor_profile_for_hosts_that_restrict_user_namespaces() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let (root, scripts) = (directory.path().join("root"), directory.path().join("scripts"));
+    let package = PackageFormat::Deb.pack(&[], 1, directory.path())?;
+    ensure!(Command::new("dpkg-deb").arg("--control").args([&package, &scripts]).status()?.success());
+    let has_profile_after = |script: &str, action: &str| {
+        let status = Command::new(scripts.join(script)).arg(action).env("DPKG_ROOT", &root).status()?;
+        ensure!(status.success(), "{script} failed");
+        let profile = fs::read_to_string(root.join("etc/apparmor.d/socialweb-computer")).unwrap_or_default();
+        Ok(profile.contains("/usr/bin/socialweb-computer flags=(unconfined) {\n  userns,"))
+    };
+    for name in ["etc/apparmor.d/abi/4.0", "proc/sys/kernel"] {
+        fs::create_dir_all(root.join(name))?;
+    }
+    ensure!(!has_profile_after("postinst", "configure")?, "a host without the restriction got a profile");
+    fs::write(root.join("proc/sys/kernel/apparmor_restrict_unprivileged_userns"), "1\n")?;
+    ensure!(has_profile_after("postinst", "configure")?, "no profile was written");
+    ensure!(has_profile_after("postrm", "upgrade")?, "an upgrade removed the profile");
+    ensure!(!has_profile_after("postrm", "remove")?, "the profile was not removed");
+    Ok(())
 }
 
 #[test]
