@@ -154,6 +154,24 @@ pub(crate) struct MachineOptions {
     pub(crate) images: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) egress: egress::EgressFlags,
+    #[command(flatten)]
+    pub(crate) cpu: CpuFlags,
+}
+
+/// Flags for the CPUs of the VMs on this host.
+#[derive(Args, Clone)]
+pub(crate) struct CpuFlags {
+    /// Let new VMs run VMs of their own with KVM. This exposes more of the host's kernel to them
+    #[arg(long)]
+    nested_virtualization: bool,
+}
+
+impl CpuFlags {
+    pub(crate) fn features(&self) -> microvm::CpuFeatures {
+        let mut features = microvm::CpuFeatures::default();
+        features.nested_virtualization = self.nested_virtualization;
+        features
+    }
 }
 
 /// Rejects a missing file at startup, because it would otherwise fail a node much later.
@@ -175,6 +193,9 @@ pub(crate) struct ServeOptions {
     pub(crate) names: Vec<String>,
     #[command(flatten)]
     pub(crate) machines: MachineOptions,
+    /// Run a gateway's local nodes even if this host cannot confine QEMU. An exploit of QEMU can then read the keys
+    #[arg(long)]
+    pub(crate) allow_unconfined_vms: bool,
     /// Do not prepare the kernel and the guest image before the first node needs them
     #[arg(long)]
     pub(crate) no_prepare: bool,
@@ -243,7 +264,7 @@ pub(crate) struct ServeOptions {
 /// Flags for the audit log.
 #[derive(Args, Clone)]
 pub(crate) struct AuditOptions {
-    /// Audit policy file (audit.k8s.io/v1). Auditing is disabled if omitted
+    /// Audit policy file (audit.k8s.io/v1). Without it, only a gateway keeps a log: of writes, in the state directory
     #[arg(long, value_name = "FILE", requires = "audit_log_path")]
     pub(crate) audit_policy_file: Option<PathBuf>,
     /// File that audit events are appended to
@@ -255,4 +276,7 @@ pub(crate) struct AuditOptions {
     /// Number of rotated audit logs to keep
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub(crate) audit_log_maxbackup: u16,
+    /// Do not keep the gateway's default audit log
+    #[arg(long, conflicts_with = "audit_policy_file")]
+    pub(crate) no_audit_log: bool,
 }

@@ -3,9 +3,11 @@
 mod accounts;
 mod agent;
 pub(crate) mod application;
+mod audit;
 pub(crate) mod bidder;
 mod cluster_files;
 mod cluster_secrets;
+mod confinement;
 mod credential;
 pub(crate) mod embedded_requester;
 pub(crate) mod encryption;
@@ -61,6 +63,7 @@ pub(crate) async fn run_application(
     runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
     renting::check_flags(&options)?;
     ssh_gateway::check_flags(&options)?;
+    confinement::check_server(&options)?;
     file_limit::raise();
     let state_dir = paths.state()?;
     private_directory(&state_dir)?;

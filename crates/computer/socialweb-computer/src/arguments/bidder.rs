@@ -7,7 +7,7 @@
 use super::encryption::EncryptionFlags;
 use super::gateway::parse_origin;
 use super::link::LinkArguments;
-use super::{MachineOptions, egress, existing_file, units};
+use super::{CpuFlags, MachineOptions, egress, existing_file, units};
 use crate::commands::refresh_kernel::KernelFlags;
 use crate::paths::Paths;
 use atproto::{AtIdentifier, Network, Url};
@@ -70,6 +70,11 @@ pub(crate) struct BidderOptions {
     pub(crate) image: GuestImageFlags,
     #[command(flatten)]
     egress: egress::EgressFlags,
+    #[command(flatten)]
+    pub(crate) cpu: CpuFlags,
+    /// Run VMs even if this host cannot confine QEMU. An exploit of QEMU can then read the bidder's keys
+    #[arg(long)]
+    pub(crate) allow_unconfined_vms: bool,
     /// Bid without first preparing the image of nodes, which also checks that this host can run VMs
     #[arg(long)]
     pub(crate) no_prepare: bool,
@@ -93,13 +98,14 @@ impl BidderOptions {
     }
 
     pub(crate) fn machines(&self) -> MachineOptions {
-        let Self { agent, kernel, egress, .. } = self.clone();
-        MachineOptions { agent, kernel, egress, images: Vec::new() }
+        let Self { agent, kernel, egress, cpu, .. } = self.clone();
+        MachineOptions { agent, kernel, egress, cpu, images: Vec::new() }
     }
 
-    /// Replaces the agent, kernel and egress flags with those in `machines`.
+    /// Replaces the agent, kernel, egress and CPU flags with those in `machines`.
     pub(crate) fn set_machines(&mut self, machines: MachineOptions) {
         (self.agent, self.kernel, self.egress) = (machines.agent, machines.kernel, machines.egress);
+        self.cpu = machines.cpu;
     }
 }
 

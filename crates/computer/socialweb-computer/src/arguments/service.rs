@@ -141,7 +141,7 @@ pub(crate) struct RunServiceOptions {
     /// TOML file whose keys are the flags of `serve` or `run bidder`
     #[arg(long, value_name = "FILE")]
     pub(crate) config_file: PathBuf,
-    /// Only check the file and the store's format and key, and print this build's version and state format as JSON
+    /// Only check the file and the store's format and key, and print this build's version, state format and confinement of VMs as JSON
     #[arg(long)]
     pub(crate) check: bool,
 }

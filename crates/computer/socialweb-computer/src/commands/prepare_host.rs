@@ -13,8 +13,8 @@ use std::time::Instant;
 pub(crate) async fn run(paths: &Paths, output: Format, vm_flags: MachineOptions) -> Result<ExitCode> {
     let started = Instant::now();
     let options = serve::host_options(paths, &vm_flags)?;
-    let snapshot_error =
-        tokio::task::spawn_blocking(move || microvm::prepare(&options, serve::default_node_size())).await??;
+    let prepare = move || microvm::prepare_with(&options, serve::default_node_size(), vm_flags.cpu.features());
+    let snapshot_error = tokio::task::spawn_blocking(prepare).await??;
     let snapshot_error = snapshot_error.map(|error| runtime::error_chain(&error).to_string());
     let elapsed_secs = started.elapsed().as_secs_f64();
     // `nodesBootBecause` is the reason that nodes must boot instead of being restored from a snapshot.

@@ -79,18 +79,31 @@ fn install(paths: &Paths, output: Format, options: InstallOptions) -> Result<()>
     let (installation, restarted) = host::install::install(&layout, &options, &flags(layout.role))?;
     let mut result = to_json(&installation);
     result["changed"] = restarted.into();
+    let confinement = installation.confinement()?;
+    result["confinement"] = confinement.clone().into();
     output.print(&result, || {
         let summary = if restarted { "is running" } else { "is already running; `upgrade` changes its release" };
         format!(
-            "the {} {summary}\nrelease:        {}\nmanager:        {}\naccount:        {}\nconfiguration:  {}\nstate:          {}",
+            "the {} {summary}\nrelease:        {}\nmanager:        {}\naccount:        {}\nconfiguration:  {}\nstate:          {}\nconfinement:    {}",
             layout.role,
             installation.current(),
             installation.manager_kind(),
             installation.user(),
             layout.config_file().display(),
-            installation.state_dir().display()
+            installation.state_dir().display(),
+            describe_confinement(confinement.as_deref())
         )
     })
+}
+
+fn describe_confinement(name: Option<&str>) -> &str {
+    match name {
+        Some("dedicated-uid") => "each VM has its own uid and namespaces",
+        Some("user-namespace") => "each VM has its own namespaces, and the uid of the service",
+        Some("none") => "NONE: a guest that exploits QEMU can read the server's keys; see `check-host`",
+        Some(other) => other,
+        None => "unknown, because the installed release does not report it; run `upgrade`",
+    }
 }
 
 fn uninstall(output: Format, options: &UninstallOptions) -> Result<()> {

@@ -88,6 +88,7 @@ async fn start(
         std::net::UdpSocket::bind((address, 0)).context("--webrtc-address must be an address of this host")?;
     }
     let vm_options = host::vm_options(paths, options)?;
+    super::confinement::check_bidder(options)?;
     let state_dir = paths.state()?;
     private_directory(&state_dir)?;
     let mut ports = Ports::load_or_create(&state_dir)?;

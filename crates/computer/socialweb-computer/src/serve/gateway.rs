@@ -73,6 +73,7 @@ impl BoundGateway {
         tasks: &mut TaskSet,
     ) -> Result<()> {
         let control_plane = Arc::new(LocalControlPlane {
+            server: server.clone(),
             accounts: server.accounts(),
             usage: UsageReader { registry: server.registry(), state_dir: self.state_dir },
             api_origin: origin(&self.api_url),

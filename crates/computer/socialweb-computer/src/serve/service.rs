@@ -1,7 +1,7 @@
 //! `run service`: runs the gateway or the bidder from a configuration file. An installed service runs this command.
 
 use super::vaults::Selection;
-use super::{bidder, encryption, renting};
+use super::{bidder, confinement, encryption, renting};
 use crate::arguments::ServeOptions;
 use crate::arguments::bidder::BidderOptions;
 use crate::arguments::service::RunServiceOptions;
@@ -34,6 +34,7 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             if options.check {
                 renting::check_flags(&server)?;
                 super::ssh_gateway::check_flags(&server)?;
+                confinement::check_server(&server)?;
                 Selection::new(&server.vault, &paths.state()?, server.store.url.is_some())?;
                 // The server checks the format of an external store when it starts.
                 if server.store.url.is_some() {
@@ -51,6 +52,7 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             let server = BidderOptions::from_arg_matches(&config.matches(&[state_flag])?)?;
             if options.check {
                 market::policy::load(&server.policy).context("invalid policy")?;
+                confinement::check_bidder(&server)?;
                 Selection::new(&server.vault, &paths.state()?, false)?;
                 return check(&paths, server.encryption.encryption_key_file.as_deref());
             }
@@ -94,7 +96,9 @@ fn check(paths: &Paths, key_file: Option<&Path>) -> Result<ExitCode> {
 
 fn print_build() -> Result<ExitCode> {
     let build = BuildInfo { version: env!("CARGO_PKG_VERSION").to_owned(), state_format: STATE_FORMAT };
-    output::write_line(&serde_json::to_string(&build)?)?;
+    let mut report = serde_json::to_value(build)?;
+    report["confinement"] = microvm::Confinement::probe().ok().map(microvm::Confinement::name).into();
+    output::write_line(&report.to_string())?;
     Ok(ExitCode::SUCCESS)
 }
 

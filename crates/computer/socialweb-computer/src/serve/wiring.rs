@@ -22,13 +22,13 @@ use super::retained_logs::ArchiveReader;
 use super::transfers::Transfers;
 use super::vaults::Vaults;
 use super::volume_flush::TunnelFlusher;
-use crate::arguments::{AuditOptions, ServeOptions};
+use crate::arguments::ServeOptions;
 use anyhow::{Context, Result};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::builtin::base::{self, BaseParams};
 use apimachinery::definition::{GroupResource, ResourceDefinition};
+use apiserver::ServerBuilder;
 use apiserver::streams::{self, StreamOptions, TunnelHub};
-use apiserver::{ServerBuilder, audit};
 use applications::{Runtime, names};
 use clusters::{Clusters, LogArchive, MachineIndex};
 use compute_api::NodeProvider;
@@ -144,7 +144,8 @@ pub(super) async fn start(
     vm_options.insecure_registries.clone_from(&options.insecure_registries);
     vm_options.max_machines = options.renting.max_local_nodes;
     let agent = vm_options.agent_binary.clone();
-    let host = Arc::new(HostProvider::open(vm_options).await.context("cannot start the VM provider")?);
+    let host = HostProvider::open_with(vm_options, options.machines.cpu.features()).await;
+    let host = Arc::new(host.context("cannot start the VM provider")?);
     if !options.no_prepare && options.renting.max_local_nodes > 0 {
         let (task_provider, task_shutdown) = (host.clone(), shutdown.clone());
         tasks.spawn("guest image", TaskPolicy::Restart(BackoffOptions::default()), move || {
@@ -387,7 +388,7 @@ async fn build_server(
         shutdown_grace: SHUTDOWN_GRACE,
         event_lifetime: Duration::from_secs(options.event_ttl.into()),
         authentication_config: options.authentication_config.clone(),
-        audit: audit_options(&options.audit),
+        audit: super::audit::policy_options(&options.audit),
         ..super::file_limit::server_defaults()
     };
     server_options.serving_addresses.push(HOST_IP_FROM_GUEST.into());
@@ -434,7 +435,10 @@ async fn build_server(
     let builder = ServerBuilder::open(store, served, base_objects, server_options, registry_options)
         .await
         .context("cannot open the API server")?;
-    let builder = builder.default_crds(external_secrets::crds()).await?;
+    let mut builder = builder.default_crds(external_secrets::crds()).await?;
+    if let Some(log) = super::audit::open_default(state_dir, options)? {
+        builder = builder.write_log(log);
+    }
     let administration = Arc::new(builder.administration());
     let pods = || GroupResource { group: String::new(), resource: "pods".to_owned() };
     let workspaces = GroupResource { group: api::TENANCY_GROUP.to_owned(), resource: "workspaces".to_owned() };
@@ -451,15 +455,6 @@ async fn build_server(
         .connect(pods(), "portforward", streams::port_forward(&tunnel_hub))
         .node_tunnel(Arc::new(tunnel_hub))
         .node_requests(router))
-}
-
-fn audit_options(options: &AuditOptions) -> Option<audit::Options> {
-    let (policy, log) = (options.audit_policy_file.clone()?, options.audit_log_path.clone()?);
-    Some(audit::Options {
-        max_bytes: u64::from(options.audit_log_maxsize) << 20,
-        max_backups: options.audit_log_maxbackup.into(),
-        ..audit::Options::new(policy, log)
-    })
 }
 
 /// Returns the definitions of all resources that the server serves.

@@ -89,6 +89,9 @@ fn check_egress(artifacts: Artifacts) -> Result<()> {
     check_dns(&kubectl)?;
     ensure!(shell(&kubectl, "root", "/usr/sbin/nft list ruleset")?.is_empty(), "the guest's rules are back");
 
+    let cpu_flags = shell(&kubectl, "root", "grep -m1 ^flags /proc/cpuinfo")?;
+    ensure!(!cpu_flags.split(' ').any(|flag| ["svm", "vmx"].contains(&flag)), "the guest can nest VMs: {cpu_flags}");
+
     let directory = env.directory().join("state/machines").join(env.wait_for_machine()?.id());
     let rules = fs::read_to_string(directory.join("egress.rules"))?;
     let link_local: Vec<_> = rules.lines().filter(|rule| rule.contains("169.254")).collect();
@@ -222,4 +225,42 @@ fn serve_runs_nodes_and_volumes_without_root() -> Result<()> {
     }
     env.run(&["cluster", "delete", "rootless"])?;
     env.teardown()
+}
+
+/// Runs its arguments in a new user namespace, in which no further one can be created and there is no other uid.
+const WITHOUT_NAMESPACES: [&str; 6] =
+    ["unshare", "-Ur", "sh", "-ec", r#"echo 0 >/proc/sys/user/max_user_namespaces; exec "$@""#, "sh"];
+
+#[test]
+fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
+    if !is_root("creates a user namespace") {
+        return Ok(());
+    }
+    let (artifacts, directory) = (Artifacts::from_environment()?, tempfile::tempdir()?);
+    let run = |line: &str| -> Result<String> {
+        let mut command = Command::new("timeout");
+        command.arg("60").args(WITHOUT_NAMESPACES).arg(&artifacts.program).args(line.split(' '));
+        let output = command.arg("--agent").arg(&artifacts.agent).arg("--state").arg(directory.path()).output()?;
+        Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
+    };
+    let network = e2e::gateway::local_network()?;
+    let (gateway, plc) = ("--gateway-listen=127.0.0.1:0", format!("--plc-url={}", network.plc_url()));
+    let bidder = format!(
+        "run bidder --cpus=1 --memory=1Gi --disk=20Gi --local-repository=127.0.0.1:0 --link-relay={}",
+        network.relay_url()
+    );
+    for server in [format!("serve {gateway}"), bidder] {
+        let message = run(&format!("{server} {plc} --no-prepare"))?;
+        for expected in ["would run other people's VMs", "user.max_user_namespaces=0", "--allow-unconfined-vms"] {
+            ensure!(message.contains(expected), "{server}: {message}");
+        }
+    }
+    let findings = run("check-host")?;
+    ensure!(findings.contains("warning  user namespaces: user.max_user_namespaces=0"), "{findings}");
+
+    for flags in [&[][..], &[gateway, &plc, "--max-local-nodes=0"], &[gateway, &plc, "--allow-unconfined-vms"]] {
+        let flags = [flags, &["--no-prepare"]].concat();
+        TestEnv::launched_by(artifacts.clone(), &WITHOUT_NAMESPACES, &flags)?.teardown()?;
+    }
+    Ok(())
 }

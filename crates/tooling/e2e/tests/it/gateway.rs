@@ -5,6 +5,7 @@
 //! key.
 
 mod accounts;
+mod audit;
 mod credentials;
 mod isolation;
 mod methods;

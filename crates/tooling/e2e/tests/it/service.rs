@@ -185,7 +185,8 @@ fn install_is_idempotent_and_uninstall_keeps_the_data() -> Result<()> {
         |config: &str| host.run(&format!("install gateway --config-file {}", host.write("a.toml", config)?));
     install_with("\ngateway_listen = 1")?.expect_error("a.toml:2: unknown key \"gateway_listen\"; did you mean")?;
     ensure!(!host.path("/").exists(), "an invalid configuration created files");
-    install_gateway(&host)?;
+    let confinement = install_gateway(&host)?["confinement"].take();
+    ensure!(confinement == microvm::Confinement::probe()?.name(), "install reports the confinement {confinement}");
     host.operate("cluster create kept")?;
     let server = host.process("gateway", "Server")?;
     ensure!(install_gateway(&host)?["changed"] == false, "a repeated installation changed something");

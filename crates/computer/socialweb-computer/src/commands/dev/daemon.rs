@@ -34,6 +34,8 @@ fn parse_serve_flags(flags: &[String]) -> Result<ServeOptions, clap::Error> {
         "--gateway-listen=127.0.0.1:0",
         "--ssh-listen=127.0.0.1:0",
         "--atproto-allow-network=127.0.0.1/32",
+        // The sample accounts are the developer's own.
+        "--allow-unconfined-vms",
     ];
     // This flag is repeatable, so a later one would add an address instead of replacing the default.
     let has_ingress_address = flags.iter().any(|flag| flag.starts_with("--ingress-listen"));

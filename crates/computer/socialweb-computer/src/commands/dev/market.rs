@@ -96,6 +96,8 @@ pub(super) async fn run_bidder(
     options.webrtc_address = Some(std::net::Ipv4Addr::LOCALHOST);
     options.image.guest_image.clone_from(&record.guest_image);
     options.image.reload = true;
+    // The sample accounts are the developer's own.
+    options.allow_unconfined_vms = true;
     let member = network.component(handle).with_context(|| format!("the MarketNetwork has no Component {handle}"))?;
     serve::bidder::serve(&paths, &options, Some(member)).await.with_context(|| format!("the bidder {handle} failed"))
 }

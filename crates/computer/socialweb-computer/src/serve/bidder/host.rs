@@ -42,7 +42,8 @@ pub(super) struct Host {
 impl Host {
     /// Adopts the existing VMs and prepares the images.
     pub(super) async fn open(vm_options: HostOptions, options: &BidderOptions, tasks: &mut TaskSet) -> Result<Self> {
-        let provider = Arc::new(HostProvider::open(vm_options.clone()).await.context("cannot start the VM provider")?);
+        let provider = HostProvider::open_with(vm_options.clone(), options.cpu.features()).await;
+        let provider = Arc::new(provider.context("cannot start the VM provider")?);
         let has_vms = !provider.list().await.map_err(anyhow::Error::msg)?.is_empty();
         if free_disk_mib(&vm_options.state_dir).is_some_and(|free| free < options.capacity().disk_mib.into()) {
             tracing::warn!("--disk exceeds the free space of the state directory, so tenants can fill its disk");

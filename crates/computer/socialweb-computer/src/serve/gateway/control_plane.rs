@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) struct LocalControlPlane {
+    pub(super) server: apiserver::Server,
     pub(super) accounts: apiserver::Accounts,
     pub(super) usage: UsageReader,
     pub(super) api_origin: String,
@@ -140,5 +141,9 @@ impl ControlPlane for LocalControlPlane {
 
     async fn node_history(&self, cluster: &Cluster) -> Result<NodeHistory> {
         Ok(self.accounts.node_history(logical_cluster(cluster)).await?)
+    }
+
+    fn audit(&self, action: gateway::Action) {
+        crate::serve::audit::record(&self.server, action);
     }
 }
