@@ -5,12 +5,14 @@
 mod error;
 mod options;
 mod resource;
+mod summary;
 mod typed;
 
 pub use error::ClientError;
 pub use options::{ClientOptions, DeleteOptions, ListOptions, Patch, Preconditions, Propagation};
 pub use resource::ResourceClient;
 pub(crate) use resource::decode;
+pub use summary::ObjectSummary;
 
 use crate::kind::encode;
 use crate::{ApiKind, ApiResource, Body, Transport};
@@ -214,6 +216,11 @@ impl Client {
     }
 }
 
+/// The source of a transport error for a response above [`ClientOptions::max_response_bytes`].
+#[derive(Debug, thiserror::Error)]
+#[error("the response is longer than {0} bytes")]
+struct ResponseTooLong(usize);
+
 /// Reads a body of at most `max_bytes`. This avoids `http_body_util::Limited`, because the compiler cannot prove that
 /// its future is `Send` for every lifetime, which would affect every future that uses a client.
 async fn read_body(mut body: Body, max_bytes: usize) -> Result<Bytes, crate::BoxError> {
@@ -221,7 +228,7 @@ async fn read_body(mut body: Body, max_bytes: usize) -> Result<Bytes, crate::Box
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { continue };
         if buffer.len() + data.len() > max_bytes {
-            return Err(format!("the response is longer than {max_bytes} bytes").into());
+            return Err(ResponseTooLong(max_bytes).into());
         }
         buffer.extend_from_slice(&data);
     }

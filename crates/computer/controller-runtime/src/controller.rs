@@ -2,16 +2,18 @@
 //!
 //! One controller serves the clusters of all tenants, so each key names its cluster. A slow reconcile is detached
 //! (moved to its own task) to free the worker for other tenants. The work queue is bounded. After it has dropped keys,
-//! the controller resyncs: it walks the informers' caches and enqueues their keys again.
+//! the controller resyncs: it walks the informers' caches and enqueues the affected account's keys again.
 
 mod parking;
+mod resync;
 
 use crate::stats::Recorder;
-use crate::{ApiResource, BoxError, Change, Informer, Key, ObjectKey, Outcome, Queue, QueueOptions};
+use crate::{ApiResource, BoxError, Change, Informer, Key, ObjectKey, Outcome, Queue, QueueOptions, Store, isolation};
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking::Parking;
+use resync::Resyncs;
 use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet, error_chain};
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -25,6 +27,8 @@ use tokio::task::JoinSet;
 const DETACH_AFTER: Duration = Duration::from_millis(100);
 /// Limit on detached reconciles, as a multiple of [`ControllerOptions::workers`].
 const MAX_DETACHED_PER_WORKER: usize = 128;
+/// A worker lets other tasks run at least this often between two reconciles.
+const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Whether to requeue a key after a successful reconcile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +54,8 @@ pub struct ControllerOptions {
     /// Maximum concurrent reconciles across all clusters. See also [`QueueOptions::per_cluster`].
     ///
     /// A reconcile stops counting after 100 ms, so that blocked clusters do not delay the others. Up to 128 such
-    /// reconciles per worker continue in the background. They still count toward their cluster's limit.
+    /// reconciles per worker continue in the background. They still count toward the limits of their cluster and
+    /// their account.
     pub workers: usize,
     /// Timeout of one reconcile.
     pub timeout: Duration,
@@ -71,9 +76,8 @@ impl Default for ControllerOptions {
     }
 }
 
-/// Enqueues the keys for an informer's cached objects, starting at a cursor, until the queue is full. Returns whether
-/// it reached the end.
-type ResyncSource = Box<dyn Fn(&mut Option<ObjectKey>) -> bool + Send + Sync>;
+/// Returns the keys that a wildcard key stands for, or `None` for another key.
+type Expand<K> = Box<dyn Fn(&K) -> Option<Vec<K>> + Send + Sync>;
 type WaitForSync = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A builder for a controller.
@@ -81,7 +85,8 @@ pub struct Controller<K = ObjectKey> {
     name: &'static str,
     options: ControllerOptions,
     queue: Queue<K>,
-    resync_sources: Vec<ResyncSource>,
+    resync_sources: Vec<resync::Source<K>>,
+    expand: Option<Expand<K>>,
     sync_waiters: Vec<WaitForSync>,
     parking: Parking<K>,
 }
@@ -101,6 +106,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             options,
             queue: Queue::new(options.queue),
             resync_sources: Vec::new(),
+            expand: None,
             sync_waiters: Vec::new(),
             parking: Parking::default(),
         }
@@ -113,13 +119,14 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     }
 
     /// Enqueues the keys that `map` returns for each change. Workers wait until the informer has synced.
+    ///
+    /// `map` delays the changes of all clusters, so it must be fast. To search a cache, use [`Store::select_keys`].
     #[must_use]
     pub fn watch<O: ApiResource>(
         mut self,
         informer: &Informer<O>,
         map: impl Fn(&Change<O>) -> Vec<K> + Send + Sync + 'static,
     ) -> Self {
-        const BATCH_SIZE: usize = 256;
         let map = Arc::new(map);
         let (queue, on_change) = (self.queue.clone(), map.clone());
         informer.store().on_change(move |change| {
@@ -127,23 +134,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
                 queue.add(key);
             }
         });
-        let (queue, store) = (self.queue.clone(), informer.store().clone());
-        self.resync_sources.push(Box::new(move |cursor| {
-            loop {
-                let batch = store.after(cursor.as_ref(), queue.remaining_capacity().min(BATCH_SIZE));
-                if batch.is_empty() {
-                    return queue.remaining_capacity() > 0;
-                }
-                for (key, object) in batch {
-                    for mapped in map(&Change { key: key.clone(), before: None, after: Some(object) }) {
-                        if !queue.add(mapped) {
-                            return false;
-                        }
-                    }
-                    *cursor = Some(key);
-                }
-            }
-        }));
+        self.resync_sources.push(resync::source(informer.store().clone(), map));
         self.require(informer)
     }
 
@@ -178,9 +169,10 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             timeout: self.options.timeout,
             queue: self.queue,
             resync_sources: self.resync_sources,
+            expand: self.expand,
             sync_waiters: self.sync_waiters,
             parking: self.parking,
-            resync: Mutex::default(),
+            resync: Mutex::new(Resyncs::new()),
             reconciler,
             grace: self.options.grace,
             shutdown: tasks.shutdown().clone(),
@@ -197,12 +189,15 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     }
 }
 
-#[derive(Default)]
-struct ResyncState {
-    /// The index of the source being resynced, and its cursor.
-    position: Option<(usize, Option<ObjectKey>)>,
-    /// Whether the queue overflowed again, which requires another pass.
-    needs_another_pass: bool,
+impl Controller<ObjectKey> {
+    /// Handles the wildcard keys that [`Store::select_keys`] returns for `store`. A worker replaces such a key with the
+    /// keys of all objects in its namespace or cluster. The reconciler never receives it.
+    #[must_use]
+    pub fn expand_wildcards<O: ApiResource>(mut self, store: &Store<O>) -> Self {
+        let store = store.clone();
+        self.expand = Some(Box::new(move |key| store.expand_wildcard(key)));
+        self
+    }
 }
 
 struct Runner<K> {
@@ -210,10 +205,11 @@ struct Runner<K> {
     name: &'static str,
     timeout: Duration,
     queue: Queue<K>,
-    resync_sources: Vec<ResyncSource>,
+    resync_sources: Vec<resync::Source<K>>,
+    expand: Option<Expand<K>>,
     sync_waiters: Vec<WaitForSync>,
     parking: Parking<K>,
-    resync: Mutex<ResyncState>,
+    resync: Mutex<Resyncs<K>>,
     reconciler: Arc<dyn Reconciler<K>>,
     grace: Duration,
     shutdown: Shutdown,
@@ -232,7 +228,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
         if self.shutdown.unless_triggered(self.wait_for_caches()).await.is_none() {
             return;
         }
-        let mut detached = JoinSet::new();
+        let (mut detached, mut last_yield) = (JoinSet::new(), std::time::Instant::now());
         while let Some(Some(key)) = self.shutdown.unless_triggered(self.queue.next()).await {
             let mut reconcile = self.clone().process_until_shutdown(key).boxed();
             let detach = async {
@@ -247,6 +243,11 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
                 }
             }
             while detached.try_join_next().is_some() {}
+            // Reconciles that only read the caches never wait, so a long series of them would keep the thread.
+            if last_yield.elapsed() > YIELD_INTERVAL {
+                tokio::task::yield_now().await;
+                last_yield = std::time::Instant::now();
+            }
         }
         while detached.join_next().await.is_some() {}
     }
@@ -263,9 +264,16 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
             self.queue.done(key, Outcome::Done);
             return self.resync_after_overflow();
         }
+        if let Some(keys) = self.expand.as_ref().and_then(|expand| expand(&key)) {
+            keys.into_iter().for_each(|key| _ = self.queue.add(key));
+            self.queue.done(key, Outcome::Done);
+            return self.resync_after_overflow();
+        }
         let started = std::time::Instant::now();
         self.stats.reconcile_started();
-        let reconcile = AssertUnwindSafe(self.reconciler.reconcile(&key)).catch_unwind();
+        let (reconciler, owned_key) = (self.reconciler.clone(), key.clone());
+        let reconcile = AssertUnwindSafe(async move { reconciler.reconcile(&owned_key).await }).catch_unwind();
+        let reconcile = isolation::run(key.cluster(), reconcile.boxed());
         let outcome = match tokio::time::timeout(self.timeout, reconcile).await {
             Ok(Ok(Ok(Action::Done))) => Outcome::Done,
             Ok(Ok(Ok(Action::After(delay)))) => Outcome::After(delay),
@@ -311,20 +319,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
         }) else {
             return;
         };
-        resync.needs_another_pass |= self.queue.take_overflow();
-        if resync.position.is_none() && resync.needs_another_pass {
-            *resync = ResyncState { position: Some((0, None)), needs_another_pass: false };
-        }
-        while let Some((source, cursor)) = &mut resync.position {
-            let Some(enqueue) = self.resync_sources.get(*source) else {
-                resync.position = None;
-                return;
-            };
-            if !enqueue(cursor) {
-                return;
-            }
-            (*source, *cursor) = (*source + 1, None);
-        }
+        resync.advance(&self.queue, &self.resync_sources);
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod objects;
 mod reflector;
+mod sizes;
 mod store;
 
 #[cfg(all(debug_assertions, not(test)))]

@@ -11,6 +11,22 @@ use std::sync::Arc;
 /// The annotation that holds an object's logical cluster in wildcard lists and watches.
 pub const CLUSTER_ANNOTATION: &str = "kcp.io/cluster";
 
+const ACCOUNT_ID_DIGITS: usize = 16;
+
+/// The ID of the account that a logical cluster belongs to, which is the last part of its name. `None` for the
+/// operator's clusters. It equals `api::account::owning_account`, whose crate is too large for the node agent.
+#[must_use]
+pub fn owning_account(cluster: &str) -> Option<&str> {
+    let last_part = cluster.rsplit_once('-').map_or(cluster, |(_, last_part)| last_part);
+    (last_part.len() == ACCOUNT_ID_DIGITS && last_part.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        .then_some(last_part)
+}
+
+/// Like [`owning_account`], with the empty name for the operator.
+pub(crate) fn account_or_operator(cluster: &str) -> &str {
+    owning_account(cluster).unwrap_or_default()
+}
+
 /// A work queue key. Each key belongs to a logical cluster.
 pub trait Key: Clone + Eq + Hash {
     /// The logical cluster.

@@ -19,6 +19,7 @@ mod fake;
 mod hibernation;
 mod http_transport;
 mod informer;
+mod isolation;
 mod key;
 mod kind;
 mod logical_clusters;
@@ -30,7 +31,8 @@ mod stats;
 mod transport;
 
 pub use client::{
-    Client, ClientError, ClientOptions, DeleteOptions, ListOptions, Patch, Preconditions, Propagation, ResourceClient,
+    Client, ClientError, ClientOptions, DeleteOptions, ListOptions, ObjectSummary, Patch, Preconditions, Propagation,
+    ResourceClient,
 };
 pub use controller::{Action, Controller, ControllerOptions, Reconciler};
 #[allow(deprecated)]
@@ -41,7 +43,8 @@ pub use fake::FakeApi;
 pub use hibernation::{ClusterSpan, Hibernation, HibernationStore, ListScope, Marker, MarkerChange, MarkerSnapshot};
 pub use http_transport::{HttpOptions, HttpTransport, HttpTransportError};
 pub use informer::{Change, Indexer, Informer, InformerOptions, Informers, OWNER_INDEX, Store};
-pub use key::{CLUSTER_ANNOTATION, Key, ObjectKey};
+pub use isolation::compute;
+pub use key::{CLUSTER_ANNOTATION, Key, ObjectKey, owning_account};
 pub use kind::{ApiKind, ApiResource, ScopeOf, encode};
 pub use logical_clusters::{ClientCredential, LogicalClusterError, LogicalClusters};
 pub use queue::{Outcome, Queue, QueueOptions};

@@ -1,16 +1,20 @@
 //! A deduplicating work queue with per-key backoff, shared by the clusters of all tenants.
 //!
-//! One worker processes a key at a time. A key that is added during processing is requeued afterwards. Concurrency per
-//! cluster is limited, because a tenant can block workers. When the queue is full, it drops new keys and reports an
-//! [overflow](Queue::take_overflow), after which the producer must add all keys again.
+//! One worker processes a key at a time. A key that is added during processing is requeued afterwards. Accounts take
+//! turns, and concurrency per account and per cluster is limited, because a tenant can block workers. When the queue or
+//! an account's share of it is full, it drops new keys and reports an [overflow](Queue::take_overflow), after which the
+//! producer must add all keys again.
 
 mod inspect;
 mod ready;
+mod shares;
 
 use crate::Key;
+use crate::key::account_or_operator;
 use ready::ReadyQueue;
 use runtime::{BackoffOptions, Shrink};
-use std::collections::{BTreeMap, HashMap};
+use shares::Shares;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -22,9 +26,11 @@ const MAX_DELAY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Limits of a queue.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueOptions {
-    /// Maximum number of keys that are queued or being processed.
+    /// Maximum number of keys that are queued or being processed. An account may hold a quarter as many keys as
+    /// are free, which is at most a fifth of this number.
     pub max_keys: usize,
-    /// Maximum number of keys of one cluster that are processed concurrently.
+    /// Maximum number of keys of one cluster that are processed concurrently. An account may have eight times
+    /// as many.
     pub per_cluster: usize,
     /// Backoff for failed keys.
     pub backoff: BackoffOptions,
@@ -75,7 +81,9 @@ struct Inner<K> {
     ready: ReadyQueue<K>,
     delayed: BTreeMap<(Instant, u64), K>,
     sequence: u64,
-    overflowed: bool,
+    shares: Shares,
+    /// The accounts whose keys were dropped.
+    overflowed: BTreeSet<Arc<str>>,
     closed: bool,
 }
 
@@ -107,7 +115,8 @@ impl<K: Key> Queue<K> {
             ready: ReadyQueue::new(options.per_cluster),
             delayed: BTreeMap::new(),
             sequence: 0,
-            overflowed: false,
+            shares: Shares::new(options.max_keys),
+            overflowed: BTreeSet::new(),
             closed: false,
         };
         Self { inner: Arc::new(Mutex::new(inner)), changed: Arc::new(Notify::new()), options }
@@ -117,12 +126,20 @@ impl<K: Key> Queue<K> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a key. A ready key keeps its position, and a delayed key becomes ready. Returns `false` if the queue is
-    /// full.
+    /// Adds a key. A ready key keeps its position, and a delayed key becomes ready. Returns `false` if the queue or
+    /// the account's share of it is full.
     pub fn add(&self, key: K) -> bool {
+        self.insert(key, true)
+    }
+
+    /// Like [`add`](Self::add), but reports no overflow, because the caller tries again.
+    pub(crate) fn add_if_room(&self, key: K) -> bool {
+        self.insert(key, false)
+    }
+
+    fn insert(&self, key: K, reports_overflow: bool) -> bool {
         let mut guard = self.lock();
         let inner = &mut *guard;
-        let len = inner.entries.len();
         match inner.entries.get_mut(&key) {
             Some(Entry { state: State::Ready, .. }) => return true,
             Some(Entry { state: State::Processing { dirty }, .. }) => {
@@ -134,11 +151,10 @@ impl<K: Key> Queue<K> {
                     inner.delayed.remove(&(ready_at, sequence));
                 }
             }
-            None if len >= self.options.max_keys => {
-                inner.overflowed = true;
-                return false;
-            }
             None => {
+                if !inner.admit(&key, reports_overflow) {
+                    return false;
+                }
                 inner.entries.insert(key.clone(), Entry { state: State::Ready, failures: 0 });
             }
         }
@@ -154,8 +170,7 @@ impl<K: Key> Queue<K> {
         if inner.entries.contains_key(&key) {
             return true;
         }
-        if inner.entries.len() >= self.options.max_keys {
-            inner.overflowed = true;
+        if !inner.admit(&key, true) {
             return false;
         }
         inner.delay(key, 0, delay);
@@ -220,6 +235,7 @@ impl<K: Key> Queue<K> {
             match outcome {
                 Outcome::Done => {
                     inner.entries.remove(&key);
+                    inner.shares.release(account_or_operator(key.cluster()));
                     inner.entries.shrink_if_sparse();
                 }
                 Outcome::After(delay) => inner.delay(key, 0, delay),
@@ -233,8 +249,13 @@ impl<K: Key> Queue<K> {
         self.changed.notify_one();
     }
 
-    /// Whether a key was dropped since the last call because the queue was full.
+    /// Whether a key was dropped since the last call because there was no room for it.
     pub fn take_overflow(&self) -> bool {
+        !self.take_overflowed_accounts().is_empty()
+    }
+
+    /// The accounts that have lost a key since the last call.
+    pub(crate) fn take_overflowed_accounts(&self) -> BTreeSet<Arc<str>> {
         std::mem::take(&mut self.lock().overflowed)
     }
 
@@ -271,6 +292,16 @@ impl<K: Key> Queue<K> {
 }
 
 impl<K: Key> Inner<K> {
+    /// Counts a new key toward its account's share. Returns `false` if there is no room.
+    fn admit(&mut self, key: &K, reports_overflow: bool) -> bool {
+        let account = account_or_operator(key.cluster());
+        let has_room = self.shares.acquire(account);
+        if !has_room && reports_overflow && !self.overflowed.contains(account) {
+            self.overflowed.insert(account.into());
+        }
+        has_room
+    }
+
     fn delay(&mut self, key: K, failures: u32, delay: Duration) {
         self.sequence += 1;
         let ready_at = Instant::now() + delay.min(MAX_DELAY);

@@ -1,6 +1,7 @@
 //! API operations on one resource, for typed objects and JSON values.
 
-use super::{ApiRequest, Client, ClientError, DeleteOptions, ListOptions, Patch};
+use super::summary::Summarized;
+use super::{ApiRequest, Client, ClientError, DeleteOptions, ListOptions, ObjectSummary, Patch, ResponseTooLong};
 use crate::ApiKind;
 use crate::kind::encode;
 use bytes::Bytes;
@@ -10,6 +11,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
+
+/// A list lets other tasks run after it has decoded this many bytes.
+const YIELD_BYTES: usize = 256 << 10;
+/// A page that is too long is requested again with this fraction of its objects.
+const PAGE_SIZE_DIVISOR: u32 = 16;
 
 /// A client for one resource. Pass an empty `namespace` for cluster-scoped kinds, or to list across all namespaces.
 #[derive(Debug)]
@@ -66,6 +72,27 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         }
     }
 
+    /// Like [`get`](Self::get), but decodes only a summary.
+    pub async fn get_summary(&self, namespace: &str, name: &str) -> Result<Option<ObjectSummary>, ClientError> {
+        match self.client.get_json::<Summarized>(&self.path(namespace, name, "")).await {
+            Ok(object) => Ok(Some(object.into())),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Like [`list`](Self::list), but decodes only summaries.
+    pub async fn list_summaries(
+        &self,
+        namespace: &str,
+        options: &ListOptions,
+    ) -> Result<Vec<ObjectSummary>, ClientError> {
+        let mut summaries = Vec::new();
+        let mut collect = |item: &RawValue| decode::<Summarized>(item).map(|object| summaries.push(object.into()));
+        self.for_each(namespace, options, &mut collect).await?;
+        Ok(summaries)
+    }
+
     /// Lists objects, following pagination. All pages are from the same resource version.
     pub async fn list(&self, namespace: &str, options: &ListOptions) -> Result<Vec<T>, ClientError> {
         Ok(self.list_versioned(namespace, options).await?.0)
@@ -89,7 +116,8 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         Ok((objects, resource_version))
     }
 
-    /// Calls `visit` with the raw JSON of each listed object. Returns the list's resource version.
+    /// Calls `visit` with the raw JSON of each listed object. Returns the list's resource version. The pages
+    /// get smaller where the objects are too large for the limit on a response.
     pub(crate) async fn for_each(
         &self,
         namespace: &str,
@@ -98,18 +126,37 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
     ) -> Result<String, ClientError> {
         let collection_path = self.kind.path(namespace);
         let mut continue_token = String::new();
+        let limits = self.client.options();
+        let mut page_size = limits.page_size;
         loop {
             let mut parameters = options.parameters();
-            parameters.push(format!("limit={}", self.client.options().page_size));
+            parameters.push(format!("limit={page_size}"));
             if !continue_token.is_empty() {
                 parameters.push(format!("continue={}", encode(&continue_token)));
             }
             let request =
                 ApiRequest::new(Method::GET, format!("{collection_path}?{}", parameters.join("&")), Bytes::new());
-            let bytes = self.client.request_bytes(&request).await?;
+            let bytes = match self.client.request_bytes(&request).await {
+                Err(ClientError::Transport { source, .. }) if source.is::<ResponseTooLong>() && page_size > 1 => {
+                    page_size = page_size.div_ceil(PAGE_SIZE_DIVISOR);
+                    continue;
+                }
+                result => result?,
+            };
+            if bytes.len() < limits.max_response_bytes / 4 {
+                page_size = page_size.saturating_mul(2).min(limits.page_size);
+            }
             let decode_error = |source| ClientError::Decode { method: Method::GET, path: request.path.clone(), source };
             let page: Page<'_> = serde_json::from_slice(&bytes).map_err(decode_error)?;
-            page.items.unwrap_or_default().into_iter().try_for_each(&mut *visit).map_err(decode_error)?;
+            let mut decoded_bytes = 0;
+            for item in page.items.unwrap_or_default() {
+                visit(item).map_err(decode_error)?;
+                decoded_bytes += item.get().len();
+                if decoded_bytes > YIELD_BYTES {
+                    decoded_bytes = 0;
+                    tokio::task::yield_now().await;
+                }
+            }
             match page.metadata.continue_ {
                 Some(next) if !next.is_empty() => continue_token = next,
                 _ => return Ok(page.metadata.resource_version.unwrap_or_default()),

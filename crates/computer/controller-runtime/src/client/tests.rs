@@ -100,3 +100,26 @@ async fn transport_error_names_the_request() {
         "GET /clusters/c1/api/v1/namespaces/default/pods/web: no response from the API server: no more responses"
     );
 }
+
+#[tokio::test]
+async fn a_page_that_is_too_long_is_requested_again_with_fewer_objects() {
+    let item = json!({"metadata": {"name": "a"}, "data": {"text": "x".repeat(600)}});
+    let (server, client) =
+        MockTransport::client([(200, json!({"items": [item, item]})), (200, json!({"items": [item]}))]);
+    let client = client.with_limits(ClientOptions { max_response_bytes: 1000, page_size: 16, ..*client.options() });
+    assert_eq!(client.list::<ConfigMap>("", &ListOptions::default()).await.unwrap().len(), 1);
+    assert!(server.sent()[1].1.ends_with("?limit=1"));
+}
+
+#[tokio::test]
+async fn summaries_are_read_from_malformed_and_deep_objects() {
+    let nested = (0..200).fold(json!({}), |inner, _| json!([inner]));
+    let item =
+        json!({"metadata": {"name": "a", "uid": "u", "labels": 1, "deletionTimestamp": "never"}, "data": nested});
+    let (_, client) = MockTransport::client([(200, json!({"items": [item]})), (200, item.clone())]);
+    let expected =
+        ObjectSummary { name: "a".into(), uid: "u".into(), is_terminating: true, ..ObjectSummary::default() };
+    let config_maps = client.resource::<ConfigMap>();
+    assert_eq!(config_maps.list_summaries("", &ListOptions::default()).await.unwrap(), std::slice::from_ref(&expected));
+    assert_eq!(config_maps.get_summary("n", "a").await.unwrap(), Some(expected));
+}

@@ -5,6 +5,7 @@
 
 use super::{Controller, Runner};
 use crate::hibernation::{ControllerHandle, PendingWork};
+use crate::key::account_or_operator;
 use crate::{Hibernation, Key};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -88,7 +89,7 @@ impl<K: Key> Parking<K> {
 impl<K: Key + std::fmt::Debug + Send + Sync + 'static> ControllerHandle for Runner<K> {
     fn report_work(&self, clusters: &mut HashMap<Arc<str>, PendingWork>) {
         let resync = self.resync.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_overflowed = self.queue.inspect(&mut |key, timer| {
+        let overflowed = self.queue.inspect(&mut |key, timer| {
             self.parking.for_each_cluster(key, &mut |cluster| {
                 let Some(work) = clusters.get_mut(cluster) else { return };
                 match timer {
@@ -100,9 +101,10 @@ impl<K: Key + std::fmt::Debug + Send + Sync + 'static> ControllerHandle for Runn
                 }
             });
         });
-        // The queue has dropped keys, which may belong to any cluster.
-        if has_overflowed || resync.position.is_some() || resync.needs_another_pass {
-            clusters.values_mut().for_each(|work| work.is_busy = true);
+        // Dropped keys may belong to any cluster of their account.
+        for (cluster, work) in clusters {
+            let account = account_or_operator(cluster);
+            work.is_busy |= overflowed.contains(account) || resync.is_in_progress(account);
         }
         drop(resync);
         // A worker skips its resync while the lock is held.

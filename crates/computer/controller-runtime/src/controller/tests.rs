@@ -152,3 +152,60 @@ async fn blocked_clusters_release_their_workers_up_to_a_limit() {
     tasks.shutdown().trigger();
     tasks.join(options.grace * 2).await.expect("detached reconciles are cancelled after the grace period");
 }
+
+/// Records its keys, and fails for those of the cluster `failing`.
+struct Recording {
+    failing: &'static str,
+    keys: Mutex<std::collections::BTreeSet<ObjectKey>>,
+}
+
+#[async_trait]
+impl Reconciler for Recording {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
+        self.keys.lock().unwrap().insert(key.clone());
+        if &*key.cluster == self.failing { Err("injected error".into()) } else { Ok(Action::Done) }
+    }
+}
+
+fn add_config_maps(store: &Store<ConfigMap>, cluster: &str, count: usize) {
+    for number in 0..count {
+        let mut map = ConfigMap::default();
+        (map.metadata.namespace, map.metadata.name) = (Some("n".to_owned()), Some(number.to_string()));
+        store.apply(&cluster.into(), map);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_keys_of_one_account_do_not_keep_another_from_its_resync() {
+    let (failing, quiet) = ("a-00000000000000b1", "b-00000000000000b2");
+    let informers = Informers::new(&Client::new(Arc::new(ConfigMapList(0)), "root"), InformerOptions::default());
+    let (config_maps, mut tasks) = (informers.of::<ConfigMap>(), TaskSet::new(Shutdown::new()));
+    let queue = QueueOptions { max_keys: 50, ..QueueOptions::default() };
+    let reconciler = Arc::new(Recording { failing, keys: Mutex::default() });
+    Controller::new("shares", ControllerOptions { queue, ..ControllerOptions::default() })
+        .primary(&config_maps)
+        .spawn(&mut tasks, reconciler.clone());
+    informers.start(&mut tasks);
+    config_maps.synced().await;
+    add_config_maps(config_maps.store(), failing, 200);
+    add_config_maps(config_maps.store(), quiet, 200);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(reconciler.keys.lock().unwrap().iter().filter(|key| &*key.cluster == quiet).count(), 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_search_becomes_a_wildcard_key_that_a_worker_expands() {
+    let (store, mut tasks) = (Store::<ConfigMap>::new(), TaskSet::new(Shutdown::new()));
+    add_config_maps(&store, "small", 3);
+    add_config_maps(&store, "large", 1001);
+    let is_first = |map: &ConfigMap| map.metadata.name.as_deref() == Some("0");
+    assert_eq!(store.select_keys(&"small".into(), &"n".into(), is_first), [ObjectKey::new("small", "n", "0")]);
+    let [wildcard] = &store.select_keys(&"large".into(), &"n".into(), is_first)[..] else { panic!("not one key") };
+    let controller = Controller::new("wildcards", ControllerOptions::default()).expand_wildcards(&store);
+    controller.queue().add(wildcard.clone());
+    let reconciler = Arc::new(Recording { failing: "", keys: Mutex::default() });
+    controller.spawn(&mut tasks, reconciler.clone());
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let keys = reconciler.keys.lock().unwrap();
+    assert!(keys.len() == 1001 && !keys.contains(wildcard));
+}

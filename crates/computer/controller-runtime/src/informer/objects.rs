@@ -4,6 +4,7 @@
 //! Controllers also insert the results of their own writes, so the cache can be ahead of the watch. Resource versions
 //! are compared as numbers to keep an older watch event from overwriting such a write.
 
+use super::sizes::Sizes;
 use crate::{ApiResource, ObjectKey};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use runtime::Shrink;
@@ -44,7 +45,8 @@ struct State {
     objects: BTreeMap<ObjectKey, Object>,
     indexers: Vec<(&'static str, Indexer)>,
     index: HashMap<(&'static str, Arc<str>, String), BTreeSet<ObjectKey>>,
-    trim: Option<Trim>,
+    trim: Option<Arc<Trim>>,
+    sizes: Sizes,
     /// Uid and time of accepted deletions that the watch has not delivered yet.
     pending_deletions: HashMap<ObjectKey, (String, Time)>,
     /// The resource version up to which the watch has delivered all events.
@@ -88,7 +90,43 @@ impl Objects {
 
     /// Sets the function that strips unneeded fields from objects before they are cached.
     pub(super) fn trim(&self, trim: Trim) {
-        self.write().trim = Some(trim);
+        self.write().trim = Some(Arc::new(trim));
+    }
+
+    /// Trims a decoded object, and copies it to drop the spare capacity of its lists. The `Arc` must not be shared yet.
+    pub(super) fn compact(&self, mut object: Object) -> Object {
+        self.strip(&mut object);
+        object.clone_object()
+    }
+
+    fn strip(&self, object: &mut Object) {
+        let mutable = Arc::get_mut(object).expect("a new Arc is not shared");
+        mutable.meta_mut().managed_fields = None;
+        let trim = self.read().trim.clone();
+        if let Some(trim) = trim {
+            trim(mutable);
+        }
+    }
+
+    /// Records the length of the JSON of an object that is about to be cached.
+    pub(super) fn record_size(&self, cluster: &Arc<str>, object: &dyn AnyObject, json_bytes: usize) {
+        if crate::owning_account(cluster).is_some() {
+            self.write().sizes.set(&ObjectKey::of(cluster.clone(), object.meta()), json_bytes);
+        }
+    }
+
+    pub(super) fn is_large(&self, cluster: &str) -> bool {
+        crate::owning_account(cluster).is_some_and(|account| self.read().sizes.is_large(account))
+    }
+
+    /// At most `limit` objects of a namespace, or of the whole cluster if `namespace` is empty.
+    pub(super) fn in_scope(&self, cluster: &Arc<str>, namespace: &Arc<str>, limit: usize) -> Vec<(ObjectKey, Object)> {
+        let first = ObjectKey { cluster: cluster.clone(), namespace: namespace.clone(), name: Arc::default() };
+        let is_in_scope =
+            |key: &ObjectKey| key.cluster == *cluster && (namespace.is_empty() || key.namespace == *namespace);
+        let state = self.read();
+        let entries = state.objects.range(first..).take_while(|(key, _)| is_in_scope(key));
+        entries.take(limit).map(|(key, object)| (key.clone(), object.clone())).collect()
     }
 
     pub(super) fn on_change(&self, handler: Handler) {
@@ -148,8 +186,14 @@ impl Objects {
         let handlers = self.handlers();
         let watch_version = self.read().watch_version;
         if version_of(object).is_some_and(|resource_version| resource_version > watch_version) {
-            self.put(&handlers, cluster, object.clone_object());
+            self.put(&handlers, cluster, self.stripped_copy(object));
         }
+    }
+
+    fn stripped_copy(&self, object: &dyn AnyObject) -> Object {
+        let mut copy = object.clone_object();
+        self.strip(&mut copy);
+        copy
     }
 
     /// Marks a cached object as terminating after a successful delete request, until the watch catches up.
@@ -267,17 +311,13 @@ impl Objects {
         state.watch_version = state.watch_version.max(resource_version.unwrap_or(0));
     }
 
-    /// Inserts an object and notifies the handlers. The `Arc` must not be shared yet.
+    /// Inserts a trimmed object and notifies the handlers. The `Arc` must not be shared yet.
     fn put(&self, handlers: &[Handler], cluster: &Arc<str>, mut object: Object) {
         let key = ObjectKey::of(cluster.clone(), object.meta());
         let before = {
             let mut guard = self.write();
             let state = &mut *guard;
             let mutable = Arc::get_mut(&mut object).expect("a new Arc is not shared");
-            mutable.meta_mut().managed_fields = None;
-            if let Some(trim) = &state.trim {
-                trim(mutable);
-            }
             if let Some((uid, deleted_at)) = state.pending_deletions.get(&key) {
                 let metadata = mutable.meta_mut();
                 if metadata.deletion_timestamp.is_none() && metadata.uid.as_ref() == Some(uid) {
@@ -307,6 +347,7 @@ impl Objects {
             let mut state = self.write();
             state.pending_deletions.remove(key);
             state.pending_deletions.shrink_if_sparse();
+            state.sizes.set(key, 0);
             let Some(before) = state.objects.remove(key) else { return };
             state.unindex(key, &*before);
             before

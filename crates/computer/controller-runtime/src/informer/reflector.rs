@@ -5,13 +5,15 @@
 //! the objects of all of them.
 
 mod clusters;
+mod decode;
 
 use super::InformerOptions;
 use super::objects::{Object, Objects};
 use crate::client::{ApiRequest, api_error};
-use crate::{ApiKind, BoxError, CLUSTER_ANNOTATION, Client, ClientError, Hibernation, ListOptions};
+use crate::{ApiKind, BoxError, Client, ClientError, Hibernation, ListOptions};
 use api_values::status::ApiError;
 use bytes::{Bytes, BytesMut};
+use decode::{Decoded, Identity};
 use http::Method;
 use http_body_util::BodyExt;
 use runtime::{Backoff, error_chain};
@@ -88,6 +90,7 @@ impl Reflector {
             Some((objects, revision)) => (objects, revision.to_string()),
             None => self.list_all().await?,
         };
+        let objects = self.record_sizes(objects);
         let mut clusters: Vec<Arc<str>> = objects.iter().map(|(cluster, _)| cluster.clone()).collect();
         clusters.dedup();
         self.objects.replace(&resource_version, objects);
@@ -96,7 +99,16 @@ impl Reflector {
         Ok(resource_version)
     }
 
-    async fn list_all(&self) -> Result<(Vec<(Arc<str>, Object)>, String), ClientError> {
+    /// Records the sizes of objects that are about to be cached.
+    fn record_sizes(&self, objects: Vec<Decoded>) -> Vec<(Arc<str>, Object)> {
+        let record = |Decoded { cluster, object, json_bytes }| {
+            self.objects.record_size(&cluster, &*object, json_bytes);
+            (cluster, object)
+        };
+        objects.into_iter().map(record).collect()
+    }
+
+    async fn list_all(&self) -> Result<(Vec<Decoded>, String), ClientError> {
         let mut objects = Vec::new();
         let mut collect = |item: &RawValue| {
             objects.extend(self.decode_object(item));
@@ -165,60 +177,29 @@ impl Reflector {
                 ApiError::from_status(&status).unwrap_or_else(|| ApiError::internal("the watch failed")),
             ));
         }
-        let decoded = match &*event.type_ {
-            "ADDED" | "MODIFIED" | "DELETED" => self.decode_object(event.object),
-            _ => None,
-        };
-        let event_version = match decoded {
-            Some((cluster, object)) => {
-                let event_version = object.meta().resource_version.clone();
-                match &*event.type_ {
-                    "DELETED" if self.hibernation.store().is_some() => self.objects.report_deletion(&cluster, &object),
-                    "DELETED" => self.objects.remove(&cluster, &*object),
-                    _ => self.objects.apply(&cluster, object),
+        let mut event_version = None;
+        if event.type_ == "DELETED" {
+            if let Some((cluster, object)) = self.decode_deleted_object(event.object) {
+                match self.hibernation.store() {
+                    Some(_) => self.objects.report_deletion(&cluster, &object),
+                    None => self.objects.remove(&cluster, &*object),
                 }
                 self.hibernation.record_change(&cluster);
-                event_version
             }
-            // A bookmark, or an object that was skipped.
-            None => serde_json::from_str::<Bookmark>(raw_json).map_err(EventError::Decode)?.metadata.resource_version,
-        };
+        } else if matches!(&*event.type_, "ADDED" | "MODIFIED")
+            && let Some(Decoded { cluster, object, json_bytes }) = self.decode_object(event.object)
+        {
+            event_version.clone_from(&object.meta().resource_version);
+            self.objects.record_size(&cluster, &*object, json_bytes);
+            self.objects.apply(&cluster, object);
+            self.hibernation.record_change(&cluster);
+        }
+        let event_version = event_version.or_else(|| Identity::of(event.object).metadata.resource_version);
         if let Some(event_version) = event_version.filter(|event_version| !event_version.is_empty()) {
             self.objects.advance_to(&event_version);
             *resource_version = event_version;
         }
         Ok(())
-    }
-
-    /// Decodes an object and its logical cluster. Skips malformed objects, so that one tenant cannot stall the
-    /// informer.
-    fn decode_object(&self, raw_json: &RawValue) -> Option<(Arc<str>, Object)> {
-        let mut object = match (self.decode)(raw_json) {
-            Ok(object) => object,
-            Err(error) => {
-                tracing::error!(
-                    resource = self.kind.qualified(),
-                    error = error_chain(&error),
-                    "skipping an object that cannot be decoded"
-                );
-                return None;
-            }
-        };
-        // The server adds this annotation to wildcard responses. Remove it so that updates do not persist it.
-        let metadata = Arc::get_mut(&mut object).expect("a new Arc is not shared").meta_mut();
-        let cluster = metadata.annotations.as_mut().and_then(|annotations| annotations.remove(CLUSTER_ANNOTATION));
-        if metadata.annotations.as_ref().is_some_and(std::collections::BTreeMap::is_empty) {
-            metadata.annotations = None;
-        }
-        let watched = &**self.client.cluster_name();
-        match if watched == "*" { cluster } else { Some(watched.to_owned()) } {
-            Some(cluster) if self.filter.as_ref().is_some_and(|filter| !filter(&cluster, &*object)) => None,
-            Some(cluster) => Some((cluster.into(), object)),
-            None => {
-                tracing::error!(resource = self.kind.qualified(), "skipping an object without a cluster annotation");
-                None
-            }
-        }
     }
 }
 
@@ -228,11 +209,6 @@ struct Event<'a> {
     type_: Cow<'a, str>,
     #[serde(borrow)]
     object: &'a RawValue,
-}
-
-#[derive(Deserialize)]
-struct Bookmark {
-    metadata: k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta,
 }
 
 enum EventError {

@@ -8,6 +8,15 @@ use crate::{ApiResource, ObjectKey};
 use std::any::Any;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The name in a wildcard key. No object has it, because names cannot contain a slash.
+const WILDCARD: &str = "*/*";
+/// The number of objects and the time after which [`Store::select_keys`] gives up.
+const MAX_SEARCHED_OBJECTS: usize = 1000;
+const MAX_SEARCH_TIME: Duration = Duration::from_millis(2);
+/// A search of fewer objects than this never gives up.
+const MIN_SEARCHED_OBJECTS: usize = 4;
 
 /// The name of the built-in index by owner uid.
 pub const OWNER_INDEX: &str = "owner";
@@ -136,6 +145,49 @@ impl<K: ApiResource> Store<K> {
         self.range_while(ObjectKey::new(cluster, "", ""), &|key| &*key.cluster == cluster)
     }
 
+    /// The keys of the objects in a namespace that `is_selected` accepts. An empty `namespace` stands for the cluster.
+    ///
+    /// This is for change handlers, which all clusters share. If there are more than 1,000 objects or the search takes
+    /// more than 2 ms, it returns one wildcard key instead, which stands for all of the objects. The controller must
+    /// [expand](crate::Controller::expand_wildcards) that key.
+    #[must_use]
+    pub fn select_keys(
+        &self,
+        cluster: &Arc<str>,
+        namespace: &Arc<str>,
+        is_selected: impl Fn(&K) -> bool,
+    ) -> Vec<ObjectKey> {
+        let wildcard = || vec![ObjectKey::new(cluster.clone(), namespace.clone(), WILDCARD)];
+        let entries = self.objects.in_scope(cluster, namespace, MAX_SEARCHED_OBJECTS + 1);
+        if entries.len() > MAX_SEARCHED_OBJECTS {
+            return wildcard();
+        }
+        let (started, mut keys) = (Instant::now(), Vec::new());
+        for (index, (key, object)) in entries.into_iter().map(downcast_entry::<K>).enumerate() {
+            if index >= MIN_SEARCHED_OBJECTS && started.elapsed() > MAX_SEARCH_TIME {
+                return wildcard();
+            }
+            if is_selected(&object) {
+                keys.push(key);
+            }
+        }
+        keys
+    }
+
+    /// Whether the account of a cluster has 1 MiB of JSON in this cache, or an object of 64 KiB. Outside a reconcile,
+    /// work on its objects should then go through [`compute`](crate::compute).
+    #[must_use]
+    pub fn is_large_for(&self, cluster: &str) -> bool {
+        self.objects.is_large(cluster)
+    }
+
+    /// The keys that a wildcard key stands for, or `None` for another key.
+    pub(crate) fn expand_wildcard(&self, key: &ObjectKey) -> Option<Vec<ObjectKey>> {
+        let entries =
+            (&*key.name == WILDCARD).then(|| self.objects.in_scope(&key.cluster, &key.namespace, usize::MAX))?;
+        Some(entries.into_iter().map(|(key, _)| key).collect())
+    }
+
     fn range_while(&self, first: ObjectKey, in_range: &dyn Fn(&ObjectKey) -> bool) -> Vec<Arc<K>> {
         self.objects.range_while(first, in_range).into_iter().map(downcast).collect()
     }
@@ -188,7 +240,7 @@ impl<K: ApiResource> Store<K> {
 
     /// Applies an `ADDED` or `MODIFIED` watch event.
     pub fn apply(&self, cluster: &Arc<str>, object: K) {
-        self.objects.apply(cluster, Arc::new(object));
+        self.objects.apply(cluster, self.objects.compact(Arc::new(object)));
     }
 
     /// Applies a `DELETED` watch event, unless the cached object has a different uid.

@@ -209,3 +209,56 @@ fn deleted_clusters_release_memory() {
     let (objects, capacity) = store.objects().len_and_capacity();
     assert!(objects == 0 && capacity < 200, "{objects} {capacity} of {peak_capacity}");
 }
+
+/// Starts an informer that lists `items`. Returns its store, the sender of its watch events, and its tasks.
+async fn start_informer(items: Value) -> (Store<ConfigMap>, mpsc::UnboundedSender<Value>, TaskSet) {
+    let (watch, events) = mpsc::unbounded_channel();
+    let list = MockResponse::List(200, json!({"metadata": {"resourceVersion": "5"}, "items": items}));
+    let responses = Mutex::new([list, MockResponse::Watch(events)].into());
+    let client = Client::new(Arc::new(MockTransport { responses, requests: Mutex::default() }), "root");
+    let informers = Informers::new(&client, InformerOptions::default());
+    let (informer, mut tasks) = (informers.of::<ConfigMap>(), TaskSet::new(Shutdown::new()));
+    informers.start(&mut tasks);
+    wait_until("the informer syncs", || informer.has_synced()).await;
+    (informer.store().clone(), watch, tasks)
+}
+
+#[tokio::test(start_paused = true)]
+async fn malformed_objects_are_skipped_and_their_deletion_is_applied() {
+    let malformed = |name: &str, version| {
+        let mut object = config_map_json("a", name, version, name);
+        object["data"] = 1.into();
+        object
+    };
+    let deep = |version| {
+        let mut object = config_map_json("a", "deep", version, "deep");
+        let nested = (0..200).fold(json!({}), |inner, _| json!({"f:a": inner}));
+        object["metadata"]["managedFields"] = json!([{"fieldsV1": nested}]);
+        object
+    };
+    let items = json!([malformed("bad", 1), deep(2), config_map_json("a", "one", 3, "one")]);
+    let (store, watch, _tasks) = start_informer(items).await;
+    assert_eq!(contents(&store), ["a|default/one@3"]);
+    for object in [deep(6), malformed("one", 7), json!({"metadata": 1}), config_map_json("b", "two", 8, "two")] {
+        watch.send(json!({"type": "MODIFIED", "object": object})).unwrap();
+    }
+    wait_until("the watch gets past them", || store.len() == 2).await;
+    assert_eq!(contents(&store), ["a|default/one@3", "b|default/two@8"]);
+    watch.send(json!({"type": "DELETED", "object": malformed("one", 9)})).unwrap();
+    wait_until("the last readable version is removed", || store.len() == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_account_is_isolated_while_it_has_a_large_object() {
+    let account = "00000000000000c1";
+    let mut large = config_map_json(account, "large", 1, "u1");
+    large["data"] = json!({"text": "x".repeat(100_000)});
+    large["metadata"]["finalizers"] = json!(["a"]);
+    let (store, watch, _tasks) = start_informer(json!([large, config_map_json(account, "small", 2, "u2")])).await;
+    assert!(crate::isolation::is_isolated(account) && store.is_large_for(account));
+    let cached = store.get(&ObjectKey::new(account, "default", "large")).unwrap();
+    assert_eq!(cached.metadata.finalizers.as_ref().unwrap().capacity(), 1, "lists have no spare capacity");
+    watch.send(json!({"type": "DELETED", "object": large})).unwrap();
+    wait_until("it is deleted", || store.len() == 1).await;
+    assert!(!crate::isolation::is_isolated(account));
+}

@@ -2,13 +2,16 @@
 
 use super::{Queue, State};
 use crate::Key;
+use crate::key::account_or_operator;
 use runtime::Shrink;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use tokio::time::Instant;
 
 impl<K: Key> Queue<K> {
     /// Calls `visit` with each key and its timer. A key has a timer only if it was delayed after a success, and not if
-    /// it is ready, being processed or backing off. Returns whether the queue has overflowed.
-    pub(crate) fn inspect(&self, visit: &mut dyn FnMut(&K, Option<Instant>)) -> bool {
+    /// it is ready, being processed or backing off. Returns the accounts that have lost keys.
+    pub(crate) fn inspect(&self, visit: &mut dyn FnMut(&K, Option<Instant>)) -> BTreeSet<Arc<str>> {
         let inner = self.lock();
         for (key, entry) in &inner.entries {
             match entry.state {
@@ -16,7 +19,7 @@ impl<K: Key> Queue<K> {
                 _ => visit(key, None),
             }
         }
-        inner.overflowed
+        inner.overflowed.clone()
     }
 
     /// Removes and returns the delayed keys that `predicate` accepts.
@@ -27,6 +30,7 @@ impl<K: Key> Queue<K> {
             let is_taken = predicate(key);
             if is_taken {
                 inner.entries.remove(key);
+                inner.shares.release(account_or_operator(key.cluster()));
                 taken.push(key.clone());
             }
             !is_taken

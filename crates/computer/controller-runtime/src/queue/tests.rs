@@ -110,12 +110,12 @@ async fn drained_queue_releases_memory() {
     let queue = Queue::new(QueueOptions { max_keys: KEYS as usize, ..OPTIONS });
     let capacity = || {
         let inner = queue.lock();
-        (inner.entries.capacity(), inner.ready.cluster_count_and_capacity().1)
+        (inner.entries.capacity(), inner.ready.member_count_and_capacity().1)
     };
     assert!((0..KEYS).all(|key| queue.add(key)));
     let peak = capacity();
-    for key in 0..KEYS {
-        assert_eq!(queue.next().await, Some(key));
+    for _ in 0..KEYS {
+        let key = queue.next().await.unwrap();
         // Every tenth key fails once.
         queue.done(key, if key % 10 == 0 { Outcome::Failed } else { Outcome::Done });
     }
@@ -125,7 +125,7 @@ async fn drained_queue_releases_memory() {
     }
     assert!(queue.is_empty() && queue.lock().delayed.is_empty());
     assert!(peak.0 >= KEYS as usize && peak.1 >= KEYS as usize);
-    assert_eq!(queue.lock().ready.cluster_count_and_capacity().0, 0, "no per-cluster state remains");
+    assert_eq!(queue.lock().ready.member_count_and_capacity().0, 0, "no per-cluster state remains");
     assert!(capacity().0 < 100 && capacity().1 < 100, "{:?} of {peak:?}", capacity());
 }
 
@@ -137,13 +137,38 @@ async fn concurrency_is_limited_per_cluster() {
     while let Some(key) = next_within(&queue, Duration::ZERO).await {
         received.push(key);
     }
-    assert_eq!(received, [0, 1, 1000, 1001, 2000], "two of a cluster at a time");
+    assert_eq!(received, [0, 1000, 2000, 1, 1001], "two of a cluster at a time");
     queue.done(1, Outcome::Failed);
     queue.add(3000);
     assert_eq!((queue.next().await, queue.next().await), (Some(2), Some(3000)), "the next comes when one is done");
     assert_eq!(next_within(&queue, Duration::from_secs(3600)).await, None, "two are still in flight");
     queue.done(0, Outcome::Done);
     assert_eq!(queue.next().await, Some(3), "a failed key goes to the back");
+}
+
+fn key_of(account: u32, cluster: u32, name: u32) -> crate::ObjectKey {
+    crate::ObjectKey::new(format!("c{cluster}-{account:016x}"), "n", name.to_string())
+}
+
+#[tokio::test]
+async fn an_account_with_many_clusters_gets_one_turn_and_limited_concurrency() {
+    let queue = Queue::new(QueueOptions { max_keys: 10_000, ..OPTIONS });
+    assert!((0..500).all(|name| queue.add(key_of(1, name % 100, name))));
+    queue.add(key_of(2, 0, 0));
+    let started: Vec<_> = std::iter::from_fn(|| queue.next().now_or_never().flatten()).collect();
+    assert_eq!(started[1], key_of(2, 0, 0));
+    assert_eq!(started.len(), 1 + OPTIONS.per_cluster * ready::CLUSTERS_PER_ACCOUNT);
+    queue.done(started[0].clone(), Outcome::Done);
+    assert_eq!(queue.next().now_or_never().flatten(), Some(key_of(1, 16, 16)));
+}
+
+#[test]
+fn an_account_leaves_room_for_others() {
+    let queue = Queue::new(QueueOptions { max_keys: 1000, ..OPTIONS });
+    let admitted = |account| (0..1000).filter(|name| queue.add(key_of(account, name % 100, *name))).count();
+    assert_eq!([1, 2, 3].map(admitted), [200, 160, 128]);
+    assert_eq!(queue.take_overflowed_accounts().len(), 3);
+    assert!(queue.add(key_of(4, 0, 0)) && !queue.take_overflow());
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -200,6 +225,6 @@ proptest! {
             prop_assert_eq!(queue.len(), waiting.len() + in_flight.len());
         }
         prop_assert!(queue.is_empty());
-        prop_assert_eq!(queue.lock().ready.cluster_count_and_capacity().0, 0);
+        prop_assert_eq!(queue.lock().ready.member_count_and_capacity().0, 0);
     }
 }

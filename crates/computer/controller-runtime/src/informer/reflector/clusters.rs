@@ -1,14 +1,14 @@
 //! The reflector's part of hibernation: it omits hibernated logical clusters from its lists, and evicts or loads one
 //! cluster at a time. The watch always covers all clusters, because hibernated ones produce no events.
 
-use super::super::objects::Object;
 use super::super::wait_until_set;
 use super::Reflector;
+use super::decode::Decoded;
 use crate::{BoxError, HibernationStore, ListScope};
 use serde_json::value::RawValue;
 use std::sync::Arc;
 
-type Listed = Vec<(Arc<str>, Object)>;
+type Listed = Vec<Decoded>;
 
 impl Reflector {
     pub(crate) fn has_synced(&self) -> bool {
@@ -38,7 +38,7 @@ impl Reflector {
         let mut objects = Vec::new();
         let scope = ListScope::Cluster { name: cluster, revision: None };
         let revision = self.list_into(&mut objects, store, scope).await?;
-        self.objects.replace_cluster(cluster, revision, objects);
+        self.objects.replace_cluster(cluster, revision, self.record_sizes(objects));
         Ok(())
     }
 
