@@ -84,6 +84,10 @@ fn domain(node: &NodeState, key: &str) -> Option<Domain> {
     node.label(key).map(|value| (key.to_owned(), value.to_owned()))
 }
 
+fn domains_of(node: &NodeState) -> impl Iterator<Item = Domain> {
+    node.labels().into_iter().flatten().map(|(key, value)| (key.clone(), value.clone()))
+}
+
 impl PodAffinity {
     pub(super) fn of(snapshot: &Snapshot, pod: &Pod) -> Self {
         let affinity = affinity_of(pod);
@@ -133,7 +137,7 @@ impl PodAffinity {
             .iter()
             .all(|(key, domains)| node.label(key).is_some_and(|value| self.first_of_group || domains.contains(value)));
         let is_in_any =
-            |domains: &HashSet<Domain>| domains.iter().any(|(key, value)| node.label(key) == Some(value.as_str()));
+            |domains: &HashSet<Domain>| !domains.is_empty() && domains_of(node).any(|domain| domains.contains(&domain));
         if !satisfies_affinity {
             Some("node(s) didn't match pod affinity rules")
         } else if is_in_any(&self.excluded_by_incoming) {
@@ -147,10 +151,9 @@ impl PodAffinity {
 
     /// The node's score before normalization.
     pub(super) fn preference(&self, node: &NodeState) -> i64 {
-        self.domain_scores
-            .iter()
-            .filter(|((key, value), _)| node.label(key) == Some(value.as_str()))
-            .map(|(_, weight)| weight)
-            .sum()
+        if self.domain_scores.is_empty() {
+            return 0;
+        }
+        domains_of(node).filter_map(|domain| self.domain_scores.get(&domain)).sum()
     }
 }

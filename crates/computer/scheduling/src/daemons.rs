@@ -15,6 +15,12 @@ use std::sync::Arc;
 pub const GENERATION: &str = "deprecated.daemonset.template.generation";
 /// Pod label with the [`GENERATION`] of the template that the Pod was created from.
 pub const GENERATION_LABEL: &str = "pod-template-generation";
+/// Room is reserved for this many DaemonSets of a cluster. The Pods of further ones compete with other Pods.
+pub const MAX_DAEMON_SETS: usize = 100;
+/// Limits the placeholders that [`Daemons::reserve_all`] tries, because each costs a pass over the cluster's Pods.
+const MAX_ATTEMPTS: usize = 10_000;
+/// Limits the default requests that are copied from LimitRanges into each container of a placeholder.
+const MAX_DEFAULT_REQUESTS: usize = 16;
 
 /// One placeholder Pod for each DaemonSet of a cluster.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +30,7 @@ impl Daemons {
     /// Predicts the Pods of `sets` as they will be after admission.
     #[must_use]
     pub fn new(sets: &[Arc<DaemonSet>], limit_ranges: &[Arc<LimitRange>], pods: &[Arc<Pod>]) -> Self {
-        let active = sets.iter().filter(|set| set.metadata.deletion_timestamp.is_none());
+        let active = sets.iter().filter(|set| set.metadata.deletion_timestamp.is_none()).take(MAX_DAEMON_SETS);
         Self(active.filter_map(|set| placeholder(set, limit_ranges, pods)).map(Arc::new).collect())
     }
 
@@ -43,10 +49,10 @@ impl Daemons {
         placed
     }
 
-    /// Calls [`reserve`](Self::reserve) for every node.
+    /// Calls [`reserve`](Self::reserve) for the nodes, up to 10,000 pairs of a node and a DaemonSet.
     pub fn reserve_all(&self, snapshot: &mut Snapshot) {
         let nodes: Vec<String> = snapshot.nodes.iter().map(|node| node.name().to_owned()).collect();
-        for node in nodes {
+        for node in nodes.into_iter().take(MAX_ATTEMPTS / self.0.len().max(1)) {
             self.reserve(snapshot, &node);
         }
     }
@@ -77,11 +83,12 @@ fn placeholder(set: &DaemonSet, limit_ranges: &[Arc<LimitRange>], pods: &[Arc<Po
         let ranges = limit_ranges.iter().filter(|range| range.metadata.namespace == set.metadata.namespace);
         let items = ranges.filter_map(|range| range.spec.as_ref()).flat_map(|range| &range.limits);
         let defaults = items.filter(|item| item.type_ == "Container").filter_map(|item| item.default_request.as_ref());
+        let defaults: Vec<_> = defaults.flatten().take(MAX_DEFAULT_REQUESTS).collect();
         for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
             let resources = container.resources.get_or_insert_default();
             let mut requests = resources.requests.take().unwrap_or_default();
-            for (name, amount) in resources.limits.clone().into_iter().chain(defaults.clone().cloned()).flatten() {
-                requests.entry(name).or_insert(amount);
+            for (name, amount) in resources.limits.iter().flatten().chain(defaults.iter().copied()) {
+                requests.entry(name.clone()).or_insert_with(|| amount.clone());
             }
             resources.requests = Some(requests);
         }

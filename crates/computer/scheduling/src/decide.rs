@@ -2,9 +2,9 @@
 
 use super::affinity::PodAffinity;
 use super::matching::{satisfies_node_affinity, tolerates, untolerated};
-use super::resources::requests;
+use super::resources::{Resources, requests};
 use super::score;
-use super::snapshot::{NodeState, Snapshot, host_ports};
+use super::snapshot::{HostPort, NodeState, Snapshot, host_ports};
 use super::spread::Spread;
 use super::storage::Claims;
 use crate::pods::{is_daemon, is_terminating, nominated_node};
@@ -91,6 +91,9 @@ struct Filters<'a> {
     snapshot: &'a Snapshot,
     pod: &'a Pod,
     spec: &'a PodSpec,
+    requests: Resources,
+    /// Sorted by port.
+    host_ports: Vec<HostPort>,
     claims: Claims<'a>,
     has_claim_conflict: bool,
     /// The nodes on which other Pods use this Pod's disk volumes. A disk attaches to one node at a time.
@@ -105,7 +108,9 @@ impl<'a> Filters<'a> {
         let (has_claim_conflict, disk_nodes) =
             (claims.has_exclusive_conflict(snapshot, pod), claims.disk_nodes(snapshot, pod));
         let (affinity, spread) = (PodAffinity::of(snapshot, pod), Spread::of(snapshot, pod));
-        Ok(Self { snapshot, pod, spec, claims, has_claim_conflict, disk_nodes, affinity, spread })
+        let (requests, mut host_ports) = (requests(spec), host_ports(spec));
+        host_ports.sort_by_key(|host_port| host_port.port);
+        Ok(Self { snapshot, pod, spec, requests, host_ports, claims, has_claim_conflict, disk_nodes, affinity, spread })
     }
 
     /// Returns the reasons why the Pod does not fit the node. The result is empty if it fits.
@@ -119,7 +124,7 @@ impl<'a> Filters<'a> {
                 self.claims.rejections(&self.snapshot.storage, node)
             }
         };
-        let reasons = rejections(node, self.spec, volume_reasons, &self.affinity, &self.spread);
+        let reasons = rejections(node, self, volume_reasons);
         if reasons.is_empty() && self.exceeds_pod_limit(node) { vec!["Too many pods".to_owned()] } else { reasons }
     }
 
@@ -134,13 +139,8 @@ impl<'a> Filters<'a> {
 }
 
 /// Runs the filters in order, and returns the reasons of the first one that fails.
-fn rejections(
-    node: &NodeState,
-    spec: &PodSpec,
-    volume_reasons: impl Fn() -> Vec<&'static str>,
-    affinity: &PodAffinity,
-    spread: &Spread,
-) -> Vec<String> {
+fn rejections(node: &NodeState, filters: &Filters<'_>, volume_reasons: impl Fn() -> Vec<&'static str>) -> Vec<String> {
+    let Filters { spec, requests, host_ports, affinity, spread, .. } = filters;
     let rejection = if is_blocked_by_cordon(node, spec) {
         Some("node(s) were unschedulable")
     } else if spec.node_name.as_deref().is_some_and(|name| !name.is_empty() && name != node.name()) {
@@ -149,10 +149,10 @@ fn rejections(
         Some("node(s) had untolerated taint(s)")
     } else if !satisfies_node_affinity(&node.node, spec) {
         Some("node(s) didn't match Pod's node affinity/selector")
-    } else if host_ports(spec).iter().any(|requested| node.ports.iter().any(|used| requested.collides(used))) {
+    } else if node.ports.iter().any(|used| collides_with_any(used, host_ports)) {
         Some("node(s) didn't have free ports for the requested pod ports")
     } else {
-        let reasons = insufficient_resources(node, spec);
+        let reasons = insufficient_resources(node, requests);
         if !reasons.is_empty() {
             return reasons;
         }
@@ -165,6 +165,11 @@ fn rejections(
     rejection.map(str::to_owned).into_iter().collect()
 }
 
+fn collides_with_any(used: &HostPort, sorted: &[HostPort]) -> bool {
+    let from_same_port = &sorted[sorted.partition_point(|requested| requested.port < used.port)..];
+    from_same_port.iter().take_while(|requested| requested.port == used.port).any(|requested| requested.collides(used))
+}
+
 fn is_blocked_by_cordon(node: &NodeState, spec: &PodSpec) -> bool {
     let taint = Taint { key: UNSCHEDULABLE.to_owned(), effect: "NoSchedule".to_owned(), ..Taint::default() };
     node.node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
@@ -172,14 +177,14 @@ fn is_blocked_by_cordon(node: &NodeState, spec: &PodSpec) -> bool {
 }
 
 /// Returns one reason for each resource that the node has too little of.
-fn insufficient_resources(node: &NodeState, spec: &PodSpec) -> Vec<String> {
+fn insufficient_resources(node: &NodeState, requests: &Resources) -> Vec<String> {
     let mut reasons = Vec::new();
     let pods = i64::try_from(node.pods.len()).unwrap_or(i64::MAX);
     if pods.saturating_add(1) > node.allocatable.get("pods") {
         reasons.push("Too many pods".to_owned());
     }
-    for (name, requested) in requests(spec).0 {
-        let free = node.allocatable.get(&name).saturating_sub(node.requested.get(&name));
+    for (name, &requested) in &requests.0 {
+        let free = node.allocatable.get(name).saturating_sub(node.requested.get(name));
         if requested > 0 && name != "pods" && requested > free {
             reasons.push(format!("Insufficient {name}"));
         }

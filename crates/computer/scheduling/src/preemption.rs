@@ -12,6 +12,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+/// Limits the candidates that one preemption examines, because each costs a pass over the cluster's Pods.
+const MAX_CANDIDATES: usize = 2000;
+
 /// A node on which a Pod fits after other Pods have terminated.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -38,7 +41,16 @@ pub fn preempt(snapshot: &mut Snapshot, pod: &Arc<Pod>, budgets: &[Arc<PodDisrup
     if !has_candidates(snapshot, pod) || decide(&unlimited, pod).is_ok() {
         return None;
     }
-    let options = snapshot.nodes.iter().filter_map(|node| select_victims(unlimited.clone(), node, pod, budgets));
+    let mut candidates_left = MAX_CANDIDATES;
+    let nodes = snapshot.nodes.iter().filter(|node| {
+        let count = candidates(node, pod).count();
+        let is_examined = (1..=candidates_left).contains(&count);
+        if is_examined {
+            candidates_left -= count;
+        }
+        is_examined
+    });
+    let options = nodes.filter_map(|node| select_victims(unlimited.clone(), node, pod, budgets));
     let best = options.min_by_key(|option| {
         let highest_priority = option.victims.iter().map(|victim| priority(victim)).max();
         let changes_nomination = nominated_node(pod) != Some(&option.node);
@@ -56,7 +68,11 @@ pub fn preempt(snapshot: &mut Snapshot, pod: &Arc<Pod>, budgets: &[Arc<PodDisrup
 
 /// The Pods on `node` that `preemptor` may preempt.
 fn candidates<'a>(node: &'a NodeState, preemptor: &'a Pod) -> impl Iterator<Item = &'a Arc<Pod>> {
-    node.pods.iter().filter(|pod| priority(pod) < priority(preemptor) && node_of(pod) == node.name() && !is_daemon(pod))
+    node.pods.iter().filter(|pod| is_candidate(pod, node, preemptor))
+}
+
+fn is_candidate(pod: &Pod, node: &NodeState, preemptor: &Pod) -> bool {
+    priority(pod) < priority(preemptor) && node_of(pod) == node.name() && !is_daemon(pod)
 }
 
 fn select_victims(
@@ -65,7 +81,7 @@ fn select_victims(
     preemptor: &Pod,
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Option<Preemption> {
-    candidates(node, preemptor).for_each(|pod| trial.remove(pod));
+    trial.retain_pods(node.name(), |pod| !is_candidate(pod, node, preemptor));
     filter(&trial, preemptor, node.name()).ok()?;
     let mut running: Vec<&Arc<Pod>> = candidates(node, preemptor).filter(|pod| !is_terminating(pod)).collect();
     running.sort_by_key(|pod| (Reverse(priority(pod)), pod.metadata.creation_timestamp.clone()));
@@ -161,6 +177,13 @@ mod tests {
         let budgets = [Arc::new(test_support::from_value(budget).unwrap())];
         assert_eq!(victim_names(preempt(&mut full_cluster(), &pending_pod(9, "1"), &budgets)), ["priority-2"]);
         assert_eq!(victim_names(preempt(&mut full_cluster(), &pending_pod(2, "1"), &budgets)), ["priority-1"]);
+    }
+
+    #[test]
+    fn a_node_with_too_many_candidates_is_skipped() {
+        let (mut snapshot, tiny) = (full_cluster(), pod_on("b", "tiny", 0, "0"));
+        (0..MAX_CANDIDATES).for_each(|_| snapshot.place(tiny.clone(), "b"));
+        assert_eq!(victim_names(preempt(&mut snapshot, &pending_pod(9, "1"), &[])), ["priority-2"]);
     }
 
     #[test]

@@ -86,11 +86,13 @@ fn effective_requests(spec: &PodSpec, requests_of: impl Fn(&Container) -> Resour
         if container.restart_policy.as_deref() == Some("Always") {
             running.add(&value);
             sidecars.add(&value);
-            init_peak.set_max(&sidecars);
         } else {
-            let mut init_step = sidecars.clone();
-            init_step.add(&value);
-            init_peak.set_max(&init_step);
+            // Only the resources that this container requests can exceed the sum over the sidecars.
+            let with_sidecars = value.0.into_iter().map(|(name, amount)| {
+                let amount = amount.saturating_add(sidecars.get(&name));
+                (name, amount)
+            });
+            init_peak.set_max(&Resources(with_sidecars.collect()));
         }
     }
     running.set_max(&init_peak);

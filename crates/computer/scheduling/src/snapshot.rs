@@ -10,6 +10,7 @@ use crate::pods::{is_finished, node_of};
 use crate::taints::taints_by_state;
 use crate::{POD_LIMIT_LABEL, Unschedulable, decide};
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec, Taint};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use std::sync::Arc;
 pub(super) struct HostPort {
     host_ip: String,
     protocol: String,
-    port: i32,
+    pub(super) port: i32,
 }
 
 impl HostPort {
@@ -174,24 +175,23 @@ impl Snapshot {
 
     /// Removes a Pod from the node that it is bound to.
     pub fn remove(&mut self, pod: &Pod) {
-        let Some(state) = self.node_indexes.get(node_of(pod)).and_then(|index| self.nodes.get_mut(*index)) else {
-            return;
-        };
+        self.retain_pods(node_of(pod), |other| other.metadata.uid != pod.metadata.uid);
+    }
+
+    /// Removes the Pods of a node that `is_kept` rejects.
+    pub(super) fn retain_pods(&mut self, node: &str, is_kept: impl Fn(&Pod) -> bool) {
+        let Some(state) = self.node_indexes.get(node).and_then(|index| self.nodes.get_mut(*index)) else { return };
         let old_state = std::mem::replace(state, NodeState::new(state.node.clone()));
-        old_state
-            .pods
-            .into_iter()
-            .filter(|other| other.metadata.uid != pod.metadata.uid)
-            .for_each(|other| state.add_pod(other));
+        old_state.pods.into_iter().filter(|pod| is_kept(pod)).for_each(|pod| state.add_pod(pod));
     }
 
     /// The labels of a namespace. A built-in namespace such as `default` is missing from the snapshot until a user
     /// modifies it, and has only its name label.
-    pub(super) fn namespace_labels(&self, name: &str) -> BTreeMap<String, String> {
-        self.namespaces
-            .get(name)
-            .cloned()
-            .unwrap_or_else(|| BTreeMap::from([("kubernetes.io/metadata.name".to_owned(), name.to_owned())]))
+    pub(super) fn namespace_labels(&self, name: &str) -> Cow<'_, BTreeMap<String, String>> {
+        match self.namespaces.get(name) {
+            Some(labels) => Cow::Borrowed(labels),
+            None => Cow::Owned(BTreeMap::from([("kubernetes.io/metadata.name".to_owned(), name.to_owned())])),
+        }
     }
 }
 

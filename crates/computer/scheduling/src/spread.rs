@@ -16,6 +16,8 @@ struct ConstraintState {
     counts: HashMap<String, i64>,
     /// The smallest count of any domain, or zero if there are fewer than `minDomains`.
     min_count: i64,
+    /// The largest count of any domain.
+    max_count: i64,
     /// 1 if the incoming Pod matches its own selector, otherwise 0.
     self_match: i64,
 }
@@ -44,15 +46,20 @@ impl Spread {
         let Some(spec) = &pod.spec else { return Self(Vec::new()) };
         let constraints = spec.topology_spread_constraints.as_deref().unwrap_or_default();
         let is_hard = |constraint: &TopologySpreadConstraint| constraint.when_unsatisfiable != "ScheduleAnyway";
+        // Nodes that lack the topology key of any constraint with the same `whenUnsatisfiable` are skipped.
+        let [soft_nodes, hard_nodes] = [false, true].map(|hard| {
+            let same_mode: Vec<_> = constraints.iter().filter(|constraint| is_hard(constraint) == hard).collect();
+            let has_keys = |node: &&NodeState| {
+                !same_mode.is_empty()
+                    && same_mode.iter().all(|constraint| node.label(&constraint.topology_key).is_some())
+            };
+            snapshot.nodes.iter().filter(has_keys).collect::<Vec<_>>()
+        });
         let states = constraints.iter().map(|constraint| {
             let hard = is_hard(constraint);
-            let same_mode = || constraints.iter().filter(|other| is_hard(other) == hard);
+            let nodes = if hard { &hard_nodes } else { &soft_nodes };
             let mut domains: HashMap<String, i64> = HashMap::new();
-            for node in snapshot.nodes.iter().filter(|node| is_eligible(node, spec, constraint)) {
-                // Skip nodes that lack the topology key of any constraint with the same `whenUnsatisfiable`.
-                if !same_mode().all(|other| node.label(&other.topology_key).is_some()) {
-                    continue;
-                }
+            for node in nodes.iter().filter(|node| is_eligible(node, spec, constraint)) {
                 let Some(value) = node.label(&constraint.topology_key) else { continue };
                 let count = node.pods.iter().filter(|other| matches_constraint(pod, constraint, other)).count();
                 *domains.entry(value.to_owned()).or_insert(0) += i64::try_from(count).unwrap_or(i64::MAX);
@@ -64,6 +71,7 @@ impl Spread {
                 max_skew: i64::from(constraint.max_skew),
                 hard,
                 min_count: if too_few_domains { 0 } else { domains.values().min().copied().unwrap_or(0) },
+                max_count: domains.values().max().copied().unwrap_or(0),
                 self_match: i64::from(matches_constraint(pod, constraint, pod)),
                 counts: domains,
             }
@@ -92,7 +100,7 @@ impl Spread {
         soft.peek()?;
         Some(
             soft.map(|constraint| {
-                let worst_count = constraint.counts.values().max().copied().unwrap_or(0) + constraint.max_skew;
+                let worst_count = constraint.max_count + constraint.max_skew;
                 node.label(&constraint.topology_key)
                     .map_or(worst_count, |value| constraint.counts.get(value).copied().unwrap_or(0))
             })

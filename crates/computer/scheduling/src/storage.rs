@@ -11,7 +11,7 @@ use crate::volumes::{
 };
 use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The CSI driver name of volumes that are disks, which can be attached to one node at a time.
@@ -211,6 +211,7 @@ impl<'a> Claims<'a> {
     /// Plans an operation for each unbound claim. Returns `None` if a claim cannot be satisfied on the node.
     pub(super) fn preparations(&self, storage: &Storage, node: &Node) -> Option<Vec<Preparation>> {
         let mut preparations: Vec<Preparation> = Vec::new();
+        let mut chosen = BTreeSet::new();
         for claim in &self.unbound_claims {
             if let Some(selected) = annotation(&claim.metadata, SELECTED_NODE) {
                 if selected != name(&node.metadata) {
@@ -219,12 +220,12 @@ impl<'a> Claims<'a> {
                 preparations.push(Preparation::Provision(Arc::clone(claim)));
                 continue;
             }
-            let is_already_chosen = |volume: &Arc<PersistentVolume>| {
-                preparations.iter().any(|planned| matches!(planned, Preparation::Bind(_, other) if other == volume))
-            };
-            let free: Vec<_> = storage.volumes.values().filter(|volume| !is_already_chosen(volume)).collect();
+            let free = storage.volumes.values().filter(|volume| !chosen.contains(name(&volume.metadata)));
             let preparation = match best_match(claim, free, MatchMode::Scheduler(node)) {
-                Some(volume) => Preparation::Bind(Arc::clone(claim), Arc::clone(volume)),
+                Some(volume) => {
+                    chosen.insert(name(&volume.metadata));
+                    Preparation::Bind(Arc::clone(claim), Arc::clone(volume))
+                }
                 None if storage.classes.get(class_of(claim)).is_some_and(|class| can_provision(class, node)) => {
                     Preparation::Provision(Arc::clone(claim))
                 }
@@ -241,10 +242,11 @@ fn nodes_using<'s>(claims: &[&str], snapshot: &'s Snapshot, pod: &Pod) -> Vec<&'
     if claims.is_empty() {
         return Vec::new();
     }
+    let claims: BTreeSet<&str> = claims.iter().copied().collect();
     let uses_claim = |other: &Arc<Pod>| {
         other.metadata.namespace == pod.metadata.namespace
             && uid(&other.metadata) != uid(&pod.metadata)
-            && claims_of(other).any(|claim| claims.contains(&claim.as_str()))
+            && claims_of(other).any(|claim| claims.contains(claim.as_str()))
     };
     snapshot.nodes.iter().filter(|node| node.pods.iter().any(uses_claim)).map(NodeState::name).collect()
 }
