@@ -9,7 +9,7 @@ mod usage;
 
 use crate::context::Context;
 use crate::event::PlannedEvent;
-use crate::meta::{labels, name};
+use crate::meta::{keys_in_cluster, labels, name};
 use crate::pod_control::write_status;
 use apimachinery::selector::LabelSelector;
 use async_trait::async_trait;
@@ -40,6 +40,8 @@ const MAX_WORKERS_PER_CLUSTER: usize = 2;
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Large enough for the metrics of thousands of Pods.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
+/// Each metric holds a sample per Pod, and may cost a request.
+const MAX_METRICS: usize = 100;
 /// Target kinds whose changes trigger a reconcile.
 const WATCHED_KINDS: [&str; 4] = ["Deployment", "ReplicaSet", "ReplicationController", "StatefulSet"];
 
@@ -74,6 +76,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let store = autoscalers.store();
     let informers = &context.informers;
     Controller::new("autoscalers", controller_options)
+        .expand_wildcards(store)
         .watch(&autoscalers, |change| {
             let spec =
                 |object: &Option<Arc<HorizontalPodAutoscaler>>| object.as_ref().map(|object| object.spec.clone());
@@ -119,8 +122,7 @@ fn enqueue_cluster_if<K: ApiResource>(
         if !is_relevant(change) {
             return Vec::new();
         }
-        let cluster = &change.key.cluster;
-        autoscalers.in_cluster(cluster).iter().map(|object| ObjectKey::of(cluster.clone(), &object.metadata)).collect()
+        keys_in_cluster(&autoscalers, &change.key.cluster)
     }
 }
 
@@ -135,7 +137,7 @@ fn changes_metrics_api(change: &Change<APIService>) -> bool {
 struct AutoscalerState {
     history: History,
     /// The Pod selector of its target.
-    selector: Option<LabelSelector>,
+    selector: Option<Arc<LabelSelector>>,
 }
 
 struct AutoscalerReconciler {
@@ -170,6 +172,13 @@ impl Reconciler for AutoscalerReconciler {
             action = Action::After(self.sync_period);
         }
         let now = Timestamp::now();
+        if spec.metrics.as_ref().is_some_and(|metrics| metrics.len() > MAX_METRICS) {
+            let mut status = autoscaler.status.clone().unwrap_or_default();
+            let message = format!("the HPA has more than {MAX_METRICS} metrics; remove some from spec.metrics");
+            set_condition(&mut status, "ScalingActive", false, ("TooManyMetrics", message), now);
+            self.write_status_and_events(&client, key, &autoscaler, status, Vec::new()).await?;
+            return Ok(Action::Done);
+        }
         let scale = match self.scale_client.get_scale(&client, &key.namespace, target).await {
             Ok(scale) => scale,
             Err(TargetError::Client(error)) if error.api().is_none_or(|error| error.code >= 500) => {
@@ -215,11 +224,10 @@ impl Reconciler for AutoscalerReconciler {
             action = Action::After(self.sync_period);
         }
         let observed = Observation { pods: &pods, readings: &readings.values };
-        let mut decision = {
-            let mut states = self.states();
-            let state = states.entry(key.clone()).or_default();
-            decide(&autoscaler, spec, &scale.replica_counts, &observed, &mut state.history, now)
-        };
+        // All clusters share the lock, so it is not held during the decision.
+        let mut history = std::mem::take(&mut self.states().entry(key.clone()).or_default().history);
+        let mut decision = decide(&autoscaler, spec, &scale.replica_counts, &observed, &mut history, now);
+        self.states().entry(key.clone()).or_default().history = history;
         if let Some((replicas, cause)) = decision.rescale {
             match self.scale_client.rescale(&client, &key.namespace, &target.name, &scale, replicas).await {
                 Ok(()) => {
@@ -264,12 +272,11 @@ impl AutoscalerReconciler {
         })?;
         let mut pods = self.pods.in_namespace(&key.cluster, &key.namespace);
         pods.retain(|pod| selector.matches(labels(&pod.metadata)));
-        let mut states = self.states();
-        states.entry(key.clone()).or_default().selector = Some(selector);
+        self.states().entry(key.clone()).or_default().selector = Some(Arc::new(selector));
         for other in self.autoscalers.in_namespace(&key.cluster, &key.namespace) {
             let other_key = key.sibling(name(&other.metadata));
             let other_selector =
-                states.get(&other_key).filter(|_| other_key != *key).and_then(|state| state.selector.as_ref());
+                self.states().get(&other_key).filter(|_| other_key != *key).and_then(|state| state.selector.clone());
             if other_selector
                 .is_some_and(|other_selector| pods.iter().any(|pod| other_selector.matches(labels(&pod.metadata))))
             {

@@ -5,6 +5,7 @@
 
 mod decide;
 
+use crate::compact::unpacked;
 use crate::context::Context;
 use crate::meta::{controller_keys, is_controlled_by, name, uid};
 use crate::pod_control::write_status;
@@ -17,6 +18,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use runtime::TaskSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
@@ -44,7 +46,7 @@ struct CronJobReconciler {
 #[async_trait]
 impl Reconciler for CronJobReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(cron_job) = self.cron_jobs.get(key) else { return Ok(Action::Done) };
+        let Some(cron_job) = self.cron_jobs.get(key).map(unpacked) else { return Ok(Action::Done) };
         let spec = &cron_job.spec;
         if cron_job.metadata.deletion_timestamp.is_some() {
             return Ok(Action::Done);
@@ -64,9 +66,9 @@ impl Reconciler for CronJobReconciler {
         }
         for job in &jobs_to_delete {
             self.delete_job(&client, key, &cron_job, job).await?;
-            let is_deleted = |active: &k8s_openapi::api::core::v1::ObjectReference| active.uid == job.metadata.uid;
-            status.active.iter_mut().for_each(|active| active.retain(|active| !is_deleted(active)));
         }
+        let deleted_uids: HashSet<_> = jobs_to_delete.iter().map(|job| &job.metadata.uid).collect();
+        status.active.iter_mut().for_each(|active| active.retain(|active| !deleted_uids.contains(&active.uid)));
         if let Some((job, scheduled_time)) = job_to_create {
             match client.create(&job).await {
                 Ok(created) => {

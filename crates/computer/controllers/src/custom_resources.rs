@@ -1,6 +1,7 @@
 //! Looks up custom resource kinds, and deletes the objects of a terminating CRD.
 
 use crate::context::Context;
+use crate::deletion::{list_for_deletion, poll_interval};
 use crate::meta::name;
 use async_trait::async_trait;
 use controller_runtime::{
@@ -12,16 +13,13 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use runtime::TaskSet;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The finalizer that this controller removes.
 const FINALIZER: &str = apimachinery::builtin::apiextensions::CLEANUP_FINALIZER;
 /// The condition of a CRD whose objects are being deleted.
 const TERMINATING: &str = "Terminating";
-/// Requeue delay while objects with finalizers remain.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let kinds = CustomKinds::new(&context.informers);
@@ -74,7 +72,10 @@ impl CustomKinds {
 
     /// Looks up a kind by group and name.
     pub(crate) fn find(&self, cluster: &str, group: &str, kind: &str) -> Option<ApiKind> {
-        self.in_cluster(cluster).into_iter().find(|entry| entry.group == group && entry.kind == kind)
+        let crds = self.0.in_cluster(cluster);
+        crds.iter()
+            .filter(|crd| crd.spec.group == group && crd.spec.names.kind == kind)
+            .find_map(|crd| served_kind(crd))
     }
 }
 
@@ -136,7 +137,7 @@ impl Reconciler for CrdFinalizer {
             if remaining > 0 {
                 self.mark_terminating(&client, &crd).await?;
                 tracing::debug!(crd = name(metadata), remaining, "waiting for custom resources to be deleted");
-                return Ok(Action::After(POLL_INTERVAL));
+                return Ok(Action::After(poll_interval(metadata, jiff::Timestamp::now())));
             }
         }
         let finalizers: Vec<&String> = metadata.finalizers.iter().flatten().filter(|f| *f != FINALIZER).collect();
@@ -155,17 +156,22 @@ async fn delete_all(client: &Client, kind: &ApiKind) -> Result<usize, ClientErro
     let objects = client.dynamic(kind.clone());
     let list_options = ListOptions::default();
     let options = DeleteOptions::default().with_propagation(Propagation::Background);
-    let metadata_field =
-        |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    let items = match objects.list("", &list_options).await {
+    let items = match list_for_deletion(&objects, "").await {
         Err(error) if error.is_not_found() => return Ok(0),
         items => items?,
     };
-    for object in items.iter().filter(|object| object["metadata"]["deletionTimestamp"].is_null()) {
-        match objects.delete(&metadata_field(object, "namespace"), &metadata_field(object, "name"), &options).await {
-            Err(error) if !error.is_not_found() => return Err(error),
+    // One object that cannot be deleted must not keep the others.
+    let mut outcome = Ok(());
+    for object in items.iter().filter(|object| !object.is_terminating) {
+        match objects.delete(&object.namespace, &object.name, &options).await {
+            Err(error) if !error.is_not_found() => outcome = outcome.and(Err(error)),
             _ => {}
         }
     }
-    if items.is_empty() { Ok(0) } else { objects.list("", &list_options).await.map(|remaining| remaining.len()) }
+    outcome?;
+    if items.is_empty() {
+        Ok(0)
+    } else {
+        objects.list_summaries("", &list_options).await.map(|remaining| remaining.len())
+    }
 }

@@ -2,9 +2,10 @@
 
 mod decide;
 
+use crate::compact::unpacked;
 use crate::context::Context;
 use crate::history::{HASH_LABEL, History, VersionedWorkload};
-use crate::meta::{classify_ownership, controller_keys, enqueue_owner_or_adopters, selector, uid};
+use crate::meta::{classify_ownership, controller_keys, enqueue_owner_or_adopters, keys_in_cluster, selector, uid};
 use crate::pod_control::{PodControl, adopt, release, write_status};
 use async_trait::async_trait;
 use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconciler, Store};
@@ -34,6 +35,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let set_store = sets.store().clone();
     Controller::new("daemonsets", context.options.controller)
         .primary(&sets)
+        .expand_wildcards(sets.store())
         .watch(&pods, enqueue_owner_or_adopters(sets.store(), |set| Some(&set.spec.as_ref()?.selector)))
         .watch(&revisions, |change| controller_keys(change, "DaemonSet"))
         .watch(&nodes, move |change| {
@@ -49,8 +51,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
             if placement_unchanged {
                 return Vec::new();
             }
-            let sets = set_store.in_cluster(&change.key.cluster);
-            sets.iter().map(|set| ObjectKey::of(change.key.cluster.clone(), &set.metadata)).collect()
+            keys_in_cluster(&set_store, &change.key.cluster)
         })
         .spawn(tasks, Arc::new(reconciler));
 }
@@ -67,7 +68,7 @@ struct DaemonSetReconciler {
 #[async_trait]
 impl Reconciler for DaemonSetReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(set) = self.sets.get(key) else { return Ok(Action::Done) };
+        let Some(set) = self.sets.get(key).map(unpacked) else { return Ok(Action::Done) };
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
         let in_namespace = self.pod_control.pods.in_namespace(&key.cluster, &key.namespace);
@@ -98,11 +99,10 @@ impl Reconciler for DaemonSetReconciler {
         let now = jiff::Timestamp::now();
         let Plan { nodes_needing_pod, pods_to_delete } =
             plan(&set, spec, &hash, &nodes, &self.pod_control.owned(&key.cluster, &*set), now);
-        let pods: Vec<Pod> = nodes_needing_pod
-            .iter()
+        let pods = nodes_needing_pod
+            .into_iter()
             .take(self.max_pods_per_step)
-            .map(|node| decide::build_pod(&set, spec, &hash, node))
-            .collect();
+            .map(|node: String| decide::build_pod(&set, spec, &hash, &node));
         let pods_to_delete: Vec<Arc<Pod>> = pods_to_delete.into_iter().take(self.max_pods_per_step).collect();
         let delete_result = self.pod_control.delete(&key.cluster, &*set, &pods_to_delete).await;
         let create_result = self.pod_control.create(&key.cluster, &*set, pods).await;

@@ -7,6 +7,7 @@ mod history;
 mod progress;
 mod rollout;
 
+use crate::compact::unpacked;
 use crate::context::Context;
 use crate::meta::{classify_ownership, controller_keys, name, selector, uid};
 use crate::pod_control::{adopt, release};
@@ -21,6 +22,7 @@ use k8s_openapi::api::core::v1::Pod;
 use rollout::Scale;
 use runtime::TaskSet;
 use serde_json::json;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
@@ -75,7 +77,7 @@ struct DeploymentSync<'a> {
 #[async_trait]
 impl Reconciler for DeploymentReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(deployment) = self.deployments.get(key) else { return Ok(Action::Done) };
+        let Some(deployment) = self.deployments.get(key).map(unpacked) else { return Ok(Action::Done) };
         let Some(spec) = deployment.spec.clone() else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
         let mut sync = DeploymentSync { reconciler: self, client, key, deployment };
@@ -266,11 +268,11 @@ impl DeploymentSync<'_> {
     ) -> Result<(), ClientError> {
         let desired = rollout::desired_replicas(spec);
         let max_replicas = desired.saturating_add(rollout::rollout_limits(spec).0);
+        let scales: HashMap<&str, i32> = scales.iter().map(|scale| (scale.name.as_str(), scale.replicas)).collect();
         for set in sets {
             let name = name(&set.metadata);
             let old_replicas = rollout::replicas(set);
-            let new_replicas =
-                scales.iter().find(|scale| scale.name == name).map_or(old_replicas, |scale| scale.replicas);
+            let new_replicas = scales.get(name).copied().unwrap_or(old_replicas);
             let annotations_are_current = recorded_replicas(set) == Some(desired)
                 && crate::meta::annotation(&set.metadata, MAX_REPLICAS) == Some(&*max_replicas.to_string());
             if new_replicas == old_replicas && (annotations_are_current || new_replicas == 0) {

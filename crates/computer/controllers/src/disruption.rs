@@ -4,7 +4,7 @@ mod decide;
 mod owners;
 
 use crate::context::Context;
-use crate::meta::labels;
+use crate::meta::{keys_in_cluster, labels, may_select};
 use crate::pod_control::write_status;
 use apimachinery::selector::LabelSelector;
 use async_trait::async_trait;
@@ -29,22 +29,17 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let (store_for_pods, store_for_crds) = (budgets.store().clone(), budgets.store().clone());
     Controller::new("disruption", context.options.controller)
         .primary(&budgets)
+        .expand_wildcards(budgets.store())
         .watch(&pods, move |change| {
             let selects_pod = |budget: &PodDisruptionBudget| {
-                let selector = selector(budget);
-                let versions = [&change.before, &change.after].into_iter().flatten();
-                versions.into_iter().any(|pod| selector.matches(labels(&pod.metadata)))
+                let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+                change.before.iter().chain(&change.after).any(|pod| may_select(selector, &pod.metadata))
             };
-            let budgets = store_for_pods.in_namespace(&change.key.cluster, &change.key.namespace).into_iter();
-            budgets
-                .filter(|budget| selects_pod(budget))
-                .map(|budget| change.key.sibling(crate::meta::name(&budget.metadata)))
-                .collect()
+            store_for_pods.select_keys(&change.key.cluster, &change.key.namespace, selects_pod)
         })
         // A new CRD may provide the scale subresource of a Pod's controller.
         .watch(&context.informers.of::<CustomResourceDefinition>(), move |change| {
-            let budgets = store_for_crds.in_cluster(&change.key.cluster);
-            budgets.iter().map(|budget| ObjectKey::of(change.key.cluster.clone(), &budget.metadata)).collect()
+            keys_in_cluster(&store_for_crds, &change.key.cluster)
         })
         .spawn(tasks, Arc::new(reconciler));
 }

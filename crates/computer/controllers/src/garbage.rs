@@ -16,12 +16,13 @@ use controller_runtime::{
     Reconciler,
 };
 use decide::{OwnerState, Verdict, verdict};
-use graph::{Graph, GraphNode};
+use graph::{Graph, GraphNode, is_deleting_dependents};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use runtime::TaskSet;
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 /// The finalizer that blocks an owner's deletion until its dependents are deleted.
@@ -108,13 +109,7 @@ impl GarbageCollector {
         }
         if has_finalizer(FOREGROUND) {
             let dependents = self.graph.dependents(&node.key.cluster, uid(metadata));
-            let blocks_deletion = |dependent_metadata: &ObjectMeta| {
-                let mut owners = dependent_metadata.owner_references.iter().flatten();
-                owners.any(|owner| owner.uid == uid(metadata) && owner.block_owner_deletion == Some(true))
-                    // Break ownership cycles, which would otherwise deadlock.
-                    && !self.graph.waits_for(&node.key.cluster, dependent_metadata, uid(metadata))
-            };
-            if !dependents.iter().any(|(_, dependent_metadata)| blocks_deletion(dependent_metadata)) {
+            if !self.is_blocked(node, uid(metadata), &dependents) {
                 return self.remove_finalizer(client, node, metadata, FOREGROUND).await;
             }
             // The deletion of each dependent requeues this object.
@@ -127,11 +122,25 @@ impl GarbageCollector {
         Ok(())
     }
 
+    /// Whether a dependent blocks the foreground deletion of the object `owner_uid`. One that waits for that object in
+    /// turn does not, because the cycle would never end.
+    fn is_blocked(&self, node: &GraphNode, owner_uid: &str, dependents: &[(GraphNode, graph::CachedMetadata)]) -> bool {
+        let cycle = LazyCell::new(|| self.graph.cycle_members(&node.key.cluster, owner_uid));
+        dependents.iter().any(|(_, dependent)| {
+            let mut owners = dependent.owner_references.iter().flatten();
+            owners.any(|owner| owner.uid == owner_uid && owner.block_owner_deletion == Some(true))
+                && !(is_deleting_dependents(dependent) && cycle.contains(uid(dependent)))
+        })
+    }
+
     /// Deletes an object if it has no owner left, and otherwise removes its dangling owner references.
     async fn collect(&self, client: &Client, node: &GraphNode, metadata: &ObjectMeta) -> Result<(), ClientError> {
-        let mut owners = Vec::new();
+        let (mut owners, mut bound_kinds) = (Vec::new(), None);
         for reference in metadata.owner_references.iter().flatten() {
-            owners.push((reference.uid.clone(), self.owner_state(client, node, reference).await?));
+            owners.push((
+                reference.uid.clone(),
+                self.owner_state(client, namespace(metadata), reference, &mut bound_kinds).await?,
+            ));
         }
         // Finding dependents scans every kind, so do it only when the result is needed.
         let owner_is_waiting = owners.iter().any(|(_, owner)| *owner == OwnerState::Waiting);
@@ -154,46 +163,50 @@ impl GarbageCollector {
         }
     }
 
-    /// Looks up an owner. A cache miss is confirmed with the API server.
+    /// Looks up an owner. A cache miss is confirmed with the API server, because informers lag, and skip objects that
+    /// they cannot decode. `bound_kinds` keeps the cluster's bound kinds for the dependent's other owners.
     async fn owner_state(
         &self,
         client: &Client,
-        node: &GraphNode,
+        dependent_namespace: &str,
         reference: &OwnerReference,
+        bound_kinds: &mut Option<Vec<ApiKind>>,
     ) -> Result<OwnerState, ClientError> {
+        let cluster = client.cluster_name();
         let (group, _) = reference.api_version.rsplit_once('/').unwrap_or(("", &reference.api_version));
         let built_in = self.built_in_kinds.get(&(group.to_owned(), reference.kind.clone()));
         // A cluster's own CRD replaces a default CRD, and may serve other versions.
-        let built_in = built_in.filter(|kind| !self.custom_kinds.has_crd(&node.key.cluster, kind));
+        let built_in = built_in.filter(|kind| !self.custom_kinds.has_crd(cluster, kind));
         if built_in.is_none()
-            && let Some(existing) = self.graph.find_custom(&node.key.cluster, &reference.uid)
+            && let Some(existing) = self.graph.find_custom(cluster, &reference.uid)
         {
             return Ok(OwnerState::of(&existing));
         }
-        let find_custom_kind = || self.custom_kinds.find(&node.key.cluster, group, &reference.kind);
+        let find_custom_kind = || self.custom_kinds.find(cluster, group, &reference.kind);
         let mut kind = built_in.cloned().or_else(find_custom_kind);
         if kind.is_none() {
-            let mut bound_kinds = self.bound_kinds.list(client).await?.into_iter();
-            kind = bound_kinds.find(|kind| kind.group == group && kind.kind == reference.kind);
+            if bound_kinds.is_none() {
+                *bound_kinds = Some(self.bound_kinds.list(client).await?);
+            }
+            kind =
+                bound_kinds.iter().flatten().find(|kind| kind.group == group && kind.kind == reference.kind).cloned();
         }
         let Some(kind) = kind else {
             // The kind is unknown, so assume that the owner exists.
             return Ok(OwnerState::Exists);
         };
-        let dependent = self.graph.get(node);
-        let dependent_namespace = dependent.as_ref().map(namespace).unwrap_or_default();
         let namespace = if kind.namespaced { dependent_namespace } else { "" };
         if kind.namespaced && namespace.is_empty() {
             // A cluster-scoped object cannot have a namespaced owner. Keep the object.
             return Ok(OwnerState::Exists);
         }
-        let key = ObjectKey::new(node.key.cluster.clone(), namespace, &*reference.name);
+        let key = ObjectKey::new(cluster.clone(), namespace, &*reference.name);
         if let Some(existing) = self.graph.find(&kind, key).filter(|existing| uid(existing) == reference.uid) {
             return Ok(OwnerState::of(&existing));
         }
-        let live = client.dynamic(kind).get(namespace, &reference.name).await?;
-        let live = live.and_then(|mut live| serde_json::from_value::<ObjectMeta>(live["metadata"].take()).ok());
-        Ok(live.filter(|live| uid(live) == reference.uid).map_or(OwnerState::Gone, |live| OwnerState::of(&live)))
+        let live = client.dynamic(kind).get_summary(namespace, &reference.name).await?;
+        let live = live.filter(|live| live.uid == reference.uid);
+        Ok(live.map_or(OwnerState::Gone, |live| OwnerState::of_existing(live.is_terminating, &live.finalizers)))
     }
 
     async fn remove_finalizer(
@@ -242,7 +255,8 @@ fn namespace(metadata: &ObjectMeta) -> &str {
 }
 
 fn owners_except(metadata: &ObjectMeta, uids: &[&str]) -> Vec<OwnerReference> {
-    metadata.owner_references.iter().flatten().filter(|owner| !uids.contains(&owner.uid.as_str())).cloned().collect()
+    let uids: HashSet<&str> = uids.iter().copied().collect();
+    metadata.owner_references.iter().flatten().filter(|owner| !uids.contains(owner.uid.as_str())).cloned().collect()
 }
 
 /// The propagation policy that an object's finalizers imply.

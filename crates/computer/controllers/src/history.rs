@@ -3,6 +3,7 @@
 //! `observe` puts the result of a write into the informer cache before the watch delivers it. `assume_deleting` does
 //! the same for a deletion.
 
+use crate::compact::data_of;
 use crate::meta::{controller_reference, is_controlled_by, labels, name, uid};
 use crate::template;
 use controller_runtime::{ApiResource, Client, ClientError, DeleteOptions, ObjectKey, Patch, Store};
@@ -11,6 +12,7 @@ use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use serde_json::{Value, json};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The label that names the revision of a Pod's template.
@@ -58,7 +60,7 @@ fn revision_data(template: &PodTemplateSpec) -> Value {
 
 /// The template that a revision holds.
 pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    let mut template = revision.data.as_ref()?.0.get("spec")?.get("template")?.clone();
+    let mut template = data_of(revision)?.get("spec")?.get("template")?.clone();
     template.as_object_mut()?.remove("$patch");
     serde_json::from_slice(&serde_json::to_vec(&template).ok()?).ok()
 }
@@ -72,7 +74,7 @@ fn hash_of(revision: &ControllerRevision) -> Option<&String> {
 /// The number that would make `current` the newest revision, or `None` if it already is.
 fn next_number(revisions: &[Arc<ControllerRevision>], current: &str) -> Option<i64> {
     let others = revisions.iter().filter(|revision| name(&revision.metadata) != current);
-    let newest = others.map(|revision| revision.revision).max().unwrap_or(0) + 1;
+    let newest = others.map(|revision| revision.revision).max().unwrap_or(0).saturating_add(1);
     let current_number =
         revisions.iter().find(|revision| name(&revision.metadata) == current).map_or(0, |revision| revision.revision);
     (current_number < newest).then_some(newest)
@@ -88,7 +90,7 @@ impl History {
     ) -> Result<Revision, ClientError> {
         let owned = self.owned_revisions(key, workload);
         let desired_data = revision_data(workload.template);
-        let matching = owned.iter().find(|existing| existing.data.as_ref().is_some_and(|data| data.0 == desired_data));
+        let matching = owned.iter().find(|existing| data_of(existing).is_some_and(|data| *data == desired_data));
         if let Some((existing, hash)) = matching.and_then(|existing| Some((existing, hash_of(existing)?))) {
             if let Some(number) = next_number(&owned, name(&existing.metadata)) {
                 let patch = Patch::Merge(json!({"revision": number}));
@@ -99,7 +101,7 @@ impl History {
             self.prune(client, key, workload, &owned, &revision).await?;
             return Ok(revision);
         }
-        let mut collision_count = workload.collision_count.unwrap_or(0);
+        let mut collision_count = workload.collision_count.unwrap_or(0).max(0);
         loop {
             let revision = build_revision(
                 workload,
@@ -154,14 +156,15 @@ impl History {
     ) -> Result<(), ClientError> {
         let history_limit = usize::try_from(workload.history_limit.unwrap_or(10)).unwrap_or(0);
         let pods = self.pods.owned_by(&key.cluster, uid(workload.owner.metadata()));
-        let pod_hashes: Vec<&String> =
-            pods.iter().filter_map(|(_, pod)| labels(&pod.metadata).get(HASH_LABEL)).collect();
+        let pod_hashes: HashSet<&str> =
+            pods.iter().filter_map(|(_, pod)| labels(&pod.metadata).get(HASH_LABEL)).map(String::as_str).collect();
         let in_use = |revision: &ControllerRevision| {
             let (name, hash) = (name(&revision.metadata), hash_of(revision));
             // Some workloads label their Pods with the hash, some with the name.
             name == current.name
                 || workload.in_use.contains(&name)
-                || pod_hashes.iter().any(|label| *label == name || Some(*label) == hash)
+                || pod_hashes.contains(name)
+                || hash.is_some_and(|hash| pod_hashes.contains(hash.as_str()))
         };
         let mut unused: Vec<&Arc<ControllerRevision>> = owned.iter().filter(|revision| !in_use(revision)).collect();
         unused.sort_by_key(|revision| revision.revision);

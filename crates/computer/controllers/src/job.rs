@@ -10,6 +10,7 @@ mod ownership;
 mod policies;
 mod tracking;
 
+use crate::compact::unpacked;
 use crate::context::Context;
 use crate::meta::{enqueue_owner_or_adopters, uid};
 use crate::pod_control::{PodControl, write_status};
@@ -39,6 +40,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     };
     Controller::new("jobs", context.options.controller)
         .primary(&jobs)
+        .expand_wildcards(jobs.store())
         .watch(&pods, enqueue_owner_or_adopters(jobs.store(), |job| job.spec.as_ref()?.selector.as_ref()))
         .spawn(tasks, Arc::new(reconciler));
 }
@@ -58,7 +60,7 @@ struct JobReconciler {
 #[async_trait]
 impl Reconciler for JobReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(job) = self.jobs.get(key) else { return Ok(Action::Done) };
+        let Some(job) = self.jobs.get(key).map(unpacked) else { return Ok(Action::Done) };
         let Some(spec) = &job.spec else { return Ok(Action::Done) };
         if !is_managed_here(spec) || job.metadata.deletion_timestamp.is_some() {
             return Ok(Action::Done);
@@ -87,8 +89,9 @@ impl Reconciler for JobReconciler {
             orphans::remove_tracking_finalizers(&client, &self.pod_control.pods, &pods_to_delete).await?;
         }
         let delete_result = self.pod_control.delete(&key.cluster, &*job, &pods_to_delete).await;
-        let pods: Vec<Pod> =
-            pods_to_create.into_iter().map(|index| decide::build_pod(&job, spec, index, &owned_pods)).collect();
+        let index_failures = policies::IndexFailures::of(spec, "", &owned_pods);
+        let pods =
+            pods_to_create.into_iter().map(|index| decide::build_pod(&job, spec, index, index_failures.as_ref()));
         let create_result = self.pod_control.create(&key.cluster, &*job, pods).await;
         if delete_result.is_ok() && create_result.is_ok() {
             decide::update_counts(&mut status, &self.pod_control.owned(&key.cluster, &*job));

@@ -6,10 +6,12 @@
 mod autoscaler;
 mod bound_kinds;
 mod cluster_roles;
+mod compact;
 mod context;
 mod cronjob;
 mod custom_resources;
 mod daemonset;
+mod deletion;
 mod deployment;
 mod disruption;
 pub mod endpoints;

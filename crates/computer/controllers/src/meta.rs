@@ -4,6 +4,7 @@ use apimachinery::selector::LabelSelector;
 use controller_runtime::{ApiResource, Change, ObjectKey, Store};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{self, ObjectMeta, OwnerReference};
 pub(crate) use scheduling::meta::{annotation, controller_of, labels, name, uid};
+use std::sync::Arc;
 
 /// Whether the object's controller has this uid.
 pub(crate) fn is_controlled_by(metadata: &ObjectMeta, uid: &str) -> bool {
@@ -37,7 +38,7 @@ pub(crate) fn controller_keys<K: ApiResource>(change: &Change<K>, kind: &str) ->
 }
 
 /// Returns a watch handler that enqueues an object's controller. For an orphan, it also enqueues the workloads in `owners`
-/// whose selector matches, so that one of them adopts it.
+/// whose selector matches, so that one of them adopts it. The controller must expand the wildcard keys of `owners`.
 pub(crate) fn enqueue_owner_or_adopters<K: ApiResource, O: ApiResource>(
     owners: &Store<O>,
     selector_of: fn(&O) -> Option<&v1::LabelSelector>,
@@ -47,14 +48,22 @@ pub(crate) fn enqueue_owner_or_adopters<K: ApiResource, O: ApiResource>(
         let mut keys = controller_keys(change, O::KIND);
         let metadata = change.after.as_ref().map(|object| object.metadata());
         if let Some(orphan) = metadata.filter(|metadata| controller_of(metadata).is_none()) {
-            for owner in owners.in_namespace(&change.key.cluster, &change.key.namespace) {
-                if selector_of(&owner).map(selector).is_some_and(|selector| selector.matches(labels(orphan))) {
-                    keys.push(change.key.sibling(name(owner.metadata())));
-                }
-            }
+            let ObjectKey { cluster, namespace, .. } = &change.key;
+            keys.extend(owners.select_keys(cluster, namespace, |owner| may_select(selector_of(owner), orphan)));
         }
         keys
     }
+}
+
+/// Whether a selector matches an object. It does not validate the selector, which makes it fast enough for watch
+/// handlers.
+pub(crate) fn may_select(selector: Option<&v1::LabelSelector>, object: &ObjectMeta) -> bool {
+    scheduling::selects(selector, object.labels.as_ref())
+}
+
+/// The keys of all objects in a cluster, for a watch handler. The controller must expand the wildcard keys of `store`.
+pub(crate) fn keys_in_cluster<K: ApiResource>(store: &Store<K>, cluster: &Arc<str>) -> Vec<ObjectKey> {
+    store.select_keys(cluster, &Arc::default(), |_| true)
 }
 
 /// Compiles a workload's selector. An invalid or empty selector matches nothing, so that a workload cannot adopt every

@@ -3,26 +3,25 @@
 use crate::bound_kinds::BoundKinds;
 use crate::context::Context;
 use crate::custom_resources::CustomKinds;
+use crate::deletion::{list_for_deletion, poll_interval};
 use crate::garbage::{FOREGROUND, ORPHAN};
 use apimachinery::definition::{Audience, ResourceDefinition, Scope};
 use async_trait::async_trait;
 use controller_runtime::{
-    Action, ApiKind, BoxError, Client, ClientError, Controller, DeleteOptions, ListOptions, ObjectKey, Propagation,
-    Reconciler, Store,
+    Action, ApiKind, BoxError, Client, ClientError, Controller, DeleteOptions, ListOptions, ObjectKey, ObjectSummary,
+    Propagation, Reconciler, Store,
 };
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, NamespaceStatus};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use runtime::TaskSet;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The finalizer that this controller removes.
 const FINALIZER: &str = "kubernetes";
-/// Requeue delay while objects with finalizers or grace periods remain.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of finalizers that a condition names.
+const MAX_REPORTED_FINALIZERS: usize = 100;
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let namespaces = context.informers.of::<Namespace>();
@@ -135,7 +134,7 @@ impl Reconciler for NamespaceReconciler {
             }
         }
         if remaining.failures.is_empty() {
-            Ok(Action::After(POLL_INTERVAL))
+            Ok(Action::After(poll_interval(&namespace.metadata, jiff::Timestamp::now())))
         } else {
             Err(remaining.failures.join("; ").into())
         }
@@ -144,10 +143,9 @@ impl Reconciler for NamespaceReconciler {
 
 /// Whether to send a delete request. An object in foreground or orphan deletion is deleted again in the background: its
 /// dependents are deleted anyway, and may themselves be waiting for it.
-fn needs_delete(object: &Value) -> bool {
-    let metadata = &object["metadata"];
-    let mut finalizers = metadata["finalizers"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    metadata["deletionTimestamp"].is_null() || finalizers.any(|finalizer| matches!(finalizer, FOREGROUND | ORPHAN))
+fn needs_delete(object: &ObjectSummary) -> bool {
+    !object.is_terminating
+        || object.finalizers.iter().any(|finalizer| matches!(finalizer.as_str(), FOREGROUND | ORPHAN))
 }
 
 /// Deletes the objects of one kind and records those that remain.
@@ -160,20 +158,19 @@ async fn delete_all(
     let objects = client.dynamic(deletable.kind.clone());
     let list_options = ListOptions::default();
     let options = DeleteOptions::default().with_propagation(Propagation::Background);
-    let mut items = objects.list(namespace, &list_options).await?;
+    let mut items = list_for_deletion(&objects, namespace).await?;
     if items.iter().any(needs_delete) {
         if deletable.supports_delete_collection {
             objects.delete_collection(namespace, &list_options, &options).await?;
         } else {
             for object in &items {
-                let name = object["metadata"]["name"].as_str().unwrap_or_default();
-                match objects.delete(namespace, name, &options).await {
+                match objects.delete(namespace, &object.name, &options).await {
                     Err(error) if !error.is_not_found() => return Err(error),
                     _ => {}
                 }
             }
         }
-        items = objects.list(namespace, &list_options).await?;
+        items = objects.list_summaries(namespace, &list_options).await?;
     }
     remaining.record(&deletable.kind, &items);
     Ok(())
@@ -207,14 +204,13 @@ impl RemainingContent {
         self.kinds.is_empty() && self.failures.is_empty()
     }
 
-    fn record(&mut self, kind: &ApiKind, objects: &[Value]) {
+    fn record(&mut self, kind: &ApiKind, objects: &[ObjectSummary]) {
         if objects.is_empty() {
             return;
         }
         self.kinds.push((format!("{}.{}", kind.plural, kind.group), objects.len()));
         for object in objects {
-            for finalizer in object["metadata"]["finalizers"].as_array().into_iter().flatten().filter_map(Value::as_str)
-            {
+            for finalizer in &object.finalizers {
                 *self.finalizers.entry(finalizer.to_owned()).or_default() += 1;
             }
         }
@@ -223,8 +219,12 @@ impl RemainingContent {
     fn status(&self, mut status: NamespaceStatus, now: jiff::Timestamp) -> NamespaceStatus {
         let kinds: Vec<String> =
             self.kinds.iter().map(|(kind, count)| format!("{kind} has {count} resource instances")).collect();
-        let finalizers: Vec<String> =
-            self.finalizers.iter().map(|(name, count)| format!("{name} in {count} resource instances")).collect();
+        let finalizers: Vec<String> = self
+            .finalizers
+            .iter()
+            .take(MAX_REPORTED_FINALIZERS)
+            .map(|(name, count)| format!("{name} in {count} resource instances"))
+            .collect();
         let conditions = status.conditions.get_or_insert_default();
         set_condition(
             conditions,

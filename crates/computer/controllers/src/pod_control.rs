@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 /// Maximum concurrent requests per workload.
 pub(crate) const MAX_CONCURRENT_REQUESTS: usize = 16;
+/// Limits the JSON of the Pods in one batch of creations, unless the batch is a single Pod.
+const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// Pod operations that workload controllers share. Each write also updates the cache.
 #[derive(Clone, Debug)]
@@ -31,18 +33,18 @@ impl PodControl {
         pods
     }
 
-    /// Creates Pods in batches that double in size (slow start). Stops after the first batch with a failure.
+    /// Creates Pods in batches that double in size (slow start). Stops after the first batch with a failure. Takes
+    /// one batch at a time from `pods`, so that the copies of a large template are not all in memory.
     pub(crate) async fn create<K: ApiResource>(
         &self,
         cluster: &Arc<str>,
         owner: &K,
-        pods: Vec<Pod>,
+        mut pods: impl Iterator<Item = Pod>,
     ) -> Result<(), ClientError> {
         let client = self.client.cluster(cluster.clone());
-        let mut pending = pods.into_iter();
-        let mut batch_size = 1;
+        let (mut batch_size, mut max_batch_size) = (1, MAX_CONCURRENT_REQUESTS);
         loop {
-            let batch: Vec<Pod> = pending.by_ref().take(batch_size).collect();
+            let batch: Vec<Pod> = pods.by_ref().take(batch_size).collect();
             if batch.is_empty() {
                 return Ok(());
             }
@@ -56,6 +58,9 @@ impl PodControl {
             for result in results {
                 match result {
                     Ok(pod) => {
+                        if batch_size == 1 && pods.size_hint().1 != Some(0) {
+                            max_batch_size = max_batch_size_for(&pod);
+                        }
                         self.pods.observe(cluster, &pod);
                         self.recorder.normal(cluster, owner, "SuccessfulCreate", event_message(owner, "create", &pod));
                     }
@@ -69,7 +74,7 @@ impl PodControl {
                 }
             }
             outcome?;
-            batch_size = (batch_size * 2).min(MAX_CONCURRENT_REQUESTS);
+            batch_size = (batch_size * 2).min(max_batch_size);
         }
     }
 
@@ -110,6 +115,12 @@ impl PodControl {
         }
         outcome
     }
+}
+
+/// How many Pods like this one are created at a time.
+fn max_batch_size_for(pod: &Pod) -> usize {
+    let bytes = serde_json::to_vec(pod).map_or(0, |json| json.len());
+    (MAX_BATCH_BYTES / bytes.max(1)).clamp(1, MAX_CONCURRENT_REQUESTS)
 }
 
 /// The event message for a created or deleted Pod. Upstream uses different wording for StatefulSets.
@@ -224,6 +235,14 @@ mod tests {
     use super::*;
     use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+    #[test]
+    fn large_pods_are_created_one_at_a_time() {
+        let mut pod = Pod::default();
+        assert_eq!(max_batch_size_for(&pod), MAX_CONCURRENT_REQUESTS);
+        pod.metadata.annotations = Some([("a".to_owned(), "x".repeat(200_000))].into());
+        assert_eq!(max_batch_size_for(&pod), 1);
+    }
 
     #[test]
     fn event_messages_match_upstream() {

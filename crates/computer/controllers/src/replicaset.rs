@@ -3,6 +3,7 @@
 mod decide;
 mod replicated;
 
+use crate::compact::unpacked;
 use crate::context::Context;
 use crate::meta::{classify_ownership, controller_keys, selector, uid};
 use crate::pod_control::{PodControl, adopt, release, write_status};
@@ -11,7 +12,7 @@ use async_trait::async_trait;
 use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconciler, Store};
 use decide::{StatusUpdate, Step, decide, status};
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController};
 use replicated::Replicated;
 use runtime::TaskSet;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ fn start_kind<K: Replicated>(context: &Context, tasks: &mut TaskSet) {
     let set_store = sets.store().clone();
     Controller::new(K::CONTROLLER, context.options.controller)
         .primary(&sets)
+        .expand_wildcards(sets.store())
         .watch(&pods, move |change| {
             let mut keys = controller_keys(change, K::KIND);
             // Any set whose selector matches may adopt an orphan.
@@ -53,15 +55,7 @@ fn start_kind<K: Replicated>(context: &Context, tasks: &mut TaskSet) {
 
 /// The sets of a Pod's namespace that select it.
 fn matching_sets<K: Replicated>(sets: &Store<K>, pod_key: &ObjectKey, pod: &Pod) -> Vec<ObjectKey> {
-    sets.in_namespace(&pod_key.cluster, &pod_key.namespace)
-        .into_iter()
-        .filter(|set| {
-            let set = set.as_set();
-            let spec = set.spec.as_ref();
-            spec.is_some_and(|spec| selector(&spec.selector).matches(crate::meta::labels(&pod.metadata)))
-        })
-        .map(|set| pod_key.sibling(crate::meta::name(set.metadata())))
-        .collect()
+    sets.select_keys(&pod_key.cluster, &pod_key.namespace, |set| set.selects(&pod.metadata))
 }
 
 struct ReplicaReconciler<K> {
@@ -74,7 +68,7 @@ struct ReplicaReconciler<K> {
 #[async_trait]
 impl<K: Replicated> Reconciler for ReplicaReconciler<K> {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(owner) = self.sets.get(key) else { return Ok(Action::Done) };
+        let Some(owner) = self.sets.get(key).map(unpacked) else { return Ok(Action::Done) };
         let set = owner.as_set();
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
@@ -95,8 +89,9 @@ impl<K: Replicated> Reconciler for ReplicaReconciler<K> {
             outcome = match decide(&set, &ownership.owned, self.max_pods_per_step) {
                 Step::Nothing => Ok(()),
                 Step::Create(count) => {
-                    let template = spec.template.clone().unwrap_or_default();
-                    let pods = (0..count).map(|_| template::build_pod(&*owner, &template)).collect();
+                    let empty_template = PodTemplateSpec::default();
+                    let template = spec.template.as_ref().unwrap_or(&empty_template);
+                    let pods = (0..count).map(|_| template::build_pod(&*owner, template));
                     self.pod_control.create(&key.cluster, &*owner, pods).await.map_err(|error| ("FailedCreate", error))
                 }
                 Step::Delete(pods) => {

@@ -4,6 +4,7 @@ mod claim_control;
 mod claims;
 mod decide;
 
+use crate::compact::unpacked;
 use crate::context::Context;
 use crate::history::{History, REVISION_HASH_LABEL, Revision, VersionedWorkload, template_of};
 use crate::meta::{classify_ownership, controller_keys, enqueue_owner_or_adopters, selector, uid};
@@ -39,6 +40,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let set_store = sets.store().clone();
     Controller::new("statefulsets", context.options.controller)
         .primary(&sets)
+        .expand_wildcards(sets.store())
         .watch(&pods, enqueue_owner_or_adopters(sets.store(), |set| Some(&set.spec.as_ref()?.selector)))
         .watch(&revisions, |change| controller_keys(change, "StatefulSet"))
         .watch(
@@ -50,9 +52,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
 
 /// The sets that a deleted claim may belong to. They may need to recreate it.
 fn sets_for_claim(sets: &Store<StatefulSet>, claim: &ObjectKey) -> Vec<ObjectKey> {
-    let sets = sets.in_namespace(&claim.cluster, &claim.namespace).into_iter();
-    let sets = sets.filter(|set| claims::matches_template_name(set, &claim.name));
-    sets.map(|set| claim.sibling(crate::meta::name(&set.metadata))).collect()
+    sets.select_keys(&claim.cluster, &claim.namespace, |set| claims::matches_template_name(set, &claim.name))
 }
 
 struct StatefulSetReconciler {
@@ -67,7 +67,7 @@ struct StatefulSetReconciler {
 #[async_trait]
 impl Reconciler for StatefulSetReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(set) = self.sets.get(key) else { return Ok(Action::Done) };
+        let Some(set) = self.sets.get(key).map(unpacked) else { return Ok(Action::Done) };
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
         let in_namespace = self.pod_control.pods.in_namespace(&key.cluster, &key.namespace);
@@ -95,18 +95,26 @@ impl Reconciler for StatefulSetReconciler {
             plan(&set, spec, revisions, &owned_pods, self.max_pods_per_step, now);
         let pods_to_delete: Vec<Arc<Pod>> = pods_to_delete.into_iter().take(self.max_pods_per_step).collect();
         let delete_result = self.pod_control.delete(&key.cluster, &*set, &pods_to_delete).await;
-        let mut pods = Vec::new();
+        let build_pod = |(ordinal, revision): (i32, String)| {
+            decide::build_pod(&set, spec, &self.revision_template(key, spec, &update, &revision), &revision, ordinal)
+        };
+        let has_claims = spec.volume_claim_templates.as_ref().is_some_and(|templates| !templates.is_empty());
+        let mut creatable = Vec::new();
         for (ordinal, revision) in pods_to_create {
-            let template = self.revision_template(key, spec, &update, &revision);
-            let pod = decide::build_pod(&set, spec, &template, &revision, ordinal);
+            if !has_claims {
+                creatable.push((ordinal, revision));
+                continue;
+            }
+            // The Pod is built again when it is created, so that only a few copies of the template exist at a time.
+            let pod = build_pod((ordinal, revision.clone()));
             match self.claim_control.ensure(&client, key, (&set, spec), (ordinal, &pod)).await {
-                Ok(true) => pods.push(pod),
+                Ok(true) => creatable.push((ordinal, revision)),
                 Ok(false) => {}
                 Err(error) if error.is_gone() => return Ok(Action::Done),
                 Err(error) => return Err(error.into()),
             }
         }
-        let create_result = self.pod_control.create(&key.cluster, &*set, pods).await;
+        let create_result = self.pod_control.create(&key.cluster, &*set, creatable.into_iter().map(build_pod)).await;
 
         let (status, requeue_after) = status(&set, spec, revisions, &self.pod_control.owned(&key.cluster, &*set), now);
         if set.status.as_ref() != Some(&status) {

@@ -1,5 +1,6 @@
 //! Hashes and compares Pod templates, and builds Pods from them.
 
+use crate::compact::equal_specs;
 use crate::meta::controller_reference;
 use controller_runtime::ApiResource;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
@@ -8,21 +9,19 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 /// The label that distinguishes the ReplicaSets of a Deployment.
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 
-/// Whether two templates are equal, ignoring the hash label.
+/// Whether two templates are equal, ignoring the hash label. Either may be packed.
 pub(crate) fn equal_ignoring_hash(one: &PodTemplateSpec, other: &PodTemplateSpec) -> bool {
-    one.spec == other.spec && {
-        let (one, other) = (metadata_without_hash(one), metadata_without_hash(other));
-        one.labels.unwrap_or_default() == other.labels.unwrap_or_default()
-            && one.annotations.unwrap_or_default() == other.annotations.unwrap_or_default()
-    }
+    equal_specs(one.spec.as_ref(), other.spec.as_ref())
+        && labels_without_hash(one).eq(labels_without_hash(other))
+        && annotations(one).eq(annotations(other))
 }
 
-fn metadata_without_hash(template: &PodTemplateSpec) -> ObjectMeta {
-    let mut metadata = template.metadata.clone().unwrap_or_default();
-    if let Some(labels) = &mut metadata.labels {
-        labels.remove(HASH_LABEL);
-    }
-    metadata
+fn labels_without_hash(template: &PodTemplateSpec) -> impl Iterator<Item = (&String, &String)> {
+    template.metadata.iter().flat_map(|metadata| metadata.labels.iter().flatten()).filter(|(key, _)| *key != HASH_LABEL)
+}
+
+fn annotations(template: &PodTemplateSpec) -> impl Iterator<Item = (&String, &String)> {
+    template.metadata.iter().flat_map(|metadata| metadata.annotations.iter().flatten())
 }
 
 /// A short hash of a template, salted with the collision count.

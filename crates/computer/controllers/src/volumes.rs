@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 /// The index of Pods by the `namespace/name` of their claims.
 const PODS_BY_CLAIM: &str = "volumes.used";
-/// The index of claims by `spec.volumeName`. Unbound claims are also under the empty name.
+/// The index of claims by `spec.volumeName`.
 const CLAIMS_BY_VOLUME: &str = "volumes.named";
 /// The index of volumes by the `namespace/name` of their `claimRef`.
 const VOLUMES_BY_CLAIM: &str = "volumes.claimed";
@@ -41,10 +41,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         claims_of(pod).map(|claim| format!("{namespace}/{claim}")).collect()
     });
     claims.store().add_index(CLAIMS_BY_VOLUME, |claim| {
-        let unbound =
-            annotation(&claim.metadata, BIND_COMPLETED).is_none() && claim.metadata.deletion_timestamp.is_none();
-        let referenced = Some(volume_of(claim)).filter(|name| !name.is_empty());
-        unbound.then(String::new).into_iter().chain(referenced.map(str::to_owned)).collect()
+        Some(volume_of(claim)).filter(|name| !name.is_empty()).map(str::to_owned).into_iter().collect()
     });
     volumes.store().add_index(VOLUMES_BY_CLAIM, |volume| claim_ref_key(volume).into_iter().collect());
     let binder = Binder {
@@ -60,9 +57,10 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     Controller::new("volumes", context.options.controller)
         .primary(&claims)
         .primary(&volumes)
+        .expand_wildcards(claims.store())
         .watch(&claims, move |change| affected_volumes(&volume_store, change))
         .watch(&volumes, move |change| affected_claims(&claims_for_volumes, change))
-        .watch(&classes, move |change| claims_by_volume(&claims_for_classes, &change.key, ""))
+        .watch(&classes, move |change| unbound_claims(&claims_for_classes, &change.key.cluster))
         .watch(&pods, claims_in_use)
         .spawn(tasks, Arc::new(binder));
     ephemeral::start(context, tasks);
@@ -75,6 +73,12 @@ fn claim_ref_key(volume: &PersistentVolume) -> Option<String> {
 
 fn claims_by_volume(claims: &Store<PersistentVolumeClaim>, changed_key: &ObjectKey, volume: &str) -> Vec<ObjectKey> {
     claims.indexed(CLAIMS_BY_VOLUME, &changed_key.cluster, volume).into_iter().map(|(key, _)| key).collect()
+}
+
+fn unbound_claims(claims: &Store<PersistentVolumeClaim>, cluster: &Arc<str>) -> Vec<ObjectKey> {
+    claims.select_keys(cluster, &Arc::default(), |claim| {
+        annotation(&claim.metadata, BIND_COMPLETED).is_none() && claim.metadata.deletion_timestamp.is_none()
+    })
 }
 
 /// The volumes that refer to a changed claim, or that it refers to.
@@ -107,7 +111,7 @@ fn affected_claims(claims: &Store<PersistentVolumeClaim>, change: &Change<Persis
     };
     let after = change.after.as_deref().and_then(available_state);
     if after.is_some() && after != change.before.as_deref().and_then(available_state) {
-        keys.extend(claims_by_volume(claims, &change.key, ""));
+        keys.extend(unbound_claims(claims, &change.key.cluster));
     }
     keys
 }

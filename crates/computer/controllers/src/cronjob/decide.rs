@@ -11,6 +11,7 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,8 +56,10 @@ pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned_jobs: &[Arc<Job
         jobs_to_delete: excess_history(spec, owned_jobs),
         ..Plan::default()
     };
+    let was_active: HashSet<&str> =
+        old_status.active.iter().flatten().filter_map(|active| active.uid.as_deref()).collect();
     for job in owned_jobs.iter().filter(|job| finished_condition(job).is_some()) {
-        if old_status.active.iter().flatten().any(|active| active.uid.as_deref() == Some(uid(&job.metadata))) {
+        if was_active.contains(uid(&job.metadata)) {
             let outcome = finished_condition(job).unwrap_or_default();
             plan.events.push(PlannedEvent::normal(
                 "SawCompletedJob",
@@ -136,7 +139,7 @@ fn due_runs(
 ) -> Option<PastRuns> {
     let mut earliest = last_run_or_creation(cron_job)?;
     if let Some(deadline) = spec.starting_deadline_seconds {
-        earliest = earliest.max(now.checked_sub(SignedDuration::from_secs(deadline)).ok()?);
+        earliest = earliest.max(now.checked_sub(SignedDuration::from_secs(deadline.max(0))).unwrap_or(Timestamp::MIN));
     }
     schedule.passed(earliest, now, time_zone)
 }
@@ -181,7 +184,8 @@ fn excess_history(spec: &CronJobSpec, owned_jobs: &[Arc<Job>]) -> Vec<Arc<Job>> 
 
 /// Builds `status.active`, sorted by name. Existing references are reused.
 fn active_references(existing: &[ObjectReference], jobs: &[&Arc<Job>]) -> Option<Vec<ObjectReference>> {
-    let find = |job: &Job| existing.iter().find(|existing| existing.uid == job.metadata.uid).cloned();
+    let by_uid: HashMap<_, _> = existing.iter().map(|existing| (&existing.uid, existing)).collect();
+    let find = |job: &Job| by_uid.get(&job.metadata.uid).copied().cloned();
     let mut references: Vec<_> = jobs.iter().map(|job| find(job).unwrap_or_else(|| job_reference(job))).collect();
     references.sort_by(|a, b| a.name.cmp(&b.name));
     (!references.is_empty()).then_some(references)

@@ -61,12 +61,12 @@ fn eligibility(spec: &DaemonSetSpec, node: &Node) -> Eligibility {
     if !allows_node(pod, name(&node.metadata), labels(&node.metadata)) {
         return Eligibility::default();
     }
-    let mut all_tolerations = tolerations(pod);
-    all_tolerations.extend(pod.tolerations.clone().unwrap_or_default());
+    let default_tolerations = tolerations(pod);
+    let all_tolerations = || default_tolerations.iter().chain(pod.tolerations.iter().flatten());
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     let has_untolerated = |effects: &[&str]| {
         let relevant_taints = taints.iter().filter(|taint| effects.contains(&taint.effect.as_str()));
-        relevant_taints.into_iter().any(|taint| !all_tolerations.iter().any(|toleration| tolerates(toleration, taint)))
+        relevant_taints.into_iter().any(|taint| !all_tolerations().any(|toleration| tolerates(toleration, taint)))
     };
     Eligibility {
         // A node that the node autoscaler is draining for removal gets no new Pods.

@@ -40,7 +40,7 @@ pub(super) fn recorded_replicas(set: &ReplicaSet) -> Option<i32> {
 /// One more than the highest revision of the old ReplicaSets.
 pub(super) fn next_revision(sets: &[Arc<ReplicaSet>], current: Option<&Arc<ReplicaSet>>) -> i64 {
     let old_sets = sets.iter().filter(|set| current.is_none_or(|current| uid(&current.metadata) != uid(&set.metadata)));
-    old_sets.map(|set| revision(set)).max().unwrap_or(0) + 1
+    old_sets.map(|set| revision(set)).max().unwrap_or(0).saturating_add(1)
 }
 
 fn inherited_annotations(deployment: &Deployment) -> BTreeMap<String, String> {
@@ -67,11 +67,12 @@ pub(super) fn updated_annotations(
             }
             history.push_str(&current_revision.to_string());
             // Drop the oldest entries, so that repeated rollbacks cannot grow the annotation without limit.
-            while history.len() > MAX_REVISION_HISTORY_BYTES {
-                let Some((_, rest)) = history.split_once(',') else { break };
-                history = rest.to_owned();
+            let mut recent = history.as_str();
+            while recent.len() > MAX_REVISION_HISTORY_BYTES {
+                let Some((_, rest)) = recent.split_once(',') else { break };
+                recent = rest;
             }
-            desired.insert(REVISION_HISTORY.to_owned(), history);
+            desired.insert(REVISION_HISTORY.to_owned(), recent.to_owned());
         }
     }
     let min_ready_seconds = current.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);

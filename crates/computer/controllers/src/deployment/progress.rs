@@ -21,7 +21,7 @@ pub(super) fn status(
     now: Timestamp,
 ) -> (DeploymentStatus, Option<Duration>) {
     let old_status = deployment.status.clone().unwrap_or_default();
-    let sum = |count: fn(&ReplicaSet) -> i32| -> i32 { sets.iter().map(|set| count(set)).sum() };
+    let sum = |count: fn(&ReplicaSet) -> i32| super::rollout::sum(sets, |set| count(set).max(0));
     let ready = |set: &ReplicaSet| set.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0);
     let terminating =
         |set: &ReplicaSet| set.status.as_ref().and_then(|status| status.terminating_replicas).unwrap_or(0);
@@ -136,7 +136,7 @@ fn sync_progressing(
         return None;
     }
     let outdated_replicas =
-        |status: &DeploymentStatus| status.replicas.unwrap_or(0) - status.updated_replicas.unwrap_or(0);
+        |status: &DeploymentStatus| status.replicas.unwrap_or(0).saturating_sub(status.updated_replicas.unwrap_or(0));
     let progressed = status.updated_replicas.unwrap_or(0) > old_status.updated_replicas.unwrap_or(0)
         || outdated_replicas(status) < outdated_replicas(old_status)
         || status.ready_replicas.unwrap_or(0) > old_status.ready_replicas.unwrap_or(0)

@@ -39,16 +39,16 @@ pub(super) fn rollout_limits(spec: &DeploymentSpec) -> (i32, i32) {
 
 /// The ReplicaSet's `spec.replicas`.
 pub(super) fn replicas(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+    set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1).max(0)
 }
 
 /// The ReplicaSet's `status.replicas`.
 pub(super) fn status_replicas(set: &ReplicaSet) -> i32 {
-    set.status.as_ref().map_or(0, |status| status.replicas)
+    set.status.as_ref().map_or(0, |status| status.replicas.max(0))
 }
 
 pub(super) fn available_replicas(set: &ReplicaSet) -> i32 {
-    set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
+    set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0).max(0)
 }
 
 /// The oldest ReplicaSet that matches the Deployment's template.
@@ -60,7 +60,7 @@ pub(super) fn current_set<'a>(spec: &DeploymentSpec, sets: &'a Sets) -> Option<&
 }
 
 /// A saturating sum over ReplicaSets.
-fn sum<'a>(sets: impl IntoIterator<Item = &'a Arc<ReplicaSet>>, count: impl Fn(&ReplicaSet) -> i32) -> i32 {
+pub(super) fn sum<'a>(sets: impl IntoIterator<Item = &'a Arc<ReplicaSet>>, count: impl Fn(&ReplicaSet) -> i32) -> i32 {
     sets.into_iter().map(|set| count(set)).fold(0, i32::saturating_add)
 }
 
@@ -111,7 +111,7 @@ pub(super) fn rolling_update_step(spec: &DeploymentSpec, sets: &Sets) -> Vec<Sca
     }
     let min_available = desired - max_unavailable;
     let new_unavailable = (current_replicas - available_replicas(current)).max(0);
-    let mut scale_down_budget = total_replicas - min_available - new_unavailable;
+    let mut scale_down_budget = (total_replicas - min_available).saturating_sub(new_unavailable);
     let mut scales: Vec<Scale> = Vec::new();
     let mut remaining: Vec<(&Arc<ReplicaSet>, i32)> = old.iter().map(|set| (*set, replicas(set))).collect();
     // Remove unavailable replicas first, which does not reduce availability.

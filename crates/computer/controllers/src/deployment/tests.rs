@@ -213,3 +213,21 @@ fn rollout_with_zero_replicas_completes_immediately() {
     let (_, message, times) = summarize(&web, &[old, replica_set("new", (0, 0, 0), 2, 0)], 9);
     assert_eq!((message.as_str(), times), ("ReplicaSet \"new\" has successfully progressed.", [1, 9]));
 }
+
+#[test]
+fn extreme_counts_and_revisions_do_not_overflow() {
+    let values = [i32::MIN, 0, 1, i32::MAX];
+    let counts = || values.into_iter().flat_map(|spec| values.map(|status| (spec, status, status)));
+    for desired in [0, i32::MAX] {
+        let mut web = deployment(desired, rolling_strategy(json!(i32::MAX), json!(0)), "new");
+        web.status = Some(test_support::from_value(json!({"replicas": i32::MIN, "updatedReplicas": 1})).unwrap());
+        for (old, new) in counts().flat_map(|old| counts().map(move |new| (old, new))) {
+            let sets = [replica_set("old", old, i64::MAX, 1), replica_set("new", new, 1, 1)];
+            let scales = [rolling_update_step(spec(&web), &sets), scale_proportionally(spec(&web), &sets)].concat();
+            assert!(scales.iter().all(|scale| scale.replicas >= 0), "{old:?} {new:?}");
+            let (status, _) = progress::status(&web, spec(&web), &sets, jiff::Timestamp::UNIX_EPOCH);
+            assert!(status.replicas.unwrap_or(0) >= 0);
+            assert_eq!(history::next_revision(&sets, None), i64::MAX);
+        }
+    }
+}

@@ -116,9 +116,10 @@ fn pending_evictions(
 ) -> (BTreeMap<String, Time>, Option<Duration>) {
     let mut pending = BTreeMap::new();
     let mut requeue_after: Option<Duration> = None;
-    for (pod, since) in old_status.disrupted_pods.iter().flatten() {
-        let cached = pods.iter().find(|cached| name(&cached.metadata) == pod);
-        let is_deleted = cached.is_none_or(|cached| cached.metadata.deletion_timestamp.is_some());
+    let Some(disrupted) = &old_status.disrupted_pods else { return (pending, requeue_after) };
+    for cached in pods {
+        let Some((pod, since)) = disrupted.get_key_value(name(&cached.metadata)) else { continue };
+        let is_deleted = cached.metadata.deletion_timestamp.is_some();
         let remaining = DELETION_TIMEOUT - now.duration_since(since.0);
         if is_deleted || !remaining.is_positive() {
             continue;

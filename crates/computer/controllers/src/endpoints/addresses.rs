@@ -2,10 +2,14 @@
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The label of endpoints of headless Services.
 pub(super) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
+/// Limits the product of a Service's Pods and its ports and labels, because each Pod can need a copy of them all.
+const MAX_COPIED_ENTRIES: usize = 200_000;
 
 /// A Service port, resolved for one Pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,6 +34,19 @@ pub(super) fn selects_pod(service: &Service, pod: &Pod) -> bool {
         && selector(service).is_some_and(|selector| {
             selector.iter().all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value))
         })
+}
+
+/// Drops the Pods above the limit for a Service, and keeps ready ones if it can. Returns whether it dropped any.
+pub(super) fn limit_pods(service: &Service, pods: &mut Vec<Arc<Pod>>) -> bool {
+    let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref()).map_or(0, Vec::len);
+    let max_pods = (MAX_COPIED_ENTRIES / (ports + crate::meta::labels(&service.metadata).len()).max(1)).max(1);
+    pods.retain(|pod| !is_finished(pod));
+    let is_over_limit = pods.len() > max_pods;
+    if is_over_limit {
+        pods.sort_by_cached_key(|pod| !is_ready(pod));
+        pods.truncate(max_pods);
+    }
+    is_over_limit
 }
 
 /// Whether a Service has no cluster IP.
@@ -76,9 +93,17 @@ pub(super) fn pod_reference(pod: &Pod) -> ObjectReference {
 
 /// Resolves and sorts a Service's ports for a Pod. Omits named ports that the Pod does not declare.
 pub(super) fn resolve_ports(spec: &ServiceSpec, pod: &Pod) -> Vec<Port> {
+    let named_ports = LazyCell::new(|| named_ports(pod));
     let port = |port: &ServicePort| {
+        let number = match &port.target_port {
+            None | Some(IntOrString::Int(0)) => port.port,
+            Some(IntOrString::Int(number)) => *number,
+            Some(IntOrString::String(name)) => {
+                *named_ports.get(&(name.as_str(), port.protocol.as_deref().unwrap_or("TCP")))?
+            }
+        };
         Some(Port {
-            number: resolve_target_port(port, pod)?,
+            number,
             name: port.name.clone().unwrap_or_default(),
             protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
             app_protocol: port.app_protocol.clone(),
@@ -90,21 +115,17 @@ pub(super) fn resolve_ports(spec: &ServiceSpec, pod: &Pod) -> Vec<Port> {
     ports
 }
 
-fn resolve_target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
-    let protocol = port.protocol.as_deref().unwrap_or("TCP");
-    let name = match &port.target_port {
-        None | Some(IntOrString::Int(0)) => return Some(port.port),
-        Some(IntOrString::Int(number)) => return Some(*number),
-        Some(IntOrString::String(name)) => name,
-    };
-    let spec = pod.spec.as_ref()?;
+/// The numbers of a Pod's ports by name and protocol. The first of equal names counts.
+fn named_ports(pod: &Pod) -> BTreeMap<(&str, &str), i32> {
+    let mut ports = BTreeMap::new();
+    let Some(spec) = &pod.spec else { return ports };
     let sidecars =
         spec.init_containers.iter().flatten().filter(|container| container.restart_policy.as_deref() == Some("Always"));
     let declared = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
-    declared
-        .filter(|declared| {
-            declared.name.as_ref() == Some(name) && declared.protocol.as_deref().unwrap_or("TCP") == protocol
-        })
-        .map(|declared| declared.container_port)
-        .next()
+    for port in declared {
+        if let Some(name) = &port.name {
+            ports.entry((name.as_str(), port.protocol.as_deref().unwrap_or("TCP"))).or_insert(port.container_port);
+        }
+    }
+    ports
 }

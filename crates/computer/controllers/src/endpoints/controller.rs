@@ -3,10 +3,10 @@
 //! `observe` puts the result of a write into the informer cache before the watch delivers it. `assume_deleting` does
 //! the same for a deletion.
 
-use super::addresses::{is_ready, selector, selects_pod};
+use super::addresses::{is_ready, limit_pods, selector, selects_pod};
 use super::mirror::{MIRRORED_BY, mirror};
 use super::slices::{MANAGED_BY, MANAGED_BY_LABEL, Plan, SERVICE_LABEL, plan_slices};
-use super::subsets::endpoints;
+use super::subsets::{endpoints, mark_truncated};
 use super::trigger::{set_trigger_time, states_in_endpoints, states_in_slices, trigger_time};
 use async_trait::async_trait;
 use controller_runtime::{
@@ -58,6 +58,7 @@ pub fn spawn(client: &Client, informers: &Informers, options: Options, tasks: &m
     let (service_store, pending_cleanup) = (services.store().clone(), reconciler.pending_cleanup.clone());
     Controller::new("endpoints", options.controller)
         .primary(&services)
+        .expand_wildcards(services.store())
         .watch(&services, move |change| {
             let is_deleted = change.after.is_none();
             is_deleted
@@ -92,14 +93,8 @@ pub(super) fn affected_services(change: &Change<Pod>, services: &Store<Service>)
         return Vec::new();
     }
     let key = &change.key;
-    let selects =
-        |service: &Arc<Service>| change.before.iter().chain(&change.after).any(|pod| selects_pod(service, pod));
-    let candidates = services.in_namespace(&key.cluster, &key.namespace);
-    candidates
-        .iter()
-        .filter(|service| selects(service))
-        .filter_map(|service| Some(key.sibling(service.metadata.name.as_deref()?)))
-        .collect()
+    let selects = |service: &Service| change.before.iter().chain(&change.after).any(|pod| selects_pod(service, pod));
+    services.select_keys(&key.cluster, &key.namespace, selects)
 }
 
 fn affects_endpoints(before: &Pod, after: &Pod) -> bool {
@@ -132,10 +127,19 @@ struct EndpointsReconciler {
 }
 
 impl EndpointsReconciler {
-    async fn write_endpoints(&self, key: &ObjectKey, service: &Service, pods: &[Arc<Pod>]) -> Result<(), ClientError> {
+    async fn write_endpoints(
+        &self,
+        key: &ObjectKey,
+        service: &Service,
+        pods: &[Arc<Pod>],
+        is_truncated: bool,
+    ) -> Result<(), ClientError> {
         let client = self.client.cluster(key.cluster.clone());
         let existing = self.endpoints.get(key);
         let mut desired = endpoints(service, pods, existing.as_deref());
+        if is_truncated {
+            mark_truncated(&mut desired);
+        }
         let before = existing.as_deref().map(states_in_endpoints);
         let trigger = trigger_time(service, pods, before.as_ref(), &states_in_endpoints(&desired));
         let written = match existing {
@@ -257,7 +261,8 @@ impl Reconciler for EndpointsReconciler {
             }
             let mut pods = self.pods.in_namespace(&key.cluster, &key.namespace);
             pods.retain(|pod| selects_pod(&service, pod));
-            self.write_endpoints(key, &service, &pods).await?;
+            let is_truncated = limit_pods(&service, &mut pods);
+            self.write_endpoints(key, &service, &pods, is_truncated).await?;
             self.write_slices(key, &self.plan(key, &service, &pods)).await
         };
         match result.await {

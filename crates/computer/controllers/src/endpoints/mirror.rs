@@ -18,6 +18,10 @@ const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 const SKIPPED_ANNOTATIONS: [&str; 2] = [TRIGGER_TIME_ANNOTATION, "kubectl.kubernetes.io/last-applied-configuration"];
 /// Maximum number of addresses per mirrored subset and per slice.
 const MAX_ADDRESSES: usize = 1000;
+/// Limits the product of the mirrored subsets and the size of the labels and annotations, which each slice copies.
+const MAX_COPIED_BYTES: usize = 16 << 20;
+/// The memory that a label or annotation takes besides its text.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Plans the slices of a Service without a selector. `existing` holds all its managed slices, mirrored or not. An
 /// `ExternalName` Service that still has a selector keeps its slices.
@@ -52,12 +56,19 @@ fn is_mirrored(endpoints: &Endpoints) -> bool {
 /// The endpoints of one address family.
 fn desired_endpoints(endpoints: &Endpoints, is_ipv6: bool) -> EndpointsByPorts {
     let mut groups = EndpointsByPorts::new();
-    for subset in endpoints.subsets.iter().flatten() {
+    let entries = labels(&endpoints.metadata).iter().chain(endpoints.metadata.annotations.iter().flatten());
+    let copied_bytes: usize = entries.map(|(key, value)| key.len() + value.len() + ENTRY_OVERHEAD_BYTES).sum();
+    for subset in endpoints.subsets.iter().flatten().take((MAX_COPIED_BYTES / copied_bytes.max(1)).max(1)) {
         let in_family = addresses(subset)
             .filter(|(address, _)| address.ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6() == is_ipv6));
+        let mut in_family = in_family.peekable();
+        if in_family.peek().is_none() {
+            continue;
+        }
+        let group = groups.entry(ports(subset)).or_default();
         for (address, ready) in in_family {
             let endpoint = to_endpoint(address, ready);
-            groups.entry(ports(subset)).or_default().entry(identity(&endpoint)).or_insert(endpoint);
+            group.entry(identity(&endpoint)).or_insert(endpoint);
         }
     }
     groups

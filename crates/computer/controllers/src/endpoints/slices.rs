@@ -154,10 +154,15 @@ pub(super) fn plan_family(
         let retained = slice.endpoints.iter().flatten().filter_map(|endpoint| group.remove(&identity(endpoint)));
         reused_slices.push((slice, ports, retained.take(template.max_endpoints).collect()));
     }
+    let mut positions_by_ports: BTreeMap<Vec<Port>, Vec<usize>> = BTreeMap::new();
+    for (position, (_, ports, _)) in reused_slices.iter().enumerate() {
+        positions_by_ports.entry(ports.clone()).or_default().push(position);
+    }
     let mut new_slices: Vec<(Vec<Port>, Vec<Endpoint>)> = Vec::new();
     for (ports, unplaced) in desired {
         let mut unplaced = unplaced.into_values().peekable();
-        for (_, _, endpoints) in reused_slices.iter_mut().filter(|(_, slice_ports, _)| *slice_ports == ports) {
+        for position in positions_by_ports.remove(&ports).unwrap_or_default() {
+            let (_, _, endpoints) = &mut reused_slices[position];
             let free_slots = template.max_endpoints - endpoints.len();
             endpoints.extend(unplaced.by_ref().take(free_slots));
         }

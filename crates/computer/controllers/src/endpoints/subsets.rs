@@ -57,16 +57,13 @@ pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], existing: Option<&
     let (subsets, truncated) = truncate(repack(addresses_by_ports));
     let mut annotations = existing.and_then(|existing| existing.metadata.annotations.clone()).unwrap_or_default();
     annotations.remove(OVER_CAPACITY);
-    if truncated {
-        annotations.insert(OVER_CAPACITY.to_owned(), "truncated".to_owned());
-    }
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(MANAGED_BY.0.to_owned(), MANAGED_BY.1.to_owned());
     labels.remove(HEADLESS_LABEL);
     if addresses::is_headless(spec) {
         labels.insert(HEADLESS_LABEL.to_owned(), String::new());
     }
-    Endpoints {
+    let mut endpoints = Endpoints {
         metadata: ObjectMeta {
             name: service.metadata.name.clone(),
             namespace: service.metadata.namespace.clone(),
@@ -75,7 +72,16 @@ pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], existing: Option<&
             ..ObjectMeta::default()
         },
         subsets: Some(subsets).filter(|subsets| !subsets.is_empty()),
+    };
+    if truncated {
+        mark_truncated(&mut endpoints);
     }
+    endpoints
+}
+
+/// Records that some of the Service's Pods are omitted.
+pub(super) fn mark_truncated(endpoints: &mut Endpoints) {
+    endpoints.metadata.annotations.get_or_insert_default().insert(OVER_CAPACITY.to_owned(), "truncated".to_owned());
 }
 
 /// Merges ports that have the same addresses and readiness into one subset.

@@ -344,3 +344,25 @@ proptest! {
         prop_assert_eq!(ready, expected);
     }
 }
+
+#[test]
+fn a_service_with_many_ports_gets_fewer_pods() {
+    let ports: Vec<Value> = (1..10_000).map(|port| json!({"port": port})).collect();
+    let mut pods = vec![pod(&TestPod { ready: false, ..DEFAULT_POD }); 30];
+    pods.push(pod(&DEFAULT_POD));
+    assert!(!addresses::limit_pods(&service(json!({})), &mut pods));
+    assert!(addresses::limit_pods(&service(json!({"ports": ports})), &mut pods));
+    assert!(pods.len() == 20 && addresses::is_ready(&pods[0]));
+}
+
+#[test]
+fn large_annotations_are_mirrored_to_few_slices() {
+    let subset = |port: i32| json!({"addresses": [{"ip": "10.0.0.1"}], "ports": [{"port": port}]});
+    let endpoints: Endpoints = test_support::from_value(json!({
+        "metadata": {"name": "web", "annotations": {"a": "x".repeat(250_000)}},
+        "subsets": (1..1000).map(subset).collect::<Vec<_>>(),
+    }))
+    .unwrap();
+    let plan = mirror(&service(json!({"selector": null})), Some(&endpoints), &[] as &[Arc<EndpointSlice>]);
+    assert_eq!(plan.create.len(), 67);
+}

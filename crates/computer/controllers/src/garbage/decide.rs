@@ -17,8 +17,15 @@ pub(super) enum OwnerState {
 
 impl OwnerState {
     pub(super) fn of(metadata: &ObjectMeta) -> Self {
-        let foreground = metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FOREGROUND);
-        if metadata.deletion_timestamp.is_some() && foreground { Self::Waiting } else { Self::Exists }
+        Self::of_existing(metadata.deletion_timestamp.is_some(), metadata.finalizers.as_deref().unwrap_or_default())
+    }
+
+    pub(super) fn of_existing(is_terminating: bool, finalizers: &[String]) -> Self {
+        if is_terminating && finalizers.iter().any(|finalizer| finalizer == FOREGROUND) {
+            Self::Waiting
+        } else {
+            Self::Exists
+        }
     }
 }
 

@@ -6,9 +6,9 @@
 use super::custom::{self, CustomObject, by_uid};
 use super::partial::PartialObjectMetadata;
 use super::{FOREGROUND, ORPHAN};
+use crate::compact;
 use crate::meta::uid;
 use controller_runtime::{ApiKind, ApiResource, Change, Controller, Informers, Key, ObjectKey, Queue, Store};
-use k8s_openapi::Metadata as _;
 use k8s_openapi::api::{
     admissionregistration, apps, autoscaling, batch, certificates, coordination, core, discovery, flowcontrol,
     networking, node, policy, rbac, resource, scheduling, storage,
@@ -16,7 +16,8 @@ use k8s_openapi::api::{
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::ops::Deref;
 use std::sync::Arc;
 
 /// The kind index that all custom resources share.
@@ -36,20 +37,42 @@ impl Key for GraphNode {
     }
 }
 
+/// The metadata of a cached object. It is shared with the cache, because an object can have thousands of owners, and a
+/// copy for each would take quadratic time.
+pub(super) struct CachedMetadata(Arc<dyn HasMetadata>);
+
+trait HasMetadata: Send + Sync {
+    fn object_meta(&self) -> &ObjectMeta;
+}
+
+impl<K: ApiResource> HasMetadata for K {
+    fn object_meta(&self) -> &ObjectMeta {
+        self.metadata()
+    }
+}
+
+impl Deref for CachedMetadata {
+    type Target = ObjectMeta;
+
+    fn deref(&self) -> &ObjectMeta {
+        self.0.object_meta()
+    }
+}
+
 /// Type-erased access to the metadata in a store.
 trait MetadataStore: Send + Sync {
-    fn get(&self, key: &ObjectKey) -> Option<ObjectMeta>;
-    fn owned_by(&self, cluster: &Arc<str>, uid: &str) -> Vec<(ObjectKey, ObjectMeta)>;
+    fn get(&self, key: &ObjectKey) -> Option<CachedMetadata>;
+    fn owned_by(&self, cluster: &Arc<str>, uid: &str) -> Vec<(ObjectKey, CachedMetadata)>;
     fn owns_any(&self, cluster: &Arc<str>, uid: &str) -> bool;
 }
 
 impl<K: ApiResource> MetadataStore for Store<K> {
-    fn get(&self, key: &ObjectKey) -> Option<ObjectMeta> {
-        self.get(key).map(|object| object.metadata().clone())
+    fn get(&self, key: &ObjectKey) -> Option<CachedMetadata> {
+        self.get(key).map(|object| CachedMetadata(object))
     }
 
-    fn owned_by(&self, cluster: &Arc<str>, uid: &str) -> Vec<(ObjectKey, ObjectMeta)> {
-        self.owned_by(cluster, uid).into_iter().map(|(key, object)| (key, object.metadata().clone())).collect()
+    fn owned_by(&self, cluster: &Arc<str>, uid: &str) -> Vec<(ObjectKey, CachedMetadata)> {
+        self.owned_by(cluster, uid).into_iter().map(|(key, object)| (key, CachedMetadata(object))).collect()
     }
 
     fn owns_any(&self, cluster: &Arc<str>, uid: &str) -> bool {
@@ -65,7 +88,7 @@ pub(super) struct Graph {
 }
 
 impl Graph {
-    pub(super) fn get(&self, node: &GraphNode) -> Option<ObjectMeta> {
+    pub(super) fn get(&self, node: &GraphNode) -> Option<CachedMetadata> {
         if node.kind == CUSTOM_KIND_INDEX {
             return MetadataStore::get(&self.custom_objects, &node.key);
         }
@@ -81,19 +104,19 @@ impl Graph {
     }
 
     /// A custom resource by its uid.
-    pub(super) fn find_custom(&self, cluster: &Arc<str>, uid: &str) -> Option<ObjectMeta> {
-        by_uid(&self.custom_objects, cluster, uid).map(|(_, object)| object.metadata().clone())
+    pub(super) fn find_custom(&self, cluster: &Arc<str>, uid: &str) -> Option<CachedMetadata> {
+        by_uid(&self.custom_objects, cluster, uid).map(|(_, object)| CachedMetadata(object))
     }
 
     /// Looks up an object in the cache. Returns `None` if it is not cached or the graph does not track its kind.
-    pub(super) fn find(&self, kind: &ApiKind, key: ObjectKey) -> Option<ObjectMeta> {
+    pub(super) fn find(&self, kind: &ApiKind, key: ObjectKey) -> Option<CachedMetadata> {
         let (_, objects) =
             self.kinds.iter().find(|(existing, _)| existing.group == kind.group && existing.kind == kind.kind)?;
         objects.get(&key)
     }
 
     /// The objects that have an owner reference to `uid`.
-    pub(super) fn dependents(&self, cluster: &Arc<str>, uid: &str) -> Vec<(GraphNode, ObjectMeta)> {
+    pub(super) fn dependents(&self, cluster: &Arc<str>, uid: &str) -> Vec<(GraphNode, CachedMetadata)> {
         let mut dependents = Vec::new();
         for (kind, (_, objects)) in self.kinds.iter().enumerate() {
             dependents.extend(
@@ -110,22 +133,29 @@ impl Graph {
             || self.kinds.iter().any(|(_, objects)| objects.owns_any(cluster, uid))
     }
 
-    /// Whether an object's foreground deletion waits, directly or transitively, for the object with uid `target_uid`.
-    pub(super) fn waits_for(&self, cluster: &Arc<str>, metadata: &ObjectMeta, target_uid: &str) -> bool {
-        let mut to_visit: Vec<String> =
-            is_deleting_dependents(metadata).then(|| uid(metadata).to_owned()).into_iter().collect();
-        let mut visited: HashSet<String> = to_visit.iter().cloned().collect();
+    /// The uids of the objects that form an ownership cycle with an object: its foreground deletion waits for theirs, and
+    /// theirs for it. Visits each object below it at most once.
+    pub(super) fn cycle_members(&self, cluster: &Arc<str>, target_uid: &str) -> HashSet<String> {
+        let mut owners_of = HashMap::from([(target_uid.to_owned(), Vec::new())]);
+        let mut to_visit = vec![target_uid.to_owned()];
         while let Some(owner) = to_visit.pop() {
             for (_, dependent) in self.dependents(cluster, &owner) {
-                if uid(&dependent) == target_uid {
-                    return true;
-                }
-                if is_deleting_dependents(&dependent) && visited.insert(uid(&dependent).to_owned()) {
-                    to_visit.push(uid(&dependent).to_owned());
+                if is_deleting_dependents(&dependent) {
+                    let owners = owners_of.entry(uid(&dependent).to_owned()).or_insert_with_key(|dependent| {
+                        to_visit.push(dependent.clone());
+                        Vec::new()
+                    });
+                    owners.push(owner.clone());
                 }
             }
         }
-        false
+        let mut members = HashSet::new();
+        to_visit.push(target_uid.to_owned());
+        while let Some(dependent) = to_visit.pop() {
+            let owners = owners_of.remove(&dependent).into_iter().flatten();
+            to_visit.extend(owners.filter(|owner| members.insert(owner.clone())));
+        }
+        members
     }
 
     /// Queues an object for the collector.
@@ -213,7 +243,7 @@ fn has_gc_finalizer(metadata: &ObjectMeta) -> bool {
 }
 
 /// Whether the object is being deleted in the foreground.
-fn is_deleting_dependents(metadata: &ObjectMeta) -> bool {
+pub(super) fn is_deleting_dependents(metadata: &ObjectMeta) -> bool {
     metadata.deletion_timestamp.is_some()
         && metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FOREGROUND)
 }
@@ -239,22 +269,22 @@ fn visit_all_kinds(visitor: &mut impl KindVisitor) {
         map.binary_data = None;
     });
     visitor.visit_trimmed::<core::v1::Secret>(|secret| secret.data = None);
-    visitor.visit::<core::v1::Pod>();
+    visitor.visit_trimmed::<core::v1::Pod>(compact::trim_pod);
     visitor.visit::<core::v1::Service>();
     visitor.visit::<core::v1::ServiceAccount>();
     visitor.visit::<core::v1::Endpoints>();
     visitor.visit::<core::v1::PersistentVolumeClaim>();
     visitor.visit::<core::v1::PersistentVolume>();
-    visitor.visit::<core::v1::ReplicationController>();
+    visitor.visit_trimmed::<core::v1::ReplicationController>(compact::pack);
     visitor.visit::<core::v1::Namespace>();
     visitor.visit::<core::v1::Node>();
-    visitor.visit::<apps::v1::ReplicaSet>();
-    visitor.visit::<apps::v1::Deployment>();
-    visitor.visit::<apps::v1::DaemonSet>();
-    visitor.visit::<apps::v1::StatefulSet>();
-    visitor.visit::<apps::v1::ControllerRevision>();
-    visitor.visit::<batch::v1::Job>();
-    visitor.visit::<batch::v1::CronJob>();
+    visitor.visit_trimmed::<apps::v1::ReplicaSet>(compact::pack);
+    visitor.visit_trimmed::<apps::v1::Deployment>(compact::pack);
+    visitor.visit_trimmed::<apps::v1::DaemonSet>(compact::pack);
+    visitor.visit_trimmed::<apps::v1::StatefulSet>(compact::pack);
+    visitor.visit_trimmed::<apps::v1::ControllerRevision>(compact::pack_revision);
+    visitor.visit_trimmed::<batch::v1::Job>(compact::pack);
+    visitor.visit_trimmed::<batch::v1::CronJob>(compact::pack);
     visitor.visit::<autoscaling::v2::HorizontalPodAutoscaler>();
     visitor.visit::<policy::v1::PodDisruptionBudget>();
     visitor.visit::<coordination::v1::Lease>();

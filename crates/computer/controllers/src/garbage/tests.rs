@@ -140,10 +140,39 @@ fn foreground_deletion_cycles_are_detected() {
     {
         config_maps.apply(&cluster, config_map(name, owner, terminating));
     }
-    let waits = |object: &str, target: &str| {
-        let object = config_maps.get(&ObjectKey::new(cluster.clone(), "n", object)).unwrap();
-        graph.waits_for(&cluster, &object.metadata, target)
+    assert_eq!(graph.cycle_members(&cluster, "a"), ["a", "b", "c"].map(str::to_owned).into());
+    assert!(graph.cycle_members(&cluster, "d").is_empty());
+}
+
+/// Responds with an object whose metadata and content cannot be decoded.
+struct MalformedOwner;
+
+#[async_trait]
+impl controller_runtime::Transport for MalformedOwner {
+    async fn send(&self, _: http::Request<bytes::Bytes>) -> Result<http::Response<controller_runtime::Body>, BoxError> {
+        use http_body_util::BodyExt as _;
+        let nested = (0..200).fold(json!({}), |inner, _| json!([inner]));
+        let object = json!({"metadata": {"name": "owner", "uid": "u", "labels": 1}, "data": nested});
+        let body = http_body_util::Full::new(bytes::Bytes::from(object.to_string())).map_err(|never| match never {});
+        Ok(http::Response::new(controller_runtime::Body::new(body)))
+    }
+}
+
+#[tokio::test]
+async fn an_owner_that_cannot_be_decoded_still_exists() {
+    let client = Client::new(Arc::new(MalformedOwner), "c");
+    let informers = Informers::new(&client, InformerOptions::default());
+    let queue = controller_runtime::Queue::new(controller_runtime::QueueOptions::default());
+    let collector = GarbageCollector {
+        client: client.clone(),
+        graph: Graph::new(&informers, queue, &|_| true),
+        built_in_kinds: owner_kinds(apimachinery::builtin::all()),
+        custom_kinds: CustomKinds::new(&informers),
+        bound_kinds: BoundKinds::new(&[]),
     };
-    assert!(waits("b", "a") && waits("c", "b") && waits("a", "a"));
-    assert!(waits("d", "e") && !waits("e", "d") && !waits("b", "d"));
+    for (uid, expected) in [("u", OwnerState::Exists), ("earlier", OwnerState::Gone)] {
+        let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid});
+        let reference = test_support::from_value(reference).unwrap();
+        assert_eq!(collector.owner_state(&client, "n", &reference, &mut None).await.unwrap(), expected);
+    }
 }

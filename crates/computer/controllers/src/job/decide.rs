@@ -2,7 +2,7 @@
 //!
 //! A Pod is "tracked" while it has the Job tracking finalizer, which keeps it until its result is in the Job's status.
 
-use super::indexes;
+use super::indexes::IndexSet;
 use super::policies::{FailureAction, IndexFailures, failure_action, match_success_policy};
 use super::tracking::{TRACKING_FINALIZER, TrackingResult, is_tracked, track};
 use crate::event::PlannedEvent;
@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ fn set_condition(status: &mut JobStatus, type_: &str, value: &str, reason: &str,
 }
 
 fn time_left(from: Timestamp, delay: SignedDuration, now: Timestamp) -> Option<Duration> {
-    let remaining = delay - now.duration_since(from);
+    let remaining = delay.saturating_sub(now.duration_since(from));
     (remaining > SignedDuration::ZERO).then(|| Duration::try_from(remaining).unwrap_or(Duration::ZERO))
 }
 
@@ -133,34 +133,33 @@ pub(super) fn plan(job: &Job, spec: &JobSpec, owned_pods: &[Arc<Pod>], max_pods:
     if plan.status.start_time.is_none() && !suspended {
         plan.status.start_time = Some(Time(now));
     }
-    let to_i32 = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let active: Vec<&Arc<Pod>> = owned_pods.iter().filter(|pod| is_active(pod)).collect();
-    let mut finished_indexes = BTreeSet::new();
+    let mut finished_indexes = IndexSet::default();
     if is_indexed(spec) {
         let completions = spec.completions.unwrap_or(0);
-        finished_indexes = indexes::parse(plan.status.completed_indexes.as_deref().unwrap_or_default(), completions);
+        let recorded = IndexSet::parse(plan.status.completed_indexes.as_deref().unwrap_or_default(), completions);
         // Ignore untracked Pods: a deleted Pod may exit successfully, and has already been accounted for.
         let indexes = owned_pods.iter().filter(|pod| phase(pod) == "Succeeded" && is_tracked(pod));
         let indexes = indexes.filter_map(|pod| index_of(pod));
-        finished_indexes.extend(indexes.filter(|index| (0..completions).contains(index)));
-        plan.status.completed_indexes = (!finished_indexes.is_empty()).then(|| indexes::format(&finished_indexes));
+        finished_indexes = recorded.union(&IndexSet::of(indexes, completions));
+        plan.status.completed_indexes = (!finished_indexes.is_empty()).then(|| finished_indexes.to_string());
     }
     let index_failures = IndexFailures::of(spec, plan.status.failed_indexes.as_deref().unwrap_or_default(), owned_pods);
-    plan.status.failed_indexes = index_failures.as_ref().map(|index_failures| indexes::format(&index_failures.failed));
+    plan.status.failed_indexes = index_failures.as_ref().map(|index_failures| index_failures.failed.to_string());
     // The failure count of an index is stored on its Pods, so keep the last one until its replacement exists.
     let is_finishing = is_failing(&plan.status) || has_condition(&plan.status, "SuccessCriteriaMet");
+    let active_indexes: BTreeSet<i32> = active.iter().filter_map(|pod| index_of(pod)).collect();
     let must_keep = |pod: &Pod| {
-        let needs_pod =
-            |index| !finished_indexes.contains(&index) && !active.iter().any(|pod| index_of(pod) == Some(index));
+        let needs_pod = |index| !finished_indexes.contains(index) && !active_indexes.contains(&index);
         let mut active_failures = index_failures.iter().filter(|_| !is_finishing);
         active_failures
-            .any(|failures| index_of(pod).is_some_and(|index| needs_pod(index) && !failures.failed.contains(&index)))
+            .any(|failures| index_of(pod).is_some_and(|index| needs_pod(index) && !failures.failed.contains(index)))
     };
     let TrackingResult { pods_to_untrack, mut succeeded, failed } =
         track(&mut plan.status, spec, owned_pods, must_keep, max_pods);
     plan.pods_to_untrack = pods_to_untrack;
     if is_indexed(spec) {
-        succeeded = to_i32(finished_indexes.len());
+        succeeded = finished_indexes.len();
         plan.status.succeeded = (succeeded > 0).then_some(succeeded);
     }
 
@@ -207,8 +206,10 @@ pub(super) fn plan(job: &Job, spec: &JobSpec, owned_pods: &[Arc<Pod>], max_pods:
         plan.event = Some(PlannedEvent::normal("Resumed", "Job resumed"));
     }
     // Failed indexes, like completed ones, get no new Pods.
-    finished_indexes.extend(index_failures.iter().flat_map(|index_failures| &index_failures.failed));
-    let finished_count = if is_indexed(spec) { to_i32(finished_indexes.len()) } else { succeeded };
+    if let Some(index_failures) = &index_failures {
+        finished_indexes = finished_indexes.union(&index_failures.failed);
+    }
+    let finished_count = if is_indexed(spec) { finished_indexes.len() } else { succeeded };
     plan_pods(&mut plan, spec, owned_pods, &finished_indexes, finished_count, max_pods, now);
     update_counts(&mut plan.status, owned_pods);
     plan
@@ -244,7 +245,7 @@ fn check_limits(
 ) -> Option<FailureReason> {
     let backoff_limit = spec.backoff_limit.unwrap_or(6);
     let restarts: i32 = match spec.template.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) {
-        Some("OnFailure") => active.iter().map(|pod| restarts(pod)).sum(),
+        Some("OnFailure") => active.iter().map(|pod| restarts(pod)).fold(0, i32::saturating_add),
         _ => 0,
     };
     let restarted_too_often = if backoff_limit == 0 { restarts > 0 } else { restarts >= backoff_limit };
@@ -308,7 +309,7 @@ fn plan_pods(
     plan: &mut Plan,
     spec: &JobSpec,
     owned_pods: &[Arc<Pod>],
-    finished_indexes: &BTreeSet<i32>,
+    finished_indexes: &IndexSet,
     finished_count: i32,
     max_pods: usize,
     now: Timestamp,
@@ -317,16 +318,17 @@ fn plan_pods(
     let parallelism = spec.parallelism.unwrap_or(1).max(0);
     let mut active_pods: Vec<&Arc<Pod>> = owned_pods.iter().filter(|pod| is_active(pod)).collect();
     let desired = match spec.completions {
-        Some(completions) => parallelism.min(completions - finished_count),
+        Some(completions) => parallelism.min(completions.saturating_sub(finished_count).max(0)),
         // In a work queue Job, no new Pods start after the first success.
         None if finished_count > 0 => to_i32(active_pods.len()).min(parallelism),
         None => parallelism,
     };
     let mut surplus: Vec<&Arc<Pod>> = Vec::new();
     if is_indexed(spec) {
-        let mut covered = finished_indexes.clone();
-        let (keep, duplicates) =
-            active_pods.into_iter().partition(|pod| index_of(pod).is_some_and(|index| covered.insert(index)));
+        let mut covered = BTreeSet::new();
+        let (keep, duplicates) = active_pods.into_iter().partition(|pod| {
+            index_of(pod).is_some_and(|index| !finished_indexes.contains(index) && covered.insert(index))
+        });
         active_pods = keep;
         surplus = duplicates;
     }
@@ -362,12 +364,15 @@ fn plan_pods(
     }
     let running_indexes: BTreeSet<i32> =
         active_pods.iter().chain(&terminating).filter_map(|pod| index_of(pod)).collect();
-    let unstarted_indexes = (0..spec.completions.unwrap_or(0))
-        .filter(|index| !finished_indexes.contains(index) && !running_indexes.contains(index));
+    let unstarted_indexes =
+        finished_indexes.missing(spec.completions.unwrap_or(0)).filter(|index| !running_indexes.contains(index));
+    let mut pods_by_index: BTreeMap<Option<i32>, Vec<&Arc<Pod>>> = BTreeMap::new();
+    for pod in owned_pods.iter().filter(|_| per_index_backoff) {
+        pods_by_index.entry(index_of(pod)).or_default().push(pod);
+    }
     let mut pods_to_create = Vec::new();
     for index in unstarted_indexes {
-        let index_pods = owned_pods.iter().filter(|pod| index_of(pod) == Some(index));
-        match remaining_backoff(index_pods, now).filter(|_| per_index_backoff) {
+        match pods_by_index.get(&Some(index)).and_then(|pods| remaining_backoff(pods.iter().copied(), now)) {
             Some(remaining) => requeue_within(remaining),
             None => pods_to_create.push(Some(index)),
         }
@@ -391,8 +396,8 @@ fn remaining_backoff<'a>(pods: impl Iterator<Item = &'a Arc<Pod>> + Clone, now: 
     time_left(*last, (INITIAL_BACKOFF * 2_i32.pow(doublings)).min(MAX_BACKOFF), now)
 }
 
-/// Builds a Pod. `owned_pods` provides the failure count of its index.
-pub(super) fn build_pod(job: &Job, spec: &JobSpec, index: Option<i32>, owned_pods: &[Arc<Pod>]) -> Pod {
+/// Builds a Pod. `index_failures` provides the failure count of its index.
+pub(super) fn build_pod(job: &Job, spec: &JobSpec, index: Option<i32>, index_failures: Option<&IndexFailures>) -> Pod {
     let mut pod = template::build_pod(job, &spec.template);
     pod.metadata.finalizers.get_or_insert_default().push(TRACKING_FINALIZER.to_owned());
     let job_name = name(&job.metadata);
@@ -407,7 +412,7 @@ pub(super) fn build_pod(job: &Job, spec: &JobSpec, index: Option<i32>, owned_pod
     pod.metadata.generate_name = Some(format!("{job_name}-{index}-"));
     pod.metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX.to_owned(), index.to_string());
     pod.metadata.annotations.get_or_insert_default().insert(COMPLETION_INDEX.to_owned(), index.to_string());
-    if let Some(index_failures) = IndexFailures::of(spec, "", owned_pods) {
+    if let Some(index_failures) = index_failures {
         index_failures.annotate(&mut pod, index);
     }
     let pod_spec = pod.spec.get_or_insert_default();

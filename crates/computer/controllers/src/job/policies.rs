@@ -4,12 +4,12 @@
 //! "Success policy".
 
 use super::decide::index_of;
-use super::indexes;
+use super::indexes::IndexSet;
 use crate::meta::{annotation, name};
 use crate::pods::phase;
 use k8s_openapi::api::batch::v1::{JobSpec, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Pod annotation with the number of earlier failures of its index.
@@ -82,15 +82,14 @@ pub(super) struct IndexFailures {
     /// The failure count of each index.
     pub(super) failures: BTreeMap<i32, i32>,
     /// Indexes that have failed permanently.
-    pub(super) failed: BTreeSet<i32>,
+    pub(super) failed: IndexSet,
 }
 
 impl IndexFailures {
     /// Returns `None` without `backoffLimitPerIndex`. `failed_indexes` is the current `status.failedIndexes`.
     pub(super) fn of(spec: &JobSpec, failed_indexes: &str, owned_pods: &[Arc<Pod>]) -> Option<Self> {
         let backoff_limit = spec.backoff_limit_per_index?;
-        let mut state =
-            Self { failed: indexes::parse(failed_indexes, spec.completions.unwrap_or(0)), ..Self::default() };
+        let (mut state, mut newly_failed) = (Self::default(), Vec::new());
         for pod in owned_pods.iter().filter(|pod| phase(pod) == "Failed") {
             let Some(index) = index_of(pod) else { continue };
             let action = failure_action(spec, pod);
@@ -100,21 +99,23 @@ impl IndexFailures {
             let highest_count = state.failures.entry(index).or_insert(0);
             *highest_count = failures.max(*highest_count);
             if action == FailureAction::FailIndex || failures > backoff_limit {
-                state.failed.insert(index);
+                newly_failed.push(index);
             }
         }
+        let completions = spec.completions.unwrap_or(0);
+        state.failed =
+            IndexSet::parse(failed_indexes, completions).union(&IndexSet::of(newly_failed.into_iter(), completions));
         Some(state)
     }
 
     /// The reason and message if the failed indexes fail the Job.
-    pub(super) fn failure(&self, spec: &JobSpec, succeeded: &BTreeSet<i32>) -> Option<(&'static str, &'static str)> {
-        let count = |set: &BTreeSet<i32>| i32::try_from(set.len()).unwrap_or(i32::MAX);
-        let failed = count(&self.failed);
+    pub(super) fn failure(&self, spec: &JobSpec, succeeded: &IndexSet) -> Option<(&'static str, &'static str)> {
+        let failed = self.failed.len();
         if spec.max_failed_indexes.is_some_and(|max| failed > max) {
             let message = "Job has exceeded the specified maximal number of failed indexes";
             return Some(("MaxFailedIndexesExceeded", message));
         }
-        let all_finished = failed.saturating_add(count(succeeded)) >= spec.completions.unwrap_or(0);
+        let all_finished = failed.saturating_add(succeeded.len()) >= spec.completions.unwrap_or(0);
         (failed > 0 && all_finished).then_some(("FailedIndexes", "Job has failed indexes"))
     }
 
@@ -129,19 +130,15 @@ impl IndexFailures {
 }
 
 /// Returns a message if a rule of the success policy matches.
-pub(super) fn match_success_policy(spec: &JobSpec, succeeded: &BTreeSet<i32>) -> Option<String> {
+pub(super) fn match_success_policy(spec: &JobSpec, succeeded: &IndexSet) -> Option<String> {
     let rules = &spec.success_policy.as_ref()?.rules;
     let index = rules.iter().position(|rule| {
         let Some(required) = &rule.succeeded_indexes else {
-            return rule.succeeded_count.is_some_and(|min| at_least(succeeded.len(), min));
+            return rule.succeeded_count.is_some_and(|min| succeeded.len() >= min);
         };
-        let required = indexes::parse(required, spec.completions.unwrap_or(0));
-        let count = required.intersection(succeeded).count();
-        !required.is_empty() && rule.succeeded_count.map_or(count == required.len(), |min| at_least(count, min))
+        let required = IndexSet::parse(required, spec.completions.unwrap_or(0));
+        let count = required.common_len(succeeded);
+        !required.is_empty() && rule.succeeded_count.map_or(count == required.len(), |min| count >= min)
     })?;
     (!succeeded.is_empty()).then(|| format!("Matched rules at index {index}"))
-}
-
-fn at_least(count: usize, min: i32) -> bool {
-    i32::try_from(count).unwrap_or(i32::MAX) >= min
 }

@@ -219,7 +219,7 @@ fn every_index_runs_once() {
     assert_eq!(plan.pods_to_create, [Some(0), Some(3)]);
     assert_eq!(plan.pods_to_delete.len(), 1, "the duplicate is deleted");
     assert_eq!(plan.status.completed_indexes.as_deref(), Some("1"));
-    let created = decide::build_pod(&job, job.spec.as_ref().unwrap(), Some(3), &[]);
+    let created = decide::build_pod(&job, job.spec.as_ref().unwrap(), Some(3), None);
     assert_eq!(created.metadata.generate_name.as_deref(), Some("work-3-"));
     let env = &created.spec.unwrap().containers[0].env.clone().unwrap()[0];
     let from = env.value_from.as_ref().and_then(|from| from.field_ref.as_ref()).unwrap();
@@ -304,7 +304,9 @@ fn indexes_back_off_and_fail_independently() {
     let plan = settled_plan(&job, std::slice::from_ref(&first_failure), 5);
     assert_eq!(plan.pods_to_create, [Some(1), Some(2)], "the others do not wait");
     assert!(plan.requeue_after.is_some());
-    let retried = decide::build_pod(&job, job.spec.as_ref().unwrap(), Some(0), std::slice::from_ref(&first_failure));
+    let index_failures =
+        policies::IndexFailures::of(job.spec.as_ref().unwrap(), "", std::slice::from_ref(&first_failure));
+    let retried = decide::build_pod(&job, job.spec.as_ref().unwrap(), Some(0), index_failures.as_ref());
     assert_eq!(retried.metadata.annotations.as_ref().unwrap()["batch.kubernetes.io/job-index-failure-count"], "1");
 
     let mut second_failure = Pod::clone(&failed_pod("b", 20, Some(0), 1));
@@ -361,4 +363,29 @@ fn replacement_follows_pod_replacement_policy() {
         let job = job(json!({"completions": 1, "podReplacementPolicy": policy}));
         assert_eq!(settled_plan(&job, &pods, 0).pods_to_create.len(), expected, "{policy}");
     }
+}
+
+#[test]
+fn the_cost_of_index_sets_does_not_depend_on_their_numbers() {
+    let mut job = job(json!({
+        "completions": i32::MAX, "parallelism": 5, "completionMode": "Indexed", "backoffLimitPerIndex": 1,
+        "successPolicy": {"rules": [{"succeededIndexes": "0-2147483646"}]},
+    }));
+    let status = json!({"completedIndexes": "0-999999999", "failedIndexes": "1000000001-2147483645"});
+    job.status = Some(test_support::from_value(status).unwrap());
+    let plan = settled_plan(&job, &[], 0);
+    assert_eq!(plan.pods_to_create, [Some(1_000_000_000), Some(2_147_483_646)]);
+    assert_eq!(plan.status.succeeded, Some(1_000_000_000));
+}
+
+#[test]
+fn extreme_deadlines_and_restart_counts_do_not_overflow() {
+    let mut job = job(json!({"activeDeadlineSeconds": i64::MAX}));
+    job.status = Some(test_support::from_value(json!({"startTime": at(1000)})).unwrap());
+    assert_eq!(settled_plan(&job, &[], 0).pods_to_create.len(), 1);
+    job.spec.as_mut().unwrap().template.spec.as_mut().unwrap().restart_policy = Some("OnFailure".into());
+    let mut restarted = pod("a", "Running", 0, None);
+    let statuses = test_support::from_value(json!([{"name": "c", "restartCount": i32::MAX}])).unwrap();
+    Arc::make_mut(&mut restarted).status.as_mut().unwrap().container_statuses = statuses;
+    assert_eq!(true_conditions(&settled_plan(&job, &[restarted.clone(), restarted], 0).status), ["FailureTarget"]);
 }

@@ -1,13 +1,15 @@
 //! Adapts ReplicationControllers to the ReplicaSet logic.
 
+use crate::compact::Workload;
+use crate::meta::{labels, may_select};
 use controller_runtime::ApiResource;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use std::borrow::Cow;
 
 /// A kind that can be reconciled as a ReplicaSet.
-pub(super) trait Replicated: ApiResource {
+pub(super) trait Replicated: ApiResource + Workload {
     /// Name of its controller.
     const CONTROLLER: &'static str;
     /// The source component of its events.
@@ -15,6 +17,9 @@ pub(super) trait Replicated: ApiResource {
 
     /// Converts the object to a ReplicaSet.
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
+
+    /// Whether its selector matches a Pod.
+    fn selects(&self, pod: &ObjectMeta) -> bool;
 
     /// Returns a copy with the new status, or `None` if the status is unchanged.
     fn with_status(&self, status: ReplicaSetStatus) -> Option<Self>;
@@ -26,6 +31,10 @@ impl Replicated for ReplicaSet {
 
     fn as_set(&self) -> Cow<'_, ReplicaSet> {
         Cow::Borrowed(self)
+    }
+
+    fn selects(&self, pod: &ObjectMeta) -> bool {
+        may_select(self.spec.as_ref().map(|spec| &spec.selector), pod)
     }
 
     fn with_status(&self, status: ReplicaSetStatus) -> Option<Self> {
@@ -46,6 +55,11 @@ impl Replicated for ReplicationController {
             template: spec.template,
         });
         Cow::Owned(ReplicaSet { metadata: self.metadata.clone(), spec, status: self.status.clone().map(to_set_status) })
+    }
+
+    fn selects(&self, pod: &ObjectMeta) -> bool {
+        let selector = self.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+        selector.is_some_and(|selector| selector.iter().all(|(key, value)| labels(pod).get(key) == Some(value)))
     }
 
     fn with_status(&self, status: ReplicaSetStatus) -> Option<Self> {

@@ -6,6 +6,7 @@
 
 use super::preempt::Preemptions;
 use super::prepare::VolumePreparer;
+use crate::compact::unpacked;
 use crate::node_lifecycle::taints_by_state;
 use crate::volumes::claims_of;
 use async_trait::async_trait;
@@ -20,7 +21,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use runtime::{BoxError, Shrink, TaskSet};
-use scheduling::daemons::Daemons;
+use scheduling::daemons::{Daemons, MAX_DAEMON_SETS};
 use scheduling::pods::{custom_scheduler, is_daemon, is_finished, is_pending, node_of, nominated_node, queue_key};
 use scheduling::{BindingState, Preparation, Snapshot, Storage};
 use serde_json::json;
@@ -189,8 +190,8 @@ impl Scheduler {
 
     /// Returns a cluster's assumed Pods, after removing those that are confirmed, expired or cannot get their volumes.
     fn refresh_assumed(&self, cluster: &Arc<str>, storage: &Storage) -> HashMap<ObjectKey, Placement> {
-        let mut assumed_by_cluster = self.assumed();
-        let Some(cluster_pods) = assumed_by_cluster.get_mut(cluster) else { return HashMap::new() };
+        // All clusters share the lock, so it is not held while volumes are matched. Only this reconcile uses the entry.
+        let Some(mut cluster_pods) = self.assumed().remove(cluster) else { return HashMap::new() };
         let mut placements = HashMap::new();
         cluster_pods.retain(|key, assumed| {
             let Options { promised_for: volume_binding_ttl, assumed_for: binding_ttl, .. } = self.options;
@@ -210,8 +211,9 @@ impl Scheduler {
             true
         });
         if cluster_pods.is_empty() {
-            assumed_by_cluster.remove(cluster);
-            assumed_by_cluster.shrink_if_sparse();
+            self.assumed().shrink_if_sparse();
+        } else {
+            self.assumed().insert(cluster.clone(), cluster_pods);
         }
         placements
     }
@@ -364,10 +366,17 @@ impl Reconciler<Arc<str>> for Scheduler {
         }
         sort_queue(&mut pending);
         let mut snapshot = self.snapshot(cluster, &assumed, storage);
-        let (daemon_sets, limit_ranges) = (self.daemon_sets.in_cluster(cluster), self.limit_ranges.in_cluster(cluster));
+        let daemon_sets = self.daemon_sets.in_cluster(cluster).into_iter();
+        let daemon_sets: Vec<_> = daemon_sets
+            .filter(|set| set.metadata.deletion_timestamp.is_none())
+            .take(MAX_DAEMON_SETS)
+            .map(unpacked)
+            .collect();
+        let limit_ranges = self.limit_ranges.in_cluster(cluster);
         let mut daemons = (!daemon_sets.is_empty())
             .then(|| Daemons::new(&daemon_sets, &limit_ranges, &self.pods.in_cluster(cluster)));
         let mut preemptions = Preemptions::new(self.budgets.in_cluster(cluster));
+        let mut has_unschedulable = false;
         for (key, pod) in pending {
             if bindings.len() + reservations.len() >= self.options.max_bindings {
                 hit_binding_limit = true;
@@ -387,7 +396,10 @@ impl Reconciler<Arc<str>> for Scheduler {
                 }
                 Err(cause) => {
                     preemptions.plan(&mut snapshot, &pod);
-                    unschedulable.push((key, pod, cause.to_string()));
+                    has_unschedulable = true;
+                    if unschedulable.len() < self.options.max_refusals {
+                        unschedulable.push((key, pod, cause.to_string()));
+                    }
                 }
             }
             // A decision may take a while when there are many nodes and Pods.
@@ -409,9 +421,7 @@ impl Reconciler<Arc<str>> for Scheduler {
         while let Some(result) = prepared.next().await {
             first_error = first_error.or(result.err());
         }
-        let max_status_updates = self.options.max_refusals;
-        let has_unschedulable = !unschedulable.is_empty();
-        let mut patched = stream::iter(unschedulable.into_iter().take(max_status_updates))
+        let mut patched = stream::iter(unschedulable)
             .map(|(key, pod, cause)| self.mark_unschedulable(key, pod, cause))
             .buffer_unordered(concurrency);
         while let Some(result) = patched.next().await {

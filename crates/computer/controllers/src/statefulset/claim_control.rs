@@ -23,9 +23,9 @@ impl ClaimControl {
         (ordinal, pod): (i32, &Pod),
     ) -> Result<bool, ClientError> {
         let (pod_name, set_name) = (name(&pod.metadata), name(&set.metadata));
-        for claim in claims::for_ordinal(set, spec, ordinal) {
-            let claim_name = name(&claim.metadata);
-            if let Some(existing) = self.claims.get(&key.sibling(claim_name)) {
+        for template in claims::templates(spec) {
+            let claim_name = claims::claim_name(set, template, ordinal);
+            if let Some(existing) = self.claims.get(&key.sibling(&claim_name)) {
                 if existing.metadata.deletion_timestamp.is_some() || claims::is_stale(spec, &existing, pod) {
                     let cause = format!("pvc {claim_name} is being deleted");
                     let message = format!("create Pod {pod_name} in StatefulSet {set_name} failed error: {cause}");
@@ -34,7 +34,7 @@ impl ClaimControl {
                 }
                 continue;
             }
-            match client.create(&claim).await {
+            match client.create(&claims::build_claim(set, spec, template, ordinal)).await {
                 Ok(created) => {
                     self.claims.observe(&key.cluster, &created);
                     let message = format!("create Claim {claim_name} Pod {pod_name} in StatefulSet {set_name} success");
@@ -64,8 +64,10 @@ impl ClaimControl {
         (set, spec): (&StatefulSet, &StatefulSetSpec),
         (ordinal, pod): (i32, &Pod),
     ) -> Result<(), ClientError> {
-        for claim in claims::for_ordinal(set, spec, ordinal) {
-            let Some(existing) = self.claims.get(&key.sibling(name(&claim.metadata))) else { continue };
+        for template in claims::templates(spec) {
+            let Some(existing) = self.claims.get(&key.sibling(&claims::claim_name(set, template, ordinal))) else {
+                continue;
+            };
             if let Some(owners) = claims::updated_owners(set, spec, pod, &existing) {
                 set_owners(client, &self.claims, &*existing, &owners).await?;
             }

@@ -10,13 +10,14 @@ use controller_runtime::ApiResource;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use std::collections::BTreeSet;
 
-fn templates(spec: &StatefulSetSpec) -> &[PersistentVolumeClaim] {
+pub(super) fn templates(spec: &StatefulSetSpec) -> &[PersistentVolumeClaim] {
     spec.volume_claim_templates.as_deref().unwrap_or_default()
 }
 
 /// The name of the claim for a template and ordinal.
-fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> String {
+pub(super) fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> String {
     format!("{}-{}-{ordinal}", name(&template.metadata), name(&set.metadata))
 }
 
@@ -44,34 +45,34 @@ pub(super) fn add_pod_volumes(set: &StatefulSet, spec: &StatefulSetSpec, ordinal
     };
     let mut volumes: Vec<Volume> = templates(spec).iter().map(from_template).collect();
     let others = pod.volumes.take().unwrap_or_default();
-    volumes.extend(others.into_iter().filter(|other| {
-        let same_name = |template: &PersistentVolumeClaim| name(&template.metadata) == other.name;
-        !templates(spec).iter().any(same_name)
-    }));
+    let claim_volumes: BTreeSet<&str> = templates(spec).iter().map(|template| name(&template.metadata)).collect();
+    volumes.extend(others.into_iter().filter(|other| !claim_volumes.contains(other.name.as_str())));
     pod.volumes = Some(volumes);
 }
 
-/// Builds the claims for an ordinal.
-pub(super) fn for_ordinal(set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i32) -> Vec<PersistentVolumeClaim> {
-    let from_template = |template: &PersistentVolumeClaim| {
-        let mut labels = template.metadata.labels.clone().unwrap_or_default();
-        labels.extend(spec.selector.match_labels.clone().unwrap_or_default());
-        PersistentVolumeClaim {
-            metadata: ObjectMeta {
-                name: Some(claim_name(set, template, ordinal)),
-                namespace: set.metadata.namespace.clone(),
-                labels: (!labels.is_empty()).then_some(labels),
-                annotations: template.metadata.annotations.clone(),
-                finalizers: Some(vec![CLAIM_FINALIZER.to_owned()]),
-                owner_references: (Retention::of(spec).when_deleted == RetentionAction::Delete)
-                    .then(|| vec![controller_reference(set)]),
-                ..ObjectMeta::default()
-            },
-            spec: template.spec.clone(),
-            status: None,
-        }
-    };
-    templates(spec).iter().map(from_template).collect()
+/// Builds the claim for a template and ordinal.
+pub(super) fn build_claim(
+    set: &StatefulSet,
+    spec: &StatefulSetSpec,
+    template: &PersistentVolumeClaim,
+    ordinal: i32,
+) -> PersistentVolumeClaim {
+    let mut labels = template.metadata.labels.clone().unwrap_or_default();
+    labels.extend(spec.selector.match_labels.clone().unwrap_or_default());
+    PersistentVolumeClaim {
+        metadata: ObjectMeta {
+            name: Some(claim_name(set, template, ordinal)),
+            namespace: set.metadata.namespace.clone(),
+            labels: (!labels.is_empty()).then_some(labels),
+            annotations: template.metadata.annotations.clone(),
+            finalizers: Some(vec![CLAIM_FINALIZER.to_owned()]),
+            owner_references: (Retention::of(spec).when_deleted == RetentionAction::Delete)
+                .then(|| vec![controller_reference(set)]),
+            ..ObjectMeta::default()
+        },
+        spec: template.spec.clone(),
+        status: None,
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -167,7 +167,8 @@ fn every_pod_has_claims_of_its_own() {
     let volumes = json!([{"name": "data", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}]);
     db.spec.as_mut().unwrap().template.spec.as_mut().unwrap().volumes = test_support::from_value(volumes).unwrap();
     let spec = db.spec.as_ref().unwrap();
-    let [claim] = &claims::for_ordinal(&db, spec, 1)[..] else { panic!("one template") };
+    let [template] = claims::templates(spec) else { panic!("one template") };
+    let claim = &claims::build_claim(&db, spec, template, 1);
     assert_eq!(crate::meta::name(&claim.metadata), "data-db-1");
     let labels = claim.metadata.labels.as_ref().unwrap();
     assert_eq!((labels["tier"].as_str(), labels["app"].as_str()), ("one", "db"));
@@ -196,7 +197,7 @@ fn claim_owners_follow_retention_policy() {
         for (ordinal, expected) in [(0, desired), (2, surplus)] {
             let mut pod = Pod::clone(&pod(&db, ordinal, "db-a", 'r'));
             pod.metadata.uid = Some("pod".into());
-            let mut claim = claims::for_ordinal(&db, spec, ordinal).remove(0);
+            let mut claim = claims::build_claim(&db, spec, &claims::templates(spec)[0], ordinal);
             if let Some(owners) = claims::updated_owners(&db, spec, &pod, &claim) {
                 claim.metadata.owner_references = Some(owners);
             }
@@ -218,7 +219,7 @@ fn foreign_claims_are_not_modified() {
     let spec = db.spec.as_ref().unwrap();
     let pod = pod(&db, 0, "db-a", 'r');
     let owned_by = |kind: &str, name: &str, uid: &str| {
-        let mut claim = claims::for_ordinal(&db, spec, 0).remove(0);
+        let mut claim = claims::build_claim(&db, spec, &claims::templates(spec)[0], 0);
         claim.metadata.owner_references = test_support::from_value(json!([
             {"apiVersion": "v1", "kind": kind, "name": name, "uid": uid, "controller": true}]))
         .unwrap();

@@ -104,6 +104,7 @@ mod custom_resources;
 mod disruption;
 mod endpoints;
 mod jobs;
+mod large_templates;
 mod namespaces;
 mod secrets;
 mod volumes;
