@@ -17,10 +17,11 @@ use api::NodeClaim;
 use controller_runtime::{ApiKind, ApiResource, BoxError, Client};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use scheduling::Storage;
-use scheduling::meta::uid;
+use scheduling::meta::{name, uid};
 use scheduling::pods::{is_finished, node_of};
 use scheduling::volumes::claims_of;
 use serde::Deserialize;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The label of a claim that names its `Cluster`.
@@ -67,7 +68,8 @@ pub(crate) async fn observe(
         view.budgets = list(tenant, "", at_revision).await?.0;
     }
     // Find the nodes that must stay until the logs of their finished Pods have been copied to the server.
-    finished.retain(|pod| view.node(node_of(pod)).is_some());
+    let node_names: HashSet<&str> = view.nodes.iter().map(|node| name(&node.metadata)).collect();
+    finished.retain(|pod| node_names.contains(node_of(pod)));
     if let Some(archive) = options.logs.clone().filter(|_| !finished.is_empty()) {
         let logical_cluster = tenant.cluster_name().clone();
         // An unreadable archive must not stop scaling. The collector reports the error.

@@ -107,7 +107,9 @@ impl Reconciler for Scaler {
             state.failures.clear();
         }
         // Simulating a large cluster takes too long for a thread that also serves requests.
-        let decided = runtime::spawn_blocking(move || (decide(&view, &state, &settings, now), view, settings)).await?;
+        let decided =
+            controller_runtime::compute(&key.cluster, move || (decide(&view, &state, &settings, now), view, settings))
+                .await;
         let ((decision, view, settings), cluster) = (&decided, &*cluster);
         tracing::debug!(cluster = %key, steps = decision.steps.len(), status = ?decision.status, "scale");
 

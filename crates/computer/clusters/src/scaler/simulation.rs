@@ -20,6 +20,8 @@ use std::sync::Arc;
 const MAX_PENDING: usize = 2000;
 /// Maximum number of equivalent pending Pods in one simulation, so that one large workload cannot crowd out the others.
 const MAX_PENDING_PER_CLASS: usize = 256;
+/// Maximum number of passes over the pending Pods after one change. A chain of affinities can need one pass per Pod.
+const MAX_PASSES: usize = 32;
 /// The resources of a terminating Pod count as free within this time of its deadline. Waiting for them is cheaper than
 /// starting a node that would be unused afterwards.
 pub(super) const TERMINATION_WINDOW_SECONDS: i64 = 30;
@@ -53,9 +55,11 @@ impl Simulation {
             snapshot.add_namespace(name(&namespace.metadata), labels(&namespace.metadata).clone());
         }
         let window = -TERMINATION_WINDOW_SECONDS..TERMINATION_WINDOW_SECONDS;
+        let ready_nodes: HashSet<&str> =
+            view.nodes.iter().filter(|node| is_ready(node)).map(|node| name(&node.metadata)).collect();
         for pod in &view.pods {
             let is_leaving = termination_deadline(pod).is_some_and(|deadline| window.contains(&(now - deadline)))
-                && view.node(node_of(pod)).is_some_and(|node| is_ready(node));
+                && ready_nodes.contains(node_of(pod));
             if !is_leaving {
                 snapshot.place(pod.clone(), node_of(pod));
             }
@@ -63,10 +67,12 @@ impl Simulation {
         let mut queue: Vec<_> = view.pods.iter().filter(|pod| is_pending(pod) && has_scheduler(pod)).collect();
         queue.sort_by_cached_key(|pod| queue_key(pod));
         let (mut pending, mut classes) = (Vec::new(), HashMap::new());
-        for pod in queue {
-            if is_daemon(pod) {
-                let _ = snapshot.schedule(pod);
-            } else if pending.len() < MAX_PENDING {
+        let (daemon_pods, other_pods): (Vec<_>, Vec<_>) = queue.into_iter().partition(|pod| is_daemon(pod));
+        for pod in daemon_pods.into_iter().take(MAX_PENDING) {
+            let _ = snapshot.schedule(pod);
+        }
+        for pod in other_pods {
+            if pending.len() < MAX_PENDING {
                 let next_class = classes.len();
                 let (class, count) = classes.entry(equivalence_key(pod)).or_insert((next_class, 0));
                 *count += 1;
@@ -93,7 +99,7 @@ impl Simulation {
     /// affinity of a Pod that is earlier in the queue.
     pub(super) fn schedule_pending(&mut self) {
         let mut unschedulable = HashSet::new();
-        loop {
+        for _ in 0..MAX_PASSES {
             let pending_before = self.pending.len();
             self.pending.retain(|PendingPod { pod, class }| {
                 // Skip the Pod if an equivalent one has failed to fit since the last placement.

@@ -61,3 +61,16 @@ fn idle_clusters_release_memory() {
     let map = states.0.lock().unwrap();
     assert!(map.is_empty() && map.capacity() < 100, "{}", map.capacity());
 }
+
+/// The scaler's work queue and threads are shared between the accounts that `controller_runtime` finds.
+#[test]
+fn the_controller_runtime_finds_the_same_accounts_as_the_api() {
+    use api::account::{logical_cluster_name, nested_workspace_name, new_account_id, owning_account};
+    let account = new_account_id("a");
+    let nested = nested_workspace_name(&account, "b");
+    let clusters =
+        [None, Some(&*account), Some(&*nested)].map(|workspace| logical_cluster_name(workspace, &account, "c"));
+    for name in clusters.iter().map(String::as_str).chain(["root", &account, &nested]) {
+        assert_eq!(controller_runtime::owning_account(name), owning_account(name), "{name}");
+    }
+}
