@@ -23,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A request gets this many attempts even after the endpoint timeout, because one failed attempt can outlast it.
 const MIN_ATTEMPTS: usize = 3;
+/// A request chooses among this many endpoints of a Service, because it hashes each of them.
+const MAX_CANDIDATES: usize = 5000;
 
 pub(crate) fn index_by_service(slices: &Store<EndpointSlice>) {
     slices.add_index(SERVICE_INDEX, |slice| {
@@ -187,7 +189,7 @@ impl<'a> Balancer<'a> {
         let index_key = format!("{}/{}", service.namespace, service.name);
         let slices = self.context.endpoint_slices.store().indexed(SERVICE_INDEX, &service.cluster, &index_key);
         let seed = if *has_client_affinity { 0 } else { rand::random::<u64>() };
-        let candidates = slices.iter().flat_map(|(_, slice)| serving_endpoints(slice, port_name));
+        let candidates = slices.iter().flat_map(|(_, slice)| serving_endpoints(slice, port_name)).take(MAX_CANDIDATES);
         let (address, endpoint) = candidates.min_by_key(|(address, endpoint)| {
             let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, self.client, address));
             (self.failure_count(*address), !is_ready(endpoint), hash)

@@ -53,7 +53,7 @@ async fn forward(
         return Err(Error::Misdirected);
     }
     context.load(&cluster).await?;
-    let (ingress, backend) = context.routes.find(&cluster, &target.host, &target.path).ok_or(Error::NotFound)?;
+    let (ingress, backend) = context.routes.find(&cluster, &target.host, &target.path).await.ok_or(Error::NotFound)?;
     let backend = Backend::of_ingress(context, &ingress, &backend)?;
     let guard = RequestGuard::acquire(context, &connection, &cluster)?;
 

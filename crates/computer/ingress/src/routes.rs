@@ -1,4 +1,6 @@
 //! Matches a host name and a path against the Ingresses of one cluster.
+//!
+//! A search is linear in the host's rules, so it leaves the async workers if the account has large Ingresses.
 
 use crate::hosts::wildcard_for;
 use controller_runtime::{Informer, Informers, ObjectKey};
@@ -28,6 +30,7 @@ pub fn default_class() -> Value {
     })
 }
 
+#[derive(Clone)]
 pub(crate) struct Routes {
     pub(crate) ingresses: Informer<Ingress>,
     pub(crate) classes: Informer<IngressClass>,
@@ -59,7 +62,15 @@ impl Routes {
     ///
     /// The order of precedence is: the most specific host, the longest path, `Exact` before `Prefix`, and the oldest
     /// Ingress. Default backends apply only if no rule matches.
-    pub(crate) fn find(&self, cluster: &Arc<str>, host: &str, path: &str) -> Option<(ObjectKey, IngressBackend)> {
+    pub(crate) async fn find(&self, cluster: &Arc<str>, host: &str, path: &str) -> Option<(ObjectKey, IngressBackend)> {
+        if !self.ingresses.store().is_large_for(cluster) {
+            return self.search_rules(cluster, host, path);
+        }
+        let (routes, owned_cluster, host, path) = (self.clone(), cluster.clone(), host.to_owned(), path.to_owned());
+        controller_runtime::compute(cluster, move || routes.search_rules(&owned_cluster, &host, &path)).await
+    }
+
+    fn search_rules(&self, cluster: &Arc<str>, host: &str, path: &str) -> Option<(ObjectKey, IngressBackend)> {
         let mut fallback = None;
         for pattern in [host, &wildcard_for(host), ANY_HOST] {
             let ingresses = self.with_host(cluster, pattern);
@@ -78,7 +89,15 @@ impl Routes {
     }
 
     /// Returns the key of the Secret with the certificate for a host name.
-    pub(crate) fn tls_secret(&self, cluster: &Arc<str>, host: &str) -> Option<ObjectKey> {
+    pub(crate) async fn tls_secret(&self, cluster: &Arc<str>, host: &str) -> Option<ObjectKey> {
+        if !self.ingresses.store().is_large_for(cluster) {
+            return self.search_tls_entries(cluster, host);
+        }
+        let (routes, owned_cluster, host) = (self.clone(), cluster.clone(), host.to_owned());
+        controller_runtime::compute(cluster, move || routes.search_tls_entries(&owned_cluster, &host)).await
+    }
+
+    fn search_tls_entries(&self, cluster: &Arc<str>, host: &str) -> Option<ObjectKey> {
         [host, &wildcard_for(host), ANY_HOST].into_iter().find_map(|pattern| {
             self.with_host(cluster, pattern).iter().find_map(|(key, ingress)| {
                 let entry = tls_entries(ingress)

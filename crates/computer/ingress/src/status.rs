@@ -26,15 +26,16 @@ pub(crate) fn spawn(context: Arc<Context>, events: EventRecorder, tasks: &mut Ta
     let [for_clusters, for_classes, for_secrets] = std::array::from_fn(|_| ingresses.store().clone());
     Controller::new("ingress-status", ControllerOptions::default())
         .primary(ingresses)
+        .expand_wildcards(ingresses.store())
         .watch(&context.cluster_objects, move |change| {
             cluster_with_changed_grants(change).map(|cluster| keys_in(&for_clusters, cluster)).unwrap_or_default()
         })
         .watch(&context.routes.classes, move |change| keys_in(&for_classes, &change.key.cluster))
         .watch(&context.secrets, move |change| {
             let ObjectKey { cluster, namespace, name } = &change.key;
-            let mut users = for_secrets.in_namespace(cluster, namespace);
-            users.retain(|ingress| tls_entries(ingress).any(|tls| tls.secret_name.as_deref() == Some(name)));
-            users.iter().map(|ingress| ObjectKey::of(cluster.clone(), &ingress.metadata)).collect()
+            for_secrets.select_keys(cluster, namespace, |ingress| {
+                tls_entries(ingress).any(|tls| tls.secret_name.as_deref() == Some(name))
+            })
         })
         .require(&context.services)
         .spawn(tasks, Arc::new(StatusReconciler { context, events }));
@@ -48,7 +49,7 @@ fn cluster_with_changed_grants(change: &Change<Cluster>) -> Option<&str> {
 }
 
 fn keys_in(ingresses: &Store<Ingress>, cluster: &str) -> Vec<ObjectKey> {
-    ingresses.in_cluster(cluster).iter().map(|ingress| ObjectKey::of(cluster, &ingress.metadata)).collect()
+    ingresses.select_keys(&cluster.into(), &Arc::default(), |_| true)
 }
 
 struct StatusReconciler {
@@ -92,7 +93,7 @@ impl StatusReconciler {
     /// Returns the reason and message of an Event for each problem.
     async fn warnings(&self, key: &ObjectKey, ingress: &Ingress) -> Result<Vec<(&'static str, String)>, BoxError> {
         let (context, mut warnings) = (&self.context, Vec::new());
-        for host in rules(ingress).map(host_of).filter(|host| !self.may_use(key, host)) {
+        for host in rules(ingress).map(host_of).filter(|host| !self.may_use(key, host)).take(MAX_CHECKS) {
             let message = format!(
                 "this cluster does not own the host {host}; use {} or a name below it, or ask the operator for a grant",
                 context.hosts.subdomain_of(&key.cluster)

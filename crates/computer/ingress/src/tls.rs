@@ -33,7 +33,7 @@ pub(crate) async fn accept(context: &Context, socket: ClientSocket) -> Result<(B
     let host = handshake.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
     let cluster = context.hosts.owner(&host).ok_or("no cluster owns the TLS server name")?;
     context.load(&cluster).await?;
-    let from_secret = match context.routes.tls_secret(&cluster, &host) {
+    let from_secret = match context.routes.tls_secret(&cluster, &host).await {
         Some(secret) => context.certificates.get(&secret).await?.ok(),
         None => None,
     };

@@ -45,8 +45,7 @@ impl Proxy {
         informers.start(&mut tasks);
         let proxy = Self { address, clusters, client, informers, _tasks: tasks };
         for name in ["first", "second"] {
-            proxy.create::<Cluster>("root", name, json!({"apiVersion": api::API_VERSION, "kind": "Cluster"})).await;
-            proxy.edit_cluster(name, |cluster| cluster.status.logical_cluster = Some(name.into()));
+            proxy.create_cluster(name).await;
         }
         proxy
     }
@@ -67,6 +66,12 @@ impl Proxy {
         self.client.cluster(cluster).create(&object).await.expect("the name is unused");
         let key = ObjectKey::new(cluster, "", name);
         eventually(name, || async { self.informers.of::<K>().store().get(&key).ok_or(()) }).await;
+    }
+
+    /// Creates a Cluster whose logical cluster has the same name.
+    pub(crate) async fn create_cluster(&self, name: &str) {
+        self.create::<Cluster>("root", name, json!({"apiVersion": api::API_VERSION, "kind": "Cluster"})).await;
+        self.edit_cluster(name, |cluster| cluster.status.logical_cluster = Some(name.into()));
     }
 
     /// Creates a Service with one endpoint per node. Port 80 uses HTTP/1.1, and port 81 uses HTTP/2.

@@ -98,3 +98,16 @@ async fn every_wait_ends_with_the_reason() {
     proxy.edit_cluster("first", |cluster| cluster.spec.running = Some(false));
     proxy.expect("first.test", "/", "the cluster is stopped").await;
 }
+
+/// The rules of such an Ingress are searched on a blocking thread.
+#[tokio::test]
+async fn a_large_ingress_of_an_account_is_served() {
+    let (proxy, cluster) = (Proxy::start(Options::default()).await, "shop-00000000000000a1");
+    proxy.create_cluster(cluster).await;
+    proxy.create_service(cluster, "web", &["node"]).await;
+    let path = |number: u32| json!({"path": format!("/{number}"), "pathType": "Prefix", "backend": backend("web", 80)});
+    let paths: Vec<_> = (0..1000).map(path).collect();
+    proxy.create::<Ingress>(cluster, "web", json!({"spec": {"rules": [{"http": {"paths": paths}}]}})).await;
+    proxy.expect(&format!("{cluster}.test"), "/999", "/node.").await;
+    proxy.expect(&format!("{cluster}.test"), "/1000", "404 Not Found").await;
+}
