@@ -70,6 +70,7 @@ pub fn start(client: &Client, informers: &Informers, vaults: ClusterVaults, opti
         .watch(&crds, objects_after_crd_deletion(cluster_stores.store()));
     let (by_target, by_namespace) = (externals.clone(), externals.clone());
     let sync_controller = Controller::new("externalsecrets", controller_options)
+        .expand_wildcards(externals)
         .watch(&external_secrets, changed_object)
         .watch(&stores, referring_objects(externals))
         .watch(&cluster_stores, referring_objects(externals))
@@ -79,9 +80,7 @@ pub fn start(client: &Client, informers: &Informers, vaults: ClusterVaults, opti
             writers.into_iter().map(|(key, _)| key).collect()
         })
         // A ClusterSecretStore may select namespaces by label.
-        .watch(&namespaces, move |Change { key, .. }| {
-            keys_of(&key.cluster, &by_namespace.in_namespace(&key.cluster, &key.name))
-        });
+        .watch(&namespaces, move |Change { key, .. }| by_namespace.select_keys(&key.cluster, &key.name, |_| true));
 
     let context = Arc::new(Context {
         client: client.clone(),

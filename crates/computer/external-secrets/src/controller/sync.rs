@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::{Namespace, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -121,7 +122,8 @@ impl Refresher<'_> {
         let fetched =
             fetched.map_err(|_| Failure::provider(format!("reading the stores took more than {timeout:?}")))??;
         let (spec, metadata) = (spec.clone(), self.object().metadata.clone());
-        let content = runtime::spawn_blocking(move || assemble(&spec, &metadata, &fetched)).await;
+        let build = AssertUnwindSafe(move || assemble(&spec, &metadata, &fetched));
+        let content = controller_runtime::compute(&self.key.cluster, move || catch_unwind(build)).await;
         // A panic's message could quote a value.
         content.map_err(|_| Failure::transient("an internal error occurred while the Secret was built"))?
     }
