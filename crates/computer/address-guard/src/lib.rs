@@ -7,12 +7,23 @@ mod network;
 
 pub use network::{Network, ParseNetworkError};
 
+use rustix::io::Errno;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// Whether an address is public or in one of the `allowed` networks. To exclude the host's own public addresses,
-/// also check [`is_local`].
+/// The port of a route lookup. No packet is sent to it.
+const PROBE_PORT: u16 = 443;
+
+/// Whether the host may connect to an address that an untrusted user has chosen. Every outbound client decides with
+/// this function.
+///
+/// The address must be in one of the `allowed` networks, or else be public and not one of the host's own. Traffic to
+/// the host's own public address would not pass a perimeter firewall.
 pub fn is_allowed(address: IpAddr, allowed: &[Network]) -> bool {
-    is_listed(address, allowed) || is_public(address)
+    decide(address, allowed, |address| is_local(SocketAddr::new(address, PROBE_PORT)))
+}
+
+fn decide(address: IpAddr, allowed: &[Network], is_local: impl FnOnce(IpAddr) -> bool) -> bool {
+    is_listed(address, allowed) || (is_public(address) && !is_local(destination(address)))
 }
 
 /// Whether an address is in one of `networks`.
@@ -42,6 +53,8 @@ pub fn is_public(address: IpAddr) -> bool {
 }
 
 /// Whether an address belongs to this host. This only consults the routing table and sends no packet.
+///
+/// If the check is impossible, as when the process has no free file descriptor, the address counts as local.
 pub fn is_local(address: SocketAddr) -> bool {
     let ip = destination(address.ip());
     let any: IpAddr = if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -50,7 +63,11 @@ pub fn is_local(address: SocketAddr) -> bool {
         IpAddr::V4(ip) => rustix::net::sockopt::set_ip_multicast_if(&socket, &ip).is_ok(),
         IpAddr::V6(_) => socket.connect(address).and_then(|()| socket.local_addr()).is_ok_and(|from| from.ip() == ip),
     };
-    UdpSocket::bind((any, 0)).is_ok_and(is_on_interface)
+    match UdpSocket::bind((any, 0)) {
+        Ok(socket) => is_on_interface(socket),
+        // A host without IPv6 has no such address.
+        Err(error) => !matches!(Errno::from_io_error(&error), Some(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL)),
+    }
 }
 
 /// Unwraps IPv4-mapped and NAT64 (RFC 6052) addresses.
@@ -83,6 +100,19 @@ mod tests {
     fn local_addresses_are_recognized() {
         let addresses = ["127.0.0.1:1", "127.0.0.2:1", "203.0.113.1:1"];
         assert_eq!(addresses.map(|address| is_local(address.parse().unwrap())), [true, true, false]);
+    }
+
+    #[test]
+    fn a_public_address_of_the_host_needs_an_allowed_network_in_every_notation() {
+        let local: [IpAddr; 2] = ["203.0.113.7", "2001:db8::7"].map(|address| address.parse().unwrap());
+        let networks = ["203.0.113.7/32", "2001:db8::7/128"].map(|network| network.parse().unwrap());
+        let allows = |address: &str, allowed: &[Network]| {
+            decide(address.parse().unwrap(), allowed, |address| local.contains(&address))
+        };
+        for address in ["203.0.113.7", "::ffff:203.0.113.7", "64:ff9b::cb00:7107", "2001:db8::7"] {
+            assert!(!allows(address, &[]) && allows(address, &networks), "{address}");
+        }
+        assert!(allows("203.0.113.8", &[]) && allows("2001:db8::8", &[]));
     }
 
     #[test]

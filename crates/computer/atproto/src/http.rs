@@ -324,8 +324,9 @@ struct Guard {
 
 impl Guard {
     fn permits(&self, address: SocketAddr) -> bool {
-        address_guard::is_listed(address.ip(), &self.options.allowed_networks)
-            || (self.tls && address_guard::is_public(address.ip()) && !address_guard::is_local(address))
+        let (ip, allowed) = (address.ip(), &self.options.allowed_networks);
+        // Plain HTTP is only for the networks that the operator has allowed.
+        if self.tls { address_guard::is_allowed(ip, allowed) } else { address_guard::is_listed(ip, allowed) }
     }
 }
 

@@ -7,7 +7,7 @@
 //! addresses and the URLs of relay servers that forward packets to it.
 
 use std::future::ready;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use address_guard::Network;
 use futures_util::future::BoxFuture;
@@ -72,8 +72,7 @@ impl Guard {
     }
 
     fn allows_ip(&self, address: IpAddr) -> bool {
-        address_guard::is_listed(address, &self.allowed_networks)
-            || (address_guard::is_public(address) && !address_guard::is_local(SocketAddr::new(address, 443)))
+        address_guard::is_allowed(address, &self.allowed_networks)
     }
 
     /// Returns the addresses of `host` that may be dialed.

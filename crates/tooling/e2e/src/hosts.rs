@@ -26,11 +26,18 @@ const PARTITION_CHAIN: &str = "chain input { type filter hook input priority 0; 
 ///
 /// The function is run again in a child process, because the tests of one process share the threads of a tokio runtime.
 pub fn with_hub(test: impl FnOnce(&Hub) -> Result<()>) -> Result<()> {
+    if env::var_os(IN_HUB_VARIABLE).is_none() {
+        fill_kernel_cache()?;
+    }
+    with_hub_without_vms(test)
+}
+
+/// Like [`with_hub`], for a test that needs no guest kernel.
+pub fn with_hub_without_vms(test: impl FnOnce(&Hub) -> Result<()>) -> Result<()> {
     if env::var_os(IN_HUB_VARIABLE).is_some() {
         run_script(Command::new("sh"), &format!("ip link set lo up; ip address add {HUB_IP}/32 dev lo"))?;
         return test(&Hub(()));
     }
-    fill_kernel_cache()?;
     let thread = std::thread::current();
     let test_name = thread.name().context("the test's thread has no name")?;
     let mut command = Command::new("unshare");

@@ -149,8 +149,8 @@ impl Client {
         stream.map_err(|error| response::handshake_failed(&self.authority, &error))
     }
 
-    /// Connects to the first reachable address that is public or in `allowed_networks`. Users choose webhook URLs, and
-    /// must not reach the server's private networks through them.
+    /// Connects to the first reachable address that the address guard allows. Users choose the URLs of webhooks and
+    /// mounts, and must not reach the server's host or its private networks through them.
     async fn dial(&self, addresses: Vec<SocketAddr>, allowed_networks: &[Network]) -> Result<TcpStream, String> {
         let unreachable = |error: io::Error| response::unreachable(&self.authority, &error);
         let mut last_error = response::forbidden(&self.authority);

@@ -100,9 +100,9 @@ impl Peers {
     /// Returns whether to pass a datagram from `peer` to the guest.
     fn admit(&mut self, peer: SocketAddr, now: Instant) -> bool {
         self.last_seen.retain(|_, seen| now < *seen + REPLY_PERIOD);
-        // A forged source address from the internet must not open a path into the host's private networks.
-        let is_admitted = (!self.is_public_port || address_guard::is_public(peer.ip()))
-            && (self.last_seen.len() < MAX_PEERS || self.last_seen.contains_key(&peer));
+        // A forged source address from the internet must not open a path to the host or its private networks.
+        let is_allowed = || !self.is_public_port || address_guard::is_allowed(peer.ip(), &[]);
+        let is_admitted = self.last_seen.contains_key(&peer) || (self.last_seen.len() < MAX_PEERS && is_allowed());
         if is_admitted {
             self.last_seen.insert(peer, now);
         }

@@ -5,6 +5,7 @@
 
 mod accounts;
 mod mounts;
+mod own_address;
 mod types;
 
 use anyhow::{Context, Result, ensure};
@@ -105,7 +106,7 @@ pub(crate) fn create_at(kubectl: &Kubectl, path: &str) -> Result<Kubectl> {
 }
 
 /// Creates a Cluster in the workspace at `path`, and returns a kubectl with the cluster's own credential.
-fn create_cluster(kubectl: &Kubectl, path: &str, name: &str) -> Result<Kubectl> {
+pub(crate) fn create_cluster(kubectl: &Kubectl, path: &str, name: &str) -> Result<Kubectl> {
     let (kubectl, url) = (&at(kubectl, path)?, "/apis/socialweb.computer/v1alpha1/clusters");
     kubectl.run_with(&["create", "--raw", url, "-f-"], cluster(name).to_string())?.ok()?;
     let response = kubectl.run_with(&["create", "--raw", &format!("{url}/{name}/kubeconfig"), "-f-"], "{}")?.ok()?;
