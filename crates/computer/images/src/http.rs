@@ -60,9 +60,7 @@ impl<'a> GuardedHttp<'a> {
             Err(_) => Vec::new(),
         };
         let allowed = self.exempt_hosts.iter().any(|host| url.is_on(host))
-            || addresses
-                .iter()
-                .all(|address| address_guard::is_public(address.ip()) && !address_guard::is_local(*address));
+            || addresses.iter().all(|address| address_guard::is_allowed(address.ip(), &[]));
         if allowed { Ok(addresses) } else { Err(Error::Forbidden { host: url.host().to_owned() }) }
     }
 

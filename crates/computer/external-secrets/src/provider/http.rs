@@ -6,7 +6,6 @@
 
 use crate::Options;
 use crate::failure::Failure;
-use address_guard::Network;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{LookupIpStrategy, ResolverConfig};
 use hickory_resolver::name_server::TokioConnectionProvider;
@@ -84,11 +83,6 @@ async fn lookup(host: &str) -> Option<Vec<IpAddr>> {
     Some(builder.build().lookup_ip(host).await.ok()?.iter().take(MAX_ADDRESSES).collect())
 }
 
-fn is_allowed(address: SocketAddr, allowed_networks: &[Network]) -> bool {
-    address_guard::is_listed(address.ip(), allowed_networks)
-        || (address_guard::is_public(address.ip()) && !address_guard::is_local(address))
-}
-
 async fn allowed_addresses(server: &Url, options: &Options) -> Result<Vec<SocketAddr>, Failure> {
     let host = server.host_str().unwrap_or_default();
     let ips = match server.host() {
@@ -100,8 +94,8 @@ async fn allowed_addresses(server: &Url, options: &Options) -> Result<Vec<Socket
         }
     };
     let port = server.port_or_known_default().unwrap_or_default();
-    let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, port));
-    let allowed: Vec<_> = addresses.filter(|address| is_allowed(*address, &options.allowed_networks)).collect();
+    let allowed_ips = ips.into_iter().filter(|ip| address_guard::is_allowed(*ip, &options.allowed_networks));
+    let allowed: Vec<_> = allowed_ips.map(|ip| SocketAddr::new(ip, port)).collect();
     if allowed.is_empty() {
         return Err(Failure::provider(format!(
             "{host} is not a public address; the operator can allow its network with --secret-store-allow-network"
