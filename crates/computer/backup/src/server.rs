@@ -4,38 +4,47 @@
 //! recreated: each cluster's volumes and retained logs, and the imported images.
 
 mod external_vault;
+mod files;
+mod omission;
 mod restore;
+mod scan;
 #[cfg(test)]
 mod tests;
 
 pub use external_vault::ExternalVault;
-pub use restore::{Summary, restore, significant_revision, verify};
+pub use omission::Omission;
+pub use restore::{Report, Summary, inspect, restore, restore_except, significant_revision, verify};
 
 use crate::archive::{Kind, Record, Writer};
-use crate::disk::{self, file_names};
 use crate::error::blocking;
 use crate::stream::{self, ByteStream};
 use crate::volumes::Volumes;
-use crate::{Disk, Result};
+use crate::{Disk, Error, Result};
+use files::FileWriter;
+use scan::Scan;
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, ErrorKind, Seek, Write};
-use std::num::NonZeroUsize;
+use std::io::{self, Seek};
 use std::sync::Arc;
-use store::{KeyRange, RangeOptions, Revision, Store};
+use store::Store;
 use tokio::runtime::Handle;
 use vault::Key;
 
-const PAGE_ENTRIES: usize = 256;
+/// How often the store is read if the scan's watch falls behind the store's history.
+const MAX_SCAN_ATTEMPTS: usize = 3;
+/// The free space is checked once for this many bytes of entries.
+const RESERVATION_BYTES: usize = 1 << 20;
 /// The leases of the running server processes.
 const LEASE_PREFIX: &[u8] = b"replicas/";
 /// The prefix of the keys that show which clusters exist.
 const CLUSTER_PREFIX: &[u8] = b"lc/";
 
+type OmissionHandler = Box<dyn FnMut(Omission) + Send>;
+
 /// Reads the store, and returns a backup that is encrypted with `key`.
 ///
-/// The store's entries are first written to a temporary file, because the store keeps a revision readable only briefly
-/// and the stream's consumer may be slow.
+/// The store's entries are first written to a temporary file, so that a slow consumer of the stream does not prolong
+/// the watch of the store.
 ///
 /// # Errors
 /// If the store fails or the disk is full. A later failure is reported within the archive.
@@ -53,16 +62,41 @@ pub async fn backup_with_vault(
     volumes: Arc<Volumes>,
     key: Key,
 ) -> Result<ByteStream> {
+    start(store, vault, volumes, key, None).await
+}
+
+/// Like [`backup_with_vault`], but continues without a cluster's volume or log that cannot be copied.
+///
+/// The archive lists these files, and `on_omission` receives each of them before the stream ends.
+///
+/// # Errors
+/// As for [`backup_with_vault`].
+pub async fn backup_with_omissions(
+    store: Arc<dyn Store>,
+    vault: Option<ExternalVault>,
+    volumes: Arc<Volumes>,
+    key: Key,
+    on_omission: impl FnMut(Omission) + Send + 'static,
+) -> Result<ByteStream> {
+    start(store, vault, volumes, key, Some(Box::new(on_omission))).await
+}
+
+async fn start(
+    store: Arc<dyn Store>,
+    vault: Option<ExternalVault>,
+    volumes: Arc<Volumes>,
+    key: Key,
+    on_omission: Option<OmissionHandler>,
+) -> Result<ByteStream> {
     let (runtime, disk) = (Handle::current(), volumes.disk().clone());
     let (writer, clusters) = blocking(move || {
-        let first_entry = RangeOptions { at: None, limit: Some(NonZeroUsize::MIN) };
-        let revision = Handle::current().block_on(store.range(&all_keys(), first_entry))?.revision;
-        let mut writer = Writer::with_revision(disk.scratch_file()?, Kind::Server, Some(key), Some(revision))?;
-        let clusters = write_store(&mut writer, &*store, revision, vault.as_ref(), &disk)?;
-        if let Some(vault) = vault {
-            vault.write(&mut writer, revision, &disk)?;
+        let mut attempts = 1;
+        loop {
+            match write_store(&store, vault.as_ref(), &disk, &key) {
+                Err(Error::Compacted) if attempts < MAX_SCAN_ATTEMPTS => attempts += 1,
+                result => return result,
+            }
         }
-        Ok((writer, clusters))
     })
     .await?;
     Ok(stream::produce(move |mut output| {
@@ -71,76 +105,41 @@ pub async fn backup_with_vault(
         io::copy(&mut start, &mut output)?;
         drop(start);
         let (mut writer, _) = writer.replace_output(output);
-        match write_files(&mut writer, &volumes, &clusters, &runtime) {
+        let written = FileWriter { writer: &mut writer, volumes: &volumes, on_omission }.write_all(&clusters, &runtime);
+        match written {
             Ok(()) => writer.finish().map(drop),
             Err(error) => writer.abort(&error.to_string()),
         }
     }))
 }
 
-/// Keys that start with a zero byte belong to the store's driver.
-fn all_keys() -> KeyRange {
-    KeyRange { start: vec![1].into(), end: None }
-}
-
-/// Writes all entries as of a revision, and returns the names of the clusters.
+/// Starts an archive with all entries of the current revision. Also returns the names of the clusters.
 fn write_store(
-    writer: &mut Writer<File>,
-    store: &dyn Store,
-    revision: Revision,
+    store: &Arc<dyn Store>,
     vault: Option<&ExternalVault>,
     disk: &Disk,
-) -> Result<BTreeSet<String>> {
-    let mut range = all_keys();
-    let options = RangeOptions { at: Some(revision), limit: NonZeroUsize::new(PAGE_ENTRIES) };
-    let mut clusters = BTreeSet::new();
-    loop {
-        let page = Handle::current().block_on(store.range(&range, options))?;
-        disk.reserve(page.entries.iter().map(|entry| entry.value.len()).sum())?;
-        let next_start = page.entries.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
-        let is_omitted = |key: &[u8]| key.starts_with(LEASE_PREFIX) || vault.is_some_and(|vault| vault.replaces(key));
-        for entry in page.entries.into_iter().filter(|entry| !is_omitted(&entry.key)) {
-            clusters.extend(entry.key.strip_prefix(CLUSTER_PREFIX).map(|name| String::from_utf8_lossy(name).into()));
-            writer.write(&Record::Entry(entry))?;
+    key: &Key,
+) -> Result<(Writer<File>, BTreeSet<String>)> {
+    let runtime = Handle::current();
+    let mut scan = runtime.block_on(Scan::start(store.clone()))?;
+    let revision = scan.revision();
+    let mut writer = Writer::with_revision(disk.scratch_file()?, Kind::Server, Some(key.clone()), Some(revision))?;
+    let (mut clusters, mut reserved_bytes) = (BTreeSet::new(), 0);
+    while let Some(entry) = runtime.block_on(scan.next())? {
+        if entry.key.starts_with(LEASE_PREFIX) || vault.is_some_and(|vault| vault.replaces(&entry.key)) {
+            continue;
         }
-        let Some(next_start) = next_start else { return Ok(clusters) };
-        range.start = next_start.into();
-    }
-}
-
-fn write_files(
-    writer: &mut Writer<impl Write>,
-    volumes: &Volumes,
-    clusters: &BTreeSet<String>,
-    runtime: &Handle,
-) -> Result<()> {
-    let disk = volumes.disk();
-    for cluster in file_names(&disk.state_dir.join("clusters"))?.iter().filter(|name| clusters.contains(*name)) {
-        for snapshot in runtime.block_on(volumes.snapshot(cluster))? {
-            snapshot.write(writer, &format!("clusters/{cluster}/volumes/"))?;
+        let bytes = entry.key.len() + entry.value.len();
+        if bytes > reserved_bytes {
+            reserved_bytes = bytes.max(RESERVATION_BYTES);
+            disk.reserve(reserved_bytes)?;
         }
-        write_tree(writer, disk, format!("clusters/{cluster}/logs"))?;
+        reserved_bytes -= bytes;
+        clusters.extend(entry.key.strip_prefix(CLUSTER_PREFIX).map(|name| String::from_utf8_lossy(name).into()));
+        writer.write(&Record::Entry(entry))?;
     }
-    for version in file_names(&disk.state_dir.join("images"))? {
-        let imported = format!("images/{version}/imported");
-        // `image import` and `image remove` lock this directory, so its index matches its files.
-        let Ok(directory) = File::open(disk.state_dir.join(&imported)) else { continue };
-        directory.lock_shared()?;
-        write_tree(writer, disk, imported)?;
+    if let Some(vault) = vault {
+        vault.write(&mut writer, revision, disk)?;
     }
-    Ok(())
-}
-
-/// Appends the regular files at or below a path in the state directory. Files that are deleted meanwhile are skipped.
-fn write_tree(writer: &mut Writer<impl Write>, disk: &Disk, relative: String) -> Result<()> {
-    let path = disk.state_dir.join(&relative);
-    let opened = path.symlink_metadata().and_then(|metadata| metadata.is_file().then(|| File::open(&path)).transpose());
-    match opened {
-        Ok(Some(file)) => disk::write_file(writer, relative, &file),
-        Ok(None) if path.is_dir() => {
-            file_names(&path)?.iter().try_for_each(|name| write_tree(writer, disk, format!("{relative}/{name}")))
-        }
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-        _ => Ok(()),
-    }
+    Ok((writer, clusters))
 }

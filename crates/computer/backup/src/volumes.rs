@@ -11,7 +11,7 @@
 //! node share the instant.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use crate::archive::Writer;
 use crate::disk::{self, Extraction};
@@ -101,6 +101,21 @@ impl Snapshot {
     }
 }
 
+/// The file name of an image that could not be copied, and the cause.
+type Failure = (String, Error);
+
+/// The result of one attempt to copy a cluster's volumes.
+pub(crate) struct Copies {
+    pub(crate) snapshots: Vec<Snapshot>,
+    pub(crate) failures: Vec<Failure>,
+}
+
+impl Copies {
+    fn require_all(self) -> Result<Vec<Snapshot>> {
+        self.failures.into_iter().next().map_or(Ok(self.snapshots), |(_, error)| Err(error))
+    }
+}
+
 /// The volumes of all clusters.
 pub struct Volumes {
     disk: Disk,
@@ -126,6 +141,11 @@ impl Volumes {
     /// # Errors
     /// If the disk is full, or a volume cannot be copied consistently.
     pub async fn snapshot(&self, cluster: &str) -> Result<Vec<Snapshot>> {
+        self.snapshot_available(cluster).await?.require_all()
+    }
+
+    /// Like [`Self::snapshot`], but a volume that cannot be copied does not affect the others.
+    pub(crate) async fn snapshot_available(&self, cluster: &str) -> Result<Copies> {
         self.copy_all(cluster, None).await
     }
 
@@ -135,7 +155,7 @@ impl Volumes {
     /// Like [`Self::snapshot`], or if the volumes exceed `limits`. The caller then calls [`Self::delete`] for `target`.
     pub async fn fork(&self, source: &str, target: &str, limits: Limits) -> Result<()> {
         let (disk, directory) = (self.disk.clone(), directory(&self.disk, target));
-        let snapshots = self.copy_all(source, Some((directory.clone(), limits))).await?;
+        let snapshots = self.copy_all(source, Some((directory.clone(), limits))).await?.require_all()?;
         blocking(move || Ok(snapshots.iter().try_for_each(|snapshot| disk.sync(&directory.join(&snapshot.name)))?))
             .await
     }
@@ -156,21 +176,24 @@ impl Volumes {
         blocking(move || remove_directory(&directory)).await
     }
 
-    async fn copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Vec<Snapshot>> {
+    async fn copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Copies> {
         let _lock = self.lock(cluster).await;
         let mut attempts = 1;
         loop {
-            match self.try_copy_all(cluster, target.clone()).await {
-                Err(Error::VolumeBusy(_)) if attempts < MAX_ATTEMPTS => attempts += 1,
-                result => return result,
+            let copies = self.try_copy_all(cluster, target.clone()).await?;
+            let is_busy = copies.failures.iter().any(|(_, error)| matches!(error, Error::VolumeBusy(_)));
+            if !is_busy || attempts == MAX_ATTEMPTS {
+                return Ok(copies);
             }
+            drop(copies);
+            attempts += 1;
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn try_copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Vec<Snapshot>> {
+    async fn try_copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Copies> {
         let source = directory(&self.disk, cluster);
-        let images = blocking(move || open_images(&source)).await?;
+        let (images, mut failures) = blocking(move || open_images(&source)).await?;
         let attached: Vec<PathBuf> =
             images.iter().filter(|image| image.is_attached).map(|image| image.path.clone()).collect();
         if let Some((_, limits)) = &target {
@@ -184,13 +207,18 @@ impl Volumes {
             blocking(move || copy_images(&disk, images, target.as_ref().map(|(path, _)| path.as_path()))).await?;
         let incomplete = copied.iter().filter(|(path, _)| attached.contains(path));
         let incomplete: Vec<_> = incomplete.map(|(path, snapshot)| (path.clone(), snapshot.file.clone())).collect();
-        if !incomplete.is_empty() {
-            let completed = self.attachments.copy_writes(cluster, &incomplete).await?;
-            if let Some(path) = attached.iter().find(|path| !completed.contains(path)) {
-                return Err(Error::VolumeBusy(path.file_stem().unwrap_or_default().to_string_lossy().into_owned()));
+        let completed =
+            if incomplete.is_empty() { Vec::new() } else { self.attachments.copy_writes(cluster, &incomplete).await? };
+        let mut snapshots = Vec::new();
+        for (path, snapshot) in copied {
+            if attached.contains(&path) && !completed.contains(&path) {
+                let handle = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+                failures.push((snapshot.name, Error::VolumeBusy(handle)));
+            } else {
+                snapshots.push(snapshot);
             }
         }
-        Ok(copied.into_iter().map(|(_, snapshot)| snapshot).collect())
+        Ok(Copies { snapshots, failures })
     }
 
     async fn lock<'a>(&'a self, cluster: &'a str) -> ClusterLock<'a> {
@@ -245,8 +273,8 @@ struct Image {
     is_attached: bool,
 }
 
-fn open_images(directory: &Path) -> Result<Vec<Image>> {
-    let open = |name: String| {
+fn open_images(directory: &Path) -> Result<(Vec<Image>, Vec<Failure>)> {
+    let open = |name: String| -> Result<Image> {
         let path = directory.join(&name);
         let file = match File::open(&path) {
             // It has been renamed or deleted since the directory was listed.
@@ -260,7 +288,14 @@ fn open_images(directory: &Path) -> Result<Vec<Image>> {
         };
         Ok(Image { name, path, size: file.metadata()?.len(), file, is_attached })
     };
-    disk::file_names(directory)?.into_iter().filter(|name| is_image_name(name)).map(open).collect()
+    let (mut images, mut failures) = (Vec::new(), Vec::new());
+    for name in disk::file_names(directory)?.into_iter().filter(|name| is_image_name(name)) {
+        match open(name.clone()) {
+            Ok(image) => images.push(image),
+            Err(error) => failures.push((name, error)),
+        }
+    }
+    Ok((images, failures))
 }
 
 /// Copies each image into `target`, or else to a temporary file, and releases its lock.

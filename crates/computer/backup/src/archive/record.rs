@@ -18,7 +18,8 @@ const DATA: u8 = 5;
 /// One item of an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// JSON that describes the exported cluster. It is the first record of an export.
+    /// JSON that describes the exported cluster. It is the first record of an export. In a backup, it describes a
+    /// file that could not be copied.
     Manifest(Bytes),
     /// A Kubernetes object of the exported cluster.
     Object {

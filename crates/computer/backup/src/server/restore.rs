@@ -2,6 +2,7 @@
 //!
 //! The nodes of the original server are not restored, so the restored server starts new ones for its Pods.
 
+use super::Omission;
 use crate::archive::{Reader, Record};
 use crate::disk::Extraction;
 use crate::{Disk, Error, Result};
@@ -28,16 +29,29 @@ pub struct Summary {
     pub volumes: u64,
 }
 
-impl Summary {
-    fn count(&mut self, record: &Record) {
+/// What a backup has, and what it lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The content.
+    pub summary: Summary,
+    /// The files that could not be copied when the backup was taken.
+    pub omissions: Vec<Omission>,
+}
+
+impl Report {
+    fn add(&mut self, record: &Record) -> Result<()> {
+        let summary = &mut self.summary;
         match record {
             Record::Entry(entry) => {
-                self.entries += 1;
-                self.clusters += u64::from(entry.key.starts_with(b"r/socialweb.computer/clusters/"));
+                summary.entries += 1;
+                summary.clusters += u64::from(entry.key.starts_with(b"r/socialweb.computer/clusters/"));
             }
-            Record::File { path, .. } => self.volumes += u64::from(path.split('/').nth(2) == Some("volumes")),
+            Record::File { path, .. } => summary.volumes += u64::from(path.split('/').nth(2) == Some("volumes")),
+            Record::Manifest(manifest) => self.omissions.push(Omission::parse(manifest)?),
             _ => {}
         }
+        Ok(())
     }
 }
 
@@ -45,12 +59,20 @@ impl Summary {
 ///
 /// # Errors
 /// If the backup is truncated or damaged.
-pub fn verify(mut reader: Reader<impl Read>) -> Result<Summary> {
-    let mut summary = Summary::default();
+pub fn verify(reader: Reader<impl Read>) -> Result<Summary> {
+    inspect(reader).map(|report| report.summary)
+}
+
+/// Like [`verify`], and also returns the files that the backup lacks.
+///
+/// # Errors
+/// As for [`verify`].
+pub fn inspect(mut reader: Reader<impl Read>) -> Result<Report> {
+    let mut report = Report::default();
     while let Some(record) = reader.next_record()? {
-        summary.count(&record);
+        report.add(&record)?;
     }
-    Ok(summary)
+    Ok(report)
 }
 
 /// Writes a backup's entries to `store`, and its files to the state directory of `disk`. It must run on a blocking
@@ -58,14 +80,29 @@ pub fn verify(mut reader: Reader<impl Read>) -> Result<Summary> {
 ///
 /// # Errors
 /// If the backup is truncated or damaged, or the disk is full. The caller then deletes the store and the files.
-pub fn restore(mut reader: Reader<impl Read>, store: &dyn Store, disk: &Disk) -> Result<Summary> {
+pub fn restore(reader: Reader<impl Read>, store: &dyn Store, disk: &Disk) -> Result<Summary> {
+    restore_except(reader, store, disk, &[]).map(|report| report.summary)
+}
+
+/// Like [`restore`], but skips the entries whose keys start with one of `skipped_prefixes`, and also returns the files
+/// that the backup lacks.
+///
+/// # Errors
+/// As for [`restore`].
+pub fn restore_except(
+    mut reader: Reader<impl Read>,
+    store: &dyn Store,
+    disk: &Disk,
+    skipped_prefixes: &[&str],
+) -> Result<Report> {
+    let is_skipped = |key: &[u8]| skipped_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
     let mut batch = Batch { store, ops: Vec::new(), bytes: 0 };
-    let (mut summary, mut ordered, mut file) = (Summary::default(), Vec::new(), None);
+    let (mut report, mut ordered, mut file) = (Report::default(), Vec::new(), None);
     while let Some(record) = reader.next_record()? {
-        summary.count(&record);
+        report.add(&record)?;
         disk.check_running()?;
         match record {
-            Record::Entry(entry) if describes_a_node(&entry.key) => {}
+            Record::Entry(entry) if describes_a_node(&entry.key) || is_skipped(&entry.key) => {}
             Record::Entry(entry) => match significant_revision(&entry) {
                 Some(revision) => ordered.push((revision, entry)),
                 None => batch.put(entry)?,
@@ -79,7 +116,8 @@ pub fn restore(mut reader: Reader<impl Read>, store: &dyn Store, disk: &Disk) ->
             Record::Data { offset, bytes } => {
                 file.as_mut().ok_or(Error::Damaged("it has data outside a file"))?.write(disk, offset, &bytes)?;
             }
-            Record::Manifest(_) | Record::Object { .. } => return Err(Error::Damaged("it has a record of an export")),
+            Record::Manifest(_) => {}
+            Record::Object { .. } => return Err(Error::Damaged("it has a record of an export")),
         }
     }
     ordered.sort_by_key(|(revision, _)| *revision);
@@ -89,7 +127,7 @@ pub fn restore(mut reader: Reader<impl Read>, store: &dyn Store, disk: &Disk) ->
     }
     batch.commit()?;
     rustix::fs::syncfs(File::open(&disk.state_dir)?).map_err(io::Error::from)?;
-    Ok(summary)
+    Ok(report)
 }
 
 fn is_restorable(path: &Path) -> bool {

@@ -18,7 +18,7 @@ impl Attachments for NoNodes {
     }
 }
 
-fn volumes(state_dir: &Path, min_free_bytes: u64) -> Volumes {
+pub(crate) fn volumes(state_dir: &Path, min_free_bytes: u64) -> Volumes {
     let disk = Disk { state_dir: state_dir.to_owned(), min_free_bytes, shutdown: runtime::Shutdown::new() };
     Volumes::new(disk, Arc::new(NoNodes))
 }

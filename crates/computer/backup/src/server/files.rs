@@ -1,0 +1,81 @@
+//! Appends the files of the state directory to a backup. All functions block.
+
+use super::{Omission, OmissionHandler};
+use crate::archive::Writer;
+use crate::disk::{self, file_names};
+use crate::volumes::Volumes;
+use crate::{Error, Result};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{ErrorKind, Write};
+use tokio::runtime::Handle;
+
+pub(super) struct FileWriter<'a, W> {
+    pub(super) writer: &'a mut Writer<W>,
+    pub(super) volumes: &'a Volumes,
+    /// Without a handler, a file that cannot be copied fails the backup.
+    pub(super) on_omission: Option<OmissionHandler>,
+}
+
+impl<W: Write> FileWriter<'_, W> {
+    /// Appends the volumes and logs of `clusters`, and the imported images.
+    pub(super) fn write_all(&mut self, clusters: &BTreeSet<String>, runtime: &Handle) -> Result<()> {
+        let state_dir = &self.volumes.disk().state_dir;
+        for cluster in file_names(&state_dir.join("clusters"))?.iter().filter(|name| clusters.contains(*name)) {
+            self.write_volumes(cluster, runtime)?;
+            self.write_tree(&format!("clusters/{cluster}/logs"))?;
+        }
+        for version in file_names(&state_dir.join("images"))? {
+            let imported = format!("images/{version}/imported");
+            // `image import` and `image remove` lock this directory, so its index matches its files.
+            let Ok(directory) = File::open(state_dir.join(&imported)) else { continue };
+            directory.lock_shared()?;
+            self.write_tree(&imported)?;
+        }
+        Ok(())
+    }
+
+    fn write_volumes(&mut self, cluster: &str, runtime: &Handle) -> Result<()> {
+        let directory = format!("clusters/{cluster}/volumes");
+        let copies = match runtime.block_on(self.volumes.snapshot_available(cluster)) {
+            Ok(copies) => copies,
+            Err(error) => return self.omit(directory, error),
+        };
+        for (name, error) in copies.failures {
+            self.omit(format!("{directory}/{name}"), error)?;
+        }
+        copies.snapshots.iter().try_for_each(|snapshot| snapshot.write(self.writer, &format!("{directory}/")))
+    }
+
+    /// Appends the regular files at or below a path in the state directory. Files that are deleted meanwhile are skipped.
+    fn write_tree(&mut self, relative: &str) -> Result<()> {
+        match self.write_file_or_list(relative) {
+            Ok(names) => names.iter().try_for_each(|name| self.write_tree(&format!("{relative}/{name}"))),
+            Err(Error::Io(error)) if error.kind() == ErrorKind::NotFound => Ok(()),
+            // The archive's consumer is gone.
+            Err(Error::Io(error)) if error.kind() == ErrorKind::BrokenPipe => Err(error.into()),
+            Err(error) => self.omit(relative.to_owned(), error),
+        }
+    }
+
+    /// Appends a regular file, or returns the names in a directory.
+    fn write_file_or_list(&mut self, relative: &str) -> Result<Vec<String>> {
+        let path = self.volumes.disk().state_dir.join(relative);
+        if path.symlink_metadata()?.is_file() {
+            disk::write_file(self.writer, relative.to_owned(), &File::open(&path)?)?;
+        }
+        Ok(if path.is_dir() { file_names(&path)? } else { Vec::new() })
+    }
+
+    /// Records that a cluster's file is missing from the backup. Returns `error` if the backup cannot continue.
+    fn omit(&mut self, path: String, error: Error) -> Result<()> {
+        self.volumes.disk().check_running()?;
+        let is_of_cluster = path.starts_with("clusters/");
+        let Some(on_omission) = self.on_omission.as_mut().filter(|_| is_of_cluster) else { return Err(error) };
+        let omission = Omission { path, reason: error.to_string() };
+        tracing::warn!(path = omission.path, reason = omission.reason, "a backup omits a cluster's file");
+        self.writer.write(&omission.to_record()?)?;
+        on_omission(omission);
+        Ok(())
+    }
+}
